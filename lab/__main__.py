@@ -18,19 +18,19 @@ from lab.options import Options
 from lab.programs import LabError
 from requorum.errors import RequorumError
 
-SHOWN = 20
+MAX_VIOLATIONS_SHOWN = 20
 """The maximum number of audit violations to print."""
 
 
-def named(command: Callable[..., Any]) -> Callable[..., Any]:
+def name_option(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the ``--name`` option, which selects the lab."""
     return click.option("--name", default="lab", show_default=True, help="Name of the lab.")(command)
 
 
-def passes_on(command: Callable[..., Any]) -> Callable[..., Any]:
+def pass_lab(command: Callable[..., Any]) -> Callable[..., Any]:
     """Decorate a command so that it receives the Lab that ``--name`` selects."""
 
-    @named
+    @name_option
     @functools.wraps(command)
     def loaded(name: str, **kwargs: Any) -> Any:
         return command(Lab.load(name), **kwargs)
@@ -44,7 +44,7 @@ def main() -> None:
 
 
 @main.command()
-@named
+@name_option
 @click.option("--hosts", type=click.Choice(["1", "3", "5"]), default="3", show_default=True)
 @click.option(
     "--user", type=click.Choice(["root", "etcd"]), default="root", show_default=True, help="User that runs etcd."
@@ -83,48 +83,48 @@ def up(
     """Create the hosts and start etcd on them."""
     started = time.monotonic()
     if kubespray in roles.TAGS and not options["etcd_dir"]:
-        options["etcd_dir"] = str(etcds.folder_of(roles.TAGS[kubespray]))
+        options["etcd_dir"] = str(etcds.directory_for(roles.TAGS[kubespray]))
     options |= {"kubernetes": kubernetes_version or "", "engine": engine or "", "kubespray": kubespray or ""}
     lab = Lab.up(name, hosts=int(hosts), **options)
     click.echo(f"the lab started in {time.monotonic() - started:.1f} s; all members are healthy", err=True)
-    _tell(lab)
+    _print_usage(lab)
 
 
 @main.command()
 @click.option("--all", "everything", is_flag=True, help="Also prepare the dependencies of the soak tests.")
 def prepare(everything: bool) -> None:
     """Download or build the integration tests' etcd versions, root file systems and Kubernetes, and cache them."""
-    for version in etcds.VERSIONS if everything else etcds.IN_CI:
-        etcds.folder_of(version)
-    etcd_dir = str(etcds.folder_of(kubernetes.ETCD[kubernetes.VERSION]))
+    for version in etcds.VERSIONS if everything else etcds.CI_VERSIONS:
+        etcds.directory_for(version)
+    etcd_dir = str(etcds.directory_for(kubernetes.ETCD[kubernetes.VERSION]))
     labs = [Options(), Options(engine="podman"), Options(kubeadm=True, etcd_dir=etcd_dir)]
     if everything:
         labs += [Options(engine="docker"), Options(clocks=True), Options(kubeadm=True, kubernetes=kubernetes.NEWEST)]
     if os.geteuid() == 0:
         for options in labs:
-            Lab.prepare(options.checked())
-        rootfs.install_programs(rootfs.FOR_TESTS)
-    promtool.fetched()
-    python38.fetched()
+            Lab.prepare(options.validated())
+        rootfs.install_programs(rootfs.TEST_PROGRAMS)
+    promtool.binary()
+    python38.cpython()
     if everything:
         for minor in walreaders.MODULES:
-            walreaders.program_of(minor)
+            walreaders.binary_for(minor)
         python38.pypy()
-        crictl.built()
-        containerd.built()
+        crictl.binary()
+        containerd.binaries()
         for tag in roles.TAGS:
             roles.checkout(tag)
 
 
 @main.command()
-@named
+@name_option
 def down(name: str) -> None:
     """Stop the lab and delete its hosts, network and files."""
     Lab.remove(name)
 
 
 @main.command()
-@passes_on
+@pass_lab
 @click.argument("hosts", nargs=-1)
 def cut(lab: Lab, hosts: tuple[str, ...]) -> None:
     """Cut the power to HOSTS simultaneously (default: all etcd hosts)."""
@@ -132,7 +132,7 @@ def cut(lab: Lab, hosts: tuple[str, ...]) -> None:
 
 
 @main.command()
-@passes_on
+@pass_lab
 @click.argument("hosts", nargs=-1)
 def boot(lab: Lab, hosts: tuple[str, ...]) -> None:
     """Power on HOSTS (default: all hosts that are off)."""
@@ -140,7 +140,7 @@ def boot(lab: Lab, hosts: tuple[str, ...]) -> None:
 
 
 @main.command()
-@passes_on
+@pass_lab
 @click.argument("host")
 def block(lab: Lab, host: str) -> None:
     """Drop packets to HOST's ssh port until it is unblocked or rebooted."""
@@ -148,7 +148,7 @@ def block(lab: Lab, host: str) -> None:
 
 
 @main.command()
-@passes_on
+@pass_lab
 @click.argument("host")
 def unblock(lab: Lab, host: str) -> None:
     """Stop dropping packets to HOST's ssh port."""
@@ -156,10 +156,10 @@ def unblock(lab: Lab, host: str) -> None:
 
 
 @main.command()
-@passes_on
+@pass_lab
 def status(lab: Lab) -> None:
     """Show which hosts are running and which members are healthy."""
-    healthy = lab.healthy() if network.path_of(lab.name).exists() else {}
+    healthy = lab.healthy() if network.namespace_path(lab.name).exists() else {}
     for host in lab.machines:
         power = f"on (init pid {host.pid})" if host.pid else "off"
         etcd = "" if not host.etcd_name else "healthy" if healthy.get(host.name) else "not healthy"
@@ -167,33 +167,35 @@ def status(lab: Lab) -> None:
 
 
 @main.command()
-@passes_on
+@pass_lab
 def env(lab: Lab) -> None:
     """Print the environment variable and commands for using the lab."""
-    _tell(lab)
+    _print_usage(lab)
 
 
 @main.command(context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})
-@passes_on
+@pass_lab
 @click.argument("host")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 def ssh(lab: Lab, host: str, command: tuple[str, ...]) -> None:
     """Log in to HOST, or run COMMAND on it."""
-    _become(lab, ["ssh", "-F", lab.ssh_config, host, *([shlex.join(command)] if len(command) > 1 else command)])
+    _exec_in_namespace(
+        lab, ["ssh", "-F", lab.ssh_config, host, *([shlex.join(command)] if len(command) > 1 else command)]
+    )
 
 
 @main.command(context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})
-@passes_on
+@pass_lab
 @click.argument("command", nargs=-1, type=click.UNPROCESSED, required=True)
 def run(lab: Lab, command: tuple[str, ...]) -> None:
     """Run COMMAND in the lab's network namespace, where the hosts are reachable."""
     venv_bin = Path(sys.executable).parent
     program = shutil.which(command[0], path=f"{venv_bin}{os.pathsep}{os.environ.get('PATH', os.defpath)}")
-    _become(lab, [program or command[0], *command[1:]])
+    _exec_in_namespace(lab, [program or command[0], *command[1:]])
 
 
 @main.command("load")
-@passes_on
+@pass_lab
 @click.option("--seconds", type=float, default=10.0, show_default=True)
 @click.option("--writers", type=int, default=8, show_default=True)
 @click.option("--seed", type=int, default=1, show_default=True)
@@ -209,13 +211,13 @@ def run(lab: Lab, command: tuple[str, ...]) -> None:
 )
 def write(lab: Lab, seconds: float, writers: int, seed: int, patience: int, out: Path) -> None:
     """Send writes to all members, and record which were acknowledged."""
-    _be_inside(lab)
+    _enter_namespace(lab)
     count = load.write(lab, out, count=writers, seconds=seconds, seed=seed, patience=patience)
     click.echo(f"{count} writes acknowledged", err=True)
 
 
 @main.command()
-@passes_on
+@pass_lab
 @click.option(
     "--operations", type=click.Path(path_type=Path, exists=True, dir_okay=False), required=True, multiple=True
 )
@@ -223,43 +225,43 @@ def write(lab: Lab, seconds: float, writers: int, seed: int, patience: int, out:
 @click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", show_default=True)
 def audit(lab: Lab, operations: tuple[Path, ...], hosts: tuple[str, ...], output: str) -> None:
     """Check that every member has every acknowledged write. Exit with 1 if a write is lost or the data is wrong."""
-    _be_inside(lab)
+    _enter_namespace(lab)
     result = load.audit(lab, load.read(operations), hosts)
     if output == "json":
-        click.echo(load.document(result))
+        click.echo(load.to_json(result))
     else:
         click.echo(
             f"acknowledged {result.acknowledged}, lost {len(result.lost)}, wrong {len(result.wrong)}, "
             f"applied but unacknowledged {result.surfaced}"
         )
-        for text in result.wrong[:SHOWN]:
+        for text in result.wrong[:MAX_VIOLATIONS_SHOWN]:
             click.echo(f"  {text}")
-        if len(result.wrong) > SHOWN:
-            click.echo(f"  … and {len(result.wrong) - SHOWN} more (use `-o json` to list all)")
+        if len(result.wrong) > MAX_VIOLATIONS_SHOWN:
+            click.echo(f"  … and {len(result.wrong) - MAX_VIOLATIONS_SHOWN} more (use `-o json` to list all)")
     sys.exit(1 if result.lost or result.wrong else 0)
 
 
 @main.command(context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})
-@passes_on
+@pass_lab
 @click.argument("words", nargs=-1, type=click.UNPROCESSED)
 def kubectl(lab: Lab, words: tuple[str, ...]) -> None:
     """Run kubectl against the lab's Kubernetes cluster."""
-    _become(lab, lab.kubectl_words(*words))
+    _exec_in_namespace(lab, lab.kubectl_argv(*words))
 
 
-def _be_inside(lab: Lab) -> None:
+def _enter_namespace(lab: Lab) -> None:
     """Re-execute this command in the lab's network namespace, unless it is already running there."""
-    if not network.inside(lab.name):
-        _become(lab, [sys.executable, "-m", "lab", *sys.argv[1:]])
+    if not network.in_namespace(lab.name):
+        _exec_in_namespace(lab, [sys.executable, "-m", "lab", *sys.argv[1:]])
 
 
-def _become(lab: Lab, argv: list[str | Path]) -> None:
+def _exec_in_namespace(lab: Lab, argv: list[str | Path]) -> None:
     command = network.enter(lab.name, argv)
     sys.stdout.flush()
     os.execvp(command[0], command)  # noqa: S606 - an argument list, with no shell
 
 
-def _tell(lab: Lab) -> None:
+def _print_usage(lab: Lab) -> None:
     name = "" if lab.name == "lab" else f" --name {lab.name}"
     inventory = shlex.quote(str(lab.inventory / "hosts.yaml"))
     click.echo(f"export ANSIBLE_INVENTORY={inventory}")

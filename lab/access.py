@@ -5,19 +5,19 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from lab import kubespray
-from lab.kubespray import Place
+from lab.kubespray import HostIdentity
 from lab.options import JUMP, Options
 from lab.programs import run
 
 KEY_TYPE = "ed25519"
 
 
-def make_keys(folder: Path, hosts: Sequence[str]) -> None:
+def make_keys(directory: Path, hosts: Sequence[str]) -> None:
     """Generate the operator's key pair (``id``) and the host keys (``host-NAME``) ahead of the first login."""
-    folder.mkdir(parents=True)
-    folder.chmod(0o700)
+    directory.mkdir(parents=True)
+    directory.chmod(0o700)
     for name in ("id", *(f"host-{host}" for host in hosts)):
-        run(["ssh-keygen", "-q", "-t", KEY_TYPE, "-N", "", "-C", f"requorum-lab-{name}", "-f", folder / name])
+        run(["ssh-keygen", "-q", "-t", KEY_TYPE, "-N", "", "-C", f"requorum-lab-{name}", "-f", directory / name])
 
 
 def login_user(jump: bool) -> str:
@@ -25,18 +25,19 @@ def login_user(jump: bool) -> str:
     return "admin" if jump else "root"
 
 
-def write(folder: Path, keys: Path, places: Sequence[Place], options: Options) -> None:
+def write(directory: Path, keys: Path, identities: Sequence[HostIdentity], options: Options) -> None:
     """Write ``known_hosts``, ``ssh_config`` and ``inventory/`` to the lab directory."""
-    known_hosts = folder / "known_hosts"
+    known_hosts = directory / "known_hosts"
     known_hosts.write_text(
         "".join(
-            f"{identity.name},{identity.address} {_public(keys / f'host-{identity.name}')}\n" for identity in places
+            f"{identity.name},{identity.address} {_public_key(keys / f'host-{identity.name}')}\n"
+            for identity in identities
         )
     )
     user, jump = login_user(options.jump), options.jump
-    config = folder / "ssh_config"
+    config = directory / "ssh_config"
     lines: list[str] = []
-    for identity in places:
+    for identity in identities:
         lines += [f"Host {identity.name} {identity.address}", f"  HostName {identity.address}"]
         lines += [f"  ProxyJump {JUMP}", ""] if jump and identity.name != JUMP else [""]
     lines += ["Host *", f"  User {user}", f"  IdentityFile {_quoted(keys / 'id')}", "  IdentitiesOnly yes"]
@@ -45,9 +46,9 @@ def write(folder: Path, keys: Path, places: Sequence[Place], options: Options) -
     # The default key exchange is ten times slower, and the tests log in thousands of times.
     lines += ["  KexAlgorithms curve25519-sha256"]
     config.write_text("\n".join(lines) + "\n")
-    nodes = [identity for identity in places if identity.name != JUMP]
-    groups = kubespray.groups_of(nodes)
-    inventory = folder / "inventory"
+    nodes = [identity for identity in identities if identity.name != JUMP]
+    groups = kubespray.inventory_groups(nodes)
+    inventory = directory / "inventory"
     (inventory / "group_vars" / "all").mkdir(parents=True)
     (inventory / "hosts.yaml").write_text(kubespray.hosts_yaml(nodes, groups, user, keys / "id", config))
     (inventory / "inventory.ini").write_text(kubespray.inventory_ini(nodes, groups, user, keys / "id", config))
@@ -56,30 +57,30 @@ def write(folder: Path, keys: Path, places: Sequence[Place], options: Options) -
     )
 
 
-def write_sshd(root: Path, keys: Path, place: Place, jump_address: str) -> None:
+def write_sshd(root: Path, keys: Path, identity: HostIdentity, jump_address: str) -> None:
     """Install a host's ssh keys and sshd settings.
 
     If ``jump_address`` is set, only admin can log in, and only through the jump host.
     """
-    for path in (keys / f"host-{place.name}", keys / f"host-{place.name}.pub"):
+    for path in (keys / f"host-{identity.name}", keys / f"host-{identity.name}.pub"):
         target = root / "etc/ssh" / f"ssh_host_{KEY_TYPE}_key{path.suffix}"
         target.write_bytes(path.read_bytes())
         target.chmod(0o644 if path.suffix else 0o600)
     lines = [f"HostKey /etc/ssh/ssh_host_{KEY_TYPE}_key", "PasswordAuthentication no"]
     if jump_address:
-        allowed = "admin" if place.name == JUMP else f"admin@{jump_address}"
+        allowed = "admin" if identity.name == JUMP else f"admin@{jump_address}"
         lines += ["PermitRootLogin no", f"AllowUsers {allowed}"]
     (root / "etc/ssh/sshd_config.d/lab.conf").write_text("\n".join(lines) + "\n")
     for user, home in (("root", "root"), ("admin", "home/admin")):
         directory = root / home / ".ssh"
         directory.mkdir(mode=0o700, exist_ok=True)
-        (directory / "authorized_keys").write_text(_public(keys / "id") + "\n")
-        uid, gid = ids_of(root, user)
+        (directory / "authorized_keys").write_text(_public_key(keys / "id") + "\n")
+        uid, gid = user_ids(root, user)
         os.chown(directory, uid, gid)
         os.chown(directory / "authorized_keys", uid, gid)
 
 
-def ids_of(root: Path, user: str) -> tuple[int, int]:
+def user_ids(root: Path, user: str) -> tuple[int, int]:
     """Return the uid and gid of a user on a lab host."""
     for line in (root / "etc/passwd").read_text().splitlines():
         fields = line.split(":")
@@ -88,7 +89,7 @@ def ids_of(root: Path, user: str) -> tuple[int, int]:
     raise KeyError(user)
 
 
-def _public(key: Path) -> str:
+def _public_key(key: Path) -> str:
     return " ".join(key.with_name(key.name + ".pub").read_text().split()[:2])
 
 

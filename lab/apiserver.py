@@ -25,20 +25,20 @@ LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 class ApiServer:
     """A kube-apiserver process and its client. ``inventory`` and ``kubeconfig`` are the files to pass to requorum."""
 
-    def __init__(self, folder: Path, etcd_dir: Path) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, etcd_dir: Path) -> None:
+        self.directory = directory
         self.binaries = kubernetes.binaries()
-        self.inventory = folder / "inventory.yaml"
-        self.kubeconfig = folder / "kubeconfig"
-        (self.etcd,) = cluster.lay_out(folder, 1, etcd_dir, "nodes")
+        self.inventory = directory / "inventory.yaml"
+        self.kubeconfig = directory / "kubeconfig"
+        (self.etcd,) = cluster.write_configs(directory, 1, etcd_dir, "nodes")
         (self._port,) = cluster.free_ports(1)
         self._token = secrets.token_hex(16)
         self._process: subprocess.Popen[bytes] | None = None
         self._connections: dict[int, http.client.HTTPSConnection] = {}
-        certificates.make(folder / "pki", {"api": ()})
-        self._tls = ssl.create_default_context(cafile=folder / "pki/ca.pem")
-        (folder / "tokens").write_text(f"{self._token},admin,admin,system:masters\n")
-        server = {"server": f"https://127.0.0.1:{self._port}", "certificate-authority": str(folder / "pki/ca.pem")}
+        certificates.generate(directory / "pki", {"api": ()})
+        self._tls = ssl.create_default_context(cafile=directory / "pki/ca.pem")
+        (directory / "tokens").write_text(f"{self._token},admin,admin,system:masters\n")
+        server = {"server": f"https://127.0.0.1:{self._port}", "certificate-authority": str(directory / "pki/ca.pem")}
         config = {
             "clusters": [{"name": "lab", "cluster": server}],
             "users": [{"name": "admin", "user": {"token": self._token}}],
@@ -49,18 +49,18 @@ class ApiServer:
 
     def start(self) -> None:
         """Start the API server and wait until it is ready. Raises LabError if it exits or times out."""
-        key, log = self.folder / "pki/member-api-key.pem", self.folder / "apiserver.log"
+        key, log = self.directory / "pki/member-api-key.pem", self.directory / "apiserver.log"
         flags = {
             "etcd-servers": self.etcd.client_url,
             "bind-address": "127.0.0.1",
             "advertise-address": "127.0.0.1",
             "endpoint-reconciler-type": "none",
             "secure-port": self._port,
-            "tls-cert-file": self.folder / "pki/member-api.pem",
+            "tls-cert-file": self.directory / "pki/member-api.pem",
             "tls-private-key-file": key,
-            "token-auth-file": self.folder / "tokens",
+            "token-auth-file": self.directory / "tokens",
             "service-account-issuer": "lab",
-            "service-account-key-file": self.folder / "pki/member-api.pem",
+            "service-account-key-file": self.directory / "pki/member-api.pem",
             "service-account-signing-key-file": key,
             "service-cluster-ip-range": "10.96.0.0/24",
             "disable-admission-plugins": "ServiceAccount",
@@ -115,9 +115,9 @@ class ApiServer:
 
 
 @contextmanager
-def running(folder: Path, etcd_dir: Path) -> Iterator[ApiServer]:
+def running(directory: Path, etcd_dir: Path) -> Iterator[ApiServer]:
     """Run etcd and the API server for the duration of the block, with their files in ``directory``."""
-    server = ApiServer(folder, etcd_dir)
+    server = ApiServer(directory, etcd_dir)
     members = []
     try:
         members = cluster.start([server.etcd], etcd_dir)
@@ -126,4 +126,4 @@ def running(folder: Path, etcd_dir: Path) -> Iterator[ApiServer]:
     finally:
         server.stop()
         cluster.kill_at_once(members)
-        cluster.end_all_below(folder)
+        cluster.kill_processes_under(directory)

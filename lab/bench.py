@@ -24,30 +24,30 @@ from lab import load as loads
 from lab.kubespray import MAIN
 from lab.lab import Lab
 from lab.options import Options
-from lab.programs import LabError, path_of_operator
+from lab.programs import LabError, path_without_venv
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import scan, waldir
 
 REFERENCE_MB = 161
 REFERENCE = {"stop": 2.6, "survey": 1.5, "set aside": 1.4, "ship": 3.8, "restore": 1.9, "start": 4.1, "services": 1.3}
 """The seconds that each phase of the manual procedure took on the reference machine, with three hosts and a 161 MB db."""
-GROWS = {"survey": 0.6, "ship": 3.0, "restore": 1.4}
+SIZE_DEPENDENT_SECONDS = {"survey": 0.6, "ship": 3.0, "restore": 1.4}
 """The seconds of each reference phase that scale with the db size, measured at 161 MB."""
-FACTOR = 4.0
+MAX_DEVIATION = 4.0
 """The factor by which a phase may deviate from the reference, after scaling for this machine's speed.
 
 The tolerance is wide because some phases depend on ssh startup and others on I/O, and a fast CPU can have a slow disk.
 """
-SECONDS = 900.0
-STALLED = 10.0
+TIMEOUT_SECONDS = 900.0
+STALL_SECONDS = 10.0
 QUOTA = 2 << 30
 """etcd's default backend quota in bytes. The benchmark raises it for larger dbs."""
-AFTERWARDS = ("finish snapshot", "unpin images", "unlock")
+UNTIMED_STEPS = ("finish snapshot", "unpin images", "unlock")
 """The steps that run after the cluster is back in service. They are reported as phases but excluded from the total."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Timed:
+class Timing:
     """The duration of one recovery in seconds, in total and per phase."""
 
     total: float
@@ -69,7 +69,7 @@ def bench(context: click.Context, output: str, against: Path | None) -> None:
     """
     if context.invoked_subcommand is not None:
         return
-    measured = benchfiles.measure(Path(Options().checked().etcd_dir), against)
+    measured = benchfiles.measure(Path(Options().validated().etcd_dir), against)
     if output == "json":
         click.echo(json.dumps({"schema": "requorum/Bench/v1", **measured}, indent=1))
         return
@@ -102,7 +102,7 @@ def bench_memory(keys: int) -> None:
 def bench_nodes(counts: tuple[int, ...]) -> None:
     """Measure the time and memory of a shutdown and a startup, using a real API server with many nodes."""
     try:
-        etcd_dir = Path(Options().checked().etcd_dir)
+        etcd_dir = Path(Options().validated().etcd_dir)
         click.echo(json.dumps({"runs": [benchnodes.measure(count, etcd_dir) for count in counts]}, indent=1))
     except LabError as err:
         raise click.ClickException(str(err)) from err
@@ -124,7 +124,7 @@ def bench_lab(sizes: str, rounds: int, hosts: str, kubeadm: bool, output: str) -
         lab = Lab.up(name, int(hosts), kubeadm=kubeadm, quota=max(quota, QUOTA))
         try:
             for megabytes in (int(size) for size in sizes.split(",")):
-                runs.append(_one_size(lab, megabytes, rounds, work))
+                runs.append(_measure_size(lab, megabytes, rounds, work))
                 if output == "text":
                     _show(runs[-1])
         finally:
@@ -157,7 +157,8 @@ def bench_shutdown(mb: int, rounds: int, output: str) -> None:
         try:
             _fill(lab, mb)
             timings = [
-                {"by_hand": benchpower.by_hand(lab), "requorum": benchpower.by_requorum(lab)} for _ in range(rounds)
+                {"by_hand": benchpower.time_manual(lab), "requorum": benchpower.time_requorum(lab)}
+                for _ in range(rounds)
             ]
         finally:
             lab.down()
@@ -189,21 +190,21 @@ def _show(run: dict[str, Any]) -> None:
         click.echo(f"  {method}: " + ", ".join(f"{name} {seconds:.1f}" for name, seconds in phases.items()))
 
 
-def _one_size(lab: Lab, megabytes: int, rounds: int, work: Path) -> dict[str, Any]:
+def _measure_size(lab: Lab, megabytes: int, rounds: int, work: Path) -> dict[str, Any]:
     _fill(lab, megabytes)
-    times: dict[str, list[Timed]] = {"by hand": [], "requorum": [], "floor": []}
+    times: dict[str, list[Timing]] = {"by hand": [], "requorum": [], "floor": []}
     for number in range(rounds):
-        for method, recover in (("by hand", _by_hand), ("requorum", _requorum), ("floor", _floor)):
-            _disaster(lab, work, megabytes)
+        for method, recover in (("by hand", _time_manual), ("requorum", _time_requorum), ("floor", _time_floor)):
+            _break_cluster(lab, work, megabytes)
             timing = recover(lab, work, megabytes)
             lab.wait_healthy(120)
             click.echo(f"{megabytes} MB, round {number + 1}, {method}: {timing.total:.1f} s", err=True)
             times[method].append(timing)
-            _forget(lab)
+            _remove_set_aside(lab)
     # Members sometimes wait up to a minute for each other in the initial corruption check. A lower bound must not
     # include that stall.
     fastest_start = min(timing.phases["start"] for timing in (*times["floor"], *times["by hand"]))
-    times["floor"] = [_unstalled(timing, fastest_start) for timing in times["floor"]]
+    times["floor"] = [_without_stall(timing, fastest_start) for timing in times["floor"]]
     medians = {method: statistics.median(timing.total for timing in timings) for method, timings in times.items()}
     phases = {
         method: {
@@ -220,31 +221,32 @@ def _one_size(lab: Lab, megabytes: int, rounds: int, work: Path) -> dict[str, An
         "floor_seconds": round(medians["floor"], 2),
         "floor_ratio": round(medians["requorum"] / medians["floor"], 3),
         "phases": phases,
-        "odd": [] if lab.options.kubeadm or len(lab.hosts) != 3 else _odd(phases["by hand"], megabytes),
+        "odd": [] if lab.options.kubeadm or len(lab.hosts) != 3 else _find_outliers(phases["by hand"], megabytes),
     }
 
 
-def _unstalled(timing: Timed, fastest_start: float) -> Timed:
+def _without_stall(timing: Timing, fastest_start: float) -> Timing:
     """Return the timing with its start phase reduced to ``fastest_start`` seconds if that phase stalled."""
     excess = timing.phases["start"] - fastest_start
     return (
-        Timed(total=timing.total - excess, phases=timing.phases | {"start": fastest_start})
-        if excess > STALLED
+        Timing(total=timing.total - excess, phases=timing.phases | {"start": fastest_start})
+        if excess > STALL_SECONDS
         else timing
     )
 
 
-def _odd(phases: dict[str, float], megabytes: int) -> list[str]:
+def _find_outliers(phases: dict[str, float], megabytes: int) -> list[str]:
     """Describe the manual phases that deviate too far from the reference, after scaling for this machine's speed."""
     expected = {
-        name: seconds + GROWS.get(name, 0.0) * (megabytes / REFERENCE_MB - 1) for name, seconds in REFERENCE.items()
+        name: seconds + SIZE_DEPENDENT_SECONDS.get(name, 0.0) * (megabytes / REFERENCE_MB - 1)
+        for name, seconds in REFERENCE.items()
     }
-    expected["start"] += 2 * (byhand.apart(megabytes) - byhand.apart(REFERENCE_MB))
+    expected["start"] += 2 * (byhand.start_interval(megabytes) - byhand.start_interval(REFERENCE_MB))
     scale = statistics.median(phases[name] / seconds for name, seconds in expected.items())
     return [
         f"{name} took {phases[name]:.1f} s, expected {seconds * scale:.1f} s"
         for name, seconds in expected.items()
-        if not 1 / FACTOR <= phases[name] / (seconds * scale) <= FACTOR
+        if not 1 / MAX_DEVIATION <= phases[name] / (seconds * scale) <= MAX_DEVIATION
     ]
 
 
@@ -271,7 +273,7 @@ def _fill(lab: Lab, megabytes: int) -> None:
     lab.wait_healthy(120)
 
 
-def _disaster(lab: Lab, work: Path, megabytes: int) -> None:
+def _break_cluster(lab: Lab, work: Path, megabytes: int) -> None:
     """Cut the power under write load, then flip a bit in every WAL so that no member can start.
 
     The timeout grows with the db size, because newly restored members first read all their data from one shared disk.
@@ -285,11 +287,11 @@ def _disaster(lab: Lab, work: Path, megabytes: int) -> None:
         loads.stop(child)
         operations_file.unlink(missing_ok=True)
     for host in lab.hosts:
-        flip(host.root / "var/lib/etcd")
+        flip_wal_bit(host.root / "var/lib/etcd")
     lab.boot()
 
 
-def flip(data_dir: Path) -> None:
+def flip_wal_bit(data_dir: Path) -> None:
     """Flip a bit in a WAL entry that has already been applied to the db."""
     index = dbfile.read_facts(str(data_dir / "member/snap/db")).consistent_index
     records = [
@@ -305,7 +307,7 @@ def flip(data_dir: Path) -> None:
         file.write(bytes([byte ^ 0x10]))
 
 
-def _forget(lab: Lab) -> None:
+def _remove_set_aside(lab: Lab) -> None:
     """Delete the files that a recovery set aside on the hosts' disks."""
     for host in lab.hosts:
         for name in ("etcd.bak", "etcd.requorum"):
@@ -315,34 +317,34 @@ def _forget(lab: Lab) -> None:
         shutil.rmtree(host.root / "etc/kubernetes/manifests.requorum", ignore_errors=True)
 
 
-def _by_hand(lab: Lab, work: Path, megabytes: int) -> Timed:
-    return _script(lab, work, megabytes, parallel=False)
+def _time_manual(lab: Lab, work: Path, megabytes: int) -> Timing:
+    return _time_script(lab, work, megabytes, parallel=False)
 
 
-def _floor(lab: Lab, work: Path, megabytes: int) -> Timed:
-    return _script(lab, work, megabytes, parallel=True)
+def _time_floor(lab: Lab, work: Path, megabytes: int) -> Timing:
+    return _time_script(lab, work, megabytes, parallel=True)
 
 
-def _script(lab: Lab, work: Path, megabytes: int, *, parallel: bool) -> Timed:
+def _time_script(lab: Lab, work: Path, megabytes: int, *, parallel: bool) -> Timing:
     path = work / "procedure.sh"
     path.write_text(byhand.script(lab, megabytes, parallel=parallel, scratch=str(work)))
-    result = lab.operator(["bash", path], capture_output=True, text=True, timeout=SECONDS)
+    result = lab.operator(["bash", path], capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
     if result.returncode:
         raise LabError(f"the manual procedure failed: {result.stderr[-600:]}")
     markers = [line.split() for line in result.stdout.splitlines() if line.startswith("phase ")]
     names = [" ".join(words[1:-1]) for words in markers]
     times = [float(words[-1]) for words in markers]
     phases = {name: round(times[number + 1] - times[number], 2) for number, name in enumerate(names[:-1])}
-    return Timed(total=times[-1] - times[0], phases=phases)
+    return Timing(total=times[-1] - times[0], phases=phases)
 
 
-def _requorum(lab: Lab, work: Path, _: int) -> Timed:
+def _time_requorum(lab: Lab, work: Path, _: int) -> Timing:
     state = work / "state"
     shutil.rmtree(state, ignore_errors=True)
     command = [sys.executable, "-m", "requorum.cli.main"]
     env = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
     env["REQUORUM_STATE_DIR"] = str(state)
-    env["PATH"] = path_of_operator()
+    env["PATH"] = path_without_venv()
     inventory = lab.inventory / "hosts.yaml"
     survey = lab.operator([*command, "survey", "-i", inventory, "-o", "json"], capture_output=True, text=True, env=env)
     name = json.loads(survey.stdout)["verdict"]["cluster"]
@@ -352,13 +354,13 @@ def _requorum(lab: Lab, work: Path, _: int) -> Timed:
         capture_output=True,
         text=True,
         env=env,
-        timeout=SECONDS,
+        timeout=TIMEOUT_SECONDS,
     )
     if result.returncode:
         raise LabError(f"`requorum recover` exited with code {result.returncode}: {result.stderr[-800:]}")
     phases = _phases(state, started, time.time())
-    total = sum(seconds for name, seconds in phases.items() if name not in AFTERWARDS)
-    return Timed(total=total, phases=phases)
+    total = sum(seconds for name, seconds in phases.items() if name not in UNTIMED_STEPS)
+    return Timing(total=total, phases=phases)
 
 
 def _phases(state: Path, started: float, ended: float) -> dict[str, float]:

@@ -24,11 +24,11 @@ from requorum.rehearsal.load import Load
 
 DB_MB = 500
 MEMBER_MB = 1000
-FLAT_MB = (100, 2000)
-TAIL = 10_000
+SCALING_MB = (100, 2000)
+UNAPPLIED_ENTRIES = 10_000
 ROUNDS = 5
-SECONDS = 900.0
-MEMORY_EACH = 0.02
+TIMEOUT_SECONDS = 900.0
+SAMPLE_SECONDS = 0.02
 """The interval between memory samples, in seconds."""
 
 
@@ -40,25 +40,25 @@ def measure(etcd_dir: Path, against: Path | None = None) -> dict[str, Any]:
     work = Path(tempfile.mkdtemp(prefix="requorum-bench-"))
     try:
         return {
-            **_one_db(filler.snapshot(DB_MB, etcd_dir), etcd_dir / "etcdutl"),
-            **_surveys(work, etcd_dir, against),
-            **_tail(work, etcd_dir, against),
+            **_measure_db(filler.snapshot(DB_MB, etcd_dir), etcd_dir / "etcdutl"),
+            **_measure_surveys(work, etcd_dir, against),
+            **_measure_replay(work, etcd_dir, against),
         }
     finally:
         shutil.rmtree(work, ignore_errors=True)
 
 
-def _one_db(db: Path, etcdutl: Path) -> dict[str, Any]:
+def _measure_db(db: Path, etcdutl: Path) -> dict[str, Any]:
     """Time reading a db's revision and hash, compared with ``etcdutl snapshot status``, which reads the whole file."""
 
     def status() -> None:
-        subprocess.run([etcdutl, "snapshot", "status", db], check=True, capture_output=True, timeout=SECONDS)
+        subprocess.run([etcdutl, "snapshot", "status", db], check=True, capture_output=True, timeout=TIMEOUT_SECONDS)
 
-    status_seconds = _timed(db, status)
+    status_seconds = _time_warm_and_cold(db, status)
     warm, cold = status_seconds["warm"], status_seconds["cold"]
-    revision = _best(lambda: dbfile.read_facts(str(db)), rounds=200)
-    hashed = _timed(db, lambda: _hashed(db))
-    verified = _timed(db, lambda: verify.verify_db(str(db), trailer=False))
+    revision = _best_time(lambda: dbfile.read_facts(str(db)), rounds=200)
+    hashed = _time_warm_and_cold(db, lambda: _hash_db(db))
+    verified = _time_warm_and_cold(db, lambda: verify.verify_db(str(db), trailer=False))
     return {
         "db_mb": DB_MB,
         "status_seconds": status_seconds,
@@ -73,30 +73,30 @@ def _one_db(db: Path, etcdutl: Path) -> dict[str, Any]:
     }
 
 
-class _Hash(verify.Walk):
+class _HashOnlyWalk(verify.Walk):
     """A db walk that does only the work of ``etcdutl snapshot status``: check the tree, and count and hash its items."""
 
-    def key_leaves(self, leaves: Leaves) -> None:
+    def read_key_leaves(self, leaves: Leaves) -> None:
         """Hash the records without decoding them."""
         self.content.add_leaves(leaves)
 
 
-def _hashed(db: Path) -> None:
+def _hash_db(db: Path) -> None:
     with bbolt.Bolt(str(db)) as bolt:
-        _Hash.over(bolt, verify.NOTHING, trailer=False)
+        _HashOnlyWalk.verify(bolt, verify.NO_KEYS, trailer=False)
 
 
-def _surveys(work: Path, etcd_dir: Path, against: Path | None) -> dict[str, Any]:
+def _measure_surveys(work: Path, etcd_dir: Path, against: Path | None) -> dict[str, Any]:
     """Time a quick and a full survey of three members, and a survey of one member at different db sizes."""
-    data_dirs = [_restored(work / f"m{number}", MEMBER_MB, etcd_dir) for number in (1, 2, 3)]
-    quick, quick_memory = _child("survey", *data_dirs)
-    full, full_memory = _child("survey", "--verify", *data_dirs)
+    data_dirs = [_restore(work / f"m{number}", MEMBER_MB, etcd_dir) for number in (1, 2, 3)]
+    quick, quick_memory = _measure_command("survey", *data_dirs)
+    full, full_memory = _measure_command("survey", "--verify", *data_dirs)
     ratios = {"survey_3x1gb_ratios": _ratios(data_dirs, against)} if against else {}
     by_size = {}
-    for megabytes in FLAT_MB:
-        path = _restored(work / f"flat-{megabytes}", megabytes, etcd_dir)
-        by_size[megabytes] = min(_child("survey", path)[0] for _ in range(3))
-    small, large = (by_size[size] for size in FLAT_MB)
+    for megabytes in SCALING_MB:
+        path = _restore(work / f"flat-{megabytes}", megabytes, etcd_dir)
+        by_size[megabytes] = min(_measure_command("survey", path)[0] for _ in range(3))
+    small, large = (by_size[size] for size in SCALING_MB)
     return {
         "survey_3x1gb": {"seconds": quick, "peak_mb": quick_memory},
         "survey_3x1gb_verified": {"seconds": full, "peak_mb": full_memory},
@@ -116,13 +116,13 @@ def _ratios(dirs: Sequence[Path], against: Path) -> dict[str, float]:
         for _ in range(ROUNDS):
             for checkout, env in (("before", baseline_env), ("now", current_env)):
                 started = time.perf_counter()
-                subprocess.run(argv, check=True, capture_output=True, timeout=SECONDS, env=env)
+                subprocess.run(argv, check=True, capture_output=True, timeout=TIMEOUT_SECONDS, env=env)
                 durations[checkout].append(time.perf_counter() - started)
         ratios[name] = min(durations["now"]) / min(durations["before"])
     return ratios
 
 
-def _restored(directory: Path, megabytes: int, etcd_dir: Path) -> Path:
+def _restore(directory: Path, megabytes: int, etcd_dir: Path) -> Path:
     argv: list[str | Path] = [
         etcd_dir / "etcdutl",
         "snapshot",
@@ -131,14 +131,14 @@ def _restored(directory: Path, megabytes: int, etcd_dir: Path) -> Path:
         "--data-dir",
         directory,
     ]
-    subprocess.run(argv, check=True, capture_output=True, timeout=SECONDS)
+    subprocess.run(argv, check=True, capture_output=True, timeout=TIMEOUT_SECONDS)
     return directory
 
 
-def _tail(work: Path, etcd_dir: Path, against: Path | None) -> dict[str, Any]:
+def _measure_replay(work: Path, etcd_dir: Path, against: Path | None) -> dict[str, Any]:
     """Time merging and replaying many unapplied WAL entries in a cluster where every member is damaged."""
     root = work / "tail"
-    members = cluster.lay_out(root, 3, etcd_dir, "bench")
+    members = cluster.write_configs(root, 3, etcd_dir, "bench")
     for member in members:
         with member.config.open("a") as config:
             config.write(
@@ -149,34 +149,38 @@ def _tail(work: Path, etcd_dir: Path, against: Path | None) -> dict[str, Any]:
     try:
         running = cluster.start(members, etcd_dir)
         load.start()
-        load.wait_for(TAIL, SECONDS)
+        load.wait_for(UNAPPLIED_ENTRIES, TIMEOUT_SECONDS)
         cluster.kill_at_once(running)
     finally:
         load.stop()
-        cluster.end_all_below(root)
-    _break(members)
+        cluster.kill_processes_under(root)
+    _damage_members(members)
     dirs, snapshot = [member.data_dir for member in members], root / "out.db"
-    survey, survey_memory = _child("survey", "--verify", *dirs)
-    rebuild, rebuild_memory = _child("rebuild", *dirs, "-o", snapshot, "--etcd-dir", etcd_dir, output_file=snapshot)
+    survey, survey_memory = _measure_command("survey", "--verify", *dirs)
+    rebuild, rebuild_memory = _measure_command(
+        "rebuild", *dirs, "-o", snapshot, "--etcd-dir", etcd_dir, output_file=snapshot
+    )
     return {
-        "tail_entries": TAIL,
+        "tail_entries": UNAPPLIED_ENTRIES,
         "tail_survey": {"seconds": survey, "peak_mb": survey_memory},
         "tail_rebuild": {"seconds": rebuild, "peak_mb": rebuild_memory},
         **({"tail_survey_ratios": _ratios(dirs, against)} if against else {}),
     }
 
 
-def _break(members: Sequence[Member]) -> None:
+def _damage_members(members: Sequence[Member]) -> None:
     rng = Random(1)  # noqa: S311 - reproducible damage, not a secret
     newest_first = sorted(
-        members, key=lambda member: (wreck.look(member).last_term, wreck.look(member).last_index), reverse=True
+        members,
+        key=lambda member: (wreck.read_position(member).last_term, wreck.read_position(member).last_index),
+        reverse=True,
     )
     damage.root_zeroed(newest_first[0].data_dir, rng)
     for member in newest_first[1:]:
         damage.tail_flipped(member.data_dir, rng)
 
 
-def _best(
+def _best_time(
     function: Callable[[], object], *, rounds: int = ROUNDS, before: Callable[[], object] = lambda: None
 ) -> float:
     """Call ``function`` ``rounds`` times, and return the shortest duration in seconds."""
@@ -189,12 +193,12 @@ def _best(
     return min(durations)
 
 
-def _timed(db: Path, function: Callable[[], object]) -> dict[str, float]:
+def _time_warm_and_cold(db: Path, function: Callable[[], object]) -> dict[str, float]:
     """Time ``function`` with the db in the page cache (warm) and evicted from it (cold)."""
-    return {"warm": _best(function), "cold": _best(function, before=lambda: _drop(db))}
+    return {"warm": _best_time(function), "cold": _best_time(function, before=lambda: _evict(db))}
 
 
-def _drop(path: Path) -> None:
+def _evict(path: Path) -> None:
     """Evict a file from the page cache."""
     fd = os.open(path, os.O_RDONLY)
     try:
@@ -204,7 +208,7 @@ def _drop(path: Path) -> None:
         os.close(fd)
 
 
-def _child(*args: str | Path, output_file: Path | None = None) -> tuple[float, float]:
+def _measure_command(*args: str | Path, output_file: Path | None = None) -> tuple[float, float]:
     """Run a requorum command, and return its duration in seconds and the peak memory of its processes in MB.
 
     Memory is measured in a second run, because sampling adds about 10% to the time. ``output_file`` is deleted between
@@ -216,7 +220,7 @@ def _child(*args: str | Path, output_file: Path | None = None) -> tuple[float, f
     seconds = time.perf_counter() - started
     if output_file:
         output_file.unlink()
-    return seconds, _run(argv, MEMORY_EACH) / 1000
+    return seconds, _run(argv, SAMPLE_SECONDS) / 1000
 
 
 def _run(argv: Sequence[str], sample_seconds: float | None = None) -> int:

@@ -13,7 +13,7 @@ import yaml
 from requorum.inventory import find
 from requorum.inventory.inventory import SCHEMA
 
-FORMS = ("requorum.yaml", "ini", "yaml", "json", "toml", "directory", "host_vars")
+FORMATS = ("requorum.yaml", "ini", "yaml", "json", "toml", "directory", "host_vars")
 SHARED_VARIABLES = 150
 RACK_SIZE = 10
 
@@ -81,7 +81,7 @@ def measure(path: Path, rounds: int) -> tuple[float, float]:
 @click.option("--rounds", type=click.IntRange(1), default=3, show_default=True, help="Number of loads per inventory.")
 def command(hosts: tuple[int, ...], rounds: int) -> None:
     """Measure the CPU time and memory needed to load a large inventory in each format."""
-    for form in FORMS:
+    for form in FORMATS:
         for count in hosts:
             with tempfile.TemporaryDirectory() as scratch, contextlib.chdir(scratch):
                 seconds, megabytes = measure(write(Path(scratch, "prod"), form, count), rounds)

@@ -15,7 +15,7 @@ from requorum.hosts.rpc import bundle, codec
 
 KEYS = 2_000_000
 """The default number of keys. At about 4 kB each they fill 8 GB, the largest db that etcd's documentation recommends."""
-EACH = 0.1
+SAMPLE_SECONDS = 0.1
 """The interval between memory samples, in seconds."""
 
 
@@ -42,10 +42,10 @@ def _request(db: Path) -> bytes:
     call = {
         "id": 1,
         "call": "requorum.survey.readers.data_dir:read_snapshot",
-        "args": codec.encode((str(db), "host")),
-        "kwargs": codec.encode({"in_full": True}),
+        "args": codec.encode_arguments((str(db), "host")),
+        "kwargs": codec.encode_arguments({"in_full": True}),
     }
-    raw = bundle.made()
+    raw = bundle.archive_bytes()
     return b"%d\n%s%s\n" % (len(raw), raw, json.dumps(call).encode())
 
 
@@ -57,16 +57,16 @@ def _peaks(argv: Sequence[str], input_bytes: bytes) -> list[int]:
         source.seek(0)
         child = subprocess.Popen(argv, stdin=source, stdout=subprocess.PIPE, text=True)
         while child.poll() is None:
-            for pid in family_of(child.pid):
-                peaks[pid] = max(peaks.get(pid, 0), peak_of(pid))
-            time.sleep(EACH)
+            for pid in process_tree(child.pid):
+                peaks[pid] = max(peaks.get(pid, 0), peak_rss(pid))
+            time.sleep(SAMPLE_SECONDS)
     output, _ = child.communicate()
     if child.returncode or '"error"' in output:
         raise RuntimeError(f"{argv[0]} failed with exit code {child.returncode}: {output[-500:]}")
     return sorted((peak // 1000 for peak in peaks.values()), reverse=True)
 
 
-def family_of(pid: int) -> Iterator[int]:
+def process_tree(pid: int) -> Iterator[int]:
     """Yield the pids of a process and all its descendants."""
     yield pid
     try:
@@ -75,10 +75,10 @@ def family_of(pid: int) -> Iterator[int]:
     except OSError:
         return  # the process has exited
     for child in children:
-        yield from family_of(child)
+        yield from process_tree(child)
 
 
-def peak_of(pid: int) -> int:
+def peak_rss(pid: int) -> int:
     """Return the peak resident set size of a process in kB, or 0 if it has exited."""
     try:
         lines = Path(f"/proc/{pid}/status").read_text().splitlines()

@@ -18,7 +18,7 @@ from typing import Any
 
 from lab import apiserver, benchmemory, benchpower, nodeobjects
 from lab.apiserver import LEASES, NODES, ApiServer
-from lab.programs import LabError, path_of_operator, run
+from lab.programs import LabError, path_without_venv, run
 from requorum.evidence.model import SHUTDOWN, STARTUP
 from requorum.hosts.parallel import in_background, parallel_map
 
@@ -34,7 +34,7 @@ def measure(count: int, etcd_dir: Path) -> dict[str, Any]:
         tempfile.TemporaryDirectory(prefix="requorum-bench-") as directory,
         apiserver.running(Path(directory), etcd_dir) as server,
     ):
-        names = [nodeobjects.name_of(number) for number in range(count)]
+        names = [nodeobjects.node_name(number) for number in range(count)]
         parallel_map(lambda number: _register(server, number), range(count), limit=CLIENTS)
         node_bytes = len(json.dumps(server.request("GET", f"{NODES}/{names[0]}"), separators=(",", ":")))
         confirm = run(
@@ -66,13 +66,13 @@ class _Command:
         self._name = name
         self._confirm = confirm
         self.ended = threading.Event()
-        self.patching: list[float] = []
+        self.patch_times: list[float] = []
         """The times at which a ``kubectl patch`` was seen running."""
 
     def measure(self, background: Callable[[], None]) -> dict[str, float]:
         """Run the command while ``background`` runs in another thread, and return the measurements."""
         argv = [*_argv(self._server, self._name), "--yes", "--confirm", self._confirm]
-        log = self._server.folder / f"{self._name}.log"
+        log = self._server.directory / f"{self._name}.log"
         started = time.monotonic()
         with (
             log.open("w") as output,
@@ -92,8 +92,8 @@ class _Command:
         step = "cordon" if self._name == "shutdown" else "uncordon"
         return {
             "total_seconds": round(total, 1),
-            f"{step}_step_seconds": round(benchpower.phases_of(self._journals()[0])[step], 1),
-            "patch_seconds": round(max(self.patching, default=0) - min(self.patching, default=0), 1),
+            f"{step}_step_seconds": round(benchpower.phase_durations(self._journals()[0])[step], 1),
+            "patch_seconds": round(max(self.patch_times, default=0) - min(self.patch_times, default=0), 1),
             **peaks,
             "output_bytes": log.stat().st_size,
         }
@@ -101,20 +101,20 @@ class _Command:
     def _watch(self, child: "subprocess.Popen[bytes]") -> dict[str, int]:
         requorum_peak = kubectl_peak = 0
         while child.poll() is None:
-            requorum_peak = max(requorum_peak, benchmemory.peak_of(child.pid))
-            for pid in benchmemory.family_of(child.pid):
+            requorum_peak = max(requorum_peak, benchmemory.peak_rss(child.pid))
+            for pid in benchmemory.process_tree(child.pid):
                 with suppress(OSError):
                     argv = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
                     if argv[0] == "kubectl":
-                        kubectl_peak = max(kubectl_peak, benchmemory.peak_of(pid))
+                        kubectl_peak = max(kubectl_peak, benchmemory.peak_rss(pid))
                         if "patch" in argv:
-                            self.patching.append(time.monotonic())
+                            self.patch_times.append(time.monotonic())
             time.sleep(POLL_SECONDS)
         return {"requorum_peak_mb": requorum_peak // 1000, "kubectl_peak_mb": kubectl_peak // 1000}
 
     def _journals(self) -> list[Path]:
         suffix = SHUTDOWN if self._name == "shutdown" else STARTUP
-        return [*self._server.folder.glob(f"state/runs/*{suffix}/journal.jsonl")]
+        return [*self._server.directory.glob(f"state/runs/*{suffix}/journal.jsonl")]
 
     def result_of(self, step: str) -> Any:
         """Return a step's result from the journal, or None until the step is done."""
@@ -138,15 +138,15 @@ def _argv(server: ApiServer, command: str) -> list[str]:
 def _env(server: ApiServer) -> dict[str, str]:
     return {
         **os.environ,
-        "PATH": f"{server.binaries}:{path_of_operator()}",
-        "KUBECACHEDIR": str(server.folder / "cache"),
-        "REQUORUM_STATE_DIR": str(server.folder / "state"),
+        "PATH": f"{server.binaries}:{path_without_venv()}",
+        "KUBECACHEDIR": str(server.directory / "cache"),
+        "REQUORUM_STATE_DIR": str(server.directory / "state"),
     }
 
 
 def _register(server: ApiServer, number: int) -> None:
     server.request("POST", NODES, nodeobjects.node(number))
-    server.request("POST", LEASES, nodeobjects.lease(nodeobjects.name_of(number)))
+    server.request("POST", LEASES, nodeobjects.lease(nodeobjects.node_name(number)))
 
 
 def _stop_server(server: ApiServer, shutdown: _Command) -> None:
@@ -156,7 +156,7 @@ def _stop_server(server: ApiServer, shutdown: _Command) -> None:
 
 def _start_server(server: ApiServer, startup: _Command, names: list[str]) -> None:
     def renew(name: str) -> None:
-        if not startup.patching:
+        if not startup.patch_times:
             server.request("PATCH", f"{LEASES}/{name}", nodeobjects.lease(name))
 
     if startup.wait_for("prove-return"):

@@ -10,15 +10,15 @@ from datetime import datetime
 from pathlib import Path
 
 from lab.lab import Lab
-from lab.programs import LabError, path_of_operator
+from lab.programs import LabError, path_without_venv
 
 Seconds = dict[str, float]
-CTL = "set -a; . /etc/etcd.env; etcdctl"
+ETCDCTL = "set -a; . /etc/etcd.env; etcdctl"
 SNAPSHOT = "/var/lib/by-hand.db"
 DB = "/var/lib/etcd/member/snap/db"
 
 
-def by_hand(lab: Lab) -> dict[str, Seconds]:
+def time_manual(lab: Lab) -> dict[str, Seconds]:
     """Time a manual shutdown and startup, one host at a time, over persistent ssh connections.
 
     The WALs are not checked, because no standard tool reads them.
@@ -34,16 +34,18 @@ def by_hand(lab: Lab) -> dict[str, Seconds]:
         return [f"on {name} '{command}'" for name in (*followers, leader)]
 
     shutdown = {
-        "checks": each(f"{CTL} endpoint health && etcdctl endpoint hashkv && etcdctl alarm list && df /var/lib/etcd"),
+        "checks": each(
+            f"{ETCDCTL} endpoint health && etcdctl endpoint hashkv && etcdctl alarm list && df /var/lib/etcd"
+        ),
         "back up": [
-            f"on {leader} '{CTL} snapshot save {SNAPSHOT} && etcdutl snapshot status {SNAPSHOT}'",
+            f"on {leader} '{ETCDCTL} snapshot save {SNAPSHOT} && etcdutl snapshot status {SNAPSHOT}'",
             *(f"on {leader} cat {SNAPSHOT} | on {name} 'cat >{SNAPSHOT}'" for name in followers),
             *each(f"sync {SNAPSHOT}; sha256sum {SNAPSHOT}"),
         ],
         "stop controllers": each("systemctl stop kube-controller-manager kube-scheduler"),
         "stop apiservers": each("systemctl stop kube-apiserver"),
         "stop kubelets": each("systemctl stop kubelet"),
-        "settle": each(f"{CTL} endpoint status && etcdctl endpoint hashkv"),
+        "settle": each(f"{ETCDCTL} endpoint status && etcdctl endpoint hashkv"),
         "stop etcd": [*each("systemctl stop etcd")[:-1], "sleep 0.5", f"on {leader} systemctl stop etcd"],
         "certify": each(f"etcdutl snapshot status {DB}"),
     }
@@ -51,16 +53,16 @@ def by_hand(lab: Lab) -> dict[str, Seconds]:
         "checks": each(f"date; etcdutl snapshot status {DB}"),
         # Members that start simultaneously stall for 30 s.
         "switch on": ["; sleep 0.7; ".join(each("systemctl start --no-block etcd"))],
-        "prove return": each(f"systemctl start etcd; {CTL} endpoint health && etcdctl endpoint hashkv"),
+        "prove return": each(f"systemctl start etcd; {ETCDCTL} endpoint health && etcdctl endpoint hashkv"),
         "start services": each("systemctl start kube-apiserver kube-controller-manager kube-scheduler kubelet"),
     }
-    measured = {"shutdown": _typed(lab, shutdown), "startup": _typed(lab, startup)}
+    measured = {"shutdown": _time_phases(lab, shutdown), "startup": _time_phases(lab, startup)}
     for name in names:  # otherwise requorum would find this snapshot next to the data dir and read it too
         lab.ssh(name, f"rm {SNAPSHOT}")
     return measured
 
 
-def _typed(lab: Lab, phases: Mapping[str, Sequence[str]]) -> Seconds:
+def _time_phases(lab: Lab, phases: Mapping[str, Sequence[str]]) -> Seconds:
     seconds = {}
     with tempfile.TemporaryDirectory() as directory:
         ssh = f'on() {{ ssh -F {lab.ssh_config} -o ControlMaster=auto -o ControlPersist=30 -S {directory}/%h "$@"; }}'
@@ -73,7 +75,7 @@ def _typed(lab: Lab, phases: Mapping[str, Sequence[str]]) -> Seconds:
     return {**seconds, "total": sum(seconds.values())}
 
 
-def by_requorum(lab: Lab) -> dict[str, Seconds]:
+def time_requorum(lab: Lab) -> dict[str, Seconds]:
     """Time requorum's shutdown and startup, taking the phase durations from the journal.
 
     ``checks`` is all the time outside the journaled steps, including process startup.
@@ -82,7 +84,7 @@ def by_requorum(lab: Lab) -> dict[str, Seconds]:
 
         def requorum(*args: str) -> str:
             argv = [sys.executable, "-m", "requorum", *args, "-i", str(lab.inventory / "hosts.yaml"), "-o", "name"]
-            env = {**os.environ, "REQUORUM_STATE_DIR": state, "PATH": path_of_operator()}
+            env = {**os.environ, "REQUORUM_STATE_DIR": state, "PATH": path_without_venv()}
             result = lab.operator(argv, env=env, capture_output=True, text=True)
             if result.returncode:
                 raise LabError(f"`requorum {args[0]}` exited with code {result.returncode}: {result.stderr[-500:]}")
@@ -92,12 +94,12 @@ def by_requorum(lab: Lab) -> dict[str, Seconds]:
         for command in ("shutdown", "startup"):
             started = time.monotonic()
             run = requorum(command, "--yes", "--confirm", cluster)
-            total, phases = time.monotonic() - started, phases_of(Path(state, "runs", run, "journal.jsonl"))
+            total, phases = time.monotonic() - started, phase_durations(Path(state, "runs", run, "journal.jsonl"))
             measured[command] = {"checks": total - sum(phases.values()), **phases, "total": total}
         return measured
 
 
-def phases_of(journal: Path) -> Seconds:
+def phase_durations(journal: Path) -> Seconds:
     """Return the duration of each kind of step in a journal."""
     times: dict[str, list[float]] = {}
     for line in map(json.loads, journal.read_text().splitlines()):

@@ -16,31 +16,31 @@ from lab.kubespray import CERTIFICATES, MAIN
 from lab.lab import Lab
 
 SERVICES = ("kubelet", "kube-scheduler", "kube-controller-manager", "kube-apiserver")
-STOPPED = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "etcd")
+UNITS_TO_STOP = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "etcd")
 DATA, ASIDE = "/var/lib/etcd", "/var/lib/etcd.bak"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ways:
+class Commands:
     """The shell commands for one type of deployment. ``bin_prefix`` is prepended to the names of etcd binaries."""
 
     stop: str
-    tools: str
+    bin_prefix: str
     tls: str
     start: str
     services: str
 
 
-UNITS = Ways(
-    stop=f"systemctl stop {' '.join(STOPPED)}",
-    tools="",
+SYSTEMD_COMMANDS = Commands(
+    stop=f"systemctl stop {' '.join(UNITS_TO_STOP)}",
+    bin_prefix="",
     tls=f"--cacert={CERTIFICATES}/ca.pem --cert={CERTIFICATES}/admin-node1.pem --key={CERTIFICATES}/admin-node1-key.pem",
     start="systemctl start --no-block etcd",
     services=f"systemctl start {' '.join(SERVICES)}",
 )
 
 
-def pods(lab: Lab) -> Ways:
+def static_pod_commands(lab: Lab) -> Commands:
     """Return the shell commands for a static pod deployment.
 
     They stop kubelet and then the containers. Starting kubelet brings all pods back. The etcd binaries exist only in
@@ -51,20 +51,20 @@ def pods(lab: Lab) -> Ways:
     names = "etcd kube-apiserver kube-controller-manager kube-scheduler"
     ids = 'ctr -n k8s.io containers list -q "labels.\\"io.kubernetes.container.name\\"==$name"'
     wait_for_exit = f"for name in {names}; do while pgrep -x -- $(echo $name | cut -c1-15) >/dev/null; do :; done; done"
-    return Ways(
+    return Commands(
         stop=(
             f"systemctl stop kubelet; for name in {names}; do for id in $({ids}); do "
             f"ctr -n k8s.io tasks kill -s SIGTERM $id 2>/dev/null; done; done; {wait_for_exit}; mkdir -p {mount_point}; "
             f"mountpoint -q {mount_point} || ctr -n k8s.io images mount --snapshotter=native {image} {mount_point} >/dev/null"
         ),
-        tools=f"{mount_point}/usr/local/bin/",
+        bin_prefix=f"{mount_point}/usr/local/bin/",
         tls=f"--cacert={kubeadm.PKI}/ca.crt --cert={client}.crt --key={client}.key",
         start="systemctl start kubelet",
         services="true",
     )
 
 
-def apart(megabytes: int) -> float:
+def start_interval(megabytes: int) -> float:
     """Return the seconds between member starts, so that each member hashes its db before the next requests the hash."""
     return max(0.7, megabytes / 400)
 
@@ -74,7 +74,7 @@ def script(lab: Lab, megabytes: int, *, parallel: bool, scratch: str) -> str:
     names = [host.name for host in lab.hosts]
     config = shlex.quote(str(lab.ssh_config))
     ssh, scp = f"ssh -F {config} -o BatchMode=yes", f"scp -q -F {config} -o BatchMode=yes"
-    deployment = pods(lab) if lab.options.kubeadm else UNITS
+    deployment = static_pod_commands(lab) if lab.options.kubeadm else SYSTEMD_COMMANDS
     member_names = {host.name: host.name if lab.options.kubeadm else host.etcd_name for host in lab.hosts}
     members = ",".join(f"{member_names[host.name]}=https://{host.address}:{MAIN.peer_port}" for host in lab.hosts)
     endpoints = ",".join(f"https://{host.address}:{MAIN.client_port}" for host in lab.hosts)
@@ -91,7 +91,9 @@ def script(lab: Lab, megabytes: int, *, parallel: bool, scratch: str) -> str:
 
     everywhere("stop", [deployment.stop] * len(names))
     if not parallel:
-        everywhere("survey", [f"{deployment.tools}etcdutl snapshot status {DATA}/member/snap/db -w table"] * len(names))
+        everywhere(
+            "survey", [f"{deployment.bin_prefix}etcdutl snapshot status {DATA}/member/snap/db -w table"] * len(names)
+        )
     everywhere("set aside", [f"mkdir -p {ASIDE} && mv {DATA}/* {ASIDE}/"] * len(names))
     source = f"{ASIDE}/member/snap/db"
     lines.append("phase ship")
@@ -108,14 +110,14 @@ def script(lab: Lab, megabytes: int, *, parallel: bool, scratch: str) -> str:
     everywhere(
         "restore",
         [
-            f"{deployment.tools}etcdutl snapshot restore {source if host.name == first else f'{ASIDE}/chosen.db'} "
+            f"{deployment.bin_prefix}etcdutl snapshot restore {source if host.name == first else f'{ASIDE}/chosen.db'} "
             f"--data-dir {DATA} --name {member_names[host.name]} --initial-cluster {members} "
             f"--initial-advertise-peer-urls https://{host.address}:{MAIN.peer_port} --skip-hash-check=true"
             for host in lab.hosts
         ],
     )
-    everywhere("start", [deployment.start] * len(names), apart(megabytes))
-    health = f"{deployment.tools}etcdctl --endpoints={endpoints} {deployment.tls} endpoint health"
+    everywhere("start", [deployment.start] * len(names), start_interval(megabytes))
+    health = f"{deployment.bin_prefix}etcdctl --endpoints={endpoints} {deployment.tls} endpoint health"
     lines.append(f"until {ssh} {first} {shlex.quote(health)}; do :; done")
     everywhere("services", [deployment.services] * len(names))
     lines.append("phase end")

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from lab.programs import LabError, run
-from lab.rootfs import BUILD_SECONDS, kept, workplace
+from lab.rootfs import BUILD_SECONDS, build_directory, cached_build
 
 
 def install(prefix: Path, packages: Iterable[str], *options: str) -> None:
@@ -28,8 +28,8 @@ def environment(name: str, package: str) -> Path:
     """Return the directory of a cached conda environment that contains ``package``, downloading it if needed."""
 
     def download(directory: Path) -> None:
-        with workplace(directory) as work:
+        with build_directory(directory) as work:
             install(work / "prefix", [package], "--relocate-prefix", str(directory))
             (work / "prefix").rename(directory)
 
-    return kept(name, (package,), download)
+    return cached_build(name, (package,), download)

@@ -4,19 +4,19 @@ import sys
 from pathlib import Path
 
 from lab import golang
-from lab.rootfs import kept, workplace
+from lab.rootfs import build_directory, cached_build
 
 MODULE = "github.com/containerd/containerd/v2"
 VERSION = "v2.4.2"
-PROGRAMS = ("containerd", "containerd-shim-runc-v2", "ctr")
+BINARIES = ("containerd", "containerd-shim-runc-v2", "ctr")
 
 
-def built() -> Path:
+def binaries() -> Path:
     """Return the directory of the containerd binaries, building them if needed. Safe to call concurrently."""
-    return kept("containerd", (VERSION, *PROGRAMS), _build)
+    return cached_build("containerd", (VERSION, *BINARIES), _build)
 
 
 def _build(directory: Path) -> None:
     print(f"building containerd {VERSION} and caching it in {directory}", file=sys.stderr)
-    with workplace(directory) as work:
-        golang.build(work, [f"{MODULE}/cmd/{name}" for name in PROGRAMS], VERSION).rename(directory)
+    with build_directory(directory) as work:
+        golang.build(work, [f"{MODULE}/cmd/{name}" for name in BINARIES], VERSION).rename(directory)

@@ -7,33 +7,33 @@ import json
 import shutil
 from pathlib import Path
 
-from lab.kubespray import CERTIFICATES, MAIN, Place
+from lab.kubespray import CERTIFICATES, MAIN, HostIdentity
 
 ARCHIVE = "/var/lib/lab-images/etcd.tar"
 SCRIPT = "/usr/local/bin/etcd"
 
 
-def image_of(version: str) -> str:
+def image_name(version: str) -> str:
     """Return the name of the container image for an etcd version."""
     return f"quay.io/coreos/etcd:v{version}"
 
 
-def script(engine: str, place: Place, image: str) -> str:
+def script(engine: str, identity: HostIdentity, image: str) -> str:
     """Return the wrapper script that replaces the etcd binary on the host and starts the container."""
     return (
         f"#!/bin/bash\n/usr/bin/{engine} run \\\n  --restart=on-failure:5 \\\n  --env-file=/etc/{MAIN.unit}.env \\\n"
         f"  --net=host \\\n  -v {CERTIFICATES}:{CERTIFICATES}:ro \\\n  -v {MAIN.data_dir}:{MAIN.data_dir}:rw \\\n"
-        f'  --memory=512M \\\n  --name={place.etcd_name} \\\n  {image} \\\n  /usr/local/bin/etcd \\\n  "$@"\n'
+        f'  --memory=512M \\\n  --name={identity.etcd_name} \\\n  {image} \\\n  /usr/local/bin/etcd \\\n  "$@"\n'
     )
 
 
-def unit(engine: str, place: Place) -> str:
+def unit(engine: str, identity: HostIdentity) -> str:
     """Return the systemd unit that runs a member's container."""
     program = f"/usr/bin/{engine}"
     return (
         "[Unit]\nDescription=etcd docker wrapper\nAfter=docker.service lab-images.service\n\n"
         f"[Service]\nUser=root\nEnvironmentFile=-/etc/{MAIN.unit}.env\nExecStart={SCRIPT}\n"
-        f"ExecStartPre=-{program} rm -f {place.etcd_name}\nExecStop={program} stop {place.etcd_name}\n"
+        f"ExecStartPre=-{program} rm -f {identity.etcd_name}\nExecStop={program} stop {identity.etcd_name}\n"
         "Restart=always\nRestartSec=15s\nTimeoutStartSec=30s\n\n[Install]\nWantedBy=multi-user.target\n"
     )
 
@@ -65,7 +65,7 @@ def images_unit(engine: str) -> str:
     )
 
 
-def forget(root: Path) -> None:
+def remove_docker_containers(root: Path) -> None:
     """Delete the Docker containers from the disk of a powered-off host.
 
     At boot, dockerd restarts the containers that were running even if their unit is disabled (observed with 20.10).

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from lab import golang, walreaders
 from lab.programs import LabError, run
-from lab.rootfs import kept, workplace
+from lab.rootfs import build_directory, cached_build
 from requorum.errors import RequorumError
 from requorum.rehearsal import local_etcd
 
@@ -29,18 +29,18 @@ DEBIAN = {"3.4.23": "bookworm", STABLE: "trixie", NEWEST: "forky"}
 """The Debian release to download each version from. If the release no longer ships it, it is built from source."""
 VERSIONS = ("3.4.23", WHEEL, STABLE, "3.5.19", "3.5.21", NEWEST, "3.6.16", "3.7.3")
 """All tested etcd versions. Those that cannot be downloaded are built from etcd's Go modules."""
-IN_CI = ("3.4.23", WHEEL, STABLE, "3.5.19", "3.6.16", "3.7.3")
+CI_VERSIONS = ("3.4.23", WHEEL, STABLE, "3.5.19", "3.6.16", "3.7.3")
 """The versions that the integration tests use."""
-RESTORES_FOR = {"3.4.23": STABLE}
+ETCDUTL_FROM = {"3.4.23": STABLE}
 """The version to take etcdutl from, for versions that lack it. etcd 3.4's own etcdctl restores incorrectly."""
 
 
-def folder_of(version: str) -> Path:
+def directory_for(version: str) -> Path:
     """Return the directory of an etcd version, downloading or building it if needed. Safe to call concurrently."""
     if version not in VERSIONS:
         raise LabError(f"etcd {version} is not a tested version", f"use one of {', '.join(VERSIONS)}")
-    return kept(
-        f"etcd-{version}", (version, RESTORES_FOR.get(version, "")), lambda directory: _make(version, directory)
+    return cached_build(
+        f"etcd-{version}", (version, ETCDUTL_FROM.get(version, "")), lambda directory: _fetch(version, directory)
     )
 
 
@@ -56,18 +56,20 @@ def for_tests(version: str = "") -> Path:
     if override:
         return Path(override).absolute()
     return (
-        folder_of(version) if version else local_etcd.find(download=True, say=lambda text: print(text, file=sys.stderr))
+        directory_for(version)
+        if version
+        else local_etcd.find(download=True, notify=lambda text: print(text, file=sys.stderr))
     )
 
 
-def _make(version: str, directory: Path) -> None:
+def _fetch(version: str, directory: Path) -> None:
     print(f"fetching etcd {version}", file=sys.stderr)
-    with workplace(directory) as work:
+    with build_directory(directory) as work:
         output_dir = work / "made"
         output_dir.mkdir()
-        path = _downloaded(version, work) or _built(version, work)
+        path = _download(version, work) or _build(version, work)
         for name in local_etcd.BINARIES:
-            source = folder_of(RESTORES_FOR[version]) if name == "etcdutl" and version in RESTORES_FOR else path
+            source = directory_for(ETCDUTL_FROM[version]) if name == "etcdutl" and version in ETCDUTL_FROM else path
             shutil.copy(source / name, output_dir / name)
             (output_dir / name).chmod(0o755)
         if (actual := version_in(output_dir)) != version:
@@ -77,7 +79,7 @@ def _make(version: str, directory: Path) -> None:
         output_dir.rename(directory)
 
 
-def _downloaded(version: str, work: Path) -> Path | None:
+def _download(version: str, work: Path) -> Path | None:
     """Download a version, or return None if it has to be built."""
     if version == WHEEL:
         return local_etcd.from_wheel(work)
@@ -92,12 +94,12 @@ def _downloaded(version: str, work: Path) -> Path | None:
     return path if actual == version else None
 
 
-def version_in(folder: Path) -> str:
+def version_in(directory: Path) -> str:
     """Return the version of the etcd in a directory."""
-    return run([folder / "etcd", "--version"]).stdout.splitlines()[0].rpartition(" ")[2]
+    return run([directory / "etcd", "--version"]).stdout.splitlines()[0].rpartition(" ")[2]
 
 
-def _built(version: str, work: Path) -> Path:
+def _build(version: str, work: Path) -> Path:
     print(f"building etcd {version} from its Go modules (about two minutes)", file=sys.stderr)
     packages = [f"go.etcd.io/etcd/{name}/v3" for name in ("server", "etcdctl", "etcdutl")]
     bin_dir = golang.build(work, packages, f"v{version}")
@@ -105,13 +107,13 @@ def _built(version: str, work: Path) -> Path:
     return bin_dir
 
 
-def main(words: list[str]) -> int:
+def main(versions: list[str]) -> int:
     """Print the directory of each requested etcd version, and return the exit code."""
     try:
-        for version in words or VERSIONS:
-            print(folder_of(version), flush=True)
-        for minor in () if words else walreaders.MODULES:
-            walreaders.program_of(minor)
+        for version in versions or VERSIONS:
+            print(directory_for(version), flush=True)
+        for minor in () if versions else walreaders.MODULES:
+            walreaders.binary_for(minor)
     except (LabError, RequorumError, subprocess.SubprocessError) as err:
         print(
             f"error: {err}",

@@ -25,7 +25,7 @@ def snapshot(megabytes: int, etcd_dir: Path) -> Path:
     cached.parent.mkdir(parents=True, exist_ok=True)
     work = Path(tempfile.mkdtemp(prefix="requorum-fill-"))
     try:
-        (member,) = cluster.lay_out(work, 1, etcd_dir, "fill")
+        (member,) = cluster.write_configs(work, 1, etcd_dir, "fill")
         with member.config.open("a") as config:
             config.write("unsafe-no-fsync: true\nquota-backend-bytes: 8589934592\n")
         running = cluster.start([member], etcd_dir)
@@ -40,7 +40,7 @@ def snapshot(megabytes: int, etcd_dir: Path) -> Path:
             partial.rename(cached)
         finally:
             cluster.kill_at_once(running)
-            cluster.end_all_below(work)
+            cluster.kill_processes_under(work)
     finally:
         shutil.rmtree(work, ignore_errors=True)
     return cached
@@ -68,7 +68,7 @@ def _fill(gateway: Gateway, size: int) -> None:
     gateway.close()
 
 
-def restore_on(root: Path, etcdutl: Path, snapshot_file: Path, words: list[str]) -> None:
+def restore_on(root: Path, etcdutl: Path, snapshot_file: Path, args: list[str]) -> None:
     """Restore a snapshot over the data dir of the host whose file system is mounted at ``root``."""
     data_dir = root / "var/lib/etcd"
     for child in data_dir.iterdir():
@@ -77,7 +77,7 @@ def restore_on(root: Path, etcdutl: Path, snapshot_file: Path, words: list[str])
     fresh = root / "var/lib/etcd.fill"
     shutil.rmtree(fresh, ignore_errors=True)
     result = subprocess.run(
-        [etcdutl, "snapshot", "restore", snapshot_file, "--data-dir", fresh, *words],
+        [etcdutl, "snapshot", "restore", snapshot_file, "--data-dir", fresh, *args],
         capture_output=True,
         text=True,
         timeout=300,

@@ -10,13 +10,13 @@ from lab.programs import LabError, run
 from lab.rootfs import BUILD_SECONDS
 from requorum.rehearsal import debian
 
-NEEDS = (1, 24)
+MIN_VERSION = (1, 24)
 COMPILER, COMPILER_RELEASE = ("golang-1.24-go", "golang-1.24-src"), "trixie"
 
 
 def environment(work: Path) -> tuple[Path, dict[str, str]]:
     """Return the go binary and the environment for building under ``work``. ``GOBIN`` is ``work/programs``."""
-    go = _go(work)
+    go = _find_go(work)
     prefixes = ("GOPROXY", "GOSUMDB", "GONOSUMDB")
     inherited = {
         name: value
@@ -52,7 +52,7 @@ def build(work: Path, packages: Sequence[str], version: str) -> Path:
     return bin_dir
 
 
-def _go(work: Path) -> Path:
+def _find_go(work: Path) -> Path:
     """Return the installed go binary if it is recent enough. Otherwise, unpack Debian's into ``work`` and return that."""
     for path in (shutil.which("go"), "/usr/local/go/bin/go"):
         if path and os.access(path, os.X_OK) and _is_new_enough(Path(path)):
@@ -67,4 +67,4 @@ def _is_new_enough(go: Path) -> bool:
     except LabError:
         return False
     match = re.search(r"go(\d+)\.(\d+)", version)
-    return match is not None and (int(match[1]), int(match[2])) >= NEEDS
+    return match is not None and (int(match[1]), int(match[2])) >= MIN_VERSION

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lab import options
-from lab.kubespray import Place
+from lab.kubespray import HostIdentity
 from lab.machine import Machine
 from lab.options import CONTROL, JUMP, Options
 
@@ -16,23 +16,23 @@ SHARED, IMAGES, ROOTFS = "shared", "images", "rootfs"
 class Host:
     """A lab host. Its disk is readable and writable at ``root``, even when the host is powered off."""
 
-    place: Place
+    identity: HostIdentity
     machine: Machine
 
     @property
     def name(self) -> str:
         """The host's name."""
-        return self.place.name
+        return self.identity.name
 
     @property
     def etcd_name(self) -> str:
         """The etcd member name, or an empty string if the host does not run etcd."""
-        return self.place.etcd_name
+        return self.identity.etcd_name
 
     @property
     def address(self) -> str:
         """The host's IP address in the lab's network."""
-        return self.place.address
+        return self.identity.address
 
     @property
     def root(self) -> Path:
@@ -45,27 +45,28 @@ class Host:
         return self.machine.pid
 
 
-def hosts_of(lab: str, folder: Path, wanted: Options) -> list[Host]:
+def list_hosts(lab: str, directory: Path, lab_options: Options) -> list[Host]:
     """Return a lab's etcd hosts, followed by its jump host and control-plane host if it has them."""
-    subnet = options.subnet_of(lab)
+    subnet = options.subnet_prefix(lab)
     identities = [
-        Place(name=f"node{n}", etcd_name=f"etcd{n}", address=f"{subnet}.{10 + n}") for n in range(1, wanted.hosts + 1)
+        HostIdentity(name=f"node{n}", etcd_name=f"etcd{n}", address=f"{subnet}.{10 + n}")
+        for n in range(1, lab_options.hosts + 1)
     ]
-    if wanted.jump:
-        identities.append(Place(name=JUMP, etcd_name="", address=f"{subnet}.5"))
-    if wanted.control_host:
-        identities.append(Place(name=CONTROL, etcd_name="", address=f"{subnet}.31"))
-    layers = (SHARED, IMAGES, ROOTFS) if wanted.has_kubelet else (SHARED, ROOTFS)
+    if lab_options.jump:
+        identities.append(HostIdentity(name=JUMP, etcd_name="", address=f"{subnet}.5"))
+    if lab_options.control_host:
+        identities.append(HostIdentity(name=CONTROL, etcd_name="", address=f"{subnet}.31"))
+    layers = (SHARED, IMAGES, ROOTFS) if lab_options.has_kubelet else (SHARED, ROOTFS)
     return [
         Host(
-            place=identity,
+            identity=identity,
             machine=Machine(
                 lab=lab,
                 name=identity.name,
-                machine=options.machine_of(lab, identity.name),
-                folder=folder / identity.name,
-                lower=tuple(folder / layer for layer in layers),
-                data_mount=wanted.data_mount and bool(identity.etcd_name),
+                machine=options.machine_name(lab, identity.name),
+                directory=directory / identity.name,
+                lower=tuple(directory / layer for layer in layers),
+                data_mount=lab_options.data_mount and bool(identity.etcd_name),
             ),
         )
         for identity in identities

@@ -14,10 +14,10 @@ _LIBRARY = re.compile(r"(?:=> )?(/\S+) \(0x")
 _LOADER = Path("/lib64/ld-linux-x86-64.so.2")
 
 
-def write(path: Path, name: str, programs: Mapping[str, Path], command: Sequence[str]) -> None:
+def write(path: Path, name: str, binaries: Mapping[str, Path], command: Sequence[str]) -> None:
     """Write an image archive for ``ctr images import``. ``binaries`` maps paths in the image to local files."""
-    files = dict(programs)
-    for binary in programs.values():
+    files = dict(binaries)
+    for binary in binaries.values():
         files.update({str(entry): entry for entry in _libraries(binary)})
     layer = io.BytesIO()
     with tarfile.open(fileobj=layer, mode="w") as tar:

@@ -13,7 +13,7 @@ lab's CA. The following non-default settings let kubelet and containerd run unde
 import json
 from collections.abc import Sequence
 
-from lab.kubespray import CERTIFICATES, EVENTS, MAIN, Place
+from lab.kubespray import CERTIFICATES, EVENTS, MAIN, HostIdentity
 from lab.options import Options
 
 API_SERVER = "kube-apiserver"
@@ -36,7 +36,7 @@ CERTIFICATE_KEY = "5e" * 32
 POD_SUBNET = "10.244.0.0/16"
 INIT = f"kubeadm init --config {CONFIG} --upload-certs --skip-phases=addon"
 JOIN = f"kubeadm join --config {CONFIG}"
-IN_A_CONTAINER = {
+KUBELET_OVERRIDES = {
     "cgroupsPerQOS": False,
     "enforceNodeAllocatable": ["none"],  # kubeadm omits an empty list, and kubelet rejects the default
     "failCgroupV1": False,
@@ -46,23 +46,23 @@ IN_A_CONTAINER = {
 """The settings that kubelet needs to run inside a container."""
 
 
-def configuration(place: Place, places: Sequence[Place], options: Options, etcd: object) -> str:
+def configuration(identity: HostIdentity, identities: Sequence[HostIdentity], options: Options, etcd: object) -> str:
     """Return the kubeadm configuration for a control-plane host.
 
     The first host in ``identities`` initializes the cluster, and the others join it. ``etcd`` is the result of
     :func:`stacked_etcd` or :func:`external_etcd`.
     """
-    first = places[0]
+    first = identities[0]
     node = {
-        "name": place.name,
+        "name": identity.name,
         "criSocket": f"unix://{SOCKET}",
         "imagePullPolicy": "IfNotPresent",
         "taints": [],
         "ignorePreflightErrors": ["SystemVerification"],  # kubeadm 1.35 and later reject cgroup v1
-        "kubeletExtraArgs": [{"name": "node-ip", "value": place.address}],
+        "kubeletExtraArgs": [{"name": "node-ip", "value": identity.address}],
     }
-    endpoint = {"advertiseAddress": place.address, "bindPort": API_PORT}
-    if place != first:
+    endpoint = {"advertiseAddress": identity.address, "bindPort": API_PORT}
+    if identity != first:
         return _documents(
             {
                 "apiVersion": API,
@@ -94,14 +94,14 @@ def configuration(place: Place, places: Sequence[Place], options: Options, etcd:
             "controlPlaneEndpoint": f"{first.address}:{API_PORT}",
             "networking": {"podSubnet": POD_SUBNET},
             "etcd": etcd,
-            "apiServer": {"extraArgs": [_events_apart(places)] if options.kubespray else []},
+            "apiServer": {"extraArgs": [_events_override(identities)] if options.kubespray else []},
         },
         {
             "apiVersion": "kubelet.config.k8s.io/v1beta1",
             "kind": "KubeletConfiguration",
             "cgroupDriver": "cgroupfs",
             "failSwapOn": False,
-            **IN_A_CONTAINER,
+            **KUBELET_OVERRIDES,
         },
     )
 
@@ -118,18 +118,21 @@ def stacked_etcd(options: Options, version: str) -> object:
     }
 
 
-def external_etcd(places: Sequence[Place], options: Options) -> object:
+def external_etcd(identities: Sequence[HostIdentity], options: Options) -> object:
     """Return kubeadm's ``etcd`` section for an external etcd cluster."""
     files = {"caFile": f"{PKI}/ca.crt", "certFile": f"{CLIENT}.crt", "keyFile": f"{CLIENT}.key"}
     if options.kubespray:
-        client = f"{CERTIFICATES}/node-{places[0].name}"
+        client = f"{CERTIFICATES}/node-{identities[0].name}"
         files = {"caFile": f"{CERTIFICATES}/ca.pem", "certFile": f"{client}.pem", "keyFile": f"{client}-key.pem"}
     return {
-        "external": {"endpoints": [f"https://{identity.address}:{MAIN.client_port}" for identity in places], **files}
+        "external": {
+            "endpoints": [f"https://{identity.address}:{MAIN.client_port}" for identity in identities],
+            **files,
+        }
     }
 
 
-def _events_apart(identities: Sequence[Place]) -> object:
+def _events_override(identities: Sequence[HostIdentity]) -> object:
     servers = ";".join(f"https://{identity.address}:{EVENTS.client_port}" for identity in identities)
     return {"name": "etcd-servers-overrides", "value": f"/events#{servers}"}
 
@@ -161,7 +164,7 @@ def kubelet_files() -> dict[str, str]:
     }
 
 
-def network(number: int) -> str:
+def cni_config(number: int) -> str:
     """Return the CNI configuration that gives a host its own bridge and pod subnet."""
     ranges = [[{"subnet": f"10.244.{number}.0/24"}]]
     bridge = {"type": "bridge", "bridge": "cni0", "isGateway": True, "ipMasq": True}

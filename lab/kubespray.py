@@ -12,7 +12,7 @@ SERVICES = ("kubelet", "kube-apiserver", "kube-controller-manager", "kube-schedu
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Place:
+class HostIdentity:
     """A lab host's name, etcd member name and IP address."""
 
     name: str
@@ -43,15 +43,17 @@ EVENTS = Cluster(
 )
 
 
-def environment(cluster: Cluster, place: Place, places: Sequence[Place], options: Options, state: str) -> str:
+def environment(
+    cluster: Cluster, identity: HostIdentity, identities: Sequence[HostIdentity], options: Options, state: str
+) -> str:
     """Return a member's environment file. ``state`` is the initial cluster state, "new" or "existing"."""
-    client = f"https://{place.address}:{cluster.client_port}"
-    peer = f"https://{place.address}:{cluster.peer_port}"
+    client = f"https://{identity.address}:{cluster.client_port}"
+    peer = f"https://{identity.address}:{cluster.peer_port}"
     initial_cluster = ",".join(
-        f"{node.etcd_name}{cluster.suffix}=https://{node.address}:{cluster.peer_port}" for node in places
+        f"{node.etcd_name}{cluster.suffix}=https://{node.address}:{cluster.peer_port}" for node in identities
     )
-    member = f"{CERTIFICATES}/member-{place.name}"
-    admin = f"{CERTIFICATES}/admin-{place.name}"
+    member = f"{CERTIFICATES}/member-{identity.name}"
+    admin = f"{CERTIFICATES}/admin-{identity.name}"
     lines = [
         "# Environment file for etcd" if cluster == MAIN else "",
         f"ETCD_DATA_DIR={cluster.data_dir}",
@@ -65,7 +67,7 @@ def environment(cluster: Cluster, place: Place, places: Sequence[Place], options
         "ETCD_HEARTBEAT_INTERVAL=250",
         f"ETCD_INITIAL_CLUSTER_TOKEN={cluster.token}",
         f"ETCD_LISTEN_PEER_URLS={peer}",
-        f"ETCD_NAME={place.etcd_name}{cluster.suffix}",
+        f"ETCD_NAME={identity.etcd_name}{cluster.suffix}",
         "ETCD_PROXY=off",
         f"ETCD_INITIAL_CLUSTER={initial_cluster}",
         "ETCD_AUTO_COMPACTION_RETENTION=8",
@@ -127,29 +129,33 @@ def network_unit(address: str, gateway: str) -> str:
     )
 
 
-def groups_of(places: Sequence[Place]) -> dict[str, list[Place]]:
+def inventory_groups(identities: Sequence[HostIdentity]) -> dict[str, list[HostIdentity]]:
     """Return the hosts in each Kubespray group.
 
     By default, every host is in every group. A host without etcd becomes the only control-plane host.
     """
-    control = [identity for identity in places if not identity.etcd_name]
+    control = [identity for identity in identities if not identity.etcd_name]
     return {
-        "kube_control_plane": control or list(places),
-        "kube_node": list(places),
-        "etcd": [identity for identity in places if identity.etcd_name],
+        "kube_control_plane": control or list(identities),
+        "kube_node": list(identities),
+        "etcd": [identity for identity in identities if identity.etcd_name],
     }
 
 
 def hosts_yaml(
-    places: Sequence[Place], groups: Mapping[str, Sequence[Place]], user: str, key: Path, ssh_config: Path
+    identities: Sequence[HostIdentity],
+    groups: Mapping[str, Sequence[HostIdentity]],
+    user: str,
+    key: Path,
+    ssh_config: Path,
 ) -> str:
     """Return the lab's Ansible inventory in YAML format."""
     lines = ["all:", "  hosts:"]
-    for identity in places:
+    for identity in identities:
         lines += [f"    {identity.name}:", f"      ansible_host: {identity.address}", f"      ip: {identity.address}"]
         lines += [f"      access_ip: {identity.address}"]
         lines += [f"      etcd_member_name: {identity.etcd_name}"] if identity.etcd_name else []
-    lines += ["  vars:", *(f"    {name}: {value}" for name, value in _login(user, key, ssh_config)), "  children:"]
+    lines += ["  vars:", *(f"    {name}: {value}" for name, value in _login_vars(user, key, ssh_config)), "  children:"]
     for group, members in groups.items():
         lines += [f"    {group}:", "      hosts:", *(f"        {identity.name}:" for identity in members)]
     lines += ["    k8s_cluster:", "      children:", "        kube_control_plane:", "        kube_node:"]
@@ -157,7 +163,11 @@ def hosts_yaml(
 
 
 def inventory_ini(
-    places: Sequence[Place], groups: Mapping[str, Sequence[Place]], user: str, key: Path, ssh_config: Path
+    identities: Sequence[HostIdentity],
+    groups: Mapping[str, Sequence[HostIdentity]],
+    user: str,
+    key: Path,
+    ssh_config: Path,
 ) -> str:
     """Return the lab's Ansible inventory in INI format."""
     groups_with_vars = {"kube_control_plane", "etcd"}
@@ -170,11 +180,11 @@ def inventory_ini(
             lines.append(identity.name + (host_vars if group in groups_with_vars else ""))
         lines.append("")
     lines += ["[k8s_cluster:children]", "kube_control_plane", "kube_node", "", "[all:vars]"]
-    lines += [f"{name}={value}" for name, value in _login(user, key, ssh_config)]
+    lines += [f"{name}={value}" for name, value in _login_vars(user, key, ssh_config)]
     return "\n".join(lines) + "\n"
 
 
-def _login(user: str, key: Path, ssh_config: Path) -> list[tuple[str, str]]:
+def _login_vars(user: str, key: Path, ssh_config: Path) -> list[tuple[str, str]]:
     return [
         ("ansible_user", user),
         ("ansible_become", "true"),

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from lab import access, certificates, disk, kubeadm, kubernetes, machine, network, options, podimages, roles, rootfs
-from lab.host import IMAGES, ROOTFS, SHARED, Host, hosts_of
+from lab.host import IMAGES, ROOTFS, SHARED, Host, list_hosts
 from lab.kubespray import CERTIFICATES, MAIN, Cluster
 from lab.options import CONTROL, JUMP, Options
 from lab.programs import LabError, run
@@ -29,7 +29,7 @@ LOGIN_SECONDS = 30.0
 KUBEADM_SECONDS = 400.0
 API_SECONDS = 150.0
 SSH_FAILED = 255
-WHY_NO_ETCD = "journalctl -u etcd -u kubelet -n 100 -o cat | grep -E 'panic|fatal|error' | tail -n 3"
+RECENT_ERRORS_COMMAND = "journalctl -u etcd -u kubelet -n 100 -o cat | grep -E 'panic|fatal|error' | tail -n 3"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,28 +37,28 @@ class Lab:
     """A set of hosts on a network bridge. All state is in ``directory`` or the kernel, so any process can load a lab."""
 
     name: str
-    folder: Path
+    directory: Path
     options: Options
 
     @classmethod
-    def up(cls, name: str, hosts: int = 3, **wanted: Any) -> "Lab":
+    def up(cls, name: str, hosts: int = 3, **overrides: Any) -> "Lab":
         """Create and start a lab, and wait until every member is healthy. The lab is removed if this fails."""
         if os.geteuid() != 0:
             raise LabError("creating lab hosts requires root", "rerun the command with sudo")
-        lab_options = Options(hosts=hosts, **wanted).checked()
-        lab = cls(name=name, folder=options.folder_of(name), options=lab_options)
+        lab_options = Options(hosts=hosts, **overrides).validated()
+        lab = cls(name=name, directory=options.lab_directory(name), options=lab_options)
         layers = cls.prepare(lab_options)
         try:
-            lab.folder.mkdir(parents=True)
+            lab.directory.mkdir(parents=True)
         except FileExistsError:
             raise LabError(
                 f"a lab named {name} already exists", f"run `./dev lab down --name {name}` to remove it"
             ) from None
         try:
-            lab._lay_out(layers)
+            lab._write_files(layers)
             lab._start()
         except BaseException as err:
-            diagnostics = lab._last_words() if isinstance(err, LabError) else ""
+            diagnostics = lab._diagnostics() if isinstance(err, LabError) else ""
             lab.down()
             if isinstance(err, LabError) and diagnostics:
                 raise LabError(f"{err}\n{diagnostics}", err.hint) from err
@@ -66,27 +66,27 @@ class Lab:
         return lab
 
     @classmethod
-    def prepare(cls, wanted: Options) -> dict[str, Path]:
+    def prepare(cls, lab_options: Options) -> dict[str, Path]:
         """Return the cached overlay layers for the hosts' disks, building any that are missing."""
         rootfs.install_programs()
-        if not wanted.has_kubelet:
-            extra = rootfs.ENGINES.get(wanted.engine, ()) + rootfs.UPS.get(wanted.ups, ())
-            return {ROOTFS: rootfs.built(extra + rootfs.CLOCKS * wanted.clocks)}
-        packages = roles.PACKAGES if wanted.kubespray else ()
-        return {ROOTFS: rootfs.built((*rootfs.KUBELET, *packages)), IMAGES: podimages.layer(wanted)}
+        if not lab_options.has_kubelet:
+            extra = rootfs.ENGINES.get(lab_options.engine, ()) + rootfs.UPS.get(lab_options.ups, ())
+            return {ROOTFS: rootfs.ensure_built(extra + rootfs.CLOCKS * lab_options.clocks)}
+        packages = roles.PACKAGES if lab_options.kubespray else ()
+        return {ROOTFS: rootfs.ensure_built((*rootfs.KUBELET, *packages)), IMAGES: podimages.layer(lab_options)}
 
     @classmethod
     def load(cls, name: str) -> "Lab":
         """Return the existing lab with this name. Raises LabError if there is none."""
-        directory = options.folder_of(name)
+        directory = options.lab_directory(name)
         if not (directory / "lab.json").is_file():
             raise LabError(f"no lab named {name} exists", f"run `./dev lab up --name {name}` to create it")
-        return cls(name=name, folder=directory, options=options.load(directory / "lab.json"))
+        return cls(name=name, directory=directory, options=options.load(directory / "lab.json"))
 
     @classmethod
     def remove(cls, name: str) -> None:
         """Stop and delete the named lab, even if it is incomplete. Do nothing if it does not exist."""
-        directory = options.folder_of(name)
+        directory = options.lab_directory(name)
         pattern = re.compile(rf"rq-{re.escape(name)}-(node\d|{JUMP}|{CONTROL})")
         cgroups = [
             path
@@ -94,10 +94,10 @@ class Lab:
             for path in hierarchy.glob("rq-*")
             if pattern.fullmatch(path.name)
         ]
-        machine.end(cgroups)
+        machine.kill_cgroups(cgroups)
         network.tear_down(name)
         for host in (JUMP, CONTROL, *(f"node{n}" for n in range(1, 6))):
-            machine.forget(directory / host / "root", options.machine_of(name, host))
+            machine.remove_nspawn_state(directory / host / "root", options.machine_name(name, host))
         machine.unmount_below(directory)
         if directory.exists():
             run(["rm", "-rf", "--one-file-system", directory])
@@ -114,7 +114,7 @@ class Lab:
     @property
     def machines(self) -> list[Host]:
         """All hosts, including the jump host and the control-plane host if the lab has them."""
-        return hosts_of(self.name, self.folder, self.options)
+        return list_hosts(self.name, self.directory, self.options)
 
     def host(self, name: str) -> Host:
         """Return the host with this name. Raises LabError if there is none."""
@@ -126,22 +126,22 @@ class Lab:
     @property
     def ssh_config(self) -> Path:
         """The ssh config file for reaching the hosts from the lab's network namespace, as in ``ssh -F FILE node1``."""
-        return self.folder / "ssh_config"
+        return self.directory / "ssh_config"
 
     @property
     def inventory(self) -> Path:
         """The inventory directory, which contains hosts.yaml, inventory.ini and group_vars."""
-        return self.folder / "inventory"
+        return self.directory / "inventory"
 
     @property
     def pki(self) -> Path:
         """The directory that contains the CA and every host's certificates."""
-        return self.folder / "pki"
+        return self.directory / "pki"
 
     @property
     def kubeconfig(self) -> Path:
         """The admin kubeconfig file. It exists only if the lab has a kubeadm control plane."""
-        return self.folder / "admin.conf"
+        return self.directory / "admin.conf"
 
     @property
     def endpoints(self) -> dict[str, str]:
@@ -155,25 +155,25 @@ class Lab:
             return [host.name for host in self.hosts]
         return [CONTROL] if self.options.control_host else []
 
-    def kubectl_words(self, *words: str, host: str = "") -> list[str | Path]:
+    def kubectl_argv(self, *args: str, host: str = "") -> list[str | Path]:
         """Return a kubectl command line for the API server on ``host``, by default the first control-plane host."""
         server = [f"--server=https://{self.host(host).address}:{kubeadm.API_PORT}"] if host else []
         program = kubernetes.binaries(self.options.kubernetes) / "kubectl"
-        return [program, f"--kubeconfig={self.kubeconfig}", "--cache-dir=/dev/null", *server, *words]
+        return [program, f"--kubeconfig={self.kubeconfig}", "--cache-dir=/dev/null", *server, *args]
 
-    def kubectl(self, *words: str, host: str = "", given: object = None) -> str:
+    def kubectl(self, *args: str, host: str = "", stdin_json: object = None) -> str:
         """Run kubectl and return its stdout. ``stdin_json`` is serialized as its input. Raises LabError on failure."""
-        stdin = json.dumps(given) if given is not None else None
+        stdin = json.dumps(stdin_json) if stdin_json is not None else None
         result = self.operator(
-            self.kubectl_words(*words, host=host), input=stdin, capture_output=True, text=True, timeout=120
+            self.kubectl_argv(*args, host=host), input=stdin, capture_output=True, text=True, timeout=120
         )
         if result.returncode:
-            raise LabError(f"kubectl {shlex.join(words)}: {result.stderr.strip()}")
+            raise LabError(f"kubectl {shlex.join(args)}: {result.stderr.strip()}")
         return str(result.stdout)
 
-    def play(self, *words: str | Path, task_seconds: int = 300) -> str:
+    def play(self, *args: str | Path, task_seconds: int = 300) -> str:
         """Run ``ansible-playbook`` in this lab's Kubespray checkout and return its output. Raises LabError on failure."""
-        return roles.play(self.name, self.inventory, self.options.kubespray, words, task_seconds)
+        return roles.play(self.name, self.inventory, self.options.kubespray, args, task_seconds)
 
     def wait_api(self) -> None:
         """Wait until every API server is ready. Raises LabError on timeout."""
@@ -191,7 +191,7 @@ class Lab:
 
     def cut(self, *names: str) -> None:
         """Cut the power to the named hosts simultaneously. The default is all etcd hosts."""
-        machine.cut([host.machine for host in self._named(names)])
+        machine.cut([host.machine for host in self._select_hosts(names)])
 
     def boot(self, *names: str) -> None:
         """Power on the named hosts (by default, all that are off), and wait until they accept ssh logins."""
@@ -234,7 +234,7 @@ class Lab:
             raise LabError(f"ssh to {host} failed: {result.stderr.strip()}")
         return result.stdout
 
-    def etcdctl(self, *words: str, check: bool = True, cluster: Cluster = MAIN, hosts: Sequence[str] = ()) -> Any:
+    def etcdctl(self, *args: str, check: bool = True, cluster: Cluster = MAIN, hosts: Sequence[str] = ()) -> Any:
         """Run etcdctl against ``hosts`` (by default, all members). Return its parsed JSON output, or None if empty."""
         targets = [self.host(host) for host in hosts] or self.hosts
         result = run(
@@ -247,7 +247,7 @@ class Lab:
                     f"--cert={self.pki / 'admin-node1.pem'}",
                     f"--key={self.pki / 'admin-node1-key.pem'}",
                     *("--command-timeout=3s", "--dial-timeout=1s", "-w", "json"),
-                    *words,
+                    *args,
                 ],
             ),
             check=check,
@@ -256,7 +256,7 @@ class Lab:
         try:
             return json.loads(result.stdout) if result.stdout.strip() else None
         except ValueError as err:
-            raise LabError(f"`etcdctl {shlex.join(words)}` printed invalid JSON: {result.stdout[:200]}") from err
+            raise LabError(f"`etcdctl {shlex.join(args)}` printed invalid JSON: {result.stdout[:200]}") from err
 
     def healthy(self, cluster: Cluster = MAIN) -> dict[str, bool]:
         """Return whether each member can commit a proposal, keyed by host name."""
@@ -275,7 +275,7 @@ class Lab:
         unhealthy = ", ".join(name for name, healthy in health.items() if not healthy)
         raise LabError(f"{pending[0].unit} on {unhealthy} is not healthy after {seconds:.0f} s")
 
-    def _named(self, names: Sequence[str]) -> list[Host]:
+    def _select_hosts(self, names: Sequence[str]) -> list[Host]:
         return [self.host(name) for name in names] or self.hosts
 
     def _wait_login(self, name: str) -> None:
@@ -288,36 +288,36 @@ class Lab:
                 return
         raise failure
 
-    def _lay_out(self, layers: Mapping[str, Path]) -> None:
+    def _write_files(self, layers: Mapping[str, Path]) -> None:
         """Populate the lab directory and the hosts' disks."""
-        self.options.save(self.folder / "lab.json")
+        self.options.save(self.directory / "lab.json")
         for name, layer in layers.items():
-            (self.folder / name).symlink_to(layer)
-        keys, machines = self.folder / "keys", self.machines
-        identities = [host.place for host in machines]
+            (self.directory / name).symlink_to(layer)
+        keys, machines = self.directory / "keys", self.machines
+        identities = [host.identity for host in machines]
         alt_names = {
             host.name: tuple(filter(None, (host.name, host.etcd_name, host.address)))
             for host in machines
             if host.name != JUMP
         }
         jobs: list[Callable[[], None]] = [
-            lambda: certificates.make(self.pki, alt_names),
+            lambda: certificates.generate(self.pki, alt_names),
             lambda: access.make_keys(keys, [host.name for host in machines]),
-            lambda: disk.write_shared(self.folder / SHARED, self.options),
+            lambda: disk.write_shared(self.directory / SHARED, self.options),
         ]
         parallel_map(lambda job: job(), jobs)
-        access.write(self.folder, keys, identities, self.options)
+        access.write(self.directory, keys, identities, self.options)
         if self.options.kubespray:
-            roles.write(self.folder / SHARED, self.inventory, self.options)
+            roles.write(self.directory / SHARED, self.inventory, self.options)
         jump_address = self.host(JUMP).address if self.options.jump else ""
         for host in machines:
             machine.mount(host.machine)
-            disk.write_host(host.root, host.place, identities, f"{options.subnet_of(self.name)}.1")
-            access.write_sshd(host.root, keys, host.place, jump_address)
+            disk.write_host(host.root, host.identity, identities, f"{options.subnet_prefix(self.name)}.1")
+            access.write_sshd(host.root, keys, host.identity, jump_address)
             if host.etcd_name:
-                disk.write_node(host.root, host.place, identities, self.options, self.pki)
+                disk.write_node(host.root, host.identity, identities, self.options, self.pki)
             elif host.name == CONTROL:
-                disk.write_control_host(host.root, host.place, identities, self.options, self.pki)
+                disk.write_control_host(host.root, host.identity, identities, self.options, self.pki)
 
     def _start(self) -> None:
         """Boot all hosts and bootstrap a new cluster.
@@ -326,38 +326,38 @@ class Lab:
         """
         self.boot()
         if self.options.kubespray:
-            playbook = self.folder / "installation.yml"
-            playbook.write_text(roles.installation(self.options.kubespray))
+            playbook = self.directory / "installation.yml"
+            playbook.write_text(roles.install_playbook(self.options.kubespray))
             self.play(playbook)
             shutil.copytree(self.hosts[0].root / CERTIFICATES.lstrip("/"), self.pki, dirs_exist_ok=True)
         if self.options.kubeadm or self.options.kubespray:
-            self._begin_with_kubeadm(self.hosts)
+            self._run_kubeadm(self.hosts)
             self.wait_healthy(POD_SECONDS)
             self.wait_api()
             return
         self.wait_healthy()
-        identities = [host.place for host in self.hosts]
+        identities = [host.identity for host in self.hosts]
         for host in self.hosts:
-            disk.write_environment(host.root, host.place, identities, self.options, "existing")
-            disk.let_wal_in(host.root, self.options, may=False)
+            disk.write_environment(host.root, host.identity, identities, self.options, "existing")
+            disk.set_wal_parent_access(host.root, self.options, writable=False)
         if self.options.control_host:
-            self._begin_with_kubeadm([self.host(CONTROL)])
+            self._run_kubeadm([self.host(CONTROL)])
             self.wait_api()
 
-    def _begin_with_kubeadm(self, hosts: Sequence[Host]) -> None:
+    def _run_kubeadm(self, hosts: Sequence[Host]) -> None:
         """Run ``kubeadm init`` on the first host, then ``kubeadm join`` on the others in parallel."""
         first, *others = hosts
         self.ssh(first.name, kubeadm.INIT, timeout=KUBEADM_SECONDS)
         parallel_map(lambda host: self.ssh(host.name, kubeadm.JOIN, timeout=KUBEADM_SECONDS), others)
         shutil.copy(first.root / kubeadm.ADMIN.lstrip("/"), self.kubeconfig)
 
-    def _last_words(self) -> str:
+    def _diagnostics(self) -> str:
         """Return each host's latest etcd and kubelet errors, or the end of its console log if none can be read."""
         parts = []
         for host in self.machines:
             lines: list[str] = []
             with suppress(LabError):
-                lines = self.ssh(host.name, WHY_NO_ETCD, timeout=10).splitlines()
+                lines = self.ssh(host.name, RECENT_ERRORS_COMMAND, timeout=10).splitlines()
             with suppress(OSError):
                 lines = lines or host.machine.console.read_text(errors="replace").splitlines()[-15:]
             parts += [f"{host.name}: {line}" for line in lines]

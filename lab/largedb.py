@@ -13,11 +13,11 @@ from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.mvcc import emptydb
 
 PAGE = emptydb.PAGE_SIZE
-IN_A_LEAF = 2
-IN_A_BRANCH = 100
+RECORDS_PER_LEAF = 2
+CHILDREN_PER_BRANCH = 100
 _HEADER, _REVISION = struct.Struct("<QHHI"), struct.Struct(">QBQ")
 _META = struct.Struct("<IIIIQQQQQ")
-_FREELIST_AT, _FIRST = 2, 3
+_FREELIST_PAGE, _FIRST_DATA_PAGE = 2, 3
 
 Child = tuple[bytes, int]
 """A reference to a child page: its first key and its page ID."""
@@ -26,26 +26,31 @@ Child = tuple[bytes, int]
 def write(path: Path, keys: int, value: bytes = bytes(range(256)) * 15) -> None:
     """Write a db with ``keys`` live keys. With the default ``value``, each takes about 4 kB."""
     with path.open("wb") as file:
-        file.seek(_FIRST * PAGE)
-        level = [*_leaves(file, keys, value)]
+        file.seek(_FIRST_DATA_PAGE * PAGE)
+        level = [*_write_leaves(file, keys, value)]
         while len(level) > 1:
-            level = [_branch(file, level[first : first + IN_A_BRANCH]) for first in range(0, len(level), IN_A_BRANCH)]
-        root = _at(file)
+            level = [
+                _write_branch(file, level[first : first + CHILDREN_PER_BRANCH])
+                for first in range(0, len(level), CHILDREN_PER_BRANCH)
+            ]
+        root = _current_page(file)
         buckets = dict.fromkeys(emptydb.BUCKETS, 0) | {b"key": level[0][1]}
-        _page(file, bbolt.LEAF, [(name, _bucket(pgid)) for name, pgid in sorted(buckets.items())], bucket=True)
-        pages = _at(file)
+        _write_page(file, bbolt.LEAF, [(name, _bucket(pgid)) for name, pgid in sorted(buckets.items())], bucket=True)
+        pages = _current_page(file)
         file.seek(0)
         for slot in (0, 1):
-            body = _META.pack(bbolt.MAGIC, bbolt.VERSION, PAGE, 0, root, 0, _FREELIST_AT, pages, slot)
+            body = _META.pack(bbolt.MAGIC, bbolt.VERSION, PAGE, 0, root, 0, _FREELIST_PAGE, pages, slot)
             meta = _HEADER.pack(slot, bbolt.META, 0, 0) + body + struct.pack("<Q", checksum.fnv1a64(body))
             file.write(meta.ljust(PAGE, b"\0"))
-        file.write(_HEADER.pack(_FREELIST_AT, bbolt.FREELIST, 0, 0).ljust(PAGE, b"\0"))
+        file.write(_HEADER.pack(_FREELIST_PAGE, bbolt.FREELIST, 0, 0).ljust(PAGE, b"\0"))
 
 
-def _leaves(file: BinaryIO, keys: int, value: bytes) -> Iterator[Child]:
-    for first in range(2, keys + 2, IN_A_LEAF):
-        revisions = range(first, min(first + IN_A_LEAF, keys + 2))
-        yield _page(file, bbolt.LEAF, [(_REVISION.pack(main, ord("_"), 0), _record(main, value)) for main in revisions])
+def _write_leaves(file: BinaryIO, keys: int, value: bytes) -> Iterator[Child]:
+    for first in range(2, keys + 2, RECORDS_PER_LEAF):
+        revisions = range(first, min(first + RECORDS_PER_LEAF, keys + 2))
+        yield _write_page(
+            file, bbolt.LEAF, [(_REVISION.pack(main, ord("_"), 0), _record(main, value)) for main in revisions]
+        )
 
 
 def _record(main: int, value: bytes) -> bytes:
@@ -80,32 +85,32 @@ def _bucket(pgid: int) -> bytes:
     return struct.pack("<QQ", pgid, 0) + (b"" if pgid else _HEADER.pack(0, bbolt.LEAF, 0, 0))
 
 
-def _branch(file: BinaryIO, children: list[Child]) -> Child:
-    pgid, position = _at(file), len(children) * bbolt.ELEMENT_SIZE
+def _write_branch(file: BinaryIO, children: list[Child]) -> Child:
+    pgid, position = _current_page(file), len(children) * bbolt.ELEMENT_SIZE
     elements, names = [], []
     for number, (name, child) in enumerate(children):
         elements.append(bbolt.BRANCH_ELEMENT.pack(position - number * bbolt.ELEMENT_SIZE, len(name), child))
         names.append(name)
         position += len(name)
-    _put(file, _HEADER.pack(pgid, bbolt.BRANCH, len(children), 0) + b"".join((*elements, *names)))
+    _write_padded(file, _HEADER.pack(pgid, bbolt.BRANCH, len(children), 0) + b"".join((*elements, *names)))
     return children[0][0], pgid
 
 
-def _page(file: BinaryIO, flags: int, items: list[tuple[bytes, bytes]], *, bucket: bool = False) -> Child:
-    pgid, position = _at(file), len(items) * bbolt.ELEMENT_SIZE
+def _write_page(file: BinaryIO, flags: int, items: list[tuple[bytes, bytes]], *, bucket: bool = False) -> Child:
+    pgid, position = _current_page(file), len(items) * bbolt.ELEMENT_SIZE
     elements, contents = [], []
     for number, (name, value) in enumerate(items):
         elements.append(bbolt.LEAF_ELEMENT.pack(bucket, position - number * bbolt.ELEMENT_SIZE, len(name), len(value)))
         contents += [name, value]
         position += len(name) + len(value)
     overflow = (_HEADER.size + position - 1) // PAGE
-    _put(file, _HEADER.pack(pgid, flags, len(items), overflow) + b"".join((*elements, *contents)))
+    _write_padded(file, _HEADER.pack(pgid, flags, len(items), overflow) + b"".join((*elements, *contents)))
     return items[0][0], pgid
 
 
-def _at(file: BinaryIO) -> int:
+def _current_page(file: BinaryIO) -> int:
     return file.tell() // PAGE
 
 
-def _put(file: BinaryIO, raw: bytes) -> None:
+def _write_padded(file: BinaryIO, raw: bytes) -> None:
     file.write(raw.ljust(-(-len(raw) // PAGE) * PAGE, b"\0"))

@@ -26,7 +26,7 @@ from lab.programs import LabError
 from requorum.polling import attempts
 from requorum.rehearsal import audit as auditor
 from requorum.rehearsal.audit import Audit
-from requorum.rehearsal.gateway import NoAnswer
+from requorum.rehearsal.gateway import RequestFailed
 from requorum.rehearsal.load import Load, Operation
 
 TICK_SECONDS = 0.1
@@ -34,14 +34,14 @@ AUDIT_SECONDS = 300
 ROOT = Path(__file__).resolve().parent.parent
 
 
-def context_of(lab: Lab) -> ssl.SSLContext:
+def tls_context(lab: Lab) -> ssl.SSLContext:
     """Return a TLS context with the lab's CA and node1's admin certificate."""
     context = ssl.create_default_context(cafile=str(lab.pki / "ca.pem"))
     context.load_cert_chain(lab.pki / "admin-node1.pem", lab.pki / "admin-node1-key.pem")
     return context
 
 
-def write(lab: Lab, out: Path, *, count: int, seconds: float, seed: int, patience: int) -> int:
+def write(lab: Lab, operations_file: Path, *, count: int, seconds: float, seed: int, patience: int) -> int:
     """Run the writers, and return the number of acknowledged writes.
 
     They stop after ``seconds``, on SIGTERM, or when none gets a response. Operations are appended to
@@ -56,14 +56,14 @@ def write(lab: Lab, out: Path, *, count: int, seconds: float, seed: int, patienc
         writers=count,
         seed=seed,
         prefix=f"{secrets.token_hex(4)}-",
-        patience=patience,
-        context=context_of(lab),
+        max_failures=patience,
+        context=tls_context(lab),
     )
     deadline = time.monotonic() + seconds
     written = 0
-    with out.open("a") as file:
+    with operations_file.open("a") as file:
         load.start()
-        while time.monotonic() < deadline and not stopping.wait(TICK_SECONDS) and _writing(load):
+        while time.monotonic() < deadline and not stopping.wait(TICK_SECONDS) and _is_writing(load):
             written += _append(file, load.operations[written:])
         load.stop()
         _append(file, load.operations[written:])
@@ -89,29 +89,31 @@ def audit(lab: Lab, operations: Iterable[Operation], hosts: Iterable[str] = ()) 
     """Check each member separately for every acknowledged write. ``hosts`` limits the check to those hosts."""
     names = list(hosts) or list(lab.endpoints)
     try:
-        return auditor.audit(list(operations), {name: lab.endpoints[name] for name in names}, context_of(lab))
-    except NoAnswer as err:
+        return auditor.audit(list(operations), {name: lab.endpoints[name] for name in names}, tls_context(lab))
+    except RequestFailed as err:
         raise LabError(f"a member did not respond: {err}", "start all members first") from err
 
 
-def document(found: Audit) -> str:
+def to_json(result: Audit) -> str:
     """Return an audit result as JSON."""
-    return json.dumps(dataclasses.asdict(found), indent=1)
+    return json.dumps(dataclasses.asdict(result), indent=1)
 
 
 def start(
-    lab: Lab, out: Path, *, count: int = 8, seconds: float = 120, seed: int = 1, patience: int = 3
+    lab: Lab, operations_file: Path, *, count: int = 8, seconds: float = 120, seed: int = 1, patience: int = 3
 ) -> "subprocess.Popen[bytes]":
     """Start the writers in a child process in the lab's network namespace. Use :func:`stop` to end it."""
     args = ["--name", lab.name, "--seconds", str(seconds), "--writers", str(count), "--seed", str(seed)]
     args += ["--patience", str(patience)]
-    return subprocess.Popen(_command(lab, "load", *args, "--out", str(out)), cwd=ROOT, stdin=subprocess.DEVNULL)
+    return subprocess.Popen(
+        _command(lab, "load", *args, "--out", str(operations_file)), cwd=ROOT, stdin=subprocess.DEVNULL
+    )
 
 
-def wait_for(out: Path, acknowledged: int, seconds: float) -> None:
+def wait_for(operations_file: Path, acknowledged: int, seconds: float) -> None:
     """Wait until at least ``acknowledged`` writes have been acknowledged. Raises LabError on timeout."""
     for _ in attempts(seconds, TICK_SECONDS):
-        count = sum(operation.acknowledged for operation in _whole_lines(out))
+        count = sum(operation.acknowledged for operation in _read_complete_lines(operations_file))
         if count >= acknowledged:
             return
     raise LabError(f"only {count} of {acknowledged} writes were acknowledged in {seconds:.0f} s")
@@ -130,7 +132,7 @@ def stop(child: "subprocess.Popen[bytes]") -> None:
         raise LabError(f"the writers exited with code {code}")
 
 
-def audited(lab: Lab, *files: Path, hosts: Iterable[str] = ()) -> dict[str, Any]:
+def run_audit(lab: Lab, *files: Path, hosts: Iterable[str] = ()) -> dict[str, Any]:
     """Audit the operations in ``files`` from a child process in the lab's network namespace, and return the report.
 
     Raises LabError if the audit produces no report.
@@ -156,7 +158,7 @@ def _command(lab: Lab, *args: str) -> list[str]:
     return network.enter(lab.name, [sys.executable, "-m", "lab", *args])
 
 
-def _whole_lines(operations_file: Path) -> list[Operation]:
+def _read_complete_lines(operations_file: Path) -> list[Operation]:
     text = operations_file.read_text() if operations_file.exists() else ""
     return [Operation(**json.loads(line)) for line in text[: text.rfind("\n") + 1].splitlines()]
 
@@ -171,5 +173,5 @@ def _stop(stopping: threading.Event, _number: int, _frame: FrameType | None) -> 
     stopping.set()
 
 
-def _writing(load: Load) -> bool:
+def _is_writing(load: Load) -> bool:
     return any(thread.is_alive() for thread in load._threads)

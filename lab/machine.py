@@ -18,7 +18,7 @@ from requorum.polling import attempts
 
 DATA_DIR = "var/lib/etcd"
 DATA_BYTES = 4 << 30
-END_SECONDS = 20.0
+KILL_SECONDS = 20.0
 ENTER_GROUPS = 'while [ "$1" != -- ]; do echo $$ >"$1" || exit 1; shift; done; shift; exec "$@"'
 """A shell script that joins each cgroup listed before ``--``, then executes the command after it."""
 
@@ -30,19 +30,19 @@ class Machine:
     lab: str
     name: str
     machine: str
-    folder: Path
+    directory: Path
     lower: tuple[Path, ...]
     data_mount: bool
 
     @property
     def root(self) -> Path:
         """The path at which the host's file system is mounted on this machine, even when the host is off."""
-        return self.folder / "root"
+        return self.directory / "root"
 
     @property
     def console(self) -> Path:
         """The file that records the host's console output."""
-        return self.folder / "console.log"
+        return self.directory / "console.log"
 
     @property
     def pid(self) -> int:
@@ -55,13 +55,13 @@ class Machine:
         return 0
 
     @property
-    def groups(self) -> list[Path]:
+    def cgroups(self) -> list[Path]:
         """The paths of the host's cgroups, whether or not they exist."""
         return [path / f"rq-{self.lab}-{self.name}" for path in hierarchies()]
 
     def pids(self) -> set[int]:
         """Return the pids of all the host's processes, including systemd-nspawn itself."""
-        return pids_of(self.groups)
+        return cgroup_pids(self.cgroups)
 
 
 def hierarchies() -> list[Path]:
@@ -70,7 +70,7 @@ def hierarchies() -> list[Path]:
     return [Path(fields[1]) for fields in mounts if fields[2] in ("cgroup", "cgroup2")]
 
 
-def pids_of(groups: Iterable[Path]) -> set[int]:
+def cgroup_pids(groups: Iterable[Path]) -> set[int]:
     """Return the pids in the given cgroups and their descendants. A cgroup that disappears during the scan is skipped."""
     pids: set[int] = set()
     for group in groups:
@@ -83,14 +83,14 @@ def pids_of(groups: Iterable[Path]) -> set[int]:
 def mount(machine: Machine) -> None:
     """Mount the host's disk on this machine unless it is already mounted. Create the disk if it does not exist."""
     for part in ("upper", "work", "root"):
-        (machine.folder / part).mkdir(parents=True, exist_ok=True)
+        (machine.directory / part).mkdir(parents=True, exist_ok=True)
     if not os.path.ismount(machine.root):
         lower_dirs = ":".join(str(path) for path in machine.lower)
-        layers = f"lowerdir={lower_dirs},upperdir={machine.folder / 'upper'},workdir={machine.folder / 'work'}"
+        layers = f"lowerdir={lower_dirs},upperdir={machine.directory / 'upper'},workdir={machine.directory / 'work'}"
         run(["mount", "-t", "overlay", "-o", layers, f"requorum-lab-{machine.machine}", machine.root])
     data = machine.root / DATA_DIR
     if machine.data_mount and not os.path.ismount(data):
-        image = machine.folder / "data.ext4"
+        image = machine.directory / "data.ext4"
         if not image.exists():
             with image.open("wb") as file:
                 file.truncate(DATA_BYTES)
@@ -104,7 +104,7 @@ def start(machine: Machine) -> None:
     if machine.pid:
         return
     mount(machine)
-    for group in machine.groups:
+    for group in machine.cgroups:
         _make_group(group)
     network.drop_interface(machine.lab, machine.machine)
     nspawn = [
@@ -114,7 +114,7 @@ def start(machine: Machine) -> None:
         *("--capability=all", "--system-call-filter=@keyring bpf @mount @module @raw-io @privileged"),
         *("--bind=/dev/kmsg", "--notify-ready=no"),
     ]
-    procs = [str(group / "cgroup.procs") for group in machine.groups]
+    procs = [str(group / "cgroup.procs") for group in machine.cgroups]
     argv = ["sh", "-c", ENTER_GROUPS, "sh", *procs, "--", *network.enter(machine.lab, nspawn)]
     logged = ["sh", "-c", 'log=$1; shift; exec "$@" >>"$log" 2>&1', "sh", str(machine.console)]
     # setsid detaches the host, so that signals to the caller do not reach it. The environment variable keeps /tmp on
@@ -128,17 +128,17 @@ def cut(machines: Sequence[Machine]) -> None:
     for pid in inits:
         _kill(pid)
     for machine in machines:
-        end(machine.groups)
+        kill_cgroups(machine.cgroups)
         network.drop_interface(machine.lab, machine.machine)
 
 
-def end(groups: Sequence[Path]) -> None:
+def kill_cgroups(groups: Sequence[Path]) -> None:
     """Kill every process in the given cgroups and remove the cgroups. Raises LabError on timeout.
 
     A host that is starting may still be joining its cgroups. Its start fails at the first cgroup that has been removed.
     """
-    for _ in attempts(END_SECONDS, 0.02):
-        pids = pids_of(groups) - {os.getpid()}
+    for _ in attempts(KILL_SECONDS, 0.02):
+        pids = cgroup_pids(groups) - {os.getpid()}
         for pid in pids:
             _kill(pid)
         for group in groups:
@@ -149,7 +149,7 @@ def end(groups: Sequence[Path]) -> None:
     raise LabError(f"cannot remove the cgroups {', '.join(remaining)}; remaining processes: {sorted(pids)}")
 
 
-def forget(root: Path, machine: str) -> None:
+def remove_nspawn_state(root: Path, machine: str) -> None:
     """Remove the runtime state that systemd-nspawn leaves when a host is killed."""
     state = Path("/run/systemd/nspawn")
     with suppress(OSError):
@@ -159,17 +159,17 @@ def forget(root: Path, machine: str) -> None:
         (state / "locks" / f"inode-{info.st_dev}:{info.st_ino}").unlink(missing_ok=True)
 
 
-def unmount_below(folder: Path) -> None:
+def unmount_below(directory: Path) -> None:
     """Unmount every file system under a directory, innermost first."""
     for _ in range(5):
-        points = [_unescaped(line.split()[1]) for line in Path("/proc/mounts").read_text().splitlines()]
-        mounted = [point for point in points if Path(point).is_relative_to(folder)]
+        points = [_unescape(line.split()[1]) for line in Path("/proc/mounts").read_text().splitlines()]
+        mounted = [point for point in points if Path(point).is_relative_to(directory)]
         if not mounted:
             return
         for point in sorted(mounted, key=len, reverse=True):
             if run(["umount", point], check=False).returncode != 0:
                 run(["umount", "--lazy", point], check=False)
-    raise LabError(f"cannot unmount all file systems under {folder}")
+    raise LabError(f"cannot unmount all file systems under {directory}")
 
 
 def _make_group(group: Path) -> None:
@@ -192,5 +192,5 @@ def _kill(pid: int) -> None:
         os.kill(pid, signal.SIGKILL)
 
 
-def _unescaped(path: str) -> str:
+def _unescape(path: str) -> str:
     return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), path)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from lab.options import subnet_of
+from lab.options import subnet_prefix
 from lab.programs import LabError, run
 
 BRIDGE = "br0"
@@ -24,7 +24,7 @@ DROP_SSH = (
 )
 """A classic BPF program that drops the ssh packets that the bridge sends to a host."""
 
-_ANSWERS = """
+_WAIT_FOR_SSHD = """
 import socket, sys, time
 end = time.monotonic() + float(sys.argv[1])
 for address in sys.argv[2:]:
@@ -47,48 +47,48 @@ def namespace(name: str) -> str:
     return f"rq-{name}"
 
 
-def path_of(name: str) -> Path:
+def namespace_path(name: str) -> Path:
     """Return the path of a lab's network namespace under /run/netns."""
     return Path("/run/netns") / namespace(name)
 
 
 def enter(name: str, argv: Sequence[str | Path]) -> list[str]:
     """Return the command line that runs ``argv`` in a lab's network namespace."""
-    return ["nsenter", f"--net={path_of(name)}", *(str(word) for word in argv)]
+    return ["nsenter", f"--net={namespace_path(name)}", *(str(word) for word in argv)]
 
 
-def inside(name: str) -> bool:
+def in_namespace(name: str) -> bool:
     """Return whether this process is in the lab's network namespace."""
-    return path_of(name).exists() and os.path.samefile(path_of(name), "/proc/self/ns/net")
+    return namespace_path(name).exists() and os.path.samefile(namespace_path(name), "/proc/self/ns/net")
 
 
 def set_up(name: str) -> None:
     """Create a lab's network namespace and bridge if they do not exist."""
-    if not path_of(name).exists():
+    if not namespace_path(name).exists():
         run(["ip", "netns", "add", namespace(name)])
     if run(enter(name, ["ip", "link", "show", BRIDGE]), check=False).returncode == 0:
         return
     run(enter(name, ["ip", "link", "set", "lo", "up"]))
     run(enter(name, ["ip", "link", "add", BRIDGE, "type", "bridge", "forward_delay", "0"]))
-    run(enter(name, ["ip", "address", "add", f"{subnet_of(name)}.1/24", "dev", BRIDGE]))
+    run(enter(name, ["ip", "address", "add", f"{subnet_prefix(name)}.1/24", "dev", BRIDGE]))
     run(enter(name, ["ip", "link", "set", BRIDGE, "up"]))
 
 
 def tear_down(name: str) -> None:
     """Kill the processes that remain in a lab's network namespace, and delete the namespace."""
-    if not path_of(name).exists():
+    if not namespace_path(name).exists():
         return
     for pid in run(["ip", "netns", "pids", namespace(name)], check=False).stdout.split():
         if int(pid) != os.getpid():
             with suppress(ProcessLookupError):
                 os.kill(int(pid), signal.SIGKILL)
     run(["ip", "netns", "delete", namespace(name)], check=False)
-    path_of(name).unlink(missing_ok=True)
+    namespace_path(name).unlink(missing_ok=True)
 
 
 def drop_interface(name: str, machine: str) -> None:
     """Delete the interface that a killed host leaves on the bridge, because it would block the host's next boot."""
-    if path_of(name).exists():
+    if namespace_path(name).exists():
         run(enter(name, ["ip", "link", "delete", f"vb-{machine}"]), check=False)
 
 
@@ -124,7 +124,7 @@ def wait_for_sshd(name: str, addresses: Iterable[str], seconds: float) -> None:
     """Wait until sshd sends its banner at each address. Raises LabError on timeout."""
     started = time.monotonic()
     result = run(
-        enter(name, [sys.executable, "-I", "-c", _ANSWERS, str(seconds), *addresses]),
+        enter(name, [sys.executable, "-I", "-c", _WAIT_FOR_SSHD, str(seconds), *addresses]),
         check=False,
         seconds=seconds + 10,
     )

@@ -6,12 +6,12 @@ from typing import Any
 
 from lab import kubernetes
 
-IMAGES = 50
+MAX_IMAGES = 50
 """The maximum number of images that a kubelet reports by default."""
 CONDITIONS = ("NetworkUnavailable", "MemoryPressure", "DiskPressure", "PIDPressure", "Ready")
 
 
-def name_of(number: int) -> str:
+def node_name(number: int) -> str:
     """Return the name of a node."""
     return f"worker-{number:05}.rack-{number // 40:03}.cluster.invalid"
 
@@ -24,7 +24,7 @@ def lease(name: str) -> dict[str, Any]:
 
 def node(number: int) -> dict[str, Any]:
     """Return a Ready node with a full image list."""
-    name, network = name_of(number), f"10.{number // 256}.{number % 256}"
+    name, network = node_name(number), f"10.{number // 256}.{number % 256}"
     resources = {"cpu": "64", "memory": "263921432Ki", "ephemeral-storage": "1843269236Ki", "pods": "110"}
     times = dict.fromkeys(("lastHeartbeatTime", "lastTransitionTime"), datetime.now(UTC).isoformat(timespec="seconds"))
     return {
@@ -60,7 +60,7 @@ def node(number: int) -> dict[str, Any]:
                 "osImage": "Debian GNU/Linux 12 (bookworm)",
                 **dict.fromkeys(("machineID", "systemUUID", "bootID"), f"{number:032x}"),
             },
-            "images": [_image(number % 100 + offset) for offset in range(IMAGES)],
+            "images": [_image(number % 100 + offset) for offset in range(MAX_IMAGES)],
         },
     }
 

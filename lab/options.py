@@ -63,7 +63,7 @@ class Options:
     quota: int = 2_147_483_648
     etcd_dir: str = ""
 
-    def checked(self) -> "Options":
+    def validated(self) -> "Options":
         """Return a copy with ``etcd_dir`` and ``kubernetes`` filled in. Raises LabError for invalid options."""
         names = [f"node{n + 1}" for n in range(self.hosts)]
         if self.hosts not in (1, 3, 5):
@@ -101,7 +101,7 @@ class Options:
         if not override and self.kubernetes != kubernetes.NEWEST:  # the newest Kubernetes cannot start etcd 3.5
             override = os.environ.get("REQUORUM_TEST_ETCD_DIR", "")
         paired_version = kubernetes.ETCD[self.kubernetes or kubernetes.VERSION]
-        directory = Path(override or etcds.folder_of(paired_version if self.has_kubelet else etcds.NEWEST))
+        directory = Path(override or etcds.directory_for(paired_version if self.has_kubelet else etcds.NEWEST))
         for binary in ("etcd", "etcdctl", "etcdutl"):
             if not os.access(directory / binary, os.X_OK):
                 raise LabError(
@@ -145,18 +145,18 @@ def load(path: Path) -> Options:
     return Options(**{**fields, **{name: tuple(fields.get(name, ())) for name in ("no_python", "minimal_python")}})
 
 
-def folder_of(name: str) -> Path:
+def lab_directory(name: str) -> Path:
     """Return a lab's directory, which is under ``REQUORUM_LAB_DIR`` if set, and in the user's cache otherwise."""
     if not NAME.fullmatch(name):
         raise LabError(f"invalid lab name {name!r}", "use up to 24 lowercase letters, digits and hyphens")
     return (Path(os.environ.get("REQUORUM_LAB_DIR") or cache()) / name).absolute()
 
 
-def subnet_of(name: str) -> str:
+def subnet_prefix(name: str) -> str:
     """Return the first three octets of a lab's IP addresses."""
     return f"10.88.{zlib.crc32(name.encode()) % 254 + 1}"
 
 
-def machine_of(name: str, host: str) -> str:
+def machine_name(name: str, host: str) -> str:
     """Return a host's nspawn machine name, which differs between labs and fits in a network interface name."""
     return f"{host}-{zlib.crc32(name.encode()) & 0xFFFF:04x}"

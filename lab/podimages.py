@@ -10,8 +10,8 @@ from lab.programs import run
 
 ETCD_ARCHIVE = "/var/lib/lab-images/etcd.tar"
 """The path on each host of a spare copy of the etcd image, stored as an archive."""
-SECONDS = 600.0
-IMPORT = f"""
+TIMEOUT_SECONDS = 600.0
+IMPORT_SCRIPT = f"""
 containerd >/tmp/containerd.log 2>&1 & it=$!
 until ctr version >/dev/null 2>&1; do kill -0 $it || {{ cat /tmp/containerd.log >&2; exit 1; }}; sleep 0.1; done
 for one in /tmp/images/*.tar; do ctr -n k8s.io images import --snapshotter {kubeadm.SNAPSHOTTER} $one || exit 1; done
@@ -37,15 +37,22 @@ def names(options: Options) -> dict[str, str]:
 def layer(options: Options) -> Path:
     """Return the overlay layer with the unpacked images, building it if needed. Safe to call concurrently."""
     bin_dir = kubernetes.binaries(options.kubernetes)
-    lower = rootfs.built(rootfs.KUBELET)
-    recipe = (bin_dir.name, lower.name, options.etcd_dir, str(options.no_etcdutl), *names(options).values(), IMPORT)
-    return rootfs.kept("images", recipe, lambda directory: _unpack(directory, lower, options))
+    lower = rootfs.ensure_built(rootfs.KUBELET)
+    recipe = (
+        bin_dir.name,
+        lower.name,
+        options.etcd_dir,
+        str(options.no_etcdutl),
+        *names(options).values(),
+        IMPORT_SCRIPT,
+    )
+    return rootfs.cached_build("images", recipe, lambda directory: _unpack(directory, lower, options))
 
 
 def _unpack(directory: Path, lower: Path, options: Options) -> None:
     """Unpack the images by running containerd in a temporary container. The caller must hold the cache lock."""
     print(f"unpacking the control-plane images and caching them in {directory}", file=sys.stderr)
-    with rootfs.workplace(directory) as work:
+    with rootfs.build_directory(directory) as work:
         upper, root, output_dir = work / "upper", work / "root", work / "done"
         for part in (upper / "tmp/images", work / "work", root, output_dir / "var/lib/lab-images"):
             part.mkdir(parents=True)
@@ -62,8 +69,8 @@ def _unpack(directory: Path, lower: Path, options: Options) -> None:
                 "--timezone=off",
             ]
             run(
-                ["systemd-nspawn", *nspawn_flags, "--capability=all", f"--directory={root}", "sh", "-c", IMPORT],
-                seconds=SECONDS,
+                ["systemd-nspawn", *nspawn_flags, "--capability=all", f"--directory={root}", "sh", "-c", IMPORT_SCRIPT],
+                seconds=TIMEOUT_SECONDS,
                 env={**os.environ, "SYSTEMD_NSPAWN_TMPFS_TMP": "0"},
             )
         finally:

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-SECONDS = 60.0
+TIMEOUT_SECONDS = 60.0
 
 
 class LabError(Exception):
@@ -22,7 +22,7 @@ def run(
     argv: Sequence[str | Path],
     *,
     check: bool = True,
-    seconds: float = SECONDS,
+    seconds: float = TIMEOUT_SECONDS,
     env: Mapping[str, str] | None = None,
     cwd: Path | None = None,
 ) -> "subprocess.CompletedProcess[str]":
@@ -50,7 +50,7 @@ def run(
     return result
 
 
-def path_of_operator() -> str:
+def path_without_venv() -> str:
     """Return PATH without the virtual environment, whose Ansible would add a second or two to every requorum command."""
     venv_bin = str(Path(sys.executable).parent)
     return os.pathsep.join(

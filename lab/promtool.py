@@ -6,12 +6,12 @@ from lab import rootfs
 from requorum.rehearsal import debian
 
 
-def fetched() -> Path:
+def binary() -> Path:
     """Return the path of promtool, downloading it if needed."""
-    return rootfs.kept("promtool", (rootfs.RELEASE,), _fetch) / "promtool"
+    return rootfs.cached_build("promtool", (rootfs.RELEASE,), _fetch) / "promtool"
 
 
 def _fetch(directory: Path) -> None:
-    with rootfs.workplace(directory) as work:
+    with rootfs.build_directory(directory) as work:
         debian.unpack(work, rootfs.RELEASE, ["prometheus"], work / "unpacked")
         (work / "unpacked/usr/bin").rename(directory)

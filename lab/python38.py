@@ -5,7 +5,7 @@ from pathlib import Path
 from lab import conda
 
 
-def fetched() -> Path:
+def cpython() -> Path:
     """Return the path of Python 3.8, downloading it from conda-forge if needed."""
     return conda.python("3.8")
 

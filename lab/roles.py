@@ -17,7 +17,7 @@ from pathlib import Path
 from lab import kubeadm, network, podimages
 from lab.options import Options
 from lab.programs import LabError, run
-from lab.rootfs import BUILD_SECONDS, kept, workplace
+from lab.rootfs import BUILD_SECONDS, build_directory, cached_build
 
 TAGS = {"v2.31.0": "3.6.16", "v2.28.1": "3.5.30"}
 """The tested Kubespray tags, each mapped to an etcd release of the minor version that it installs."""
@@ -29,19 +29,19 @@ PACKAGES = ("openssl", "ca-certificates", "rsync")
 """The Debian packages that Kubespray's roles need on the hosts."""
 RELEASES = "/var/cache/releases"
 """The download directory on the hosts, preloaded with etcd. Kubespray's default is in /tmp, which is wiped at boot."""
-ETCD = ("cluster.yml", "--tags", "etcd", "--skip-tags", "preinstall")
+ETCD_ROLE_ARGS = ("cluster.yml", "--tags", "etcd", "--skip-tags", "preinstall")
 """The ``ansible-playbook`` arguments that run Kubespray's etcd role."""
 
 
 def checkout(tag: str) -> Path:
     """Return the checkout of a Kubespray tag, with Ansible installed in its ``.venv``. Fetch both if needed."""
-    return kept(f"kubespray-{tag}", (tag,), lambda directory: _fetch(tag, directory))
+    return cached_build(f"kubespray-{tag}", (tag,), lambda directory: _fetch(tag, directory))
 
 
 def _fetch(tag: str, directory: Path) -> None:
     print(f"fetching Kubespray {tag} and Ansible, and caching them in {directory}", file=sys.stderr)
     repository = os.environ.get("REQUORUM_KUBESPRAY_REPOSITORY", REPOSITORY)
-    with workplace(directory) as work:
+    with build_directory(directory) as work:
         tree = work / "tree"
         try:
             run(["git", "clone", "--quiet", "--depth=1", f"--branch={tag}", repository, tree], seconds=BUILD_SECONDS)
@@ -72,12 +72,12 @@ def write(layer: Path, inventory: Path, options: Options) -> None:
         "kubelet_protect_kernel_defaults": False,
         "kubelet_shutdown_grace_period": "0s",
         "kubelet_shutdown_grace_period_critical_pods": "0s",
-        "kubelet_config_extra_args_cgroupfs": kubeadm.IN_A_CONTAINER,
+        "kubelet_config_extra_args_cgroupfs": kubeadm.KUBELET_OVERRIDES,
     }
     (inventory / "group_vars/all/lab.yml").write_text(json.dumps(variables, indent=1) + "\n")
 
 
-def installation(tag: str) -> str:
+def install_playbook(tag: str) -> str:
     """Return a playbook with the parts of ``cluster.yml`` that work in the lab, up to the installation of kubelet."""
     tree = checkout(tag)
 
@@ -99,10 +99,10 @@ def installation(tag: str) -> str:
     return json.dumps(plays, indent=1) + "\n"
 
 
-def play(lab: str, inventory: Path, tag: str, words: Sequence[str | Path], task_seconds: int) -> str:
+def play(lab: str, inventory: Path, tag: str, args: Sequence[str | Path], task_seconds: int) -> str:
     """Run ``ansible-playbook`` from a Kubespray checkout against a lab, and return its output or raise LabError."""
     tree, scratch = checkout(tag), inventory.with_name("ansible")
-    argv = [tree / ".venv/bin/python", "-m", "ansible", "playbook", "-i", inventory / "hosts.yaml", *words]
+    argv = [tree / ".venv/bin/python", "-m", "ansible", "playbook", "-i", inventory / "hosts.yaml", *args]
     argv.append("--skip-tags=download")
     env = {
         **os.environ,

@@ -13,7 +13,7 @@ from pathlib import Path
 from lab.programs import run
 from requorum.rehearsal import debian
 
-NEEDED = {
+REQUIRED_PROGRAMS = {
     "systemd-nspawn": "systemd-container",
     "mmdebstrap": "mmdebstrap",
     "ssh": "openssh-client",
@@ -24,7 +24,7 @@ NEEDED = {
 }
 """The programs that the lab needs on this machine, mapped to their Debian packages."""
 
-FOR_TESTS = {"groff": "groff-base", "umoci": "umoci", "fish": "fish", "zsh": "zsh", "lsof": "lsof"}
+TEST_PROGRAMS = {"groff": "groff-base", "umoci": "umoci", "fish": "fish", "zsh": "zsh", "lsof": "lsof"}
 """The programs that only the tests need, mapped to their Debian packages."""
 
 RELEASE = "bookworm"
@@ -38,8 +38,8 @@ ENGINES = {"podman": ("podman", "crun", "netavark"), "docker": ("docker.io", "ip
 """The extra packages for hosts that run etcd in a container, by container engine."""
 UPS = {"nut": ("nut-server", "nut-client"), "apcupsd": ("apcupsd",)}
 CLOCKS = ("chrony", "libfaketime")
-LEFT_OUT = ("/usr/share/doc/*", "/usr/share/man/*", "/usr/share/locale/*", "/usr/share/info/*")
-SLEEPERS = (
+EXCLUDED_PATHS = ("/usr/share/doc/*", "/usr/share/man/*", "/usr/share/locale/*", "/usr/share/info/*")
+MASKED_UNITS = (
     *("apt-daily.timer", "apt-daily-upgrade.timer", "dpkg-db-backup.timer", "e2scrub_all.timer", "fstrim.timer"),
     *("e2scrub_reap.service", "getty@tty1.service", "console-getty.service", "systemd-logind.service"),
 )
@@ -50,7 +50,7 @@ HOOKS = (
     "echo 'admin ALL=(ALL) NOPASSWD: ALL' >\"$1/etc/sudoers.d/admin\"",
     'chmod 0440 "$1/etc/sudoers.d/admin"',
     'rm -f "$1"/etc/ssh/ssh_host_*_key* "$1"/var/cache/apt/*.bin',
-    f'chroot "$1" systemctl mask {" ".join(SLEEPERS)}',
+    f'chroot "$1" systemctl mask {" ".join(MASKED_UNITS)}',
 )
 """The mmdebstrap hooks. They create users, mask unneeded units, and delete ssh keys that the hosts must not share."""
 BUILD_SECONDS = 1800.0
@@ -61,7 +61,7 @@ def cache() -> Path:
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "requorum" / "lab"
 
 
-def install_programs(needed: Mapping[str, str] = NEEDED) -> None:
+def install_programs(needed: Mapping[str, str] = REQUIRED_PROGRAMS) -> None:
     """Install the Debian package of each required program that is missing on this machine."""
     if all(map(shutil.which, needed)):
         return
@@ -83,13 +83,15 @@ def locked(name: str) -> Iterator[None]:
         yield
 
 
-def built(more: Sequence[str] = ()) -> Path:
+def ensure_built(extra_packages: Sequence[str] = ()) -> Path:
     """Return the root file system with ``extra_packages`` installed, building it if needed. Safe to call concurrently."""
-    packages = (*PACKAGES, *more)
-    return kept("rootfs", (RELEASE, *packages, *LEFT_OUT, *HOOKS), lambda directory: _build(directory, packages))
+    packages = (*PACKAGES, *extra_packages)
+    return cached_build(
+        "rootfs", (RELEASE, *packages, *EXCLUDED_PATHS, *HOOKS), lambda directory: _build(directory, packages)
+    )
 
 
-def kept(name: str, recipe: Sequence[str], build: Callable[[Path], None]) -> Path:
+def cached_build(name: str, recipe: Sequence[str], build: Callable[[Path], None]) -> Path:
     """Return a cached directory, calling ``build`` under a lock to create it if it is missing.
 
     ``recipe`` is hashed into the directory name, so any change to it triggers a rebuild.
@@ -104,9 +106,9 @@ def kept(name: str, recipe: Sequence[str], build: Callable[[Path], None]) -> Pat
 
 
 @contextmanager
-def workplace(folder: Path) -> Iterator[Path]:
+def build_directory(directory: Path) -> Iterator[Path]:
     """Yield an empty build directory next to ``directory``, replacing any left by a crash, and remove it afterward."""
-    work = folder.with_name(folder.name + ".new")
+    work = directory.with_name(directory.name + ".new")
     subprocess.run(["rm", "-rf", work], check=False, stdin=subprocess.DEVNULL)
     work.mkdir(parents=True)
     try:
@@ -128,7 +130,7 @@ def _build(directory: Path, packages: Sequence[str]) -> None:
             [
                 *("mmdebstrap", "--quiet", "--mode=root", "--variant=minbase", f"--include={','.join(packages)}"),
                 '--aptopt=Acquire::Languages "none"',
-                *(f"--dpkgopt=path-exclude={path}" for path in LEFT_OUT),
+                *(f"--dpkgopt=path-exclude={path}" for path in EXCLUDED_PATHS),
                 *(f"--customize-hook={hook}" for hook in HOOKS),
                 *(RELEASE, work, debian.archive_address()),
             ],

@@ -23,30 +23,30 @@ class System:
     root: Path
     shared: Sequence[Path]
 
-    def argv(self, *words: object, network: Path | None = None) -> list[str]:
+    def argv(self, *args: object, network: Path | None = None) -> list[str]:
         """Return the command line that runs ``args`` in the chroot, either offline or in the namespace ``network``."""
         prefix = ["nsenter", f"--net={network}", "unshare"] if network else ["unshare", "--net"]
         shared = " ".join(map(str, self.shared))
-        return [*prefix, "--mount", "sh", "-ec", _ENTER, "sh", str(self.root), shared, *map(str, words)]
+        return [*prefix, "--mount", "sh", "-ec", _ENTER, "sh", str(self.root), shared, *map(str, args)]
 
-    def run(self, *words: object, network: Path | None = None) -> str:
+    def run(self, *args: object, network: Path | None = None) -> str:
         """Run a command in the chroot and return its stdout. Raises LabError on failure."""
-        return run(self.argv(*words, network=network), seconds=600).stdout
+        return run(self.argv(*args, network=network), seconds=600).stdout
 
 
 @contextlib.contextmanager
-def clean(release: str, packages: Sequence[str], folder: Path, shared: Sequence[Path]) -> Iterator[System]:
+def minimal_debian(release: str, packages: Sequence[str], directory: Path, shared: Sequence[Path]) -> Iterator[System]:
     """Yield a temporary copy of a minimal Debian system with an ssh client and ``packages`` installed."""
 
     def build(target: Path) -> None:
-        with rootfs.workplace(target) as work:
+        with rootfs.build_directory(target) as work:
             args = ["--quiet", "--variant=essential", f"--include={','.join(['openssh-client', *packages])}", release]
             run(["mmdebstrap", *args, work, debian.archive_address()], seconds=rootfs.BUILD_SECONDS)
             work.rename(target)
 
     rootfs.install_programs()
-    run(["cp", "-a", rootfs.kept(f"system-{release}", packages, build), folder], seconds=600)
+    run(["cp", "-a", rootfs.cached_build(f"system-{release}", packages, build), directory], seconds=600)
     try:
-        yield System(folder, shared)
+        yield System(directory, shared)
     finally:
-        run(["rm", "-rf", "--one-file-system", folder], seconds=600)
+        run(["rm", "-rf", "--one-file-system", directory], seconds=600)

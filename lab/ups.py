@@ -32,15 +32,15 @@ def install(lab: Lab, name: str, cluster: str) -> None:
         )
     shutil.copytree(ROOT / "src", root / "opt/requorum")
     for requirement in tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]:
-        _copy(Requirement(requirement), root / "opt/requorum")
+        _copy_package(Requirement(requirement), root / "opt/requorum")
     program = root / PROGRAM.lstrip("/")
     program.parent.mkdir(parents=True)
     program.write_text('#!/bin/sh\nPYTHONPATH=/opt/requorum exec python3 -m requorum "$@"\n')
     program.chmod(0o755)
-    lab_dir_on_host = root / lab.folder.relative_to("/")
+    lab_dir_on_host = root / lab.directory.relative_to("/")
     for directory in ("keys", "inventory"):
-        shutil.copytree(lab.folder / directory, lab_dir_on_host / directory)
-    for path in filter(Path.is_file, lab.folder.iterdir()):
+        shutil.copytree(lab.directory / directory, lab_dir_on_host / directory)
+    for path in filter(Path.is_file, lab.directory.iterdir()):
         shutil.copy(path, lab_dir_on_host)
     shutil.copytree(ROOT / "contrib", root / "usr/share/requorum")
     (root / "etc/default/requorum").write_text(
@@ -55,7 +55,7 @@ def enable_handover(lab: Lab, name: str) -> None:
     lab.ssh(name, f"systemctl link {HOOK}.service && systemctl enable --now {HOOK}.path")
 
 
-def _copy(requirement: Requirement, directory: Path) -> None:
+def _copy_package(requirement: Requirement, directory: Path) -> None:
     if requirement.marker and not requirement.marker.evaluate({"extra": ""}):
         return
     installed = importlib.metadata.distribution(requirement.name)
@@ -64,10 +64,10 @@ def _copy(requirement: Requirement, directory: Path) -> None:
             (directory / file).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy2(file.locate(), directory / file)
     for dependency in installed.requires or ():
-        _copy(Requirement(dependency), directory)
+        _copy_package(Requirement(dependency), directory)
 
 
-def report(lab: Lab, name: str, status: str) -> None:
+def set_status(lab: Lab, name: str, status: str) -> None:
     """Set the simulated UPS status: OL (on line), OB (on battery) or OB LB (on battery, battery low)."""
     (lab.host(name).root / "etc/nut/status.dev").write_text(f"ups.status: {status}\nTIMER 1\n")
 
@@ -76,5 +76,5 @@ def start_nut(lab: Lab, name: str) -> None:
     """Configure NUT on a host, and start its driver, upsd and upsmon."""
     for file, text in NUT.items():
         (lab.host(name).root / "etc/nut" / file).write_text(text)
-    report(lab, name, "OL")
+    set_status(lab, name, "OL")
     lab.ssh(name, "systemctl reset-failed; systemctl restart nut-driver-enumerator nut-server nut-monitor", timeout=120)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from lab import golang
 from lab.programs import run
-from lab.rootfs import BUILD_SECONDS, kept, workplace
+from lab.rootfs import BUILD_SECONDS, build_directory, cached_build
 
 SOURCE = Path(__file__).with_name("walreader")
 SERVER = "go.etcd.io/etcd/server/v3"
@@ -25,16 +25,16 @@ etcd 3.4 has no release tag that Go accepts, so its pseudo-version refers to the
 """
 
 
-def program_of(minor: str) -> Path:
+def binary_for(minor: str) -> Path:
     """Return the WAL reader for an etcd minor version, building all readers if needed. Safe to call concurrently."""
     recipe = [*(f"{module}@{version}" for module, version in MODULES.values())]
     recipe += [path.read_text() for path in sorted(SOURCE.glob("*.go"))]
-    return kept("walreaders", recipe, _build) / minor
+    return cached_build("walreaders", recipe, _build) / minor
 
 
 def _build(directory: Path) -> None:
     print("building etcd's WAL readers (takes a few minutes; the result is cached)", file=sys.stderr)
-    with workplace(directory) as work:
+    with build_directory(directory) as work:
         go, env = golang.environment(work)
         env["GOFLAGS"] = "-mod=mod -buildvcs=false"
         output_dir = work / "made"

@@ -18,7 +18,7 @@ def main(names: tuple[str, ...], equal: bool) -> None:
     _write([*errors.pages(), *disasters.index(), codes.page()])
     for name in PLAYED if "all" in names else names:
         click.echo(f"playing {name}", err=True)
-        programs = etcds.folder_of(pages.ETCD)
+        programs = etcds.directory_for(pages.ETCD)
         _write([("demo.svg", demo.recorded(programs))] if name == "demo" else disasters.pages(name, programs))
     if pages.older() and not equal:
         raise click.ClickException(f"older than their twins: {', '.join(pages.older())}; translate, or say --equal")

@@ -12,7 +12,7 @@ from manual import errors
 from manual.pages import LANGUAGES, NOTICE, Both
 from manual.scene import Scene, scene
 from requorum.rehearsal import cluster, damage, wreck
-from requorum.rehearsal.gateway import NoAnswer
+from requorum.rehearsal.gateway import RequestFailed
 
 LOOK = "survey --verify"
 
@@ -89,7 +89,7 @@ def one_host_gone(it: Scene) -> None:
 
 
 def disk_full(it: Scene) -> None:
-    folder, config = it.members[1].folder, it.members[1].config.read_text()
+    folder, config = it.members[1].directory, it.members[1].config.read_text()
     run(["mount", "-t", "tmpfs", "-o", "size=500m,mode=755", "tmpfs", folder])
     it.members[1].config.write_text(config)
     it.start()
@@ -112,7 +112,7 @@ def nospace(it: Scene) -> None:
     for member in it.members:
         member.config.write_text(f"{member.config.read_text()}quota-backend-bytes: {4 << 20}\n")
     it.start()
-    with contextlib.suppress(NoAnswer):
+    with contextlib.suppress(RequestFailed):
         while True:
             it.put("/large", "x" * 40_000)
     it.cut()

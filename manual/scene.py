@@ -25,7 +25,7 @@ class Scene:
 
     def __init__(self, root: Path, etcd_dir: Path) -> None:
         self.root, self.etcd_dir = root, etcd_dir
-        self.members = cluster.lay_out(root, 3, etcd_dir, "demo")
+        self.members = cluster.write_configs(root, 3, etcd_dir, "demo")
         self.running: list[subprocess.Popen[bytes]] = []
         self.blocks: list[Both] = []
         self.written = 0
@@ -46,7 +46,7 @@ class Scene:
     def cut(self) -> None:
         """Kill every member once all disks say the same, so that each run of a story reads alike."""
         for _ in range(300):
-            disks = [wreck.look(member) for member in self.members]
+            disks = [wreck.read_position(member) for member in self.members]
             if len({index for disk in disks for index in (disk.consistent_index, disk.last_index)}) == 1:
                 break
             time.sleep(0.1)
@@ -92,10 +92,10 @@ def scene(etcd_dir: Path) -> Iterator[Scene]:
     try:
         yield made
     finally:
-        cluster.end_all_below(made.root)
+        cluster.kill_processes_under(made.root)
         for process in made.running:
             process.wait(30)
         for member in made.members:
-            if member.folder.is_mount():
-                run(["umount", "-l", member.folder])
+            if member.directory.is_mount():
+                run(["umount", "-l", member.directory])
         shutil.rmtree(made.root)

@@ -38,7 +38,7 @@ def main(parts: tuple[str, ...], out: Path, key: str | None) -> None:
             )
             (artifacts / "SHA256SUMS").write_text("".join(sums))
             if key:
-                common.tool("ssh-keygen", "-Y", "sign", "-n", "file", "-f", key, artifacts / "SHA256SUMS")
+                common.run_tool("ssh-keygen", "-Y", "sign", "-n", "file", "-f", key, artifacts / "SHA256SUMS")
             out.mkdir(parents=True, exist_ok=True)
             (out / "SHA256SUMS.sig").unlink(missing_ok=True)  # an earlier build's signature would not match
             for path in sorted(artifacts.iterdir()):
@@ -50,7 +50,7 @@ def main(parts: tuple[str, ...], out: Path, key: str | None) -> None:
 
 def _build(parts: tuple[str, ...], work: Path, artifacts: Path) -> None:
     click.echo("building wheel and sdist", err=True)
-    common.tool(sys.executable, "-m", "hatchling", "build", "--directory", artifacts)
+    common.run_tool(sys.executable, "-m", "hatchling", "build", "--directory", artifacts)
     (wheel,), tree, name = artifacts.glob("*.whl"), work / "tree", f"requorum-{__version__}"
     for part in (part for part in PARTS if part in parts):
         click.echo(f"building {part}", err=True)
@@ -58,7 +58,7 @@ def _build(parts: tuple[str, ...], work: Path, artifacts: Path) -> None:
             onefile.build(wheel, work, artifacts / f"{name}.pyz")
             continue
         if not tree.exists():
-            packages.lay_out(wheel, tree)
+            packages.build_tree(wheel, tree)
         if part == "image":
             image.build(tree, __version__, artifacts / f"{name}.oci.tar")
         elif part == "sbom":
@@ -73,7 +73,7 @@ def _sbom(tree: Path) -> str:
     cyclonedx-py lists only Python packages, so the conda packages of the bundled interpreter are added.
     """
     args = ("environment", "--output-reproducible", "--pyproject", "pyproject.toml")
-    bom = json.loads(common.tool("cyclonedx-py", *args, packages.python_in(tree)))
+    bom = json.loads(common.run_tool("cyclonedx-py", *args, packages.python_in(tree)))
     bom["metadata"]["component"]["version"] = __version__
     bom["components"] += [
         {
@@ -84,7 +84,7 @@ def _sbom(tree: Path) -> str:
             "licenses": [{"expression": part["license"]}],
             "hashes": [{"alg": "SHA-256", "content": part["sha256"]}],
         }
-        for part in runtime.parts()
+        for part in runtime.conda_packages()
     ]
     return json.dumps(bom, indent=1) + "\n"
 

@@ -21,21 +21,21 @@ def epoch() -> int:
     return int(os.environ.get("SOURCE_DATE_EPOCH") or run(["git", "-C", ROOT, "log", "-1", "--format=%ct"]).stdout)
 
 
-def tool(*argv: str | Path, cwd: Path = ROOT, **more: str) -> str:
+def run_tool(*argv: str | Path, cwd: Path = ROOT, **extra_env: str) -> str:
     """Run a build tool in a reproducible environment, and return its output. Raise LabError if it fails."""
     env = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
     env["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{env['PATH']}"
     env |= {"SOURCE_DATE_EPOCH": str(epoch()), "TZ": "UTC", "PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": "1"}
-    return run(argv, seconds=BUILD_SECONDS, env=env | more, cwd=cwd).stdout
+    return run(argv, seconds=BUILD_SECONDS, env=env | extra_env, cwd=cwd).stdout
 
 
 def install(target: Path, python: str, machine: str, without: tuple[str, ...] = ()) -> None:
     """Install requorum's dependencies into ``target`` for the given Python version and CPU architecture."""
     target.mkdir(parents=True, exist_ok=True)
     requirements = target / "requirements.txt"
-    entries = re.split(r"(?m)^(?=\w)", tool(sys.executable, ROOT / "dev", "lock", "--runtime"))
+    entries = re.split(r"(?m)^(?=\w)", run_tool(sys.executable, ROOT / "dev", "lock", "--runtime"))
     requirements.write_text("".join(entry for entry in entries if entry.partition("==")[0] not in without))
-    tool(
+    run_tool(
         *(
             "uv",
             "pip",
@@ -53,12 +53,12 @@ def install(target: Path, python: str, machine: str, without: tuple[str, ...] = 
     remove(target, requirements.name, ".lock", "bin", "*.dist-info/RECORD")
 
 
-def remove(folder: Path, *patterns: str) -> None:
+def remove(directory: Path, *patterns: str) -> None:
     """Delete everything under ``directory`` that matches one of the glob patterns."""
-    run(["rm", "-rf", "--", *(path for pattern in patterns for path in folder.glob(pattern))])
+    run(["rm", "-rf", "--", *(path for pattern in patterns for path in directory.glob(pattern))])
 
 
-def level(tree: Path) -> None:
+def normalize_metadata(tree: Path) -> None:
     """Set every file in ``tree`` to the build timestamp and to a mode that does not depend on the umask."""
     for path in (tree, *tree.rglob("*")):
         if not path.is_symlink():

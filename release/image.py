@@ -9,7 +9,7 @@ from requorum.rehearsal import debian
 
 _BASE = (
     *("--variant=essential", "--include=openssh-client"),
-    *(f"--dpkgopt=path-exclude={path}" for path in rootfs.LEFT_OUT),
+    *(f"--dpkgopt=path-exclude={path}" for path in rootfs.EXCLUDED_PATHS),
     "--dpkgopt=path-include=/usr/share/doc/*/copyright",
     # These files come from the build machine.
     '--customize-hook=rm -f "$1"/etc/hostname "$1"/etc/resolv.conf; : >"$1"/etc/apt/sources.list',
@@ -21,13 +21,13 @@ def base() -> Path:
     """Return the path of the cached base layer, building it from the current Debian archive on first use."""
 
     def make(directory: Path) -> None:
-        with rootfs.workplace(directory) as work:
+        with rootfs.build_directory(directory) as work:
             args = (*_BASE, rootfs.RELEASE, str(work / "base.tar"), debian.archive_address())
-            common.tool("mmdebstrap", "--quiet", *args, SOURCE_DATE_EPOCH=_BASE_TIME)
+            common.run_tool("mmdebstrap", "--quiet", *args, SOURCE_DATE_EPOCH=_BASE_TIME)
             work.rename(directory)
 
     rootfs.install_programs({"mmdebstrap": "mmdebstrap", "umoci": "umoci"})
-    return rootfs.kept("image-base", (rootfs.RELEASE, *_BASE), make) / "base.tar"
+    return rootfs.cached_build("image-base", (rootfs.RELEASE, *_BASE), make) / "base.tar"
 
 
 def build(tree: Path, version: str, target: Path) -> None:
@@ -35,11 +35,11 @@ def build(tree: Path, version: str, target: Path) -> None:
     lower, upper, layout = base(), tree.with_name("layer.tar"), tree.with_name("image")
     image = f"--image={layout}:localhost/requorum:{version}"
     _tar(tree, upper)
-    common.tool("umoci", "init", "--layout", layout)
-    common.tool("umoci", "new", image)
+    common.run_tool("umoci", "init", "--layout", layout)
+    common.run_tool("umoci", "new", image)
     for layer in (lower, upper):
-        common.tool("umoci", "raw", "add-layer", "--no-history", image, layer)
-    common.tool(
+        common.run_tool("umoci", "raw", "add-layer", "--no-history", image, layer)
+    common.run_tool(
         *("umoci", "config", "--no-history", image, "--config.entrypoint=/usr/bin/requorum", "--config.cmd=--help"),
         *(
             "--config.workingdir=/work",
@@ -48,14 +48,14 @@ def build(tree: Path, version: str, target: Path) -> None:
         ),
         f"--created={datetime.datetime.fromtimestamp(common.epoch(), datetime.UTC):%Y-%m-%dT%H:%M:%SZ}",
     )
-    common.tool("umoci", "gc", "--layout", layout)
-    common.level(layout)
+    common.run_tool("umoci", "gc", "--layout", layout)
+    common.normalize_metadata(layout)
     _tar(layout, target)
 
 
 def _tar(directory: Path, target: Path) -> None:
     names = sorted(path.name for path in directory.iterdir())
-    common.tool(
+    common.run_tool(
         "tar",
         "--format=gnu",
         "--sort=name",

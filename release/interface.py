@@ -40,19 +40,19 @@ def released() -> Interface:
     return interface
 
 
-def today(known: Interface) -> Interface:
+def current_interface(known: Interface) -> Interface:
     """Return the current interface. The Python names in ``known`` are looked up under their old paths."""
-    interface = {context.command_path: _of_command(context) for context in contexts()}
+    interface = {context.command_path: _command_contract(context) for context in contexts()}
     for name in {*_public_names(), *(name for name in known if ":" in name)}:
         try:
             value = pkgutil.resolve_name(name)
         except (ImportError, AttributeError):
             continue
-        interface[name] = of_callable(value)
+        interface[name] = callable_contract(value)
     return interface
 
 
-def broken(old: Interface, new: Interface) -> Iterator[str]:
+def breaking_changes(old: Interface, new: Interface) -> Iterator[str]:
     """Yield each change that could break a program written against ``old``."""
     for name, contract in old.items():
         if name not in new:
@@ -72,7 +72,7 @@ def contexts(parent: click.Context | None = None) -> Iterator[click.Context]:
                 yield from contexts(click.Context(command, parent, name))
 
 
-def _of_command(context: click.Context) -> Contract:
+def _command_contract(context: click.Context) -> Contract:
     offers, requires = [], []
     arguments = [param for param in context.command.params if isinstance(param, click.Argument)]
     for param in context.command.params:
@@ -94,7 +94,7 @@ def _of_command(context: click.Context) -> Contract:
     return {"offers": sorted(offers), "requires": requires}
 
 
-def of_callable(value: Any) -> Contract:
+def callable_contract(value: Any) -> Contract:
     """Describe a function, or a class with its public attributes and methods."""
     offers, requires = [], []
     callables = {"": value}
@@ -157,8 +157,8 @@ def _collect_types(hint: Any, collected: set[type]) -> None:
 
 def record() -> None:
     """Record the current interface as released, or exit with an error if it has breaking changes."""
-    interface = today(released())
-    if breaks := list(broken(released(), interface)):
+    interface = current_interface(released())
+    if breaks := list(breaking_changes(released(), interface)):
         raise SystemExit("\n".join(breaks))
     lines = (f" {json.dumps(name)}: {json.dumps(contract)}" for name, contract in sorted(interface.items()))
     RELEASED.write_text("{\n" + ",\n".join(lines) + "\n}\n")

@@ -36,18 +36,20 @@ def build(wheel: Path, work: Path, target: Path) -> None:
     for machine in MACHINES:
         for python in PYTHONS:
             common.install(work / f"{machine}-{python}", python, machine, NO_WHEEL.get(python, ()))
-            shutil.copytree(work / f"{machine}-{python}", site / machine, dirs_exist_ok=True, copy_function=_first)
+            shutil.copytree(
+                work / f"{machine}-{python}", site / machine, dirs_exist_ok=True, copy_function=_move_if_absent
+            )
     with zipfile.ZipFile(wheel) as archive:
         archive.extractall(site)
     (site / "requorum_entry.py").write_text(_ENTRY)
-    common.level(site)
-    common.tool(
+    common.normalize_metadata(site)
+    common.run_tool(
         *("shiv", "--reproducible", "--site-packages", site, "--entry-point", "requorum_entry:main"),
         *("--python", "/usr/bin/env python3", "--output-file", target),
     )
 
 
-def _first(source: str, target: str) -> None:
+def _move_if_absent(source: str, target: str) -> None:
     """Move a file unless ``target`` exists.
 
     This keeps the file built for the oldest Python, because the stable ABI is only forward compatible.

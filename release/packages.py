@@ -9,7 +9,7 @@ from pathlib import Path
 from release import common, manpages, runtime
 from release.runtime import PREFIX
 
-_OWN = (PREFIX, "/usr/share/doc/requorum", "/usr/share/requorum")
+_OWNED_DIRS = (PREFIX, "/usr/share/doc/requorum", "/usr/share/requorum")
 """The directories that the package owns. All others are shared with the system."""
 _ZSH = "usr/share/zsh/vendor-completions/_requorum"
 _COMPLETIONS = {
@@ -17,7 +17,7 @@ _COMPLETIONS = {
     "zsh": _ZSH,
     "fish": "usr/share/fish/vendor_completions.d/requorum.fish",
 }
-_NEEDS = {
+_DEPENDENCIES = {
     "deb": {"depends": [f"libc6 (>= {common.GLIBC})"], "recommends": ["openssh-client"]},
     "rpm": {"depends": [f"glibc >= {common.GLIBC}"], "recommends": ["openssh-clients"]},
 }
@@ -28,17 +28,19 @@ def python_in(tree: Path) -> Path:
     return Path(f"{tree}{PREFIX}/bin/python3")
 
 
-def lay_out(wheel: Path, tree: Path) -> None:
+def build_tree(wheel: Path, tree: Path) -> None:
     """Create the package's files under ``tree``, which represents the root directory of the target system."""
     python, library = python_in(tree), Path(f"{tree}{PREFIX}/lib/python{runtime.VERSION}")
-    shutil.copytree(runtime.fetched(), f"{tree}{PREFIX}", symlinks=True)
+    shutil.copytree(runtime.ensure_cached(), f"{tree}{PREFIX}", symlinks=True)
     common.install(library / "site-packages", runtime.VERSION, "x86_64")
     with zipfile.ZipFile(wheel) as archive:
         archive.extractall(library / "site-packages")
-    common.tool(python, "-m", "compileall", "-q", "--invalidation-mode=unchecked-hash", "-s", tree, "-p", "/", library)
+    common.run_tool(
+        python, "-m", "compileall", "-q", "--invalidation-mode=unchecked-hash", "-s", tree, "-p", "/", library
+    )
     files = {"usr/bin/requorum": f'#!/bin/sh\nexec {PREFIX}/bin/python3 -I -B -m requorum "$@"\n'.encode()}
     for shell, destination in _COMPLETIONS.items():
-        files[destination] = common.tool(python, "-m", "requorum", "completion", shell).encode()
+        files[destination] = common.run_tool(python, "-m", "requorum", "completion", shell).encode()
     for name, text in manpages.pages():
         files[f"usr/share/man/man{name[-1]}/{name}.gz"] = gzip.compress(text.encode(), mtime=0)
     for path in (*common.ROOT.glob("[RS]E*.md"), common.ROOT / "CHANGELOG.md", *common.ROOT.glob("docs/**/*.*")):
@@ -49,15 +51,15 @@ def lay_out(wheel: Path, tree: Path) -> None:
         (tree / destination).write_bytes(content)
     shutil.copytree(common.ROOT / "contrib", tree / "usr/share/requorum")
     (tree / "usr/bin/requorum").chmod(0o755)
-    common.level(tree)
+    common.normalize_metadata(tree)
 
 
-def pack(tree: Path, kind: str, version: str, folder: Path) -> None:
+def pack(tree: Path, kind: str, version: str, directory: Path) -> None:
     """Package ``tree`` as a ``deb`` or ``rpm`` in ``directory``, with the conventional file name."""
-    contents = [{"src": f"{tree}{owned}", "dst": owned, "type": "tree"} for owned in _OWN]
+    contents = [{"src": f"{tree}{owned}", "dst": owned, "type": "tree"} for owned in _OWNED_DIRS]
     for path in sorted(tree.glob("usr/**/*")):
         destination = f"/{path.relative_to(tree)}"
-        if path.is_file() and not destination.startswith(_OWN):
+        if path.is_file() and not destination.startswith(_OWNED_DIRS):
             moved = kind == "rpm" and destination == f"/{_ZSH}"
             contents.append(
                 {"src": str(path), "dst": "/usr/share/zsh/site-functions/_requorum" if moved else destination}
@@ -72,8 +74,8 @@ def pack(tree: Path, kind: str, version: str, folder: Path) -> None:
         "license": "Apache-2.0",
         "contents": contents,
         "rpm": {"buildhost": "localhost"},
-        **_NEEDS[kind],
+        **_DEPENDENCIES[kind],
     }
     path = tree.with_name(f"nfpm-{kind}.json")
     path.write_text(json.dumps(config))
-    common.tool("nfpm", "package", "--config", path, "--packager", kind, "--target", folder)
+    common.run_tool("nfpm", "package", "--config", path, "--packager", kind, "--target", directory)

@@ -26,18 +26,18 @@ _UNUSED = (
 )
 
 
-def fetched() -> Path:
+def ensure_cached() -> Path:
     """Return the cached directory of the bundled Python, downloading it if needed. Raise LabError on failure."""
-    return rootfs.kept("python", (LOCK.read_text(), *_UNUSED), _fetch)
+    return rootfs.cached_build("python", (LOCK.read_text(), *_UNUSED), _fetch)
 
 
-def parts() -> list[dict[str, Any]]:
+def conda_packages() -> list[dict[str, Any]]:
     """Return the name, version, build, license and sha256 of each conda package in the bundled Python."""
-    return list(json.loads((fetched() / "parts.json").read_text()))
+    return list(json.loads((ensure_cached() / "parts.json").read_text()))
 
 
 def _fetch(directory: Path) -> None:
-    with rootfs.workplace(directory) as work:
+    with rootfs.build_directory(directory) as work:
         full, trimmed, packages = work / "whole", work / "kept", []
         conda.install(full, PINS, "--no-deps", "--platform", "linux-64", "--relocate-prefix", PREFIX)
         common.remove(full, "conda-meta/pip-*", "lib/*/site-packages/*")  # pip is installed despite --no-deps

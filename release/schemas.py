@@ -29,7 +29,7 @@ Shapes = dict[str, dict[str, list[str]]]
 """The JSON types of each object's fields. Objects are keyed by schema and field path, so classes can be renamed."""
 
 
-def today() -> Shapes:
+def current_shapes() -> Shapes:
     """Return the current schemas of reports, plans and journaled step results, plus the exit codes."""
     shapes: Shapes = {"exit codes": {str(code): ["int"] for code in errors.exit_codes()}}
     for root in (
@@ -49,21 +49,21 @@ def today() -> Shapes:
         power.Startup,
         power.Maintenance,
     ):
-        _forms(root, "report", shapes)
+        _json_types(root, "report", shapes)
     shapes["steps"] = {
-        kind: [*_forms(step.result, f"steps.{kind}", shapes), "optional"] for kind, step in registry.TYPES.items()
+        kind: [*_json_types(step.result, f"steps.{kind}", shapes), "optional"] for kind, step in registry.TYPES.items()
     }
     return dict(sorted(shapes.items()))
 
 
-def _forms(hint: Any, path: str, shapes: Shapes, parents: tuple[object, ...] = ()) -> list[str]:
+def _json_types(hint: Any, path: str, shapes: Shapes, parents: tuple[object, ...] = ()) -> list[str]:
     """Return the JSON types that a type hint allows, and add its objects to ``shapes`` under ``path``."""
     origin, args = typing.get_origin(hint), [arg for arg in typing.get_args(hint) if arg is not ...]
     if origin is typing.Literal:
         return [repr(arg) for arg in args]
     if origin is not None:
         kind = "" if origin in (typing.Union, types.UnionType) else "list of " if origin in (tuple, list) else "map of "
-        return sorted({kind + form for arg in args for form in _forms(arg, path, shapes, parents)})
+        return sorted({kind + form for arg in args for form in _json_types(arg, path, shapes, parents)})
     if not dataclasses.is_dataclass(hint):
         return [str(hint.__name__)]
     hints = typing.get_type_hints(hint)
@@ -72,7 +72,7 @@ def _forms(hint: Any, path: str, shapes: Shapes, parents: tuple[object, ...] = (
         path = "unknown" if hint is Unknown else _schema_of(hint) or path + variant
         shapes[path] = {}
         for field in dataclasses.fields(hint):
-            forms = _forms(hints[field.name], f"{path}.{field.name}", shapes, (*parents, hint))
+            forms = _json_types(hints[field.name], f"{path}.{field.name}", shapes, (*parents, hint))
             required = field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING
             shapes[path][field.name] = forms if required else [*forms, "optional"]
     return ["unknown" if hint is Unknown else _schema_of(hint) or f"object{variant}"]
@@ -88,7 +88,7 @@ def _variant(hints: dict[str, Any]) -> str:
     return f"<{kinds[0]}>" if len(kinds) == 1 else ""
 
 
-def broken(released: Shapes, now: Shapes) -> Iterator[str]:
+def breaking_changes(released: Shapes, now: Shapes) -> Iterator[str]:
     """Yield each schema change that could break a script or a saved file.
 
     New enum values and new optional fields are compatible.
@@ -105,5 +105,5 @@ def broken(released: Shapes, now: Shapes) -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    lines = (f" {json.dumps(name)}: {json.dumps(fields)}" for name, fields in today().items())
+    lines = (f" {json.dumps(name)}: {json.dumps(fields)}" for name, fields in current_shapes().items())
     RELEASED.write_text("{\n" + ",\n".join(lines) + "\n}\n")

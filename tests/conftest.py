@@ -64,7 +64,7 @@ def run_alone(etcd_dir: Path) -> Callable[[Path, Path], AbstractContextManager[G
 
     @contextmanager
     def run(data_dir: Path, scratch: Path) -> Iterator[Gateway]:
-        (member,) = cluster.lay_out(scratch, 1, etcd_dir, "alone")
+        (member,) = cluster.write_configs(scratch, 1, etcd_dir, "alone")
         _copy(data_dir, member.data_dir)
         with member.config.open("a") as config:
             config.write("force-new-cluster: true\n")
@@ -77,7 +77,7 @@ def run_alone(etcd_dir: Path) -> Callable[[Path, Path], AbstractContextManager[G
                 gateway.close()
                 cluster.kill_at_once(running)
         finally:
-            cluster.end_all_below(scratch)
+            cluster.kill_processes_under(scratch)
             shutil.rmtree(scratch)
 
     return run

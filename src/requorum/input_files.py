@@ -29,9 +29,9 @@ class LimitError(UsageError):
 class Malformed(ValueError):
     """A parse error without a file name. ``line`` starts at 1, and is 0 if unknown."""
 
-    def __init__(self, what: str, line: int = 0) -> None:
-        super().__init__(what)
-        self.what = what
+    def __init__(self, message: str, line: int = 0) -> None:
+        super().__init__(message)
+        self.message = message
         self.line = line
 
 
@@ -47,8 +47,8 @@ def parsing(path: Path, hint: str = "") -> Iterator[None]:
     except Malformed as err:
         location = f"{path}, line {err.line}" if err.line else str(path)
         if isinstance(err, OverLimit):
-            raise LimitError(f"{location}: {err.what}", hint=LIMITS_HINT) from err
-        raise UsageError(f"{location}: {err.what}", hint=hint) from err
+            raise LimitError(f"{location}: {err.message}", hint=LIMITS_HINT) from err
+        raise UsageError(f"{location}: {err.message}", hint=hint) from err
 
 
 def read(path: Path, max_bytes: int = MAX_BYTES) -> bytes:

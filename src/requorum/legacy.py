@@ -42,7 +42,7 @@ _UNKNOWN: Patterns = (
     ),
 )
 
-_LOG_REFUSAL: Patterns = (
+_WAL_REFUSAL: Patterns = (
     ("wal-truncated-by-etcd", r"^etcd has cut it: "),
     ("snap-missing", r"^no \.snap file can be used"),
     ("wal-starts-after-snap", r"^the log does not reach back to the \.snap file"),
@@ -179,11 +179,11 @@ def upgrade_result(result: Any) -> Any:
     """Add any missing codes to a step result from a journal, and to the objects directly inside it."""
     if not isinstance(result, dict):
         return result
-    nested = {name: _warned(value) if isinstance(value, dict) else value for name, value in result.items()}
-    return _warned(nested)
+    nested = {name: _upgrade_warnings(value) if isinstance(value, dict) else value for name, value in result.items()}
+    return _upgrade_warnings(nested)
 
 
-def _code(text: object, patterns: Patterns) -> str:
+def _match_code(text: object, patterns: Patterns) -> str:
     return next((code for code, pattern in patterns if re.search(pattern, str(text))), UNSPECIFIED)
 
 
@@ -192,17 +192,17 @@ def _texts(data: Json, field: str) -> list[Any]:
     return texts if isinstance(texts, list) else []
 
 
-def _unknown(data: Json) -> Json:
-    return data if "code" in data else {**data, "code": _code(data.get("unknown"), _UNKNOWN)}
+def _upgrade_unknown(data: Json) -> Json:
+    return data if "code" in data else {**data, "code": _match_code(data.get("unknown"), _UNKNOWN)}
 
 
-def _log(data: Json) -> Json:
+def _upgrade_wal(data: Json) -> Json:
     if "refusal_codes" in data:
         return data
-    return {**data, "refusal_codes": [_code(text, _LOG_REFUSAL) for text in _texts(data, "refusals")]}
+    return {**data, "refusal_codes": [_match_code(text, _WAL_REFUSAL) for text in _texts(data, "refusals")]}
 
 
-def _comparison(data: Json) -> Json:
+def _upgrade_comparison(data: Json) -> Json:
     if "kind" in data:
         return data
     for kind, pattern in _COMPARISON:
@@ -211,34 +211,34 @@ def _comparison(data: Json) -> Json:
     return {**data, "kind": "not-compared"}
 
 
-def _warned(data: Json) -> Json:
+def _upgrade_warnings(data: Json) -> Json:
     added: Json = {}
     if "warnings" in data and "warning_reasons" not in data:
-        added["warning_reasons"] = [_warning(str(text)) for text in _texts(data, "warnings")]
+        added["warning_reasons"] = [_parse_warning(str(text)) for text in _texts(data, "warnings")]
     if "dangers" in data and "danger_findings" not in data:
-        added["danger_findings"] = [_danger(str(text)) for text in _texts(data, "dangers")]
+        added["danger_findings"] = [_parse_danger(str(text)) for text in _texts(data, "dangers")]
     return {**data, **added}
 
 
-def _warning(text: str) -> Json:
+def _parse_warning(text: str) -> Json:
     for code, pattern in _WARNING:
         if match := re.search(pattern, text):
             return {"code": code, "subject": next(filter(None, match.groups()), ""), "text": text}
     return {"code": UNSPECIFIED, "text": text}
 
 
-def _danger(saved: str) -> Json:
+def _parse_danger(saved: str) -> Json:
     subject, _, text = saved.partition(": ")
     finding = {"level": "danger", "subject": subject, "text": text}
-    if (name := _code(text, _HAZARD)) != UNSPECIFIED:
+    if (name := _match_code(text, _HAZARD)) != UNSPECIFIED:
         return {**finding, "code": "hazardous-setting", "name": name}
-    code = _code(text, _DANGER)
+    code = _match_code(text, _DANGER)
     return finding if code == UNSPECIFIED else {**finding, "code": code}
 
 
 _CONVERTERS: dict[str, Callable[[Json], Json]] = {
-    "Unknown": _unknown,
-    "LogEvidence": _log,
-    "Comparison": _comparison,
-    "Plan": _warned,
+    "Unknown": _upgrade_unknown,
+    "LogEvidence": _upgrade_wal,
+    "Comparison": _upgrade_comparison,
+    "Plan": _upgrade_warnings,
 }

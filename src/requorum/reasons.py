@@ -29,7 +29,7 @@ class Reason:
         return self.code, self.subject
 
 
-class Warned(Protocol):
+class HasWarnings(Protocol):
     """A dataclass that carries warnings."""
 
     __dataclass_fields__: ClassVar[dict[str, Any]]
@@ -41,12 +41,12 @@ class Warned(Protocol):
     def warning_reasons(self) -> tuple[Reason, ...]: ...
 
 
-W = TypeVar("W", bound=Warned)
-_NEVER_REPEATED: tuple[WarningCode, ...] = ("quota-freed", "unspecified")
+W = TypeVar("W", bound=HasWarnings)
+_NEVER_DEDUPLICATED: tuple[WarningCode, ...] = ("quota-freed", "unspecified")
 """Codes that are never deduplicated, because each occurrence may report a separate event."""
 
 
-def reasons_of(value: Warned) -> tuple[Reason, ...]:
+def reasons_of(value: HasWarnings) -> tuple[Reason, ...]:
     """Return the warnings of ``value`` with their codes.
 
     If ``warnings`` and ``warning_reasons`` differ in length, as after a manual edit, every code is ``unspecified``.
@@ -70,7 +70,7 @@ def add_warnings(value: W, *reasons: Reason) -> W:
 def merged(first: Iterable[Reason], second: Iterable[Reason]) -> tuple[Reason, ...]:
     """Merge two lists of warnings. If both have one with the same code and subject, keep the one in ``second``."""
     later = tuple(second)
-    repeated = {reason.key for reason in later if reason.code not in _NEVER_REPEATED}
+    repeated = {reason.key for reason in later if reason.code not in _NEVER_DEDUPLICATED}
     return (*(reason for reason in first if reason.key not in repeated), *later)
 
 

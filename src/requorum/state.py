@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 
-def state_folder() -> Path:
+def state_directory() -> Path:
     """Return ``REQUORUM_STATE_DIR`` if it is set, or else ``requorum`` in the user's XDG state directory."""
     override = os.environ.get("REQUORUM_STATE_DIR")
     if override:
@@ -17,21 +17,21 @@ def state_folder() -> Path:
     return Path(base) / "requorum"
 
 
-def remember(names: Mapping[str, Sequence[str]]) -> None:
+def cache_names(names: Mapping[str, Sequence[str]]) -> None:
     """Cache host, member and source names for shell completion. Ignore write errors, because the cache is optional."""
     with contextlib.suppress(OSError, RuntimeError):
-        state_folder().mkdir(mode=0o700, parents=True, exist_ok=True)
-        (state_folder() / "names.json").write_text(json.dumps(names))
+        state_directory().mkdir(mode=0o700, parents=True, exist_ok=True)
+        (state_directory() / "names.json").write_text(json.dumps(names))
 
 
-def remembered(kind: str) -> list[str]:
+def cached_names(kind: str) -> list[str]:
     """Return the cached completion names of one kind, or an empty list if the cache is unreadable."""
     try:
-        return [str(name) for name in json.loads((state_folder() / "names.json").read_text())[kind]]
+        return [str(name) for name in json.loads((state_directory() / "names.json").read_text())[kind]]
     except (OSError, RuntimeError, ValueError, LookupError, TypeError):
         return []
 
 
-def key_of(*parts: str) -> str:
+def file_key(*parts: str) -> str:
     """Return a short hash of ``parts`` that is safe to use as a file name."""
     return hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:16]

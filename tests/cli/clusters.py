@@ -153,7 +153,7 @@ class Cluster:
         for process in self.running:
             process.kill()
             process.wait(10)
-        cluster.end_all_below(self.root)
+        cluster.kill_processes_under(self.root)
         points = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines()]
         for point in reversed([point for point in points if point.startswith(f"{self.root}/")]):
             subprocess.run(["umount", "-l", point], timeout=10, check=True)
@@ -172,7 +172,7 @@ def crash(
     **settings: str,
 ) -> Cluster:
     """A cluster that was killed at once under load."""
-    made = Cluster(root, etcd_dir, cluster.lay_out(root, members, etcd_dir, name, ports=ports))
+    made = Cluster(root, etcd_dir, cluster.write_configs(root, members, etcd_dir, name, ports=ports))
     for member in made.members:
         made.set(member, **settings)
     load = Load([member.client_url for member in made.members], writers=4, seed=seed)
@@ -186,7 +186,7 @@ def crash(
         made.running.clear()
     finally:
         load.stop()
-        cluster.end_all_below(root)
+        cluster.kill_processes_under(root)
     made.operations = tuple(load.operations)
     settle(made, name)
     return made
@@ -217,7 +217,7 @@ def copy(source: Cluster, root: Path) -> Cluster:
     subprocess.run(["cp", "-a", "--sparse=always", source.root, root], check=True, timeout=60)
     ports = cluster.free_ports(len(source.members))
     members = [
-        replace(member, folder=root / member.name, client_url=f"http://127.0.0.1:{port}")
+        replace(member, directory=root / member.name, client_url=f"http://127.0.0.1:{port}")
         for member, port in zip(source.members, ports, strict=True)
     ]
     for old, new in zip(source.members, members, strict=True):

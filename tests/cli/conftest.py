@@ -35,7 +35,7 @@ def pytest_runtest_makereport(
 @pytest.fixture(scope="session")
 def old_etcd_dir() -> Path:
     """etcd 3.5.1, whose etcdutl cannot raise the revision."""
-    return etcds.folder_of(etcds.WHEEL)
+    return etcds.directory_for(etcds.WHEEL)
 
 
 def _cluster(supply: Callable, kind: str, binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Cluster:

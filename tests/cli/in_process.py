@@ -29,7 +29,7 @@ def run(words: Sequence[str], env: Mapping[str, str], cwd: Path) -> tuple[int, s
         for name in [name for name in env if env[name] != os.environ.get(name)]:
             patch.setenv(name, env[name])
         patch.chdir(cwd)
-        patch.setattr(log, "_WANTED", set())  # forget --log-json afterwards
+        patch.setattr(log, "_ENABLED", set())  # forget --log-json afterwards
         patch.setattr(sys, "argv", ["requorum", *words])
         patch.setattr(sys, "stdin", nothing)
         with pytest.raises(SystemExit) as exited:

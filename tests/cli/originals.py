@@ -8,7 +8,7 @@ from pathlib import Path
 from requorum.deployments.run_names import HELD
 from requorum.rehearsal import wreck
 from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import Gateway, NoAnswer
+from requorum.rehearsal.gateway import Gateway, RequestFailed
 
 from .clusters import Cluster
 from .process import wait_until
@@ -35,7 +35,7 @@ class Originals:
             config = next(iter(aside), member.config)
             if not config.exists() or (config.read_text(), config.stat().st_mode) != self.configs[member.name]:
                 found.append(f"the configuration of {member.name}")
-            if (member.folder / "data.requorum" / "lock.json").exists():
+            if (member.directory / "data.requorum" / "lock.json").exists():
                 found.append(f"the lock of {member.name}")
         return found
 
@@ -48,8 +48,8 @@ class Originals:
                 wreck.fingerprint(path) == self.data[member.name]
                 for path in (
                     member.data_dir,
-                    *member.folder.glob("data.requorum/*/old"),
-                    *member.folder.glob("data.requorum/*/copy"),
+                    *member.directory.glob("data.requorum/*/old"),
+                    *member.directory.glob("data.requorum/*/copy"),
                 )
             )
         ]
@@ -64,7 +64,7 @@ def _revision(member: Member) -> int:
     gateway = Gateway(member.client_url)
     try:
         return gateway.revision()
-    except NoAnswer:
+    except RequestFailed:
         return 0
     finally:
         gateway.close()

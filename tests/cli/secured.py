@@ -44,7 +44,7 @@ class Secured(clusters.Cluster):
 
     def launch(self, members):
         for member in members:
-            with (member.folder / "etcd.log").open("ab") as log:
+            with (member.directory / "etcd.log").open("ab") as log:
                 argv = [self.etcd_dir / "etcd", "--config-file", member.config]
                 self.running.append(subprocess.Popen(argv, stdout=log, stderr=log, env={}))
 
@@ -57,7 +57,7 @@ class Secured(clusters.Cluster):
     def kill(self):
         """Also kills the members that requorum has started."""
         super().kill()
-        cluster.end_all_below(self.root)
+        cluster.kill_processes_under(self.root)
 
     def enable(self):
         for name, password in (ROOT, APP):
@@ -116,7 +116,7 @@ class Secured(clusters.Cluster):
                 "openssl",
                 "req",
                 "-x509",
-                *certificates.KEY,
+                *certificates.KEY_OPTIONS,
                 "-subj",
                 f"/CN={name}",
                 "-out",
@@ -135,7 +135,7 @@ class Secured(clusters.Cluster):
 
 
 def lay_out(root, etcd_dir, size, *, later=0, **settings):
-    made = Secured(root, etcd_dir, cluster.lay_out(root, size, etcd_dir, "secured", later=later))
+    made = Secured(root, etcd_dir, cluster.write_configs(root, size, etcd_dir, "secured", joining_later=later))
     for member in made.members:
         made.set(member, bcrypt_cost="4", **settings)
     return made

@@ -11,7 +11,7 @@ import pytest
 from lab import etcds
 from requorum.rehearsal import cluster
 from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import Gateway, NoAnswer, b64
+from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
 
 from . import clusters
 from .clusters import Cluster
@@ -35,9 +35,9 @@ def made(tmp_path: Path, etcd_dir: Path) -> Iterator[Make]:
     every: list[Cluster] = []
 
     def make(*quotas: int, version: str = "") -> Cluster:
-        programs = etcds.folder_of(version) if version else etcd_dir
+        programs = etcds.directory_for(version) if version else etcd_dir
         root = tmp_path / "cluster"
-        every.append(Cluster(root, programs, cluster.lay_out(root, len(quotas), programs, "full")))
+        every.append(Cluster(root, programs, cluster.write_configs(root, len(quotas), programs, "full")))
         for member, quota in zip(every[-1].members, quotas, strict=True):
             every[-1].set(member, quota_backend_bytes=str(quota))
         every[-1].start()
@@ -62,7 +62,7 @@ def fill(full: Cluster, keys: int) -> int:
     for number in range(MOST):
         try:
             put(full.first, f"/k{number % keys}", f"{number}{VALUE}")
-        except NoAnswer as err:
+        except RequestFailed as err:
             if "space exceeded" in str(err):
                 return number
     raise AssertionError("its quota is not used up")
@@ -186,7 +186,7 @@ def test_corrupt_is_never_disarmed(requorum: Requorum, made: Make) -> None:
     assert report["proof"]["alarms"] == ["CORRUPT"]
     (said,) = [reason["text"] for reason in report["warning_reasons"] if reason["code"] == "alarm-active"]
     assert "CORRUPT of 77, which is no member any more" in said
-    with pytest.raises(NoAnswer, match="corrupt"):
+    with pytest.raises(RequestFailed, match="corrupt"):
         put(full.first, "/after")
     type_what_it_says(full, said)
     put(full.first, "/after")

@@ -145,14 +145,14 @@ def but(seen: wreck.Fingerprint, name: str) -> wreck.Fingerprint:
 def _supervised(one: Cluster) -> Iterator[None]:
     """A supervisor that starts the first member's etcd again and again, as systemd's Restart=always does."""
     line = f'while :; do "{one.etcd_dir}/etcd" --config-file "{one.first.config}"; sleep 0.2; done'
-    with (one.first.folder / "supervised.log").open("wb") as log:
+    with (one.first.directory / "supervised.log").open("wb") as log:
         supervisor = subprocess.Popen(["/bin/sh", "-c", line], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
     try:
         yield
     finally:
         supervisor.kill()
         supervisor.wait(10)
-        cluster.end_all_below(one.root)
+        cluster.kill_processes_under(one.root)
 
 
 @pytest.mark.slow
@@ -166,7 +166,7 @@ def test_a_supervisor_that_restarts_a_broken_member(requorum: Requorum, one: Clu
     log = wreck.fingerprint(one.data / "member" / "wal")
     configs = one.configs()
     with _supervised(one):
-        wait_until(lambda: (one.first.folder / "supervised.log").stat().st_size, "etcd was started once")
+        wait_until(lambda: (one.first.directory / "supervised.log").stat().st_size, "etcd was started once")
         requorum("recover", "-i", one.inventory, *one.yes, code=0)
         assert one.revision() > 100
         aside = one.root / "m1" / "data.requorum" / requorum.run_name() / "old"

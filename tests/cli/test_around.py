@@ -15,7 +15,7 @@ import pytest
 from requorum.etcdfiles.replay import v2keys
 from requorum.hosts.system import processes
 from requorum.rehearsal import wreck
-from requorum.rehearsal.gateway import NoAnswer, b64
+from requorum.rehearsal.gateway import RequestFailed, b64
 from requorum.survey.readers import leftovers
 
 from . import clusters, originals
@@ -157,7 +157,7 @@ def test_its_own_data_is_nothing_found(three: Cluster) -> None:
     """A configuration names the member's own data dir: that is not read a second time, as another folder with a member."""
     member = three.first
     wal_dir = str(member.data_dir / "member/wal")
-    assert leftovers.look(str(member.data_dir), wal_dir, configs=(str(member.config),), member_id=1).folders == ()
+    assert leftovers.scan(str(member.data_dir), wal_dir, configs=(str(member.config),), member_id=1).folders == ()
 
 
 @pytest.mark.parametrize("named", ["etcd.yaml.bak", "etcd.yaml.2024-01-01~", "beside"])
@@ -243,7 +243,7 @@ def test_disks_that_were_set_back_while_they_were_off(requorum: Requorum, three:
         image.rename(path)
     told = survey(requorum, "--verify", "-i", three.inventory)
     (danger,) = [text for text in found(told, "revision-ahead", "danger") if str(revision) in text]
-    assert any(f"({member.folder / 'etcd.log'}) says so" in danger for member in three.members)
+    assert any(f"({member.directory / 'etcd.log'}) says so" in danger for member in three.members)
     assert told["verdict"]["kind"] == "rebuild"
     assert "(unproven)" in told["verdict"]["summary"]
     assert {bool(source["loss"]["unproven"]) for source in told["verdict"]["sources"]} == {True}
@@ -333,7 +333,7 @@ def test_files_that_went_while_etcd_runs(requorum: Requorum, one: Cluster, how: 
     # etcd purges old files every 30 seconds, and exits if their directory is gone. A config file overrides the flags.
     one.set(one.first, max_snapshots="0", max_wals="0")
     words += ["--max-snapshots=0", "--max-wals=0"]
-    with (one.first.folder / "etcd.log").open("ab") as log:
+    with (one.first.directory / "etcd.log").open("ab") as log:
         child = subprocess.Popen(
             [one.etcd_dir / "etcd", *words],
             stdin=subprocess.DEVNULL,
@@ -350,7 +350,7 @@ def test_files_that_went_while_etcd_runs(requorum: Requorum, one: Cluster, how: 
     else:
         one.data.rename(one.data.with_name("moved away"))
         one.data.mkdir()
-    assert [holder.pid for holder in processes.holders_of([one.data])] == [child.pid]
+    assert [holder.pid for holder in processes.find_holders([one.data])] == [child.pid]
     shown = requorum("survey", "-i", one.inventory, code=0).out
     assert lacks(shown, "stopped")
     whole = survey(requorum, "-i", one.inventory)
@@ -373,7 +373,7 @@ def test_files_that_went_while_etcd_runs(requorum: Requorum, one: Cluster, how: 
 def _serves(cluster: Cluster) -> bool:
     try:
         return cluster.revision() > 0
-    except NoAnswer:
+    except RequestFailed:
         return False
 
 
@@ -383,7 +383,7 @@ def test_nothing_is_stopped_that_holds_the_only_copy(requorum: Requorum, three: 
     for member in three.members[1:]:
         wreck.lose_disk(member)
     before = _log_of(three).count("is starting a new election")
-    with (three.first.folder / "etcd.log").open("ab") as log:
+    with (three.first.directory / "etcd.log").open("ab") as log:
         child = subprocess.Popen(
             [three.etcd_dir / "etcd", "--config-file", three.first.config],
             stdin=subprocess.DEVNULL,
@@ -399,7 +399,7 @@ def test_nothing_is_stopped_that_holds_the_only_copy(requorum: Requorum, three: 
 
 
 def _log_of(cluster: Cluster) -> str:
-    path = cluster.first.folder / "etcd.log"
+    path = cluster.first.directory / "etcd.log"
     return path.read_text(errors="replace") if path.exists() else ""
 
 
@@ -451,4 +451,4 @@ def test_values_that_look_like_v2_requests(one: Cluster) -> None:
     one.call("/v3/kv/put", key=b64("/a"), value=b64("\x12\x03PUT\x1a\x07/1/mine"))
     one.kill()
     keys = v2keys.read(str(one.data / "member/snap"), str(one.data / "member/wal"))
-    assert (keys.count, keys.unread) == (0, "")
+    assert (keys.count, keys.read_error) == (0, "")

@@ -28,7 +28,7 @@ def make(tmp_path):
     made = []
 
     def start(version=etcds.STABLE, size=3, *, prepare=lambda _: None, enable=True, **settings):
-        made.append(live := secured.lay_out(tmp_path / "cluster", etcds.folder_of(version), size, **settings))
+        made.append(live := secured.lay_out(tmp_path / "cluster", etcds.directory_for(version), size, **settings))
         prepare(live)
         live.start()
         if enable:
@@ -46,7 +46,7 @@ def db_of(member):
 
 
 def break_m3(live):
-    cluster.end_all_below(live.members[2].folder)
+    cluster.kill_processes_under(live.members[2].directory)
     db_of(live.members[2]).write_bytes(b"damaged" * 9000)
     for member in live.members[:2]:
         wait_until(lambda member=member: not live.ctl("get", "x", member=member, check=False).returncode, "a leader")
@@ -284,7 +284,7 @@ def test_certificates(requorum, make, version):
 
 @pytest.mark.parametrize("version", [STRICT, "3.7.3"])
 def test_a_learner(requorum, tmp_path, request, version):
-    live = secured.lay_out(tmp_path / "cluster", etcds.folder_of(version), 2, later=1)
+    live = secured.lay_out(tmp_path / "cluster", etcds.directory_for(version), 2, later=1)
     request.addfinalizer(live.end)
     learner = live.members.pop()
     live.start()
@@ -332,7 +332,7 @@ def test_python_api(make, tmp_path, monkeypatch):
     live = make(size=1)
     for password, levels in ((PASSWORD, []), ("", ["warning"]), ("wrong", ["danger"])):
         auth = operations.credentials.EtcdAuth(password=password)
-        with operations.hosts.opened(
+        with operations.hosts.open_cluster(
             operations.hosts.HostSelection(inventory_path=live.inventory, etcd_auth=auth)
         ) as world:
             assert bool(operations.check.check(world).proof) == (not levels)

@@ -130,7 +130,7 @@ def test_a_db_with_bad_sectors_tells_what_it_can(on_bad_disk: Callable[..., Path
 
     def hits(root: Path) -> Sequence[Hit]:
         db = root / "m1/data/member/snap/db"
-        os.truncate(db, verify.SHARED_FROM)
+        os.truncate(db, verify.MIN_PARALLEL_BYTES)
         with bbolt.Bolt(str(db)) as bolt:
             bucket = bolt.bucket(b"key")
             assert bucket is not None
@@ -175,7 +175,7 @@ def test_a_bad_sector_within_a_page_that_runs_over(on_bad_disk: Callable[..., Pa
     places: list[int] = []
     disk = on_bad_disk(hits, ["m1"])
     with bbolt.Bolt(str(disk / "m1/data/member/snap/db")) as bolt:
-        bolt._likely = likely
+        bolt._readahead_pages = likely
         with pytest.raises(bbolt.BadPage) as bad:
             bolt.page(places[0])
     assert bad.value.kind == "unreadable"
@@ -223,11 +223,11 @@ def test_a_bad_sector_where_nothing_lies_does_no_harm(
         db = root / "m1/data/member/snap/db"
         raw = db.read_bytes()
         with bbolt.Bolt(str(db)) as bolt:
-            walk, size = verify.Walk(bolt, verify.NOTHING, trailer=False, processes=1), bolt.meta.page_size
+            walk, size = verify.Walk(bolt, verify.NO_KEYS, trailer=False, processes=1), bolt.meta.page_size
             walk.run()
-        for pgid in range(2, len(walk.tree.seen)):
+        for pgid in range(2, len(walk.tree.visited)):
             page = raw[pgid * size : (pgid + 1) * size]
-            if not walk.tree.seen[pgid] and page.strip(b"\0") and raw.count(page) == 1:
+            if not walk.tree.visited[pgid] and page.strip(b"\0") and raw.count(page) == 1:
                 return [(db, pgid * size)]
         raise AssertionError("no page of this db is free")
 
@@ -248,7 +248,7 @@ def test_a_disk_that_is_gone_is_given_up(tmp_path: Path) -> None:
     with path.open("rb") as file:
         known = faults.BadBlocks()
         known.starts.add(faults.BLOCK)
-        raw = faults.read_past(file.fileno(), 3 * faults.BLOCK, 100, known)
+        raw = faults.read_tolerant(file.fileno(), 3 * faults.BLOCK, 100, known)
         whole = path.read_bytes()
         assert raw[: faults.BLOCK - 100] == whole[100 : faults.BLOCK]
         assert raw[faults.BLOCK - 100 : 2 * faults.BLOCK - 100] == b"\xff" * faults.BLOCK
@@ -257,13 +257,13 @@ def test_a_disk_that_is_gone_is_given_up(tmp_path: Path) -> None:
     unmapped = os.open("/proc/self/mem", os.O_RDONLY)  # reading where nothing is mapped is an input/output error, too
     try:
         bad, start = faults.BadBlocks(), 1 << 40  # far above a program that is not relocated, and far below all others
-        assert faults.read_past(unmapped, 8192, start, bad) == b"\xff" * 8192
+        assert faults.read_tolerant(unmapped, 8192, start, bad) == b"\xff" * 8192
         assert bad.starts == {start, start + 4096}
         with pytest.raises(OSError, match="Input/output"):
-            faults.read_past(unmapped, faults.BLOCK * (faults.MOST_BAD_BLOCKS + 1), start, bad)
+            faults.read_tolerant(unmapped, faults.BLOCK * (faults.MAX_BAD_BLOCKS + 1), start, bad)
         slow = faults.BadBlocks()
-        slow.seconds = faults.MOST_BAD_SECONDS + 1
+        slow.seconds = faults.MAX_BAD_SECONDS + 1
         with pytest.raises(OSError, match="Input/output"):
-            faults.read_past(unmapped, 1, start, slow)
+            faults.read_tolerant(unmapped, 1, start, slow)
     finally:
         os.close(unmapped)

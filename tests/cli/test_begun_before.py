@@ -31,7 +31,9 @@ class Left:
         (root / "begun-before").rename(self.root)
         for path in self.root.rglob("*"):
             if path.is_file() and (path.suffix in (".json", ".jsonl") or "yaml" in path.name):
-                text = path.read_text().replace(ROOT, str(self.root)).replace(PROGRAMS, str(etcds.folder_of(VERSION)))
+                text = (
+                    path.read_text().replace(ROOT, str(self.root)).replace(PROGRAMS, str(etcds.directory_for(VERSION)))
+                )
                 path.write_text(text)
         self.requorum = Requorum(self.root / "state")
         self.run = self.requorum.run_name()
@@ -59,7 +61,7 @@ class Left:
     def end(self) -> None:
         """End every etcd that runs on these files."""
         self.requorum.kill_all()
-        cluster.end_all_below(self.root)
+        cluster.kill_processes_under(self.root)
         self.turn.close()
 
 

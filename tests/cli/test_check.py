@@ -80,7 +80,7 @@ def test_the_released_metrics_keep_their_names_and_labels(requorum, one, tmp_pat
 @pytest.mark.slow
 def test_prometheus(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
     """promtool takes the metrics, the rules and the dashboard's queries; with the file of a dead cluster an alert fires."""
-    tool, path = promtool.fetched(), tmp_path / "etcd.prom"
+    tool, path = promtool.binary(), tmp_path / "etcd.prom"
     requorum("check", "-i", tmp_path / "none", "--textfile", path, code=2)
     assert 'requorum_check_state{etcd_cluster=""} 3' in path.read_text()
     requorum("check", "-i", one.inventory, "--textfile", path, code=1, answers=True)

@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
 @pytest.fixture
 def live(request, tmp_path):
-    made = secured.lay_out(tmp_path / "cluster", etcds.folder_of(getattr(request, "param", etcds.STABLE)), 1)
+    made = secured.lay_out(tmp_path / "cluster", etcds.directory_for(getattr(request, "param", etcds.STABLE)), 1)
     try:
         made.start()
         made.enable()
@@ -90,7 +90,7 @@ def test_each_decision_agrees_with_etcd(live, tmp_path):
     for db, first, last, revision in batches:
         facts = dbfile.read_facts(db)
         entries = [log.entries[index] for index in range(first, last + 1)]
-        outcome = applied_index.store_of(facts, cache.read(db, simulate.keys_wanted(entries))).apply(entries)
+        outcome = applied_index.store_of(facts, cache.read(db, simulate.required_keys(entries))).apply(entries)
         assert outcome.revision == revision if outcome.exact else outcome.revision >= revision, (
             outcome,
             revision,

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from lab.programs import path_of_operator, run
+from lab.programs import path_without_venv, run
 
 DEV = Path(__file__).parents[2] / "dev"
 
@@ -14,7 +14,7 @@ DEV = Path(__file__).parents[2] / "dev"
 @pytest.mark.slow
 def test_running_needs_no_tool_of_a_developer(tmp_path: Path, crashed: Path) -> None:
     """It shows how far it has come, and the second time there is nothing to show."""
-    env = {**os.environ, "REQUORUM_VENV": str(tmp_path / "venv"), "PATH": path_of_operator()}
+    env = {**os.environ, "REQUORUM_VENV": str(tmp_path / "venv"), "PATH": path_without_venv()}
     argv = [sys.executable, str(DEV), "run", "requorum", "survey", str(crashed / "m1/data")]
     first, second = (run(argv, env=env, seconds=600) for _ in range(2))
     assert "####] done" in first.stderr

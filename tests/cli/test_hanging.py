@@ -44,7 +44,7 @@ def test_one_ctrl_c_ends_what_hangs(requorum: Requorum, one: Cluster, tmp_path: 
     ended = requorum.end(child, code=7, seconds=60)
     assert "interrupted" in ended.err
     assert f"requorum resume {requorum.run_name()}" in ended.hint
-    wait_until(lambda: "98765" not in processes.command_of(int(pid.read_text())), "its child is ended")
+    wait_until(lambda: "98765" not in processes.read_command_line(int(pid.read_text())), "its child is ended")
     assert one.disks() == before
     mark.unlink()
     requorum("resume", requorum.run_name(), *one.yes, code=0)
@@ -73,7 +73,7 @@ def test_one_ctrl_c_ends_a_rollback(requorum: Requorum, one: Cluster) -> None:
 def test_an_etcd_that_was_stopped(requorum: Requorum, one: Cluster) -> None:
     """It is not taken for one that runs: ``resume`` says what lets it go on, and that is so."""
     requorum.killed_at("done", "start", 1, "recover", "-i", one.inventory, *one.yes)
-    (holder,) = processes.holders_of([one.data])
+    (holder,) = processes.find_holders([one.data])
     os.kill(holder.pid, signal.SIGSTOP)
     ended = requorum("resume", requorum.run_name(), *one.yes, code=7, seconds=60)
     assert f"its etcd (pid {holder.pid}) was stopped by a signal" in ended.err

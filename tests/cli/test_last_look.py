@@ -20,7 +20,7 @@ from requorum.hosts.ssh.address import HERE
 from requorum.procedures.model import Plan
 from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import NoAnswer, b64
+from requorum.rehearsal.gateway import RequestFailed, b64
 from requorum.run.state import journal
 from requorum.run.support import live_guard
 from requorum.run.support.context import Context
@@ -270,7 +270,7 @@ def _found_again(three: Cluster, members: list[Member]) -> None:
     def writes() -> bool:
         try:
             client.call("/v3/kv/put", key=b64("/new"), value=b64("x"))
-        except NoAnswer:
+        except RequestFailed:
             return False
         return True
 
@@ -422,11 +422,11 @@ class TestTheRecordsOfEveryDisk:
         sound, unforeseen = (audit.read_ahead([same, other], at) for at in (revision, revision + 1))
         before = Path(other.path).stat()
         damage.value_flipped(Path(other.path).parents[2], Random(3))
-        assert audit.audit(built, [same, other], ahead=sound).agree == (same.name,)
+        assert audit.audit(built, [same, other], precomputed=sound).agree == (same.name,)
         os.utime(other.path, ns=(before.st_atime_ns, before.st_mtime_ns))
-        assert audit.audit(built, [same, other], ahead=sound).agree == (same.name, other.name)
+        assert audit.audit(built, [same, other], precomputed=sound).agree == (same.name, other.name)
         for ahead in (unforeseen, audit.read_ahead([same, other], revision), audit.read_ahead([same], revision)):
-            audited = audit.audit(built, [same, other], ahead=ahead)
+            audited = audit.audit(built, [same, other], precomputed=ahead)
             assert (audited.agree, len(audited.differ)) == ((same.name,), 1)
 
     @pytest.mark.etcd
@@ -477,13 +477,13 @@ def test_alive_at_the_last_moment(
     made = journal.create(codec.decode(path.read_bytes(), Plan))
     with Connections({member.name: HERE for member in three.members}) as connections:
         context = Context(journal=made, connections=connections, ask=lambda _: True)
-        live_guard.refuse_living(context, made.plan.members)
+        live_guard.refuse_if_live(context, made.plan.members)
         three.start()
         with pytest.raises(Refused, match="stops nothing that lives") as caught:
-            live_guard.refuse_living(context, made.plan.members)
+            live_guard.refuse_if_live(context, made.plan.members)
         assert "requorum fence" in caught.value.hint
         with pytest.raises(Refused, match="m2 answers"):
-            live_guard.refuse_living(context, [made.plan.member("m2")], "m1 may be fenced")
+            live_guard.refuse_if_live(context, [made.plan.member("m2")], "m1 may be fenced")
         for child in three.running[:2]:
             child.kill()
             child.wait(10)
@@ -492,7 +492,7 @@ def test_alive_at_the_last_moment(
 
 def _refuses_nothing(context: Context) -> bool:
     try:
-        live_guard.refuse_living(context, context.plan.members)
+        live_guard.refuse_if_live(context, context.plan.members)
     except Refused:
         return False
     return True

@@ -163,7 +163,7 @@ def test_a_host_that_slept_and_a_db_that_grows(requorum: Requorum, made: Make) -
 def test_members_that_stood_still(version: str, requorum: Requorum, made: Make) -> None:
     """No clock tells; etcd's own log does."""
     live = written(made(0, 0, 0, version=version))
-    pids = [holder.pid for holder in processes.holders_of([member.data_dir for member in live.members])]
+    pids = [holder.pid for holder in processes.find_holders([member.data_dir for member in live.members])]
     for number, seconds in ((signal.SIGSTOP, 11), (signal.SIGCONT, 0)):
         for pid in pids:
             os.kill(pid, number)
@@ -188,7 +188,7 @@ def test_strangers(stranger: str, requorum: Requorum, made: Make, tmp_path: Path
     last = live.members[2]
     if stranger == "an impostor":
         processes.stop_holders([last.data_dir])
-        (other,) = cluster.lay_out(tmp_path / "other", 1, live.etcd_dir, "other")
+        (other,) = cluster.write_configs(tmp_path / "other", 1, live.etcd_dir, "other")
         live.replace_in_config(other, other.client_url, last.client_url)
         live.running += cluster.start([replace(other, client_url=last.client_url)], live.etcd_dir)
     else:

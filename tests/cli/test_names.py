@@ -50,7 +50,7 @@ def test_a_replaced_member_is_off_during_a_rebuild_and_comes_back(requorum, thre
     clusters.spoil_log(broken)
     three.running += cluster.start(others, three.etcd_dir)
     requorum("member", "replace", id_of(requorum, three, three.members.index(broken)), *where, *three.yes, code=(0, 3))
-    cluster.end_all_below(three.root)
+    cluster.kill_processes_under(three.root)
     off = ("--powered-off", broken.name)
     source = requorum.json("survey", "--verify", *where, *off)["verdict"]["sources"][0]["id"]
     report = requorum.json("recover", *where, *off, "--source", source, *three.yes, code=3)

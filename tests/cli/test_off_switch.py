@@ -19,7 +19,7 @@ from requorum.etcdfiles.wal import waldir
 from requorum.hosts.system import processes
 from requorum.rehearsal import audit, cluster, damage
 from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import NoAnswer
+from requorum.rehearsal.gateway import RequestFailed
 from requorum.rehearsal.load import Load
 from tests.limits import patient
 
@@ -51,7 +51,7 @@ def written(live: Cluster, writes: int = 10) -> Cluster:
 def _taken(live: Cluster, key: str) -> bool:
     try:
         put(live.first, key)
-    except NoAnswer:  # an election
+    except RequestFailed:  # an election
         return False
     return True
 
@@ -79,7 +79,7 @@ def refused(requorum: Requorum, live: Cluster, *words: object) -> str:
 
 def running(live: Cluster) -> list[str]:
     """The members on whose files a process is."""
-    return [member.name for member in live.members if processes.holders_of([member.data_dir])]
+    return [member.name for member in live.members if processes.find_holders([member.data_dir])]
 
 
 def change_members(live: Cluster, through: Member, done: str, *words: str) -> None:
@@ -335,7 +335,7 @@ def test_what_is_under_way(requorum: Requorum, made: Make) -> None:
     """A member that runs a newer etcd, and a learner that has not started."""
     live = written(made(0, 0, 0, version="3.5.21"))
     processes.stop_holders([live.members[2].data_dir])
-    live.running += cluster.start(live.members[2:], etcds.folder_of("3.5.30"))
+    live.running += cluster.start(live.members[2:], etcds.directory_for("3.5.30"))
     change_members(live, live.first, "already exists", "add", "m4", "--learner", "--peer-urls=http://127.0.0.1:1")
     codes = warning_codes(do(requorum, live, "shutdown", "--dry-run", code=3))
     assert {"member-change-in-progress", "upgrade-in-progress"} <= {*codes}
@@ -400,7 +400,7 @@ def test_the_login_ends_under_a_time_limit(requorum: Requorum, made: Make) -> No
 def test_the_second_of_two_clusters_fails(requorum: Requorum, made: Make) -> None:
     """Once the first is changed, no exit code says that nothing was; the same command does what is left."""
     live = written(made(0))
-    (other,) = cluster.lay_out(live.root / "events", 1, live.etcd_dir, "events")
+    (other,) = cluster.write_configs(live.root / "events", 1, live.etcd_dir, "events")
     live.running += cluster.start([other], live.etcd_dir)
     with live.inventory.open("a") as file:
         file.write(f"clusters: {{events: {{deployment: process, config: {other.config}}}}}\n")
@@ -503,7 +503,7 @@ def test_a_startup_is_killed(kind: str, event: str, requorum: Requorum, live: Cl
     revision = live.revision()
     do(requorum, live, "shutdown", "--hold")
     requorum.killed_at(event, kind, 1, "startup", "-i", live.inventory, *live.yes)
-    cluster.end_all_below(live.root)
+    cluster.kill_processes_under(live.root)
     wait_until(lambda: not running(live), "etcd has ended")
     (run,) = requorum.state.glob("runs/*-on")
     do(requorum, live, "resume", run.name)

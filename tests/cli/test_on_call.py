@@ -63,7 +63,7 @@ def test_a_recovery_that_would_be_refused_is_not_offered(requorum: Requorum, one
 @pytest.mark.root
 @pytest.mark.parametrize("command", ["on-call", "recover"])
 def test_no_question_is_asked_without_room(requorum: Requorum, one: Cluster, command: str) -> None:
-    folder = one.first.folder
+    folder = one.first.directory
     saved = shutil.copytree(folder, one.root / "saved")
     one.mount_tmpfs(folder, "size=100m")
     shutil.copytree(saved, folder, dirs_exist_ok=True)

@@ -30,7 +30,7 @@ BY_CHANCE = {
 @pytest.mark.parametrize("name", disasters.DISASTERS)
 def test_a_disaster(name: str) -> None:
     """It ends with the same exit codes, no write is lost, and the same words are seen."""
-    made = [*disasters.pages(name, etcds.folder_of(pages.ETCD))]
+    made = [*disasters.pages(name, etcds.directory_for(pages.ETCD))]
     assert made
     for path, now in made:
         kept = (DOCS / path).read_text()
@@ -40,5 +40,5 @@ def test_a_disaster(name: str) -> None:
 
 def test_the_recording() -> None:
     """The README's."""
-    now, kept = map(demo.text_of, (demo.recorded(etcds.folder_of(pages.ETCD)), (DOCS / "demo.svg").read_text()))
+    now, kept = map(demo.text_of, (demo.recorded(etcds.directory_for(pages.ETCD)), (DOCS / "demo.svg").read_text()))
     assert wording(now) ^ wording(kept) <= BY_CHANCE, f"./dev docs demo\n{now}"

@@ -32,11 +32,11 @@ def hostile(tmp_path, etcd_dir, requorum, monkeypatch):
     monkeypatch.setenv("REQUORUM_STATE_DIR", str(requorum.state))
     root = tmp_path / "cluster"
     members = [
-        replace(member, name=name, folder=root / f"{name} (copy)")
-        for member, name in zip(cluster.lay_out(root, 3, etcd_dir, "demo"), NAMES, strict=True)
+        replace(member, name=name, directory=root / f"{name} (copy)")
+        for member, name in zip(cluster.write_configs(root, 3, etcd_dir, "demo"), NAMES, strict=True)
     ]
     for member in members:
-        data_dir = member.folder / f"data{DIRECTORY}."
+        data_dir = member.directory / f"data{DIRECTORY}."
         data_dir.mkdir(parents=True, mode=0o700)
         member.data_dir.symlink_to(data_dir)
         settings = {

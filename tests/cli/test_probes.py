@@ -28,8 +28,8 @@ __all__ = ["make"]
 
 
 def endpoints(live):
-    with operations.hosts.opened(operations.hosts.HostSelection(inventory_path=live.inventory)) as world:
-        return operations.check.serving(world, operations.survey.survey_hosts(world, in_full=False))
+    with operations.hosts.open_cluster(operations.hosts.HostSelection(inventory_path=live.inventory)) as world:
+        return operations.check.serving_clients(world, operations.survey.survey_hosts(world, in_full=False))
 
 
 def test_python_313_accepts_a_ca_without_key_usage(make, tmp_path):
@@ -43,9 +43,9 @@ def test_python_313_accepts_a_ca_without_key_usage(make, tmp_path):
     agent = Agent(tmp_path, conda.python("3.13"))
     try:
         assert agent.hello["hello"][:2] == [3, 13]
-        assert agent.call(net.healthy, config.endpoint, config.ca, config.cert, config.key) is True
-        assert health.measure(agent, config).is_leader
-        assert "CERTIFICATE_VERIFY_FAILED" in health.measure(agent, replace(config, ca="")).unknown
+        assert agent.call(net.probe_health, config.endpoint, config.ca, config.cert, config.key) is True
+        assert health.read_metrics(agent, config).is_leader
+        assert "CERTIFICATE_VERIFY_FAILED" in health.read_metrics(agent, replace(config, ca="")).unknown
     finally:
         agent.end()
 

@@ -44,7 +44,7 @@ def test_it_testifies(requorum: Requorum, three: Cluster, kind: str) -> None:
         for member in others:
             shutil.rmtree(member.data_dir)
             member.data_dir.mkdir(mode=0o700)
-    _read_only(sick.folder)
+    _read_only(sick.directory)
     before = wreck.fingerprint(three.root / sick.name)
     held = json.loads(requorum("survey", "-i", three.inventory, "--verify", "-o", "json", code=0).out)
     (seen,) = [member for member in held["survey"]["members"] if member["name"] == sick.name]
@@ -79,7 +79,7 @@ def test_it_is_replaced(requorum: Requorum, three: Cluster) -> None:
     sick = three.first
     clusters.spoil_log(sick)
     three.running = cluster.start(three.members[1:], three.etcd_dir)
-    kept = sick.folder / "data.requorum"
+    kept = sick.directory / "data.requorum"
     kept.mkdir()
     _read_only(kept)  # the survey looks where etcd writes: it is found when the run tries what it will do
     ended = requorum("member", "replace", sick.name, "-i", three.inventory, *three.yes, code=1)

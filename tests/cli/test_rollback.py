@@ -19,12 +19,12 @@ def leave_in_wal_only(cluster, prefix, count):
     """Write keys, stop the cluster, and set each db back to before them, as a power cut can."""
     history.stop(cluster)
     for member in cluster.members:
-        shutil.copy(member.data_dir / "member/snap/db", member.folder / "db.before")
+        shutil.copy(member.data_dir / "member/snap/db", member.directory / "db.before")
     cluster.start()
     keys = history.write(cluster, prefix, count)
     cluster.kill()
     for member in cluster.members:
-        shutil.copy(member.folder / "db.before", member.data_dir / "member/snap/db")
+        shutil.copy(member.directory / "db.before", member.data_dir / "member/snap/db")
     return keys
 
 

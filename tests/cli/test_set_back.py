@@ -58,15 +58,15 @@ def test_what_only_a_stopped_disk_holds(requorum: Requorum, three: Cluster, forg
     replaced, and once all are down nobody says that nothing is lost."""
     first, last = three.members[:2], three.members[2]
     for member in first if forgotten else ():
-        shutil.copytree(member.data_dir, member.folder / "image")
+        shutil.copytree(member.data_dir, member.directory / "image")
     _write(three, 3, "later/", LOST)
     written = three.revision()
     wait_until(lambda: _revision_of(last) >= written, "etcd has written to its db what it acknowledged")
     three.kill()
     for member in first if forgotten else ():
         shutil.rmtree(member.data_dir)
-        (member.folder / "image").rename(member.data_dir)
-        (member.folder / "etcd.log").unlink()
+        (member.directory / "image").rename(member.data_dir)
+        (member.directory / "etcd.log").unlink()
     shutil.rmtree(last.data_dir / "member/wal")
     _write(three, 2, "since/", 6 * LOST)
     living = _verdict(requorum, three)

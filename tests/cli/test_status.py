@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.operations.blockers import age
+from requorum.operations.blockers import run_age
 
 from .process import finding_codes
 
@@ -140,4 +140,4 @@ def test_a_run_is_resumed_with_the_inventory_of_the_current_directory(requorum, 
 
 @pytest.mark.parametrize("run", ["", "manual", "99991231-235959-abcd", "20261399-000000-abcd"])
 def test_a_name_without_a_past_time_has_no_age(run):
-    assert age(run) is None
+    assert run_age(run) is None

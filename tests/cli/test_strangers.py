@@ -12,7 +12,7 @@ from requorum.etcdfiles.wal import waldir
 from requorum.hosts.system import net
 from requorum.rehearsal import cluster, events, wreck
 from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import Gateway, NoAnswer, b64
+from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
 from requorum.rehearsal.load import Load
 from tests.limits import patient
 
@@ -33,7 +33,7 @@ def _bootstrap(three: Cluster, wiped: Member | None = None, **changes: str) -> N
     lines = [line for line in own.splitlines() if line.split(":")[0].replace("-", "_") not in changes]
     member.config.write_text("\n".join(lines) + "\n")
     three.set(member, **changes)
-    with (member.folder / "etcd.log").open("ab") as log:
+    with (member.directory / "etcd.log").open("ab") as log:
         child = subprocess.Popen(
             [three.etcd_dir / "etcd", "--config-file", member.config], stdin=subprocess.DEVNULL, stdout=log, stderr=log
         )
@@ -130,9 +130,9 @@ def test_the_swallow_trap_in_one_of_three(requorum: Requorum, three: Cluster) ->
 def test_the_founder_founds_the_cluster_again(requorum: Requorum, etcd_dir: Path, tmp_path: Path) -> None:
     """As kubeadm configures its first host: with itself alone. Without its log it begins anew under its old ids, and carries
     nothing out that it is asked for; the others start as they are, whatever it has written down since."""
-    members = cluster.lay_out(tmp_path, 3, etcd_dir, "grown", later=2)
+    members = cluster.write_configs(tmp_path, 3, etcd_dir, "grown", joining_later=2)
     grown = Cluster(tmp_path, etcd_dir, members)
-    load = Load([member.client_url for member in members], writers=4, seed=1, patience=200)
+    load = Load([member.client_url for member in members], writers=4, seed=1, max_failures=200)
     try:
         grown.running = cluster.start(members[:1], etcd_dir)
         for number in (1, 2):
@@ -143,7 +143,7 @@ def test_the_founder_founds_the_cluster_again(requorum: Requorum, etcd_dir: Path
         grown.kill()
     finally:
         load.stop()
-        cluster.end_all_below(tmp_path)
+        cluster.kill_processes_under(tmp_path)
     shutil.rmtree(grown.data / "member" / "wal")
     for entries in (0, 30):
         _asked_alone(grown, entries)
@@ -157,7 +157,7 @@ def test_the_founder_founds_the_cluster_again(requorum: Requorum, etcd_dir: Path
 def _asked_alone(grown: Cluster, entries: int) -> None:
     """Start the first member alone, and let clients ask it for writes in vain."""
     member = grown.first
-    with (member.folder / "etcd.log").open("ab") as log:
+    with (member.directory / "etcd.log").open("ab") as log:
         child = subprocess.Popen(
             [grown.etcd_dir / "etcd", "--config-file", member.config], stdin=subprocess.DEVNULL, stdout=log, stderr=log
         )
@@ -165,7 +165,7 @@ def _asked_alone(grown: Cluster, entries: int) -> None:
     wait_until(lambda: _has_log(member.data_dir), "it has a log again")
     for number in range(entries):
         gateway = Gateway(member.client_url, timeout=0.2)
-        with pytest.raises(NoAnswer):
+        with pytest.raises(RequestFailed):
             gateway.call("/v3/kv/put", {"key": b64(f"/vain/{number}"), "value": b64("x")})
         gateway.close()
     grown.kill()
@@ -250,9 +250,9 @@ def test_a_powered_off_member_that_answers(requorum: Requorum, three: Cluster) -
 
 def _start_alone(three: Cluster, member: Member) -> None:
     """Start one member of three: it listens, and has no leader."""
-    with (member.folder / "etcd.log").open("ab") as log:
+    with (member.directory / "etcd.log").open("ab") as log:
         child = subprocess.Popen(
             [three.etcd_dir / "etcd", "--config-file", member.config], stdin=subprocess.DEVNULL, stdout=log, stderr=log
         )
     three.running.append(child)
-    wait_until(lambda: net.answers(member.peer_url), "it listens")
+    wait_until(lambda: net.probe_port(member.peer_url), "it listens")

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.versions, pytest.mark.etcd, pytest.mark.timeout(600)]
 @pytest.fixture(scope="session")
 def next_etcd_dir() -> Path:
     """etcd of the next minor version."""
-    return etcds.folder_of("3.6.16")
+    return etcds.directory_for("3.6.16")
 
 
 def test_sound_disks_start_as_they_are(requorum: Requorum, three: Cluster, next_etcd_dir: Path) -> None:

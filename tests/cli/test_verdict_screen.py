@@ -16,7 +16,7 @@ from requorum.cli.render import common as render
 from requorum.cli.terminal import host_options
 from requorum.rehearsal import damage
 from requorum.verdict.decide import decide
-from requorum.verdict.explain.summary import brief
+from requorum.verdict.explain.summary import summarize
 from requorum.verdict.model import Finding
 from tests.fixtures import archive, store
 from tests.property.lives.past import drawn
@@ -49,7 +49,7 @@ def capture(action, stream=Terminal):
 
 def screen_of(survey, verdict, stream=Terminal, **overrides):
     options = {"explain": False, "one_screen": True, "following": next_command.on_hosts(survey, verdict, ())}
-    return capture(lambda: render.survey_and_verdict(survey, verdict, **options | overrides), stream)
+    return capture(lambda: render.print_verdict(survey, verdict, **options | overrides), stream)
 
 
 def height(screen):
@@ -62,17 +62,17 @@ def shows(screen, text):
 
 
 def assert_essentials(screen, survey, verdict):
-    headline = brief(survey, verdict)
+    headline = summarize(survey, verdict)
     assert screen.startswith(f"verdict: {verdict.kind}\n")
     required = [
-        headline.what,
+        headline.description,
         verdict.refusal or next_command.on_hosts(survey, verdict, ()),
         *headline.loss.split(": "),
     ]
     required += [finding.text for finding in verdict.findings if finding.level == "danger"]
-    if headline.sure == "unproven":
-        required.append(f"unproven: {headline.because}")
-    if next_command.can_choose(survey, verdict):
+    if headline.confidence == "unproven":
+        required.append(f"unproven: {headline.reason}")
+    if next_command.can_choose_source(survey, verdict):
         best_per_db = {(source.member, source.db): source for source in reversed(verdict.sources)}
         required += [source.id for source in best_per_db.values()]
     assert [text for text in required if not shows(screen, text)] == [], screen

@@ -19,7 +19,7 @@ import pytest
 from requorum.hosts.system import append_only
 from requorum.rehearsal import cluster
 from requorum.rehearsal.cluster import Member
-from requorum.run.state.journal import ROOM
+from requorum.run.state.journal import RESERVED_BYTES
 
 from . import clusters
 from .clusters import Cluster
@@ -84,7 +84,7 @@ class Stage:
 
     def save(self, name: str) -> None:
         """Keep everything as it is now."""
-        cluster.end_all_below(self.made.root)
+        cluster.kill_processes_under(self.made.root)
         _copy(self.base / "live", self.base / name)
         self.states.add(name)
 
@@ -98,7 +98,7 @@ class Stage:
 
     def end(self) -> None:
         """End what runs, and unmount."""
-        cluster.end_all_below(self.made.root)
+        cluster.kill_processes_under(self.made.root)
         points = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines()]
         for path in reversed([point for point in points if point.startswith(f"{self.base}/")]):
             subprocess.run(["umount", "-l", path], timeout=10, check=True)
@@ -175,7 +175,7 @@ def well_again(stage: Stage, sick: Member) -> None:
     """The host is there again, its disk can be written to, and has room."""
     _reached_at(stage, sick, {"host": "localhost", "local": True, "port": 0})
     for options in ("remount,bind,rw", "remount,size=900m"):
-        subprocess.run(["mount", "-o", options, sick.folder], capture_output=True, timeout=10, check=False)
+        subprocess.run(["mount", "-o", options, sick.directory], capture_output=True, timeout=10, check=False)
 
 
 def _reached_at(stage: Stage, sick: Member, address: dict[str, object]) -> None:
@@ -189,13 +189,13 @@ def _reached_at(stage: Stage, sick: Member, address: dict[str, object]) -> None:
 
 def read_only(_: Stage, sick: Member) -> None:
     """The file system with its data and its configuration."""
-    subprocess.run(["mount", "--bind", sick.folder, sick.folder], check=True, timeout=10)
-    subprocess.run(["mount", "-o", "remount,bind,ro", sick.folder], check=True, timeout=10)
+    subprocess.run(["mount", "--bind", sick.directory, sick.directory], check=True, timeout=10)
+    subprocess.run(["mount", "-o", "remount,bind,ro", sick.directory], check=True, timeout=10)
 
 
 def full(_: Stage, sick: Member) -> None:
     """The same, without a byte left."""
-    _on_a_full_disk(sick.folder)
+    _on_a_full_disk(sick.directory)
 
 
 def full_here(stage: Stage, _: Member) -> None:
@@ -210,7 +210,7 @@ def _on_a_full_disk(folder: Path) -> None:
     _copy(kept, folder)
     shutil.rmtree(kept)
     for journal in folder.rglob("journal.jsonl"):
-        append_only.reserve(journal, ROOM)  # as the run had done it: a copy does not keep that
+        append_only.reserve(journal, RESERVED_BYTES)  # as the run had done it: a copy does not keep that
     fill(folder)
 
 

@@ -21,7 +21,8 @@ from requorum.etcdfiles.raft import identity, snapfile
 from requorum.etcdfiles.replay import simulate
 from requorum.etcdfiles.wal import waldir
 from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway, Stored, b64
+from requorum.rehearsal.gateway import Gateway, b64
+from requorum.rehearsal.gateway import KeyValue as Stored
 
 from .rewritten import rewrite
 
@@ -70,7 +71,7 @@ def put(key: str, value: str, **more: Any) -> dict[str, Any]:
 def exercised(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Exercised:
     """See :class:`Exercised`."""
     root = tmp_path_factory.mktemp("exercised")
-    (member,) = cluster.lay_out(root, 1, etcd_dir, "exercised")
+    (member,) = cluster.write_configs(root, 1, etcd_dir, "exercised")
     stages: dict[str, Path] = {}
     etcdctl: list[str | Path] = [etcd_dir / "etcdctl", "--endpoints", member.client_url]
 
@@ -86,7 +87,7 @@ def exercised(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Exerc
         process.terminate()
         process.wait(30)
     finally:
-        cluster.end_all_below(root)
+        cluster.kill_processes_under(root)
     stages["stopped"] = member.data_dir / "member/snap/db"
     run(etcd_dir / "etcdutl", "snapshot", "restore", stages["roles"], "--data-dir", root / "restored")
     stages["restored"] = root / "restored/member/snap/db"
@@ -233,9 +234,9 @@ def test_every_kind_of_db_reads_as_etcdutl_reads_it(etcd_dir: Path, exercised: E
         assert bytes.fromhex(verified.sha256 or "") == db.read_bytes()[-dbfile.TRAILER :]
 
 
-def read_by(processes: int, db: Path) -> verify.Verified:
+def read_by(processes: int, db: Path) -> verify.DbScan:
     """A db in full, with so many processes; raises NotShared."""
-    everything = records.KeysWanted(ranges=((b"\0", b"\0"),))
+    everything = records.KeyFilter(ranges=((b"\0", b"\0"),))
     with bbolt.Bolt(str(db)) as bolt:
         return verify.Walk(bolt, everything, trailer=True, processes=processes).run()
 
@@ -249,7 +250,7 @@ def test_several_processes_read_what_one_reads(exercised: Exercised, crashed: Pa
         for processes in (2, 3, 4):
             try:
                 assert read_by(processes, db) == alone
-            except verify.NotShared:
+            except verify.ParallelReadError:
                 assert name not in killed
                 continue
             shared.add(name)
@@ -262,12 +263,12 @@ def test_nothing_is_reached_by_two_processes(crashed: Path) -> None:
         bucket = bolt.bucket(b"key")
         assert bucket is not None
         above, *trees = (tree.Tree(bolt) for _ in range(4))
-        first, second = above.cut(bucket, 2)
+        first, second = above.split(bucket, 2)
         for one, part in zip(trees, (first, second, [*second, first[-1]]), strict=True):
-            assert list(one.below(part))
-        assert trees[0].join(bytes(above.seen))
-        assert trees[0].join(bytes(trees[1].seen))
-        assert not trees[0].join(bytes(trees[2].seen))
+            assert list(one.subtree_leaves(part))
+        assert trees[0].join(bytes(above.visited))
+        assert trees[0].join(bytes(trees[1].visited))
+        assert not trees[0].join(bytes(trees[2].visited))
 
 
 def test_several_processes_leave_a_damaged_db_to_one(crashed: Path, tmp_path: Path) -> None:
@@ -284,9 +285,9 @@ def test_several_processes_leave_a_damaged_db_to_one(crashed: Path, tmp_path: Pa
             file.seek(offset)
             file.write(bytes(size))
         assert read_by(1, db).damage
-        with pytest.raises(verify.NotShared):
+        with pytest.raises(verify.ParallelReadError):
             read_by(3, db)
-        os.truncate(db, verify.SHARED_FROM)
+        os.truncate(db, verify.MIN_PARALLEL_BYTES)
         assert verify.verify_db(str(db)).damage == read_by(1, db).damage
 
 
@@ -371,7 +372,7 @@ def test_a_lost_leaf_hides_no_other_fact(exercised: Exercised, without_last_leaf
 
 def test_live_keys_are_those_etcd_serves(exercised: Exercised) -> None:
     """The live keys of a full reading: 60 written, 21 deleted; none after the delete of everything."""
-    everything = records.KeysWanted(ranges=((b"\0", b"\0"),))
+    everything = records.KeyFilter(ranges=((b"\0", b"\0"),))
     verified = verify.verify_db(str(exercised.stages["compacted"]), everything)
     gone = {f"/k/{n:03}" for n in range(10, 30)} | {"/k/040"}
     assert set(verified.live) == {f"/k/{n:03}".encode() for n in range(60)} - {key.encode() for key in gone}
@@ -430,7 +431,7 @@ def test_a_replay_from_nothing_comes_to_the_revision_of_the_store(exercised: Exe
     log = waldir.read_log(str(exercised.data_dir / "member/wal"))
     store = simulate.Store(1, 0, {}, set())
     outcome = store.apply(log.entries[index] for index in sorted(log.entries))
-    verified = verify.verify_db(str(exercised.stages["stopped"]), records.KeysWanted(ranges=((b"\0", b"\0"),)))
+    verified = verify.verify_db(str(exercised.stages["stopped"]), records.KeyFilter(ranges=((b"\0", b"\0"),)))
     assert outcome.revision == verified.revision
     assert store.keys == verified.live
     assert store.leases == verified.leases
@@ -451,12 +452,12 @@ def predict(data_dir: Path, commit: int | None = None) -> Predicted:
     log = waldir.read_log(layout.wal_dir, from_index=facts.consistent_index + 1, keep_after=facts.consistent_index)
     last = log.last[1] if commit is None else commit
     tail: list[Entry] = [entry for index, entry in sorted(log.entries.items()) if index <= last]
-    wanted = simulate.keys_wanted(tail)
+    wanted = simulate.required_keys(tail)
     verified = verify.verify_db(layout.db, wanted)
     store = simulate.Store(facts.revision, facts.compact_revision, dict(verified.live), set(verified.leases))
     outcome = store.apply(tail)
     assert facts.revision + len(outcome.writes) == outcome.revision
-    assert set(outcome.writes) <= set(simulate.count_at_most(tail))
+    assert set(outcome.writes) <= set(simulate.possible_writes(tail))
     return Predicted(outcome, {key: store.keys.get(key) for key in wanted.keys})
 
 

@@ -26,10 +26,10 @@ from requorum.etcdfiles.mvcc import verify
 from requorum.evidence.model import DbEvidence
 from requorum.hosts import timeouts
 from requorum.hosts.rpc import bundle, codec, validation
-from requorum.hosts.rpc.client import Channel, Lost
+from requorum.hosts.rpc.client import Channel, ConnectionLost
 from requorum.hosts.ssh import client
 from requorum.hosts.system import commands, files, flock, net
-from requorum.hosts.timeouts import seconds_of
+from requorum.hosts.timeouts import call_timeout
 from requorum.survey.readers import data_dir
 
 pytestmark = pytest.mark.timeout(300)
@@ -46,7 +46,7 @@ class Agent:
             env={"PATH": commands.PATH},
             cwd=folder,
         )
-        raw = bundle.made()
+        raw = bundle.archive_bytes()
         assert self.child.stdin is not None
         self.child.stdin.write(f"{len(raw)}\n".encode() + raw)
         self.child.stdin.flush()
@@ -72,7 +72,12 @@ class Agent:
     def ask(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
         """Send a call without waiting for its answer."""
         name = f"{function.__module__}:{function.__qualname__}"
-        request = {"id": 1, "call": name, "args": codec.encode(args), "kwargs": codec.encode(kwargs)}
+        request = {
+            "id": 1,
+            "call": name,
+            "args": codec.encode_arguments(args),
+            "kwargs": codec.encode_arguments(kwargs),
+        }
         assert self.child.stdin is not None
         self.child.stdin.write(json.dumps(request).encode() + b"\n")
         self.child.stdin.flush()
@@ -181,7 +186,7 @@ def test_the_fast_checksum_is_sent_along(tmp_path: Path, same_python: bool) -> N
     """Where the crc32c package is missing, its module is imported by a Python that it was built for; any other calls its C
     function past Python's own interface. It is there, and right."""
     zipped = tmp_path / "sent.zip"
-    with zipfile.ZipFile(io.BytesIO(bundle.made())) as made, zipfile.ZipFile(zipped, "w") as sent:
+    with zipfile.ZipFile(io.BytesIO(bundle.archive_bytes())) as made, zipfile.ZipFile(zipped, "w") as sent:
         for name in made.namelist():
             sent.writestr(name, made.read(name) if same_python or name != bundle.SUFFIX else b".cpython-38-any.so")
     program = (
@@ -199,9 +204,9 @@ def test_several_processes_read_a_large_db_there(tmp_path: Path, disks_of: Path,
     db = tmp_path / "large.db"
     shutil.copy(disks_of / "m1/data/member/snap/db", db)
     with bbolt.Bolt(str(db)) as bolt:
-        alone = verify.Walk(bolt, verify.NOTHING, trailer=False, processes=1).run()
+        alone = verify.Walk(bolt, verify.NO_KEYS, trailer=False, processes=1).run()
     zipped = tmp_path / "sent.zip"
-    zipped.write_bytes(bundle.made())
+    zipped.write_bytes(bundle.archive_bytes())
     program = (
         f"import sys; sys.path.insert(0, {str(zipped)!r}); "
         "from requorum.etcdfiles.bolt import bbolt; from requorum.etcdfiles.mvcc import verify; "
@@ -211,8 +216,8 @@ def test_several_processes_read_a_large_db_there(tmp_path: Path, disks_of: Path,
     done = subprocess.run(
         [sys.executable, "-I", "-S", "-c", program], capture_output=True, text=True, timeout=60, check=True
     )
-    assert [int(word) for word in done.stdout.split()] == [alone.hash, alone.live_keys, alone.states.live[-1]]
-    os.truncate(db, verify.SHARED_FROM)  # as large as what is shared out: a hole behind what the db says it has
+    assert [int(word) for word in done.stdout.split()] == [alone.hash, alone.live_keys, alone.digests.live[-1]]
+    os.truncate(db, verify.MIN_PARALLEL_BYTES)  # as large as what is shared out: a hole behind what the db says it has
     read = agent.call(data_dir.read_snapshot, str(db), "here", in_full=True)
     assert read == data_dir.read_snapshot(str(db), "here", in_full=True)
     assert isinstance(read.db, DbEvidence)
@@ -220,7 +225,7 @@ def test_several_processes_read_a_large_db_there(tmp_path: Path, disks_of: Path,
 
 def test_nothing_of_others_is_run(agent: Agent) -> None:
     """A function of another package is refused, however it is named."""
-    with pytest.raises(codec.WireFault):
+    with pytest.raises(codec.ProtocolError):
         agent.call(shutil.rmtree, "/nowhere")
 
 
@@ -258,11 +263,11 @@ def test_whoever_comes_next_waits_for_that_work(tmp_path: Path) -> None:
     """A file that one agent holds is not held by another before the first one has ended, work and all."""
     first, second = Agent(tmp_path), Agent(tmp_path)
     lock, mark = str(tmp_path / "busy"), tmp_path / "mark"
-    assert first.call(flock.hold, lock) is None
+    assert first.call(flock.acquire, lock) is None
     first.ask(commands.run, ["/bin/sh", "-c", f"sleep 1; touch {mark}"], seconds=10)
     first.end_input()
     told: list[str] = []
-    flock.wait("m1", lambda: second.call(flock.hold, lock, 0.1), told.append)
+    flock.wait("m1", lambda: second.call(flock.acquire, lock, 0.1), told.append)
     assert mark.exists(), "the second one did not wait"
     (said,) = told
     assert "m1: waiting until" in said
@@ -276,7 +281,7 @@ def _channel() -> Channel:
     """A channel to an agent here. Killing its session leaves the agent at work, as it does where ssh is in between."""
     words = [sys.executable, "-I", "-S", "-u", "-c", bundle.BOOT]
     session = client.Session(["sh", "-c"], "cat | " + client.as_root('exec "$@"', words, password=False), "")
-    raw = bundle.made()
+    raw = bundle.archive_bytes()
     session.stdin.write(f"{len(raw)}\n".encode() + raw)
     session.stdin.flush()
     assert b"hello" in session.stdout.readline()
@@ -291,18 +296,18 @@ def test_a_call_that_takes_too_long_is_never_repeated_beside_itself(
     first, second = _channel(), _channel()
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
-        assert first.call(flock.hold, (lock,), {}) is None
+        assert first.call(flock.acquire, (lock,), {}) is None
         # The real limit is a minute: only the number is another, all that acts on it is what runs in an outage.
-        monkeypatch.setattr(timeouts, "USUAL_SECONDS", 0.3)
-        with pytest.raises(Lost, match="timed out after"):
-            first.call(net.healthy, (url, "", "", ""), {})
+        monkeypatch.setattr(timeouts, "DEFAULT_SECONDS", 0.3)
+        with pytest.raises(ConnectionLost, match="timed out after"):
+            first.call(net.probe_health, (url, "", "", ""), {})
         assert not first.alive
-        with pytest.raises(Lost):
-            first.call(net.clock, (), {})
+        with pytest.raises(ConnectionLost):
+            first.call(net.read_clock, (), {})
         first.session.stdin.close()
         told: list[str] = []
         monkeypatch.undo()
-        flock.wait("m1", lambda: second.call(flock.hold, (lock, 0.1), {}), told.append)
+        flock.wait("m1", lambda: second.call(flock.acquire, (lock, 0.1), {}), told.append)
         assert told, "the work of the first one was not waited for"
     second.session.end()
     first.session.end()
@@ -312,8 +317,8 @@ def test_whoever_is_no_agent_ends_the_channel() -> None:
     """Answers that are none end it: nobody waits for their own until the time is up."""
     session = client.Session(["sh", "-c"], "read mark; read request; echo 7; exec sleep 60", "")
     channel = Channel("here", session)
-    with pytest.raises(Lost):
-        channel.call(net.clock, (), {})
+    with pytest.raises(ConnectionLost):
+        channel.call(net.read_clock, (), {})
     session.end()
 
 
@@ -360,8 +365,8 @@ def _sent() -> list[Path]:
 
 def test_limits() -> None:
     """Every call has a limit, longer where the work is long."""
-    assert seconds_of(files.read_file) == 60
-    assert seconds_of(data_dir.read_member) > 600
+    assert call_timeout(files.read_file) == 60
+    assert call_timeout(data_dir.read_member) > 600
 
 
 def test_ruff_checks_exactly_the_sent_modules_for_python_38():

@@ -27,10 +27,12 @@ def deployment(tmp_path: Path) -> ProcessDeployment:
 
 def test_a_death_of_now(deployment: ProcessDeployment, etcd_dir: Path, tmp_path: Path) -> None:
     """Not the fatal line of a start before, but what etcd said now."""
-    assert "last month" in process.dead(LocalConnection(), deployment, [tmp_path / "data"]), "nothing was started yet"
+    assert "last month" in process.failure_reason(LocalConnection(), deployment, [tmp_path / "data"]), (
+        "nothing was started yet"
+    )
     process.start(LocalConnection(), deployment, etcd_dir / "etcd")
     deadline = time.monotonic() + 20
-    while "nonsense" not in (reason := process.dead(LocalConnection(), deployment, [tmp_path / "data"])):
+    while "nonsense" not in (reason := process.failure_reason(LocalConnection(), deployment, [tmp_path / "data"])):
         assert time.monotonic() < deadline, reason
         time.sleep(0.1)
     assert "last month" not in reason
@@ -41,23 +43,23 @@ def test_one_that_says_nothing(deployment: ProcessDeployment, tmp_path: Path) ->
     process.start(LocalConnection(), deployment, Path("/bin/true"))
     deadline = time.monotonic() + 20
     while "has written nothing to its log" not in (
-        reason := process.dead(LocalConnection(), deployment, [tmp_path / "data"])
+        reason := process.failure_reason(LocalConnection(), deployment, [tmp_path / "data"])
     ):
         assert time.monotonic() < deadline, reason
         time.sleep(0.05)
     deployment.log_file.write_text("panic: new\n")
-    assert process.dead(LocalConnection(), deployment, [tmp_path / "data"]).startswith("panic: new")
+    assert process.failure_reason(LocalConnection(), deployment, [tmp_path / "data"]).startswith("panic: new")
 
 
 def test_the_fence_leaves_the_log_marked(deployment: ProcessDeployment, tmp_path: Path) -> None:
     """Where something else than requorum starts etcd once the fence is lifted; a rollback and a cleanup take the mark away."""
     kept = deployment.config_file.read_bytes()
     process.fence(LocalConnection(), deployment, "r1")
-    process.lift(LocalConnection(), deployment, "r1", {}, {})
+    process.lift_fence(LocalConnection(), deployment, "r1", {}, {})
     with deployment.log_file.open("a") as log:
         log.write('{"level":"fatal","msg":"now"}\n')
-    assert '"now"' in process.dead(LocalConnection(), deployment, [tmp_path / "data"])
-    process.put_back(LocalConnection(), deployment, "r1")
+    assert '"now"' in process.failure_reason(LocalConnection(), deployment, [tmp_path / "data"])
+    process.restore_config(LocalConnection(), deployment, "r1")
     assert sorted(path.name for path in tmp_path.iterdir()) == ["etcd.log", "etcd.yaml"]
     assert deployment.config_file.read_bytes() == kept
 
@@ -88,15 +90,17 @@ class TestUnits:
         (tmp_path / "journal").write_text(f"a {OLD}a etcd.service: Failed\n")
         (tmp_path / "invocation").write_text("a\n")
         monkeypatch.setattr(commands, "PATH", f"{tmp_path}:{commands.PATH}")
-        monkeypatch.setattr(system_systemd, "_before", lambda name: tmp_path / f"{name}.before")
-        assert "last month" in systemd.dead(LocalConnection(), SystemdDeployment(unit=f"{tmp_path.name}.service"), ())
+        monkeypatch.setattr(system_systemd, "_invocation_path", lambda name: tmp_path / f"{name}.before")
+        assert "last month" in systemd.failure_reason(
+            LocalConnection(), SystemdDeployment(unit=f"{tmp_path.name}.service"), ()
+        )
         return tmp_path
 
     def test_a_death_of_now(self, folder: Path) -> None:
         """What it said under its new invocation, and not the fatal line that stands above it."""
         deployment = SystemdDeployment(unit=f"{folder.name}.service")
         systemd.start(LocalConnection(), deployment, Path("etcd"))
-        reason = systemd.dead(LocalConnection(), deployment, ())
+        reason = systemd.failure_reason(LocalConnection(), deployment, ())
         assert '"now"' in reason
         assert "last month" not in reason
 
@@ -105,6 +109,6 @@ class TestUnits:
         (folder / "stuck").touch()
         deployment = SystemdDeployment(unit=f"{folder.name}.service")
         systemd.start(LocalConnection(), deployment, Path("etcd"))
-        reason = systemd.dead(LocalConnection(), deployment, ())
+        reason = systemd.failure_reason(LocalConnection(), deployment, ())
         assert "systemd has not begun to start it" in reason
         assert "last month" not in reason

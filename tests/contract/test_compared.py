@@ -7,7 +7,7 @@ import pytest
 
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.mvcc import dbfile, records
-from requorum.evidence.majority import outvoted
+from requorum.evidence.majority import find_outvoted
 from requorum.evidence.model import Comparison, DbEvidence, WalAlignment
 from requorum.rehearsal import cluster, damage, events
 from requorum.rehearsal.gateway import Gateway, b64
@@ -31,7 +31,7 @@ def test_a_killed_cluster_holds_the_same(disks: Path) -> None:
     comparisons = compared(disks)
     assert {len(comparison.stands) for comparison in comparisons} >= {3}
     assert any(comparison.what.startswith("the revision after entry") for comparison in comparisons)
-    assert outvoted(comparisons) == ({}, "")
+    assert find_outvoted(comparisons) == ({}, "")
 
 
 def test_all_are_asked_the_same(disks: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -39,10 +39,10 @@ def test_all_are_asked_the_same(disks: Path, monkeypatch: pytest.MonkeyPatch) ->
     for the length of its memory."""
     revisions = sorted(dbfile.read_facts(str(disks / name / "data/member/snap/db")).revision for name in NAMES)
     assert revisions[-1] > revisions[0] + 4, "the dbs stand too close to each other"
-    monkeypatch.setattr(records, "STATES_KEPT", (revisions[0] + revisions[-1]) // 4)
+    monkeypatch.setattr(records, "DIGESTS_KEPT", (revisions[0] + revisions[-1]) // 4)
     comparisons = compared(disks)
     assert {len(comparison.stands) for comparison in comparisons} >= {3}
-    assert outvoted(comparisons) == ({}, "")
+    assert find_outvoted(comparisons) == ({}, "")
 
 
 def test_a_quick_look_forgets_nothing(disks: Path) -> None:
@@ -56,7 +56,7 @@ def test_a_quick_look_forgets_nothing(disks: Path) -> None:
 def test_a_db_is_held_against_the_log_of_another(disks: Path, flipped: bool) -> None:
     """Its own log is gone, and no other db is left to compare it with: a log that reaches back to the beginning tells."""
     damage.wal_gone(disks / "m1/data", Random(1))
-    damage.db_gone_and_snaps(disks / "m2/data", Random(1))
+    damage.db_and_snaps_gone(disks / "m2/data", Random(1))
     if flipped:
         damage.value_flipped(disks / "m1/data", Random(1))
     survey = gather.survey_dirs([disks / name / "data" for name in ("m1", "m2")], in_full=True)
@@ -108,7 +108,7 @@ def test_what_one_db_alone_holds(disks: Path, flipped: bool) -> None:
 def test_the_dbs_of_removed_members(tmp_path: Path, etcd_dir: Path) -> None:
     """One is left of three, and its db is damaged. The others agree with each other, and are no members any more: their dbs are
     what the logs wrote, so that its log can be replayed onto one."""
-    members = cluster.lay_out(tmp_path, 3, etcd_dir, "removed")
+    members = cluster.write_configs(tmp_path, 3, etcd_dir, "removed")
     running = cluster.start(members, etcd_dir)
     try:
         gateway = Gateway(members[0].client_url)
@@ -116,7 +116,7 @@ def test_the_dbs_of_removed_members(tmp_path: Path, etcd_dir: Path) -> None:
             gateway.call("/v3/kv/put", {"key": b64(f"k{number}"), "value": b64("v")})
         dbs = [str(member.data_dir / "member/snap/db") for member in members]
         wait_until(lambda: {dbfile.read_facts(db).revision for db in dbs} == {41}, "every db has all 40 writes")
-        last = members[events.leader(members)]
+        last = members[events.wait_for_leader(members)]
         for other in members:
             if other is not last:
                 cases.remove(last, other)
@@ -127,7 +127,7 @@ def test_the_dbs_of_removed_members(tmp_path: Path, etcd_dir: Path) -> None:
         gateway.close()
     finally:
         cluster.kill_at_once(running)
-        cluster.end_all_below(tmp_path)
+        cluster.kill_processes_under(tmp_path)
     damage.root_zeroed(last.data_dir, Random(1))
     verdict = decide(gather.survey_dirs([member.data_dir for member in members], in_full=True))
     assert verdict.kind == "rebuild", verdict.summary

@@ -70,10 +70,10 @@ def source(tmp_path: Path) -> Path:
 def test_it_arrives(pki: Path, source: Path, tmp_path: Path) -> None:
     """Both takers get the same bytes, and each is told their sha256; nobody listens afterwards."""
     token = secrets.token_bytes(peer_transfer.TOKEN_BYTES)
-    port = peer_transfer.offer(str(source), HOST, 0, tls(pki, "m1"), token, 2)
+    port = peer_transfer.serve_file(str(source), HOST, 0, tls(pki, "m1"), token, 2)
     for name in ("a", "b"):
-        found = peer_transfer.take(HOST, port, tls(pki, "m2"), token, tmp_path / name, source.stat().st_size)
-        assert found == files.sha256_of(source) == files.sha256_of(tmp_path / name)
+        found = peer_transfer.download_file(HOST, port, tls(pki, "m2"), token, tmp_path / name, source.stat().st_size)
+        assert found == files.compute_sha256(source) == files.compute_sha256(tmp_path / name)
         assert (tmp_path / name).stat().st_mode & 0o777 == 0o600
     with pytest.raises(OSError):
         socket.create_connection((HOST, port), timeout=2)
@@ -82,9 +82,11 @@ def test_it_arrives(pki: Path, source: Path, tmp_path: Path) -> None:
 def test_over_ipv6(pki: Path, source: Path, tmp_path: Path) -> None:
     """Members may know each other by such addresses alone."""
     token = secrets.token_bytes(peer_transfer.TOKEN_BYTES)
-    port = peer_transfer.offer(str(source), "::1", 0, tls(pki, "six"), token, 1)
+    port = peer_transfer.serve_file(str(source), "::1", 0, tls(pki, "six"), token, 1)
     size = source.stat().st_size
-    assert peer_transfer.take("::1", port, tls(pki, "m2"), token, tmp_path / "a", size) == files.sha256_of(source)
+    assert peer_transfer.download_file(
+        "::1", port, tls(pki, "m2"), token, tmp_path / "a", size
+    ) == files.compute_sha256(source)
 
 
 def test_what_broke_off_is_gone_on_with(pki: Path, source: Path, tmp_path: Path) -> None:
@@ -92,8 +94,10 @@ def test_what_broke_off_is_gone_on_with(pki: Path, source: Path, tmp_path: Path)
     part = tmp_path / "part"
     part.write_bytes(source.read_bytes()[:1_000_001])
     token = secrets.token_bytes(peer_transfer.TOKEN_BYTES)
-    port = peer_transfer.offer(str(source), HOST, 0, tls(pki, "m1"), token, 1)
-    assert peer_transfer.take(HOST, port, tls(pki, "m2"), token, part, source.stat().st_size) == files.sha256_of(source)
+    port = peer_transfer.serve_file(str(source), HOST, 0, tls(pki, "m1"), token, 1)
+    assert peer_transfer.download_file(
+        HOST, port, tls(pki, "m2"), token, part, source.stat().st_size
+    ) == files.compute_sha256(source)
     assert part.read_bytes() == source.read_bytes()
 
 
@@ -107,21 +111,21 @@ def test_nobody_else_gets_it(pki: Path, source: Path, tmp_path: Path, why: str) 
     taker = tls(pki, "stranger") if why == "a stranger's certificate" else tls(pki, "m2")
     taker = tls(pki, "stranger", "theirs") if why == "a stranger's authority" else taker
     shown = secrets.token_bytes(peer_transfer.TOKEN_BYTES) if why == "a wrong token" else token
-    port = peer_transfer.offer(str(source), HOST, 0, sender, token, 1)
+    port = peer_transfer.serve_file(str(source), HOST, 0, sender, token, 1)
     try:
         with pytest.raises(RequorumError):
-            peer_transfer.take(HOST, port, taker, shown, tmp_path / "part", source.stat().st_size)
+            peer_transfer.download_file(HOST, port, taker, shown, tmp_path / "part", source.stat().st_size)
         assert (tmp_path / "part").stat().st_size == 0
     finally:
-        peer_transfer.withdraw(port)
+        peer_transfer.stop_serving(port)
 
 
 def test_withdrawn_at_once(pki: Path, source: Path) -> None:
     """The port is the member's own: it is free as soon as the offer is withdrawn, and no thread is left."""
     before = threading.active_count()
     token = secrets.token_bytes(peer_transfer.TOKEN_BYTES)
-    port = peer_transfer.offer(str(source), HOST, 0, tls(pki, "m1"), token, 2)
-    peer_transfer.withdraw(port)
+    port = peer_transfer.serve_file(str(source), HOST, 0, tls(pki, "m1"), token, 2)
+    peer_transfer.stop_serving(port)
     with socket.create_server((HOST, port)):
         pass
     for thread in threading.enumerate()[before:]:
@@ -137,7 +141,9 @@ def test_what_does_not_come_through_is_named(pki: Path, source: Path, tmp_path: 
     bad = transfer.Peer(host=LocalConnection("m3"), address=HOST, port=0, tls=tls(pki, "stranger"))
     targets = [(good, str(tmp_path / "good")), (bad, str(tmp_path / "bad"))]
     told: list[tuple[str, int, int]] = []
-    failed = transfer.straight(sender, str(source), targets, files.sha256_of(source), lambda *what: told.append(what))
+    failed = transfer.copy_directly(
+        sender, str(source), targets, files.compute_sha256(source), lambda *what: told.append(what)
+    )
     assert failed == [bad]
     assert (tmp_path / "good").read_bytes() == source.read_bytes()
     assert not (tmp_path / "bad").exists()

@@ -21,7 +21,7 @@ from requorum.rehearsal.gateway import Gateway, b64
 from requorum.survey import gather
 from requorum.survey.readers import data_dir as reading
 from requorum.verdict.decide import decide
-from requorum.verdict.recovery.start_as_is import why_not
+from requorum.verdict.recovery.start_as_is import disk_start_blocker_text
 from requorum.workbench import build
 
 
@@ -75,10 +75,10 @@ def test_the_replay_begins_where_the_data_ends(disks: Path, etcd_dir: Path, tmp_
     assert after.db.consistent_index == indexes[writes - 1]
     assert indexes[0] - 8 < after.db.applied_index < indexes[0], "what lies between wrote nothing"
     assert after.tail.revision == before.tail.revision
-    assert "etcd#13766" in why_not(after)
+    assert "etcd#13766" in disk_start_blocker_text(after)
     recipe = build.Recipe(
         db=after.db.path,
-        parts=(build.Part(wal_dir=after.log.wal_dir, first=after.tail.from_index + 1, last=after.tail.to_index),),
+        parts=(build.WalPart(wal_dir=after.log.wal_dir, first=after.tail.from_index + 1, last=after.tail.to_index),),
         revision=after.tail.revision,
         exact=not after.tail.doubts,
         saved_snapshot=False,
@@ -108,7 +108,7 @@ def test_the_others_are_started_without_it(disks: Path) -> None:
 
 def test_guarded_writes_alone_lie_between(etcd_dir: Path, tmp_path: Path) -> None:
     """Kubernetes writes under guards only: of no such entry it is sure without the keys that it wrote, and there may be many."""
-    (one,) = cluster.lay_out(tmp_path, 1, etcd_dir, "guarded")
+    (one,) = cluster.write_configs(tmp_path, 1, etcd_dir, "guarded")
     with one.config.open("a") as config:
         config.write(f"backend-batch-interval: {3600 * 10**9}\n")
     try:
@@ -123,7 +123,7 @@ def test_guarded_writes_alone_lie_between(etcd_dir: Path, tmp_path: Path) -> Non
         gateway.close()
         cluster.kill_at_once(running)
     finally:
-        cluster.end_all_below(tmp_path)
+        cluster.kill_processes_under(tmp_path)
     before = gather.read_dir(LocalConnection(), str(one.data_dir), "m1", wal_dir="", in_full=True)
     assert isinstance(before.db, DbEvidence)
     assert isinstance(before.log, LogEvidence)
@@ -132,7 +132,7 @@ def test_guarded_writes_alone_lie_between(etcd_dir: Path, tmp_path: Path) -> Non
     after = gather.read_dir(LocalConnection(), str(one.data_dir), "m1", wal_dir="", in_full=True)
     assert isinstance(after.tail, ReplayResult)
     assert after.tail.revision == revision + 80, "the index says that nothing is missing"
-    assert "etcd#13766" in why_not(after)
+    assert "etcd#13766" in disk_start_blocker_text(after)
 
 
 def skipped(data: Path, alone: AbstractContextManager[Gateway]) -> list[int]:
@@ -146,7 +146,7 @@ def skipped(data: Path, alone: AbstractContextManager[Gateway]) -> list[int]:
             for deleted, kv in gateway.history(1, gateway.revision())
         }
     between = range(db.applied_index + 1, db.consistent_index + 1)
-    written = {index: simulate.written_by(requests.request_of(log.entries[index])) for index in between}
+    written = {index: simulate.possible_changes(requests.request_of(log.entries[index])) for index in between}
     return [
         index for index, sets in written.items() if sets and not any(stored.issuperset(outcome) for outcome in sets)
     ]

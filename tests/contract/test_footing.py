@@ -94,7 +94,7 @@ def test_every_bit_of_the_index(disks: Path) -> None:
 @pytest.mark.parametrize("bit", [20, 24, 47])
 def test_an_index_beyond_more_than_is_looked_at(disks: Path, monkeypatch: pytest.MonkeyPatch, bit: int) -> None:
     """All records that are looked at might have come behind the log's end, by that index: they are found in it all the same."""
-    monkeypatch.setattr(alignment, "DEEPEST", 64)  # of these few hundred revisions, as 4096 of thousands
+    monkeypatch.setattr(alignment, "MAX_REVISIONS", 64)  # of these few hundred revisions, as 4096 of thousands
     before = member(disks, "m1")
     assert isinstance(before.tail, ReplayResult)
     true = db_of(before).applied_index
@@ -172,7 +172,7 @@ def test_a_db_without_a_log_beside_the_log_of_another(disks: Path, index: int) -
 @pytest.mark.parametrize("holds", [True, False], ids=["its guard holds", "its guard does not hold"])
 def test_an_index_ahead_by_a_guarded_write(etcd_dir: Path, tmp_path: Path, holds: bool) -> None:
     """As etcd 3.5.1 leaves it, in a db without a log: whether the entry wrote is asked of the state that decided."""
-    (one,) = cluster.lay_out(tmp_path / "cluster", 1, etcd_dir, "ahead")
+    (one,) = cluster.write_configs(tmp_path / "cluster", 1, etcd_dir, "ahead")
     running = cluster.start([one], etcd_dir)
     gateway = Gateway(one.client_url)
     try:

@@ -7,7 +7,7 @@ import pytest
 
 from requorum.hosts import hook_process
 from requorum.hosts.connection import LocalConnection
-from requorum.hosts.hook_process import Ended
+from requorum.hosts.hook_process import HookExit
 from tests.cli.process import wait_until
 from tests.unit.stand_in_host import StandInHost
 
@@ -21,8 +21,8 @@ def run(request, tmp_path):
 
     def call(argv, seconds=60, interrupted=lambda: False):
         if request.param == "local":
-            return hook_process.run_here(argv, env, str(tmp_path), seconds, interrupted)
-        return hook_process.run_on(host, argv, env, seconds, interrupted)
+            return hook_process.run_locally(argv, env, str(tmp_path), seconds, interrupted)
+        return hook_process.run_on_host(host, argv, env, seconds, interrupted)
 
     host = StandInHost(tmp_path / "host").shell if request.param == "shell" else LocalConnection()
     return call
@@ -38,7 +38,7 @@ def is_gone(pid_file):
 def test_arguments_environment_output_and_status(run):
     script = 'cat; printf "%s|" "$@" "$FACT" "$REQUORUM_SESSION"; echo error >&2; exit 124'
     ended = run(["sh", "-c", script, "sh", "a b", "", "$(x);\n*"])
-    assert ended == Ended(how="exited", status=124, output="a b||$(x);\n*|it's $HOME||error\n")
+    assert ended == HookExit(how="exited", status=124, output="a b||$(x);\n*|it's $HOME||error\n")
 
 
 def test_only_the_end_of_the_output_is_kept(run):
@@ -55,7 +55,7 @@ def test_a_timeout_ends_the_whole_process_group(run, tmp_path):
 
 def test_a_child_does_not_outlive_its_hook(run, tmp_path):
     ended = run(["sh", "-c", STUBBORN_CHILD, str(tmp_path / "pid")])
-    assert ended == Ended(how="exited", status=0, output="started\n")
+    assert ended == HookExit(how="exited", status=0, output="started\n")
     wait_until(partial(is_gone, tmp_path / "pid"), "the child is killed")
 
 

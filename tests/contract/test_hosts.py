@@ -62,7 +62,7 @@ def test_read(host: Connection, folder: Path) -> None:
     for odd in (folder, folder / "pipe"):
         with pytest.raises(OSError):
             host.call(files.read_file, odd)
-    assert host.call(files.read_end, folder / "a", 0) == b""
+    assert host.call(files.read_tail, folder / "a", 0) == b""
 
 
 def test_read_what_the_kernel_tells(host: Connection) -> None:
@@ -74,24 +74,27 @@ def test_read_what_the_kernel_tells(host: Connection) -> None:
 def test_the_beginning_of_a_file(host: Connection, folder: Path) -> None:
     """No more than was asked for; what is missing is an error."""
     (folder / "a").write_bytes(b"#!/bin/sh\nexit\n")
-    assert host.call(files.read_begin, folder / "a", 2) == b"#!"
+    assert host.call(files.read_head, folder / "a", 2) == b"#!"
     with pytest.raises(OSError):
-        host.call(files.read_begin, folder / "b", 2)
+        host.call(files.read_head, folder / "b", 2)
 
 
 def test_what_leads_to_the_host_itself(host: Connection) -> None:
     """Its own addresses, and names of them; nobody else's."""
     asked = ["localhost", "192.0.2.1", "127.0.0.1", "no-such-host.invalid"]
-    assert host.call(net.local, asked) == ("localhost", "127.0.0.1")
-    assert host.call(net.local, []) == ()
+    assert host.call(net.find_local_names, asked) == ("localhost", "127.0.0.1")
+    assert host.call(net.find_local_names, []) == ()
 
 
 def test_names_without_an_address(host: Connection) -> None:
     """Those that do not resolve, in their order; nothing is asked of a name server for an address."""
-    assert host.call(net.unresolved, ["localhost", "no-such-host.invalid", "-bad"]) == ("no-such-host.invalid", "-bad")
-    assert host.call(net.unresolved, []) == ()
+    assert host.call(net.find_unresolvable, ["localhost", "no-such-host.invalid", "-bad"]) == (
+        "no-such-host.invalid",
+        "-bad",
+    )
+    assert host.call(net.find_unresolvable, []) == ()
     urls = ["https://a.b:2380", " http://[::1]:2380", "http://10.0.0.1:1", "unix:///x", "http://a.b:1", "http://[x"]
-    assert net.names_of(urls) == ("a.b",)
+    assert net.host_names(urls) == ("a.b",)
 
 
 def test_the_end_of_a_file(host: Connection, folder: Path) -> None:
@@ -99,7 +102,7 @@ def test_the_end_of_a_file(host: Connection, folder: Path) -> None:
     path = folder / "log"
     path.write_bytes(b"one\ntwo\nthree\n")
     for size, left in ((20, 14), (14, 14), (13, 10), (10, 10), (9, 6), (6, 6), (5, 0)):
-        assert host.call(files.read_end, path, size) == path.read_bytes()[14 - left :], size
+        assert host.call(files.read_tail, path, size) == path.read_bytes()[14 - left :], size
 
 
 def test_write(host: Connection, folder: Path) -> None:
@@ -118,7 +121,7 @@ def test_write_like(host: Connection, folder: Path) -> None:
     (folder / "old").write_bytes(b"x" * 100)
     (folder / "old").chmod(0o640)
     os.chown(folder / "old", 12, 34)
-    host.call(files.write_like, folder / "new", b"short", folder / "old")
+    host.call(files.write_with_metadata, folder / "new", b"short", folder / "old")
     made = (folder / "new").stat()
     assert ((folder / "new").read_bytes(), mode(folder / "new")) == (b"short", 0o640)
     assert (made.st_uid, made.st_gid) == (12, 34)
@@ -147,9 +150,9 @@ def test_names(host: Connection, folder: Path) -> None:
     """What is in a folder, hidden names too; nothing where there is none."""
     for name in (".hidden", "b", "a", "lost+found"):
         (folder / name).mkdir()
-    assert sorted(host.call(files.names_in, folder)) == [".hidden", "a", "b", "lost+found"]
-    assert host.call(files.names_in, folder / "none") == []
-    assert [host.call(files.there, folder / name) for name in ("a", "c")] == [True, False]
+    assert sorted(host.call(files.list_dir, folder)) == [".hidden", "a", "b", "lost+found"]
+    assert host.call(files.list_dir, folder / "none") == []
+    assert [host.call(files.check_exists, folder / name) for name in ("a", "c")] == [True, False]
 
 
 def test_make_and_remove(host: Connection, folder: Path) -> None:
@@ -161,8 +164,8 @@ def test_make_and_remove(host: Connection, folder: Path) -> None:
     (deep / "f").write_bytes(b"")
     host.call(files.remove_if_empty, deep)
     assert deep.is_dir()
-    host.call(files.remove_made, folder / "x")
-    host.call(files.remove_made, folder / "x")
+    host.call(files.remove_created, folder / "x")
+    host.call(files.remove_created, folder / "x")
     assert os.listdir(folder) == []
 
 
@@ -170,18 +173,18 @@ def test_configuration_kept_aside(host: Connection, folder: Path) -> None:
     """The original stays under another name, once; it is put back as it was, and another run's is not touched."""
     path = folder / "etcd.env"
     path.write_bytes(b"original")
-    host.call(files.keep_aside, path, "r1")
+    host.call(files.keep_original, path, "r1")
     host.call(files.write_durably, path, b"changed")
-    host.call(files.keep_aside, path, "r1")
-    assert files.aside(path, "r1").read_bytes() == b"original"
-    host.call(files.put_back, path, "r2")
+    host.call(files.keep_original, path, "r1")
+    assert files.aside_path(path, "r1").read_bytes() == b"original"
+    host.call(files.restore_original, path, "r2")
     assert path.read_bytes() == b"changed"
-    host.call(files.put_back, path, "r1")
-    host.call(files.put_back, path, "r1")
+    host.call(files.restore_original, path, "r1")
+    host.call(files.restore_original, path, "r1")
     assert (path.read_bytes(), os.listdir(folder)) == (b"original", ["etcd.env"])
-    files.keep_aside(path, "r3")
+    files.keep_original(path, "r3")
     path.unlink()
-    assert host.call(files.newest_aside, path) == files.aside(path, "r3")
+    assert host.call(files.locate_config, path) == files.aside_path(path, "r3")
 
 
 def test_transfer(host: Connection, folder: Path) -> None:
@@ -192,18 +195,18 @@ def test_transfer(host: Connection, folder: Path) -> None:
     for piece in (b"0123", b"456789"):
         with host.append_to(str(folder / ".target.part")) as out:
             out.write(piece)
-    digest = host.call(files.sha256_of, folder / "source")
+    digest = host.call(files.compute_sha256, folder / "source")
     assert (
-        host.call(files.size_if_there, folder / ".target.part")
-        == host.call(files.size_of, str(folder / "source"))
+        host.call(files.read_size_or_zero, folder / ".target.part")
+        == host.call(files.read_size, str(folder / "source"))
         == 10
     )
-    assert host.call(files.finish_part, folder / ".target.part", folder / "target", digest) is True
+    assert host.call(files.finish_transfer, folder / ".target.part", folder / "target", digest) is True
     assert ((folder / "target").read_bytes(), mode(folder / "target")) == (b"0123456789", 0o600)
     (folder / ".bad.part").write_bytes(b"other")
-    assert host.call(files.finish_part, folder / ".bad.part", folder / "bad", digest) is False
+    assert host.call(files.finish_transfer, folder / ".bad.part", folder / "bad", digest) is False
     assert not (folder / ".bad.part").exists()
-    assert host.call(files.size_if_there, folder / ".bad.part") == 0
+    assert host.call(files.read_size_or_zero, folder / ".bad.part") == 0
 
 
 @pytest.fixture
@@ -218,9 +221,9 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 def test_journal(host: Connection, folder: Path) -> None:
     """Lines are added only where the folder is there."""
-    assert host.call(append_only.append_if_there, folder / "journal", b"one\n") is True
-    assert host.call(append_only.append_if_there, folder / "journal", b"two\n") is True
-    assert host.call(append_only.append_if_there, folder / "none" / "journal", b"three\n") is False
+    assert host.call(append_only.append_if_dir_exists, folder / "journal", b"one\n") is True
+    assert host.call(append_only.append_if_dir_exists, folder / "journal", b"two\n") is True
+    assert host.call(append_only.append_if_dir_exists, folder / "none" / "journal", b"three\n") is False
     assert (folder / "journal").read_bytes() == b"one\ntwo\n"
 
 
@@ -229,7 +232,7 @@ def test_a_torn_line_gives_way(host: Connection, folder: Path, torn: bytes) -> N
     """What a power cut left half written is cut off before the next line; whole lines stay."""
     for before in (b"", b"one\n"):
         (folder / "journal").write_bytes(before + torn)
-        assert host.call(append_only.append_if_there, folder / "journal", b"two\n") is True
+        assert host.call(append_only.append_if_dir_exists, folder / "journal", b"two\n") is True
         assert (folder / "journal").read_bytes() == before + b"two\n"
 
 
@@ -252,7 +255,7 @@ def test_a_line_is_whole_or_is_not_there(host: Connection, folder: Path, small_d
     assert journal.stat().st_size == 0
     with (small_disk / "filler").open("wb", buffering=0) as filler:
         assert _as_often_as_it_goes(lambda: filler.write(b"z" * 4096)) > 10
-    written = _as_often_as_it_goes(lambda: host.call(append_only.append_if_there, journal, line))
+    written = _as_often_as_it_goes(lambda: host.call(append_only.append_if_dir_exists, journal, line))
     assert written >= 16
     assert journal.read_bytes() == line * written
     with pytest.raises(OSError):
@@ -266,23 +269,23 @@ def test_owners(host: Connection, folder: Path) -> None:
     os.chown(folder / "old", 1, 1)
     (folder / "new" / "member").mkdir(parents=True)
     (folder / "new" / "member" / "db").write_bytes(b"")
-    host.call(mounts.own_tree_like, folder / "new", folder / "old")
+    host.call(mounts.copy_ownership, folder / "new", folder / "old")
     assert {path.stat().st_uid for path in (folder / "new").rglob("*")} == {1}
     for bits, may in ((0o700, True), (0o500, False), (0o077, False)):
         (folder / "old").chmod(bits)
-        assert host.call(files.may_write, folder / "old", "daemon") is may
-        assert host.call(files.may_write, folder / "old", "root") is True
+        assert host.call(files.check_writable, folder / "old", "daemon") is may
+        assert host.call(files.check_writable, folder / "old", "root") is True
     os.chown(folder / "old", 0, 0)
     for bits, may in ((0o777, True), (0o770, False)):
         (folder / "old").chmod(bits)
-        assert host.call(files.may_write, folder / "old", "daemon") is may
-    assert host.call(files.may_write, folder / "old", "nobody-is-called-that") is False
+        assert host.call(files.check_writable, folder / "old", "daemon") is may
+    assert host.call(files.check_writable, folder / "old", "nobody-is-called-that") is False
 
 
 def test_room(host: Connection, folder: Path) -> None:
     """Free bytes, for a folder that is still to be made too."""
-    free = host.call(files.free_bytes, folder / "none" / "deeper")
-    assert abs(free - files.free_bytes(folder)) < 1 << 30
+    free = host.call(files.measure_free_space, folder / "none" / "deeper")
+    assert abs(free - files.measure_free_space(folder)) < 1 << 30
     host.call(mounts.sync_tree, folder)
 
 
@@ -300,9 +303,9 @@ def test_programs(host: Connection, folder: Path) -> None:
     with pytest.raises(commands.NotFound):
         host.call(commands.run, ["/none/such"], seconds=5)
     (folder / "tool").write_text("#!/bin/sh\n")
-    assert host.call(commands.which, "tool", [folder]) is None
+    assert host.call(commands.find_executable, "tool", [folder]) is None
     host.call(files.make_executable, folder / "tool")
-    assert host.call(commands.which, "tool", ["/none", folder]) == folder / "tool"
+    assert host.call(commands.find_executable, "tool", ["/none", folder]) == folder / "tool"
 
 
 def test_tools(host: Connection, etcd_dir: Path) -> None:
@@ -337,11 +340,11 @@ def holder(folder: Path) -> Iterator[Callable[..., "subprocess.Popen[bytes]"]]:
 @SCANS_PROC
 def test_holders(host: Connection, folder: Path, holder: Callable[..., "subprocess.Popen[bytes]"]) -> None:
     """Who writes to a folder's files is seen, who only reads them is not; an etcd is stopped, and its end waited for."""
-    assert host.call(processes.holders_of, [folder]) == ()
+    assert host.call(processes.find_holders, [folder]) == ()
     holder("rb")
-    assert host.call(processes.holders_of, [folder]) == ()
+    assert host.call(processes.find_holders, [folder]) == ()
     child = holder("r+b")
-    (found,) = host.call(processes.holders_of, [folder])
+    (found,) = host.call(processes.find_holders, [folder])
     assert (found.pid, "etcd" in found.command) == (child.pid, True)
     assert host.call(processes.stop_holders, [folder]) == (child.pid,)
     assert child.wait(5) == -signal.SIGTERM
@@ -363,11 +366,11 @@ def test_threads(host: Connection, folder: Path, holder: Callable[..., "subproce
     child = holder("r+b")
     child.send_signal(signal.SIGSTOP)
     os.waitid(os.P_PID, child.pid, os.WSTOPPED | os.WNOWAIT)
-    (thread,) = host.call(processes.threads_on, [folder])
+    (thread,) = host.call(processes.list_holder_threads, [folder])
     assert (thread.pid, thread.id, thread.state) == (child.pid, child.pid, "T")
     child.send_signal(signal.SIGCONT)
     os.waitid(os.P_PID, child.pid, os.WCONTINUED | os.WNOWAIT)
-    (thread,) = host.call(processes.threads_on, [folder])
+    (thread,) = host.call(processes.list_holder_threads, [folder])
     assert thread.state != "T"
 
 
@@ -377,10 +380,10 @@ def test_what_is_ending_has_a_name(folder: Path) -> None:
     program.symlink_to("/bin/true")
     child = subprocess.Popen([program, "--name", "m1"])
     os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
-    assert processes.command_of(child.pid) == "etcd"
+    assert processes.read_command_line(child.pid) == "etcd"
     child.wait(5)
-    assert processes.command_of(child.pid) == ""
-    assert processes.command_of(0) == "a process in another container"
+    assert processes.read_command_line(child.pid) == ""
+    assert processes.read_command_line(0) == "a process in another container"
 
 
 def test_ports(host: Connection) -> None:
@@ -388,9 +391,9 @@ def test_ports(host: Connection) -> None:
     import socket
 
     with socket.create_server(("127.0.0.1", 0)) as server:
-        assert host.call(net.answers, f"https://127.0.0.1:{server.getsockname()[1]}") is True
+        assert host.call(net.probe_port, f"https://127.0.0.1:{server.getsockname()[1]}") is True
         port = server.getsockname()[1]
-    assert host.call(net.answers, f"https://127.0.0.1:{port}") is False
+    assert host.call(net.probe_port, f"https://127.0.0.1:{port}") is False
 
 
 def test_work_that_a_dropped_connection_left_behind(folder: Path) -> None:
@@ -433,14 +436,14 @@ def test_a_program_that_hangs_is_ended_with_its_children(host: Connection, folde
 
 def test_copies_that_broke_off_at_different_bytes_go_on(folder: Path) -> None:
     """The one that had come further waits for the other, and nothing is sent twice."""
-    raw = os.urandom(4 * transfer.BLOCK)
+    raw = os.urandom(4 * transfer.BLOCK_BYTES)
     (folder / "source").write_bytes(raw)
-    arrived = {"behind": 10, "ahead": 3 * transfer.BLOCK}
+    arrived = {"behind": 10, "ahead": 3 * transfer.BLOCK_BYTES}
     for name, size in arrived.items():
-        files.part_of(folder / name).write_bytes(raw[:size])
+        files.partial_path(folder / name).write_bytes(raw[:size])
     targets = [(Shell(name, _open), str(folder / name)) for name in arrived]
     told: list[tuple[str, int]] = []
-    digest = files.sha256_of(folder / "source")
+    digest = files.compute_sha256(folder / "source")
     transfer.copy(
         LocalConnection(), str(folder / "source"), targets, digest, lambda name, done, _: told.append((name, done))
     )

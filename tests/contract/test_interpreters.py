@@ -35,7 +35,7 @@ def reach(tmp_path, monkeypatch):
             (tmp_path / name).chmod(0o755)
         monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
         with Connections({"host": Address(host="127.0.0.1", python=str(tmp_path / "configured"))}) as hosts:
-            assert hosts["host"].call(net.clock)
+            assert hosts["host"].call(net.read_clock)
             assert hosts["host"].has_python
 
     return through

@@ -15,7 +15,7 @@ from requorum.kubernetes.kubectl import Kubectl
 from requorum.rehearsal.cluster import free_ports
 
 pytestmark = pytest.mark.slow
-NAMES = [nodeobjects.name_of(number) for number in range(45)]
+NAMES = [nodeobjects.node_name(number) for number in range(45)]
 STRIP = {"metadata": {"managedFields": [{}]}}
 POD = {"containers": [{"name": "app", "image": "app"}]}
 
@@ -35,27 +35,27 @@ def register(server, count):
 @pytest.fixture
 def kubectl(server, monkeypatch):
     monkeypatch.setenv("PATH", f"{server.binaries}:{os.environ['PATH']}")
-    monkeypatch.setenv("KUBECACHEDIR", str(server.folder / "cache"))
+    monkeypatch.setenv("KUBECACHEDIR", str(server.directory / "cache"))
     register(server, 3)
     return Kubectl(host=LocalConnection(), kubeconfig=str(server.kubeconfig))
 
 
 def ours(kubectl, recorded=()):
-    return [node.name for node in nodes.listed(kubectl) if node.cordoned_by_us(recorded)]
+    return [node.name for node in nodes.list_nodes(kubectl) if node.cordoned_by_us(recorded)]
 
 
 def test_all_pages_and_batches_with_the_control_plane_last(server, kubectl):
     register(server, len(NAMES))
     kubectl.run("label", "node", NAMES[0], "node-role.kubernetes.io/control-plane=")
-    cordons.change(kubectl, [*kubectl.items(NODES, page_size=20)], cordon=True)
+    cordons.set_cordoned(kubectl, [*kubectl.items(NODES, page_size=20)], cordon=True)
     assert server.node_names(cordoned=True) == NAMES
-    assert max(nodes.listed(kubectl), key=lambda node: int(node.metadata.resource_version)).name == NAMES[0]
+    assert max(nodes.list_nodes(kubectl), key=lambda node: int(node.metadata.resource_version)).name == NAMES[0]
 
 
 def test_a_node_that_was_deleted_meanwhile_is_skipped(server, kubectl):
-    listed = nodes.listed(kubectl)
+    listed = nodes.list_nodes(kubectl)
     server.request("DELETE", f"{NODES}/{NAMES[0]}")
-    cordons.change(kubectl, listed, cordon=True)
+    cordons.set_cordoned(kubectl, listed, cordon=True)
     assert ours(kubectl) == NAMES[1:3]
 
 
@@ -63,11 +63,11 @@ def test_nodes_without_managed_fields(server, kubectl):
     for name in NAMES[:3]:
         assert "managedFields" not in server.request("PATCH", f"{NODES}/{name}", STRIP)["metadata"]
     kubectl.run("cordon", NAMES[2])
-    cordons.change(kubectl, nodes.listed(kubectl)[:2], cordon=True)
+    cordons.set_cordoned(kubectl, nodes.list_nodes(kubectl)[:2], cordon=True)
     assert ours(kubectl) == NAMES[:2]
     server.request("PATCH", f"{NODES}/{NAMES[1]}", STRIP)
     assert (ours(kubectl), ours(kubectl, NAMES[:2])) == (NAMES[:1], NAMES[:2])
-    cordons.change(kubectl, nodes.listed(kubectl)[:2], cordon=False)
+    cordons.set_cordoned(kubectl, nodes.list_nodes(kubectl)[:2], cordon=False)
     assert server.node_names(cordoned=True) == NAMES[2:3]
 
 
@@ -92,7 +92,7 @@ def test_a_proxy_with_a_path_that_rejects_one_node(server, kubectl, tmp_path):
             proxy.stdout.readline()
             proxied = Kubectl(host=LocalConnection(), kubeconfig=str(tmp_path / "config"))
             with pytest.raises(RequorumError, match="Forbidden"):
-                cordons.change(proxied, nodes.listed(proxied), cordon=True)
+                cordons.set_cordoned(proxied, nodes.list_nodes(proxied), cordon=True)
         finally:
             proxy.kill()
     assert ours(kubectl) == NAMES[1:3]

@@ -69,14 +69,14 @@ def test_moved_and_put_back(host: Connection, snap: Path) -> None:
     """The folder stays with what is not etcd's; done twice, nothing changes; back again it is as it was to the byte."""
     data = snap.parent.parent
     before, kept = wreck.fingerprint(data), data.with_name("data.requorum") / "old"
-    assert host.call(member_files.move, snap, kept / "member" / "snap", kept.parent, log=False) == len(OWN)
-    assert host.call(member_files.move, snap, kept / "member" / "snap", kept.parent, log=False) == 0
+    assert host.call(member_files.move, snap, kept / "member" / "snap", kept.parent, wal=False) == len(OWN)
+    assert host.call(member_files.move, snap, kept / "member" / "snap", kept.parent, wal=False) == 0
     assert _left(snap) == sorted(OTHERS)
     assert _left(kept / "member" / "snap") == sorted(OWN)
     made = (kept / "member" / "snap").stat()
     assert (made.st_uid, made.st_gid, made.st_mode & 0o777) == (*OWNER, 0o750)
-    host.call(member_files.put_in, kept, data, None)
-    host.call(member_files.put_in, kept, data, None)
+    host.call(member_files.install_tree, kept, data, None)
+    host.call(member_files.install_tree, kept, data, None)
     assert wreck.fingerprint(data) == before
     assert not kept.exists()
 
@@ -85,14 +85,14 @@ def test_nothing_is_moved_over_what_is_there(host: Connection, snap: Path, tmp_p
     """It is an error, or what was there goes to a place of its own."""
     _lay(tmp_path / "old", ("db",))
     with pytest.raises(FileExistsError):
-        host.call(member_files.move, snap, tmp_path / "old", tmp_path, log=False)
+        host.call(member_files.move, snap, tmp_path / "old", tmp_path, wal=False)
     with pytest.raises(FileExistsError):
-        host.call(member_files.put_in, tmp_path / "old", snap, None)
+        host.call(member_files.install_tree, tmp_path / "old", snap, None)
     (tmp_path / "old" / "db").write_text("older")
-    host.call(member_files.put_in, tmp_path / "old", snap, tmp_path / "displaced")
+    host.call(member_files.install_tree, tmp_path / "old", snap, tmp_path / "displaced")
     assert ((snap / "db").read_text(), (tmp_path / "displaced" / "db").read_text()) == ("older", "db")
     _lay(tmp_path / "old", ("db",))
-    host.call(member_files.put_in, tmp_path / "old", snap, tmp_path / "displaced")
+    host.call(member_files.install_tree, tmp_path / "old", snap, tmp_path / "displaced")
     assert sorted(path.name for path in (tmp_path / "displaced").iterdir()) == ["db", "db.1"]
 
 
@@ -102,7 +102,7 @@ def test_where_links_lead(host: Connection, snap: Path, tmp_path: Path) -> None:
     snap.rename(real)
     snap.symlink_to(real)
     _lay(tmp_path / "new" / "member", ("snap/new.db", "wal/0.tmp"))
-    host.call(member_files.put_in, tmp_path / "new", snap.parent.parent, None)
+    host.call(member_files.install_tree, tmp_path / "new", snap.parent.parent, None)
     assert snap.is_symlink()
     assert (real / "new.db").exists()
     assert _left(snap.parent / "wal") == ["0.tmp"]
@@ -110,7 +110,7 @@ def test_where_links_lead(host: Connection, snap: Path, tmp_path: Path) -> None:
 
 def test_all_that_lies_there(host: Connection, snap: Path, tmp_path: Path) -> None:
     """Others' files too, where etcd would remove them; what belongs to the mount stays."""
-    host.call(member_files.move, snap, tmp_path / "old", tmp_path, log=False, others=True)
+    host.call(member_files.move, snap, tmp_path / "old", tmp_path, wal=False, others=True)
     assert _left(snap) == ["lost+found/#17"]
 
 
@@ -120,27 +120,27 @@ def test_copied_and_compared(host: Connection, snap: Path, tmp_path: Path) -> No
     (tmp_path / ".copy.part").mkdir()
     (tmp_path / ".copy.part" / "db").write_text("of an earlier try")
     os.link(snap / "db", tmp_path / "another name")
-    assert host.call(member_files.copy, snap, copied, tmp_path, log=False) == len(OWN)
-    assert host.call(member_files.copy, snap, copied, tmp_path, log=False) == 0
+    assert host.call(member_files.copy, snap, copied, tmp_path, wal=False) == len(OWN)
+    assert host.call(member_files.copy, snap, copied, tmp_path, wal=False) == 0
     own = {name: seen for name, seen in wreck.fingerprint(snap).items() if name in OWN}
     assert wreck.fingerprint(copied) == own
     assert not (copied / "db").samefile(snap / "db")
-    assert host.call(member_files.difference, snap, copied, log=False) == ""
+    assert host.call(member_files.find_difference, snap, copied, wal=False) == ""
     (copied / "db").write_text("dB")
-    assert host.call(member_files.difference, snap, copied, log=False) == "db"
+    assert host.call(member_files.find_difference, snap, copied, wal=False) == "db"
     (copied / "db").unlink()
-    assert host.call(member_files.difference, snap, copied, log=False) == "db"
+    assert host.call(member_files.find_difference, snap, copied, wal=False) == "db"
 
 
 def test_second_names(host: Connection, snap: Path, tmp_path: Path) -> None:
     """What has a second name gets a file of its own, with the same content; the rest stays the files that they were."""
     os.link(snap / "db", tmp_path / "backup")
     before = wreck.fingerprint(snap)
-    assert host.call(member_files.sizes_of, snap, log=False) == tuple(f"{name} {len(name)}" for name in sorted(OWN))
-    assert host.call(member_files.part_from_others, snap, tmp_path, log=False) == 1
+    assert host.call(member_files.list_sizes, snap, wal=False) == tuple(f"{name} {len(name)}" for name in sorted(OWN))
+    assert host.call(member_files.break_hard_links, snap, tmp_path, wal=False) == 1
     assert not (snap / "db").samefile(tmp_path / "backup")
     assert wreck.fingerprint(snap) == before
-    assert host.call(member_files.part_from_others, snap, tmp_path, log=False) == 0
+    assert host.call(member_files.break_hard_links, snap, tmp_path, wal=False) == 0
 
 
 @pytest.mark.root
@@ -148,12 +148,12 @@ def test_a_trial(host: Connection, snap: Path, disk: Path) -> None:
     """What a run will do is tried, and leaves nothing: a rename to another file system, a full, a read-only, a locked folder."""
     work = snap.parent.parent.with_name("data.requorum") / "run"
     before = wreck.fingerprint(snap)
-    assert host.call(member_files.trial, snap, work, 1 << 20) == ""
-    assert host.call(member_files.trial, snap / "still" / "to be made", work, 0) == ""
-    assert "different file systems" in host.call(member_files.trial, snap, disk / "run", 0)
-    assert "No space" in host.call(member_files.trial, disk, disk / "run", 9 << 20)
+    assert host.call(member_files.probe_set_aside, snap, work, 1 << 20) == ""
+    assert host.call(member_files.probe_set_aside, snap / "still" / "to be made", work, 0) == ""
+    assert "different file systems" in host.call(member_files.probe_set_aside, snap, disk / "run", 0)
+    assert "No space" in host.call(member_files.probe_set_aside, disk, disk / "run", 9 << 20)
     subprocess.run(["mount", "-o", "remount,ro", disk], check=True, timeout=10)
-    assert "ead-only" in host.call(member_files.trial, disk, disk / "run", 0)
+    assert "ead-only" in host.call(member_files.probe_set_aside, disk, disk / "run", 0)
     assert (wreck.fingerprint(snap), os.listdir(work.parent), os.listdir(disk)) == (before, [], [])
 
 
@@ -161,10 +161,10 @@ def test_a_trial(host: Connection, snap: Path, disk: Path) -> None:
 def test_locked_files(host: Connection, snap: Path) -> None:
     """``chattr +i`` is seen, whoever asks; what is missing is not locked."""
     paths = [snap / "none", snap, snap / "db"]
-    assert host.call(member_files.locked, paths) == ""
+    assert host.call(member_files.find_immutable, paths) == ""
     subprocess.run(["chattr", "+i", snap / "db"], check=True, timeout=10)
     try:
-        assert host.call(member_files.locked, paths) == str(snap / "db")
+        assert host.call(member_files.find_immutable, paths) == str(snap / "db")
     finally:
         subprocess.run(["chattr", "-i", snap / "db"], check=True, timeout=10)
 
@@ -174,7 +174,7 @@ def test_a_bind_mount_is_another_file_system(host: Connection, snap: Path) -> No
     """Though it has the same device number, nothing can be renamed into it."""
     subprocess.run(["mount", "--bind", snap, snap], check=True, timeout=10)
     try:
-        assert "different file systems" in host.call(member_files.trial, snap, snap.with_name("work"), 0)
+        assert "different file systems" in host.call(member_files.probe_set_aside, snap, snap.with_name("work"), 0)
         with pytest.raises(OSError) as failed:
             os.rename(snap / "db", snap.with_name("db"))
         assert failed.value.errno == errno.EXDEV

@@ -72,7 +72,7 @@ def test_every_module_that_is_sent_imports(agent):
 
 @pytest.mark.parametrize("old", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["this version", "3.8"])
 def test_a_disk_reads_the_same(tmp_path, disks, old):
-    agent = minimal_agent(tmp_path, python38.fetched() if old else sys.executable)
+    agent = minimal_agent(tmp_path, python38.cpython() if old else sys.executable)
     try:
         assert read_with(agent.call, disks) == read_with(lambda read, *args, **kw: read(*args, **kw), disks)
     finally:
@@ -93,7 +93,7 @@ def test_files_and_programs_without_ctypes_and_shutil(agent, tmp_path):
     assert (outside / "journal").stat().st_blocks * 512 >= 1 << 20
     with pytest.raises(FileExistsError):
         agent.call(files.rename_durably, tree, outside)
-    agent.call(files.remove_made, tree)
+    agent.call(files.remove_created, tree)
     assert (tree.exists(), (outside / "journal").exists()) == (False, True)
     assert "KILL" in agent.call(commands.run, ["setpriv", "--dump"], seconds=30).out, "it must die with the agent"
     with pytest.raises(commands.NotFound):
@@ -110,8 +110,8 @@ def test_http(agent):
     with http.server.HTTPServer(("127.0.0.1", 0), Health) as server:
         threading.Thread(target=server.handle_request, daemon=True).start()
         url = f"http://127.0.0.1:{server.server_port}"
-        assert agent.call(net.healthy, url, "", "", "") is True
-    assert agent.call(net.healthy, url, "", "", "") is False
+        assert agent.call(net.probe_health, url, "", "", "") is True
+    assert agent.call(net.probe_health, url, "", "", "") is False
 
 
 TEXT = st.text(st.characters())

@@ -17,7 +17,7 @@ from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, Sur
 from requorum.hosts.connection import LocalConnection
 from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import Gateway, NoAnswer, b64
+from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
 from requorum.survey import gather
 from requorum.survey.compare import dbs, merge
 from requorum.survey.readers import leftovers
@@ -46,14 +46,14 @@ def live(member: Member, etcd_dir: Path, life: Life) -> None:
 @pytest.fixture
 def alone(tmp_path: Path, etcd_dir: Path) -> Iterator[Callable[[Life], Member]]:
     """``alone(life)``: one member that has lived so; called again, it goes on."""
-    (member,) = cluster.lay_out(tmp_path / "alone", 1, etcd_dir, "alone")
+    (member,) = cluster.write_configs(tmp_path / "alone", 1, etcd_dir, "alone")
 
     def lived(life: Life) -> Member:
         live(member, etcd_dir, life)
         return member
 
     yield lived
-    cluster.end_all_below(tmp_path)
+    cluster.kill_processes_under(tmp_path)
 
 
 def write(gateway: Gateway, *keys: str) -> None:
@@ -104,7 +104,7 @@ def test_writes_that_etcd_refused(alone: Callable[[Life], Member]) -> None:
         alarm = {"action": "ACTIVATE", "memberID": "0", "alarm": "NOSPACE"}
         gateway.call("/v3/maintenance/alarm", alarm)
         for number in range(30):
-            with pytest.raises(NoAnswer):
+            with pytest.raises(RequestFailed):
                 write(gateway, f"b/{number}")
 
     member = read(alone(life))
@@ -118,7 +118,7 @@ def test_writes_that_etcd_refused(alone: Callable[[Life], Member]) -> None:
 def restored(alone: Callable[[Life], Member], tmp_path: Path, etcd_dir: Path) -> Member:
     """A member that was restored from a snapshot, and has gone on."""
     source = alone(lambda gateway: write(gateway, *(f"a/{number}" for number in range(60))))
-    (member,) = cluster.lay_out(tmp_path / "restored", 1, etcd_dir, "restored")
+    (member,) = cluster.write_configs(tmp_path / "restored", 1, etcd_dir, "restored")
     subprocess.run(
         [
             *(
@@ -162,7 +162,7 @@ def test_a_restored_log_does_not_tell_of_the_snapshot(
 def test_what_was_there_before_a_restore_is_found(alone: Callable[[Life], Member], etcd_dir: Path) -> None:
     """Under whatever name it lies beside, and although a restore makes new ids: it is this member's, by its peer URL."""
     member = alone(lambda gateway: write(gateway, "a", "b"))
-    elsewhere = member.folder / "elsewhere"
+    elsewhere = member.directory / "elsewhere"
     subprocess.run(
         [
             *(
@@ -181,7 +181,7 @@ def test_what_was_there_before_a_restore_is_found(alone: Callable[[Life], Member
     )
     own = read(member).log
     assert isinstance(own, LogEvidence)
-    (folder,) = leftovers.look(
+    (folder,) = leftovers.scan(
         str(member.data_dir), str(member.data_dir / "member/wal"), member_id=own.member_id
     ).folders
     assert folder.path == str(elsewhere)
@@ -196,7 +196,7 @@ def test_a_log_that_was_begun_anew_beside_an_old_db(alone: Callable[[Life], Memb
 
     def unheard(gateway: Gateway) -> None:
         for number in range(3):
-            with pytest.raises(NoAnswer):
+            with pytest.raises(RequestFailed):
                 write(gateway, f"b/{number}")
 
     alone(unheard)
@@ -214,7 +214,7 @@ def test_a_v2_request_far_behind_in_the_log(tmp_path: Path) -> None:
     state = messages.HardState(2, 0, 7)
     (tmp_path / "snap").mkdir()
     writing.write_wal(str(tmp_path / "wal"), member_id=1, cluster_id=1, marks=[], entries=entries, state=state)
-    assert v2keys.read(str(tmp_path / "snap"), str(tmp_path / "wal")).some == ("/k",)
+    assert v2keys.read(str(tmp_path / "snap"), str(tmp_path / "wal")).examples == ("/k",)
 
 
 @pytest.mark.parametrize(("own", "born"), [(True, 1), (False, 2)])
@@ -227,7 +227,7 @@ def test_who_founds_a_cluster_slowly(tmp_path: Path, own: bool, born: int) -> No
         str(tmp_path / "member/wal"),
         member_id=1,
         cluster_id=1,
-        marks=[messages.SnapshotMark(0, 0, None)],
+        marks=[messages.SnapshotRecord(0, 0, None)],
         entries=first if own else [],
         state=messages.HardState(2, 0, 1 if own else 0),
     )

@@ -49,7 +49,7 @@ def _mount(*words: str | Path) -> None:
 
 
 def _place(host: Connection, root: Path) -> DiskLayout:
-    place = host.call(disk_layout.read_place, datadir.layout_of(str(root / "data")))
+    place = host.call(disk_layout.read_layout, datadir.layout_of(str(root / "data")))
     assert isinstance(place, DiskLayout)
     return place
 
@@ -184,6 +184,6 @@ UUID=5  none                swap  sw        0 0
 )
 def test_a_disk_that_was_not_mounted(path: str, mounted: str, wanted: str) -> None:
     """Where one should be, an empty folder is no lost disk."""
-    folder = disk_layout.Folder(path=path, volume=f"64769 {mounted}", root=False, linked=False)
-    obstacle = disk_layout.not_mounted([folder], mounts.mount_points(FSTAB))
+    folder = disk_layout.Directory(path=path, volume=f"64769 {mounted}", root=False, linked=False)
+    obstacle = disk_layout.missing_mount([folder], mounts.parse_fstab(FSTAB))
     assert (obstacle.remedy.startswith(f"mount {wanted}, then") if obstacle else wanted == "") is True

@@ -32,7 +32,7 @@ def log_of(data_dir: Path) -> Log:
 
 def told(data_dir: Path, log: Log) -> provenance.Provenance:
     """What the log says of the db beside it."""
-    return provenance.provenance(dbfile.read_facts(str(data_dir / "member/snap/db")), log, begins_empty=True)
+    return provenance.check_provenance(dbfile.read_facts(str(data_dir / "member/snap/db")), log, begins_empty=True)
 
 
 def newest_of(db: Path) -> list[tuple[int, bytes, bytes]]:
@@ -69,7 +69,7 @@ def test_nothing_is_said_of_a_power_cut(crashed: Path, name: str) -> None:
     """Guards, deletes, leases and compactions leave nothing that no entry wrote."""
     data_dir = crashed / name / "data"
     found = told(data_dir, log_of(data_dir))
-    assert (found.foreign, found.why) == (0, "")
+    assert (found.unmatched, found.why) == (0, "")
     assert found.records > 20
 
 
@@ -78,7 +78,7 @@ def test_a_value_that_was_flipped(disks: Path) -> None:
     data_dir = disks / "m1/data"
     damage.value_flipped(data_dir, Random(1))
     found = told(data_dir, log_of(data_dir))
-    assert found.foreign == 1
+    assert found.unmatched == 1
     assert "is a write that no entry of the log made" in found.why
 
 
@@ -113,19 +113,19 @@ def test_entries_are_missing_in_between(disks: Path, name: str) -> None:
     data_dir = disks / name / "data"
     db = data_dir / "member/snap/db"
     whole = db.read_bytes()
-    damage.block_zeroed_in_the_log(data_dir, Random(2))
+    damage.wal_block_zeroed(data_dir, Random(2))
     log = log_of(data_dir)
     assert log.readable_to(1) < log.last[1]
     found = told(data_dir, log)
-    assert (found.foreign, found.why) == (0, "")
+    assert (found.unmatched, found.why) == (0, "")
     assert found.records > 20
     told_of = 0
     for seed in range(8):
         db.write_bytes(whole)
         damage.value_flipped(data_dir, Random(seed))
         found = told(data_dir, log)
-        assert found.foreign <= 1
-        told_of += found.foreign
+        assert found.unmatched <= 1
+        told_of += found.unmatched
     assert told_of > 5
 
 
@@ -140,8 +140,8 @@ def test_the_log_has_lost_its_end(disks: Path, name: str) -> None:
     os.truncate(record.path, record.offset)
     log = log_of(data_dir)
     assert 0 < log.last[1] < facts.consistent_index
-    found = provenance.provenance(facts, log, begins_empty=True, index_known=False)
-    assert (found.foreign, found.why) == (0, "")
+    found = provenance.check_provenance(facts, log, begins_empty=True, index_known=False)
+    assert (found.unmatched, found.why) == (0, "")
     assert found.records
 
 
@@ -153,7 +153,7 @@ def test_only_the_newest_records_are_in_question(crashed: Path, name: str) -> No
     for back in (1, 10, 40):
         assert reading.written_since(str(db), str(wal_dir), facts.revision - back)
     none = waldir.read_log(str(wal_dir), keep_after=facts.consistent_index)
-    assert not provenance.written_since(facts, none, facts.revision - 20), "a put is among them"
+    assert not provenance.matches_wal_since(facts, none, facts.revision - 20), "a put is among them"
 
 
 @pytest.mark.parametrize("name", ONE_QUICK)
@@ -163,8 +163,8 @@ def test_a_log_that_does_not_reach_back(disks: Path, name: str) -> None:
     db, log = data_dir / "member/snap/db", log_of(data_dir)
     whole = db.read_bytes()
     facts = dbfile.read_facts(str(db))
-    found = provenance.provenance(facts, log, begins_empty=False)
-    assert (found.foreign, found.why) == (0, "")
+    found = provenance.check_provenance(facts, log, begins_empty=False)
+    assert (found.unmatched, found.why) == (0, "")
     assert found.records > 20
     with bbolt.Bolt(str(db)) as bolt:
         bucket = bolt.bucket(b"key")
@@ -175,7 +175,7 @@ def test_a_log_that_does_not_reach_back(disks: Path, name: str) -> None:
     for record in values:
         spot = record.index(b'"data":"') + 9
         db.write_bytes(whole.replace(record, record[:spot] + b"X" + record[spot + 1 :]))
-        assert provenance.provenance(dbfile.read_facts(str(db)), log, begins_empty=False).foreign == 1
+        assert provenance.check_provenance(dbfile.read_facts(str(db)), log, begins_empty=False).unmatched == 1
 
 
 def test_what_comes_on_top_of_a_log(disks: Path) -> None:
@@ -183,12 +183,12 @@ def test_what_comes_on_top_of_a_log(disks: Path) -> None:
     data_dir = disks / "m1/data"
     facts, log = dbfile.read_facts(str(data_dir / "member/snap/db")), log_of(data_dir)
     wrong = dataclasses.replace(facts, revision=1 << 53, compact_revision=1 << 53)
-    assert provenance.provenance(wrong, log, begins_empty=True, index_known=False).beyond == 0
+    assert provenance.check_provenance(wrong, log, begins_empty=True, index_known=False).extra_revisions == 0
 
 
 def test_a_put_that_keeps_the_value(etcd_dir: Path, tmp_path: Path) -> None:
     """It leaves the same record as the put before it, and deletes between the two are no strangers."""
-    (member,) = cluster.lay_out(tmp_path, 1, etcd_dir, "kept")
+    (member,) = cluster.write_configs(tmp_path, 1, etcd_dir, "kept")
     try:
         running = cluster.start([member], etcd_dir)
         etcd = Gateway(member.client_url)
@@ -203,7 +203,7 @@ def test_a_put_that_keeps_the_value(etcd_dir: Path, tmp_path: Path) -> None:
         etcd.close()
         cluster.kill_at_once(running)
     finally:
-        cluster.end_all_below(tmp_path)
+        cluster.kill_processes_under(tmp_path)
     found = told(member.data_dir, log_of(member.data_dir))
-    assert (found.foreign, found.why) == (0, "")
+    assert (found.unmatched, found.why) == (0, "")
     assert found.records >= 6

@@ -23,16 +23,16 @@ for name in zipfile.ZipFile(sys.argv[1]).namelist():
 
 
 def test_every_module_imports(tmp_path):
-    (tmp_path / "bundle.zip").write_bytes(bundle.made())
-    argv = [python38.fetched(), "-I", "-c", IMPORT_ALL, tmp_path / "bundle.zip"]
+    (tmp_path / "bundle.zip").write_bytes(bundle.archive_bytes())
+    argv = [python38.cpython(), "-I", "-c", IMPORT_ALL, tmp_path / "bundle.zip"]
     done = subprocess.run(argv, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr
     assert "requorum.survey.readers.live_keys" in done.stdout.split()
 
 
-@pytest.mark.parametrize("read", [data_dir.read_member, leftovers.look], ids=["data dir", "leftovers"])
+@pytest.mark.parametrize("read", [data_dir.read_member, leftovers.scan], ids=["data dir", "leftovers"])
 def test_a_disk_reads_the_same_as_here(read, disks_with_a_copy, tmp_path):
-    agent = Agent(tmp_path, python38.fetched())
+    agent = Agent(tmp_path, python38.cpython())
     try:
         assert agent.hello["hello"][:2] == [3, 8]
         options = {"in_full": True} if read is data_dir.read_member else {}

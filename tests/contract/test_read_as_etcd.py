@@ -76,7 +76,7 @@ def by_requorum(words, variables):
 def test_config_files(tmp_path: Path, etcd_dir: Path, version: str, count: int) -> None:
     """etcd also reads each edited file, and must see exactly the changes."""
     etcd, path, accepted = (
-        (etcds.folder_of(version) if version else etcd_dir) / "etcd",
+        (etcds.directory_for(version) if version else etcd_dir) / "etcd",
         tmp_path / "etcd.yaml",
         Counter(),
     )
@@ -88,7 +88,7 @@ def test_config_files(tmp_path: Path, etcd_dir: Path, version: str, count: int) 
         assert by_requorum(words, {}) == expected, raw
         accepted[bool(expected)] += 1
         if expected:
-            path.write_bytes(configfile.edited(raw, CHANGES, str(path)))
+            path.write_bytes(configfile.edit(raw, CHANGES, str(path)))
             assert by_etcd(etcd, words, {}) == expected | CHANGES, raw
     print(f"{accepted[True]} accepted, {accepted[False]} rejected")
     assert accepted[True] > count / 4
@@ -96,10 +96,10 @@ def test_config_files(tmp_path: Path, etcd_dir: Path, version: str, count: int) 
 
 @pytest.mark.parametrize(("version", "count"), SAMPLES)
 def test_flags_and_variables(etcd_dir: Path, version: str, count: int) -> None:
-    etcd, accepted = (etcds.folder_of(version) if version else etcd_dir) / "etcd", Counter()
+    etcd, accepted = (etcds.directory_for(version) if version else etcd_dir) / "etcd", Counter()
     for rng in hostfiles.cases(count):
         words, variables = hostfiles.etcd_command(rng)
-        variables |= {settings.variable_of(name): value for name, value in FIXED.items()}
+        variables |= {settings.variable_name(name): value for name, value in FIXED.items()}
         expected = by_etcd(etcd, words, variables)
         assert by_requorum(words, variables) == expected, (words, variables)
         accepted[bool(expected)] += 1

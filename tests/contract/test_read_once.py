@@ -7,8 +7,8 @@ from pathlib import Path
 from requorum.etcdfiles.bolt.bbolt import Bolt
 from requorum.etcdfiles.messages import decode_key_value
 from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.mvcc.content import content_of
-from requorum.etcdfiles.mvcc.records import KeysWanted
+from requorum.etcdfiles.mvcc.content import fingerprint_of
+from requorum.etcdfiles.mvcc.records import KeyFilter
 from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.gateway import Gateway, b64
 from requorum.survey.readers import cache
@@ -43,16 +43,16 @@ def test_what_is_asked_later_is_read_at_once(disks: Path) -> None:
         assert bucket is not None
         deleted = {decode_key_value(item.value).key: dbfile.parse_revision(item.key)[2] for item in bolt.items(bucket)}
     key = next(key for key, gone in deleted.items() if not gone)  # the load may have been cut off at a delete
-    cache.expect(db, KeysWanted({key}))
+    cache.expect(db, KeyFilter({key}))
     first = cache.read(db)
     assert key in first.live
-    assert cache.read(db, KeysWanted({key})) is first
-    assert cache.read(db, KeysWanted({b"another"})) is not first
+    assert cache.read(db, KeyFilter({key})) is first
+    assert cache.read(db, KeyFilter({b"another"})) is not first
 
 
 def test_every_write_changes_what_a_db_holds(etcd_dir: Path, tmp_path: Path) -> None:
     """Also where the same key is written again and again, and bbolt goes back and forth between the same pages."""
-    (member,) = cluster.lay_out(tmp_path, 1, etcd_dir, "alone")
+    (member,) = cluster.write_configs(tmp_path, 1, etcd_dir, "alone")
     db = str(member.data_dir / "member/snap/db")
     seen = []
     try:
@@ -64,17 +64,17 @@ def test_every_write_changes_what_a_db_holds(etcd_dir: Path, tmp_path: Path) -> 
             for process in running:
                 process.terminate()
                 process.wait(timeout=60)
-            seen.append(content_of(db))
+            seen.append(fingerprint_of(db))
             assert cache.read(db).revision == dbfile.read_facts(db).revision
     finally:
-        cluster.end_all_below(tmp_path)
+        cluster.kill_processes_under(tmp_path)
     assert None not in seen
     assert len(set(seen)) == len(seen)
 
 
 def test_a_compaction_that_has_not_ended_tells_nothing(etcd_dir: Path, tmp_path: Path) -> None:
     """It deletes records with no entry of the log."""
-    (member,) = cluster.lay_out(tmp_path, 1, etcd_dir, "alone")
+    (member,) = cluster.write_configs(tmp_path, 1, etcd_dir, "alone")
     db = member.data_dir / "member/snap/db"
     try:
         running = cluster.start([member], etcd_dir)
@@ -87,9 +87,9 @@ def test_a_compaction_that_has_not_ended_tells_nothing(etcd_dir: Path, tmp_path:
             process.terminate()
             process.wait(timeout=60)
     finally:
-        cluster.end_all_below(tmp_path)
+        cluster.kill_processes_under(tmp_path)
     raw = db.read_bytes()
     assert b"finishedCompactRev" in raw
-    assert content_of(str(db)) is not None
+    assert fingerprint_of(str(db)) is not None
     db.write_bytes(raw.replace(b"finishedCompactRev", b"finishedCompactXXX"))
-    assert content_of(str(db)) is None
+    assert fingerprint_of(str(db)) is None

@@ -25,7 +25,7 @@ KEY = "00ff" * 16
 @pytest.fixture
 def lives(tmp_path: Path, etcd_dir: Path) -> Iterator[Callable[[Life], Path]]:
     """``lives(life)``: a member lives so, and goes on when it is called again; a copy of its data dir."""
-    (member,) = cluster.lay_out(tmp_path / "one", 1, etcd_dir, "one")
+    (member,) = cluster.write_configs(tmp_path / "one", 1, etcd_dir, "one")
 
     def lived(life: Life) -> Path:
         live(member, etcd_dir, life)
@@ -34,7 +34,7 @@ def lives(tmp_path: Path, etcd_dir: Path) -> Iterator[Callable[[Life], Path]]:
         return copy
 
     yield lived
-    cluster.end_all_below(tmp_path)
+    cluster.kill_processes_under(tmp_path)
 
 
 def store(gateway: Gateway, rng: Random, writes: int, *, kept: int = 30, says: str = "") -> None:
@@ -81,29 +81,29 @@ def test_what_is_left_of_an_earlier_time(lives: Callable[[Life], Path], seed: in
         facts = dbfile.read_facts(db_of(path))
         assert facts.revision < dbfile.read_facts(db_of(later)).compact_revision
         for revision in (facts.revision, facts.revision - rng.randrange(1, 60)):
-            matched = surviving_keys.matched(
-                db_of(path), revision, KEY, surviving_keys.remnants_of(db_of(later), revision, KEY)
+            matched = surviving_keys.match_survivors(
+                db_of(path), revision, KEY, surviving_keys.hash_survivors(db_of(later), revision, KEY)
             )
-            assert (matched.missing, matched.kept >= 20, matched.one_history) == (0, True, True)
+            assert (matched.missing, matched.kept >= 20, matched.same_timeline) == (0, True, True)
             assert 0 < matched.revision <= revision
         raw = Path(db_of(path)).read_bytes()
         assert b"once" in raw
         Path(db_of(path)).write_bytes(raw.replace(b"once", b"0nce"))
-        asked = surviving_keys.remnants_of(db_of(later), facts.revision, KEY)
-        altered = surviving_keys.matched(db_of(path), facts.revision, KEY, asked)
+        asked = surviving_keys.hash_survivors(db_of(later), facts.revision, KEY)
+        altered = surviving_keys.match_survivors(db_of(path), facts.revision, KEY, asked)
         assert altered.missing >= 30
-        assert not altered.one_history
+        assert not altered.same_timeline
 
 
 def test_what_a_member_serves_of_an_earlier_time(tmp_path: Path, etcd_dir: Path) -> None:
     """Page by page, and all of it, although most was written again since; once that time is compacted, what is left of it."""
-    (member,) = cluster.lay_out(tmp_path / "one", 1, etcd_dir, "one")
+    (member,) = cluster.write_configs(tmp_path / "one", 1, etcd_dir, "one")
     tools, flags = binaries.find([etcd_dir]), client.client_flags(member.client_url, "", "", "")
     early = tmp_path / "early"
     told: dict[str, tuple[bytes, bool]] = {}
 
     def put(gateway: Gateway, name: str) -> None:
-        for first in range(0, 2 * live_keys.PAGE + 50, 100):
+        for first in range(0, 2 * live_keys.PAGE_SIZE + 50, 100):
             puts = [{"request_put": {"key": b64(f"{name}/{first + n}"), "value": b64(name)}} for n in range(100)]
             gateway.call("/v3/kv/txn", {"success": puts})
 
@@ -114,15 +114,15 @@ def test_what_a_member_serves_of_an_earlier_time(tmp_path: Path, etcd_dir: Path)
     def go_on(gateway: Gateway) -> None:
         put(gateway, "a")
         put(gateway, "b")
-        told["whole"] = live_keys.remnants(tools, flags, revision, KEY)
+        told["whole"] = live_keys.surviving_hashes(tools, flags, revision, KEY)
         compact(gateway)
-        told["left"] = live_keys.remnants(tools, flags, revision, KEY)
+        told["left"] = live_keys.surviving_hashes(tools, flags, revision, KEY)
 
     live(member, etcd_dir, go_on)
     for name, (asked, whole) in told.items():
-        found = surviving_keys.matched(db_of(early), revision, KEY, asked, whole=whole)
-        assert (whole, found.kept, found.missing, found.one_history) == (name == "whole", found.live, 0, True)
-        assert found.live > 2 * live_keys.PAGE
+        found = surviving_keys.match_survivors(db_of(early), revision, KEY, asked, complete=whole)
+        assert (whole, found.kept, found.missing, found.same_timeline) == (name == "whole", found.live, 0, True)
+        assert found.live > 2 * live_keys.PAGE_SIZE
 
 
 def test_one_record_or_one_write(lives: Callable[[Life], Path]) -> None:
@@ -130,15 +130,15 @@ def test_one_record_or_one_write(lives: Callable[[Life], Path]) -> None:
     image = lives(lambda gateway: store(gateway, Random(4), 0))
     gone_on = lives(lambda gateway: store(gateway, Random(5), 0, kept=1, says=" more"))
     revision = dbfile.read_facts(db_of(gone_on)).revision
-    asked = surviving_keys.remnants_of(db_of(image), revision, KEY)
-    found = surviving_keys.matched(db_of(gone_on), revision, KEY, asked, whole=True)
-    assert (found.missing, found.alone, found.one_history) == (0, 1, False)
+    asked = surviving_keys.hash_survivors(db_of(image), revision, KEY)
+    found = surviving_keys.match_survivors(db_of(gone_on), revision, KEY, asked, complete=True)
+    assert (found.missing, found.only_in_older, found.same_timeline) == (0, 1, False)
     raw = Path(db_of(gone_on)).read_bytes()
     assert b"once more" in raw
     Path(db_of(gone_on)).write_bytes(raw.replace(b"once more", b"once m0re"))
-    asked = surviving_keys.remnants_of(db_of(lives(lambda _: None)), revision, KEY)
-    found = surviving_keys.matched(db_of(gone_on), revision, KEY, asked, whole=True)
-    assert (found.missing, found.alone, found.one_history) == (1, 1, True)
+    asked = surviving_keys.hash_survivors(db_of(lives(lambda _: None)), revision, KEY)
+    found = surviving_keys.match_survivors(db_of(gone_on), revision, KEY, asked, complete=True)
+    assert (found.missing, found.only_in_older, found.same_timeline) == (1, 1, True)
 
 
 def test_a_backup_that_went_on_goes_before_the_disk(lives: Callable[[Life], Path]) -> None:
@@ -183,7 +183,7 @@ def test_nothing_of_the_disks_time_is_left(lives: Callable[[Life], Path]) -> Non
         compact(gateway)
 
     later = lives(busy_and_compact)
-    assert not surviving_keys.remnants_of(db_of(later), dbfile.read_facts(db_of(early)).revision, KEY)
+    assert not surviving_keys.hash_survivors(db_of(later), dbfile.read_facts(db_of(early)).revision, KEY)
     source = next(source for source in judged(early, Path(db_of(later))).sources if source.kind == model.SNAPSHOT)
     assert not source.loss.known
     assert "may be of another life" in source.loss.unproven

@@ -25,7 +25,7 @@ def build(etcd_dir, tmp_path):
 
     def through_shell(recipe):
         (part,) = recipe.parts
-        entries = workbench_build.decode(wal.entries(part.wal_dir, part.first, part.last, 1 << 62))
+        entries = workbench_build.decode(wal.read_entries(part.wal_dir, part.first, part.last, 1 << 62))
         with contextlib.closing(Copies()) as copies:
             mirror = copies.mirror(Shell("m1", _open), tmp_path / "copies", lambda *_: None)
             target, folder = tmp_path / "remote.db", tmp_path / "it's a $bench"
@@ -36,7 +36,7 @@ def build(etcd_dir, tmp_path):
 
 def recipe_for(disks, *, with_db):
     read = member(disks, lagging(disks))
-    part = workbench_build.Part(
+    part = workbench_build.WalPart(
         wal_dir=read.log.wal_dir, first=read.tail.from_index + 1 if with_db else 1, last=read.tail.to_index
     )
     db = read.db.path if with_db else ""
@@ -49,7 +49,7 @@ def test_the_same_records(build, disks, etcd_dir, tmp_path, with_db):
     local = workbench_build.build(recipe, tmp_path / "local.db", tmp_path / "bench", binaries.find([etcd_dir]))
     built = build(recipe)
     assert (built.revision, built.size) == (local.revision, (tmp_path / "remote.db").stat().st_size)
-    workbench_build.read(tmp_path / "remote.db")
+    workbench_build.verify_snapshot(tmp_path / "remote.db")
     marks = (0, local.revision)
     assert workbench_build.digests(built.path, "00", marks) == workbench_build.digests(local.path, "00", marks)
 

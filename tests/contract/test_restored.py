@@ -98,14 +98,14 @@ def test_the_log_does_not_depend_on_the_data(made: Restored, tmp_path: Path, nam
 def test_a_right_restore(made: Restored) -> None:
     """It holds what the snapshot holds; a raised revision is seen where none was asked for."""
     db = made.plain / "member/snap/db"
-    assert restored.fault_of(str(db), str(made.snapshot), bump=0) == ""
+    assert restored.describe_mismatch(str(db), str(made.snapshot), bump=0) == ""
     assert db.read_bytes() != made.snapshot.read_bytes()[: db.stat().st_size], "a restore changes the members"
     if made.bumped is not None:
         facts = dbfile.read_facts(str(made.bumped / "member/snap/db"))
         assert (facts.bumped, facts.last_revision - RAISED) == (RAISED, dbfile.read_facts(str(db)).last_revision)
         raised = str(made.bumped / "member/snap/db")
-        assert restored.fault_of(raised, str(made.snapshot), bump=RAISED) == ""
-        assert "the snapshot has no" in restored.fault_of(raised, str(made.snapshot), bump=0)
+        assert restored.describe_mismatch(raised, str(made.snapshot), bump=RAISED) == ""
+        assert "the snapshot has no" in restored.describe_mismatch(raised, str(made.snapshot), bump=0)
 
 
 def test_a_term_that_etcd_3_4_does_not_keep(made: Restored) -> None:
@@ -123,7 +123,7 @@ def test_a_restore_of_another_snapshot(made: Restored, tmp_path: Path) -> None:
     empty = tmp_path / "empty.db"
     empty.write_bytes(emptydb.content())
     assert restore(made.etcdutl, empty, tmp_path / "empty") == 0
-    fault = restored.fault_of(str(tmp_path / "empty/member/snap/db"), str(made.snapshot), bump=RAISED)
+    fault = restored.describe_mismatch(str(tmp_path / "empty/member/snap/db"), str(made.snapshot), bump=RAISED)
     assert "bucket 'auth'" in fault or "bucket 'alarm'" in fault
 
 
@@ -135,9 +135,9 @@ def test_a_file_that_is_too_short(made: Restored, tmp_path: Path) -> None:
         short.write_bytes(raw[: pages * PAGE])
         if pages < 1:
             with pytest.raises(EtcdFileError):
-                restored.fault_of(str(short), str(made.snapshot), bump=0)
+                restored.describe_mismatch(str(short), str(made.snapshot), bump=0)
         else:
-            assert "bytes are there" in restored.fault_of(str(short), str(made.snapshot), bump=0)
+            assert "bytes are there" in restored.describe_mismatch(str(short), str(made.snapshot), bump=0)
 
 
 def changed(made: Restored, db: Path, old: bytes, new: bytes, tmp_path: Path) -> str:
@@ -146,7 +146,7 @@ def changed(made: Restored, db: Path, old: bytes, new: bytes, tmp_path: Path) ->
     assert old in raw
     other = tmp_path / "db"
     other.write_bytes(raw.replace(old, new))
-    return restored.fault_of(str(other), str(made.snapshot), bump=RAISED if db is made.bumped else 0)
+    return restored.describe_mismatch(str(other), str(made.snapshot), bump=RAISED if db is made.bumped else 0)
 
 
 def test_a_bucket_under_another_name(made: Restored, tmp_path: Path) -> None:
@@ -165,7 +165,7 @@ def test_raised_to_another_revision(made: Restored, tmp_path: Path) -> None:
     for other in (bytes([key[0] | 0x40]) + key[1:], key[:8] + b"-" + key[9:]):
         assert "the snapshot has no" in changed(made, made.bumped, key, other, tmp_path)
     plain = str(made.plain / "member/snap/db")
-    assert "was not raised" in restored.fault_of(plain, str(made.snapshot), bump=RAISED)
+    assert "was not raised" in restored.describe_mismatch(plain, str(made.snapshot), bump=RAISED)
 
 
 def used(path: Path) -> bytes:
@@ -220,7 +220,7 @@ def test_whatever_is_changed_in_it(made: Restored, scratch: Path, pick: st.DataO
     scratch.write_bytes(damaged(db / "member/snap/db", pick))
     bump = RAISED if db is made.bumped else 0
     try:
-        fault = restored.fault_of(str(scratch), str(made.snapshot), bump=bump)
+        fault = restored.describe_mismatch(str(scratch), str(made.snapshot), bump=bump)
     except EtcdFileError:
         return
     if fault:
@@ -241,11 +241,11 @@ def test_the_last_write_was_a_transaction(made: Restored, tmp_path: Path) -> Non
         puts = [{"request_put": {"key": b64(name), "value": b64("x")}} for name in ("a", "b")]
         gateway.call("/v3/kv/txn", {"success": puts})
 
-    (member,) = cluster.lay_out(tmp_path / "one", 1, made.etcdutl.parent, "one")
+    (member,) = cluster.write_configs(tmp_path / "one", 1, made.etcdutl.parent, "one")
     live(member, made.etcdutl.parent, ends_with_two)
     snapshot = member.data_dir / "member/snap/db"
     assert restore(made.etcdutl, snapshot, tmp_path / "raised", *BUMP) == 0
-    assert restored.fault_of(str(tmp_path / "raised/member/snap/db"), str(snapshot), bump=RAISED) == ""
+    assert restored.describe_mismatch(str(tmp_path / "raised/member/snap/db"), str(snapshot), bump=RAISED) == ""
 
 
 @pytest.fixture(scope="module")
@@ -259,7 +259,7 @@ def grown(made: Restored, tmp_path_factory: pytest.TempPathFactory) -> Path:
         gateway.call("/v3/kv/deleterange", {"key": b64("k3-1")})
 
     root = tmp_path_factory.mktemp("grown")
-    (member,) = cluster.lay_out(root, 1, made.etcdutl.parent, "one")
+    (member,) = cluster.write_configs(root, 1, made.etcdutl.parent, "one")
     argv: list[str | Path] = [made.etcdutl, "snapshot", "restore", made.snapshot, "--skip-hash-check=true"]
     argv += ["--data-dir", member.data_dir, "--name", member.name, "--initial-cluster-token", "one"]
     argv += ["--initial-cluster", f"{member.name}={member.peer_url}", "--initial-advertise-peer-urls", member.peer_url]
@@ -270,11 +270,11 @@ def grown(made: Restored, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def test_a_db_that_etcd_wrote_on_to(made: Restored, grown: Path) -> None:
     """It holds all that it held; not the other way round."""
-    assert restored.grown_from(str(grown), str(made.snapshot))
-    assert restored.grown_from(str(grown), str(grown))
-    assert not restored.grown_from(str(made.snapshot), str(grown))
+    assert restored.is_extension_of(str(grown), str(made.snapshot))
+    assert restored.is_extension_of(str(grown), str(grown))
+    assert not restored.is_extension_of(str(made.snapshot), str(grown))
     if made.bumped is not None:
-        assert not restored.grown_from(str(made.bumped / "member/snap/db"), str(made.snapshot)), "it was raised"
+        assert not restored.is_extension_of(str(made.bumped / "member/snap/db"), str(made.snapshot)), "it was raised"
 
 
 @settings(max_examples=300, deadline=None)
@@ -283,7 +283,7 @@ def test_whatever_is_changed_in_a_db_that_grew(made: Restored, grown: Path, scra
     """It is only said to hold all where a full reading finds it sound, and its records are those that it had."""
     scratch.write_bytes(damaged(grown, pick))
     try:
-        if not restored.grown_from(str(scratch), str(made.snapshot)):
+        if not restored.is_extension_of(str(scratch), str(made.snapshot)):
             return
     except EtcdFileError:
         return

@@ -10,8 +10,8 @@ import pytest
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connections
 from requorum.hosts.rpc import validation
-from requorum.hosts.rpc.client import Lost
-from requorum.hosts.shell.root_shells import Overran
+from requorum.hosts.rpc.client import ConnectionLost
+from requorum.hosts.shell.root_shells import ScriptTimedOut
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import commands, files, net
 from tests.cli.process import wait_until
@@ -34,7 +34,7 @@ def told():
 
 @pytest.fixture
 def host(hosts, told):
-    with Connections({"node1": Address(host="node1")}, tell=told.append) as connections:
+    with Connections({"node1": Address(host="node1")}, notify=told.append) as connections:
         yield connections["node1"]
 
 
@@ -86,7 +86,7 @@ def test_a_script_does_not_affect_the_next(hosts, shell, script, expected):
 
 def test_files_are_streamed_through_the_same_shell(hosts, host, tmp_path, monkeypatch):
     """A stream has no size limit, and what is not read of it does not reach the next script."""
-    monkeypatch.setattr(validation, "MOST_BYTES", 1000)
+    monkeypatch.setattr(validation, "MAX_BYTES", 1000)
     data = os.urandom(3 << 20)
     (tmp_path / "file").write_bytes(data)
     for offset in (0, len(data) - 5, len(data)):
@@ -96,7 +96,7 @@ def test_files_are_streamed_through_the_same_shell(hosts, host, tmp_path, monkey
         assert stream.read(1) == data[-500:-499]
     with pytest.raises(RequorumError), host.read_from(str(tmp_path / "missing"), 0) as stream:
         assert stream.read() == b""
-    assert host.call(files.size_of, tmp_path / "file") == len(data)
+    assert host.call(files.read_size, tmp_path / "file") == len(data)
     assert hosts.sudo_calls == 2
 
 
@@ -111,20 +111,20 @@ def test_a_long_script_does_not_hold_up_the_others(hosts, host, shell, tmp_path)
 
 
 def test_too_much_output_fails_only_that_script(shell, monkeypatch):
-    monkeypatch.setattr(validation, "MOST_BYTES", 1000)
+    monkeypatch.setattr(validation, "MAX_BYTES", 1000)
     assert len(shell.sh("head -c 1000 /dev/zero")[1]) == 1000
     for script in ("head -c 1001 /dev/zero", "yes"):
         with pytest.raises(RequorumError) as caught:
             shell.sh(script)
-        assert not isinstance(caught.value, Lost)
+        assert not isinstance(caught.value, ConnectionLost)
         assert shell.do("echo next") == "next\n"
 
 
 def test_a_shell_that_dies_is_a_lost_connection_and_is_replaced(host, shell):
     (session,) = shell._shells._idle
-    with pytest.raises(Lost):
+    with pytest.raises(ConnectionLost):
         shell.sh('kill -9 "$1"', session.process.pid)
-    assert host.call(net.clock) > 0
+    assert host.call(net.read_clock) > 0
 
 
 @pytest.mark.slow
@@ -132,10 +132,10 @@ def test_a_script_that_overran_is_waited_for(host, shell, told, tmp_path):
     """The next call logs in again, and does nothing before the script has ended."""
     host.hold(str(tmp_path / "hold"))
     os.mkfifo(tmp_path / "fifo")
-    with pytest.raises(Overran):
+    with pytest.raises(ScriptTimedOut):
         shell.sh('read x < "$1/fifo"; : > "$1/ended"', tmp_path, seconds=1)
     with ThreadPoolExecutor(1) as pool:
-        ended = pool.submit(host.call, files.there, tmp_path / "ended")
+        ended = pool.submit(host.call, files.check_exists, tmp_path / "ended")
         try:
             wait_until(lambda: told or ended.done(), "the wait is announced", 60)
         finally:

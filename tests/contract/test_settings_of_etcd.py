@@ -17,7 +17,7 @@ NEWEST = {"3.4": "3.4.23", "3.5": "3.5.30", "3.6": "3.6.16", "3.7": "3.7.3"}
 
 def said(version: str, *words: str, cwd: Path, env: dict[str, str] | None = None) -> tuple[int, str]:
     """What etcd answers: its status, and the line that tells."""
-    argv: Sequence[str | Path] = [etcds.folder_of(version) / "etcd", *words]
+    argv: Sequence[str | Path] = [etcds.directory_for(version) / "etcd", *words]
     done = subprocess.run(
         argv, check=False, capture_output=True, text=True, timeout=20, cwd=cwd, env={"PATH": "/bin", **(env or {})}
     )

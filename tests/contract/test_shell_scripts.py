@@ -39,7 +39,7 @@ def test_a_missing_script_does_not_look_like_a_missing_host_file():
 
 def test_a_host_loads_scripts_from_the_bundle(tmp_path):
     archive, path = tmp_path / "bundle.zip", "hosts/scripts/run_hook.sh"
-    archive.write_bytes(bundle.made())
+    archive.write_bytes(bundle.archive_bytes())
     code = (
         "import sys; sys.path.insert(0, sys.argv[1]); from requorum.shell_scripts import load; print(load(sys.argv[2]))"
     )
@@ -59,4 +59,4 @@ def test_the_process_list_keeps_newlines_in_arguments(tmp_path):
     with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         child.stdout.readline()
         host.pids = [child.pid]
-        assert [command.words for command in host.shell.call(processes.commands)] == [argv]
+        assert [command.words for command in host.shell.call(processes.list_processes)] == [argv]

@@ -23,7 +23,7 @@ def _written(wal_dir: str) -> int:
 @pytest.mark.parametrize("live", [True, False], ids=["known to run", "seen to change"])
 def test_a_log_that_is_being_written_is_not_damaged(etcd_dir: Path, tmp_path: Path, live: bool) -> None:
     """Read again and again under eight writers: never a fault, and never less than before."""
-    (member,) = cluster.lay_out(tmp_path, 1, etcd_dir, "live")
+    (member,) = cluster.write_configs(tmp_path, 1, etcd_dir, "live")
     wal_dir = str(member.data_dir / "member" / "wal")
     load = Load([member.client_url], writers=8, seed=1)
     began, last, lasts, written = time.monotonic(), 0, set(), 0
@@ -46,6 +46,6 @@ def test_a_log_that_is_being_written_is_not_damaged(etcd_dir: Path, tmp_path: Pa
         cluster.kill_at_once(running)
     finally:
         load.stop()
-        cluster.end_all_below(tmp_path)
+        cluster.kill_processes_under(tmp_path)
     assert waldir.read_log(wal_dir).last[1] >= last
     assert len(lasts) > (reads + 1) // 3, "it was hardly written to"

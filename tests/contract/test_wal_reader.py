@@ -18,14 +18,14 @@ import pytest
 
 from lab import walreaders
 from requorum.etcdfiles import checksum, messages, protowire
-from requorum.etcdfiles.messages import ConfState, Entry, HardState, SnapshotMark
+from requorum.etcdfiles.messages import ConfState, Entry, HardState, SnapshotRecord
 from requorum.etcdfiles.wal import scan, waldir
 from tests.fixtures import store
 
 SEEDS = random.Random(store.SEED or 0)
 BATCH = 250
 SECONDS = 120
-NO_STATE, NO_SNAPSHOT = HardState(0, 0, 0), SnapshotMark(0, 0, None)
+NO_STATE, NO_SNAPSHOT = HardState(0, 0, 0), SnapshotRecord(0, 0, None)
 
 
 @dataclass
@@ -42,10 +42,10 @@ class Member:
     """The index that the next segment is named after, less one (wal.go, enti)."""
     identity: bytes = b""
     state: HardState = NO_STATE
-    base: SnapshotMark = NO_SNAPSHOT
+    base: SnapshotRecord = NO_SNAPSHOT
     """The snapshot that the log goes on from."""
     log: list[Entry] = field(default_factory=list)
-    pending: SnapshotMark | None = None
+    pending: SnapshotRecord | None = None
     """A snapshot that the leader sent, of which only the mark was written when etcd died: what it holds is committed."""
 
     @property
@@ -85,9 +85,9 @@ class Member:
             data = b"".join(protowire.int_field(number, value) for number, value in named if value)
         self.put(scan.STATE, data)
 
-    def put_mark(self, mark: SnapshotMark) -> None:
+    def put_mark(self, mark: SnapshotRecord) -> None:
         """The mark of a snapshot (wal.go, SaveSnapshot)."""
-        self.put(scan.SNAPSHOT, messages.encode_snapshot_mark(mark))
+        self.put(scan.SNAPSHOT, messages.encode_snapshot_record(mark))
         self.written = max(self.written, mark.index)
 
     def append(self, first: int, count: int) -> None:
@@ -151,14 +151,14 @@ def _snapshots(member: Member) -> None:
     if member.state.commit > member.base.index:
         index = member.draw.randint(member.base.index + 1, member.state.commit)
         conf = member.draw.choice((None, ConfState((1, 2, 3), (4,))))
-        member.put_mark(SnapshotMark(index, member.term(index), conf))
+        member.put_mark(SnapshotRecord(index, member.term(index), conf))
 
 
 def _is_sent_one(member: Member) -> None:
     """A snapshot from the leader: ahead of the log, however far, or within it but of another term. One time in four etcd
     dies before it writes the hard state, and goes on with the old log."""
     draw, state, pending = member.draw, member.state, member.pending
-    least = SnapshotMark(state.commit + 1, member.term(state.commit), None) if pending is None else pending
+    least = SnapshotRecord(state.commit + 1, member.term(state.commit), None) if pending is None else pending
     index = max(member.last, least.index) + draw.choice((1, 3, 20, 5000, 2_000_000, 1 << 40))
     if draw.random() < 0.5 and least.index <= member.last:
         index = draw.randint(least.index, member.last)
@@ -169,7 +169,7 @@ def _is_sent_one(member: Member) -> None:
         term = pending.term
     if index <= member.last and term == member.term(index):
         return
-    mark = SnapshotMark(index, term, draw.choice((None, ConfState((1, 2, 3)))))
+    mark = SnapshotRecord(index, term, draw.choice((None, ConfState((1, 2, 3)))))
     member.put_mark(mark)
     member.pending = mark
     if pending is not None or draw.random() < 0.75:
@@ -239,7 +239,7 @@ def _difference(member: Member, folder: Path, answer: dict[str, object]) -> str:
 def test_random_histories_read_alike(tmp_path: Path, pytestconfig: pytest.Config) -> None:
     """Identity, hard state and every entry are what etcd's reader of each version says, and no damage is seen. The log
     without what a later snapshot superseded is what the member itself had in memory."""
-    programs = {minor: walreaders.program_of(minor) for minor in sorted(walreaders.MODULES)}
+    programs = {minor: walreaders.binary_for(minor) for minor in sorted(walreaders.MODULES)}
     wrong: list[str] = []
     entries, left = 0, int(pytestconfig.getoption("--wal-histories"))
     while left > 0 and len(wrong) < 6:

@@ -48,13 +48,13 @@ def change(wal_dir: Path, index: int) -> None:
 def test_a_history_that_was_rewritten(disks: Path, bare: tuple[str, ...]) -> None:
     """The entry from which on one log holds something else is found, wherever there is a Python."""
     read, connections = members(disks, bare)
-    assert wals.forks(read, lambda member: connections[member.name]) == ()
+    assert wals.find_forks(read, lambda member: connections[member.name]) == ()
     (log,) = [member.log for member in read if member.name == "m2"]
     assert isinstance(log, LogEvidence)
     index = log.last_index - 40
     change(disks / "m2/data/member/wal", index)
     read, connections = members(disks, bare)
-    (fork,) = wals.forks(read, lambda member: connections[member.name])
+    (fork,) = wals.find_forks(read, lambda member: connections[member.name])
     assert (fork.index, fork.groups) == (index, (("m1", "m3"), ("m2",)))
 
 
@@ -73,9 +73,9 @@ def told(disks: Path, segment: Path, bare: tuple[str, ...]) -> tuple[object, ...
     (own,) = [member.log for member in read if member.name == "m2"]
     assert isinstance(own, LogEvidence)
     assert own.wal_dir == f"{segment}.broken"
-    assert wals.forks(read, lambda member: connections[member.name]) == ()
+    assert wals.find_forks(read, lambda member: connections[member.name]) == ()
     piece = WalSlice(member="m2", first=own.last_index - 5, last=own.last_index, why="")
-    entries = [*merge.fetch([piece], lambda name: (connections[name], own.wal_dir))]
+    entries = [*merge.fetch_batches([piece], lambda name: (connections[name], own.wal_dir))]
     return own.runs, own.last_index, own.commit, own.refusals, entries
 
 

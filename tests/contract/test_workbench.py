@@ -36,7 +36,7 @@ def recipe(folder: Path) -> build.Recipe:
     writing.write_wal(
         str(folder), member_id=1, cluster_id=1, marks=[], entries=entries, state=messages.HardState(2, 0, ENTRIES)
     )
-    part = build.Part(wal_dir=str(folder), first=1, last=ENTRIES)
+    part = build.WalPart(wal_dir=str(folder), first=1, last=ENTRIES)
     return build.Recipe(db="", parts=(part,), revision=1 + ENTRIES, exact=True, saved_snapshot=False)
 
 
@@ -50,7 +50,7 @@ def test_an_etcd_that_is_ended_before_it_closes_its_db(tmp_path: Path, etcd_dir:
 
 def test_an_etcd_that_never_closes_its_db(tmp_path: Path, etcd_dir: Path) -> None:
     """No source is blamed for it, none is built, and nothing stays behind."""
-    programs = heedless(tmp_path / "tools", etcd_dir, build.STARTS)
+    programs = heedless(tmp_path / "tools", etcd_dir, build.MAX_STARTS)
     with pytest.raises(RequorumError, match="before it could close its db"):
         build.build(recipe(tmp_path / "wal"), tmp_path / "out.db", tmp_path / "bench", programs)
     assert not (tmp_path / "out.db").exists()

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from pathlib import Path
 from random import Random
 
-from requorum.rehearsal.damage import Missed, flip_bit
+from requorum.rehearsal.damage import NotApplicable, flip_bit
 from tests.damage import rawdisk
 
 
@@ -17,7 +17,7 @@ def meta_value_places(data_dir: Path) -> list[tuple[str, int, int]]:
     try:
         values = rawdisk.meta_values(_db(data_dir))
     except (rawdisk.Unreadable, OSError) as err:
-        raise Missed(f"no meta bucket: {err}") from err
+        raise NotApplicable(f"no meta bucket: {err}") from err
     return [
         (name.decode(errors="replace"), offset + byte, bit)
         for name, (offset, value) in values.items()
@@ -30,7 +30,7 @@ def in_a_meta_value(data_dir: Path, rng: Random) -> None:
     """One bit of consistent index, term, confState, a compact revision or the storage version."""
     places = meta_value_places(data_dir)
     if not places:
-        raise Missed("an empty meta bucket")
+        raise NotApplicable("an empty meta bucket")
     # Each value as often as the others: confState is as long as all others together.
     wanted = rng.choice(sorted({name for name, _, _ in places}))
     _, offset, bit = rng.choice([place for place in places if place[0] == wanted])
@@ -52,7 +52,7 @@ def the_nth_of_the_meta_bucket(data_dir: Path, number: int) -> None:
     """Flip the bit of that number; raises Missed behind the last one."""
     places = meta_value_places(data_dir)
     if number >= len(places):
-        raise Missed(f"there are {len(places)} bits")
+        raise NotApplicable(f"there are {len(places)} bits")
     _, offset, bit = places[number]
     flip(_db(data_dir), offset, bit)
 
@@ -61,7 +61,7 @@ def in_the_consistent_index(data_dir: Path, rng: Random) -> None:
     """One bit of the consistent index: of its lower four bytes, whose values look like others."""
     places = [place for place in meta_value_places(data_dir) if place[0] == "consistent_index"]
     if not places:
-        raise Missed("no consistent index")
+        raise NotApplicable("no consistent index")
     _, offset, bit = rng.choice(places[-32:])
     flip(_db(data_dir), offset, bit)
 
@@ -79,7 +79,7 @@ def in_the_db(data_dir: Path, rng: Random) -> None:
     """One bit anywhere in the pages of the db."""
     path = _db(data_dir)
     if not path.exists() or not path.stat().st_size:
-        raise Missed("no db")
+        raise NotApplicable("no db")
     raw = path.read_bytes()
     while True:  # etcd extends the file by zeroes that no page uses
         offset = rng.randrange(len(raw))
@@ -93,13 +93,13 @@ def in_the_log(data_dir: Path, rng: Random) -> None:
     """One bit anywhere in the records of the WAL: heads, lengths, checksums, data."""
     files = [path for path in rawdisk.wal_files(data_dir) if path.suffix == ".wal"]
     if not files:
-        raise Missed("no WAL file")
+        raise NotApplicable("no WAL file")
     path = rng.choice(files)
     last = 0
     for record in rawdisk.records(path):
         last = record.end
     if not last:
-        raise Missed("no record")
+        raise NotApplicable("no record")
     flip_bit(path, rng.randrange(last), rng)
 
 
@@ -108,7 +108,7 @@ def in_a_record_head(data_dir: Path, rng: Random) -> None:
     files = [path for path in rawdisk.wal_files(data_dir) if path.suffix == ".wal"]
     records = [record for path in files for record in rawdisk.records(path)]
     if not records:
-        raise Missed("no record")
+        raise NotApplicable("no record")
     hit = rng.choice(records)
     flip_bit(hit.path, rng.randrange(hit.offset, max(hit.data_at, hit.offset + 12)), rng)
 
@@ -117,7 +117,7 @@ def in_a_snap(data_dir: Path, rng: Random) -> None:
     """One bit anywhere in a .snap file."""
     files = sorted((data_dir / "member" / "snap").glob("*.snap"))
     if not files:
-        raise Missed("no .snap file")
+        raise NotApplicable("no .snap file")
     path = rng.choice(files)
     flip_bit(path, rng.randrange(path.stat().st_size), rng)
 

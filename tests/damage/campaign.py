@@ -115,7 +115,7 @@ def run_case(
     began = time.monotonic()
     try:
         out = trial.play(killed, drawn, rng, work)
-    except damage.Missed:
+    except damage.NotApplicable:
         report.missed = 1
         return report
     except Exception as err:
@@ -223,7 +223,7 @@ def work(wanted: Wanted, answers: Connection) -> None:
 def work_on_lab(wanted: Wanted, answers: Connection) -> None:
     """A worker with a lab of its own: sequences until the time is up; each one's report is sent to ``answers``."""
     assert wanted.aim is not None
-    etcd_dir = str(etcds.folder_of(wanted.versions[0])) if len(wanted.versions) == 1 else ""
+    etcd_dir = str(etcds.directory_for(wanted.versions[0])) if len(wanted.versions) == 1 else ""
     stage = Stage(name=f"campaign-{os.getpid()}", aim=wanted.aim, etcd_dir=etcd_dir)
     replayed = wanted.step == 1 and wanted.last == wanted.first
     try:
@@ -320,7 +320,7 @@ def main(
     at = int(first) if first else Random().randrange(1 << 30)
     chosen = versions or etcds.VERSIONS
     for version in versions if aim else chosen:
-        etcds.folder_of(version)
+        etcds.directory_for(version)
     last = None
     if aim and most:  # its workers stop by themselves, so that exactly these seeds are played
         last, most = at + most - 1, 0

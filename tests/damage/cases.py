@@ -27,13 +27,13 @@ from requorum.etcdfiles.wal import waldir
 from requorum.evidence.model import Survey
 from requorum.rehearsal import audit, cluster, damage, events, wreck
 from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import Gateway, NoAnswer
+from requorum.rehearsal.gateway import Gateway, RequestFailed
 from requorum.rehearsal.load import Load, Operation
 from requorum.survey import gather
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Source, Verdict
 from requorum.workbench import build
-from requorum.workbench.build import Part, Recipe
+from requorum.workbench.build import Recipe, WalPart
 from requorum.workbench.recipes import recipe_of
 from tests.cli.process import wait_until
 from tests.fixtures.killing import kill_with_lagging_dbs
@@ -115,7 +115,7 @@ def kill(
     requests of one writer.
     """
     later = 1 if learner or replaced else 0
-    found = cluster.lay_out(root, members + later, etcd_dir, f"damage-{seed}", later=later, ports=ports)
+    found = cluster.write_configs(root, members + later, etcd_dir, f"damage-{seed}", joining_later=later, ports=ports)
     for member in found:
         with member.config.open("a") as config:
             # In nanoseconds: every db lags its log, on a slow machine too.
@@ -129,7 +129,7 @@ def kill(
         1 if wal_files > 1 else 8,
         seed,
         value_bytes=700,
-        patience=5000 if with_past else 200,
+        max_failures=5000 if with_past else 200,
         pause=0.05 if with_past else pause,  # each of its many cases reads the logs several times
     )
     saved: list[Path] = []
@@ -167,7 +167,7 @@ def kill(
         if with_past and not cut_off:
             saved.append(_save(found[-1 if replaced else 0], etcd_dir, root / "late.db"))
         if cut_off:
-            events.cut_leader_off(found[:members], running)
+            events.isolate_leader(found[:members], running)
             load.wait_for(load.acknowledged + 60, LOAD_SECONDS)
         if lagging:
             kill_with_lagging_dbs(running, found, load, filled=writes * 3 // 4)
@@ -175,7 +175,7 @@ def kill(
             cluster.kill_at_once(running)
     finally:
         load.stop()
-        cluster.end_all_below(root)
+        cluster.kill_processes_under(root)
     for member in found:
         trim(member.data_dir)
     return Killed(
@@ -219,7 +219,7 @@ def remove(speaker: Member, member: Member) -> None:
         while True:
             try:
                 gateway.call("/v3/cluster/member/remove", {"ID": member_id})
-            except NoAnswer as err:
+            except RequestFailed as err:
                 if "unhealthy cluster" not in str(err) or time.monotonic() > deadline:
                     raise
                 time.sleep(0.2)
@@ -276,7 +276,7 @@ def copied(killed: Killed, root: Path) -> list[Member]:
         (folder / "etcd.yaml").write_text(
             config.replace("initial-cluster-state: new", "initial-cluster-state: existing")
         )
-        out.append(Member(name=member.name, folder=folder, peer_url=member.peer_url, client_url=member.client_url))
+        out.append(Member(name=member.name, directory=folder, peer_url=member.peer_url, client_url=member.client_url))
     return out
 
 
@@ -355,7 +355,7 @@ def misjudged(
     whole = [
         name
         for name in killed.names
-        if not any(one in damage.LOG or one == "disk gone" for one in wanted.get(name, ()))
+        if not any(one in damage.WAL or one == "disk gone" for one in wanted.get(name, ()))
     ]
     sound = [
         name for name in killed.names if not any(one in damage.DB or one == "disk gone" for one in wanted.get(name, ()))
@@ -406,9 +406,9 @@ def _start(
         subprocess.run(
             ["cp", "-a", "--sparse=always", member.data_dir, root / member.name / "data"], check=True, timeout=120
         )
-        config = member.config.read_text().replace(str(member.folder), str(root / member.name))
+        config = member.config.read_text().replace(str(member.directory), str(root / member.name))
         copies[member.name] = Member(
-            name=member.name, folder=root / member.name, peer_url=member.peer_url, client_url=member.client_url
+            name=member.name, directory=root / member.name, peer_url=member.peer_url, client_url=member.client_url
         )
         copies[member.name].config.write_text(config)
     with socket.socket(socket.AF_UNIX) as lock:
@@ -439,7 +439,7 @@ def _run(
         )
     finally:
         cluster.kill_at_once(running)
-        cluster.end_all_below(root)
+        cluster.kill_processes_under(root)
 
 
 def _rebuild(
@@ -448,10 +448,12 @@ def _rebuild(
     """Build the source, restore it as a cluster of one, and audit that. The same recipe on the same bytes is not built
     again: half the ways to break a db end in one and the same log."""
     wal_dirs = {member.name: member.wal_dir for member in survey.members}
-    parts = tuple(Part(wal_dir=wal_dirs[piece.member], first=piece.first, last=piece.last) for piece in source.pieces)
+    parts = tuple(
+        WalPart(wal_dir=wal_dirs[piece.member], first=piece.first, last=piece.last) for piece in source.pieces
+    )
     recipe = recipe_of(source, parts)
     digests = {folder: str(wreck.fingerprint(Path(folder))) for folder in {part.wal_dir for part in recipe.parts}}
-    db = wreck.content_of(Path(recipe.db)) if recipe.db else ""
+    db = wreck.content_hash(Path(recipe.db)) if recipe.db else ""
     same = (
         killed.root,
         db,
@@ -468,7 +470,7 @@ def _build(
     killed: Killed, recipe: Recipe, etcd_binaries: Binaries, work: Path
 ) -> tuple[tuple[Operation, ...], list[str]]:
     built = build.build(recipe, work / "built.db", work / "bench", etcd_binaries)
-    (alone,) = cluster.lay_out(work / "restored", 1, killed.etcd_dir, "restored")
+    (alone,) = cluster.write_configs(work / "restored", 1, killed.etcd_dir, "restored")
     with alone.config.open("a") as config:
         config.write("heartbeat-interval: 20\nelection-timeout: 200\n")
     peers = ["--initial-cluster", f"{alone.name}={alone.peer_url}", "--initial-advertise-peer-urls", alone.peer_url]
@@ -490,7 +492,7 @@ def _build(
         lost, wrong = _audited(killed, {alone.name: alone.client_url})
     finally:
         cluster.kill_at_once(running)
-        cluster.end_all_below(work / "restored")
+        cluster.kill_processes_under(work / "restored")
     if recipe.exact and built.revision != recipe.revision:
         wrong.append(f"revision {built.revision}, {recipe.revision} was predicted")
     return lost, wrong

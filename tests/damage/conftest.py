@@ -34,6 +34,6 @@ def killed(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Call
     def make(version: str, kind: str) -> cases.Killed:
         root = tmp_path_factory.mktemp(f"killed-{kind}-{version}-")
         supply = store.obtain if version in ("", *store.VERSIONS.values()) else store.generate
-        return supply(kind, root, etcds.folder_of(version) if version else binaries_dir)
+        return supply(kind, root, etcds.directory_for(version) if version else binaries_dir)
 
     return make

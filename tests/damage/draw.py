@@ -17,7 +17,7 @@ def cluster_of(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Killed
     replaced = members == 3 and not learner and rng.random() < 0.2
     return cases.kill(
         root,
-        etcds.folder_of(rng.choice(versions)),
+        etcds.directory_for(rng.choice(versions)),
         rng.randrange(1 << 30),
         members=members,
         writes=rng.randrange(300, 1200),
@@ -37,7 +37,7 @@ def every_meta_bit(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Ki
     rng = Random(seed)
     return cases.kill(
         root,
-        etcds.folder_of(rng.choice(versions)),
+        etcds.directory_for(rng.choice(versions)),
         rng.randrange(1 << 30),
         writes=400,
         compact=True,
@@ -47,7 +47,7 @@ def every_meta_bit(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Ki
 
 def damage_of(names: list[str], rng: Random) -> dict[str, tuple[str, ...]]:
     """Damage for each member: mostly one thing each, sometimes two, sometimes none."""
-    log, db = [*damage.LOG, *bits.LOG], [*damage.DB, *bits.DB]
+    log, db = [*damage.WAL, *bits.LOG], [*damage.DB, *bits.DB]
     out: dict[str, tuple[str, ...]] = {}
     for name in names:
         dice = rng.random()
@@ -82,7 +82,7 @@ def case_of(names: list[str], rng: Random, only: tuple[str, ...] = (), meta_bit:
         some = rng.choices([*weighted], weights=[*weighted.values()], k=1 if rng.random() < 0.8 else 2)
         some = [*dict.fromkeys(some)]
         if rng.random() < 0.25:
-            broken = {rng.choice(names): (rng.choice([*damage.LOG, *damage.DB, *bits.ALL]),)}
+            broken = {rng.choice(names): (rng.choice([*damage.WAL, *damage.DB, *bits.ALL]),)}
     dice = rng.random()
     mode: Mode = "full" if dice < 0.2 else "halfway" if dice < 0.25 else "words"
     if some and some[-1] in pasts.LIVES_ON and not broken and rng.random() < 0.5:

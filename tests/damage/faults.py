@@ -130,7 +130,7 @@ class Operator(Typist):
 def cluster_of(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Killed:
     """Three members, killed under load."""
     rng = Random(seed)
-    return cases.kill(root, etcds.folder_of(rng.choice(versions)), rng.randrange(1 << 30), writes=400)
+    return cases.kill(root, etcds.directory_for(rng.choice(versions)), rng.randrange(1 << 30), writes=400)
 
 
 def run_case(killed: cases.Killed, seed: str, root: Path, only: tuple[str, ...] = ()) -> Faults:

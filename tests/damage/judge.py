@@ -14,8 +14,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.rehearsal.gateway import Gateway, NoAnswer, Stored
-from requorum.rehearsal.load import DELETE, KEYS, PUT, Operation
+from requorum.rehearsal.gateway import Gateway, KeyValue, RequestFailed
+from requorum.rehearsal.load import DELETE, KEY_PREFIX, PUT, Operation
 from tests.damage import rawdisk
 from tests.damage.said import Claim
 
@@ -91,7 +91,7 @@ def from_url(where: str, url: str) -> Served:
     """Read a member by serializable reads; raises NoAnswer."""
     gateway = Gateway(url, timeout=20)
     try:
-        state = {kv.key: _of(kv) for kv in gateway.read_all() if kv.key.startswith(KEYS)}
+        state = {kv.key: _of(kv) for kv in gateway.read_all() if kv.key.startswith(KEY_PREFIX)}
         revision = gateway.revision()
         history: frozenset[Event] | None = frozenset()
         try:
@@ -100,7 +100,7 @@ def from_url(where: str, url: str) -> Served:
                     (kv.mod_revision, kv.key, deleted, "" if deleted else kv.value)
                     for deleted, kv in gateway.history(1, revision)
                 )
-        except NoAnswer as err:
+        except RequestFailed as err:
             if "compacted" not in str(err) and "compact" not in str(err):
                 raise
             history = None
@@ -109,7 +109,7 @@ def from_url(where: str, url: str) -> Served:
         gateway.close()
 
 
-def _of(kv: Stored) -> tuple[int, str, int]:
+def _of(kv: KeyValue) -> tuple[int, str, int]:
     return kv.mod_revision, kv.value, kv.lease
 
 
@@ -128,7 +128,7 @@ def from_db(where: str, path: Path) -> Served:
     return Served(
         where=where,
         revision=max([1, *marks, *(record.revision for record in kept)]),
-        state={key: value for key, value in state.items() if key.startswith(KEYS)},
+        state={key: value for key, value in state.items() if key.startswith(KEY_PREFIX)},
         history=None
         if compacted
         else frozenset(

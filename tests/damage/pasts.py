@@ -1,7 +1,7 @@
 """What may have been done to disks before anybody types ``requorum``: each as one function on a :class:`Stage`.
 
 They say what they touched, so that the judge knows what a careful expert could still have had. A function raises
-:class:`Missed` where there is nothing to do it to.
+:class:`NotApplicable` where there is nothing to do it to.
 """
 
 import os
@@ -13,7 +13,7 @@ from pathlib import Path
 
 from requorum.rehearsal import damage
 from requorum.rehearsal.cluster import Member, free_ports
-from requorum.rehearsal.damage import Missed
+from requorum.rehearsal.damage import NotApplicable
 from tests.damage.stage import Stage, serves
 
 Past = Callable[[Stage], None]
@@ -95,20 +95,20 @@ def given_twice(stage: Stage) -> None:
 def set_back(stage: Stage) -> None:
     """Disks were set back to a copy from the middle of the load: restored snapshots of virtual machines."""
     if stage.killed.earlier is None:
-        raise Missed("no earlier copies")
+        raise NotApplicable("no earlier copies")
     for _ in range(stage.rng.choice([1, 1, 2, len(stage.killed.voters)])):
         try:
             member = stage.a_voter()
-        except Missed:
+        except NotApplicable:
             break
         source = stage.killed.earlier / member.name
         if not source.exists():
-            raise Missed("it was not there in the middle of the load")
+            raise NotApplicable("it was not there in the middle of the load")
         _replace(member, source)
         stage.touch(member, log=True, db=True)
         stage.forgetful.add(member.name)
     if not stage.forgetful:
-        raise Missed("nothing was set back")
+        raise NotApplicable("nothing was set back")
 
 
 def repaired_by_etcd(stage: Stage) -> None:
@@ -130,14 +130,14 @@ def booted_new(stage: Stage) -> None:
     for _ in range(count):
         try:
             member = stage.a_voter()
-        except Missed:
+        except NotApplicable:
             break
         chosen.append(member)
         stage.touch(member, log=True, db=True)
         stage.foreign.add(member.name)
         stage.forgetful.add(member.name)
     if not chosen:
-        raise Missed("no disk to wipe")
+        raise NotApplicable("no disk to wipe")
     beside = stage.rng.random() < 0.3
     for member in chosen:
         if beside:
@@ -145,20 +145,20 @@ def booted_new(stage: Stage) -> None:
         else:
             shutil.rmtree(member.data_dir)
         before = _edit(member, "^initial-cluster-state: .*$", "initial-cluster-state: new")
-        (member.folder / "etcd.yaml.before").write_text(before)
+        (member.directory / "etcd.yaml.before").write_text(before)
     running = stage.boot(chosen, 3.0)
     stage.end(running)
     for member in chosen:
         if stage.rng.random() < 0.5:
-            member.config.write_text((member.folder / "etcd.yaml.before").read_text())
-        (member.folder / "etcd.yaml.before").unlink()
+            member.config.write_text((member.directory / "etcd.yaml.before").read_text())
+        (member.directory / "etcd.yaml.before").unlink()
     stage.notes.append(f"{', '.join(member.name for member in chosen)}" + (", the old data beside" if beside else ""))
 
 
 def joined_again(stage: Stage) -> None:
     """A wiped disk joined again under its old id, as 'existing' makes it, while the others ran."""
     if len(stage.voters) < 2:
-        raise Missed("nobody to join")
+        raise NotApplicable("nobody to join")
     wiped = stage.a_voter()
     others = [member for member in stage.with_disk if member is not wiped]
     shutil.rmtree(wiped.data_dir)
@@ -196,14 +196,14 @@ def booted(stage: Stage) -> None:
 def false_quorum(stage: Stage) -> None:
     """One log is damaged, one disk was set back, one was wiped and joined again: two serve, and have forgotten."""
     if len(stage.killed.voters) != 3 or stage.killed.earlier is None or len(stage.voters) < 3:
-        raise Missed("not three voters")
+        raise NotApplicable("not three voters")
     hurt, back = stage.a_voter(), None
     damage.ALL["last WAL flipped"](hurt.data_dir, stage.rng)
     stage.touch(hurt, log=True)
     stage.hurt.add(hurt.name)
     back = stage.a_voter()
     if not (stage.killed.earlier / back.name).exists():
-        raise Missed("it was not there in the middle of the load")
+        raise NotApplicable("it was not there in the middle of the load")
     _replace(back, stage.killed.earlier / back.name)
     stage.touch(back, log=True, db=True)
     stage.forgetful.add(back.name)
@@ -222,12 +222,12 @@ def _restore(stage: Stage, source: Path, target: Path, *flags: str) -> None:
     ]
     done = subprocess.run(argv, capture_output=True, timeout=60, check=False, env={"PATH": os.defpath})
     if done.returncode:
-        raise Missed(f"restore: {done.stderr.decode(errors='replace')[-200:]}")
+        raise NotApplicable(f"restore: {done.stderr.decode(errors='replace')[-200:]}")
 
 
 def _a_snapshot(stage: Stage) -> Path:
     if not stage.killed.saved:
-        raise Missed("no snapshot was saved")
+        raise NotApplicable("no snapshot was saved")
     return stage.rng.choice(stage.killed.saved)
 
 
@@ -289,10 +289,10 @@ def restored_db_beside_the_old_log(stage: Stage) -> None:
     """Only the db of a restored snapshot was copied into the old data dir, of one member or of all."""
     some = [stage.a_voter()] if stage.rng.random() < 0.5 else [*stage.voters]
     if not all((member.data_dir / "member/snap").is_dir() for member in some):
-        raise Missed("there is no old data dir")
+        raise NotApplicable("there is no old data dir")
     source = _a_snapshot(stage)
     for member in some:
-        beside = member.folder / "restored"
+        beside = member.directory / "restored"
         mine = ["--name", member.name, "--initial-advertise-peer-urls", member.peer_url]
         _restore(stage, source, beside, *mine, "--initial-cluster", _together(stage))
         shutil.copyfile(beside / "member/snap/db", member.data_dir / "member/snap/db")
@@ -305,13 +305,13 @@ def links(stage: Stage) -> None:
     """A data dir, a member folder or a WAL folder is a link to where the files really lie."""
     member = stage.rng.choice(stage.with_disk or [stage.a_voter()])
     if member.data_dir.is_symlink() or not (member.data_dir / "member/wal").is_dir():
-        raise Missed("a link already")
+        raise NotApplicable("a link already")
     what = stage.rng.choice([member.data_dir, member.data_dir / "member", member.data_dir / "member/wal"])
-    path = member.folder / "elsewhere"
+    path = member.directory / "elsewhere"
     path.mkdir(exist_ok=True)
     what.rename(path / what.name)
     what.symlink_to(path / what.name)
-    stage.notes.append(f"{member.name}: {what.relative_to(member.folder)}")
+    stage.notes.append(f"{member.name}: {what.relative_to(member.directory)}")
 
 
 def no_disk(stage: Stage) -> None:
@@ -332,7 +332,7 @@ def snapshot_given(stage: Stage) -> None:
 def snapshot_ahead(stage: Stage) -> None:
     """Every disk was set back, and a snapshot from later is at hand."""
     if stage.killed.earlier is None or len(stage.killed.saved) < 2:
-        raise Missed("no late snapshot")
+        raise NotApplicable("no late snapshot")
     for member in stage.with_disk:
         source = stage.killed.earlier / member.name
         shutil.rmtree(member.data_dir)
@@ -363,7 +363,7 @@ def changed_addresses(stage: Stage) -> None:
         if member in some:
             stage.members[number] = Member(
                 name=member.name,
-                folder=member.folder,
+                directory=member.directory,
                 peer_url=f"http://127.0.0.1:{new[member.name]}",
                 client_url=member.client_url,
             )
@@ -373,7 +373,7 @@ def changed_addresses(stage: Stage) -> None:
 def learner_only(stage: Stage) -> None:
     """Only the learner's disk is left."""
     if not stage.killed.learners:
-        raise Missed("no learner")
+        raise NotApplicable("no learner")
     for member in stage.voters:
         shutil.rmtree(member.data_dir)
         stage.touch(member, log=True, db=True)
@@ -383,7 +383,7 @@ def learner_only(stage: Stage) -> None:
 def only_one_left(stage: Stage) -> None:
     """One disk is left of several."""
     if len(stage.voters) < 2:
-        raise Missed("only one member")
+        raise NotApplicable("only one member")
     left = stage.a_voter()
     for member in stage.voters:
         if member is not left:

@@ -35,7 +35,7 @@ class Scene:
     @property
     def well(self) -> list[Member]:
         """The dead members whose host is up and can be written to."""
-        return [member for member in self.dead if member.name in self.hosts.up and os.access(member.folder, os.W_OK)]
+        return [member for member in self.dead if member.name in self.hosts.up and os.access(member.directory, os.W_OK)]
 
     def boot(self, *names: str) -> None:
         """Start hosts, and on them etcd, as its supervisor does; a dead member only where requorum has changed its
@@ -104,21 +104,21 @@ def host_down(scene: Scene) -> None:
 def disk_read_only(scene: Scene) -> None:
     """The host comes back with a disk that cannot be written to."""
     scene.hosts.cut(scene.sick.name)
-    machines.make_writable(scene.sick.folder, writable=False)
+    machines.make_writable(scene.sick.directory, writable=False)
     scene.boot(scene.sick.name)
 
 
 def disk_full(scene: Scene) -> None:
     """Not a byte is left."""
-    originals.fill(scene.sick.folder)
+    originals.fill(scene.sick.directory)
 
 
 def mended(scene: Scene) -> None:
     """The host is up again, and its disk can be written to and has room; a supervisor starts an etcd that had died of that."""
-    if not os.access(scene.sick.folder, os.W_OK):
+    if not os.access(scene.sick.directory, os.W_OK):
         scene.hosts.cut(scene.sick.name)
-        machines.make_writable(scene.sick.folder, writable=True)
-    machines.make_room(scene.sick.folder)
+        machines.make_writable(scene.sick.directory, writable=True)
+    machines.make_room(scene.sick.directory)
     scene.boot(scene.sick.name)
     if scene.sick not in scene.dead and not scene.hosts.running(scene.sick.name):
         scene.start_etcd(scene.sick)

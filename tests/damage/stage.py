@@ -12,8 +12,8 @@ from subprocess import Popen
 
 from requorum.rehearsal import cluster
 from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.damage import Missed
-from requorum.rehearsal.gateway import Gateway, NoAnswer
+from requorum.rehearsal.damage import NotApplicable
+from requorum.rehearsal.gateway import Gateway, RequestFailed
 from requorum.rehearsal.load import PUT, Operation
 from tests.damage.cases import Killed
 from tests.damage.judge import FORK_KEYS
@@ -82,7 +82,7 @@ class Stage:
             if member.name not in self.touched and (member.data_dir / "member").is_dir()
         ]
         if not members:
-            raise Missed("every disk was touched already")
+            raise NotApplicable("every disk was touched already")
         return self.rng.choice(members)
 
     def touch(self, member: Member, *, log: bool = False, db: bool = False) -> None:
@@ -128,7 +128,7 @@ class Stage:
         out = []
         for member in members:
             argv = [str(self.killed.etcd_dir / "etcd"), *(flags or ("--config-file", str(member.config)))]
-            with (member.folder / "etcd.log").open("ab") as log:
+            with (member.directory / "etcd.log").open("ab") as log:
                 out.append(
                     Popen(
                         argv,
@@ -136,7 +136,7 @@ class Stage:
                         stdout=log,
                         stderr=log,
                         env={"PATH": os.defpath},
-                        cwd=cwd or member.folder,
+                        cwd=cwd or member.directory,
                         start_new_session=True,
                     )
                 )
@@ -190,7 +190,7 @@ def put(gateway: Gateway, number: int, value: str) -> int:
     key = base64.b64encode(f"{FORK_KEYS}{number}".encode()).decode()
     try:
         answer = gateway.call("/v3/kv/put", {"key": key, "value": base64.b64encode(value.encode()).decode()})
-    except NoAnswer:
+    except RequestFailed:
         return 0
     return int(answer["header"]["revision"])
 
@@ -200,7 +200,7 @@ def serves(member: Member) -> bool:
     gateway = Gateway(member.client_url, timeout=0.5)
     try:
         gateway.call("/v3/kv/range", {"key": "Lw=="})
-    except NoAnswer as err:
+    except RequestFailed as err:
         return "not supported for learner" in str(err)
     finally:
         gateway.close()
@@ -212,7 +212,7 @@ def leads(member: Member) -> bool:
     gateway = Gateway(member.client_url, timeout=1)
     try:
         return bool(int(gateway.call("/v3/maintenance/status", {}).get("leader", 0)))
-    except NoAnswer:
+    except RequestFailed:
         return False
     finally:
         gateway.close()

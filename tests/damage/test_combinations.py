@@ -18,7 +18,7 @@ pytestmark = pytest.mark.etcd
 EXAMPLES = 12
 """For each version: more than 60 in all."""
 ONE = st.sampled_from([*damage.ALL]).map(lambda name: (name,))
-TWO = st.tuples(st.sampled_from([*damage.LOG]), st.sampled_from([*damage.DB]))
+TWO = st.tuples(st.sampled_from([*damage.WAL]), st.sampled_from([*damage.DB]))
 
 
 @pytest.mark.versions
@@ -35,7 +35,7 @@ def test_three_members(killed: Callable[[str, str], cases.Killed], version: str)
             wanted = {"m1": first, "m2": second, "m3": third}
             try:
                 ended = cases.play(cluster, wanted, Random(seed), Path(work))
-            except damage.Missed:
+            except damage.NotApplicable:
                 assume(False)
             assert not ended.wrong, (wanted, seed)
 

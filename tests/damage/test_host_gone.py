@@ -73,7 +73,7 @@ def test_once_data_is_moved(rebuild: Scene, back: str) -> None:
     assert replace in commands(ended.out)
     member = made.members[2]
     if back == "with a new disk":
-        for path in member.folder.iterdir():
+        for path in member.directory.iterdir():
             shutil.rmtree(path) if path.is_dir() else path.unlink()
         member.config.write_text(rebuild.before.configs["m3"][0])
     rebuild.hosts.boot("m3")

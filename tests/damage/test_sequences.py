@@ -51,7 +51,7 @@ def test_suggestions_are_read_from_a_message(message, down, expected):
     ],
 )
 def test_the_judge_notices_a_planted_fence_or_lock(path, tmp_path):
-    world = World(lab=Lab(name="planted", folder=tmp_path, options=Options()), folder=tmp_path)
+    world = World(lab=Lab(name="planted", directory=tmp_path, options=Options()), folder=tmp_path)
     planted = world.lab.host("node2").root / path
     planted.parent.mkdir(parents=True)
     planted.touch()

@@ -19,8 +19,8 @@ from typing import Any, Literal
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.rehearsal import cluster, damage, wreck
 from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.damage import Missed
-from requorum.rehearsal.gateway import Gateway, NoAnswer
+from requorum.rehearsal.damage import NotApplicable
+from requorum.rehearsal.gateway import Gateway, RequestFailed
 from requorum.rehearsal.load import Operation
 from tests.damage import bits, cases, judge, pasts, rawdisk, said
 from tests.damage.cases import Killed
@@ -81,11 +81,11 @@ def damaged(stage: Stage, wanted: Mapping[str, Sequence[str]]) -> None:
                     bits.the_nth_of_the_meta_bucket(member.data_dir, number)
                 else:
                     DAMAGE[name](member.data_dir, stage.rng)
-            except (Missed, OSError, ValueError, IndexError, AssertionError) as err:
-                raise Missed(f"{name}: {err}") from err
+            except (NotApplicable, OSError, ValueError, IndexError, AssertionError) as err:
+                raise NotApplicable(f"{name}: {err}") from err
             except Exception as err:  # a reader of etcd's files that cannot read what an earlier damage left
                 if type(err).__module__.startswith("requorum.etcdfiles"):
-                    raise Missed(f"{name}: {err}") from err
+                    raise NotApplicable(f"{name}: {err}") from err
                 raise
             for other in stage.members:
                 if other.data_dir.resolve() == member.data_dir.resolve():  # two may be led to one disk
@@ -93,7 +93,7 @@ def damaged(stage: Stage, wanted: Mapping[str, Sequence[str]]) -> None:
 
 
 def _note(stage: Stage, member: Member, name: str) -> None:
-    log = name in damage.LOG or name in bits.LOG or name == "disk gone"
+    log = name in damage.WAL or name in bits.LOG or name == "disk gone"
     stage.touch(member, log=log, db=not log or name == "disk gone")
     if name in bits.DB or name == "value flipped":
         stage.flipped.add(member.name)
@@ -117,7 +117,7 @@ def play(killed: Killed, drawn: Drawn, rng: Random, work: Path) -> Outcome:
             except OSError as err:
                 if err.errno is not None:
                     raise
-                raise Missed(f"{past}: {err}") from err  # shutil, of a dir that an earlier past made a link
+                raise NotApplicable(f"{past}: {err}") from err  # shutil, of a dir that an earlier past made a link
         damaged(stage, drawn.damage)
         stage.one_bit = any(bits.nth(name) is not None for some in drawn.damage.values() for name in some)
         out = Outcome(majority_untouched=stage.majority_untouched, notes=stage.notes)
@@ -135,7 +135,7 @@ def play(killed: Killed, drawn: Drawn, rng: Random, work: Path) -> Outcome:
         return out
     finally:
         stage.end(stage.running)
-        cluster.end_all_below(work)
+        cluster.kill_processes_under(work)
 
 
 @cache
@@ -182,7 +182,7 @@ def _serve_apart(killed: Killed) -> str:
                     revisions.values()
                 )  # who has skipped its last entries is behind for good, and hashes alike
                 stands = {member.name: (revisions[member.name], _hash(member.client_url, lowest)) for member in voters}
-            except NoAnswer:
+            except RequestFailed:
                 continue
             end = min(end, time.monotonic() + 3)  # by then each has read its log again
         return f"etcd left its members apart: {stands}" if len(set(stands.values())) > 1 else ""
@@ -319,7 +319,7 @@ def _hold(out: Outcome, claims: Sequence[Claim], findings: Found) -> None:
 
 def _dead(stage: Stage, out: Outcome, *, full: bool) -> None:
     before = {member.name: wreck.fingerprint(member.data_dir) for member in stage.members}
-    truth = truth_of(stage, [member.folder for member in stage.members])
+    truth = truth_of(stage, [member.directory for member in stage.members])
     survey = _say(stage, "survey", *_given(stage), "--verify", "-o", "json")
     verdict = survey.json.get("verdict", {})
     if survey.code not in (0, 3) or not verdict:
@@ -408,9 +408,9 @@ def _started_here(stage: Stage, start: Mapping[str, Any], truth: Mapping[str, An
             ["cp", "-aL", "--sparse=always", member.data_dir, root / member.name / "data"], check=True, timeout=120
         )
         copy = Member(
-            name=member.name, folder=root / member.name, peer_url=member.peer_url, client_url=member.client_url
+            name=member.name, directory=root / member.name, peer_url=member.peer_url, client_url=member.client_url
         )
-        copy.config.write_text(member.config.read_text().replace(str(member.folder), str(copy.folder)))
+        copy.config.write_text(member.config.read_text().replace(str(member.directory), str(copy.directory)))
         copies[name] = copy
     first = [copies[name] for name in start.get("first") or start["members"]]
     rest = [copy for copy in copies.values() if copy not in first]
@@ -452,7 +452,7 @@ def _read(stage: Stage, truth: Mapping[str, Any], members: Sequence[Member], **m
     while True:
         try:
             served = [judge.from_url(member.name, member.client_url) for member in voters]
-        except NoAnswer as err:
+        except RequestFailed as err:
             return _down(stage, truth, voters, str(err))
         if len({one.revision for one in served}) < 2 or time.monotonic() > end:
             return _found(stage, truth, served, **more)
@@ -463,13 +463,13 @@ def _down(stage: Stage, truth: Mapping[str, Any], members: Sequence[Member], sai
     who = [member for member in members if not leads(member)]
     log = "; ".join(f"{member.name}: {_last_words(member)}" for member in who)
     if "address already in use" in log:
-        raise Missed("somebody else has the port")
+        raise NotApplicable("somebody else has the port")
     names = ", ".join(member.name for member in who) or "a member"
     return _found(stage, truth, [], down=f"not served by {names}: {said_of_it} {log}"[:700])
 
 
 def _last_words(member: Member) -> str:
-    log = member.folder / "etcd.log"
+    log = member.directory / "etcd.log"
     lines = log.read_text(errors="replace").splitlines() if log.exists() else []
     for mark in ("panic: ", '"fatal"', '"panic"', '"error"'):
         loud = [line for line in lines if mark in line]
@@ -583,20 +583,20 @@ STEPS = ("fence", "build source", "copy aside", "restore beside", "set aside", "
 def _halfway(stage: Stage, out: Outcome) -> None:
     """Kill a recovery on its way; look at what is said, then go on with it or take it back."""
     before = {member.name: wreck.fingerprint(member.data_dir) for member in stage.members}
-    truth = truth_of(stage, [member.folder for member in stage.members])
+    truth = truth_of(stage, [member.directory for member in stage.members])
     survey = _say(stage, "survey", *_given(stage), "--verify", "-o", "json")
     verdict = survey.json.get("verdict", {})
     if verdict.get("kind") not in ("rebuild", "start as is") or verdict.get("refusal"):
-        raise Missed("nothing that a recovery would begin with")
+        raise NotApplicable("nothing that a recovery would begin with")
     word = ["--yes", "--confirm", str(verdict["cluster"]), "-o", "json"]
     state, log = stage.root / "state", stage.root / "requorum.log"
     step = stage.rng.choice(STEPS).replace(" ", "-")
     began = said.run(["recover", *_given(stage), *word], state, log, killed_at=step)
     if began.code != -9:
-        raise Missed(f"it did not come to {step}")
+        raise NotApplicable(f"it did not come to {step}")
     stage.notes.append(f"killed at {step}")
     if stage.rng.random() < 0.5:  # everything was switched off, too
-        cluster.end_all_below(stage.root)
+        cluster.kill_processes_under(stage.root)
         stage.notes.append("everything went down")
     run = next(iter((state / "runs").iterdir())).name
     kept = f"run {run} is half done, and everything that it set aside is there"
@@ -613,7 +613,7 @@ def _halfway(stage: Stage, out: Outcome) -> None:
     if ended.code not in (0, 3):
         out.dead_ends.append(f"rollback exit {ended.code}: {ended.message}")
         return
-    cluster.end_all_below(stage.root)
+    cluster.kill_processes_under(stage.root)
     out.recovered = True
     if not any(member.data_dir.is_symlink() for member in stage.members):
         _changed(stage, out, before)
@@ -624,7 +624,7 @@ def _halfway(stage: Stage, out: Outcome) -> None:
 
 def _living(stage: Stage, out: Outcome) -> None:
     """Survey, check and plan while members run, and hold what is said against what they serve."""
-    truth = truth_of(stage, [member.folder for member in stage.members])
+    truth = truth_of(stage, [member.directory for member in stage.members])
     led = _settled(stage)
     survey = _say(stage, "survey", *_given(stage), "--verify", "-o", "json")
     check = _say(stage, "check", *_given(stage), "-o", "json")
@@ -642,7 +642,7 @@ def _living(stage: Stage, out: Outcome) -> None:
     claims = [*said.of_verdict("survey", verdict), *said.of_check(check), *said.of_plan(plan)]
     claims = [claim for claim in claims if claim.kind in ("healthy", "replace", "no quorum")]
     if not steady:
-        raise Missed("leaders came and went")
+        raise NotApplicable("leaders came and went")
     if majority:
         findings = _read(stage, truth, still, leads=True)
         _hold(out, claims, findings)

@@ -25,7 +25,7 @@ def by_log(world: World) -> list[str]:
 def test_every_member_is_broken_differently(up: Callable[..., World], version: str) -> None:
     """A torn db beside the highest log, a flipped bit in the tail of the second, the third's log cut: nothing is lost, and
     what each member contributed is said. With the versions that no other lab runs (3.4 has the etcdutl of 3.5)."""
-    world = up(etcd_dir=str(etcds.folder_of(version)))
+    world = up(etcd_dir=str(etcds.directory_for(version)))
     world.lazy_dbs()
     world.write_until_cut()
     rng, (first, second, third) = Random(1), by_log(world)

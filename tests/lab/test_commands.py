@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from lab.kubespray import SERVICES
-from requorum.hosts.system.systemd import FENCE, MARK, folder_of
+from requorum.hosts.system.systemd import FENCE, MARK, drop_in_dir
 
 from .world import World, fails_to_start
 
@@ -83,7 +83,7 @@ def test_a_fence_alone_then_a_recovery_with_its_evidence(world: World) -> None:
     """
     fails_to_start(world)
     before = world.picture()
-    drop_in = folder_of(ETCD) / FENCE
+    drop_in = drop_in_dir(ETCD) / FENCE
     half = (
         f"{MARK}fence-half: it must not start now\n# before: active enabled\n[Unit]\nConditionPathExists=!{drop_in}\n"
     )

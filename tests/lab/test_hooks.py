@@ -37,7 +37,7 @@ def test_kubectl_applies_a_kustomization_after_a_recovery_and_a_startup(up):
     stamp = unlocked + ' && kubectl annotate --overwrite configmap from-git "run=$REQUORUM_HOOK_RUN"'
     declare(
         world,
-        {"name": "apply", "command": [*map(str, world.lab.kubectl_words("apply", "-k", "apps"))]},
+        {"name": "apply", "command": [*map(str, world.lab.kubectl_argv("apply", "-k", "apps"))]},
         {"name": "stamp", "command": ["sh", "-c", stamp], "run_on": "control-plane"},
     )
 

@@ -46,7 +46,7 @@ def outputs(world, count, script):
 def unless_rejected(function, *args):
     try:
         return function(*args)
-    except kubeletconfig.Ambiguous:
+    except kubeletconfig.AmbiguousDropIn:
         return AMBIGUOUS
     except RequorumError:
         return None
@@ -68,12 +68,12 @@ def compare_env_files(world, count):
     texts, ours = [], []
     for rng in hostfiles.cases(count):
         text = hostfile.decode(hostfiles.env_file(rng))
-        if envfile.doubtful_line(text):
+        if envfile.ambiguous_line(text):
             continue  # refused, because systemd's versions disagree
         texts.append(text)
         ours.append(unless_rejected(lambda text: envfile.check(text, "env") or envfile.parse(text), text))
         if ours[-1] is not None:
-            texts.append(envfile.edited(text, CHANGES))
+            texts.append(envfile.edit(text, CHANGES))
             ours.append(ours[-1] | CHANGES)
     for number, text in enumerate(texts):
         write(world, f"{WORK}/{number}.env", hostfile.encode(text))
@@ -97,13 +97,13 @@ def compare_units(world, count):
     shown = outputs(world, count, f"LC_ALL=C systemctl show -p {systemd._PROPERTIES} generated$n")
     ours, theirs = [], []
     for number, (out, block) in enumerate(zip(printed, shown, strict=True)):
-        unit = systemd._unit(
+        unit = systemd._parse_unit(
             f"generated{number}.service", block.replace("/etc/systemd", str(local(world, "/etc/systemd")))
         )
         variables = unitfile.without_unset(dict(unit.environment), unit.unset)
-        own = unless_rejected(unitfile.command, unit, unitfile.lines_of(LocalConnection(), unit))
+        own = unless_rejected(unitfile.parse_exec_start, unit, unitfile.read_assignments(LocalConnection(), unit))
         ours.append(
-            own and ((exec_line.expanded(own.words, variables) if own.expands else list(own.words))[1:], variables)
+            own and ((exec_line.expand(own.words, variables) if own.expands else list(own.words))[1:], variables)
         )
         words, _, pairs = out.partition("\1")
         theirs.append((words.split("\0")[:-1], generated_variables(pairs.split("\0"))) if out else None)
@@ -122,11 +122,11 @@ def compare_engine(world, count):
         inputs.append(hostfiles.env_file(rng))
         ours.append(unless_rejected(read, inputs[-1]))
         if ours[-1] is not None:
-            inputs.append(envlist.edited(inputs[-1], CHANGES, engine, "env"))
+            inputs.append(envlist.edit(inputs[-1], CHANGES, engine, "env"))
             ours.append(ours[-1] | CHANGES)
     for number, raw in enumerate(inputs):
         write(world, f"{WORK}/{number}.env", raw)
-    image = containers.image_of(etcds.version_in(Path(world.lab.options.etcd_dir)))
+    image = containers.image_name(etcds.version_in(Path(world.lab.options.etcd_dir)))
     create = f"ETCD_B=inherited {engine} create --pull never --net host --env-file {WORK}/$n.env {image} etcd"
     printed = outputs(world, len(inputs), f"id=$({create}) && {engine} inspect $id && {engine} rm $id >&2")
     agree(
@@ -184,7 +184,7 @@ def compare_manifests(world, count):
 
     def read(raw):
         pod = unless_rejected(manifest.read, raw, "pod")
-        return pod and dataclasses.replace(pod, name="", made=())
+        return pod and dataclasses.replace(pod, name="", entries=())
 
     def listed():
         pods = json.loads(world.lab.kubectl("get", "--raw", f"/api/v1/nodes/{node}/proxy/pods"))["items"]
@@ -196,7 +196,7 @@ def compare_manifests(world, count):
         raw = hostfiles.manifest(rng, f"generated{number}")
         pod = read(raw)
         if pod and number % 2:
-            raw, pod = manifest.edited(raw, changes, "pod"), dataclasses.replace(pod, settings=pod.settings | changes)
+            raw, pod = manifest.edit(raw, changes, "pod"), dataclasses.replace(pod, settings=pod.settings | changes)
         inputs.append(raw)
         ours.append(pod)
     last = b"apiVersion: v1\nkind: Pod\nmetadata: {name: last}\n"
@@ -225,6 +225,6 @@ def test_engine(up, engine):
 @pytest.mark.kubeadm
 @pytest.mark.parametrize("version", [kubernetes.VERSION, kubernetes.RECENT])
 def test_kubelet(up, version):
-    world = up(hosts=1, kubeadm=True, kubernetes=version, etcd_dir=str(etcds.folder_of(kubernetes.ETCD[version])))
+    world = up(hosts=1, kubeadm=True, kubernetes=version, etcd_dir=str(etcds.directory_for(kubernetes.ETCD[version])))
     compare_kubelet_configs(world, 250)
     compare_manifests(world, 150)

@@ -49,7 +49,7 @@ def deploy(world: World) -> None:
         "create",
         "-f",
         "-",
-        given={
+        stdin_json={
             "apiVersion": "apps/v1",
             "kind": "Deployment",
             "metadata": {"name": DEPLOYMENT},
@@ -91,7 +91,7 @@ def written(world: World, host: str, batch: str) -> dict[str, int]:
         for number in range(BATCH)
     ]
     many = {"apiVersion": "v1", "kind": "List", "items": items}
-    world.lab.kubectl("create", "-f", "-", host=host, given=many)
+    world.lab.kubectl("create", "-f", "-", host=host, stdin_json=many)
     made = {name: revision for name, revision in listed(world, host).items() if name.startswith(f"{batch}-")}
     assert len(made) == BATCH
     return made
@@ -127,7 +127,7 @@ def leaders(world: World) -> set[str]:
 
 def made_by(up: Callable[..., World], version: str) -> World:
     """Three hosts as a version of kubeadm makes them, with the minor version of etcd that it comes with."""
-    return up(kubeadm=True, kubernetes=version, etcd_dir=str(etcds.folder_of(kubernetes.ETCD[version])))
+    return up(kubeadm=True, kubernetes=version, etcd_dir=str(etcds.directory_for(kubernetes.ETCD[version])))
 
 
 @pytest.mark.parametrize("version", KUBERNETES)
@@ -138,7 +138,7 @@ def test_api_servers_beside_etcd(up: Callable[..., World], version: str) -> None
     deploy(world)
     led = leaders(world)
     first = written(world, "node1", "first")
-    world.lab.kubectl("create", "-f", "-", host="node2", given=WEBHOOK)
+    world.lab.kubectl("create", "-f", "-", host="node2", stdin_json=WEBHOOK)
     world.lab.etcdctl("put", "/registry/masterleases/10.9.8.7", "x", hosts=["node1"])
     fails_to_start(world)
     report = world.recover()
@@ -257,14 +257,14 @@ def test_kubeadm_upgrades_etcd_and_the_power_fails_midway(up: Callable[..., Worl
     """kubeadm has taken one host from 3.5 to 3.6 when every log is damaged. After the rebuild it takes the other two."""
     world, new = up(kubeadm=True, kubernetes=kubernetes.RECENT), "3.6.16"
     first = written(world, "node1", "first")
-    programs = {f"/usr/local/bin/{path.name}": path for path in etcds.folder_of(new).iterdir()}
+    programs = {f"/usr/local/bin/{path.name}": path for path in etcds.directory_for(new).iterdir()}
     name = podimages.names(world.lab.options)["etcd"]
     old = podimages.etcd_version(world.lab.options)
     for host in world.hosts:
         images.write(host.root / "root/etcd.tar", name.replace(old, new), programs, ["etcd"])
         world.lab.ssh(host.name, f"ctr -n k8s.io images import --snapshotter {kubeadm.SNAPSHOTTER} /root/etcd.tar")
     stored = world.lab.kubectl("get", "configmap", "-n", "kube-system", "kubeadm-config", "-o", "json")
-    world.lab.kubectl("replace", "-f", "-", given=json.loads(stored.replace(old, new)))
+    world.lab.kubectl("replace", "-f", "-", stdin_json=json.loads(stored.replace(old, new)))
     upgrade = "kubeadm upgrade node phase control-plane --certificate-renewal=false"
 
     def versions() -> list[str]:

@@ -43,12 +43,12 @@ def the_role_again(world: World) -> None:
     world.requorum("fence", *world.yes)
     before = world.fingerprints()
     with pytest.raises(LabError, match="Kubespray failed"):
-        world.lab.play(*roles.ETCD)
+        world.lab.play(*roles.ETCD_ROLE_ARGS)
     assert not any(world.lab.healthy().values())
     assert world.fingerprints() == before
     world.requorum("fence", "--lift")
     world.lab.wait_healthy()
-    world.lab.play(*roles.ETCD)
+    world.lab.play(*roles.ETCD_ROLE_ARGS)
     world.tokens.clear()  # it writes its own back, which counts for nothing once a cluster exists
     world.whole({"verdict": "healthy"})
     assert members(world) == ids
@@ -69,7 +69,7 @@ def its_own_recovery(world: World) -> None:
 @pytest.mark.parametrize("tag", roles.TAGS)
 def test_side_by_side(up: Callable[..., World], tag: str) -> None:
     """One lab for all of it: the roles take minutes to make one."""
-    world = up(kubespray=tag, etcd_dir=str(etcds.folder_of(roles.TAGS[tag])))
+    world = up(kubespray=tag, etcd_dir=str(etcds.directory_for(roles.TAGS[tag])))
     deploy(world)
     first = written(world, "node1", "first")
     assert world.lab.etcdctl("get", "--prefix", "--limit=1", "/registry/events", cluster=EVENTS)["count"]

@@ -36,9 +36,9 @@ def remains(name: str) -> list[str]:
     """Processes, mounts, namespaces, control groups and interfaces that name the lab."""
     found = [str(path) for place in machine.hierarchies() for path in place.glob(f"rq-{name}-*")]
     found += [line for line in Path("/proc/mounts").read_text().splitlines() if f"/{name}/" in line]
-    found += [str(path) for path in (network.path_of(name),) if path.exists()]
+    found += [str(path) for path in (network.namespace_path(name),) if path.exists()]
     found += [
-        line for line in run(["ip", "-o", "link"]).stdout.splitlines() if options.machine_of(name, "node1") in line
+        line for line in run(["ip", "-o", "link"]).stdout.splitlines() if options.machine_name(name, "node1") in line
     ]
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
@@ -85,7 +85,7 @@ def test_a_power_cut_of_all_hosts_loses_nothing_acknowledged(lab: Lab, tmp_path:
     assert all((host.root / "var/lib/etcd/member/snap/db").is_file() for host in lab.hosts)
     lab.boot()
     lab.wait_healthy(BACK_SECONDS)
-    report = load.audited(lab, operations)
+    report = load.run_audit(lab, operations)
     assert report["acknowledged"] >= 500
     assert (report["lost"], report["wrong"]) == ([], [])
 
@@ -118,8 +118,8 @@ def test_down_leaves_nothing_behind() -> None:
     finally:
         made.down()
     assert remains(name) == []
-    assert not machine.pids_of(made.hosts[0].machine.groups)
-    assert not made.folder.exists()
+    assert not machine.cgroup_pids(made.hosts[0].machine.cgroups)
+    assert not made.directory.exists()
     with pytest.raises(LabError, match="no lab"):
         Lab.load(name)
 

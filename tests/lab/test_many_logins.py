@@ -11,7 +11,7 @@ from requorum.hosts.ssh import client, known_hosts
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.sweep import sweep
 from requorum.hosts.system import net
-from requorum.operations.hosts import absent
+from requorum.operations.hosts import unavailable_hosts
 from requorum.rehearsal.cluster import free_ports
 
 from .test_ssh_and_sudo import SUDOERS, host
@@ -26,7 +26,7 @@ def behind_bastion(host, *args):
 
 
 def answers(connection):
-    return connection.call(net.clock) > 0
+    return connection.call(net.read_clock) > 0
 
 
 def test_a_sweep_reaches_every_host_and_leaves_nothing_open(host):
@@ -43,10 +43,10 @@ def test_a_sweep_reaches_every_host_and_leaves_nothing_open(host):
 def test_dropped_logins_and_key_fetches_are_retried(host):
     with host.sshd("127.0.0.1", ("MaxStartups=3",)):
         addresses = {f"w{number}": behind_bastion(host, f"-oHostKeyAlias=w{number}") for number in range(10)}
-        known_hosts.record(addresses, lambda _: True)
+        known_hosts.confirm_new_keys(addresses, lambda _: True)
         with Connections(addresses) as connections:
-            connections.begin(())
-            assert absent(connections) == {}
+            connections.start_logins(())
+            assert unavailable_hosts(connections) == {}
         assert sweep(addresses, answers, "") == dict.fromkeys(addresses, True)
 
 
@@ -58,7 +58,7 @@ def test_a_login_that_is_always_dropped_is_reported_as_dropped(host):
                     address = behind_bastion(host)
                     results = sweep({"proxied": address, "direct": replace(address, via=None)}, answers, "")
                     break
-    assert [type(error) for error in results.values()] == [client.Dropped] * 2
+    assert [type(error) for error in results.values()] == [client.LoginDropped] * 2
 
 
 def test_other_failures_are_not_taken_for_dropped_logins(host):
@@ -75,7 +75,7 @@ def test_other_failures_are_not_taken_for_dropped_logins(host):
         results = sweep(addresses, answers, "wrong")
         assert sweep({"w": good}, answers, "right") == {"w": True}
     assert [type(error) for error in results.values()] == [
-        client.NoAnswer,
+        client.NoResponse,
         client.CannotConnect,
         Unreachable,
         Unreachable,

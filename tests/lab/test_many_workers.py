@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 
 from ruamel.yaml import YAML
 
-from lab.programs import path_of_operator
+from lab.programs import path_without_venv
 
 LIVE = [f"worker{number}" for number in range(40)]
 DEAD = [f"dead{number}" for number in range(30)]
@@ -41,7 +41,7 @@ def add_workers(world, names, port):
 
 def requorum(world, *words, code):
     argv = ["prlimit", "--nofile=64", sys.executable, "-m", "requorum", *words, "-i", world.inventory, "-o", "json"]
-    env = {**os.environ, "REQUORUM_STATE_DIR": str(world.folder / "state"), "PATH": path_of_operator()}
+    env = {**os.environ, "REQUORUM_STATE_DIR": str(world.folder / "state"), "PATH": path_without_venv()}
     done = world.lab.operator(argv, env=env, capture_output=True, text=True, cwd=world.folder, timeout=600)
     assert done.returncode == code, done.stderr
     return json.loads(done.stdout)

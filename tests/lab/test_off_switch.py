@@ -212,7 +212,7 @@ def test_the_operator_is_asked_about_a_drain(up: Up) -> None:
     kubectl("set", "image", f"deployment/{DEPLOYMENT}", "*=localhost/none")
     other = world.folder / "bin/kubectl"
     other.parent.mkdir()
-    other.write_text(f'#!/bin/sh\nexec {world.lab.kubectl_words()[0]} "$1" get namespace default -o=json\n')
+    other.write_text(f'#!/bin/sh\nexec {world.lab.kubectl_argv()[0]} "$1" get namespace default -o=json\n')
     other.chmod(0o755)
     said = world.requorum("shutdown", *yes, "--kubeconfig", world.lab.kubeconfig, codes=(REFUSED,)).err
     assert "speaks to another cluster" in said, "its namespace has another uid"
@@ -375,7 +375,7 @@ class TestWhatGoesWrong:
         kubectl("cordon", "node2")
         kubectl("create", "-f", "-", given=WEBHOOK)
         (world.folder / "bin").mkdir()
-        (world.folder / "bin/kubectl").symlink_to(world.lab.kubectl_words()[0])
+        (world.folder / "bin/kubectl").symlink_to(world.lab.kubectl_argv()[0])
         (world.folder / "bad.conf").write_text(world.lab.kubeconfig.read_text().replace(":6443", ":1"))
         assert "cannot be asked" in world.requorum("shutdown", *yes, "--kubeconfig=bad.conf", codes=(REFUSED,)).err
         kubectl("create", "pdb", "all", f"--selector=app={DEPLOYMENT}", "--min-available=2")
@@ -439,17 +439,17 @@ class TestWhatGoesWrong:
                 ups.enable_handover(world.lab, "node1")
                 ups.start_nut(world.lab, "node1")
                 for status, said in (("OB", "on battery"), ("OL", "on line power")):
-                    ups.report(world.lab, "node1", status)
+                    ups.set_status(world.lab, "node1", status)
                     world.wait(partial(logged, said), said)
                 assert not marker.exists()
-                ups.report(world.lab, "node1", "OB LB")
+                ups.set_status(world.lab, "node1", "OB LB")
             else:
                 world.lab.ssh("node1", f"ln -s {ups.HOOK} /etc/apcupsd/doshutdown")
                 world.lab.ssh("node1", "systemd-run /etc/apcupsd/apccontrol doshutdown")
             world.wait(lambda: not any(host.pid for host in world.hosts), "all are off", seconds=150)
         assert len({disk.last for disk in world.disks.values()}) == 1
         if daemon == "nut":
-            ups.report(world.lab, "node1", "OL")
+            ups.set_status(world.lab, "node1", "OL")
         reboot(world)
         world.wait(lambda: not marker.exists(), "the startup has run", seconds=120)
         for said in ("node1, this machine", "every db is sound", "the same hash as at the shutdown"):

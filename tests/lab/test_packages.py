@@ -46,7 +46,7 @@ def ready_to_recover(system: System, world: World, program: object) -> list[obje
 def recovers(system: System, world: World, program: object) -> None:
     """The same, and do it."""
     words, began = ready_to_recover(system, world, program), time.monotonic()
-    report = json.loads(system.run(*words, network=network.path_of(world.lab.name)))
+    report = json.loads(system.run(*words, network=network.namespace_path(world.lab.name)))
     print(f"recovered in {time.monotonic() - began:.1f} s")
     world.whole(report)
 
@@ -57,12 +57,12 @@ def recovers(system: System, world: World, program: object) -> None:
 def test_a_package(world: World, kind: str, release: str, tmp_path: Path) -> None:
     """No Python is there. It is upgraded in the middle of a run, and removed without a trace but the operator's state."""
     (wheel,) = build(tmp_path / "dist", "wheel").glob("*.whl")
-    packages.lay_out(wheel, tmp_path / "tree")
+    packages.build_tree(wheel, tmp_path / "tree")
     for version in ("0.0.1", __version__):
         packages.pack(tmp_path / "tree", kind, version, wheel.parent)
     old, new = sorted(wheel.parent.glob(f"*.{kind}"))
-    with systems.clean(
-        release, ["rpm"] if kind == "rpm" else [], tmp_path / "root", [wheel.parent, world.lab.folder]
+    with systems.minimal_debian(
+        release, ["rpm"] if kind == "rpm" else [], tmp_path / "root", [wheel.parent, world.lab.directory]
     ) as system:
         assert not (system.root / "usr/bin/python3").exists()
         began = time.monotonic()
@@ -70,7 +70,7 @@ def test_a_package(world: World, kind: str, release: str, tmp_path: Path) -> Non
         print(f"installed in {time.monotonic() - began:.1f} s")
         assert len([*system.root.glob("usr/share/*sh*/*/*requorum*")]) == 3
         assert (system.root / "usr/share/man/man1/requorum-member-replace.1.gz").exists()
-        argv = system.argv(*ready_to_recover(system, world, "requorum"), network=network.path_of(world.lab.name))
+        argv = system.argv(*ready_to_recover(system, world, "requorum"), network=network.namespace_path(world.lab.name))
         with subprocess.Popen(argv, stdout=subprocess.PIPE) as child:
             try:
                 world.wait(
@@ -96,7 +96,7 @@ def test_the_one_file(world: World, release: str, tmp_path: Path) -> None:
     (file,) = build(tmp_path / "dist", "pyz").glob("*.pyz")
     built_for = set(re.findall(rb"msgspec/_core\.cpython-(\d+-\w+)", file.read_bytes()))
     assert len(built_for) == len(onefile.PYTHONS) * len(onefile.MACHINES)
-    with systems.clean(release, ["python3"], tmp_path / "root", [file.parent, world.lab.folder]) as system:
+    with systems.minimal_debian(release, ["python3"], tmp_path / "root", [file.parent, world.lab.directory]) as system:
         recovers(system, world, file)
 
 
@@ -104,7 +104,7 @@ def test_an_old_python(tmp_path: Path) -> None:
     """Every way in says one line, and ends with 2."""
     (file,) = build(tmp_path / "dist", "pyz").glob("*.pyz")
     module = ["env", f"PYTHONPATH={common.ROOT}/src", "python3", "-B", "-m"]
-    with systems.clean("bullseye", ["python3"], tmp_path / "root", [file.parent, common.ROOT]) as system:
+    with systems.minimal_debian("bullseye", ["python3"], tmp_path / "root", [file.parent, common.ROOT]) as system:
         for words in (
             [str(file)],
             [f"{common.ROOT}/dev", "rehearse"],
@@ -127,15 +127,15 @@ def test_the_image(up: Callable[..., World], tmp_path: Path) -> None:
     assert f"requorum, version {__version__}" in said
     run(["tar", "-xf", archive, "--one-top-level=layout"], cwd=tmp_path)
     run(["umoci", "raw", "unpack", f"--image=layout:{name}", "root"], cwd=tmp_path, seconds=600)
-    recovers(System(tmp_path / "root", [world.lab.folder]), world, "requorum")
+    recovers(System(tmp_path / "root", [world.lab.directory]), world, "requorum")
 
 
 def test_the_wheel(tmp_path: Path, crashed: Path) -> None:
     """It names all that it needs."""
     (wheel,) = build(tmp_path / "dist", "wheel").glob("*.whl")
     words = ["uv", "tool", "install", "--python", sys.executable, "--constraints", "requirements.lock"]
-    common.tool(*words, wheel, UV_TOOL_DIR=str(tmp_path / "tools"), UV_TOOL_BIN_DIR=str(tmp_path))
-    assert "verdict: start as is" in common.tool(tmp_path / "requorum", "survey", *crashed.glob("m*/data"))
+    common.run_tool(*words, wheel, UV_TOOL_DIR=str(tmp_path / "tools"), UV_TOOL_BIN_DIR=str(tmp_path))
+    assert "verdict: start as is" in common.run_tool(tmp_path / "requorum", "survey", *crashed.glob("m*/data"))
 
 
 def test_twice_the_same_bytes(tmp_path: Path) -> None:

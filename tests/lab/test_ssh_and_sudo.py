@@ -81,7 +81,7 @@ class Host:
         _run("mount", "-t", "tmpfs", "tmpfs", over)
         for name in ("upper", "work", "root"):
             (over / name).mkdir()
-        layers = f"lowerdir={rootfs.built()},upperdir={over}/upper,workdir={over}/work"
+        layers = f"lowerdir={rootfs.ensure_built()},upperdir={over}/upper,workdir={over}/work"
         _run("mount", "-t", "overlay", "overlay", "-o", layers, self.root)
         _run("mount", "-t", "proc", "proc", self.root / "proc")
         _run("mount", "--bind", "/dev", self.root / "dev")
@@ -161,10 +161,10 @@ def test_ssh_and_sudo(host: Host, name: str) -> None:
             connection = connections["node1"]
             if row.says:
                 with pytest.raises(Unreachable) as caught:
-                    connection.call(net.clock)
+                    connection.call(net.read_clock)
                 assert all(one in f"{caught.value.message} ({caught.value.hint})" for one in row.says)
                 return
-            assert connection.call(net.clock) > 0
+            assert connection.call(net.read_clock) > 0
             assert connection.has_python != row.bare
             with connection.append_to("/root/sent") as file:
                 file.write(b"\0\xff\n" * 100_000)
@@ -182,8 +182,8 @@ def test_sudo_that_cannot_resolve_its_host(host: Host, setup: str, calls: int) -
     with host.sshd("127.0.0.1", ()):
         known = (f"-oUserKnownHostsFile={host.folder / 'known'}",)
         address = Address(host="127.0.0.1", port=host.port, user="admin", key=str(host.folder / "id"), ssh_args=known)
-        with Connections({"node1": address}, tell=told.append) as connections:
-            assert all(connections["node1"].call(net.clock) > 0 for _ in range(10))
+        with Connections({"node1": address}, notify=told.append) as connections:
+            assert all(connections["node1"].call(net.read_clock) > 0 for _ in range(10))
             assert connections.sudo_unresolved("node1")
     assert len(told) == 1
     assert (host.root / "root/sudo.log").read_text().count("COMMAND=") == calls
@@ -199,10 +199,10 @@ def test_through_a_bastion(host: Host) -> None:
         address = replace(bastion, ssh_args=(known, "-oHostKeyAlias=behind"), via=bastion)
         with (host.folder / "known").open("a") as file:
             file.write(f"behind {(host.folder / 'host.pub').read_text()}")
-        written = ("-o", f"ProxyCommand={client.through(bastion)}")  # as init writes it down
+        written = ("-o", f"ProxyCommand={client.proxy_command(bastion)}")  # as init writes it down
         ways = {"node1": address, "node2": replace(address, via=None, ssh_args=(*written, *address.ssh_args))}
         with Connections(ways) as connections:
-            assert all(connections[name].call(net.clock) > 0 for name in ways)
+            assert all(connections[name].call(net.read_clock) > 0 for name in ways)
 
 
 def test_host_keys_that_nobody_has_recorded(host: Host) -> None:
@@ -217,17 +217,17 @@ def test_host_keys_that_nobody_has_recorded(host: Host) -> None:
         own = ("-oGlobalKnownHostsFile=/dev/null", f"-oUserKnownHostsFile={fresh}")
         one = Address(host="127.0.0.1", port=host.port, user="admin", key=str(host.folder / "id"), ssh_args=own)
         addresses = {"node1": one, "node2": replace(one, ssh_args=(*own, "-oHostKeyAlias=two"))}
-        known_hosts.record(addresses, partial(answer, yes=False))
+        known_hosts.confirm_new_keys(addresses, partial(answer, yes=False))
         assert not fresh.exists()
         fresh.parent.mkdir()
         fresh.write_text("other ssh-ed25519 AAAA")  # with no line end
         with Connections(addresses) as connections, pytest.raises(Unreachable, match=r"(?i)host key verification"):
-            connections["node1"].call(net.clock)
-        known_hosts.record(addresses, partial(answer, yes=True))
+            connections["node1"].call(net.read_clock)
+        known_hosts.confirm_new_keys(addresses, partial(answer, yes=True))
         (fingerprint,) = re.findall(r"SHA256:\S+", _run("ssh-keygen", "-l", "-f", host.folder / "host.pub"))
         assert [text.count(f"ED25519 {fingerprint}") for text in asked] == [2, 2]
         assert fresh.read_text().startswith("other ssh-ed25519 AAAA\n")
         with Connections(addresses) as connections:
-            assert all(connections[name].call(net.clock) > 0 for name in addresses)
-        known_hosts.record(addresses, partial(answer, yes=True))
+            assert all(connections[name].call(net.read_clock) > 0 for name in addresses)
+        known_hosts.confirm_new_keys(addresses, partial(answer, yes=True))
         assert len(asked) == 2, "what is known is not asked about"

@@ -31,7 +31,7 @@ OTHERS = {version[:3]: version for version in etcds.VERSIONS if version >= "3.6"
 def pods(up: Callable[..., World], request: pytest.FixtureRequest) -> World:
     """Three hosts as kubeadm leaves them; of another version where the test is marked so."""
     version = getattr(request, "param", "")
-    return up(kubeadm=True, etcd_dir=str(etcds.folder_of(version)) if version else "")
+    return up(kubeadm=True, etcd_dir=str(etcds.directory_for(version)) if version else "")
 
 
 @pytest.mark.parametrize("pods", [OTHERS["3.7"]], indirect=True)
@@ -228,7 +228,7 @@ def test_a_saved_snapshot_alone_is_enough(up: Callable[..., World]) -> None:
     """All data dirs are gone; the snapshot lies on a host. What was written before it is there. One host has no Python, and
     etcd's image no etcdutl: its etcdctl restores as well."""
     version = "3.5.16"  # one whose etcdctl restores, whatever the tests run on
-    pods = up(kubeadm=True, no_python=("node3",), no_etcdutl=True, etcd_dir=str(etcds.folder_of(version)))
+    pods = up(kubeadm=True, no_python=("node3",), no_etcdutl=True, etcd_dir=str(etcds.directory_for(version)))
     with pods.writing():
         pass
     certificates = "/etc/kubernetes/pki/etcd"
@@ -252,7 +252,7 @@ def test_a_saved_snapshot_alone_is_enough(up: Callable[..., World]) -> None:
 def test_an_image_without_a_program_that_restores(up: Callable[..., World]) -> None:
     """From 3.6 on etcdctl restores no more. Where the image has no etcdutl either, that is said with nothing changed; the
     programs of the operator's machine will do."""
-    programs = etcds.folder_of(OTHERS["3.6"])
+    programs = etcds.directory_for(OTHERS["3.6"])
     pods = up(kubeadm=True, no_etcdutl=True, etcd_dir=str(programs))
     fails_to_start(pods, autostart=False)
     before = pods.fingerprints()

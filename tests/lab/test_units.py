@@ -171,7 +171,7 @@ def test_env_files_as_systemd_reads_them(up: Callable[..., World]) -> None:
     world = up(hosts=1)
     (host,) = world.hosts
     written = {"L": "a 'b' \"c\" $d `e` \\f", "A": "x y", "G": "once"}
-    for text in (ODD, envfile.edited(ODD, written)):
+    for text in (ODD, envfile.edit(ODD, written)):
         (host.root / "etc/odd.env").write_text(text)
         output = world.lab.ssh(
             host.name,

@@ -20,7 +20,7 @@ STEPS = [(host, what) for host in ("node1", "node2", "node3") for what in ("inst
 
 def install(world: World, host: str, version: str) -> None:
     """Replace etcd's programs on a host; what runs, runs on."""
-    for program in etcds.folder_of(version).iterdir():
+    for program in etcds.directory_for(version).iterdir():
         shutil.copy(program, world.lab.host(host).root / "root")
         world.lab.ssh(host, f"mv /root/{program.name} /usr/local/bin/")
 
@@ -45,7 +45,7 @@ def upgrade(world: World, steps: list[tuple[str, str]]) -> None:
 @pytest.mark.parametrize("verdict", ["start as is", "rebuild"])
 def test_cut_off(up: Callable[..., World], done: int, verdict: str) -> None:
     """Nothing is lost, and the upgrade can be carried through afterwards."""
-    world = up(etcd_dir=str(etcds.folder_of(OLD)))
+    world = up(etcd_dir=str(etcds.directory_for(OLD)))
     upgrade(world, STEPS[:done])
     world.write_until_cut()
     for disk in world.disks.values() if verdict == "rebuild" else ():

@@ -20,7 +20,7 @@ from lab import containers, kubeadm, load, network
 from lab.host import Host
 from lab.kubespray import SERVICES
 from lab.lab import Lab
-from lab.programs import LabError, path_of_operator
+from lab.programs import LabError, path_without_venv
 from requorum.etcdfiles.mvcc import verify
 from requorum.rehearsal.wreck import Fingerprint, fingerprint
 from tests import suggested
@@ -176,7 +176,7 @@ class World:
         """Hosts that boot do not start etcd by themselves (``systemctl disable etcd``); they must be off."""
         for host in self.hosts:
             (host.root / UNITS / f"multi-user.target.wants/{self.unit}.service").unlink()
-            containers.forget(host.root)
+            containers.remove_docker_containers(host.root)
         self.still = True
 
     def lazy_dbs(self) -> None:
@@ -289,7 +289,7 @@ class World:
             **os.environ,
             "REQUORUM_STATE_DIR": str(self.state),
             "NO_COLOR": "1",
-            "PATH": f"{self.folder / 'bin'}{os.pathsep}{os.environ['PATH'] if self.ansible else path_of_operator()}",
+            "PATH": f"{self.folder / 'bin'}{os.pathsep}{os.environ['PATH'] if self.ansible else path_without_venv()}",
         }
 
     def dialogue(self, words: Sequence[str], *script: tuple[str, str]) -> tuple[int, str]:
@@ -396,7 +396,7 @@ class World:
 
     def audited(self, *hosts: str, lost_max: int = 0) -> dict[str, Any]:
         """Look for every acknowledged write on every member (on those of ``hosts`` alone, where some are named)."""
-        report = load.audited(self.lab, *self.operations, hosts=hosts)
+        report = load.run_audit(self.lab, *self.operations, hosts=hosts)
         assert report["acknowledged"] > 0
         assert not report["wrong"], report["wrong"][:5]
         lost = report["lost"]

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from requorum.etcdfiles import protowire
-from requorum.etcdfiles.messages import Entry, HardState, SnapshotMark
+from requorum.etcdfiles.messages import Entry, HardState, SnapshotRecord
 from requorum.etcdfiles.wal import scan, writing
 
 pytestmark = pytest.mark.timeout(300)
@@ -270,7 +270,7 @@ def test_a_value_that_looks_like_a_log(tmp_path: Path, what: str, last: bool) ->
                 str(folder),
                 member_id=1,
                 cluster_id=2,
-                marks=[SnapshotMark(0, 0, None)],
+                marks=[SnapshotRecord(0, 0, None)],
                 entries=entries,
                 state=HardState(2, 1, 11),
             )

@@ -59,7 +59,7 @@ def read(path: Path, *, page_by_page: bool) -> object:
     with Bolt(str(path)) as bolt:
         tree = Tree(bolt)
         if page_by_page:
-            tree.note(0, "page", "a tree with known damage is read page by page")
+            tree.report(0, "page", "a tree with known damage is read page by page")
         known, items, hashed = len(tree.damage), [], b""
         for leaves in tree.leaves(Bucket(ROOT)):
             hashed += b"".join(leaves.data[begin:end] for _, begin, end in leaves.spans)
@@ -68,7 +68,7 @@ def read(path: Path, *, page_by_page: bool) -> object:
                 for position, (key, begin, end) in enumerate(leaves.items)
             ]
         assert hashed == b"".join(key + value for key, value, _, _ in items)
-        return items, tree.damage[known:], bytes(tree.seen)
+        return items, tree.damage[known:], bytes(tree.visited)
 
 
 @pytest.fixture(scope="module")

@@ -36,7 +36,7 @@ many = settings(
     deadline=None, max_examples=50 if store.SEED is None else 150, suppress_health_check=[HealthCheck.data_too_large]
 )
 PAGE = 4096
-EVERYTHING = records.KeysWanted(ranges=((b"\0", b"\0"),))
+EVERYTHING = records.KeyFilter(ranges=((b"\0", b"\0"),))
 SEGMENT = f"{0:016x}-{0:016x}.wal"
 
 
@@ -140,12 +140,12 @@ def damaged(pick: st.DataObject, raw: bytes) -> bytes:
     return bytes(out)
 
 
-def shared(path: Path) -> verify.Verified | None:
+def shared(path: Path) -> verify.DbScan | None:
     """What two processes find in a db, where they can read it."""
     try:
         with Bolt(str(path)) as bolt:
             return verify.Walk(bolt, EVERYTHING, trailer=True, processes=2).run()
-    except verify.NotShared:
+    except verify.ParallelReadError:
         return None
 
 
@@ -181,9 +181,9 @@ def read_wal(folder: Path, raw: bytes) -> None:
         return
     assert len(log.unreadable) <= 1 << 20
     entries = list(log.entries.values())
-    simulate.count_at_most(entries)
-    simulate.puts_only(entries)
-    simulate.keys_wanted(entries)
+    simulate.possible_writes(entries)
+    simulate.has_only_plain_puts(entries)
+    simulate.required_keys(entries)
     simulate.Store(1, 0, {}, set()).apply(entries)
     log.readable_to(1)
     assert log.term_at(log.last[1]) is not None or not log.runs or log.marks
@@ -295,7 +295,7 @@ def test_any_message(small: Small, raw: bytes, pick: st.DataObject, real: bool) 
         lambda: messages.decode_hard_state(data),
         lambda: messages.decode_wal_metadata(data),
         lambda: messages.decode_conf_state(data),
-        lambda: messages.decode_snapshot_mark(data),
+        lambda: messages.decode_snapshot_record(data),
         lambda: messages.decode_conf_change(entry),
         lambda: messages.decode_key_value(data),
         lambda: messages.decode_json(data),
@@ -325,7 +325,7 @@ etcds_lines = st.builds(
 @given(lines=st.lists(st.one_of(st.text(max_size=80), etcds_lines), max_size=8))
 def test_any_line_that_etcd_may_have_written(lines: list[str]) -> None:
     """What it says of itself is a number that fits, or nothing."""
-    told = server_log.told(lines, "x")
+    told = server_log.parse(lines, "x")
     assert min(told.member_id, told.index, told.revision) >= 0
     assert max(told.member_id, told.index, told.revision) < 1 << 64, "it can be written as JSON"
 
@@ -351,10 +351,10 @@ def test_any_requests_simulated(bodies: list[bytes]) -> None:
     """Any well-formed message, taken for a request, is applied or doubted."""
     entries = [Entry(0, 1, number + 1, body) for number, body in enumerate(bodies)]
     outcome = simulate.Store(10, 5, {}, {1}).apply(entries)
-    assert 10 <= outcome.revision <= 10 + len(simulate.count_at_most(entries))
+    assert 10 <= outcome.revision <= 10 + len(simulate.possible_writes(entries))
     assert len(outcome.writes) == outcome.revision - 10
-    simulate.keys_wanted(entries)
-    assert not simulate.puts_only(entries) or outcome.revision == 10 + len(simulate.count_at_most(entries))
+    simulate.required_keys(entries)
+    assert not simulate.has_only_plain_puts(entries) or outcome.revision == 10 + len(simulate.possible_writes(entries))
 
 
 def framed(records: list[tuple[int, bytes]]) -> bytes:

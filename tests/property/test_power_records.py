@@ -7,7 +7,7 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from requorum.evidence.shutdown_record import Disk, PowerOff
+from requorum.evidence.shutdown_record import RecordedDisk, ShutdownRecord
 from requorum.procedures import startup
 from requorum.proof import trends
 from requorum.verdict.cluster import shutdown_record
@@ -32,7 +32,7 @@ def test_a_line_about_a_late_heartbeat(at: Any, late: Any, noise: str) -> None:
 
 NUMBERS = st.integers(0, 101) | st.integers()
 DISKS = st.builds(
-    Disk,
+    RecordedDisk,
     member=st.sampled_from(["m1", "m2", "m3", ""]),
     member_id=st.integers(0, 3),
     term=st.integers(1, 3),
@@ -42,12 +42,12 @@ DISKS = st.builds(
 
 
 @settings(deadline=None)
-@given(st.builds(PowerOff, cluster_id=st.just(evidence.CLUSTER), disks=st.lists(DISKS, max_size=4).map(tuple)))
-def test_a_certificate_starts_no_disk_that_holds_less(certificate: PowerOff) -> None:
+@given(st.builds(ShutdownRecord, cluster_id=st.just(evidence.CLUSTER), disks=st.lists(DISKS, max_size=4).map(tuple)))
+def test_a_certificate_starts_no_disk_that_holds_less(certificate: ShutdownRecord) -> None:
     """Not after an interruption, either."""
     survey = evidence.survey(*(replace(evidence.sound(n), power_off=certificate, clock=1.0) for n in evidence.THREE))
-    survey = shutdown_record.vouched(survey)
+    survey = shutdown_record.accept_short_wals(survey)
     startup.wrong_clocks(survey)
     decision = startup.decide(survey, decide(survey), interrupted=True, forced=False)
     if any((disk := certificate.disk(one.name)) and (disk.term, disk.index) > (2, 100) for one in survey.members):
-        assert decision.way == "refuse"
+        assert decision.action == "refuse"

@@ -22,7 +22,7 @@ from hypothesis import strategies as st
 from requorum import legacy
 from requorum.errors import RequorumError
 from requorum.evidence import codec
-from requorum.evidence.merge_plan import Route, routes
+from requorum.evidence.merge_plan import MergePlan, plan_merges
 from requorum.evidence.model import (
     DbEvidence,
     DbStatus,
@@ -32,7 +32,7 @@ from requorum.evidence.model import (
     LogEvidence,
     MemberConfig,
     MemberEvidence,
-    MergedLog,
+    MergedWal,
     Peer,
     ProcessDeployment,
     ProcessEvidence,
@@ -211,18 +211,18 @@ def wrecks(draw: st.DrawFn, damage: Sequence[str] = DAMAGE) -> Wrecked:
         members=members,
         etcd_version="3.5.30",
         etcdutl_can_bump=True,
-        merged=tuple(_merged(raft, route) for route in routes(members)),
+        merged=tuple(_merged(raft, route) for route in plan_merges(members)),
     )
     return Wrecked(raft, survey)
 
 
-def _merged(raft: Raft, route: Route) -> MergedLog:
+def _merged(raft: Raft, route: MergePlan) -> MergedWal:
     base = route.base.name if route.base else ""
-    log = replayed(raft, base, route.from_index, route.pieces)
-    return MergedLog(
+    log = replayed(raft, base, route.from_index, route.slices)
+    return MergedWal(
         follows=route.follows,
         base=base,
-        pieces=route.pieces,
+        pieces=route.slices,
         tail=ReplayResult(
             from_index=route.from_index,
             to_index=route.to_index,

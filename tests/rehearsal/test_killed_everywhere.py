@@ -80,7 +80,7 @@ class Stage:
 
     def put_back(self, name: str) -> None:
         """End what runs, and return to a saved state, under the same paths."""
-        cluster.end_all_below(self.live)
+        cluster.kill_processes_under(self.live)
         shutil.rmtree(self.live)
         _copy(self.base / name, self.live)
 
@@ -220,14 +220,14 @@ class Stage:
                 found.append(f"the configuration of {member.name} is not what it was")
             if (member.data_dir.with_name("data.requorum") / "lock.json").exists():
                 found.append(f"{member.name} is still locked")
-            names = {path.name for path in member.folder.iterdir()}
+            names = {path.name for path in member.directory.iterdir()}
             if names - {"etcd.yaml", "etcd.log", "data", "data.requorum"}:
                 found.append(f"beside {member.name}'s data lies {sorted(names)}")
         return found
 
 
 def _deployment(member: Member) -> ProcessDeployment:
-    return ProcessDeployment(config=str(member.config), log=str(member.folder / "etcd.log"))
+    return ProcessDeployment(config=str(member.config), log=str(member.directory / "etcd.log"))
 
 
 def _copy(source: Path, target: Path) -> None:
@@ -237,7 +237,7 @@ def _copy(source: Path, target: Path) -> None:
 
 def build(base: Path, etcd_dir: Path, count: int, kind: str) -> Stage:
     """A cluster that was killed under load, its logs spoiled unless it is to be started as it is."""
-    members = cluster.lay_out(base / "live", count, etcd_dir, "killed")
+    members = cluster.write_configs(base / "live", count, etcd_dir, "killed")
     if count == 1:
         with members[0].config.open("a") as config:
             config.write("heartbeat-interval: 10\nelection-timeout: 50\n")  # it elects itself some hundred times here
@@ -249,13 +249,13 @@ def build(base: Path, etcd_dir: Path, count: int, kind: str) -> Stage:
         cluster.kill_at_once(running)
     finally:
         load.stop()
-        cluster.end_all_below(base)
+        cluster.kill_processes_under(base)
     for spare in base.glob("live/m*/data/member/wal/*.tmp"):
         spare.unlink()  # 64 MB of zeroes that etcd makes anew
     name = f"{waldir.read_log(str(members[0].data_dir / 'member' / 'wal')).cluster_id:016x}"
     if kind == "rebuild":
         for member in members:
-            assert wreck.flip_entry(member, wreck.look(member).consistent_index - 20, Random(1))
+            assert wreck.flip_entry(member, wreck.read_position(member).consistent_index - 20, Random(1))
     stage = Stage(
         base=base,
         etcd_dir=etcd_dir,
@@ -290,7 +290,7 @@ def counted(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterato
 
     yield get
     for one in made.values():
-        cluster.end_all_below(one.stage.base)
+        cluster.kill_processes_under(one.stage.base)
         shutil.rmtree(one.stage.base)
 
 
@@ -300,7 +300,7 @@ def count(stage: Stage, kind: str) -> Counted:
     run, end = stage.points(), stage.end()
     assert answer["verdict"] == kind
     assert stage.problems(answer["run"], kind, end) == []
-    cluster.end_all_below(stage.live)
+    cluster.kill_processes_under(stage.live)
     stage.save("recovered")
     roll_back(stage)
     rollback = stage.points()
@@ -484,9 +484,9 @@ def test_a_second_run_beside_a_live_one(counted: Callable[[str, int], Counted]) 
     child = stage.start(*stage.recover, point=this.run[len(this.run) // 2])
     try:
         wait_halted(child)
-        before = {member.name: wreck.fingerprint(member.folder) for member in stage.members}
+        before = {member.name: wreck.fingerprint(member.directory) for member in stage.members}
         stage.requorum(*stage.recover, code=8)
-        after = {member.name: wreck.fingerprint(member.folder) for member in stage.members}
+        after = {member.name: wreck.fingerprint(member.directory) for member in stage.members}
         assert {name: set(value) for name, value in after.items()} == {
             name: set(value) for name, value in before.items()
         }

@@ -70,7 +70,7 @@ def passed(result: dict[str, Any], scenario: Scenario) -> None:
     assert result.keys() >= FIELDS
     assert result["passed"] is True, result["why"]
     assert result["acknowledged"] >= 2000
-    if scenario.snapshot or scenario.blind:
+    if scenario.snapshot or scenario.loss_unprovable:
         assert result["predicted_lost_max"] is None
         assert result["predicted_why"]
     else:
@@ -100,7 +100,7 @@ def test_three_members(scenario: Scenario, etcd_dir: Path, temp: Path) -> None:
 def test_one_member(etcd_dir: Path, temp: Path) -> None:
     """A cluster of one is first class: every scenario that needs no other member, in one go."""
     report = rehearse("--all", "--members", "1", etcd_dir=etcd_dir, temp=temp)
-    chosen = [scenario for scenario in SCENARIOS if scenario.least_members == 1]
+    chosen = [scenario for scenario in SCENARIOS if scenario.min_members == 1]
     assert [scenario["name"] for scenario in report["scenarios"]] == [scenario.name for scenario in chosen]
     for result, scenario in zip(report["scenarios"], chosen, strict=True):
         passed(result, scenario)
@@ -112,7 +112,7 @@ def test_one_member(etcd_dir: Path, temp: Path) -> None:
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_every_version(version: str, temp: Path) -> None:
     """What is rehearsed where nothing is named, on each version: 3.4 is recovered through a 3.5 etcdutl."""
-    report = rehearse(etcd_dir=etcds.folder_of(version), temp=temp)
+    report = rehearse(etcd_dir=etcds.directory_for(version), temp=temp)
     assert report["etcd"] == version
     passed(report["scenarios"][0], next(scenario for scenario in SCENARIOS if scenario.name == DEFAULT))
 
@@ -127,7 +127,7 @@ def test_a_fresh_machine(temp: Path) -> None:
     argv = command(
         *(word for scenario in chosen for word in ("--scenario", scenario.name)), "-o", "json", etcd_dir=None
     )
-    env = {**os.environ, "PATH": f"{etcds.folder_of(etcds.WHEEL)}:/usr/bin:/bin", "TMPDIR": str(temp)}
+    env = {**os.environ, "PATH": f"{etcds.directory_for(etcds.WHEEL)}:/usr/bin:/bin", "TMPDIR": str(temp)}
     done = subprocess.run(argv, capture_output=True, text=True, timeout=SECONDS, check=False, env=env)
     assert done.returncode == 0, done.stderr + done.stdout
     report = json.loads(done.stdout)

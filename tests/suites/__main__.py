@@ -124,7 +124,7 @@ def soak(minutes: float | None, jobs: int, only_list: bool, pattern: str) -> Non
     else:
         click.echo(f"seed {seed}")
         if os.geteuid() == 0:
-            rootfs.install_programs(rootfs.NEEDED | rootfs.FOR_TESTS)
+            rootfs.install_programs(rootfs.REQUIRED_PROGRAMS | rootfs.TEST_PROGRAMS)
         code = run([*PYTEST, *suite(SOAK, jobs), *words])
     if code == NO_TESTS:
         raise LabError(

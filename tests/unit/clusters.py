@@ -5,7 +5,7 @@ from dataclasses import replace
 from requorum.deployments.config import Hazard
 from requorum.deployments.staticpod.values import ControlPod, StaticPodDeployment
 from requorum.evidence.model import Certificate, HostEvidence, Service, Unknown
-from requorum.evidence.shutdown_record import PowerOff
+from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.reasons import reasons_of
 from requorum.verdict.cluster import shutdown_record
 
@@ -71,7 +71,7 @@ def cluster(*members, hosts=()):
 
 def record_of(*members, **fields):
     """Return the record of a shutdown that left the members' disks as they are."""
-    record = PowerOff(
+    record = ShutdownRecord(
         cluster="demo",
         cluster_id=CLUSTER,
         run="r0-off",
@@ -81,7 +81,7 @@ def record_of(*members, **fields):
         term=2,
         index=100,
         revision=100,
-        disks=tuple(map(shutdown_record.disk_of, members)),
+        disks=tuple(map(shutdown_record.disk_state, members)),
     )
     return replace(record, **fields)
 

@@ -29,7 +29,7 @@ def said(action: Callable[[], object]) -> str:
 if __name__ == "__main__":
     member = codec.decode(Path(sys.argv[1]).read_bytes(), PlanMember)
     run, how = sys.argv[2], sys.argv[3]
-    print(said(lambda: lock.take(HERE, member, run, 1, take_over=how == "take-over")), flush=True)
+    print(said(lambda: lock.acquire(HERE, member, run, 1, take_over=how == "take-over")), flush=True)
     if sys.argv[4:] == ["hold"]:
         for line in sys.stdin:
             action = {"check": lock.check, "release": lock.release}[line.strip()]

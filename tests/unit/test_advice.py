@@ -38,7 +38,7 @@ def refused(those: Survey, **more: str) -> RequorumError:
 
 def advised(those: Survey) -> list[tuple[str, str]]:
     """Return the code and the subject of each finding about quorum."""
-    return [(finding.code, finding.subject) for finding in advice.about_quorum(those, decide(those), "")]
+    return [(finding.code, finding.subject) for finding in advice.quorum_findings(those, decide(those), "")]
 
 
 class TestAhead:
@@ -47,7 +47,7 @@ class TestAhead:
     def test_a_member_that_lags_may_be_replaced(self) -> None:
         """It knows less to be committed than the living ones: nothing is in the way, nor are uncommitted ends."""
         for third in (member(3, db(80), log(3, 90)), member(3, db(80), log(3, 105, commit=99)), lost(3)):
-            assert ahead.why(survey(serving(1), serving(2), third), third) == ""
+            assert ahead.reason_to_keep_disk(survey(serving(1), serving(2), third), third) == ""
 
     @pytest.mark.parametrize(
         ("third", "told"),
@@ -61,7 +61,7 @@ class TestAhead:
     def test_a_disk_that_proves_more(self, third: MemberEvidence, told: str) -> None:
         """It is kept: neither a plan nor a replacement is made, and check says what it holds."""
         those = survey(serving(1), serving(2), third)
-        assert told in ahead.why(those, third)
+        assert told in ahead.reason_to_keep_disk(those, third)
         verdict = decide(those)
         with refuses("stopped-disk-ahead"):
             replace_plan(those, verdict, "m3", run="r1", tools="/opt/etcd")
@@ -70,45 +70,50 @@ class TestAhead:
         assert "requorum fence" in why.hint
         assert why.code == "stopped-disk-ahead"
         assert advised(those) == [("quorum-in-doubt", "cluster"), ("stopped-disk-ahead", "m3")]
-        assert advice.to_replace(those, verdict) == []
+        assert advice.members_to_replace(those, verdict) == []
 
     def test_a_disk_of_before_a_rebuild(self) -> None:
         """Its indexes are another cluster's: told by its log, or by the ids in its db where a run has set its log aside. What was
         rebuilt from it has gone on from its revision; what has not come so far was made of something else."""
         older, rebuilt = (serving(1, revision=n, members=peers(11, 12, 13), cluster=0xABC) for n in (100, 400))
         for third in (member(3, db(250), log(3, 300, commit=290)), member(3, db(250), GONE)):
-            assert ahead.why(survey(rebuilt, third), third) == ""
-            assert "restored from something older" in ahead.why(survey(older, third), third)
+            assert ahead.reason_to_keep_disk(survey(rebuilt, third), third) == ""
+            assert "restored from something older" in ahead.reason_to_keep_disk(survey(older, third), third)
         alone = member(3, db(250), GONE)
-        assert "entry 250" in ahead.why(survey(serving(1), serving(2), alone), alone)
+        assert "entry 250" in ahead.reason_to_keep_disk(survey(serving(1), serving(2), alone), alone)
 
     def test_what_runs_is_not_held_against_the_others(self) -> None:
         """A member that runs and does not answer goes on while the others are asked."""
         third = member(3, db(105), log(3, 105, commit=100))
         assert not isinstance(third.process, Unknown)
         third = replace(third, process=replace(third.process, pids=(7,)))
-        assert ahead.why(survey(serving(1), serving(2), third), third) == ""
+        assert ahead.reason_to_keep_disk(survey(serving(1), serving(2), third), third) == ""
 
     def test_a_forced_cluster_of_one(self) -> None:
         """One member was forced out of three: the others' disks are asked about, not replaced."""
         second = member(2, db(80), log(2, 90))
         those = survey(serving(1, members=peers(1)), second)
-        assert "--force-new-cluster" in ahead.why(those, second)
+        assert "--force-new-cluster" in ahead.reason_to_keep_disk(those, second)
         assert advised(those) == [("quorum-in-doubt", "cluster"), ("stopped-disk-ahead", "m2")]
-        assert advice.to_replace(those, decide(those)) == []
+        assert advice.members_to_replace(those, decide(those)) == []
 
     def test_a_member_that_was_removed(self) -> None:
         """The cluster still has the majority that the disk knows: it was removed by the book."""
         third = member(3, db(80), log(3, 90))
-        assert ahead.why(survey(serving(1, members=peers(1, 2)), serving(2, members=peers(1, 2)), third), third) == ""
+        assert (
+            ahead.reason_to_keep_disk(
+                survey(serving(1, members=peers(1, 2)), serving(2, members=peers(1, 2)), third), third
+            )
+            == ""
+        )
 
     def test_another_cluster_of_one(self) -> None:
         """A restored cluster of one serves beside disks of three: asked about."""
         second = member(2, db(80), log(2, 90))
         those = survey(serving(1, members=peers(1), cluster=0xABC), second)
-        assert "was that rebuilt on purpose" in advice.of_another_cluster(those, second)
+        assert "was that rebuilt on purpose" in advice.other_cluster_warning(those, second)
         whole = survey(serving(1, cluster=0xABC), serving(2, cluster=0xABC), second)
-        assert advice.of_another_cluster(whole, second) == ""
+        assert advice.other_cluster_warning(whole, second) == ""
 
     def test_another_cluster_that_has_not_come_so_far(self) -> None:
         """Restored from something older, it serves beside whole disks: none of them is replaced. What was rebuilt from them has
@@ -117,7 +122,7 @@ class TestAhead:
         those = survey(serving(1, members=peers(1)), second)
         with refuses("stopped-disk-ahead"):
             replace_plan(those, decide(those), "m2", run="r1", tools="/opt/etcd")
-        assert ahead.why(survey(serving(1, members=peers(1), at=141), second), second) == ""
+        assert ahead.reason_to_keep_disk(survey(serving(1, members=peers(1), at=141), second), second) == ""
 
 
 def test_those_that_serve_differ() -> None:
@@ -125,7 +130,7 @@ def test_those_that_serve_differ() -> None:
     those = survey(serving(1), serving(2), lost(3))
     verdict = decide(those)
     assert verdict.kind == model.REPLACE_MEMBERS
-    (usual,), (differing,) = (advice.about_quorum(those, verdict, fault) for fault in ("", "the members differ"))
+    (usual,), (differing,) = (advice.quorum_findings(those, verdict, fault) for fault in ("", "the members differ"))
     assert usual.code == differing.code == "member-not-serving"
     assert usual.text == f"{verdict.summary}; run: requorum member replace m3"
     assert verdict.summary not in differing.text
@@ -150,9 +155,9 @@ class TestOneCluster:
 
     def test_well(self) -> None:
         """Nothing is said; a learner that may not be asked for its list is no fault."""
-        same_cluster.one_cluster(self.those, [status(n) for n in (1, 2, 3)], [LISTED, LISTED, None])
-        assert same_cluster.elsewhere(self.those, [status(n) for n in (1, 2, 3)], [LISTED] * 3) == ()
-        assert same_cluster.absent([status(n) for n in (1, 2, 3)], [LISTED] * 3) == ()
+        same_cluster.check_membership(self.those, [status(n) for n in (1, 2, 3)], [LISTED, LISTED, None])
+        assert same_cluster.peer_url_warnings(self.those, [status(n) for n in (1, 2, 3)], [LISTED] * 3) == ()
+        assert same_cluster.not_serving_warning([status(n) for n in (1, 2, 3)], [LISTED] * 3) == ()
 
     @pytest.mark.parametrize(
         ("answers", "lists", "told"),
@@ -169,16 +174,16 @@ class TestOneCluster:
     def test_not_one(self, answers: list[dict[str, object]], lists: list[tuple[Peer, ...]], told: str) -> None:
         """Each way of not being one cluster is told."""
         with pytest.raises(RequorumError, match=told):
-            same_cluster.one_cluster(self.those, answers, lists)
+            same_cluster.check_membership(self.those, answers, lists)
 
     def test_another_address(self) -> None:
         """The command that tells the cluster is there to be typed; a slash at the end is no other address."""
         moved = tuple(replace(peer, peer_urls=(url(7),)) if peer.id == 3 else peer for peer in LISTED)
-        (reason,) = same_cluster.elsewhere(self.those, [status(n) for n in (1, 2, 3)], [moved] * 3)
+        (reason,) = same_cluster.peer_url_warnings(self.those, [status(n) for n in (1, 2, 3)], [moved] * 3)
         assert reason.key == ("peer-url-changed", "m3")
         assert f"etcdctl member update 3 --peer-urls={url(3)}" in reason.text
         same = tuple(replace(peer, peer_urls=(f"{url(peer.id)}/",)) for peer in LISTED)
-        assert same_cluster.elsewhere(self.those, [status(n) for n in (1, 2, 3)], [same] * 3) == ()
+        assert same_cluster.peer_url_warnings(self.those, [status(n) for n in (1, 2, 3)], [same] * 3) == ()
 
 
 class TestHowItEnds:
@@ -232,13 +237,13 @@ class TestHowItEnds:
     def test_whatever_lives(self) -> None:
         """One member of three answers with a leader that no majority explains: it is not stopped."""
         those = survey(serving(1), sound(2), sound(3))
-        assert gates.living(those) == ("m1",)
+        assert gates.members_with_leader(those) == ("m1",)
         why = refused(those)
         assert why.code == "cluster-live"
         assert "requorum fence" in why.hint
         follower = replace(alive(1), leader=0)
         assert isinstance(follower, LiveEvidence)
-        assert gates.living(survey(replace(sound(1), live=follower))) == ()
+        assert gates.members_with_leader(survey(replace(sound(1), live=follower))) == ()
 
 
 @pytest.mark.parametrize(("cause", "code"), [("denied", "quorum-unknown"), ("absent", "quorum-lost")])

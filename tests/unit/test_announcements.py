@@ -7,7 +7,7 @@ import pytest
 from requorum.cli.render import power as render_power
 from requorum.etcd import versions
 from requorum.procedures import outage, shutdown
-from requorum.procedures.model import PlanHost, Power
+from requorum.procedures.model import PlanHost, PowerSettings
 from requorum.procedures.recover import make_plan
 from requorum.verdict.decide import decide
 
@@ -36,9 +36,9 @@ def test_what_runs_is_announced_first():
 @pytest.mark.parametrize("already_down", [True, False])
 def test_a_dry_run_lists_the_machines_that_are_powered_off(capsys, poweroff, already_down):
     survey = cluster(*map(serving, (1, 2, 3)), hosts=[host("host1"), host("cp1", roles=("control-plane",))])
-    power = Power(poweroff=poweroff, workers=(PlanHost(name="worker1"),))
-    plan = shutdown.shutdown_plan(survey, decide(survey), power, (), run="r1-off", tools="/opt", ran=())
-    render_power.plan(replace(plan, phases=()) if already_down else plan, commands=True)
+    power = PowerSettings(poweroff=poweroff, workers=(PlanHost(name="worker1"),))
+    plan = shutdown.shutdown_plan(survey, decide(survey), power, (), run="r1-off", tools="/opt", stopped_units=())
+    render_power.print_plan(replace(plan, phases=()) if already_down else plan, commands=True)
     off = [
         line.split()[0]
         for line in capsys.readouterr().out.splitlines()
@@ -49,4 +49,4 @@ def test_a_dry_run_lists_the_machines_that_are_powered_off(capsys, poweroff, alr
 
 @pytest.mark.parametrize(("version", "count"), [("3.5.5", 2), ("3.5.19", 1), ("3.5.23", 0), ("3.6.4", 1), ("", 0)])
 def test_defragmentation_bugs_by_version(version, count):
-    assert len(versions.defragmentation_faults(version)) == count
+    assert len(versions.defragmentation_bugs(version)) == count

@@ -382,7 +382,7 @@ def test_any_text_is_read_or_refused(text: str) -> None:
         groups = Groups()
         try:
             reads(text.encode(errors="surrogatepass"), groups)
-            groups.settle()
+            groups.finalize()
         except Malformed:
             pass
 
@@ -402,7 +402,7 @@ def test_any_tree_is_an_inventory_or_refused(tree: object) -> None:
     groups = Groups()
     try:
         ansible_yaml.read(dumped(tree).encode(errors="replace"), groups, [])
-        groups.settle()
+        groups.finalize()
     except Malformed:
         return
     for name in groups.hosts:

@@ -7,7 +7,7 @@ import pytest
 from requorum.errors import Refused
 from requorum.etcdfiles import ownfiles
 from requorum.evidence import codec
-from requorum.evidence.leftovers import FoundFile, FoundFolder, FoundRun, HeldFile, Leftovers, Unread
+from requorum.evidence.leftovers import DisplacedFile, LeftoverDir, LeftoverFile, LeftoverRun, Leftovers, UnreadPath
 from requorum.evidence.model import Comparison, Fork, LogEvidence, MemberEvidence, MemberValue, Survey, Unknown
 from requorum.procedures.replace import replace_plan
 from requorum.survey.readers import old_data_dirs
@@ -18,10 +18,10 @@ from requorum.verdict.loss.quorum_proof import start_loss
 
 from . import evidence
 
-OLD = FoundFolder(
+OLD = LeftoverDir(
     path="/srv/old etcd", member_id=1, cluster_id=evidence.CLUSTER, last_term=2, last_index=50, db="/x/db"
 )
-HALF = FoundRun(run="R-1", path="/w/R-1", cluster="demo-c0ffee00", state="stopped or running", holds=("old",))
+HALF = LeftoverRun(run="R-1", path="/w/R-1", cluster="demo-c0ffee00", state="stopped or running", holds=("old",))
 
 
 def with_around(number: int = 1, *, gone: bool = False, **found: object) -> MemberEvidence:
@@ -92,9 +92,9 @@ def test_what_is_said_where_there_is_no_source() -> None:
         assert verdict.kind == kind
         return verdict.summary
 
-    assert summary(with_around(gone=True), model.NOTHING) == leftovers.NOTHING
+    assert summary(with_around(gone=True), model.NOTHING) == leftovers.NO_USABLE_DATA
     assert "requorum resume R-1" in summary(with_around(gone=True, runs=(HALF,)))
-    assert "not all could be read" in summary(with_around(gone=True, unread=(Unread(path="/x", why="denied"),)))
+    assert "not all could be read" in summary(with_around(gone=True, unread=(UnreadPath(path="/x", why="denied"),)))
     silent = replace(
         evidence.lost(1), around=Unknown(code="no-python", unknown="there is no Python on its host to look around with")
     )
@@ -104,7 +104,7 @@ def test_what_is_said_where_there_is_no_source() -> None:
 @pytest.mark.parametrize("deleted", [True, False])
 def test_what_is_held_forbids_to_stop_anything(deleted: bool) -> None:
     """No recovery stops an etcd whose files its data dir has lost; where a quorum lives nothing is stopped anyhow."""
-    held = (HeldFile(pid=7, fd=9, path="/srv/was/member/snap/db", deleted=deleted),)
+    held = (DisplacedFile(pid=7, fd=9, path="/srv/was/member/snap/db", deleted=deleted),)
     members = (with_around(1, gone=True, held=held), evidence.sound(2), evidence.sound(3))
     assert decide(evidence.survey(*members)).refusal_code == "open-files-displaced"
     (text,) = said(members[0], level="danger")
@@ -116,8 +116,8 @@ def test_what_is_held_forbids_to_stop_anything(deleted: bool) -> None:
 
 def test_files() -> None:
     """A log that was cut is a warning, what is not etcd's is only listed."""
-    cut = FoundFile(path="/d/0.wal.broken", kind="cut-off log", inside=True, modified="then")
-    mine = tuple(FoundFile(path=f"/d/{number}", kind="foreign", inside=True) for number in range(9))
+    cut = LeftoverFile(path="/d/0.wal.broken", kind="cut-off log", inside=True, modified="then")
+    mine = tuple(LeftoverFile(path=f"/d/{number}", kind="foreign", inside=True) for number in range(9))
     told = said(with_around(files=(cut, *mine)))
     assert "/d/0.wal.broken (then)" in told[0]
     assert told[1] == "not etcd's, but in its data dir: /d/0, /d/1, /d/2, /d/3, /d/4 and 4 more"
@@ -128,11 +128,11 @@ def test_it_survives_being_saved() -> None:
     import msgspec
 
     member = with_around(
-        files=(FoundFile(path="/a", kind="db", inside=False, ids=(1, 2), urls=("u",)),),
+        files=(LeftoverFile(path="/a", kind="db", inside=False, ids=(1, 2), urls=("u",)),),
         folders=(OLD,),
         runs=(HALF,),
-        held=(HeldFile(pid=1, fd=2, path="/p", deleted=True),),
-        unread=(Unread(path="/x", why="y"),),
+        held=(DisplacedFile(pid=1, fd=2, path="/p", deleted=True),),
+        unread=(UnreadPath(path="/x", why="y"),),
         v2_keys=2,
         v2_some=("/k",),
     )
@@ -171,22 +171,22 @@ def test_paths_in_configurations(tmp_path: object, text: str, path: str) -> None
 
     folder = Path(str(tmp_path))
     (folder / "etcd.env.2024~").write_text(text)
-    paths = old_data_dirs.named([str(folder / "etcd.env")], units=False)
+    paths = old_data_dirs.find([str(folder / "etcd.env")], units=False)
     assert paths == ({path: str(folder / "etcd.env.2024~")} if path else {})
 
 
 def test_names_of_etcds_own() -> None:
     """Only in the place where etcd puts them."""
-    assert ownfiles.is_own("member/snap/db")
-    assert not ownfiles.is_own("snap/db")
-    assert not ownfiles.is_own("member/snap/db.bak")
-    assert not ownfiles.is_own("member/wal/db")
-    assert ownfiles.is_own("0.tmp", in_wal_dir=True)
+    assert ownfiles.is_etcd_file("member/snap/db")
+    assert not ownfiles.is_etcd_file("snap/db")
+    assert not ownfiles.is_etcd_file("member/snap/db.bak")
+    assert not ownfiles.is_etcd_file("member/wal/db")
+    assert ownfiles.is_etcd_file("0.tmp", in_wal_dir=True)
 
 
 def test_a_folder_that_holds_more_of_this_cluster_is_in_the_loss() -> None:
     """Data that was moved beside its dir and forgotten: nobody says that nothing is lost while it is not counted."""
-    beside = FoundFolder(path="/var/lib/m1.bak", cluster_id=evidence.CLUSTER, member_id=1, last_term=2, last_index=130)
+    beside = LeftoverDir(path="/var/lib/m1.bak", cluster_id=evidence.CLUSTER, member_id=1, last_term=2, last_index=130)
     member = replace(evidence.sound(1), around=Leftovers(folders=(beside,)))
     verdict = decide(evidence.survey(member, evidence.sound(2), evidence.sound(3)))
     assert verdict.kind == "rebuild"
@@ -198,7 +198,7 @@ def test_a_folder_that_holds_more_of_this_cluster_is_in_the_loss() -> None:
 def test_a_folder_that_holds_what_others_wrote_over(number: int, last: int, lost: int) -> None:
     """A member's disk was moved away, and the member voted with an empty one: what only the old one held may have been
     acknowledged. Data of a member that was replaced since says nothing: no other voted in its name."""
-    beside = FoundFolder(path="/srv/x", cluster_id=evidence.CLUSTER, member_id=number, last_term=2, last_index=last)
+    beside = LeftoverDir(path="/srv/x", cluster_id=evidence.CLUSTER, member_id=number, last_term=2, last_index=last)
     terms = [(1, 1), (4, 2), (95, 6)]
     members = [evidence.member(n, evidence.db(90, term=2), evidence.log(n, 100, terms=terms)) for n in (1, 2, 3)]
     members[0] = replace(members[0], around=Leftovers(folders=(beside,)))
@@ -212,7 +212,7 @@ def test_of_two_folders_that_hold_more_the_later_db_goes_first() -> None:
     members, saved = [evidence.sound(1)], []
     for number, revision in ((2, 150), (3, 130)):
         folder = f"/var/lib/m{number}.old"
-        beside = FoundFolder(
+        beside = LeftoverDir(
             path=folder, cluster_id=evidence.CLUSTER, member_id=number, last_term=2, last_index=160, db=f"{folder}/db"
         )
         copied = evidence.member(number, evidence.db(90), evidence.log(1, 100))
@@ -231,7 +231,7 @@ def test_of_two_folders_that_hold_more_the_later_db_goes_first() -> None:
 
 def test_all_data_was_moved_away() -> None:
     """Its dbs could be restored, without what their logs go on with: it is to be put back first."""
-    beside = FoundFolder(path="/srv/x", member_id=1, last_term=2, last_index=167, consistent_index=155, db="/srv/x/db")
+    beside = LeftoverDir(path="/srv/x", member_id=1, last_term=2, last_index=167, consistent_index=155, db="/srv/x/db")
     saved = replace(evidence.snapshot(148, evidence.peers(1, 2, 3)), path=beside.db, found=True)
     members = [with_around(1, gone=True, folders=(beside,)), evidence.lost(2), evidence.lost(3)]
     verdict = decide(evidence.survey(*members, snapshots=[saved]))
@@ -245,7 +245,7 @@ def test_a_folder_beside_a_member_that_was_booted_anew() -> None:
     """Two were emptied and founded a cluster of their own; of what they held nothing is left out, and the db that lies there
     goes before the older disk."""
     path = "/var/lib/m1.bak"
-    beside = FoundFolder(
+    beside = LeftoverDir(
         path=path, cluster_id=evidence.CLUSTER, member_id=1, last_term=4, last_index=960, db=f"{path}/member/snap/db"
     )
     young = [
@@ -302,7 +302,7 @@ def test_another_snapshot_beside_one_that_is_ahead() -> None:
 def test_what_was_there_before_a_restore(restored_at: int, revision: int) -> None:
     """The data of the same members under another id lies beside: where these were restored, and that may hold more, nobody says
     that nothing is lost. A cluster that was founded anew, or that has gone on beyond it, is another life."""
-    beside = FoundFolder(
+    beside = LeftoverDir(
         path="/var/lib/m1.bak",
         cluster_id=7,
         member_id=8,
@@ -329,7 +329,7 @@ def test_what_was_there_before_a_restore(restored_at: int, revision: int) -> Non
 def test_a_run_keeps_the_data_and_a_copy_lies_beside_it(state: str, typed: str) -> None:
     """Whoever copied the data dirs before must not be led to that copy: the run's own data goes further."""
     run = replace(HALF, state=state)
-    copy = FoundFile(path="/srv/copy/member/snap/db", kind="db", inside=False, revision=3, ids=(1, 2, 3))
+    copy = LeftoverFile(path="/srv/copy/member/snap/db", kind="db", inside=False, revision=3, ids=(1, 2, 3))
     beside = replace(OLD, path="/srv/copy")
     three = [with_around(number, gone=True, runs=(run,), folders=(beside,), files=(copy,)) for number in (1, 2, 3)]
     verdict = decide(evidence.survey(*three))

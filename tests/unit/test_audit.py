@@ -10,14 +10,14 @@ from requorum.evidence.model import (
     IndexRange,
     LogEvidence,
     MemberValue,
-    MergedLog,
+    MergedWal,
     ReplayResult,
     Survey,
     Unknown,
     WalSlice,
 )
 from requorum.verdict.decide import decide
-from requorum.verdict.loss.cross_check import audit_source, audit_start, missed
+from requorum.verdict.loss.cross_check import count_missed_writes, cross_check_source, cross_check_start
 from requorum.verdict.model import Loss, Source, StartAsIs
 
 from .evidence import CLUSTER, db, log, lost, member, snapshot, sound, survey, voters
@@ -44,7 +44,7 @@ def test_what_is_right_is_not_doubted() -> None:
     """The best source of every kind of evidence that needs a rebuild."""
     for evidence in (holed(100), holed(120), survey(sound(1), lost(2), lost(3))):
         best = decide(evidence).sources[0]
-        assert audit_source(evidence, best) == ""
+        assert cross_check_source(evidence, best) == ""
 
 
 def test_a_log_that_is_all_in_its_snapshot() -> None:
@@ -52,47 +52,47 @@ def test_a_log_that_is_all_in_its_snapshot() -> None:
     sent = dataclasses.replace(log(1, 100), runs=(), possible_writes=(), classified_above=100, voter_sets=())
     evidence = survey(member(1, db(100), sent), member(2, db(100), log(2, 100)), member(3, db(100), log(3, 100)))
     start = StartAsIs(members=("m1", "m2", "m3"), first=("m1", "m2"), left_behind=(), revision=100)
-    assert audit_start(evidence, start) == ""
+    assert cross_check_start(evidence, start) == ""
 
 
 def test_entries_that_only_another_log_holds() -> None:
     """Twenty more than the source has, called none."""
     evidence = holed(120)
-    assert "lacks 20 entries that m3" in audit_source(evidence, claimed(evidence, "m1: db + own log"))
+    assert "lacks 20 entries that m3" in cross_check_source(evidence, claimed(evidence, "m1: db + own log"))
 
 
 def test_an_entry_whose_guard_did_not_hold() -> None:
     """It may have been a write; a replay without a doubt says that it was none."""
     evidence = holed(101)
     name = "m1: db + own log"
-    assert "lacks 1 entries that m3" in audit_source(evidence, claimed(evidence, name))
+    assert "lacks 1 entries that m3" in cross_check_source(evidence, claimed(evidence, name))
     tail = ReplayResult(
         from_index=90, to_index=101, to_term=2, revision=100, writes=(IndexRange(first=91, last=100),), doubts=()
     )
     pieces = (WalSlice(member="m1", first=91, last=100, why=""), WalSlice(member="m3", first=101, last=101, why=""))
-    merged = MergedLog(follows="m3", base="m1", pieces=pieces, tail=tail)
+    merged = MergedWal(follows="m3", base="m1", pieces=pieces, tail=tail)
     known = dataclasses.replace(evidence, merged=(merged,))
-    assert audit_source(known, claimed(known, name)), "m3's own replay says that it was one"
+    assert cross_check_source(known, claimed(known, name)), "m3's own replay says that it was one"
     third = dataclasses.replace(evidence.members[2], tail=Unknown(unknown="a hole lies between"))
     evidence = dataclasses.replace(evidence, members=(*evidence.members[:2], third))
     known = dataclasses.replace(evidence, merged=(merged,))
-    assert audit_source(known, claimed(known, name)) == ""
+    assert cross_check_source(known, claimed(known, name)) == ""
     twice = dataclasses.replace(evidence.members[1], log=log(2, 101, hole=50), tail=third.tail)
     both = dataclasses.replace(known, members=(evidence.members[0], twice, third))
-    assert audit_source(both, claimed(both, name)) == "", (
+    assert cross_check_source(both, claimed(both, name)) == "", (
         "m2 holds the same entry, of which the replay of m3's log tells"
     )
     other = dataclasses.replace(both, forks=(Fork(index=101, term=2, groups=(("m2",), ("m3",))),))
-    assert "lacks 1 entries that m2 still" in audit_source(other, claimed(known, name)), "m2's is another entry"
+    assert "lacks 1 entries that m2 still" in cross_check_source(other, claimed(known, name)), "m2's is another entry"
     doubtful = dataclasses.replace(merged, tail=dataclasses.replace(tail, doubts=("a range",)))
-    assert audit_source(dataclasses.replace(evidence, merged=(doubtful,)), claimed(evidence, name))
+    assert cross_check_source(dataclasses.replace(evidence, merged=(doubtful,)), claimed(evidence, name))
 
 
 def test_a_bound_that_holds_them() -> None:
     """The same, with the loss that it has."""
     evidence = holed(120)
     loss = Loss(at_most=20, exact=False, why=(), unproven="")
-    assert audit_source(evidence, claimed(evidence, "m1: db + own log", loss)) == ""
+    assert cross_check_source(evidence, claimed(evidence, "m1: db + own log", loss)) == ""
 
 
 def test_a_db_that_holds_more() -> None:
@@ -100,13 +100,15 @@ def test_a_db_that_holds_more() -> None:
     evidence = survey(
         member(1, db(90), log(1, 100, hole=40)), member(2, db(130), log(2, 20, hole=3, commit=20)), lost(3)
     )
-    assert "m2's db holds records up to revision 130" in audit_source(evidence, claimed(evidence, "m1: db + own log"))
+    assert "m2's db holds records up to revision 130" in cross_check_source(
+        evidence, claimed(evidence, "m1: db + own log")
+    )
 
 
 def test_a_history_that_was_rewritten() -> None:
     """The same indexes and terms with other bytes are not the same entries."""
     evidence = dataclasses.replace(holed(100), forks=(Fork(index=81, term=2, groups=(("m1", "m2"), ("m3",))),))
-    assert "m3 still hold, from entry 81 on" in audit_source(evidence, claimed(evidence, "m1: db + own log"))
+    assert "m3 still hold, from entry 81 on" in cross_check_source(evidence, claimed(evidence, "m1: db + own log"))
 
 
 @pytest.mark.parametrize(("commit", "lacks"), [(94, ""), (97, "m3 still hold, from entry 95 on")])
@@ -119,7 +121,7 @@ def test_a_deposed_leader(commit: int, lacks: str) -> None:
         member(3, db(80), log(3, 100, commit=commit)),
     )
     source = next(source for source in decide(evidence).sources if source.member == "m1")
-    refusal = audit_source(evidence, dataclasses.replace(source, loss=NO_LOSS))
+    refusal = cross_check_source(evidence, dataclasses.replace(source, loss=NO_LOSS))
     assert (lacks in refusal) if lacks else not refusal
 
 
@@ -136,10 +138,10 @@ def test_a_deposed_leader_below_what_the_base_holds() -> None:
         from_index=91, to_index=100, to_term=3, revision=100, writes=(IndexRange(first=92, last=100),), doubts=()
     )
     pieces = (WalSlice(member="m1", first=92, last=100, why=""),)
-    evidence = dataclasses.replace(evidence, merged=(MergedLog(follows="m1", base="m2", pieces=pieces, tail=tail),))
+    evidence = dataclasses.replace(evidence, merged=(MergedWal(follows="m1", base="m2", pieces=pieces, tail=tail),))
     verdict = decide(evidence)
     assert verdict.sources[0].id == "merged log on m2's db"
-    assert audit_source(evidence, verdict.sources[0]) == ""
+    assert cross_check_source(evidence, verdict.sources[0]) == ""
     assert verdict.kind == "rebuild"
 
 
@@ -147,9 +149,9 @@ def test_a_start_that_would_lose() -> None:
     """Members that lack what a third one, which stays behind, holds in a later term."""
     evidence = survey(sound(1), sound(2), member(3, db(90), log(3, 110, terms=[(1, 2), (101, 3)], hole=4, commit=99)))
     start = StartAsIs(members=("m1", "m2"), first=("m1", "m2"), left_behind=(), revision=100)
-    assert "lacks 10 entries that m3" in audit_start(evidence, start)
+    assert "lacks 10 entries that m3" in cross_check_start(evidence, start)
     whole = survey(sound(1), sound(2), sound(3))
-    assert audit_start(whole, start) == ""
+    assert cross_check_start(whole, start) == ""
 
 
 @pytest.mark.parametrize(
@@ -170,36 +172,36 @@ def test_a_leader_that_was_removed(ends: tuple[int, int, int], who: str) -> None
         for number, end in zip((2, 3, 4), ends, strict=True)
     ]
     evidence = survey(removed, *rest)
-    refusal = audit_source(evidence, claimed(evidence, "m2: db + own log"))
+    refusal = cross_check_source(evidence, claimed(evidence, "m2: db + own log"))
     assert refusal.partition(" entries that ")[2].startswith(who)
     assert bool(refusal) == bool(who)
     if not who:
         assert decide(evidence).kind == "start as is"
     unread = [dataclasses.replace(member, log=Unknown(unknown="it cannot be read")) for member in rest[1:]]
     evidence = survey(removed, rest[0], *unread)
-    refusal = audit_source(evidence, claimed(evidence, "m2: db + own log"))
+    refusal = cross_check_source(evidence, claimed(evidence, "m2: db + own log"))
     assert "lacks 3 entries that m1 still hold" in refusal, "too few are left that say that they lack it"
     lossy = []
     for one in rest:
         assert isinstance(one.log, LogEvidence)
         lossy.append(dataclasses.replace(one, log=dataclasses.replace(one.log, commit=one.log.last_index + 1)))
     evidence = survey(removed, *lossy)
-    refusal = audit_source(evidence, claimed(evidence, "m2: db + own log"))
+    refusal = cross_check_source(evidence, claimed(evidence, "m2: db + own log"))
     assert "lacks 3 entries that m1" in refusal, "logs that end before their own commit have lost more than that"
 
 
 def lacking(evidence: Survey, cluster: int = CLUSTER) -> int:
     """Return how many writes the second computation finds missing from the survey's snapshot."""
     source = claimed(dataclasses.replace(evidence, compared=()), evidence.snapshots[0].name)
-    assert bool(audit_source(evidence, source, cluster)) == bool(missed(evidence, source, cluster))
-    return missed(evidence, source, cluster)
+    assert bool(cross_check_source(evidence, source, cluster)) == bool(count_missed_writes(evidence, source, cluster))
+    return count_missed_writes(evidence, source, cluster)
 
 
 @pytest.mark.parametrize(("revision", "writes"), [(60, 40), (95, 5), (100, 0), (350, 0)])
 def test_a_snapshot_lacks_what_the_dbs_and_wals_have_after_it(revision: int, writes: int) -> None:
     evidence = survey(sound(1), sound(2, 98, at=80), lost(3), snapshots=[snapshot(revision)])
     assert lacking(evidence) == writes
-    assert not any(audit_source(evidence, source, CLUSTER) for source in decide(evidence).sources)
+    assert not any(cross_check_source(evidence, source, CLUSTER) for source in decide(evidence).sources)
 
 
 def test_a_snapshot_where_only_wals_are_left() -> None:

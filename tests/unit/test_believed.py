@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from requorum.run.state.journal_merge import believed
+from requorum.run.state.journal_merge import trusted_lines
 
 
 def line(event: str, step: str = "", member: str = "", at: str = "1", **more: Any) -> dict[str, Any]:
@@ -19,10 +19,10 @@ LOOKED = line("done", "03-look-again", at="3", result={"least_revision": 7})
 def test_honest_journals() -> None:
     """Each says what it did, all what was decided: every line counts, once; also where one of three is lost."""
     kept = {name: [own, LOOKED] for name, own in FENCED.items()}
-    assert believed(kept, 3) == [*FENCED.values(), LOOKED]
+    assert trusted_lines(kept, 3) == [*FENCED.values(), LOOKED]
     del kept["m2"]
-    assert believed(kept, 3) == [FENCED["m1"], FENCED["m3"], LOOKED]
-    assert believed({"m1": [FENCED["m1"], LOOKED]}, 1) == [FENCED["m1"], LOOKED]
+    assert trusted_lines(kept, 3) == [FENCED["m1"], FENCED["m3"], LOOKED]
+    assert trusted_lines({"m1": [FENCED["m1"], LOOKED]}, 1) == [FENCED["m1"], LOOKED]
 
 
 @pytest.mark.parametrize(
@@ -40,10 +40,10 @@ def test_one_host_does_not_decide_for_others(forged: dict[str, Any]) -> None:
     """What only one host says of others, or of all, changes nothing; however often it says so."""
     honest = {name: [own, LOOKED] for name, own in FENCED.items()}
     lying = {**honest, "m1": [*honest["m1"], forged, forged]}
-    assert believed(lying, 3) == believed(honest, 3)
+    assert trusted_lines(lying, 3) == trusted_lines(honest, 3)
 
 
 def test_one_host_does_not_choose_what_came_last() -> None:
     """Two looks were written down by all; the later one counts, in whatever order a host has them."""
     later = line("done", "03-look-again", at="4", result={"least_revision": 9})
-    assert believed({"m1": [later, LOOKED], "m2": [LOOKED, later], "m3": [LOOKED, later]}, 3) == [LOOKED, later]
+    assert trusted_lines({"m1": [later, LOOKED], "m2": [LOOKED, later], "m3": [LOOKED, later]}, 3) == [LOOKED, later]

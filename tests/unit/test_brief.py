@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from requorum.verdict.decide import decide
-from requorum.verdict.explain.summary import ago, brief
-from requorum.verdict.rules import why_of
+from requorum.verdict.explain.summary import format_ago, summarize
+from requorum.verdict.rules import rule_reason
 
 from .evidence import THREE, alive, db, log, lost, member, sound, survey
 
@@ -29,15 +29,15 @@ ONE_RUNS = survey(replace(sound(1), live=alive(1)), sound(2), sound(3))
     ],
 )
 def test_how_sure_it_is(evidence, sure, has_loss):
-    short = brief(evidence, decide(evidence))
-    assert (short.sure, bool(short.loss)) == (sure, has_loss)
+    short = summarize(evidence, decide(evidence))
+    assert (short.confidence, bool(short.loss)) == (sure, has_loss)
 
 
 def test_choosing_a_source_does_not_prove_an_undecided_verdict():
     verdict = decide(ONE_RUNS)
     assert verdict.source.loss.proven_none
-    short = brief(ONE_RUNS, verdict, verdict.source)
-    assert (short.sure, short.because) == ("undecided", why_of("leader-without-quorum"))
+    short = summarize(ONE_RUNS, verdict, verdict.source)
+    assert (short.confidence, short.reason) == ("undecided", rule_reason("leader-without-quorum"))
 
 
 @pytest.mark.parametrize(
@@ -51,4 +51,4 @@ def test_choosing_a_source_does_not_prove_an_undecided_verdict():
     ],
 )
 def test_the_age_of_a_file(then, expected):
-    assert ago(then, "2026-01-10T00:00:00+00:00") == expected
+    assert format_ago(then, "2026-01-10T00:00:00+00:00") == expected

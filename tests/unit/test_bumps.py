@@ -5,17 +5,17 @@ from dataclasses import replace
 import pytest
 
 from requorum.evidence import revision_bumps
-from requorum.evidence.leftovers import FoundRun, Leftovers
-from requorum.evidence.majority import held_alone
+from requorum.evidence.leftovers import LeftoverRun, Leftovers
+from requorum.evidence.majority import max_unique_writes
 from requorum.evidence.model import Comparison, MemberValue
 from requorum.verdict.decide import decide
 from requorum.verdict.explain.text import loss_text
-from requorum.verdict.loss.cross_check import audit_source
+from requorum.verdict.loss.cross_check import cross_check_source
 
 from .evidence import CLUSTER, THREE, db, log, member, snapshot, survey
 
 BUMP = 1_000_000_000
-RUN = FoundRun(
+RUN = LeftoverRun(
     run="R-1",
     path="/w/R-1",
     cluster="demo",
@@ -43,7 +43,7 @@ def alone(disk, shared):
     same, other = (
         tuple(MemberValue(member=name, value=value or name) for name in ("m1", "m2")) for value in ("same", "")
     )
-    return held_alone(disk, [Comparison.records(shared, same), Comparison.records(disk.db.revision, other)])
+    return max_unique_writes(disk, [Comparison.records(shared, same), Comparison.records(disk.db.revision, other)])
 
 
 @pytest.mark.parametrize(
@@ -61,15 +61,15 @@ def test_records_that_disagree_give_the_higher_count():
 def test_both_computations_of_a_loss_exclude_a_recorded_bump():
     evidence, backup = backup_of(RUN)
     assert backup.loss.at_most == 27
-    assert not audit_source(evidence, backup, CLUSTER)
-    assert audit_source(evidence, replace(backup, loss=replace(backup.loss, at_most=26)), CLUSTER)
+    assert not cross_check_source(evidence, backup, CLUSTER)
+    assert cross_check_source(evidence, replace(backup, loss=replace(backup.loss, at_most=26)), CLUSTER)
 
 
 @pytest.mark.parametrize("runs", [(), (replace(RUN, rebuilt_cluster_id=0xBAD),)], ids=["cleaned up", "other cluster"])
 def test_without_a_record_the_loss_is_only_a_bound_in_revisions(runs):
     _, backup = backup_of(*runs)
     assert (backup.loss.at_most, backup.loss.exact) == (BUMP + 27, False)
-    assert revision_bumps.at_most(BUMP + 27) in loss_text(backup.loss)
+    assert revision_bumps.format_max_writes(BUMP + 27) in loss_text(backup.loss)
 
 
 @pytest.mark.parametrize("runs", [(), (RUN,)])

@@ -25,7 +25,7 @@ def with_clocks(*ahead, expires=NOW + 365 * DAY):
 
 
 def findings(survey):
-    return check.judge(survey, decide(survey), None, "").findings
+    return check.evaluate(survey, decide(survey), None, "").findings
 
 
 @pytest.mark.parametrize(
@@ -49,7 +49,7 @@ def test_the_clock_warning_names_the_hosts_that_are_wrong(ahead, wrong):
 def test_a_wrong_clock_is_no_reason_to_renew_certificates(ahead):
     about = [finding for finding in findings(with_clocks(*ahead)) if finding.code.startswith("certificate-")]
     assert about
-    assert all(finding.text.endswith(check.SET_CLOCK) for finding in about)
+    assert all(finding.text.endswith(check.CLOCK_HINT) for finding in about)
 
 
 def test_a_certificate_that_has_expired_by_every_clock_is_renewed():
@@ -79,7 +79,7 @@ def test_a_member_is_missing_from_the_inventory_only_if_no_host_can_be_its_own(o
 )
 def test_a_replacement_is_suggested_only_if_it_would_begin(others, command):
     survey = cluster(*others, damaged(3))
-    assert ["requorum", *advice.way_back(survey, decide(survey), "m3", "/opt")] == command.split()
+    assert ["requorum", *advice.repair_command(survey, decide(survey), "m3", "/opt")] == command.split()
 
 
 @pytest.mark.parametrize("learner", [False, True])
@@ -112,7 +112,7 @@ def test_a_member_that_never_started_is_replaced_if_it_has_a_host(third, command
     ],
 )
 def test_kubeadm_is_advised_only_for_what_it_renews(name, advice):
-    assert renewal.for_kubernetes(f"/etc/kubernetes/{name}") == advice
+    assert renewal.kubernetes_advice(f"/etc/kubernetes/{name}") == advice
 
 
 def test_the_ca_of_etcd_gets_its_own_advice():

@@ -47,7 +47,7 @@ def test_a_crc_goes_on_where_it_stopped(data: bytes, cut: int) -> None:
 def test_two_crcs_are_joined(first: bytes, second: bytes, zeroes: int) -> None:
     """The CRC of two runs, from those of each and the length of the second."""
     second += bytes(zeroes)
-    joined = checksum.crc32c_joined(checksum.crc32c(first), checksum.crc32c(second), len(second))
+    joined = checksum.crc32c_combine(checksum.crc32c(first), checksum.crc32c(second), len(second))
     assert joined == checksum.crc32c(first + second)
 
 

@@ -6,7 +6,7 @@ from typing import Literal
 import pytest
 
 from requorum.evidence.model import Comparison, DbEvidence, LogEvidence, MemberEvidence, MemberValue, WalAlignment
-from requorum.verdict.cluster.db_checks import check
+from requorum.verdict.cluster.db_checks import check_dbs
 
 from .evidence import db, log, member, peers, sound, voters
 
@@ -41,9 +41,9 @@ def compacted(
 )
 def test_a_compaction_that_nothing_bears_out(third: MemberEvidence, named: bool) -> None:
     """Two others were compacted at 60: one that says otherwise is named, unless an entry in between may have done it."""
-    claims = check([compacted(1, 60), compacted(2, 60), third])
-    assert ("m3" in claims.unfit) == named
-    assert set(claims.unfit) <= {"m3"}
+    claims = check_dbs([compacted(1, 60), compacted(2, 60), third])
+    assert ("m3" in claims.unstartable) == named
+    assert set(claims.unstartable) <= {"m3"}
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,7 @@ def test_a_storage_version_that_no_etcd_writes(stored: str, cluster: str, fits: 
     member = dataclasses.replace(
         member, db=dataclasses.replace(member.db, storage_version=stored, cluster_version=cluster)
     )
-    assert ("m1" not in check([member]).unfit) == fits
+    assert ("m1" not in check_dbs([member]).unstartable) == fits
 
 
 @pytest.mark.parametrize(("of", "fits"), [((1, 2, 3), True), ((1, 7, 8), True), ((7, 8, 9), False)])
@@ -76,15 +76,15 @@ def test_a_restored_db_beside_the_log_of_another_restore(of: tuple[int, ...], fi
     one = member(1, db(3, revision=900, of=peers(*of)), log(1, 3, sets=voters((3, (1, 2, 3)))))
     assert isinstance(one.db, DbEvidence)
     one = dataclasses.replace(one, db=dataclasses.replace(one.db, footing=WalAlignment(kind="start", index=3)))
-    assert ("m1" not in check([one]).refuted) == fits
+    assert ("m1" not in check_dbs([one]).rejected) == fits
 
 
 def test_what_a_removed_member_holds_too_is_not_lost() -> None:
     """A db that does not count holds what the log of a member wrote that is none any more: nothing is given up with it."""
     one = member(1, db(3, revision=900, of=peers(7, 8, 9)), log(1, 3, sets=voters((3, (1, 2, 3)))))
     same = Comparison.records(900, (MemberValue(member="m1", value="1f"), MemberValue(member="m4", value="1f")))
-    assert check([one], [same]).elsewhere == frozenset()
-    assert check([one], [same], ["m4"]).elsewhere == {"m1"}
+    assert check_dbs([one], [same]).redundant == frozenset()
+    assert check_dbs([one], [same], ["m4"]).redundant == {"m1"}
 
 
 @pytest.mark.parametrize("kind", ["records", "moved", "unclear"])
@@ -93,5 +93,5 @@ def test_a_restored_db_of_this_cluster_beside_its_old_log(kind: Literal["records
     one = member(1, db(3, revision=202, of=peers(7, 8, 9)), log(1, 211))
     assert isinstance(one.db, DbEvidence)
     one = dataclasses.replace(one, db=dataclasses.replace(one.db, footing=WalAlignment(kind=kind, index=209)))
-    claims = check([one])
-    assert ("m1" in claims.refuted, "m1" in claims.unfit) == (False, True)
+    claims = check_dbs([one])
+    assert ("m1" in claims.rejected, "m1" in claims.unstartable) == (False, True)

@@ -96,7 +96,7 @@ def test_every_code_has_a_meaning(literal, table):
 
 
 def test_every_type_with_warnings_has_their_codes():
-    with_warnings = {name: fields for name, fields in schemas.today().items() if "warnings" in fields}
+    with_warnings = {name: fields for name, fields in schemas.current_shapes().items() if "warnings" in fields}
     assert len(with_warnings) > 5
     assert [name for name, fields in with_warnings.items() if "warning_reasons" not in fields] == []
 

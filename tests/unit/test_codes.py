@@ -7,23 +7,31 @@ from pathlib import Path
 import pytest
 
 from requorum.deployments.config import Hazard, Setting
-from requorum.deployments.values import BY_HAND
-from requorum.evidence.leftovers import FoundFile, FoundFolder, FoundRun, HeldFile, Leftovers, ServerLogMarks, Unread
+from requorum.deployments.values import MANUAL_FENCE_PREFIX
+from requorum.evidence.leftovers import (
+    DisplacedFile,
+    LeftoverDir,
+    LeftoverFile,
+    LeftoverRun,
+    Leftovers,
+    ServerLogMarks,
+    UnreadPath,
+)
 from requorum.evidence.model import (
-    SHORT,
+    SHORT_END,
     Certificate,
     Comparison,
     Fork,
     HostEvidence,
     IndexRange,
     MemberValue,
-    MergedLog,
+    MergedWal,
     ReplayResult,
     Unknown,
     WalAlignment,
     WalSlice,
 )
-from requorum.evidence.shutdown_record import PowerOff
+from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.verdict import codes
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.decide import decide
@@ -50,8 +58,8 @@ from .evidence import (
 
 DAY = 86400
 DENIED = Unknown(code="denied", unknown="Permission denied")
-OLD = FoundFolder(path="/srv/old", member_id=1, cluster_id=CLUSTER, last_term=2, last_index=50)
-HALF_DONE = FoundRun(run="R-1", path="/w/R-1", cluster="demo", state="stopped or running", holds=("old",))
+OLD = LeftoverDir(path="/srv/old", member_id=1, cluster_id=CLUSTER, last_term=2, last_index=50)
+HALF_DONE = LeftoverRun(run="R-1", path="/w/R-1", cluster="demo", state="stopped or running", holds=("old",))
 REFUTED = WalAlignment(kind="refuted", index=0, why="no entry wrote it")
 ALTERED = WalAlignment(kind="altered", index=100, why="no entry wrote one record")
 ONE = voters((0, (1,)))
@@ -119,8 +127,8 @@ def lagging(comparisons):
 
 def shut_down(*now, snapshots=()):
     """Return a survey of members that have the shutdown record of three sound disks."""
-    disks = tuple(shutdown_record.disk_of(sound(n)) for n in THREE)
-    record = PowerOff(
+    disks = tuple(shutdown_record.disk_state(sound(n)) for n in THREE)
+    record = ShutdownRecord(
         cluster="demo",
         cluster_id=CLUSTER,
         run="R-0",
@@ -150,7 +158,7 @@ def restored(number, last, revision):
 def repaired():
     """Return a survey of one member whose WAL etcd's repair has cut before the end of its db."""
     only = member(1, replace(db(100, revision=102), footing=ALTERED), log(1, 100, sets=ONE), of=(1,))
-    cut = FoundFile(path="/d/0.wal.broken", kind="cut-off log", inside=True)
+    cut = LeftoverFile(path="/d/0.wal.broken", kind="cut-off log", inside=True)
     return replace(survey(replace(only, around=Leftovers(files=(cut,)))), merged=(replayed("", 0),))
 
 
@@ -164,7 +172,7 @@ def replayed(base, start, *, proven=True):
         doubts=(),
     )
     pieces = (WalSlice(member="m1", first=start + 1, last=100, why="its term fits", proven=proven),)
-    return MergedLog(follows="m1", base=base, pieces=pieces, tail=tail)
+    return MergedWal(follows="m1", base=base, pieces=pieces, tail=tail)
 
 
 def learner_ahead():
@@ -198,14 +206,14 @@ CASES = [
     ("certificate-not-yet-valid", certificate(not_before=101.0 * DAY, not_after=400.0 * DAY)),
     ("certificate-expiring", certificate(not_after=110.0 * DAY)),
     ("layout-obstacle left:read-only", m1(place={"obstacle": "read-only", "read_only": True})),
-    ("fenced", m1(deployment={"fenced_by": BY_HAND})),
+    ("fenced", m1(deployment={"fenced_by": MANUAL_FENCE_PREFIX})),
     ("start-blocked", m1(hindrance="its port is in use")),
     ("process-holds-files", m1(process={"pids": (7,)})),
     ("alarm-active", m1(db={"alarms": ("NOSPACE",)})),
     ("wal-missing left:wal-unreadable", beside(member(1, db(90), GONE))),
     ("wal-not-read", m1(log=DENIED, reachable=False)),
     ("wal-damaged left:wal-damaged", beside(member(1, db(90), log(1, 100, hole=50)))),
-    ("wal-truncated", m1(log={"end": SHORT})),
+    ("wal-truncated", m1(log={"end": SHORT_END})),
     ("db-missing left:db-unreadable", beside(member(1, GONE, log(1, 100)))),
     ("db-not-read rule:disks-not-read", survey(member(1, DENIED, DENIED), lost(2), lost(3))),
     ("db-damaged left:db-damaged", beside(member(1, db(90, faults=5), log(1, 100)))),
@@ -349,7 +357,7 @@ CASES = [
     ("member-dir-renamed", m1(db={"path": "/var/lib/m1/member.old/snap/db"})),
     (
         "open-files-displaced refusal:open-files-displaced",
-        around(held=(HeldFile(pid=7, fd=9, path="/d/0.wal", deleted=True),)),
+        around(held=(DisplacedFile(pid=7, fd=9, path="/d/0.wal", deleted=True),)),
     ),
     ("run-unfinished", around(runs=(HALF_DONE,))),
     ("run-keeps-data", around(runs=(replace(HALF_DONE, state="finished"),))),
@@ -376,13 +384,13 @@ CASES = [
     ),
     (
         "leftover-received-db",
-        around(files=(FoundFile(path="/d/1.snap.db", kind="received db", inside=True, ids=(1,)),)),
+        around(files=(LeftoverFile(path="/d/1.snap.db", kind="received db", inside=True, ids=(1,)),)),
     ),
-    ("leftover-db", around(files=(FoundFile(path="/d/copy", kind="db", inside=True, note="it is damaged"),))),
-    ("foreign-files", around(files=(FoundFile(path="/d/notes", kind="foreign", inside=True),))),
+    ("leftover-db", around(files=(LeftoverFile(path="/d/copy", kind="db", inside=True, note="it is damaged"),))),
+    ("foreign-files", around(files=(LeftoverFile(path="/d/notes", kind="foreign", inside=True),))),
     (
         "leftovers-not-read rule:leftovers-not-read",
-        survey(replace(lost(1), around=Leftovers(unread=(Unread(path="/x", why="denied"),)))),
+        survey(replace(lost(1), around=Leftovers(unread=(UnreadPath(path="/x", why="denied"),)))),
     ),
     ("server-log-not-read", around(written=ServerLogMarks(unread="journalctl failed"))),
     ("v2-keys", around(v2_keys=1, v2_some=("/k",))),
@@ -399,7 +407,7 @@ CASES = [
     ("shutdown-mismatch", shut_down(changed(sound(1), db={"footing": ALTERED}), sound(2), sound(3))),
     ("shutdown-mismatch", shut_down(*(serving(n, revision=80) for n in THREE))),
     ("db-contradicted", m1(db={"revision": 500, "compact_revision": 500})),
-    ("shutdown-covers-truncation", shut_down(changed(sound(1), log={"end": SHORT}), sound(2), sound(3))),
+    ("shutdown-covers-truncation", shut_down(changed(sound(1), log={"end": SHORT_END}), sound(2), sound(3))),
     ("shutdown-snapshot", shut_down(sound(1), sound(2), sound(3), snapshots=("/backup.db",))),
     ("false-quorum rule:disk-ahead-of-live", live_with(sound(3, 300))),
     ("false-quorum rule:disk-may-be-ahead-of-live", live_with(member(3, db(300, faults=1), GONE))),

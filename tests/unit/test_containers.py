@@ -50,8 +50,8 @@ class Host:
             f"LoadState=loaded\nActiveState=failed\nSubState=failed\nUnitFileState=enabled\nFragmentPath={fragment}\n"
             f"MainPID=0\nExecStart={{ path={line.split()[0]} ; argv[]={line.replace(chr(39), '')} ; ignore_errors=no ; }}\n{more}"
         )
-        unit = unitsettings.as_found(LocalConnection(), systemd._unit("etcd.service", block))
-        deployment = discovery.inside(LocalConnection(), unit)
+        unit = unitsettings.build_deployment(LocalConnection(), systemd._parse_unit("etcd.service", block))
+        deployment = discovery.find_container(LocalConnection(), unit)
         if not isinstance(deployment, ContainerDeployment):
             unitsettings.read_config(LocalConnection(), deployment)
             raise AssertionError("no container")
@@ -173,26 +173,24 @@ def test_options_as_the_engines_read_them() -> None:
     """Short ones in one word, values beside them or behind them; written out again they mean the same."""
     line = "podman --log-level=info container run -itv /a:/b -e=A=1 -eB=2 --rm --env C=3 --net host IMAGE etcd -v"
     words = shlex.split(line)
-    run = options.read(words, "here")
+    run = options.parse(words, "here")
     assert (run.engine, run.image, run.words) == (("podman", "--log-level=info"), "IMAGE", ("etcd", "-v"))
     assert (run.all("env"), run.all("volume"), run.last("tty")) == (("A=1", "B=2", "C=3"), ("/a:/b",), "true")
-    assert options.read(run.argv, "here") == run
+    assert options.parse(run.argv, "here") == run
 
 
 def test_an_env_file_is_changed_in_place() -> None:
     """The line that counts; what is not there is put at the end."""
     text = "# A=0\nA=1\nB='2'\n\nA=3\n"
-    assert (
-        envlist.edited(text.encode(), {"A": "x y", "C": "4"}, "docker", "env") == b"# A=0\nA=1\nB='2'\n\nA=x y\nC=4\n"
-    )
+    assert envlist.edit(text.encode(), {"A": "x y", "C": "4"}, "docker", "env") == b"# A=0\nA=1\nB='2'\n\nA=x y\nC=4\n"
 
 
 def test_by_hand(host: Host) -> None:
     """What its engine would start again is removed, too."""
     container_deployment = host.run()
     assert manual_commands.fence(container_deployment, "r1")[-1].startswith("podman rm --force etcd")
-    assert any("podman cp" in line for line in manual_commands.bring(container_deployment, "/tools", "3.5.30"))
-    assert driver.STARTS_AT_ONCE is False
+    assert any("podman cp" in line for line in manual_commands.copy_binaries(container_deployment, "/tools", "3.5.30"))
+    assert driver.STARTS_WHEN_UNFENCED is False
 
 
 @pytest.mark.parametrize(
@@ -214,10 +212,10 @@ def test_containers_that_the_engine_may_start_on_the_files(host: Host, told: str
     host.engine.write_text(f"#!/bin/sh\ncase $1 in ps) echo 1 2;; container) echo {line};; *) exit 1;; esac\n")
     if refused:
         with pytest.raises(RequorumError, match="container by-hand by itself") as err:
-            restarts.refuse_others(LocalConnection(), deployment.run, [host.data])
+            restarts.refuse_restartable_containers(LocalConnection(), deployment.run, [host.data])
         assert "podman rm --force by-hand" in str(err.value.hint)
     else:
-        restarts.refuse_others(LocalConnection(), deployment.run, [host.data])
+        restarts.refuse_restartable_containers(LocalConnection(), deployment.run, [host.data])
 
 
 @pytest.mark.parametrize(
@@ -233,7 +231,7 @@ def test_containers_that_the_engine_may_start_on_the_files(host: Host, told: str
 )
 def test_a_docker_that_a_question_would_start(socket: str, service: str, job: str, wakes: bool) -> None:
     """As systemd tells of its socket and of itself; one that is booting is waited for."""
-    assert restarts.would_wake(f"SubState={socket}\nJob=\n\nSubState={service}\nJob={job}\n") == wakes
+    assert restarts.would_socket_activate(f"SubState={socket}\nJob=\n\nSubState={service}\nJob={job}\n") == wakes
 
 
 def test_behind_a_shell(host: Host) -> None:

@@ -84,7 +84,7 @@ def test_suggested_commands_repeat_the_options():
     host_options.remember(["-i", "prod.yaml", "--etcd-user", "ops", "--ask-etcd-pass"])
     try:
         for command in ("requorum resume 20260101-000000-abcd", "requorum check -i prod.yaml"):
-            assert host_options.added_to(command) == f"{command} --etcd-user ops --ask-etcd-pass"
+            assert host_options.add_to_commands(command) == f"{command} --etcd-user ops --ask-etcd-pass"
     finally:
         host_options.remember(())
 

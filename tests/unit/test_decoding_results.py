@@ -85,7 +85,7 @@ def test_every_remote_return_type_survives_the_round_trip():
 @given(JSON)
 def test_arbitrary_json_raises_only_protocol_errors(data):
     for function in remote_functions():
-        with contextlib.suppress(codec.WireFault):
+        with contextlib.suppress(codec.ProtocolError):
             validation.decode_result(function, data)
 
 
@@ -115,7 +115,7 @@ def test_arbitrary_json_raises_only_protocol_errors(data):
 def test_a_mismatched_result_is_rejected_with_a_short_message(shape, data):
     def function() -> shape: ...
 
-    with pytest.raises(codec.WireFault) as caught:
+    with pytest.raises(codec.ProtocolError) as caught:
         validation.decode_result(function, data)
     assert len(str(caught.value)) < 300
 

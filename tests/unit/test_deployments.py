@@ -15,7 +15,7 @@ from requorum.deployments.container.values import ContainerDeployment, RunComman
 from requorum.deployments.process.values import ProcessDeployment
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.systemd.values import SystemdDeployment
-from requorum.deployments.values import NAMED, Deployment, DeploymentInfo, DeploymentSpec, Named
+from requorum.deployments.values import SPEC_TYPES, AnySpec, Deployment, DeploymentInfo, DeploymentSpec
 from requorum.hosts.connection import LocalConnection
 from requorum.procedures.model import target_of
 from requorum.run.engine import registry as step_kinds
@@ -24,7 +24,7 @@ from requorum.run.engine import runbook
 from .test_plan import rebuild
 
 SOURCE = Path(requorum.__file__).parent
-TYPES = {kind.__name__ for kind in (*get_args(Deployment), *get_args(Named))}
+TYPES = {kind.__name__ for kind in (*get_args(Deployment), *get_args(AnySpec))}
 OWN = "deployments"
 """The only room that knows the kinds."""
 
@@ -37,7 +37,7 @@ def _public(protocol: type) -> set[str]:
 def test_each_kind_answers_everything(kind: str) -> None:
     """With as many arguments as the others."""
     one = kinds.KINDS[kind]
-    for protocol, module in ((kinds.Driver, one.acts), (kinds.ByHand, one.by_hand)):
+    for protocol, module in ((kinds.Driver, one.driver), (kinds.ManualCommands, one.manual_commands)):
         for name in _public(protocol):
             its, asked = getattr(module, name), getattr(protocol, name, None)
             if inspect.isfunction(asked):
@@ -59,12 +59,14 @@ def test_each_value_answers_everything(tmp_path: Path) -> None:
         for question in _public(DeploymentInfo):
             assert hasattr(deployment, question), (type(deployment), question)
         assert isinstance(deployment.upgrade("3.5.30", "node1"), str)
-        assert isinstance(deployment.named, get_args(Named))
+        assert isinstance(deployment.named, get_args(AnySpec))
     names: tuple[DeploymentSpec, ...] = tuple(deployment.named for deployment in deployments)
-    assert {type(name) for name in names} == set(get_args(Named)) == set(NAMED.values())
+    assert {type(name) for name in names} == set(get_args(AnySpec)) == set(SPEC_TYPES.values())
     for name in names:
-        written = name.as_written()
-        assert NAMED[written.get("deployment", "systemd")].read(written, tmp_path) == name, "as an inventory reads it"
+        written = name.to_inventory()
+        assert SPEC_TYPES[written.get("deployment", "systemd")].from_inventory(written, tmp_path) == name, (
+            "as an inventory reads it"
+        )
 
 
 def test_nobody_else_asks_which_kind_a_member_is_of() -> None:
@@ -113,5 +115,7 @@ def test_a_toy_kind_is_planned_and_written_out(monkeypatch: pytest.MonkeyPatch) 
     for line in ("shut box1 for r1", "open box1", "wind box1 up"):
         assert line in text
     (step,) = (step for phase in plan.phases for step in phase.steps if step.kind == "fence" and step.member == "m1")
-    assert step_kinds.of(step).by_hand(plan, target_of(replace(plan, members=members), step)) == ("shut box1 for r1",)
-    assert kinds.of(toy).fenced_by(LocalConnection("node1"), toy) == "the run that shut box1"
+    assert step_kinds.type_of(step).runbook_lines(plan, target_of(replace(plan, members=members), step)) == (
+        "shut box1 for r1",
+    )
+    assert kinds.driver_for(toy).fenced_by(LocalConnection("node1"), toy) == "the run that shut box1"

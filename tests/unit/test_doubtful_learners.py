@@ -8,7 +8,7 @@ from requorum.survey.readers.conf_changes import Configuration
 
 def apply(configuration, kind, number, host, **more):
     context = {"id": number, "peerURLs": [f"http://{host}:2380"], **more}
-    return configuration.apply(ConfChange(kind, number, json.dumps(context).encode()), named=True)
+    return configuration.apply(ConfChange(kind, number, json.dumps(context).encode()), validate=True)
 
 
 def test_learner_added_beside_only_a_doubtful_one_keeps_its_url():

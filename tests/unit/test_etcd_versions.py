@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.etcd.versions import FAULTS, can_bump, known_faults, lesser_faults, mended_in, serious_faults
+from requorum.etcd.versions import KNOWN_BUGS, can_bump, fixed_in, known_bugs, minor_bugs, serious_bugs
 from requorum.proof import check
 from requorum.verdict.decide import decide
 
@@ -23,18 +23,18 @@ from .evidence import alive, sound, survey
 )
 def test_known_faults(version: str, bad: tuple[str, ...], newer: str) -> None:
     """Each by what is wrong with it, and where to go."""
-    told = serious_faults(version)
+    told = serious_bugs(version)
     assert all(any(what in sentence for sentence in told) for what in bad)
     assert len(told) == len(bad) + ("a snapshot arrives" not in bad)  # that one goes far up in every line
-    assert mended_in(version) == newer
-    assert serious_faults(newer) == ()
+    assert fixed_in(version) == newer
+    assert serious_bugs(newer) == ()
 
 
 def test_versions_without_a_known_fault() -> None:
     """The newest ones, and what is no version."""
-    assert serious_faults("3.5.30") == serious_faults("3.6.16") == known_faults("3.7.3") == known_faults("?") == ()
-    assert mended_in("3.7.3") == ""
-    assert all(first[:2] == last[:2] and first <= last for fault in FAULTS for first, last in fault.versions)
+    assert serious_bugs("3.5.30") == serious_bugs("3.6.16") == known_bugs("3.7.3") == known_bugs("?") == ()
+    assert fixed_in("3.7.3") == ""
+    assert all(first[:2] == last[:2] and first <= last for fault in KNOWN_BUGS for first, last in fault.versions)
 
 
 def test_which_can_raise_the_revision() -> None:
@@ -47,7 +47,7 @@ def test_a_check_tells_of_each_version_once() -> None:
     """Of the one that all have by the verdict, of a member that has another by its name."""
     other = replace(sound(2), live=replace(alive(2), version="3.5.5"))
     seen = replace(survey(replace(sound(1), live=replace(alive(1), version="3.5.1")), other), etcd_version="3.5.1")
-    told = [one for one in check.judge(seen, decide(seen), None, "").findings if one.code == "known-etcd-bugs"]
+    told = [one for one in check.evaluate(seen, decide(seen), None, "").findings if one.code == "known-etcd-bugs"]
     assert [finding.subject for finding in told] == ["cluster", "m2"]
     assert "3.5.35" in told[1].text
 
@@ -64,12 +64,12 @@ def test_a_check_tells_of_each_version_once() -> None:
     ],
 )
 def test_the_release_that_fixes_a_fault(number, affected, fixed):
-    assert [number in "".join(known_faults(version)) for version in (affected, fixed)] == [True, False]
+    assert [number in "".join(known_bugs(version)) for version in (affected, fixed)] == [True, False]
 
 
 def test_lesser_faults_are_notes_that_name_a_real_release():
-    assert [fixed for _, fixed in lesser_faults("3.4.45")] == ["3.5.35", "3.7.0"]
-    assert mended_in("3.4.45") == mended_in("3.5.35") == ""
+    assert [fixed for _, fixed in minor_bugs("3.4.45")] == ["3.5.35", "3.7.0"]
+    assert fixed_in("3.4.45") == fixed_in("3.5.35") == ""
     seen = replace(survey(sound(1)), etcd_version="3.6.5")
-    findings = check.judge(seen, decide(seen), None, "").findings
+    findings = check.evaluate(seen, decide(seen), None, "").findings
     assert [finding.level for finding in findings if finding.code == "lesser-etcd-bug"] == ["info"] * 2

@@ -2,7 +2,7 @@
 
 import json
 
-from requorum.kubernetes.redaction import without_keys
+from requorum.kubernetes.redaction import redact_requests
 
 SLOW = (
     '{"level":"warn","msg":"apply request took too long","took":"1.2s","prefix":"read-only range ",'
@@ -12,7 +12,7 @@ SLOW = (
 
 def test_slow_requests() -> None:
     """etcd logs the request that was slow, with its key: that part is left out, the line stays."""
-    made = without_keys(SLOW + "plain text\n" + SLOW)
+    made = redact_requests(SLOW + "plain text\n" + SLOW)
     assert "secrets" not in made
     assert made.count('"request":"(left out)"') == 2
     assert made.count('"x":"stays"') == 2
@@ -33,7 +33,7 @@ IN_WORDS = (
 
 def test_traced_requests() -> None:
     """So does it trace every request that takes a tenth of a second, with the keys again among its steps."""
-    made = without_keys(TRACED + SLOW)
+    made = redact_requests(TRACED + SLOW)
     assert "secrets" not in made
     assert '"duration":"140.396534ms"' in made
     assert json.loads(made.splitlines()[0])["step_count"] == 2
@@ -41,7 +41,7 @@ def test_traced_requests() -> None:
 
 def test_plain_text() -> None:
     """etcd 3.4 says the same in plain text; and whatever is below Kubernetes' prefix is left out anywhere."""
-    made = without_keys(IN_WORDS + "lost /registry/secrets/a; gone\n")
+    made = redact_requests(IN_WORDS + "lost /registry/secrets/a; gone\n")
     assert "secrets" not in made
     assert "took too long (1.2s) to execute" in made
     assert "lost /registry/(left out); gone" in made
@@ -51,4 +51,4 @@ def test_a_log_that_ends_in_the_middle_of_a_line() -> None:
     """What etcd is writing just now has no closing quote yet."""
     for line in (SLOW, TRACED):
         for length in range(len(line)):
-            assert "secrets" not in without_keys(line[:length]), line[:length]
+            assert "secrets" not in redact_requests(line[:length]), line[:length]

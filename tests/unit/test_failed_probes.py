@@ -31,13 +31,13 @@ def test_the_time_service():
 
 
 def test_unread_certificates_may_expire():
-    (reason,) = shutdown.expiring({"node1": tls.of_kubernetes(STUCK)}, 0)
+    (reason,) = shutdown.expiry_warnings({"node1": tls.kubernetes_certificates(STUCK)}, 0)
     assert "did not end in time" in reason.text
 
 
 def test_docker_is_not_woken_on_a_guess():
     with pytest.raises(RequorumError, match="did not end in time"):
-        restarts.refuse_to_wake(STUCK, "docker", "node1")
+        restarts.refuse_socket_activation(STUCK, "docker", "node1")
 
 
 def test_an_unread_manifest_is_not_skipped():
@@ -48,9 +48,9 @@ def test_an_unread_manifest_is_not_skipped():
 def test_a_member_that_nobody_could_probe_is_not_lost():
     plan, peer = SimpleNamespace(lost="m3", replaces=3), SimpleNamespace(id=3, peer_urls=["http://127.0.0.1:1"])
     with pytest.raises(RequorumError, match="the connection dropped"):
-        live_guard.refuse_answering(plan, [peer], [LOST])
+        live_guard.refuse_if_responding(plan, [peer], [LOST])
 
 
 def test_lsof(tmp_path):
     with pytest.raises(RequorumError, match="cannot tell"):
-        lsof.writers([str(tmp_path / "missing")])
+        lsof.find_writers([str(tmp_path / "missing")])

@@ -40,21 +40,21 @@ def test_a_later_journal_is_refused_and_does_not_count_as_finished(old_run):
 
 
 def test_a_record_opens_with_and_without_its_schema(old_run, tmp_path):
-    records.close(old_run)
+    records.archive(old_run)
     (path,) = tmp_path.glob("records/*/record.json")
-    (row,), _ = records.closed()
+    (row,), _ = records.archived_runs()
     stored = json.loads(path.read_text())
     assert stored.pop("schema") == "requorum/RunRecord/v1"
     path.write_text(json.dumps(stored))
-    assert records.closed() == ([row], [])
+    assert records.archived_runs() == ([row], [])
     path.write_text(json.dumps(stored | {"schema": "requorum/RunRecord/v2"}))
-    rows, (fault,) = records.closed()
+    rows, (fault,) = records.archived_runs()
     assert not rows
     assert "RunRecord/v2" in fault
 
 
 def test_a_later_lock_is_refused(tmp_path):
-    held = lock.me("r1", 1)
+    held = lock.holder_record("r1", 1)
     assert held["schema"] == "requorum/Lock/v1"
     (tmp_path / "lock.json").write_text(json.dumps(held | {"schema": "requorum/Lock/v2"}))
     with pytest.raises(UsageError, match="Lock/v2"):

@@ -131,7 +131,7 @@ class TestOthers:
         words = ["etcd", "--pre-vote", "--quota-backend-bytes", value, "--name", "x"]
         found = settings.from_flags(words)
         assert found == {"pre-vote": "true", "quota-backend-bytes": value, "name": "x"}
-        assert settings.stray_word([*words, "--pre-vote", "false"]) == "false"
+        assert settings.stray_argument([*words, "--pre-vote", "false"]) == "false"
 
     def test_all_survive_being_saved(self, unit: Made) -> None:
         """As JSON, with the survey."""
@@ -150,12 +150,12 @@ def having(one: MemberEvidence, *, flags: str = "", variables: str = "", **more:
     assert isinstance(one.config, MemberConfig)
     made = [
         *(
-            hazards.by_variable(name, value, "/env:1")
+            hazards.from_variable(name, value, "/env:1")
             for name, _, value in (v.partition("=") for v in variables.split())
         ),
-        *(hazards.by_flag(flag, "/unit:7") for flag in settings.flags_of(["etcd", *flags.split()])),
+        *(hazards.from_flag(flag, "/unit:7") for flag in settings.parse_flags(["etcd", *flags.split()])),
     ]
-    return dataclasses.replace(one, config=dataclasses.replace(hazards.inspected(one.config, made), **more))  # type: ignore[arg-type]
+    return dataclasses.replace(one, config=dataclasses.replace(hazards.with_hazards(one.config, made), **more))  # type: ignore[arg-type]
 
 
 def running(one: MemberEvidence, version: str) -> MemberEvidence:
@@ -328,4 +328,6 @@ def test_values_that_travel() -> None:
     hazard = Hazard(kind="k", setting="s", where="w", effect="e", remedy="r", level="danger")
     assert not hazard.refuses
     assert Setting(name="n", spelled="s", where="w", by="key").known_in == ()
-    assert manifest.sight(POD.encode(), "etcd.yaml") == manifest.Sight(name="etcd", folders=("/var/lib/etcd",))
+    assert manifest.detect_etcd(POD.encode(), "etcd.yaml") == manifest.PodSummary(
+        name="etcd", host_paths=("/var/lib/etcd",)
+    )

@@ -50,7 +50,7 @@ def test_defaults_order_and_round_trip(tmp_path):
     )
     assert own(tmp_path, entries).after_recovery.hooks == expected
     assert own(tmp_path, entries, hosts="node1").after_recovery.hooks == expected
-    assert own(tmp_path, json.dumps([*map(hooks.as_written, expected)])).after_recovery.hooks == expected
+    assert own(tmp_path, json.dumps([*map(hooks.to_entry, expected)])).after_recovery.hooks == expected
 
 
 @pytest.mark.parametrize(("cluster", "program"), [("", "a"), ("prod", "a"), ("events", "b")])

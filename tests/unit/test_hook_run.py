@@ -22,7 +22,7 @@ PROVEN = with_warnings(replace(REBUILD, source=None, unproven="", loss_at_most=0
 
 
 def facts(plan, tmp_path):
-    env = environment.environment(Journal(folder=tmp_path, plan=plan), "apps")
+    env = environment.environment(Journal(directory=tmp_path, plan=plan), "apps")
     return {name.removeprefix(environment.PREFIX): value for name, value in env.items()}
 
 
@@ -46,7 +46,7 @@ def test_what_a_host_supplies_reaches_neither_a_shell_nor_a_runbook(tmp_path):
     hook = PlanHook(name="planted", run_on="local", seconds=1, command=("planted",))
     plan = replace(REBUILD, cluster="a $(b);\n\0-12345678", hooks=(hook,))
     assert facts(plan, tmp_path)["CLUSTER"] == "a___b____"
-    assert not [line for line in runbook.rest_as_text(plan, ()) if hook.name in line]
+    assert not [line for line in runbook.remaining_lines(plan, ()) if hook.name in line]
 
 
 def test_an_api_server_that_does_not_listen_holds_the_hooks_back(tmp_path):
@@ -59,8 +59,8 @@ def test_an_api_server_that_does_not_listen_holds_the_hooks_back(tmp_path):
         pod = ControlPod(
             program="kube-apiserver", pod="a-cp", namespace="kube-system", socket="", manifest=str(manifest)
         )
-        journal = Journal(folder=tmp_path, plan=replace(REBUILD, hosts=(PlanHost(name="cp", pods=(pod,)),)))
+        journal = Journal(directory=tmp_path, plan=replace(REBUILD, hosts=(PlanHost(name="cp", pods=(pod,)),)))
         for need_all in (True, False):
-            readiness = hooks_readiness.look(journal, connections, need_all=need_all)
+            readiness = hooks_readiness.probe(journal, connections, need_all=need_all)
             assert readiness.obstacle
             assert readiness.ready == ()

@@ -55,7 +55,7 @@ def test_empty_and_misplaced_keys_set_nothing(tmp_path):
 
 
 def test_a_comment_is_not_the_place_of_a_flag():
-    assert manifest.read(KUBEADM + b"# --name=old\n", "pod").made == manifest.read(KUBEADM, "pod").made
+    assert manifest.read(KUBEADM + b"# --name=old\n", "pod").entries == manifest.read(KUBEADM, "pod").entries
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -74,11 +74,11 @@ def test_a_comment_is_not_the_place_of_a_flag():
     ],
 )
 def test_config_edits_keep_all_other_bytes(before, after, encoding):
-    assert configfile.edited(before.encode(encoding), {"name": "new"}, "x") == after.encode(encoding)
+    assert configfile.edit(before.encode(encoding), {"name": "new"}, "x") == after.encode(encoding)
 
 
 def test_a_layout_that_defeats_the_small_edit_is_rewritten():
-    assert settings.from_yaml(configfile.edited(b"? name\ndata-dir: /d", {"name": "a"}, "x"), "x") == {
+    assert settings.from_yaml(configfile.edit(b"? name\ndata-dir: /d", {"name": "a"}, "x"), "x") == {
         "name": "a",
         "data-dir": "/d",
     }
@@ -88,8 +88,8 @@ def test_generated_files_keep_their_comments():
     changes = {"initial-cluster-state": "existing", "initial-cluster-token": "t"}
     for rng in hostfiles.cases(150):
         for edit, raw in (
-            (configfile.edited, hostfiles.etcd_config(rng, {})),
-            (manifest.edited, hostfiles.manifest(rng, "a")),
+            (configfile.edit, hostfiles.etcd_config(rng, {})),
+            (manifest.edit, hostfiles.manifest(rng, "a")),
         ):
             if b">-" not in raw.replace(b"\0", b""):  # there, the generator's comments are part of a value
                 with contextlib.suppress(RequorumError):
@@ -105,14 +105,14 @@ def test_any_yaml_is_edited_or_refused(pieces):
         with contextlib.suppress(RequorumError):
             document.load(start + raw, "x", detect_json=True)
         with contextlib.suppress(RequorumError):
-            assert settings.from_yaml(configfile.edited(start + raw, {"name": "no"}, "x"), "x")["name"] == "no"
+            assert settings.from_yaml(configfile.edit(start + raw, {"name": "no"}, "x"), "x")["name"] == "no"
 
 
 def test_env_edits_keep_all_other_bytes():
     raw, changes = b"# ge\xe4ndert\r\nN=don't\r\nA=1\r\n  A=2\r\n", {"A": "3", "B": "4"}
     wanted = raw.replace(b"A=2", b"A=3") + b"B=4\r\n"
-    assert hostfile.encode(envfile.edited(hostfile.decode(raw), changes)) == wanted
-    assert envlist.edited(raw, changes, "podman", "x") == wanted
+    assert hostfile.encode(envfile.edit(hostfile.decode(raw), changes)) == wanted
+    assert envlist.edit(raw, changes, "podman", "x") == wanted
 
 
 def test_env_files_that_systemd_does_not_load(tmp_path):
@@ -164,7 +164,7 @@ def test_a_file_over_a_limit_breaks_the_fence_unless_it_is_binary(tmp_path):
         (bytes(size), False),
     ):
         path.write_bytes(raw)
-        assert staticpod._runs(LocalConnection(), path, StaticPodDeployment(), "/d") is runs
+        assert staticpod._may_start_member(LocalConnection(), path, StaticPodDeployment(), "/d") is runs
 
 
 def test_kubelet_drop_ins_move_the_pods_and_their_logs(tmp_path):
@@ -172,13 +172,13 @@ def test_kubelet_drop_ins_move_the_pods_and_their_logs(tmp_path):
     (tmp_path / "main").write_text(head + "staticPodPath: /old\npodLogsDir: logs\n")
     (tmp_path / "1.conf").write_text(head + "staticPodPath: /new\ncontainerRuntimeEndpoint: unix:///a\n")
     flags = (f"--config={tmp_path}/main", f"--config_dir={tmp_path}", "--container-runtime-endpoint=unix:///b")
-    found = kubelet.of_unit(LocalConnection(), unit(("kubelet", *flags)))
-    assert (str(found.folder), found.socket, found.fault) == ("/new", "/b", "")
+    found = kubelet.from_unit(LocalConnection(), unit(("kubelet", *flags)))
+    assert (str(found.manifest_dir), found.socket, found.error) == ("/new", "/b", "")
     log = tmp_path / "logs/ns_pod_1/etcd/0.log"
     log.parent.mkdir(parents=True)
     log.touch()
     pod = StaticPodDeployment(namespace="ns", pod="pod", container="etcd", logs=found.logs)
-    assert pod_logs.newest(*pod.written_to[1:]) == log
+    assert pod_logs.find_newest_log(*pod.written_to[1:]) == log
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
@@ -193,4 +193,4 @@ def test_kubelet_drop_ins_move_the_pods_and_their_logs(tmp_path):
 )
 def test_hosts_find_the_same_data_dir(text, encoding):
     raw = text.encode(encoding)
-    assert etcd_cmdline.data_dir_in(raw) == settings.from_yaml(raw, "x")["data-dir"]
+    assert etcd_cmdline.parse_data_dir(raw) == settings.from_yaml(raw, "x")["data-dir"]

@@ -32,8 +32,8 @@ def _forget():
 )
 def test_missing_options_are_added_once(typed, message, expected):
     host_options.remember(typed)
-    assert host_options.added_to(message) == expected
-    assert host_options.added_to(expected) == expected
+    assert host_options.add_to_commands(message) == expected
+    assert host_options.add_to_commands(expected) == expected
 
 
 @pytest.mark.parametrize(
@@ -48,4 +48,4 @@ def test_missing_options_are_added_once(typed, message, expected):
 )
 def test_other_commands_stay_as_they_are(message):
     host_options.remember(EVENTS)
-    assert host_options.added_to(message) == message
+    assert host_options.add_to_commands(message) == message

@@ -5,11 +5,11 @@ import dataclasses
 import pytest
 
 from requorum.errors import Refused
-from requorum.evidence.leftovers import FoundFolder, Leftovers
+from requorum.evidence.leftovers import LeftoverDir, Leftovers
 from requorum.evidence.model import LogEvidence, MemberConfig, MemberEvidence, Unknown
 from requorum.procedures.recover import make_plan
 from requorum.verdict import model
-from requorum.verdict.cluster.identity import identities
+from requorum.verdict.cluster.identity import identify_members
 from requorum.verdict.decide import decide
 
 from .evidence import CLUSTER, alive, db, finding_codes, log, member, peers, sound, survey
@@ -38,7 +38,7 @@ def test_one_disk_named_twice_counts_once() -> None:
     one = dataclasses.replace(sound(1), disk=("boot:1:7",))
     again = dataclasses.replace(sound(1), name="m1-again", disk=("boot:1:7",))
     verdict = decide(survey(one, again))
-    assert identities(survey(one, again)).twice == {"m1-again": "m1"}
+    assert identify_members(survey(one, again)).same_disk == {"m1-again": "m1"}
     assert verdict.basis is not None
     assert verdict.basis.read == 1
     assert verdict.kind == model.REBUILD
@@ -100,7 +100,7 @@ def test_a_copy_that_goes_beyond_the_original() -> None:
 @pytest.mark.parametrize("further", [False, True])
 def test_an_old_folder_that_goes_beyond_the_data_dir(further: bool) -> None:
     """An older copy was put in a data dir's place: the one that was moved away tells."""
-    old = FoundFolder(path="/srv/old", cluster_id=CLUSTER, member_id=1, last_term=2, last_index=99 if further else 95)
+    old = LeftoverDir(path="/srv/old", cluster_id=CLUSTER, member_id=1, last_term=2, last_index=99 if further else 95)
     first = dataclasses.replace(known(sound(1, 95)), around=Leftovers(folders=(old,)))
     verdict = decide(survey(first, known(sound(2)), member(3, db(80, faults=1), Unknown(unknown="gone"))))
     assert verdict.basis is not None
@@ -115,7 +115,7 @@ def test_three_restores_with_one_set_of_ids_do_not_start() -> None:
     ]
     verdict = decide(survey(*alone))
     assert verdict.kind != model.START_AS_IS
-    assert len(identities(survey(*alone)).copies) == 3
+    assert len(identify_members(survey(*alone)).copies) == 3
 
 
 def test_plain_dirs_of_one_member_count_once() -> None:
@@ -156,7 +156,7 @@ def test_a_name_for_the_same_address_is_no_move() -> None:
         assert isinstance(one.config, MemberConfig)
         config = dataclasses.replace(one.config, peer_urls=(f"http://etcd{one.name[1:]}.internal:2380",))
         named.append(dataclasses.replace(one, config=config, still_at=one.config.peer_urls))
-    assert identities(survey(*named)).moved == {}
+    assert identify_members(survey(*named)).moved == {}
     assert decide(survey(*named)).kind == model.START_AS_IS
 
 
@@ -178,7 +178,7 @@ def test_of_two_that_share_a_disk_it_is_the_one_whose_id_it_has() -> None:
     """m2 is configured with m3's data dir, by a link: its own is gone, and m3 is not."""
     third = dataclasses.replace(known(sound(3)), disk=("boot:1:7",))
     second = dataclasses.replace(known(member(2, db(90), log(3, 100))), disk=("boot:1:7",))
-    assert identities(survey(known(sound(1)), second, third)).twice == {"m2": "m3"}
+    assert identify_members(survey(known(sound(1)), second, third)).same_disk == {"m2": "m3"}
     verdict = decide(survey(known(sound(1)), second, third))
     assert verdict.start is not None
     assert verdict.start.members == ("m1", "m3")

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from requorum.etcd import versions
-from requorum.evidence.model import MergedLog, WalSlice
+from requorum.evidence.model import MergedWal, WalSlice
 from requorum.procedures.recover import make_plan
 from requorum.verdict import model
 from requorum.verdict.decide import decide
@@ -26,7 +26,7 @@ def read_only(disk):
 def test_merged_log_that_names_an_unknown_member_does_not_change_the_verdict():
     intact = survey(sound(1), sound(2), sound(3))
     piece = WalSlice(member="m9", first=91, last=100, why="same term")
-    merged = MergedLog(follows="m1", base="m1", pieces=(piece,), tail=sound(1).tail)
+    merged = MergedWal(follows="m1", base="m1", pieces=(piece,), tail=sound(1).tail)
     verdict = decide(replace(intact, merged=(merged,)))
     assert verdict.kind == model.START_AS_IS
     assert verdict.start == decide(intact).start

@@ -99,7 +99,7 @@ def test_endless_output_of_ansible(tmp_path):
 
 
 @pytest.mark.parametrize("count", [300, pytest.param(5000, marks=pytest.mark.slow)])
-@pytest.mark.parametrize("form", benchinventory.FORMS)
+@pytest.mark.parametrize("form", benchinventory.FORMATS)
 def test_a_large_inventory_loads_without_ansible(tmp_path, ansible_ran, form, count):
     inventory = find.open_inventory(benchinventory.write(tmp_path / "prod", form, count))
     assert len({host.address.host for host in (*inventory.hosts, *inventory.workers)}) == count

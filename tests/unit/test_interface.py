@@ -10,8 +10,8 @@ CONTEXTS = {context.command_path: context for context in interface.contexts()}
 
 def test_the_released_interface_holds_and_is_complete():
     released = interface.released()
-    today = interface.today(released)
-    assert not list(interface.broken(released, today))
+    today = interface.current_interface(released)
+    assert not list(interface.breaking_changes(released, today))
     assert today == released, "record the additions: ./dev run python -m release.interface"
 
 
@@ -28,13 +28,15 @@ def test_the_released_interface_holds_and_is_complete():
     ids=["added", "relaxed", "removed", "required", "moved", "renamed"],
 )
 def test_a_changed_signature_is_judged(new, breaks):
-    old = interface.of_callable(lambda a, b=1, *, c=2: None)
-    assert bool(list(interface.broken({"f": old}, {"f": interface.of_callable(new)}))) == breaks
+    old = interface.callable_contract(lambda a, b=1, *, c=2: None)
+    assert bool(list(interface.breaking_changes({"f": old}, {"f": interface.callable_contract(new)}))) == breaks
 
 
 def test_a_removed_name_is_a_break():
     old = {"requorum.errors:Removed": {"offers": [], "requires": []}}
-    assert list(interface.broken(old, interface.today(old))) == ["requorum.errors:Removed is gone"]
+    assert list(interface.breaking_changes(old, interface.current_interface(old))) == [
+        "requorum.errors:Removed is gone"
+    ]
 
 
 def options_set(command):

@@ -86,10 +86,10 @@ def test_what_was_written_is_read(plan: Plan) -> None:
     made.write(UNDONE, "y", "m1")
     again = journal.load("r1")
     assert again.done[step.id] == {"path": "é\n"}
-    assert build_snapshot.STEP.of(again, "m1") == BuiltSource(path="é\n")
-    assert build_snapshot.STEP.of(again, "m2") is None
+    assert build_snapshot.STEP.result_in(again, "m1") == BuiltSource(path="é\n")
+    assert build_snapshot.STEP.result_in(again, "m2") is None
     assert again.undone == {"y"}
-    assert again.last_sign == made.last_sign
+    assert again.last_activity == made.last_activity
     for state in (FINISHED, ROLLING_BACK, ROLLED_BACK):
         made.write(state)
         assert journal.load("r1").state == state
@@ -174,8 +174,8 @@ def test_no_such_run(plan: Plan, name: str) -> None:
 def test_unreadable_plan(plan: Plan) -> None:
     """A run whose plan cannot be read is told, and does not hide the others."""
     made = journal.create(plan)
-    shutil.copytree(made.folder, made.folder.with_name("r2"))
-    (made.folder / "plan.json").write_text("{}")
+    shutil.copytree(made.directory, made.directory.with_name("r2"))
+    (made.directory / "plan.json").write_text("{}")
     with pytest.raises(UsageError, match="cannot be read"):
         journal.load("r1")
     known, faults = journal.all_runs()
@@ -200,7 +200,7 @@ class Watch:
 def go(made: Journal, watch: Watch) -> None:
     """Carry a run's plan out as far as it goes."""
     with Connections({"host1": HERE}) as connections:
-        context = Context(journal=made, connections=connections, programs=NO_TOOLS, ask=lambda _: True)
+        context = Context(journal=made, connections=connections, local_binaries=NO_TOOLS, ask=lambda _: True)
         execute.execute(context, watch)
 
 
@@ -232,7 +232,7 @@ def test_the_last_look_is_in_force(plan: Plan) -> None:
     )
     now = with_warnings(now, [Reason(code="loss-unproven", text="1 of 3 logs")])
     made = journal.create(plan)
-    decided = effective_plan.decision(plan, now, ("more may be lost",), ("m1",))
+    decided = effective_plan.make_decision(plan, now, ("more may be lost",), ("m1",))
     again = looked_again(made, {"decision": msgspec.to_builtins(decided), "source": None, "least_revision": 5})
     assert again.plan == made.plan
     assert (again.plan.bump, again.plan.loss_at_most, again.plan.least_revision) == (1_000_000, 7, 5)
@@ -315,13 +315,13 @@ def test_cut_at_every_byte(plan: Plan) -> None:
     made = journal.create(plan)
     steps = [step for phase in plan.phases for step in phase.steps][:6]
     for step in steps:
-        made.write(BEGIN, step.id, step.member, here_only=True)
+        made.write(BEGIN, step.id, step.member, local_only=True)
     raw = made.path.read_bytes()
     for size in range(len(raw)):
         made.path.write_bytes(raw[:size])
         again = journal.load("r1")
         assert again.begun == {step.id for step in steps[: raw[:size].count(b"\n")]}
-        again.write(ROLLING_BACK, here_only=True)
+        again.write(ROLLING_BACK, local_only=True)
         assert lines(made.path)[-1]["event"] == ROLLING_BACK
 
 

@@ -35,7 +35,7 @@ def cause_of_death(host, state, journal):
     later = time.time() + 3600  # the manifest's age stays 0, however slowly the test runs
     os.utime(manifest, (later, later))
     pod = StaticPodDeployment(manifests=(str(manifest),), pod="etcd-cp1", namespace="kube-system", container="etcd")
-    return driver.dead(LocalConnection(), pod, [host.root / "data"])
+    return driver.failure_reason(LocalConnection(), pod, [host.root / "data"])
 
 
 def test_kubelet_that_restarts_until_its_runtime_answers_is_waited_for(host):
@@ -50,4 +50,4 @@ def test_other_kubelet_failures_are_reported_with_the_journal_line(host, state, 
 
 
 def test_host_without_an_api_server_needs_no_systemd(host):
-    assert start_services.why_not_ready(LocalConnection(), PlanHost(name="m1")) == ()
+    assert start_services.wait_for_api_servers(LocalConnection(), PlanHost(name="m1")) == ()

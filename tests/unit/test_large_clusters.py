@@ -50,15 +50,15 @@ def test_a_large_plan_can_be_read_back(plan, tmp_path, monkeypatch):
 
 def test_the_screen_shows_counts_and_the_etcd_hosts(plan, capsys):
     report = Shutdown(run="r", cluster="c", certificate=replace(RECORD, cordoned=NAMES), safe=(*NAMES, "last-host"))
-    render_power.plan(plan)
-    render_power.shutdown([report], "table", [])
+    render_power.print_plan(plan)
+    render_power.report_shutdown([report], "table", [])
     shown = capsys.readouterr().out + shutdown.announcement(plan)
     assert len(shown) < 20_000
     assert all(text in shown for text in ("4,970", "4,990", "last-host"))
 
 
 def test_the_runbook_names_every_node_in_lines_that_a_terminal_accepts(plan):
-    lines = uncordon.by_hand(plan, None)[1:]
+    lines = uncordon.runbook_lines(plan, None)[1:]
     assert tuple(name for line in lines for name in line.split()[2:]) == NAMES
     assert max(map(len, lines)) < 4096
 
@@ -89,14 +89,14 @@ def test_selecting_fields_accepts_any_json(value):
 
 def test_a_login_waits_until_another_ends_or_is_overdue():
     limiter = logins.Limiter()
-    limiter.succeeded(100)
+    limiter.record_success(100)
     with ExitStack() as held:
         for _ in range(logins.SLOTS):
             held.enter_context(limiter.slot())
         with pytest.raises(TimeoutError):
             held.enter_context(limiter.slot(time.monotonic() + 0.05))
         for _ in range(30):
-            limiter.succeeded(0)
+            limiter.record_success(0)
         held.enter_context(limiter.slot())
 
 
@@ -117,4 +117,4 @@ def test_no_job_starts_after_the_deadline():
     ],
 )
 def test_hints_for_sudo_and_sudo_rs(errors, hint):
-    assert hint in client.hint_of(ADDRESS, errors)
+    assert hint in client.error_hint(ADDRESS, errors)

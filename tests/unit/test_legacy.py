@@ -16,7 +16,7 @@ from requorum.operations import survey as surveys
 from requorum.procedures import effective_plan, gates
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import make_plan
-from requorum.procedures.regressions import weaker
+from requorum.procedures.regressions import find_regressions
 from requorum.proof.prove import Proof
 from requorum.reasons import Reason, add_warnings
 from requorum.run.state import journal
@@ -40,7 +40,7 @@ def edited_plan(**fields):
 
 def no_source_error(survey):
     with pytest.raises(RequorumError) as caught:
-        gates.choose(survey, decide(survey), "")
+        gates.choose_source(survey, decide(survey), "")
     return caught.value.exit_code, caught.value.code
 
 
@@ -94,27 +94,27 @@ def test_a_plan_gets_codes_once(release):
 def test_what_was_agreed_to_is_not_asked_again(release):
     agreed, now = plans.load(SAVED / release / "plan.json"), planned_today(release)
     assert set(PLAN_WARNINGS[release]) == {reason.key for reason in now.warning_reasons}
-    assert weaker(agreed, now) == ()
+    assert find_regressions(agreed, now) == ()
 
 
 @each_release
 def test_a_new_warning_is_asked_about(release):
     agreed, now = plans.load(SAVED / release / "plan.json"), planned_today(release)
     new = Reason(code=now.warning_reasons[0].code, subject="m4", text="new")
-    assert weaker(agreed, add_warnings(now, new)) == ("new",)
+    assert find_regressions(agreed, add_warnings(now, new)) == ("new",)
 
 
 def test_a_new_danger_is_asked_about():
     agreed, now = plans.load(SAVED / "0.2.0" / "plan.json"), planned_today("0.2.0")
     (danger,) = now.danger_findings
     assert (danger.code, danger.name) == ("hazardous-setting", "unsafe-no-fsync")
-    assert len(weaker(agreed, replace(now, danger_findings=(danger, replace(danger, subject="m2"))))) == 1
+    assert len(find_regressions(agreed, replace(now, danger_findings=(danger, replace(danger, subject="m2"))))) == 1
 
 
 def test_unrecognized_text_is_not_agreed_to_and_not_forgotten():
     agreed, now = edited_plan(warnings=["m3 is elsewhere"], dangers=["m1: something"]), planned_today("0.2.0")
-    assert len(weaker(agreed, now)) == 2
-    assert "m3 is elsewhere" in effective_plan.decision(agreed, now).warnings
+    assert len(find_regressions(agreed, now)) == 2
+    assert "m3 is elsewhere" in effective_plan.make_decision(agreed, now).warnings
 
 
 @pytest.mark.parametrize(("release", "of_proof"), [("0.1.0", ["member-not-serving"]), ("0.2.0", [])])
@@ -125,5 +125,5 @@ def test_a_journal_gets_codes(release, of_proof, tmp_path, monkeypatch):
     loaded = journal.load(run)
     assert loaded.state == journal.FINISHED
     assert [reason.key for reason in loaded.plan.warning_reasons] == PLAN_WARNINGS[release]
-    assert weaker(loaded.agreed, loaded.plan) == ()
+    assert find_regressions(loaded.agreed, loaded.plan) == ()
     assert [reason.code for reason in loaded.result("prove", "", Proof).warning_reasons] == of_proof

@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 
 from requorum.evidence.model import DbEvidence, Fork, LogEvidence, MemberEvidence
-from requorum.evidence.timelines import applied_alike
+from requorum.evidence.timelines import shared_applied_index
 from tests.unit.evidence import db, log, lost, member
 
 
@@ -13,7 +13,7 @@ def alike(one: MemberEvidence, other: MemberEvidence, *, only: bool = True, fork
     """Up to which entry."""
     assert isinstance(one.db, DbEvidence)
     assert isinstance(other.log, LogEvidence)
-    return applied_alike(one, one.db, other, other.log, only, forks)
+    return shared_applied_index(one, one.db, other, other.log, only, forks)
 
 
 def test_what_a_deposed_leader_could_not_commit_is_not_counted() -> None:

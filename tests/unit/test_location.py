@@ -2,7 +2,7 @@
 
 import pytest
 
-from requorum.hosts.location import Location, location
+from requorum.hosts.location import Location, parse_location
 
 HOSTS = ("node1", "10.0.0.2")
 
@@ -21,7 +21,7 @@ HOSTS = ("node1", "10.0.0.2")
 )
 def test_what_was_typed(text: str, found: Location, whole: bool) -> None:
     """Only the name of a host before the colon makes it one on a host; it is printed as it was typed."""
-    place = location(text, HOSTS)
+    place = parse_location(text, HOSTS)
     assert place == found
-    assert place.whole == whole
+    assert place.is_absolute == whole
     assert str(place) == text

@@ -100,7 +100,7 @@ def on_disk(member: PlanMember) -> dict[str, Any]:
 
 def test_taken(member: PlanMember) -> None:
     """A free lock is taken; it says which run and which process holds it, and nothing else is left beside it."""
-    lock.take(HERE, member, "r1", 1)
+    lock.acquire(HERE, member, "r1", 1)
     assert (on_disk(member)["run"], on_disk(member)["epoch"], on_disk(member)["pid"]) == ("r1", 1, os.getpid())
     lock.check(HERE, member, "r1")
     assert sorted(path.name for path in Path(member.place.work).iterdir()) == ["lock.json"]
@@ -108,9 +108,9 @@ def test_taken(member: PlanMember) -> None:
 
 def test_taken_twice_by_the_same_process(member: PlanMember) -> None:
     """The same process of the same run may take it again: nothing changes."""
-    lock.take(HERE, member, "r1", 1)
+    lock.acquire(HERE, member, "r1", 1)
     before = on_disk(member)
-    lock.take(HERE, member, "r1", 1)
+    lock.acquire(HERE, member, "r1", 1)
     assert on_disk(member) == before
 
 
@@ -121,16 +121,16 @@ def test_held_by_another_run(member: PlanMember, other: Callable[..., Other]) ->
     for _ in range(2):
         for take_over in (False, True):
             with pytest.raises(Locked, match="locked by run r0") as caught:
-                lock.take(HERE, member, "r1", 1, take_over=take_over)
+                lock.acquire(HERE, member, "r1", 1, take_over=take_over)
             assert "requorum resume r0" in caught.value.hint
         first.end()
 
 
 def test_a_command_to_type_is_only_that(member: PlanMember) -> None:
     """A hostile host names the run: who pastes the hint runs requorum, and nothing else."""
-    lock.take(HERE, member, "r0; touch /tmp/x", 1)
+    lock.acquire(HERE, member, "r0; touch /tmp/x", 1)
     with pytest.raises(Locked) as caught:
-        lock.take(HERE, member, "r1", 1)
+        lock.acquire(HERE, member, "r1", 1)
     assert "(requorum resume 'r0; touch /tmp/x' -i" in caught.value.hint
 
 
@@ -139,7 +139,7 @@ def test_held_by_a_live_process_of_this_run(member: PlanMember, other: Callable[
     first = other()
     assert first.answer() == "held"
     with pytest.raises(Locked, match="is held by") as caught:
-        lock.take(HERE, member, "r1", 1)
+        lock.acquire(HERE, member, "r1", 1)
     assert "--take-over" in caught.value.hint
     assert first.ask("check") == "held"
 
@@ -149,7 +149,7 @@ def test_after_a_kill(member: PlanMember, other: Callable[..., Other]) -> None:
     first = other()
     assert first.answer() == "held"
     first.end()
-    lock.take(HERE, member, "r1", 1)
+    lock.acquire(HERE, member, "r1", 1)
     assert (on_disk(member)["pid"], on_disk(member)["epoch"]) == (os.getpid(), 2)
 
 
@@ -157,7 +157,7 @@ def test_take_over(member: PlanMember, other: Callable[..., Other]) -> None:
     """Taken over from a live process: the epoch rises, and that process may not act any more."""
     first = other()
     assert first.answer() == "held"
-    lock.take(HERE, member, "r1", 1, take_over=True)
+    lock.acquire(HERE, member, "r1", 1, take_over=True)
     assert on_disk(member)["epoch"] == 2
     lock.check(HERE, member, "r1")
     assert "was taken over" in first.ask("check")
@@ -167,7 +167,7 @@ def test_who_lost_the_lock_does_not_release_it(member: PlanMember, other: Callab
     """A process that was taken over does not take the lock away from who holds it now."""
     first = other()
     assert first.answer() == "held"
-    lock.take(HERE, member, "r1", 1, take_over=True)
+    lock.acquire(HERE, member, "r1", 1, take_over=True)
     first.ask("release")
     assert lock.path_of(member).exists()
     lock.check(HERE, member, "r1")
@@ -201,11 +201,11 @@ def test_who_is_gone(member: PlanMember, other: Callable[..., Other], change: di
     assert other().answer() == "held"
     lock.path_of(member).write_text(json.dumps({**on_disk(member), **change}))
     if gone:
-        lock.take(HERE, member, "r1", 1)
+        lock.acquire(HERE, member, "r1", 1)
         assert on_disk(member)["pid"] == os.getpid()
     else:
         with pytest.raises(Locked):
-            lock.take(HERE, member, "r1", 1)
+            lock.acquire(HERE, member, "r1", 1)
 
 
 def test_a_lock_of_the_first_release_is_free_once_its_process_has_ended(member, other):
@@ -214,10 +214,10 @@ def test_a_lock_of_the_first_release_is_free_once_its_process_has_ended(member, 
     old = {key: value for key, value in on_disk(member).items() if key not in ("schema", "pids")}
     lock.path_of(member).write_text(json.dumps(old))
     with pytest.raises(Locked):
-        lock.take(HERE, member, "r1", 1)
+        lock.acquire(HERE, member, "r1", 1)
     holder.child.kill()
     holder.child.wait(SECONDS)
-    lock.take(HERE, member, "r1", 1)
+    lock.acquire(HERE, member, "r1", 1)
     assert on_disk(member)["pid"] == os.getpid()
 
 
@@ -240,7 +240,7 @@ def test_who_lives_in_another_pid_namespace(member: PlanMember, tmp_path: Path) 
         assert child.stdout is not None
         assert child.stdout.readline().strip() == "held"
         with pytest.raises(Locked, match="is held by") as caught:
-            lock.take(HERE, member, "r1", 1)
+            lock.acquire(HERE, member, "r1", 1)
         assert "--take-over" in caught.value.hint
 
 
@@ -254,7 +254,7 @@ def test_one_of_many(other: Callable[..., Other]) -> None:
 
 def test_release(member: PlanMember) -> None:
     """A lock is given back by its own run only."""
-    lock.take(HERE, member, "r1", 1)
+    lock.acquire(HERE, member, "r1", 1)
     lock.release(HERE, member, "r2")
     assert lock.read(HERE, member)
     lock.release(HERE, member, "r1")
@@ -267,19 +267,19 @@ def test_release(member: PlanMember) -> None:
 @pytest.mark.parametrize("content", [b"", b"{", b"\xff\xfe", b"\0" * 64])
 def test_unreadable(member: PlanMember, content: bytes) -> None:
     """A lock that cannot be read is not taken for a free one."""
-    lock.take(HERE, member, "r1", 1)
+    lock.acquire(HERE, member, "r1", 1)
     lock.path_of(member).write_bytes(content)
     with pytest.raises(RequorumError, match="cannot be read"):
-        lock.take(HERE, member, "r1", 1)
+        lock.acquire(HERE, member, "r1", 1)
     assert lock.path_of(member).read_bytes() == content
 
 
 @pytest.mark.parametrize("content", ["[]", "null", '{"run": "r1"}', '{"run": "r1", "pid": "x", "epoch": "y"}'])
 def test_not_a_lock(member: PlanMember, content: str) -> None:
     """A lock of another form is not taken for a free one either, and is no crash."""
-    lock.take(HERE, member, "r1", 1)
+    lock.acquire(HERE, member, "r1", 1)
     lock.path_of(member).write_text(content)
     with pytest.raises(RequorumError):
-        lock.take(HERE, member, "r2", 1)
+        lock.acquire(HERE, member, "r2", 1)
     with pytest.raises(RequorumError):
-        lock.take(HERE, member, "r1", 1)
+        lock.acquire(HERE, member, "r1", 1)

@@ -105,20 +105,20 @@ def test_little_is_changed() -> None:
     """What is there is changed where it stands, what is not is added; every other byte stays."""
     all_three = ",".join(f"cp{number}=https://10.0.0.{number}:2380" for number in (1, 2, 3))
     changes = {"initial-cluster": all_three, "initial-cluster-state": "existing"}
-    changed = manifest.edited(KUBEADM, changes, PATH)
+    changed = manifest.edit(KUBEADM, changes, PATH)
     assert changed_lines(KUBEADM, changed) == [
         "-    - --initial-cluster=cp1=https://10.0.0.1:2380",
         f"+    - --initial-cluster={all_three}",
         "+    - --initial-cluster-state=existing",
     ]
-    assert manifest.edited(changed, changes, PATH) == changed
+    assert manifest.edit(changed, changes, PATH) == changed
     assert {name: read(changed).settings[name] for name in changes} == changes
 
 
 def test_each_flag_has_its_own_line() -> None:
     """Also where another ends like it: --cert-file and --peer-cert-file."""
     lines = KUBEADM.decode().splitlines()
-    made = [one for one in read(KUBEADM).made if one.setting.by == "flag"]
+    made = [one for one in read(KUBEADM).entries if one.setting.by == "flag"]
     assert "cert-file" in {one.setting.name for one in made}
     for one in made:
         line = lines[int(one.setting.where.rpartition(":")[2]) - 1]
@@ -128,7 +128,7 @@ def test_each_flag_has_its_own_line() -> None:
 def test_what_stands_elsewhere_is_changed_there() -> None:
     """A flag in two words, a variable."""
     changes = {"initial-cluster-state": "existing", "initial-cluster-token": "fresh"}
-    changed = manifest.edited(OTHER, changes, PATH)
+    changed = manifest.edit(OTHER, changes, PATH)
     assert {name: read(changed).settings[name] for name in changes} == changes
     assert changed_lines(OTHER, changed)[:2] == ["-        - new", "+        - existing"]
     assert b"# written by hand" in changed
@@ -195,7 +195,7 @@ def test_any_yaml(pod: object, container: object) -> None:
         try:
             manifest.read_pod(out.getvalue(), PATH)
             manifest.read(out.getvalue(), PATH)
-            manifest.edited(out.getvalue(), {"name": "x"}, PATH)
+            manifest.edit(out.getvalue(), {"name": "x"}, PATH)
         except RequorumError:
             continue
 
@@ -281,7 +281,7 @@ class TestShells:
     def test_a_plain_command(self) -> None:
         """Read through, and changed where it stands."""
         assert read(pod_of(self.PLAIN)).settings["data-dir"] == "/srv/etcd"
-        changed = manifest.edited(
+        changed = manifest.edit(
             pod_of(self.PLAIN), {"initial-cluster-state": "existing", "initial-cluster-token": "t"}, PATH
         )
         values = read(changed).settings
@@ -298,7 +298,7 @@ class TestShells:
             '["sh", "-c"]', more='\n    args: ["exec etcd \\\\\\n  --name=m1 \\\\\\n  --data-dir=/var/lib/etcd"]'
         )
         assert read(raw).settings["name"] == "m1"
-        again = read(manifest.edited(raw, {"initial-cluster-state": "existing"}, PATH)).settings
+        again = read(manifest.edit(raw, {"initial-cluster-state": "existing"}, PATH)).settings
         assert (again["name"], again["initial-cluster-state"]) == ("m1", "existing")
 
     @pytest.mark.parametrize(
@@ -315,7 +315,7 @@ class TestShells:
         raw = pod_of(f'[/bin/sh, -c, "{script}"]')
         with pytest.raises(RequorumError, match="/bin/sh"):
             manifest.read(raw, PATH)
-        assert manifest.sight(raw, PATH) == manifest.Sight(name="etcd", folders=("/srv/etcd",))
+        assert manifest.detect_etcd(raw, PATH) == manifest.PodSummary(name="etcd", host_paths=("/srv/etcd",))
 
     @pytest.mark.parametrize(
         "words", ["[kube-apiserver, --etcd-servers=x]", '[sh, -c, "kube-apiserver --etcd-servers=x"]']
@@ -323,7 +323,7 @@ class TestShells:
     def test_what_only_talks_to_it(self, words: str) -> None:
         """No etcd."""
         assert manifest.read(pod_of(words), PATH) is None
-        assert manifest.sight(pod_of(words), PATH) is None
+        assert manifest.detect_etcd(pod_of(words), PATH) is None
 
 
 class TestDocuments:
@@ -335,7 +335,7 @@ class TestDocuments:
     def test_several(self, tail: str) -> None:
         """What follows the first is neither read nor changed."""
         raw = b"---\n" + pod_of(self.FLAGS) + tail.encode()
-        changed = manifest.edited(raw, {"initial-cluster-state": "existing"}, PATH)
+        changed = manifest.edit(raw, {"initial-cluster-state": "existing"}, PATH)
         assert read(changed).settings["initial-cluster-state"] == "existing"
         assert changed.endswith(tail.encode())
 
@@ -343,7 +343,7 @@ class TestDocuments:
         """With tabs, which YAML does not allow; it stays JSON."""
         data = YAML(typ="safe", pure=True).load(pod_of(self.FLAGS).decode())
         raw = json.dumps(data, indent="\t").encode()
-        changed = manifest.edited(raw, {"initial-cluster-state": "existing"}, PATH)
+        changed = manifest.edit(raw, {"initial-cluster-state": "existing"}, PATH)
         before, after = json.loads(raw), json.loads(changed)
         assert after["spec"]["containers"][0]["command"].pop() == "--initial-cluster-state=existing"
         assert before["spec"]["containers"][0]["command"].pop() == "--initial-cluster-state=new"
@@ -377,4 +377,4 @@ class TestCopies:
         path = tmp_path / "copy.yaml"
         path.write_bytes(raw)
         deployment = StaticPodDeployment(manifests=("/m/etcd.yaml",), pod="etcd-cp1", node="cp1")
-        assert staticpod._runs(LocalConnection(), path, deployment, "/srv/etcd") is runs
+        assert staticpod._may_start_member(LocalConnection(), path, deployment, "/srv/etcd") is runs

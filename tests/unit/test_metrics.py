@@ -16,7 +16,7 @@ etcd_server_proposals_applied_total 416
 
 def test_figures() -> None:
     """Large numbers are written in powers of ten."""
-    told = metrics.read(PAGE)
+    told = metrics.parse(PAGE)
     assert told is not None
     assert (told.member_id, told.version, told.has_leader) == (0x8E9E05C52164694D, "3.5.30", True)
     assert (told.revision, told.committed, told.applied) == (1_000_000_321, 417, 416)
@@ -26,4 +26,4 @@ def test_a_page_that_lacks_one() -> None:
     """Nothing is made up for what is not told."""
     for line in PAGE.splitlines()[1:]:
         left = PAGE.replace(line, "")
-        assert (metrics.read(left) is None) == ("learner" not in line), line
+        assert (metrics.parse(left) is None) == ("learner" not in line), line

@@ -14,4 +14,4 @@ etcd_server_proposals_applied_total 416
 
 def test_unterminated_label_does_not_hide_the_following_lines():
     page = FIGURES + 'etcd_other{name="open\netcd_server_is_learner 1\nclosed"} 1\n'
-    assert metrics.read(page).learner
+    assert metrics.parse(page).learner

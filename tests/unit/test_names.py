@@ -9,7 +9,7 @@ from requorum.evidence.model import Address, OffHost
 from requorum.procedures import names
 from requorum.procedures.recover import make_plan
 from requorum.procedures.replace import replace_plan
-from requorum.procedures.skip_host import without
+from requorum.procedures.skip_host import skip_hosts
 from requorum.run.steps.common import resurvey
 from requorum.verdict.decide import decide
 
@@ -40,7 +40,7 @@ def off(name="node3", address="192.0.2.3", member=""):
     ],
 )
 def test_evidence_ties_a_voter_to_its_host(survey):
-    known, (host_off,) = names.of_survey(survey), survey.powered_off
+    known, (host_off,) = names.from_survey(survey), survey.powered_off
     assert known.find(host_off.name, "").voters == decide(survey).unsurveyed != ()
     assert known.host("3", "") == host_off.name
 
@@ -60,12 +60,12 @@ def test_evidence_ties_a_voter_to_its_host(survey):
     ],
 )
 def test_without_evidence_the_voter_has_no_host(survey):
-    known = names.of_survey(survey)
+    known = names.from_survey(survey)
     assert (known.find("node3", "").voters, known.find("3", "").host, known.label("3")) == ((), "", "3")
 
 
 def test_a_voter_without_a_name_is_printed_as_its_host():
-    assert names.of_survey(two_of_three(off(address="10.0.0.3"))).label("3") == "node3"
+    assert names.from_survey(two_of_three(off(address="10.0.0.3"))).label("3") == "node3"
 
 
 @pytest.mark.parametrize("name", ["host3", "m3", "3", "0x3", "0000000000000003"])
@@ -73,14 +73,14 @@ def test_every_name_of_a_member_gives_the_same_replacement(name):
     survey = cluster(serving(1), serving(2), damaged(3))
     plans = [replace_plan(survey, decide(survey), typed, run="r1", tools="/opt") for typed in (name, "m3")]
     assert plans[0] == plans[1]
-    assert names.of_plan(plans[0]).host(name, "") == "host3"
+    assert names.from_plan(plans[0]).host(name, "") == "host3"
 
 
 @pytest.mark.parametrize("name", ["node3", "3"])
 def test_a_member_without_a_name_moves_to_another_host(name):
     members = (serving(n, NAMELESS, db=db(90, of=NAMELESS), config=config(n, (1, 2))) for n in (1, 2))
     survey = replace(cluster(*members, SPARE), powered_off=(off(address="10.0.0.3"),))
-    plan = replace_plan(survey, decide(survey), name, on="m4", run="r1", tools="/opt", powered_off=["node3", "3"])
+    plan = replace_plan(survey, decide(survey), name, new_host="m4", run="r1", tools="/opt", powered_off=["node3", "3"])
     assert (plan.replaces, plan.replaced.host) == (3, "host4")
     assert "remove member" in steps(plan)
 
@@ -90,7 +90,7 @@ def test_an_unreachable_host_must_be_vouched_for_under_every_name(name):
     silent = host("host3", unreachable="no route", address=Address(host="10.0.0.3"))
     survey = cluster(serving(1), serving(2), replace(unreachable(3), name="host3"), SPARE, hosts=[silent])
     with pytest.raises(RequorumError) as caught:
-        replace_plan(survey, decide(survey), name, on="host4", run="r1", tools="/opt")
+        replace_plan(survey, decide(survey), name, new_host="host4", run="r1", tools="/opt")
     assert caught.value.code == "member-unreachable"
 
 
@@ -104,12 +104,12 @@ def test_an_unreachable_host_must_be_vouched_for_under_every_name(name):
 )
 def test_a_wrong_name_is_a_usage_error_that_lists_the_known_ones(third, name):
     with pytest.raises(UsageError) as caught:
-        names.of_survey(cluster(stopped(1), stopped(2), third)).member(name, "member replace")
+        names.from_survey(cluster(stopped(1), stopped(2), third)).member(name, "member replace")
     assert all(known in caught.value.hint for known in ("host1", "m1", "host3"))
 
 
 def test_crossed_host_and_member_names_keep_their_own_meaning():
-    known = names.of_survey(cluster(stopped(1, host="m2"), stopped(2, host="m1"), stopped(3)))
+    known = names.from_survey(cluster(stopped(1, host="m2"), stopped(2, host="m1"), stopped(3)))
     assert (known.host("m1", ""), known.member("m1", "")) == ("m1", "m1")
 
 
@@ -117,15 +117,15 @@ def test_a_rebuilt_member_is_known_by_its_old_and_its_new_id():
     survey = cluster(*map(damaged, (1, 2, 3)))
     plan = make_plan(survey, decide(survey), run="r1", tools="/opt")
     new = replace(config(3), token=plan.token).founder_id
-    assert {names.of_plan(plan).host(name, "") for name in ("3", f"{new:x}")} == {"host3"}
+    assert {names.from_plan(plan).host(name, "") for name in ("3", f"{new:x}")} == {"host3"}
 
 
 def test_a_run_goes_on_without_a_member_that_the_disks_know_only_by_id():
     two = two_of_three()
     three = cluster(*two.members, stopped(3, db=db(90, of=NAMELESS)))
-    agreed = without(make_plan(three, decide(three), run="r1", tools="/opt"), {"host3": "no route"})
+    agreed = skip_hosts(make_plan(three, decide(three), run="r1", tools="/opt"), {"host3": "no route"})
     assert agreed.member("m3").config.peer_urls == (url(3),)
-    assert ("member-off", "3") not in warnings(resurvey.plan_now(agreed, two, decide(two)))
+    assert ("member-off", "3") not in warnings(resurvey.replan(agreed, two, decide(two)))
 
 
 def test_a_warning_names_the_host_of_a_voter_that_has_only_an_id():

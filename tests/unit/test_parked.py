@@ -17,8 +17,8 @@ CHANGES = {
     files.rename_durably,
     files.replace_durably,
     files.link_durably,
-    files.write_like,
-    files.remove_made,
+    files.write_with_metadata,
+    files.remove_created,
     files.remove_if_empty,
     files.make_dir,
 }
@@ -78,7 +78,7 @@ def release(host: Connection, manifest: Path) -> None:
 
 def hold(host: Connection, manifest: Path) -> None:
     """Rolled back to a fence of before."""
-    parked_manifests.hold(host, manifest, "A", "fence-X")
+    parked_manifests.transfer_fence(host, manifest, "A", "fence-X")
 
 
 WAYS: dict[str, tuple[tuple[Step, ...], bytes | None]] = {
@@ -96,7 +96,7 @@ WAYS: dict[str, tuple[tuple[Step, ...], bytes | None]] = {
 def somewhere(manifest: Path) -> set[bytes]:
     """All that lies in kubelet's folder and beside it."""
     paths = [*manifest.parent.iterdir()]
-    beside = parked_manifests.folder_of(manifest.parent)
+    beside = parked_manifests.parking_dir(manifest.parent)
     paths += beside.iterdir() if beside.exists() else ()
     return {path.read_bytes() for path in paths}
 
@@ -109,7 +109,7 @@ def test_killed_between_any_two_changes(manifest: Path, name: str) -> None:
     while True:
         for path in [*manifest.parent.iterdir()]:
             path.unlink()
-        beside = parked_manifests.folder_of(manifest.parent)
+        beside = parked_manifests.parking_dir(manifest.parent)
         for path in [*beside.iterdir()] if beside.exists() else []:
             path.unlink()
         manifest.with_name("kube-apiserver.yaml").write_bytes(b"other")
@@ -122,7 +122,7 @@ def test_killed_between_any_two_changes(manifest: Path, name: str) -> None:
                 died = True
                 deaths += 1
                 assert ORIGINAL in somewhere(manifest), f"lost before change {at}"
-                assert "etcd.yaml" in parked_manifests.names(LocalConnection(), manifest.parent), (
+                assert "etcd.yaml" in parked_manifests.list_names(LocalConnection(), manifest.parent), (
                     f"not found before change {at}"
                 )
                 assert parked_manifests.read(LocalConnection(), manifest) in (ORIGINAL, CHANGED)
@@ -149,7 +149,7 @@ def test_an_original_that_is_kept_is_no_fence(manifest: Path) -> None:
     assert parked_manifests.fenced_by(here, manifest) == ""
     manifest.unlink()
     assert parked_manifests.fenced_by(here, manifest) == ""
-    assert parked_manifests.names(here, manifest.parent) == ["kube-apiserver.yaml"]
+    assert parked_manifests.list_names(here, manifest.parent) == ["kube-apiserver.yaml"]
 
 
 def test_what_somebody_writes_meanwhile_is_not_overwritten(manifest: Path) -> None:
@@ -206,7 +206,7 @@ def test_shared_by_two_clusters(manifest: Path) -> None:
         let_go(here, manifest, second)
         assert manifest.read_bytes() == ORIGINAL
         assert parked_manifests.fences(here, manifest) == ()
-        assert not parked_manifests.folder_of(manifest.parent).exists()
+        assert not parked_manifests.parking_dir(manifest.parent).exists()
 
 
 class Interleaved(LocalConnection):

@@ -12,7 +12,7 @@ from requorum.deployments.staticpod.values import ControlPod
 from requorum.run.support import manual_commands
 
 
-@pytest.mark.parametrize("program", controlplane.PROGRAMS)
+@pytest.mark.parametrize("program", controlplane.COMPONENTS)
 def test_pkill_pattern_is_the_name_that_the_kernel_reports(tmp_path, program):
     """``pkill -x`` compares with /proc/PID/comm, which Linux truncates."""
     (tmp_path / program).symlink_to(shutil.which("sh"))

@@ -18,7 +18,7 @@ from requorum.procedures.recover import make_plan
 from requorum.procedures.replace import replace_plan
 from requorum.run.engine import runbook
 from requorum.verdict.decide import decide
-from requorum.verdict.recovery.start_as_is import why_not
+from requorum.verdict.recovery.start_as_is import disk_start_blocker_text
 
 from .evidence import TOOLS, alive, db, log, lost, member, peers, snapshot, sound, survey, voters
 from .refusals import refuses
@@ -59,7 +59,7 @@ def plan_of(
         without=without,
         source_id=source_id,
     )
-    return runbook.written_out(made)
+    return runbook.with_commands(made)
 
 
 def rebuild(*, hole: int = 50, wal_apart: bool = False) -> Plan:
@@ -197,10 +197,10 @@ class TestRunbook:
         """What is done already is left out; nothing is left when all is done."""
         plan = rebuild()
         ids = tuple(step.id for phase in plan.phases for step in phase.steps)
-        rest = "\n".join(runbook.rest_as_text(plan, ids[:10]))
+        rest = "\n".join(runbook.remaining_lines(plan, ids[:10]))
         assert "set the old data aside" in rest
         assert plan.phases[0].title not in rest
-        assert runbook.rest_as_text(plan, ids) == []
+        assert runbook.remaining_lines(plan, ids) == []
 
     def test_restore(self) -> None:
         """Each member is restored beside its data under its own name, all with one token and one member list; the data
@@ -256,8 +256,10 @@ class TestRunbook:
         assert "m1" not in {step.who for phase in plan.phases for step in phase.steps}
         with refuses("too-few-members"):
             plan_of(evidence, without=["m1", "m2"])
-        assert why_not(sick) == "it is read-only"
-        assert "read-only" not in why_not(dataclasses.replace(sick, deployment=Unknown(unknown="copied")))
+        assert disk_start_blocker_text(sick) == "it is read-only"
+        assert "read-only" not in disk_start_blocker_text(
+            dataclasses.replace(sick, deployment=Unknown(unknown="copied"))
+        )
 
     def test_odd_paths_are_quoted(self) -> None:
         """A folder with a space or a quote in its name stays one word."""
@@ -274,7 +276,7 @@ class TestRunbook:
     def test_settings(self, plan: Plan) -> None:
         """Before the first start each configuration says that the cluster exists; after a rebuild its token is new."""
         for one in plan.started:
-            values = configuration.settings(plan, one)
+            values = configuration.permanent_settings(plan, one)
             assert values["initial-cluster-state"] == "existing"
             assert values.get("initial-cluster-token", "") == plan.token
             text = commands(plan, "configure", one.name)
@@ -295,7 +297,7 @@ class TestRunbook:
     def test_who_is_left_behind_has_no_settings(self) -> None:
         """A member that stays fenced is not configured."""
         plan = start_as_is()
-        assert configuration.settings(plan, plan.member("m3")) == {}
+        assert configuration.permanent_settings(plan, plan.member("m3")) == {}
 
 
 class TestToken:
@@ -418,8 +420,8 @@ def test_the_initial_corruption_check(version: str, spaced: bool) -> None:
     """After a rebuild from one file it is left out of the first start; where that cannot be said, starts are spaced."""
     plan = plan_of(survey(*(checked(n, version) for n in (1, 2, 3))))
     wanted = {} if spaced else {"experimental-initial-corrupt-check": "false"}
-    assert [configuration.for_now(plan, member) for member in plan.members] == [wanted] * 3
-    assert configuration.apart(plan) is spaced
+    assert [configuration.first_start_settings(plan, member) for member in plan.members] == [wanted] * 3
+    assert configuration.needs_staggered_start(plan) is spaced
     shown = "for the first start only: ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK=false"
     assert (shown in commands(plan, "configure", "m1")) is not spaced
 
@@ -460,7 +462,7 @@ def test_a_lost_host_among_static_pods_is_only_removed() -> None:
     up = [dataclasses.replace(sound(n), live=dataclasses.replace(live, member_id=n), deployment=pod) for n in (1, 2)]
 
     def planned(those: Survey, *off: str) -> Plan:
-        return runbook.written_out(replace_plan(those, decide(those), "m3", run="r1", tools="/opt", powered_off=off))
+        return runbook.with_commands(replace_plan(those, decide(those), "m3", run="r1", tools="/opt", powered_off=off))
 
     plan = planned(survey(*up), "m3")
     assert kinds(plan)[2:-1] == ["save snapshot", "finish snapshot", "the operator's word", "remove member", "prove"]

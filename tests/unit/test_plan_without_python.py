@@ -28,7 +28,7 @@ def surveyed(*, python, **place):
 def test_this_machine_builds_only_when_no_host_can(python):
     plan = plan_of(surveyed(python=python))
     assert len(plan.without_python) == python.count(False)
-    assert mirrors.builds_here(plan) == (not any(python))
+    assert mirrors.builds_locally(plan) == (not any(python))
     assert (str(mirrors.directory(plan)) in runbook.as_text(plan)) == (not all(python))
 
 
@@ -45,8 +45,8 @@ def test_this_machine_builds_only_when_no_host_can(python):
 def test_space_is_checked_at_plan_time(python, place, fits):
     seen = surveyed(python=(python,) * 3, **place)
     if fits:
-        space.require_room(plan_of(seen), seen)
+        space.require_space(plan_of(seen), seen)
         return
     with pytest.raises(RequorumError) as raised:
-        space.require_room(plan_of(seen), seen)
+        space.require_space(plan_of(seen), seen)
     assert raised.value.code == "no-space"

@@ -21,10 +21,10 @@ class ScriptedHost:
         self.stops = 0
 
     def call(self, function: object, *_: object, **__: object) -> object:
-        if function is processes.stop_commands:
+        if function is processes.stop_processes:
             self.stops += 1
             return ()
-        if function in (cri.running, net.ready):
+        if function in (cri.list_running_containers, net.diagnose_apiserver):
             return self.results.pop(0)
         raise FileNotFoundError
 
@@ -43,7 +43,7 @@ def test_the_api_server_is_polled_until_it_is_ready():
 def test_timeouts_report_the_last_result(monkeypatch):
     monkeypatch.setattr(processes, "STOP_SECONDS", 0)
     monkeypatch.setattr(controlplane, "READY_SECONDS", 0)
-    monkeypatch.setattr(driver, "GONE_SECONDS", 0)
+    monkeypatch.setattr(driver, "POD_STOP_SECONDS", 0)
     host: Any = ScriptedHost("refused", ("abc123",), ("def456",))
     assert "refused" in controlplane.wait_ready(host, POD)
     with pytest.raises(RequorumError, match="abc123"):

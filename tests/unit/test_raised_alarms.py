@@ -12,12 +12,12 @@ NAMES = {1: "m1", 2: "m2"}
 def said(*raised: tuple[int, int]) -> str:
     """The way out of alarms, by member and kind."""
     answer = {"alarms": [{"memberID": member, "alarm": kind} for member, kind in raised]}
-    return alarms.way_out(alarms.read(answer), NAMES, ETCDCTL, 41)
+    return alarms.explain(alarms.parse(answer), NAMES, ETCDCTL, 41)
 
 
 def test_none() -> None:
     """etcd leaves the list out where it is empty."""
-    assert alarms.read({"header": {}}) == ()
+    assert alarms.parse({"header": {}}) == ()
     assert said() == ""
 
 
@@ -43,5 +43,5 @@ def test_corrupt_goes_before_all(others: tuple[tuple[int, int], ...]) -> None:
 
 def test_one_that_is_not_known() -> None:
     """A newer etcd may have others: they are named by their number, and not disarmed."""
-    assert alarms.read({"alarms": [{"memberID": 1, "alarm": 7}]}) == (Alarm(kind="7", member_id=1),)
+    assert alarms.parse({"alarms": [{"memberID": 1, "alarm": 7}]}) == (Alarm(kind="7", member_id=1),)
     assert "the alarm 7 of m1 stands" in said((1, 7))

@@ -16,10 +16,10 @@ from hypothesis import strategies as st
 from requorum.etcdfiles.bolt.leaves import Leaves
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile, records
-from requorum.etcdfiles.mvcc.records import KeysWanted, Records
+from requorum.etcdfiles.mvcc.records import KeyFilter, Records
 from tests.limits import examples
 
-WANTED = KeysWanted(keys={b"a"}, ranges=((b"c", b"e"),), leases={7})
+WANTED = KeyFilter(keys={b"a"}, ranges=((b"c", b"e"),), leases={7})
 
 
 @dataclass(frozen=True)
@@ -86,7 +86,7 @@ def test_changes_of_a_revision_are_numbered(numbers: Sequence[int], compact: int
     joins it can."""
     changes = [Change(7, sub, b"a", False, 0) for sub in numbers] + [Change(8, 0, b"b", False, 0)]
     assert faults(Records(WANTED, compact), changes) == told
-    rest = Records(WANTED, compact, rest=True)
+    rest = Records(WANTED, compact, continuation=True)
     unseen = numbers[0] != 0
     assert faults(rest, changes) == ([] if unseen else told)
     if unseen:
@@ -111,7 +111,7 @@ def faults(records: Records, changes: Sequence[Change]) -> list[str]:
 
 def read(changes: Sequence[Change], compact: int, *, rest: bool = False) -> Records:
     """These records, two in a leaf."""
-    out = Records(WANTED, compact, rest=rest)
+    out = Records(WANTED, compact, continuation=rest)
 
     def note(pgid: int, kind: str, why: str) -> None:
         raise AssertionError(f"page {pgid}: {kind}: {why}")
@@ -123,10 +123,10 @@ def read(changes: Sequence[Change], compact: int, *, rest: bool = False) -> Reco
 
 def known(read: Records, kept: int) -> tuple[object, ...]:
     """Everything that is asked of them; of the states the last ``kept``."""
-    states = read.states()
-    last: tuple[array[int], ...] = (states.mains[-kept:], states.live[-kept:], states.alls[-kept:])
-    assert len(states.mains) == len(states.live) == len(states.alls)
-    living = sorted((key, number) for part in read.living.parts for key, number in zip(*part, strict=True))
+    states = read.finish()
+    last: tuple[array[int], ...] = (states.revisions[-kept:], states.live[-kept:], states.totals[-kept:])
+    assert len(states.revisions) == len(states.live) == len(states.totals)
+    living = sorted((key, number) for part in read.live_checksums.shards for key, number in zip(*part, strict=True))
     return read.last_main, living, read.live, read.gaps, last
 
 
@@ -141,9 +141,9 @@ def known(read: Records, kept: int) -> tuple[object, ...]:
 def test_runs_come_to_the_whole(history: list[Change], cuts: list[int], compact: int, kept: int, chunk: int) -> None:
     """Cut anywhere, within a transaction too; where most states were forgotten; and with keys that are settled by the chunk."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(records, "STATES_KEPT", kept)
+        patch.setattr(records, "DIGESTS_KEPT", kept)
         whole = read(history, compact)
-        patch.setattr(records, "CHUNK", chunk)
+        patch.setattr(records, "BATCH_KEYS", chunk)
         ends = [*sorted({min(cut, len(history)) for cut in cuts}), len(history)]
         joined = read(history[: ends[0]], compact)
         for begin, end in itertools.pairwise(ends):
@@ -162,18 +162,18 @@ def test_what_cannot_come_behind_is_refused() -> None:
 @pytest.mark.parametrize("rest", [False, True])
 def test_a_key_takes_few_bytes(rest: bool) -> None:
     """Millions of keys live: Python's own objects are there for one chunk of them at a time."""
-    keys, read = 50_000, Records(KeysWanted(), 0, rest=rest)
+    keys, read = 50_000, Records(KeyFilter(), 0, continuation=rest)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(records, "CHUNK", 1000)
-        patch.setattr(records, "STATES_KEPT", 100)
+        patch.setattr(records, "BATCH_KEYS", 1000)
+        patch.setattr(records, "DIGESTS_KEPT", 100)
         tracemalloc.start()
         for main in range(1, keys, 10):
             changes = [Change(main + n, 0, b"/key/%d" % (main + n), False, 0) for n in range(10)]
             read.read(leaf(changes), lambda _pgid, _kind, why: pytest.fail(why))
-        read.settle()
+        read.flush()
         _, peak = tracemalloc.get_traced_memory()
         tracemalloc.stop()
-    assert len(read.living) == keys
+    assert len(read.live_checksums) == keys
     assert peak < 60 * keys
 
 

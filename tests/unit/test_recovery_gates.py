@@ -83,7 +83,7 @@ def test_second_survey_keeps_the_finished_steps_and_replans_the_rest():
     agreed, now = (
         plan_for(cluster(*(disk(n, deployment=POD) for n in (1, 2, 3)), hosts=hosts)) for disk in (stopped, damaged)
     )
-    plan = effective_plan.decided_on(agreed, effective_plan.decision(agreed, now))
+    plan = effective_plan.apply_decision(agreed, effective_plan.make_decision(agreed, now))
     done = steps(agreed).index("look again") + 1
     assert (agreed.kind, plan.kind) == ("start as is", "rebuild")
     assert plan.phases == (*agreed.phases[:done], *now.phases[done:])
@@ -94,14 +94,14 @@ def test_member_that_becomes_startable_is_reported_if_it_has_no_binaries():
     agreed, now = (
         plan_for(cluster(*TWO, disk(3, tools=GONE, deployment=SystemdDeployment()))) for disk in (damaged, stopped)
     )
-    assert effective_plan.without_programs(agreed, now) == ("m3",)
-    assert effective_plan.without_programs(now, now) == ()
+    assert effective_plan.members_without_binaries(agreed, now) == ("m3",)
+    assert effective_plan.members_without_binaries(now, now) == ()
 
 
 def test_outage_estimate_grows_with_the_largest_disk_and_with_static_pods():
     plain, large, pod = (
-        outage.seconds(plan_for(cluster(*TWO, stopped(3, **parts))).members)
-        for parts in ({}, {"place": {"used": 100 * outage.BYTES_A_SECOND}}, {"deployment": POD})
+        outage.estimate_seconds(plan_for(cluster(*TWO, stopped(3, **parts))).members)
+        for parts in ({}, {"place": {"used": 100 * outage.BYTES_PER_SECOND}}, {"deployment": POD})
     )
     assert (large - plain, pod - plain) == (100, outage.POD_SECONDS)
 

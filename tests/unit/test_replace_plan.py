@@ -6,7 +6,7 @@ import pytest
 
 from requorum.errors import RequorumError
 from requorum.procedures.replace import replace_plan
-from requorum.procedures.skip_host import refusal, without
+from requorum.procedures.skip_host import skip_blocker, skip_hosts
 from requorum.verdict.decide import decide
 
 from .clusters import (
@@ -200,9 +200,9 @@ def test_lost_kubeadm_member_is_not_removed_twice():
 
 def test_run_continues_without_the_new_host_only_after_promotion():
     plan = plan_for(*QUORUM, damaged(3))
-    assert refusal(plan, ["host3"], moved=True, led=False)
-    assert not refusal(plan, ["host3"], moved=True, led=True)
-    rest = without(plan, {"host3": "no route"})
+    assert skip_blocker(plan, ["host3"], moved=True, established=False)
+    assert not skip_blocker(plan, ["host3"], moved=True, established=True)
+    rest = skip_hosts(plan, {"host3": "no route"})
     assert (rest.replaced.name, rest.replaced.role) == ("m3", "left out")
     assert ("member-left-out", "m3") in warnings(rest)
 

@@ -22,7 +22,7 @@ def cluster(third):
 
 
 def objections(surveyed):
-    return [reason.key for reason in shutdown.objections(surveyed, decide(surveyed), ())]
+    return [reason.key for reason in shutdown.find_risks(surveyed, decide(surveyed), ())]
 
 
 def plan_replacement(surveyed):
@@ -48,12 +48,12 @@ def test_shutdown_objects_to_a_stale_peer_url():
 
 def test_shutdown_warns_of_a_configuration_that_changed_since_the_start():
     changed = replace(INTACT, live=replace(INTACT.live, next_at="http://127.0.0.1:2379"))
-    assert [reason.key for reason in shutdown.under_way(cluster(changed))] == [("config-changed", "m3")]
+    assert [reason.key for reason in shutdown.pending_changes(cluster(changed))] == [("config-changed", "m3")]
 
 
 def test_check_warns_of_a_damaged_wal():
     surveyed = cluster(DAMAGED_WAL)
-    findings = check.judge(surveyed, decide(surveyed), None, "").findings
+    findings = check.evaluate(surveyed, decide(surveyed), None, "").findings
     assert [finding.subject for finding in findings if finding.code == "restart-would-fail"] == ["m3"]
 
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.evidence.leftovers import FoundRun, Leftovers
+from requorum.evidence.leftovers import LeftoverRun, Leftovers
 from requorum.evidence.model import SnapshotEvidence
 from requorum.hosts.connection import Connections
 from requorum.procedures import effective_plan
@@ -14,13 +14,13 @@ from requorum.run.steps.common import confirm
 from requorum.run.support.context import Context
 from requorum.verdict.decide import decide
 from requorum.verdict.explain import rolled_back
-from requorum.verdict.explain.summary import brief
+from requorum.verdict.explain.summary import summarize
 from requorum.verdict.model import RolledBackWrites
 
 from .evidence import THREE, db, finding_codes, sound, survey
 from .test_weaker import START, broken, plan_of
 
-RUN = FoundRun(
+RUN = LeftoverRun(
     run="R-1",
     path="/w/R-1",
     cluster="demo",
@@ -29,7 +29,9 @@ RUN = FoundRun(
     discarded=7,
     least_revision=100,
 )
-UNDO = FoundRun(run="R-2", path="/w/R-2", cluster="demo", state="finished", holds=(), source_db="/w/R-1/rolled-back.db")
+UNDO = LeftoverRun(
+    run="R-2", path="/w/R-2", cluster="demo", state="finished", holds=(), source_db="/w/R-1/rolled-back.db"
+)
 LACKING = (RolledBackWrites(run="R-1", writes=7),)
 SOUND = survey(*map(sound, THREE))
 
@@ -49,18 +51,18 @@ def test_the_verdict_the_plan_and_the_hooks_know_the_writes(evidence, tmp_path):
     verdict, plan = decide(evidence), plan_of(evidence)
     assert (verdict.rolled_back_writes, plan.rolled_back_writes, plan.loss_at_most) == (LACKING, LACKING, 0)
     assert RUN.run in verdict.summary
-    assert RUN.run in brief(evidence, verdict).loss
-    assert effective_plan.decided_on(START, effective_plan.decision(START, plan)).rolled_back_writes == LACKING
-    facts = environment.environment(Journal(folder=tmp_path, plan=plan), "apps")
+    assert RUN.run in summarize(evidence, verdict).loss
+    assert effective_plan.apply_decision(START, effective_plan.make_decision(START, plan)).rolled_back_writes == LACKING
+    facts = environment.environment(Journal(directory=tmp_path, plan=plan), "apps")
     assert (facts["REQUORUM_HOOK_LOSS"], facts["REQUORUM_HOOK_LOST_MAX"]) == ("unknown", "")
 
 
 @pytest.mark.parametrize("loss", [{}, {"unproven": "why"}, {"loss_at_most": 2}, {"loss_at_most": -1}])
 def test_the_last_question_names_the_writes(loss, tmp_path):
-    journal = Journal(folder=tmp_path, plan=replace(plan_of(keeping(SOUND, RUN)), **loss))
+    journal = Journal(directory=tmp_path, plan=replace(plan_of(keeping(SOUND, RUN)), **loss))
     with Connections({}) as connections:
-        question = confirm.text(Context(journal=journal, connections=connections, ask=lambda _: False))
-    assert rolled_back.exception(LACKING) in question
+        question = confirm.prompt_text(Context(journal=journal, connections=connections, ask=lambda _: False))
+    assert rolled_back.format_caveat(LACKING) in question
 
 
 @pytest.mark.parametrize(
@@ -75,7 +77,7 @@ def test_the_last_question_names_the_writes(loss, tmp_path):
     ids=["undone", "undo cleaned up", "undo rolled back", "snapshot from before the writes", "undo of the undo"],
 )
 def test_writes_are_reported_until_they_are_back(runs, expected):
-    assert rolled_back.writes(keeping(SOUND, *runs)) == expected
+    assert rolled_back.writes_by_run(keeping(SOUND, *runs)) == expected
 
 
 @pytest.mark.parametrize(("revision", "short"), [(107, 0), (102, 5), (100, 7)])

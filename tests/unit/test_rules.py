@@ -9,7 +9,7 @@ import pytest
 
 from requorum.verdict import model
 from requorum.verdict.codes import DOUBTS, RuleCode
-from requorum.verdict.rules import ANY, RULES, Facts, facts_of, rule_for
+from requorum.verdict.rules import ANY, RULES, Facts, describe_facts, rule_for
 
 from . import scripts
 from .verdict_examples import EXAMPLES, ROOT, VERDICT_PAGE
@@ -95,5 +95,5 @@ def test_there_are_examples_of_every_letter() -> None:
 def test_the_facts_of_a_row_rule_out_every_other() -> None:
     """The facts that --explain prints eliminate all letters but one."""
     for rule in RULES:
-        others = [letter for _, letters in facts_of(rule.code) for letter in letters]
+        others = [letter for _, letters in describe_facts(rule.code) for letter in letters]
         assert sorted([*others, rule.letter]) == sorted({other.letter for other in RULES})

@@ -9,7 +9,7 @@ from release import schemas
 
 def test_nothing_of_the_last_release_is_broken() -> None:
     """Reports, plans, journals and exit codes."""
-    assert not list(schemas.broken(json.loads(schemas.RELEASED.read_text()), schemas.today()))
+    assert not list(schemas.breaking_changes(json.loads(schemas.RELEASED.read_text()), schemas.current_shapes()))
 
 
 @pytest.mark.parametrize(
@@ -31,4 +31,4 @@ def test_nothing_of_the_last_release_is_broken() -> None:
 )
 def test_what_breaks_it(now: dict[str, list[str]], breaks: bool) -> None:
     """Only adding is allowed."""
-    assert bool(list(schemas.broken({"Plan": {"kind": ["'a'"]}}, {"Plan": now}))) == breaks
+    assert bool(list(schemas.breaking_changes({"Plan": {"kind": ["'a'"]}}, {"Plan": now}))) == breaks

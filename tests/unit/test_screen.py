@@ -27,7 +27,7 @@ def shown(*things: object) -> str:
 
 def test_no_string_steers_the_terminal() -> None:
     """In a line, a styled line and a table: what is invisible is shown, and a line break forges no line."""
-    table = render.table("member")
+    table = render.new_table("member")
     table.add_row(HOSTILE)
     assert shown(f"danger: {HOSTILE}") == f"danger: {SHOWN}\n"
     assert shown(console.styled(("danger: ", "bold red"), HOSTILE)) == f"danger: {SHOWN}\n"
@@ -38,7 +38,7 @@ def test_no_string_steers_the_terminal() -> None:
 @pytest.mark.parametrize("how", ["json", "yaml"])
 def test_data_for_programs_keeps_its_value(how: str, capsys: pytest.CaptureFixture[str]) -> None:
     """A program reads what was there; a terminal that it is printed on is not steered either."""
-    render.data({"name": HOSTILE, "节点": "\U000e0001"}, how)
+    render.print_data({"name": HOSTILE, "节点": "\U000e0001"}, how)
     out = capsys.readouterr().out
     assert all(line.isprintable() for line in out.split("\n"))
     if how == "json":

@@ -54,13 +54,13 @@ def test_comments_and_nonsense_are_passed_over() -> None:
 
 def test_changed_where_it_stands() -> None:
     """Only the lines of what is changed become others; what is new comes at the end."""
-    made = envfile.edited(KUBESPRAY, {"ETCD_INITIAL_CLUSTER_TOKEN": "t-1", "ETCD_NEW": "a b"})
+    made = envfile.edit(KUBESPRAY, {"ETCD_INITIAL_CLUSTER_TOKEN": "t-1", "ETCD_NEW": "a b"})
     assert made == KUBESPRAY.replace("TOKEN=k8s_etcd", "TOKEN=t-1") + 'ETCD_NEW="a b"\n'
 
 
 def test_the_last_of_two_is_changed() -> None:
     """systemd takes the last: that is the one to change."""
-    assert envfile.edited("A=1\nA=2\n", {"A": "3"}) == "A=1\nA=3\n"
+    assert envfile.edit("A=1\nA=2\n", {"A": "3"}) == "A=1\nA=3\n"
 
 
 @given(
@@ -70,7 +70,7 @@ def test_the_last_of_two_is_changed() -> None:
 def test_any_file_can_be_changed(text: str, changes: dict[str, str]) -> None:
     """Whatever is in a file, what was set is read back, and every other variable stays what it was."""
     before = envfile.parse(text)
-    assert envfile.parse(envfile.edited(text, changes)) == before | changes
+    assert envfile.parse(envfile.edit(text, changes)) == before | changes
 
 
 def test_flags() -> None:

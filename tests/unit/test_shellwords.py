@@ -37,7 +37,7 @@ def split(lines, directory):
 
 def on_terminal(lines):
     shown = [wrapping.SCRIPT_INDENT + text.printable(line) for line in lines]
-    layouts = zip(shown, wrapping.script(shown, 60), strict=True)
+    layouts = zip(shown, wrapping.wrap_script(shown, 60), strict=True)
     return ["\n".join(row.before + line[row.start : row.end] + row.after for row in rows) for line, rows in layouts]
 
 
@@ -110,7 +110,7 @@ def _without_name(word, directory):
 
 def test_names_stay_strings_for_a_yaml_1_1_reader(capsys):
     names = ["no", "On", "1:30", "0755", "1.10", "null", "2026-01-01", "-m1", HOSTILE]
-    render.data({"names": names}, "yaml")
+    render.print_data({"names": names}, "yaml")
     assert yaml.safe_load(capsys.readouterr().out) == {"names": names}
 
 
@@ -130,6 +130,6 @@ def test_a_name_with_a_leading_dash_is_not_an_option():
 def test_repeated_options_do_not_alter_a_name(message, expected):
     host_options.remember(["-i", "a"])
     try:
-        assert host_options.added_to(message) == expected
+        assert host_options.add_to_commands(message) == expected
     finally:
         host_options.remember(())

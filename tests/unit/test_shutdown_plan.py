@@ -7,8 +7,8 @@ import pytest
 from requorum.errors import Refused
 from requorum.evidence.model import Certificate
 from requorum.procedures import shutdown
-from requorum.procedures.model import PlanHost, Power
-from requorum.procedures.skip_host import refusal, without
+from requorum.procedures.model import PlanHost, PowerSettings
+from requorum.procedures.skip_host import skip_blocker, skip_hosts
 from requorum.verdict.decide import decide
 
 from .clusters import (
@@ -40,8 +40,10 @@ CONTROL_PLANE = [
 
 def plan_for(surveyed, ran=(), **options):
     verdict = decide(surveyed)
-    against = list(shutdown.objections(surveyed, verdict, ()))
-    return shutdown.shutdown_plan(surveyed, verdict, Power(**options), against, run="r1", tools="/opt", ran=ran)
+    against = list(shutdown.find_risks(surveyed, verdict, ()))
+    return shutdown.shutdown_plan(
+        surveyed, verdict, PowerSettings(**options), against, run="r1", tools="/opt", stopped_units=ran
+    )
 
 
 def test_etcd_stops_after_the_backup_and_before_the_record_is_written():
@@ -94,7 +96,7 @@ def test_force_needs_a_member_that_can_be_stopped():
 @pytest.mark.parametrize(("off", "expected"), [((), ["m3"]), (["m3"], [])])
 def test_member_that_is_powered_off_need_not_be_stopped(off, expected):
     surveyed = cluster(*QUORUM)
-    found = shutdown.objections(surveyed, decide(surveyed), off)
+    found = shutdown.find_risks(surveyed, decide(surveyed), off)
     assert [reason.subject for reason in found if reason.code == "member-not-stopped"] == expected
 
 
@@ -121,13 +123,13 @@ def test_cluster_requests_go_to_a_serving_voter(first):
 def test_repeated_shutdown_remembers_the_units_that_the_first_one_stopped(ran):
     idle = replace(KUBELET, active="inactive", wanted=False)
     plan = plan_for(cluster(*SERVING, hosts=[host("cp", "kube-apiserver", services=(idle,))]), ran)
-    assert shutdown.stopped_by(plan) == ("cp: kube-apiserver", *ran)
+    assert shutdown.services_stopped_by(plan) == ("cp: kube-apiserver", *ran)
 
 
 def test_shutdown_continues_without_a_majority_and_warns_of_each_lost_host():
     plan, gone = plan_for(cluster(*SERVING)), {"host2": "no route", "host3": "no route"}
-    assert not refusal(plan, gone, moved=False, led=False)
-    assert warnings(without(plan, gone)) == [("host-not-stopped", "host2"), ("host-not-stopped", "host3")]
+    assert not skip_blocker(plan, gone, moved=False, established=False)
+    assert warnings(skip_hosts(plan, gone)) == [("host-not-stopped", "host2"), ("host-not-stopped", "host3")]
 
 
 @pytest.mark.parametrize(
@@ -140,28 +142,28 @@ def test_shutdown_continues_without_a_majority_and_warns_of_each_lost_host():
     ],
 )
 def test_unfinished_maintenance_is_reported(third, codes):
-    assert [reason.code for reason in shutdown.under_way(cluster(*QUORUM, third))] == codes
+    assert [reason.code for reason in shutdown.pending_changes(cluster(*QUORUM, third))] == codes
 
 
 def test_each_host_with_a_certificate_that_expires_soon_is_reported_once():
     tomorrow, next_year = (Certificate(path="/pki/a.crt", not_after=days * 86400) for days in (1, 365))
     found = {"a": [next_year], "b": [next_year, tomorrow, EXPIRED], "c": [replace(EXPIRED, fault="not PEM")]}
-    assert [reason.key for reason in shutdown.expiring(found, shutdown.soon(0))] == [
+    assert [reason.key for reason in shutdown.expiry_warnings(found, shutdown.default_expiry_cutoff(0))] == [
         ("certificate-expiring", "b"),
         ("certificate-expiring", "c"),
     ]
 
 
 def test_hosts_are_not_powered_off_under_another_cluster():
-    assert shutdown.running_beside({}, Power(poweroff=True)) == ()
+    assert shutdown.check_other_clusters({}, PowerSettings(poweroff=True)) == ()
     with pytest.raises(Refused) as caught:
-        shutdown.running_beside({"events": ["host1"]}, Power(poweroff=True))
+        shutdown.check_other_clusters({"events": ["host1"]}, PowerSettings(poweroff=True))
     assert caught.value.code == "neighbor-running"
 
 
-@pytest.mark.parametrize("power", [Power(), Power(poweroff=True, force=True)])
+@pytest.mark.parametrize("power", [PowerSettings(), PowerSettings(poweroff=True, force=True)])
 def test_another_cluster_on_the_hosts_is_a_warning(power):
-    found = shutdown.running_beside({"events": ["host1"]}, power)
+    found = shutdown.check_other_clusters({"events": ["host1"]}, power)
     assert [reason.key for reason in found] == [("cluster-not-stopped", "events")]
 
 
@@ -170,14 +172,14 @@ def test_another_cluster_on_the_hosts_is_a_warning(power):
 )
 def test_only_the_last_of_several_clusters_releases_the_hosts(skipped, shared, warned):
     plan = plan_for(cluster(*SERVING, hosts=CONTROL_PLANE), poweroff=True)
-    first, last = shutdown.in_turn([plan, plan], skipped)
+    first, last = shutdown.sequence_plans([plan, plan], skipped)
     assert (first.power.poweroff, first.power.shared) == (False, ("cp", "host1"))
     assert (last.power.poweroff, last.power.shared, warnings(last)) == (True, shared, warned)
 
 
 def test_workers_power_off_first_and_etcd_hosts_last():
     plan = plan_for(cluster(*SERVING, hosts=CONTROL_PLANE), workers=(PlanHost(name="w1"),))
-    assert shutdown.waves(plan) == [["w1"], ["cp"], ["host1"]]
+    assert shutdown.power_off_groups(plan) == [["w1"], ["cp"], ["host1"]]
 
 
 @pytest.mark.parametrize("option", [{"drain": 60}, {"poweroff": True}])
@@ -203,7 +205,7 @@ def test_each_destructive_option_adds_a_line_to_the_confirmation(option):
     ],
 )
 def test_shutdown_is_complete_only_if_nothing_ran_since(surveyed, hold, down):
-    assert shutdown.is_down(surveyed, Power(hold=hold)) is down
+    assert shutdown.is_shut_down(surveyed, PowerSettings(hold=hold)) is down
 
 
 @pytest.mark.parametrize(
@@ -219,7 +221,7 @@ def test_shutdown_is_complete_only_if_nothing_ran_since(surveyed, hold, down):
 )
 def test_record_has_doubts_unless_all_disks_are_intact_and_level(members, doubted):
     surveyed = cluster(*members)
-    assert any(shutdown.doubts(surveyed, decide(surveyed))) is doubted
+    assert any(shutdown.record_caveats(surveyed, decide(surveyed))) is doubted
 
 
 @pytest.mark.parametrize(
@@ -238,8 +240,8 @@ def test_open_record_still_binds_every_member_that_was_not_replaced(third, bound
 def test_second_shutdown_does_not_accept_a_rolled_back_disk():
     now = [stopped(1, 101), stopped(3, 95)]
     made = record_of(*now)
-    assert shutdown.in_place_of(None, made, cluster(*now)) == made
-    merged = shutdown.in_place_of(RECORD, made, cluster(*now))
+    assert shutdown.merge_records(None, made, cluster(*now)) == made
+    merged = shutdown.merge_records(RECORD, made, cluster(*now))
     assert {disk.member: disk.index for disk in merged.disks} == {"m1": 101, "m2": 100, "m3": 100}
     assert len(merged.doubts) == 1
 
@@ -254,6 +256,6 @@ def test_second_shutdown_does_not_accept_a_rolled_back_disk():
 )
 def test_second_shutdown_keeps_the_facts_that_are_still_true(fields, expected):
     before = replace(RECORD, hash="old", hash_revision=100, snapshots=("/old.db",), cordoned=("w1",))
-    merged = shutdown.in_place_of(before, replace(RECORD, **fields), cluster(*STOPPED))
+    merged = shutdown.merge_records(before, replace(RECORD, **fields), cluster(*STOPPED))
     assert (merged.hash, merged.hash_revision, merged.snapshots) == expected
     assert (merged.cordoned, merged.doubts) == (("w1",), ())

@@ -388,8 +388,8 @@ def test_leaders_members_and_v2_requests_add_none() -> None:
     v2 = int_field(1, 4) + bytes_field(2, b"PUT") + bytes_field(3, b"/0/members") + bytes_field(4, b"{}")
     entries = [Entry(0, 2, 100, b""), Entry(1, 2, 101, b"\x08\x01\x10\x01"), Entry(0, 2, 102, v2)]
     assert store().apply(entries) == Outcome(10, (), ())
-    assert simulate.count_at_most(entries) == ()
-    assert simulate.puts_only(entries)
+    assert simulate.possible_writes(entries) == ()
+    assert simulate.has_only_plain_puts(entries)
 
 
 def test_a_compaction_moves_what_can_be_read() -> None:
@@ -418,7 +418,7 @@ def test_what_may_refuse_writes_is_a_doubt(number: int, body: bytes) -> None:
     assert outcome.revision == 11
     assert len(outcome.doubts) == 1
     assert not outcome.exact
-    assert not simulate.puts_only(log((number, body)))
+    assert not simulate.has_only_plain_puts(log((number, body)))
 
 
 def test_listing_alarms_is_no_doubt() -> None:
@@ -432,8 +432,8 @@ def test_an_entry_that_cannot_be_read_counts_and_is_a_doubt() -> None:
     outcome = store().apply(entries)
     assert (outcome.revision, outcome.writes) == (12, (100, 101))
     assert not outcome.exact
-    assert simulate.count_at_most(entries) == (100, 101)
-    assert not simulate.puts_only(entries)
+    assert simulate.possible_writes(entries) == (100, 101)
+    assert not simulate.has_only_plain_puts(entries)
 
 
 def test_the_keys_wanted_are_those_that_decide() -> None:
@@ -449,14 +449,14 @@ def test_the_keys_wanted_are_those_that_decide() -> None:
         (REVOKE, int_field(1, LEASE)),
         (PUT, put(b"p3", lease=9)),
     )
-    wanted = simulate.keys_wanted([*entries, Entry(0, 2, 200, b"\x22\xff")])
+    wanted = simulate.required_keys([*entries, Entry(0, 2, 200, b"\x22\xff")])
     assert wanted.keys == {b"g1", b"g2", b"d1", b"d2", b"p1", b"p2", b"p3"}
     assert wanted.ranges == ((b"h", b"i"), (b"r", b"\0"))
     assert wanted.leases == {LEASE}
-    assert wanted.wants(b"zzz", 0)
-    assert wanted.wants(b"a", LEASE)
-    assert not wanted.wants(b"i", 0)
-    assert not wanted.wants(b"a", 9)
+    assert wanted.matches(b"zzz", 0)
+    assert wanted.matches(b"a", LEASE)
+    assert not wanted.matches(b"i", 0)
+    assert not wanted.matches(b"a", 9)
 
 
 def test_the_bound_counts_all_that_may_write() -> None:
@@ -470,14 +470,14 @@ def test_the_bound_counts_all_that_may_write() -> None:
         (GRANT, int_field(2, 5)),
         (COMPACTION, int_field(1, 8)),
     )
-    assert simulate.count_at_most(entries) == (100, 101, 102, 104)
-    assert set(store().apply(entries).writes) <= set(simulate.count_at_most(entries))
+    assert simulate.possible_writes(entries) == (100, 101, 102, 104)
+    assert set(store().apply(entries).writes) <= set(simulate.possible_writes(entries))
 
 
 def test_only_plain_puts_make_the_bound_exact() -> None:
     """A put with a lease or that keeps something may fail; a read-only transaction, a grant, a compaction may not."""
     harmless = [(TXN, txn([], [Op.read(read(0))])), (GRANT, int_field(2, 5)), (COMPACTION, int_field(1, 8))]
-    assert simulate.puts_only(log((PUT, put(b"z")), *harmless))
+    assert simulate.has_only_plain_puts(log((PUT, put(b"z")), *harmless))
     for other in (
         (PUT, put(b"z", lease=LEASE)),
         (PUT, put(b"z", keep_value=True)),
@@ -486,7 +486,7 @@ def test_only_plain_puts_make_the_bound_exact() -> None:
         (REVOKE, int_field(1, 5)),
         (TXN, txn([], [], [Op.put(put(b"z"))])),
     ):
-        assert not simulate.puts_only(log((PUT, put(b"y")), other))
+        assert not simulate.has_only_plain_puts(log((PUT, put(b"y")), other))
 
 
 def test_what_a_request_leaves_behind() -> None:
@@ -494,7 +494,7 @@ def test_what_a_request_leaves_behind() -> None:
 
     def written(number: int, body: bytes) -> list[tuple[tuple[bool, bytes, bytes], ...]]:
         (entry,) = log((number, body))
-        return simulate.written_by(requests.request_of(entry))
+        return simulate.possible_changes(requests.request_of(entry))
 
     assert written(PUT, put(b"k", b"v")) == [((False, b"k", b"v"),)]
     assert written(PUT, put(b"k", keep_value=True)) == []

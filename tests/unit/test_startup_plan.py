@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from requorum.procedures import startup
-from requorum.procedures.model import Power
+from requorum.procedures.model import PowerSettings
 from requorum.verdict.decide import decide
 
 from .clusters import (
@@ -49,8 +49,10 @@ def decision_for(surveyed, *, interrupted=False, forced=False):
 
 def plan_for(surveyed, **options):
     decision = decision_for(surveyed)
-    assert decision.way == "start"
-    return startup.startup_plan(surveyed, decide(surveyed), decision, Power(**options), run="r1", tools="/opt", ran=())
+    assert decision.action == "start"
+    return startup.startup_plan(
+        surveyed, decide(surveyed), decision, PowerSettings(**options), run="r1", tools="/opt", stopped_units=()
+    )
 
 
 @pytest.mark.parametrize(
@@ -75,7 +77,7 @@ def plan_for(surveyed, **options):
 )
 def test_members_start_directly_only_from_the_recorded_disks(surveyed, way):
     decision = decision_for(surveyed)
-    assert (decision.way, decision.start) == (way, ALL if way == "start" else ())
+    assert (decision.action, decision.start) == (way, ALL if way == "start" else ())
 
 
 @pytest.mark.parametrize("option", ["interrupted", "forced"])
@@ -163,7 +165,7 @@ def test_missing_copy_of_the_record_is_a_warning():
     ],
 )
 def test_startup_waits_only_for_a_majority_that_is_starting_by_itself(surveyed, waits):
-    assert startup.coming_up(surveyed) is waits
+    assert startup.is_starting_up(surveyed) is waits
 
 
 def test_clocks_that_are_far_off_or_before_the_shutdown_are_wrong():
@@ -186,9 +188,9 @@ def test_clocks_that_are_far_off_or_before_the_shutdown_are_wrong():
 )
 def test_obstacle_counts_only_on_a_member_that_is_to_start(parts):
     surveyed = cluster(*TWO, stopped(3, **parts))
-    assert len(list(startup.obstacles(surveyed, ALL))) == 1
-    assert list(startup.obstacles(surveyed, ALL[:2])) == []
+    assert len(list(startup.start_blockers(surveyed, ALL))) == 1
+    assert list(startup.start_blockers(surveyed, ALL[:2])) == []
 
 
 def test_startup_needs_one_member_with_a_known_deployment():
-    assert any(startup.obstacles(cluster(*(serving(n, deployment=UNKNOWN) for n in (1, 2, 3))), ()))
+    assert any(startup.start_blockers(cluster(*(serving(n, deployment=UNKNOWN) for n in (1, 2, 3))), ()))

@@ -13,9 +13,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from requorum.deployments import kubelet
-from requorum.deployments.staticpod.values import ControlPod, NamedPod, StaticPodDeployment
-from requorum.deployments.systemd.values import NamedUnit
-from requorum.deployments.values import Named
+from requorum.deployments.staticpod.values import ControlPod, StaticPodDeployment, StaticPodSpec
+from requorum.deployments.systemd.values import UnitSpec
+from requorum.deployments.values import AnySpec
 from requorum.errors import RequorumError
 from requorum.etcdfiles.protowire import bytes_field
 from requorum.evidence import codec
@@ -74,7 +74,7 @@ class TestKubelet:
             environment=(("KUBELET_CONFIG_ARGS", "--config=/var/lib/kubelet/config.yaml"),),
             env_files=(str(flags), "-/etc/default/kubelet-that-is-not-there"),
         )
-        assert kubelet._words(LocalConnection(), one) == [
+        assert kubelet._command_line(LocalConnection(), one) == [
             *("/usr/bin/kubelet", "--config=/var/lib/kubelet/config.yaml"),
             *("--container-runtime-endpoint=unix:///run/x.sock", "--hostname-override=CP1", "--v=2"),
         ]
@@ -82,14 +82,14 @@ class TestKubelet:
     def test_a_quote_that_is_not_closed_is_no_bug(self) -> None:
         """systemd takes it, up to the end of the value (extract-word.c, EXTRACT_RELAX); so does this."""
         one = unit(("kubelet", "$EXTRA"), environment=(("EXTRA", "--v=1 --node-labels=x=it's y"),))
-        assert kubelet._words(LocalConnection(), one) == ["kubelet", "--v=1", "--node-labels=x=its y"]
+        assert kubelet._command_line(LocalConnection(), one) == ["kubelet", "--v=1", "--node-labels=x=its y"]
 
     @pytest.mark.parametrize("raw", [b"", b"[", b"- a", b"\xff", b"staticPodPath: /other"])
     def test_any_configuration(self, tmp_path: Path, raw: bytes) -> None:
         """A file that kubelet rejects is reported."""
         path = tmp_path / "config.yaml"
         path.write_bytes(raw)
-        assert str(path) in kubelet.of_unit(LocalConnection(), unit(("kubelet", f"--config={path}"))).fault
+        assert str(path) in kubelet.from_unit(LocalConnection(), unit(("kubelet", f"--config={path}"))).error
 
 
 @pytest.mark.parametrize(
@@ -106,7 +106,7 @@ class TestKubelet:
 def test_images(image: str, version: str, reference: str) -> None:
     """The version by the tag, and the name that a runtime keeps."""
     assert StaticPodDeployment(image=image).version == version
-    assert cri.reference(image) == reference
+    assert cri.canonical_name(image) == reference
 
 
 class TestLogs:
@@ -122,35 +122,37 @@ class TestLogs:
     def test_its_own_reason(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         """The last fatal line, without what the runtime writes before it; nothing of what is too old."""
         monkeypatch.setattr(pod_logs, "LOGS", tmp_path)
-        assert pod_logs.last_words("kube-system", "etcd-cp1", "etcd", 60) == ""
+        assert pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 60) == ""
         self.log(tmp_path, 0, '{"level":"info"}', '{"level":"fatal","msg":"crc"}', "goroutine 1")
-        assert pod_logs.last_words("kube-system", "etcd-cp1", "etcd", 60).startswith('{"level":"fatal","msg":"crc"} (')
-        assert pod_logs.last_words("kube-system", "etcd-cp1", "etcd", 0) == ""
+        assert pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 60).startswith(
+            '{"level":"fatal","msg":"crc"} ('
+        )
+        assert pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 0) == ""
 
     def test_an_old_reason_in_a_new_file(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         """A file that is written to now may begin with the end of a start before: that is not why this one died."""
         monkeypatch.setattr(pod_logs, "LOGS", tmp_path)
         self.log(tmp_path, 0, '{"level":"fatal","msg":"old"}', ago=3600)
-        assert pod_logs.last_words("kube-system", "etcd-cp1", "etcd", 60) == ""
-        assert "old" in pod_logs.last_words("kube-system", "etcd-cp1", "etcd", 7200)
+        assert pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 60) == ""
+        assert "old" in pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 7200)
 
     def test_ended_from_outside(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         """Started anew and again, without a failure of its own; a log that is a dangling link is passed over."""
         monkeypatch.setattr(pod_logs, "LOGS", tmp_path)
         words = ("kube-system", "etcd-cp1", "etcd", 60)
         self.log(tmp_path, 1, '{"level":"info","signal":"terminated"}')
-        assert pod_logs.killed(*words) == "", "once may be chance"
+        assert pod_logs.diagnose_restarts(*words) == "", "once may be chance"
         self.log(tmp_path, 2, '{"level":"info","signal":"terminated"}')
         self.log(tmp_path, 3, '{"level":"info"}')
-        assert "started etcd-cp1 anew 3 times" in pod_logs.killed(*words)
+        assert "started etcd-cp1 anew 3 times" in pod_logs.diagnose_restarts(*words)
         (tmp_path / "kube-system_etcd-cp1_0123/etcd/9.log").symlink_to("gone")
-        assert "anew 3 times" in pod_logs.killed(*words)
+        assert "anew 3 times" in pod_logs.diagnose_restarts(*words)
         self.log(tmp_path, 2, "panic: torn")
-        assert pod_logs.killed(*words) == "", "it has a reason of its own"
+        assert pod_logs.diagnose_restarts(*words) == "", "it has a reason of its own"
         self.log(tmp_path, 2, '{"level":"info"}')
         hour_ago = time.time() - 3600
         os.utime(tmp_path / "kube-system_etcd-cp1_0123/etcd/2.log", (hour_ago, hour_ago))
-        assert pod_logs.killed(*words) == "", "it was ended long before this start"
+        assert pod_logs.diagnose_restarts(*words) == "", "it was ended long before this start"
 
 
 def stored(*webhooks: bytes) -> bytes:
@@ -194,7 +196,7 @@ class TestAfterCare:
 def test_any_answer_of_a_runtime(said: str) -> None:
     """It is read, or refused with an error of ours."""
     with contextlib.suppress(RequorumError):
-        assert cri._of_crictl(said, "containers", "kube-system", "etcd-cp1") == []
+        assert cri._parse_crictl_ids(said, "containers", "kube-system", "etcd-cp1") == []
 
 
 @pytest.mark.parametrize("key", ["containers", "items"])
@@ -207,8 +209,8 @@ def test_what_crictl_lists(key: str) -> None:
         {"id": "elsewhere", "labels": {**labels, "io.kubernetes.pod.namespace": "default"}},
         {"id": "by hand"},
     ]
-    assert cri._of_crictl(json.dumps({key: rows}), key, "kube-system", "etcd-cp1") == ["containerd's", "cri-o's"]
-    assert cri._of_crictl("{}", key, "kube-system", "etcd-cp1") == []
+    assert cri._parse_crictl_ids(json.dumps({key: rows}), key, "kube-system", "etcd-cp1") == ["containerd's", "cri-o's"]
+    assert cri._parse_crictl_ids("{}", key, "kube-system", "etcd-cp1") == []
 
 
 def pod(number: int, socket: str = CONTAINERD) -> MemberEvidence:
@@ -240,7 +242,7 @@ def plan(*those: MemberEvidence, tools: str = "") -> Plan:
         HostEvidence(name=member.host, roles=("etcd",), services=(service,), pods=(server,)) for member in those
     )
     evidence = dataclasses.replace(survey(*those), hosts=hosts)
-    return runbook.written_out(make_plan(evidence, decide(evidence), run="r1", tools=tools))
+    return runbook.with_commands(make_plan(evidence, decide(evidence), run="r1", tools=tools))
 
 
 class TestPlan:
@@ -287,9 +289,10 @@ class TestPlan:
 
 
 @pytest.mark.parametrize(
-    ("kind", "deployment"), [("kubeadm", NamedPod()), ("host", NamedUnit()), ("docker", NamedUnit()), ("", NamedUnit())]
+    ("kind", "deployment"),
+    [("kubeadm", StaticPodSpec()), ("host", UnitSpec()), ("docker", UnitSpec()), ("", UnitSpec())],
 )
-def test_kubesprays_deployment_types(tmp_path: Path, kind: str, deployment: Named) -> None:
+def test_kubesprays_deployment_types(tmp_path: Path, kind: str, deployment: AnySpec) -> None:
     """How etcd runs is the inventory's word; where it has none, it is looked for on the host."""
     variable = f"    etcd_deployment_type: {kind}\n" if kind else "    x: y\n"
     path = tmp_path / "hosts.yaml"
@@ -310,8 +313,8 @@ def test_a_plan_without_pins_keeps_the_numbers_of_its_steps() -> None:
     now = plan(pod(1), pod(2), pod(3))
     agreed = recover.with_phases(now, [phase for phase in recover.REBUILD if not phase[1].endswith("images")])
     elsewhere = next(member.name for member in now.members if member.name != now.source_on)
-    decided = effective_plan.decided_on(
-        agreed, effective_plan.decision(agreed, dataclasses.replace(now, source_on=elsewhere), (), ())
+    decided = effective_plan.apply_decision(
+        agreed, effective_plan.make_decision(agreed, dataclasses.replace(now, source_on=elsewhere), (), ())
     )
     before, after = ([phase.steps[0].id.partition("/")[0] for phase in made.phases] for made in (agreed, decided))
     assert before == after

@@ -32,10 +32,10 @@ def test_each_kind_is_one_value_in_a_file_of_its_own() -> None:
     assert len(files) == len(KINDS)
     for kind, step_type in registry.TYPES.items():
         assert step_type.kind == kind
-        assert step_type.does
-        assert not step_type.does.endswith(".")
-        assert step_type.do.__module__ == step_type.by_hand.__module__
-        assert (step_type.undo is nothing_to_undo) == (not step_type.undoing), kind
+        assert step_type.description
+        assert not step_type.description.endswith(".")
+        assert step_type.do.__module__ == step_type.runbook_lines.__module__
+        assert (step_type.undo is nothing_to_undo) == (not step_type.undo_title), kind
         assert set(msgspec.to_builtins(msgspec.json.schema(step_type.result))), "what it comes to can be written down"
 
 
@@ -65,7 +65,7 @@ def plans() -> list[Plan]:
 @pytest.mark.parametrize("plan", plans())
 def test_each_step_of_a_plan_is_written_out(plan: Plan) -> None:
     """By the kind's own words; in a plan that is shown they stand beside the step."""
-    for phase in runbook.written_out(plan).phases:
+    for phase in runbook.with_commands(plan).phases:
         for step in phase.steps:
             assert step.commands, step.id
 
@@ -73,7 +73,7 @@ def test_each_step_of_a_plan_is_written_out(plan: Plan) -> None:
 def test_a_kind_that_nobody_knows() -> None:
     """It has no words, and nothing is done for it."""
     with pytest.raises(KeyError):
-        registry.of(Step(id="1", kind="unheard of", member=""))  # type: ignore[arg-type]
+        registry.type_of(Step(id="1", kind="unheard of", member=""))  # type: ignore[arg-type]
 
 
 # -- a toy step, through plan, runbook, execution, journal and rollback ----------------------------------------------------
@@ -99,12 +99,12 @@ def toy(bell: Path) -> StepType[None, Rung]:
 
     return StepType(
         kind="ship",
-        does="rings a bell",
-        by_hand=lambda _, __: (f"echo ding >> {bell}",),
+        description="rings a bell",
+        runbook_lines=lambda _, __: (f"echo ding >> {bell}",),
         do=do,
         result=Rung,
         undo=undo,
-        undoing="silence the bell",
+        undo_title="silence the bell",
     )
 
 
@@ -148,7 +148,7 @@ def test_a_toy_step_from_the_plan_to_the_rollback(bell: Path) -> None:
     assert bell.read_text() == "ding\nding\n"
     again = journal.load("r1")
     assert again.state == journal.FINISHED
-    assert registry.TYPES["ship"].of(again) == Rung(times=1), "the first of the kind"
+    assert registry.TYPES["ship"].result_in(again) == Rung(times=1), "the first of the kind"
     execute.execute(replace(context, journal=again), told)
     assert bell.read_text() == "ding\nding\n", "what is done is not done again"
     rollback.roll_back(replace(context, journal=again), told)
@@ -171,7 +171,7 @@ def test_a_result_that_cannot_be_read(bell: Path) -> None:
     context = run_of(plan)
     context.journal.write(journal.DONE, step.id, result={"times": "many"})
     with pytest.raises(UsageError, match="what the journal says of 01-ship cannot be read"):
-        registry.TYPES["ship"].of(journal.load("r1"))
+        registry.TYPES["ship"].result_in(journal.load("r1"))
     assert bell.parent.is_dir()
 
 
@@ -211,16 +211,16 @@ def test_a_rollback_that_a_version_before_has_begun(name: str, bell: Path) -> No
     made = journal.create(plan)
     for phase in plan.phases:
         for step in phase.steps:
-            made._take({"event": journal.BEGIN, "step": step.id})
-    rest = [kind.undoing for kind, _ in rollback.pending(plan, made)]
+            made._apply({"event": journal.BEGIN, "step": step.id})
+    rest = [kind.undo_title for kind, _ in rollback.pending_steps(plan, made)]
     for title, kind in order:
         steps = [step for phase in plan.phases for step in phase.steps if step.kind == kind]
         if not steps:
             continue
         for step in steps:
-            made._take({"event": journal.UNDONE, "step": f"{title}: {step.id}"})
+            made._apply({"event": journal.UNDONE, "step": f"{title}: {step.id}"})
         rest = [line for line in rest if line != title]
-        assert [step_type.undoing for step_type, _ in rollback.pending(plan, made)] == rest, title
+        assert [step_type.undo_title for step_type, _ in rollback.pending_steps(plan, made)] == rest, title
     assert rest == []
     assert bell.parent.is_dir()
 

@@ -85,7 +85,7 @@ def test_time_limit_for_etcd_starts_at_the_first_signal(host, busy, data_dir):
 
 def test_time_limit_for_a_command_starts_at_the_first_signal(host, busy, data_dir):
     with process_holding(host, data_dir / "db") as child:
-        assert busy.call(processes.stop_commands, [child.args], [], grace=0) == (child.pid,)
+        assert busy.call(processes.stop_processes, [child.args], [], grace=0) == (child.pid,)
         assert child.wait() == -signal.SIGKILL
 
 
@@ -93,5 +93,5 @@ def test_scan_does_not_start_a_program_for_each_unrelated_file(host, data_dir, t
     calls = tmp_path / "calls"
     host.install("readlink", f'echo >> {shlex.quote(str(calls))}; exec {shutil.which("readlink")} "$@"')
     with process_holding(host, tmp_path / "unrelated", count=100):
-        assert host.shell.call(processes.holders_of, [data_dir]) == ()
+        assert host.shell.call(processes.find_holders, [data_dir]) == ()
     assert 0 < len(calls.read_text()) < 100

@@ -17,7 +17,7 @@ def journal_until(plan, kind, *, unrecorded=""):
     last = next(number for number, phase in enumerate(plan.phases) if phase.steps[0].kind == kind)
     steps = [step for phase in plan.phases[: last + 1] for step in phase.steps]
     begun = {step.id for step in steps if not unrecorded or step.member != unrecorded}
-    return Journal(folder=Path("none"), plan=plan, begun=begun)
+    return Journal(directory=Path("none"), plan=plan, begun=begun)
 
 
 def three_started():
@@ -42,16 +42,16 @@ def test_an_absent_member_may_be_unfenced(until, name, recorded, stray):
     journal = journal_until(three_started(), until, unrecorded="" if recorded else name)
     member = journal.plan.member(name)
     journal.absent[member.host] = "no route to host"
-    assert strays.among(journal, [member.host]) == [member] * stray
+    assert strays.on_hosts(journal, [member.host]) == [member] * stray
 
 
 def test_a_member_that_was_fenced_again_is_no_stray():
     journal = journal_until(three_started(), "prove")
     journal.undone |= {step for step in journal.begun if step.endswith("configure/m3")}
     journal.absent[journal.plan.member("m3").host] = "no route to host"
-    assert strays.among(journal, journal.absent) == []
+    assert strays.on_hosts(journal, journal.absent) == []
 
 
 def test_a_rebuilt_member_has_another_cluster_id():
     journal = journal_until(rebuild(), "prove")
-    assert strays.among(journal, [member.host for member in journal.plan.members]) == []
+    assert strays.on_hosts(journal, [member.host for member in journal.plan.members]) == []

@@ -27,7 +27,7 @@ EVICTS, COLLECTS = "kubelet deletes unused images and evicts pods", "kubelet del
 def test_crossed(flags: dict[str, str], config: dict[str, object], free: int, written: int, ending: str) -> None:
     """On one disk of 100 GiB; what is written to another does not count."""
     disk = FileSystem(device="sda", mount="/", size=100 * GIB, free=free * GIB)
-    said = thresholds.crossed(
-        thresholds.of(flags, config), {NODE: disk, IMAGES: disk}, {"sda": written * GIB, "sdb": 99 * GIB}
+    said = thresholds.describe_crossed(
+        thresholds.from_settings(flags, config), {NODE: disk, IMAGES: disk}, {"sda": written * GIB, "sdb": 99 * GIB}
     )
     assert said.partition(", and ")[2] == ending

@@ -28,7 +28,7 @@ def test_the_documented_cron_lines_run(tmp_path, page, directory):
         subprocess.run(
             ["sh", "-c", line.split(None, 5)[5]], env={"HOME": tmp_path, "PATH": "/usr/bin:/bin"}, check=True
         )
-        assert not list(cron.judge(line))
+        assert not list(cron.check_crontab(line))
     assert (tmp_path / "ran").read_text().split() == ["check", "check"]
 
 
@@ -48,12 +48,12 @@ def test_a_job_that_would_not_start(tmp_path, monkeypatch, crontab, broken):
     monkeypatch.setenv("HOME", str(tmp_path))
     install(tmp_path / "bin", "/bin/sh -e")
     install(tmp_path / "stale", tmp_path / "removed-python")
-    assert [finding.level for finding in cron.judge(crontab.format(tmp_path))] == ["warning"] * broken
+    assert [finding.level for finding in cron.check_crontab(crontab.format(tmp_path))] == ["warning"] * broken
 
 
 @given(st.lists(st.sampled_from(["@daily ", "* ", "PATH=", "requorum ", "$HOME", *"~/'\n\0:é"]), max_size=12))
 def test_any_crontab_is_read(parts):
-    assert {finding.code for finding in cron.judge("".join(parts))} <= {"cron-misconfigured"}
+    assert {finding.code for finding in cron.check_crontab("".join(parts))} <= {"cron-misconfigured"}
 
 
 def test_the_shipped_files_agree_with_the_code():

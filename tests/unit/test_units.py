@@ -33,7 +33,7 @@ class Made:
             f"DropInPaths={' '.join(map(str, self.drop_ins))}\nMainPID=0\n"
             f"ExecStart={{ path={path} ; argv[]={argv} ; ignore_errors=no ; start_time=[n/a] }}\n{more}"
         )
-        return unitsettings.as_found(LocalConnection(), system_systemd._unit("etcd.service", block))
+        return unitsettings.build_deployment(LocalConnection(), system_systemd._parse_unit("etcd.service", block))
 
     def drop_in(self, text: str) -> Path:
         """One more of them."""
@@ -240,10 +240,10 @@ class TestChanges:
         env = unit.folder / "default"
         env.write_text(f'OPTS="{FLAGS} --initial-cluster-state new"\n')
         deployment = unit.show("/usr/bin/etcd $OPTS", more=f"EnvironmentFiles={env} (ignore_errors=no)\n")
-        started = unitsettings.understood(LocalConnection(), deployment)
-        variables, left = systemd._by_words(deployment, started, {"initial-cluster-state": "existing"})
+        started = unitsettings.read_invocation(LocalConnection(), deployment)
+        variables, left = systemd._change_flag_variables(deployment, started, {"initial-cluster-state": "existing"})
         assert left == {}
-        words = exec_line.expanded(["$OPTS"], variables)
+        words = exec_line.expand(["$OPTS"], variables)
         assert settings.from_flags(["etcd", *words])["initial-cluster-state"] == "existing"
         assert words[:4] == FLAGS.split()[:4]
 
@@ -253,7 +253,7 @@ class TestChanges:
         env.write_text(f'# options\nOPTS="{FLAGS} --initial-cluster-state=new"\nX=1\n')
         show = f"EnvironmentFiles={env} (ignore_errors=no)\nEnvironment=OPTS=--name=other\n"
         deployment = unit.show("/usr/bin/etcd $OPTS", more=show)
-        systemd._change(
+        systemd._change_flags_and_variables(
             LocalConnection(), deployment, "r1", {"initial-cluster-state": "existing", "initial-cluster-token": "t"}
         )
         got = config(unit.show("/usr/bin/etcd $OPTS", more=show))
@@ -270,9 +270,9 @@ class TestChanges:
         """The line that is written is understood as the one before, but for what was changed."""
         unit.lines = [f"ExecStart={line}"]
         deployment = unit.show(" ".join(exec_line.split(line, escapes=True)), path=line.split()[0])
-        before = unitsettings.understood(LocalConnection(), deployment).command
+        before = unitsettings.read_invocation(LocalConnection(), deployment).command
         changed = settings.with_flags(before.argv, {"data-dir": "/it's new $x"})
-        written = exec_line.joined(before.with_argv(changed, {"ETCD_NAME": "m2"}))
+        written = exec_line.join(before.with_argv(changed, {"ETCD_NAME": "m2"}))
         unit.lines = [f"ExecStart={written}"]
         again = unit.show(" ".join(exec_line.split(written, escapes=True)), path=line.split()[0])
         got = config(again)

@@ -47,22 +47,22 @@ def test_what_systemd_refuses(line: str) -> None:
 def test_variables(words: list[str], got: list[str]) -> None:
     """``$NAME`` alone is split, ``${NAME}`` is not, ``$NAME`` within a word is nothing, ``$$`` is a dollar."""
     values = {"OPTS": "--name m1 '--wal-dir=/a b'", "N": "m1", "EMPTY": "  ", "QUOTE": "it's open"}
-    assert exec_line.expanded(words, values) == got
+    assert exec_line.expand(words, values) == got
 
 
 @given(WORDS)
 def test_what_is_written_reads_the_same(words: list[str]) -> None:
     """Any words, through a unit's file: quotes, dollars, percent signs and line ends stand for themselves."""
-    line = exec_line.joined(words)
+    line = exec_line.join(words)
     assert "\n" not in line
     read = [word.replace("%%", "%") for word in exec_line.split(line, escapes=True)]
-    assert exec_line.expanded(read, {"A": "b"}) == words
+    assert exec_line.expand(read, {"A": "b"}) == words
 
 
 @given(WORDS)
 def test_what_a_variable_holds_reads_the_same(words: list[str]) -> None:
     """Any words, through a variable that stands for them alone."""
-    assert exec_line.expanded(["$A"], {"A": exec_line.joined_value(words)}) == words
+    assert exec_line.expand(["$A"], {"A": exec_line.join_value(words)}) == words
 
 
 UNIT = """[Unit]
@@ -81,11 +81,11 @@ Environment=B=4
 
 def test_the_lines_of_a_unit() -> None:
     """Of [Service] alone, continued ones joined, each with the line on which it begins; an empty one takes all back."""
-    lines = unitfile.assignments(UNIT, "/u")
-    assert [(line.key, line.where) for line in lines] == [
+    lines = unitfile.parse_assignments(UNIT, "/u")
+    assert [(line.key, line.location) for line in lines] == [
         *(("Environment", "/u:5"), ("ExecStart", "/u:6")),
         *(("Environment", "/u:10"), ("Environment", "/u:11")),
     ]
     assert lines[1].value.split() == ["/usr/bin/etcd", "--name", "'m", "1'", "--wal-dir=/w"]
-    assert unitfile.where_set(lines, "B") == "/u:11"
-    assert unitfile.where_set(lines, "A") == ""
+    assert unitfile.variable_location(lines, "B") == "/u:11"
+    assert unitfile.variable_location(lines, "A") == ""

@@ -8,7 +8,7 @@ import tracemalloc
 
 import pytest
 
-from requorum.evidence.leftovers import CUT_OFF_LOG, FoundFile, Leftovers
+from requorum.evidence.leftovers import CUT_OFF_LOG, LeftoverFile, Leftovers
 from requorum.evidence.model import (
     NOT_COMPARED,
     Comparison,
@@ -19,7 +19,7 @@ from requorum.evidence.model import (
     MemberConfig,
     MemberEvidence,
     MemberValue,
-    MergedLog,
+    MergedWal,
     Peer,
     ProcessEvidence,
     ReplayResult,
@@ -1055,11 +1055,11 @@ def test_a_log_that_etcd_has_cut_off_before_what_its_db_holds() -> None:
     tail = ReplayResult(
         from_index=0, to_index=100, to_term=2, revision=100, writes=(IndexRange(first=1, last=100),), doubts=()
     )
-    merged = MergedLog(follows="m1", base="", pieces=(WalSlice(member="m1", first=1, last=100, why=""),), tail=tail)
+    merged = MergedWal(follows="m1", base="", pieces=(WalSlice(member="m1", first=1, last=100, why=""),), tail=tail)
     verdict = decide(dataclasses.replace(survey(only), merged=(merged,)))
     assert verdict.sources[0].loss.at_most == 0
     assert not verdict.sources[0].loss.unproven, "nothing has cut the log"
-    cut = FoundFile(path="/d/member/wal/0.wal.broken", kind=CUT_OFF_LOG, inside=True)
+    cut = LeftoverFile(path="/d/member/wal/0.wal.broken", kind=CUT_OFF_LOG, inside=True)
     only = dataclasses.replace(only, around=Leftovers(files=(cut,)))
     verdict = decide(dataclasses.replace(survey(only), merged=(merged,)))
     assert verdict.kind == "undecided"
@@ -1128,10 +1128,13 @@ def test_a_learner_is_thrown_out_among_the_others() -> None:
         *voters((99, (2, 3)), (100, (3,))),
     )
     whole = log(3, 105, terms=[(1, 2), (101, 3)], commit=105, sets=sets)
-    assert force_new_cluster.forced(whole) == (98, (1, 2, 3))
-    assert force_new_cluster.forced(dataclasses.replace(whole, voter_sets=sets[:-1])) == (0, ())
+    assert force_new_cluster.find_forced_removals(whole) == (98, (1, 2, 3))
+    assert force_new_cluster.find_forced_removals(dataclasses.replace(whole, voter_sets=sets[:-1])) == (0, ())
     kept = voters((0, (1, 2, 3)), (98, (2, 3)), (99, (3,)), learners=(4,))  # one that its snapshot names is let be
-    assert force_new_cluster.forced(log(3, 105, terms=[(1, 2), (100, 3)], commit=105, sets=kept)) == (98, (1, 2, 3))
+    assert force_new_cluster.find_forced_removals(log(3, 105, terms=[(1, 2), (100, 3)], commit=105, sets=kept)) == (
+        98,
+        (1, 2, 3),
+    )
 
 
 def test_a_forced_history_beside_one_that_went_on() -> None:

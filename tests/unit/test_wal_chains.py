@@ -187,7 +187,7 @@ def test_looking_for_records_is_given_up_by_name(tmp_path: Path) -> None:
         whole = Chains(fd, len(raw + TAIL), 64, None, BadBlocks())
         assert whole.next_from(64, 1) is not None
         assert whole.why == ""
-        capped = Chains(fd, len(raw + TAIL), 64, None, BadBlocks(), most=30)
+        capped = Chains(fd, len(raw + TAIL), 64, None, BadBlocks(), max_candidates=30)
         assert capped.next_from(64, 1) is None
         assert "too much" in capped.why
     finally:

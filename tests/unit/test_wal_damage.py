@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from requorum.etcdfiles import checksum, messages, protowire
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.messages import Entry, HardState, SnapshotMark
+from requorum.etcdfiles.messages import Entry, HardState, SnapshotRecord
 from requorum.etcdfiles.wal import scan, waldir, writing
 from requorum.etcdfiles.wal.scan import CRC, ENTRY, METADATA, SNAPSHOT, STATE
 from requorum.etcdfiles.wal.waldir import Log
@@ -178,7 +178,7 @@ def test_an_undamaged_wal_is_read_whole(real: Real, tmp_path: Path) -> None:
     assert log.hard_state == messages.decode_hard_state(last_state)
     identity = next(frame.data for frame in real.frames if frame.kind == METADATA)
     assert (log.member_id, log.cluster_id) == messages.decode_wal_metadata(identity)
-    assert log.marks == (SnapshotMark(0, 0, None),)
+    assert log.marks == (SnapshotRecord(0, 0, None),)
 
 
 def test_entries_and_states_are_encoded_as_etcd_does(real: Real) -> None:
@@ -581,10 +581,10 @@ def test_a_change_of_identity_is_named(tmp_path: Path) -> None:
 
 def test_a_log_behind_a_snapshot_ends_at_its_mark(tmp_path: Path) -> None:
     """Where no entry follows the newest mark, the log ends at the mark."""
-    mark = SNAPSHOT, messages.encode_snapshot_mark(SnapshotMark(9, 3, None))
+    mark = SNAPSHOT, messages.encode_snapshot_record(SnapshotRecord(9, 3, None))
     log = read(tmp_path / "wal", chain([metadata(), entry(1), entry(2), mark])[0] + TAIL)
     assert log.last == (3, 9)
-    assert log.marks == (SnapshotMark(9, 3, None),)
+    assert log.marks == (SnapshotRecord(9, 3, None),)
 
 
 @pytest.mark.parametrize("what", ["missing", "file", "no segment", "folder"])
@@ -605,7 +605,7 @@ def test_a_written_wal_is_read_back(real: Real, tmp_path: Path) -> None:
     """The writer's WAL holds the same entries, ids, marks and hard state, without damage."""
     before = read(tmp_path / "old", real.raw)
     assert before.hard_state is not None
-    mark = SnapshotMark(0, 0, messages.ConfState((1, 2, 3)))
+    mark = SnapshotRecord(0, 0, messages.ConfState((1, 2, 3)))
     path = writing.write_wal(
         str(tmp_path / "new"),
         member_id=before.member_id,

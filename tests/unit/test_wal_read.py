@@ -7,7 +7,7 @@ import pytest
 
 from requorum.etcdfiles import datadir, messages
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.messages import Entry, SnapshotMark
+from requorum.etcdfiles.messages import Entry, SnapshotRecord
 from requorum.etcdfiles.wal import scan, v2log, waldir
 from requorum.etcdfiles.wal.indexes import Indexes
 from requorum.etcdfiles.wal.scan import ENTRY, SNAPSHOT
@@ -33,7 +33,7 @@ KEY = b"drawn for this test"
 
 def mark(index: int, term: int) -> tuple[int, bytes]:
     """A record of a snapshot's mark."""
-    return SNAPSHOT, messages.encode_snapshot_mark(SnapshotMark(index, term, None))
+    return SNAPSHOT, messages.encode_snapshot_record(SnapshotRecord(index, term, None))
 
 
 def test_an_entry_of_a_lower_term_replaces_one_of_a_higher(tmp_path: Path) -> None:
@@ -99,7 +99,7 @@ def test_a_gap_that_no_mark_explains_is_held_in_few_bytes(tmp_path: Path) -> Non
     (folder / f"{1:016x}-{4:016x}.wal").unlink()
     began = time.process_time()
     log = waldir.read_log(str(folder))
-    assert log.unreadable.runs == ((4, FAR),)
+    assert log.unreadable.ranges == ((4, FAR),)
     assert (len(log.unreadable), log.unreadable[0], log.unreadable[-1]) == (FAR - 3, 4, FAR)
     assert time.process_time() - began < 1
 
@@ -213,10 +213,10 @@ def test_a_log_of_etcd_2_is_told_for_what_it_is(tmp_path: Path) -> None:
     sync = b"\x08\x02\x12\x04SYNC\x1a\x00"
     own = b"\x08\x03\x12\x03PUT\x1a\x0a/0/version\x22\x053.4.0"
     v3 = b"\xa2\x06\x02\x08\x01\x22\x06\x0a\x01k\x12\x01v"
-    assert v2log.is_all_there_is([Entry(0, 1, 1, request), Entry(0, 1, 2, b""), Entry(1, 1, 3, b"x")])
-    assert v2log.is_all_there_is([Entry(0, 1, 1, own), Entry(0, 1, 2, sync)])
-    assert not v2log.is_all_there_is([Entry(0, 1, 1, own)])
-    assert not v2log.is_all_there_is([Entry(0, 1, 1, request), Entry(0, 1, 2, v3)])
+    assert v2log.is_v2_only([Entry(0, 1, 1, request), Entry(0, 1, 2, b""), Entry(1, 1, 3, b"x")])
+    assert v2log.is_v2_only([Entry(0, 1, 1, own), Entry(0, 1, 2, sync)])
+    assert not v2log.is_v2_only([Entry(0, 1, 1, own)])
+    assert not v2log.is_v2_only([Entry(0, 1, 1, request), Entry(0, 1, 2, v3)])
 
 
 def test_entries_hash_alike_whoever_wrote_them(tmp_path: Path) -> None:

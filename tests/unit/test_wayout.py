@@ -22,7 +22,7 @@ ONE, TWO, THREE = HOSTS
 def journal(plan: Plan = PLAN) -> Journal:
     """A run that has built its source and moved no data."""
     built = next(step.id for phase in plan.phases for step in phase.steps if step.kind == "build source")
-    return Journal(folder=Path("none"), plan=plan, begun={built}, done={built: None})
+    return Journal(directory=Path("none"), plan=plan, begun={built}, done={built: None})
 
 
 def source_host() -> str:
@@ -43,12 +43,12 @@ def test_whoever_does_not_answer_is_named() -> None:
         next(step for phase in PLAN.phases for step in phase.steps if step.member == name) for name in ("m1", "m2")
     ]
     off = Unreachable(f"{THREE}: no route to host", hosts=[THREE])
-    assert hints.sick_hosts(PLAN, [(step, off) for step in steps]) == [THREE]
-    assert hints.sick_hosts(PLAN, [(steps[0], OSError(errno.ENOSPC, "full")), (steps[1], Refused("no"))]) == [ONE]
-    assert hints.hint_unbegun(PLAN, [THREE]) == (
+    assert hints.hosts_at_fault(PLAN, [(step, off) for step in steps]) == [THREE]
+    assert hints.hosts_at_fault(PLAN, [(steps[0], OSError(errno.ENOSPC, "full")), (steps[1], Refused("no"))]) == [ONE]
+    assert hints.hint_before_changes(PLAN, [THREE]) == (
         f"if {THREE} is certainly off: requorum recover --powered-off {THREE} goes on with the others"
     )
-    assert hints.hint_unbegun(PLAN, [ONE, THREE]) == ""
+    assert hints.hint_before_changes(PLAN, [ONE, THREE]) == ""
 
 
 def test_the_others_go_on_where_they_are_enough() -> None:
@@ -65,7 +65,7 @@ def taken_up_after_shipping():
     """A run as another machine sees it without the builder's journal."""
     step = next(step.id for phase in PLAN.phases for step in phase.steps if step.kind == "ship")
     shipped = {"sha256": "ab", "sent": 2, "relayed": 0, "bytes": 1}
-    return Journal(folder=Path("none"), plan=PLAN, begun={step}, done={step: shipped})
+    return Journal(directory=Path("none"), plan=PLAN, begun={step}, done={step: shipped})
 
 
 def test_a_new_run_where_only_the_lost_host_knows_what_was_shipped() -> None:
@@ -80,7 +80,7 @@ def test_a_disk_that_is_full_is_no_host_that_is_off() -> None:
     assert f"requorum recover --without {sick} then begins anew" in hints.hint(journal(), [sick], [sick])
     plan = replacement()
     staying = next(member.host for member in plan.members if member.role == "keep")
-    run = Journal(folder=Path("none"), plan=plan, begun={plan.phases[0].steps[0].id}, done={})
+    run = Journal(directory=Path("none"), plan=plan, begun={plan.phases[0].steps[0].id}, done={})
     assert f"recover --powered-off {staying}" in hints.hint(run, [staying])
     said = hints.hint(run, [staying], [staying])
     assert "requorum recover" not in said
@@ -100,8 +100,8 @@ def test_the_host_that_is_gone_is_named() -> None:
     """Not the one whose step needed something from it, such as a piece of its log."""
     step = next(step for phase in PLAN.phases for step in phase.steps if step.kind == "build source")
     other = next(host for host in HOSTS if host != source_host())
-    assert hints.sick_hosts(PLAN, [(step, Unreachable(f"{other}: no route to host", hosts=(other,)))]) == [other]
-    assert hints.sick_hosts(PLAN, [(step, OSError(28, "No space left on device"))]) == [source_host()]
+    assert hints.hosts_at_fault(PLAN, [(step, Unreachable(f"{other}: no route to host", hosts=(other,)))]) == [other]
+    assert hints.hosts_at_fault(PLAN, [(step, OSError(28, "No space left on device"))]) == [source_host()]
 
 
 def test_nobody_goes_back_once_the_new_member_votes() -> None:
@@ -109,9 +109,9 @@ def test_nobody_goes_back_once_the_new_member_votes() -> None:
     plan = replacement()
     new = plan.replaced.host
     promote = next(step.id for phase in plan.phases for step in phase.steps if step.kind == "promote")
-    begun = Journal(folder=Path("none"), plan=plan, begun={promote}, done={})
+    begun = Journal(directory=Path("none"), plan=plan, begun={promote}, done={})
     assert f"requorum rollback {plan.run}" in hints.hint(begun, [new])
-    voted = Journal(folder=Path("none"), plan=plan, begun={promote}, done={promote: None})
+    voted = Journal(directory=Path("none"), plan=plan, begun={promote}, done={promote: None})
     assert hints.hint(voted) == f"requorum resume {plan.run} goes on"
     assert f"requorum resume {plan.run} --without {new} goes on with the others" in hints.hint(voted, [new])
     assert "rollback" not in hints.hint(voted, [new])
@@ -124,5 +124,5 @@ def test_a_needed_host_is_not_reported_as_a_lost_majority() -> None:
     run = taken_up_after_shipping()
     run.absent[source_host()] = "no route to host"
     with pytest.raises(Refused) as refused:
-        recover.gate_absent(run, [source_host()])
+        recover.exclude_hosts(run, [source_host()])
     assert refused.value.code == "host-needed"

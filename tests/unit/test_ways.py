@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.deployments.systemd.values import NamedUnit
+from requorum.deployments.systemd.values import UnitSpec
 from requorum.errors import UsageError
 from requorum.hosts.ssh.address import Address
 from requorum.inventory.find import open_inventory
@@ -90,7 +90,7 @@ def test_a_second_cluster_on_the_same_hosts(here: Path) -> None:
     assert any("--cluster events" in note for note in main.notes)
     events = open_inventory(here / "hosts.ini", cluster="events")
     assert events.cluster == f"{main.cluster}-events"
-    assert {host.etcd for host in events.hosts} == {NamedUnit(unit="etcd-events.service")}
+    assert {host.etcd for host in events.hosts} == {UnitSpec(unit="etcd-events.service")}
     assert [host.member for host in events.hosts] == ["etcd1-events", ""]
     assert [host.address for host in events.hosts] == [host.address for host in main.hosts]
     assert not any("--cluster" in note for note in events.notes)
@@ -107,8 +107,8 @@ def test_the_clusters_of_an_inventory_of_requorums_own(here: Path) -> None:
     )
     found = open_inventory(None, cluster="calico")
     assert (found.cluster, found.snapshots) == ("prod-calico", ())
-    assert found.hosts[0].etcd == NamedUnit(unit="calico-etcd.service")
-    assert open_inventory(None, cluster="prod").hosts[0].etcd == NamedUnit()
+    assert found.hosts[0].etcd == UnitSpec(unit="calico-etcd.service")
+    assert open_inventory(None, cluster="prod").hosts[0].etcd == UnitSpec()
     for wrong in ("[a]", "{a b: {}}", "{a: {unit: x, other: y}}"):
         (here / "requorum.yaml").write_text(written.replace("CLUSTERS", wrong))
         with pytest.raises(UsageError, match="cluster"):

@@ -10,7 +10,7 @@ from requorum.evidence.model import Survey
 from requorum.procedures import effective_plan
 from requorum.procedures.model import Plan, Step
 from requorum.procedures.recover import make_plan
-from requorum.procedures.regressions import weaker
+from requorum.procedures.regressions import find_regressions
 from requorum.reasons import Reason, add_warnings
 from requorum.run.engine import runbook
 from requorum.verdict.decide import decide
@@ -103,8 +103,8 @@ LESS: dict[str, tuple[Plan, Callable[[Plan], Plan], str]] = {
 def test_each_field(name: str) -> None:
     """Each thing that is less is told by itself, and alone; as good as agreed is no complaint."""
     agreed, change, expected = LESS[name]
-    assert weaker(agreed, agreed) == ()
-    sentences = weaker(agreed, change(agreed))
+    assert find_regressions(agreed, agreed) == ()
+    sentences = find_regressions(agreed, change(agreed))
     assert any(expected in sentence for sentence in sentences), sentences
     if name != "kind":
         assert len(sentences) == 1, sentences
@@ -114,21 +114,21 @@ def test_each_field(name: str) -> None:
 def test_more_is_not_less(name: str) -> None:
     """The way back is never told: what is better than agreed is taken."""
     agreed, change, _ = LESS[name]
-    assert weaker(change(agreed), agreed) == ()
+    assert find_regressions(change(agreed), agreed) == ()
 
 
 def test_a_source_that_loses_less() -> None:
     """Another source is no complaint where it loses fewer writes; where it loses as many it is another source."""
     some = replace(with_source(REBUILD, loss=replace(NONE_LOST, at_most=3)), loss_at_most=3)
     other = with_source(REBUILD, id="m2: bare db")
-    assert weaker(some, other) == ()
-    assert weaker(replace(some, loss_at_most=-1), other) == ()
-    assert any("m2: bare db" in sentence for sentence in weaker(REBUILD, other))
+    assert find_regressions(some, other) == ()
+    assert find_regressions(replace(some, loss_at_most=-1), other) == ()
+    assert any("m2: bare db" in sentence for sentence in find_regressions(REBUILD, other))
 
 
 def test_what_was_a_bound_may_come_to_less() -> None:
     """A revision that was known as a bound only (the db was held by a process) is no promise."""
-    assert weaker(with_source(REBUILD, revision_exact=False, revision=110), REBUILD) == ()
+    assert find_regressions(with_source(REBUILD, revision_exact=False, revision=110), REBUILD) == ()
 
 
 def test_the_text_may_change() -> None:
@@ -138,48 +138,48 @@ def test_the_text_may_change() -> None:
         plan = add_warnings(START, Reason(code="member-off", subject="m3", text=text))
         return with_dangers(plan, replace(BAD_DISK, text=text))
 
-    assert weaker(worded("the log ends at 5"), worded("something else entirely")) == ()
+    assert find_regressions(worded("the log ends at 5"), worded("something else entirely")) == ()
 
 
 def test_the_same_problem_on_another_member_is_new() -> None:
     """Members whose names differ only in a number are different members."""
     agreed = with_dangers(START, BAD_DISK)
-    assert len(weaker(agreed, with_dangers(START, BAD_DISK, replace(BAD_DISK, subject="m2")))) == 1
+    assert len(find_regressions(agreed, with_dangers(START, BAD_DISK, replace(BAD_DISK, subject="m2")))) == 1
     off = [add_warnings(START, Reason(code="member-off", subject=name, text=f"{name} is off")) for name in ("m2", "m3")]
-    assert weaker(*off) == ("m3 is off",)
+    assert find_regressions(*off) == ("m3 is off",)
 
 
 def test_one_more_of_a_kind_is_new() -> None:
     """A second lost timeline, or another dangerous setting, was not agreed to with the first."""
     lost = Reason(code="divergent-writes-lost", text="lost")
-    assert weaker(add_warnings(START, lost), add_warnings(START, lost, lost))
+    assert find_regressions(add_warnings(START, lost), add_warnings(START, lost, lost))
     setting = replace(BAD_DISK, code="hazardous-setting", name="unsafe-no-fsync")
-    assert weaker(with_dangers(START, setting), with_dangers(START, replace(setting, name="shadowed")))
+    assert find_regressions(with_dangers(START, setting), with_dangers(START, replace(setting, name="shadowed")))
 
 
 def test_what_has_no_code_is_never_agreed_to() -> None:
     """Nothing shows that two such warnings are the same, so the operator is asked."""
     plan = with_dangers(replace(START, warnings=("edited by hand",)), replace(BAD_DISK, code=""))
-    assert len(weaker(plan, plan)) == 2
+    assert len(find_regressions(plan, plan)) == 2
 
 
 def test_dangers_that_were_not_written_down() -> None:
     """A plan of a version before says nothing of dangers: none of them is new then."""
-    assert weaker(replace(START, dangers=None), with_dangers(START, BAD_DISK)) == ()
+    assert find_regressions(replace(START, dangers=None), with_dangers(START, BAD_DISK)) == ()
 
 
 def test_a_disk_that_is_not_used_may_get_worse() -> None:
     """etcd ran on it until it was fenced; the plan leaves it out, as the one before did."""
     agreed = replace(START, members=tuple(replace(member, role="leave fenced") for member in START.members[:1]))
     assert agreed.members[0].name == BAD_DISK.subject
-    assert weaker(agreed, with_dangers(agreed, BAD_DISK)) == ()
-    assert len(weaker(START, with_dangers(START, BAD_DISK))) == 1
+    assert find_regressions(agreed, with_dangers(agreed, BAD_DISK)) == ()
+    assert len(find_regressions(START, with_dangers(START, BAD_DISK))) == 1
 
 
 def test_a_lost_proof_of_real_evidence() -> None:
     """Two logs lose their ends after the plan was made: proof and revision line are gone, and both are told."""
     now = plan_of(unproven(), source_id=source_of(REBUILD).id)
-    sentences = weaker(REBUILD, replace(now, named=False))
+    sentences = find_regressions(REBUILD, replace(now, named=False))
     assert any("proof" in sentence for sentence in sentences)
     assert any("raised by" in sentence for sentence in sentences)
 
@@ -194,10 +194,10 @@ class TestInForce:
 
     def decided(self, agreed: Plan, now: Plan) -> Plan:
         """The plan in force, after the decision went through a journal."""
-        made = effective_plan.decision(agreed, now, ("something",), ("m1",))
+        made = effective_plan.make_decision(agreed, now, ("something",), ("m1",))
         again = msgspec.convert(msgspec.to_builtins(made), effective_plan.Decision)
         assert again == made
-        return effective_plan.decided_on(agreed, again)
+        return effective_plan.apply_decision(agreed, again)
 
     def test_nothing_changed(self) -> None:
         """The same decision leaves the same plan, step by step."""

@@ -9,7 +9,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from requorum.etcdfiles import messages, protowire
-from requorum.etcdfiles.messages import ConfChange, ConfState, Entry, HardState, SnapshotMark
+from requorum.etcdfiles.messages import ConfChange, ConfState, Entry, HardState, SnapshotRecord
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import requests
 from requorum.etcdfiles.replay.requests import Compare, DeleteRange, Other, Put, Range, Txn
@@ -298,12 +298,12 @@ def test_conf_states_are_the_librarys(state: ConfState) -> None:
 @given(index=U64, term=U64, state=st.none() | conf_states)
 def test_snapshot_marks_are_the_librarys(index: int, term: int, state: ConfState | None) -> None:
     """walpb.Snapshot with (3.5) and without (3.4) a configuration."""
-    mark = SnapshotMark(index, term, state)
+    mark = SnapshotRecord(index, term, state)
     values: dict[str, Any] = {"index": index, "term": term}
     if state is not None:
         values["conf_state"] = conf_state_of(state)
-    assert messages.encode_snapshot_mark(mark) == encoded("SnapshotMark", **values)
-    assert messages.decode_snapshot_mark(messages.encode_snapshot_mark(mark)) == mark
+    assert messages.encode_snapshot_record(mark) == encoded("SnapshotMark", **values)
+    assert messages.decode_snapshot_record(messages.encode_snapshot_record(mark)) == mark
 
 
 @modest

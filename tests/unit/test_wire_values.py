@@ -47,7 +47,7 @@ JSON = st.recursive(
 @given(VALUES)
 def test_there_and_back(value: Any) -> None:
     """Every value that may travel is the same after JSON, type included."""
-    again = codec.decode(json.loads(json.dumps(codec.encode(value))))
+    again = codec.decode_arguments(json.loads(json.dumps(codec.encode_arguments(value))))
     assert again == value
     assert type(again) is type(value)
 
@@ -73,7 +73,7 @@ def test_errors(err: Exception) -> None:
 @given(JSON)
 def test_any_error(data: Any) -> None:
     """What is no error of ours is a WireFault, or an error that it describes."""
-    with pytest.raises((codec.WireFault, OSError, RequorumError, EtcdFileError, commands.ProgramError)):
+    with pytest.raises((codec.ProtocolError, OSError, RequorumError, EtcdFileError, commands.ProgramError)):
         codec.raise_error(data)
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from requorum.procedures import recover
 from requorum.procedures.model import Plan
-from requorum.procedures.regressions import weaker
-from requorum.procedures.skip_host import refusal, without
+from requorum.procedures.regressions import find_regressions
+from requorum.procedures.skip_host import skip_blocker, skip_hosts
 
 from .test_plan import rebuild, replacement, start_as_is
 
@@ -22,26 +22,26 @@ def host(plan: Plan, name: str) -> str:
 def test_left_out() -> None:
     """Nothing is done on that host, the member stays in its cluster, and what is left to do is said once."""
     gone = {host(REBUILD, "m3"): "it burnt"}
-    plan = without(REBUILD, gone)
+    plan = skip_hosts(REBUILD, gone)
     assert [member.name for member in plan.started] == ["m1", "m2"]
     assert plan.initial_cluster == REBUILD.initial_cluster
     assert plan.phases == REBUILD.phases
     (warning,) = set(plan.warning_reasons) - set(REBUILD.warning_reasons)
     assert warning.key == ("member-left-out", "m3")
     assert "requorum member replace m3" in warning.text
-    assert without(plan, gone) == plan
-    assert without(REBUILD, {}) == REBUILD
+    assert skip_hosts(plan, gone) == plan
+    assert skip_hosts(REBUILD, {}) == REBUILD
 
 
 def test_the_source_went_with_its_host() -> None:
     """Another one in its place is no less than was agreed to, if it loses no more."""
     assert REBUILD.source is not None
-    agreed = without(REBUILD, {host(REBUILD, REBUILD.source.member): "it burnt"})
+    agreed = skip_hosts(REBUILD, {host(REBUILD, REBUILD.source.member): "it burnt"})
     other = replace(REBUILD.source, id="another", member="m3")
     now = replace(REBUILD, members=agreed.started, source=other)
-    assert weaker(agreed, now) == ()
-    assert weaker(REBUILD, replace(REBUILD, source=other))
-    assert weaker(agreed, replace(now, loss_at_most=REBUILD.loss_at_most + 7))
+    assert find_regressions(agreed, now) == ()
+    assert find_regressions(REBUILD, replace(REBUILD, source=other))
+    assert find_regressions(agreed, replace(now, loss_at_most=REBUILD.loss_at_most + 7))
 
 
 @pytest.mark.parametrize(
@@ -57,7 +57,7 @@ def test_the_source_went_with_its_host() -> None:
 )
 def test_who_may_be_left_out(plan: Plan, names: list[str], moved: bool, led: bool, why: str) -> None:
     """A majority of those that were to run; who was to stay fenced is not missed."""
-    said = refusal(plan, [host(plan, name) for name in names], moved=moved, led=led)
+    said = skip_blocker(plan, [host(plan, name) for name in names], moved=moved, established=led)
     assert why in said
     assert bool(said) == bool(why)
 
@@ -66,10 +66,12 @@ def test_the_highest_log() -> None:
     """Of those that are started first each may hold it, until they have had a leader."""
     members = tuple(replace(member, role="start") for member in START.members)
     plan = replace(START, members=members, first=("m1", "m2"))
-    assert "highest log" in refusal(plan, [host(plan, "m1")], moved=True, led=False)
-    assert refusal(plan, [host(plan, "m1")], moved=True, led=True) == ""
-    assert refusal(plan, [host(plan, "m1")], moved=False, led=False) == "", "the disks are read again, and decide"
-    assert refusal(plan, [host(plan, "m3")], moved=True, led=False) == ""
+    assert "highest log" in skip_blocker(plan, [host(plan, "m1")], moved=True, established=False)
+    assert skip_blocker(plan, [host(plan, "m1")], moved=True, established=True) == ""
+    assert skip_blocker(plan, [host(plan, "m1")], moved=False, established=False) == "", (
+        "the disks are read again, and decide"
+    )
+    assert skip_blocker(plan, [host(plan, "m3")], moved=True, established=False) == ""
 
 
 @pytest.mark.parametrize(
@@ -86,14 +88,14 @@ def test_a_spare_starts_in_place_of_a_lost_first_member(highest, spares, lost, f
     members = tuple(replace(member, role="start") for member in START.members)
     plan = replace(START, members=members, first=("m1", "m2"), highest=highest, spares=spares)
     plan, gone = recover.with_phases(plan, recover.START), {host(plan, lost): "it burnt"}
-    assert bool(refusal(plan, gone, moved=True, led=False)) == (first is None)
-    rest = without(plan, gone)
+    assert bool(skip_blocker(plan, gone, moved=True, established=False)) == (first is None)
+    rest = skip_hosts(plan, gone)
     starts = next(phase for phase in rest.phases if phase.steps[0].kind == "start")
     assert tuple(step.member for step in starts.steps) == rest.first == (first or plan.first)
     assert {step for phase in rest.phases for step in phase.steps} == {
         step for phase in plan.phases for step in phase.steps
     }
-    assert without(rest, gone) == rest
+    assert skip_hosts(rest, gone) == rest
 
 
 @pytest.mark.parametrize(
@@ -111,6 +113,6 @@ def test_a_spare_starts_in_place_of_a_lost_first_member(highest, spares, lost, f
 def test_while_a_member_is_replaced(of: int, down: list[int], gone: str, votes: bool, why: str) -> None:
     """Only who votes counts: not the new member before it is promoted, and whoever was down before."""
     plan = replacement(of=of, down=down)
-    said = refusal(plan, [host(plan, gone)], moved=True, led=votes)
+    said = skip_blocker(plan, [host(plan, gone)], moved=True, established=votes)
     assert why in said
     assert bool(said) == bool(why)

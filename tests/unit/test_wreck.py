@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from requorum.rehearsal.wreck import content_of
+from requorum.rehearsal.wreck import content_hash
 
 SIZE = 1 << 20
 
@@ -14,7 +14,7 @@ def sparse(path: Path, *written: tuple[int, bytes]) -> str:
         for offset, data in written:
             file.seek(offset)
             file.write(data)
-    return content_of(path)
+    return content_hash(path)
 
 
 def test_zeroes_are_a_hole(tmp_path: Path) -> None:
@@ -22,7 +22,7 @@ def test_zeroes_are_a_hole(tmp_path: Path) -> None:
     raw = bytearray(SIZE)
     raw[300_000:300_003] = b"abc"
     (tmp_path / "whole").write_bytes(raw)
-    assert content_of(tmp_path / "whole") == sparse(tmp_path / "a", (300_000, b"abc"))
+    assert content_hash(tmp_path / "whole") == sparse(tmp_path / "a", (300_000, b"abc"))
 
 
 def test_every_byte_counts(tmp_path: Path) -> None:

@@ -53,7 +53,7 @@ def test_only_what_was_written_since_the_last_start(lines: list[str], tmp_path: 
     assert server_log.read(("file", str(path))) == ServerLogMarks(
         member_id=0x8E9E05C52164694D, index=102, revision=40, where=str(path)
     )
-    assert server_log.told(lines[4:], "x") == ServerLogMarks(), "its start is not among them"
+    assert server_log.parse(lines[4:], "x") == ServerLogMarks(), "its start is not among them"
     assert server_log.read(("file", str(tmp_path / "gone"))) == ServerLogMarks()
     assert server_log.read(()) == ServerLogMarks()
 

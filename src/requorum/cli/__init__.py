@@ -8,9 +8,9 @@ import gc
 import os
 import sys
 
-NEEDS = (3, 11)
+MIN_PYTHON = (3, 11)
 
-if sys.version_info < NEEDS:
+if sys.version_info < MIN_PYTHON:
     sys.stderr.write(
         f"requorum needs Python 3.11 or newer, but found {sys.version.split()[0]}; install the requorum deb or "
         "rpm, which includes Python, or install python3.11 with apt or dnf and use that interpreter\n"

@@ -12,8 +12,8 @@ import click
 if TYPE_CHECKING:
     from requorum.operations.credentials import EtcdAuth
 
-ASK = "--ask-etcd-pass"
-NAMES = ("--etcd-user", "--etcd-password-file", "--etcd-cert", "--etcd-key", ASK)
+PROMPT_FLAG = "--ask-etcd-pass"
+NAMES = ("--etcd-user", "--etcd-password-file", "--etcd-cert", "--etcd-key", PROMPT_FLAG)
 OPTIONS = (
     click.option(
         "--etcd-user",
@@ -29,7 +29,7 @@ OPTIONS = (
         envvar="REQUORUM_ETCD_PASSWORD_FILE",
         help="Read the etcd user's password from this file.",
     ),
-    click.option(ASK, is_flag=True, help="Prompt for the etcd user's password."),
+    click.option(PROMPT_FLAG, is_flag=True, help="Prompt for the etcd user's password."),
     click.option(
         "--etcd-cert",
         default="",
@@ -44,7 +44,7 @@ OPTIONS = (
 )
 
 
-def take(values: dict[str, Any]) -> EtcdAuth:
+def pop_credentials(values: dict[str, Any]) -> EtcdAuth:
     """Remove the credential options from a command's arguments and return them. Raise UsageError if they are invalid."""
     from requorum.operations.credentials import EtcdAuth
 
@@ -59,11 +59,11 @@ def take(values: dict[str, Any]) -> EtcdAuth:
     )
 
 
-def again(auth: EtcdAuth) -> list[str]:
+def credential_args(auth: EtcdAuth) -> list[str]:
     """Return the options that supply the same credentials to another command."""
     values = (auth.user, auth.password_file, auth.cert, auth.key)
     words = [word for name, value in zip(NAMES, values, strict=False) if value for word in (name, str(value))]
-    return [*words, ASK] if auth.ask else words
+    return [*words, PROMPT_FLAG] if auth.ask else words
 
 
 @functools.cache  # a command may connect to its hosts several times

@@ -7,37 +7,37 @@ from collections.abc import Iterable
 import click
 
 from requorum.errors import RequorumError
-from requorum.state import remembered, state_folder
+from requorum.state import cached_names, state_directory
 
 
-def runs(_ctx: click.Context, _param: click.Parameter, typed: str) -> list[str]:
+def runs(_ctx: click.Context, _param: click.Parameter, prefix: str) -> list[str]:
     """Complete the names of runs that have not been cleaned up."""
-    return _offered((path.name for path in state_folder().glob("runs/*")), typed)
+    return _matching((path.name for path in state_directory().glob("runs/*")), prefix)
 
 
-def members(_ctx: click.Context, _param: click.Parameter, typed: str) -> list[str]:
+def members(_ctx: click.Context, _param: click.Parameter, prefix: str) -> list[str]:
     """Complete member names from the last survey."""
-    return _offered(remembered("members"), typed)
+    return _matching(cached_names("members"), prefix)
 
 
-def sources(_ctx: click.Context, _param: click.Parameter, typed: str) -> list[str]:
+def sources(_ctx: click.Context, _param: click.Parameter, prefix: str) -> list[str]:
     """Complete source IDs from the last survey."""
-    return _offered(remembered("sources"), typed)
+    return _matching(cached_names("sources"), prefix)
 
 
-def hosts(ctx: click.Context, _param: click.Parameter, typed: str) -> list[str]:
+def hosts(ctx: click.Context, _param: click.Parameter, prefix: str) -> list[str]:
     """Complete the last host name in a comma-separated list, using the inventory or else the last survey."""
     from requorum.inventory import find
 
     try:
         names = find.host_names(ctx.params.get("inventory_path"))
     except (RequorumError, OSError):
-        names = remembered("hosts")
-    before = typed[: typed.rfind(",") + 1]
-    return _offered((before + name for name in names), typed)
+        names = cached_names("hosts")
+    before = prefix[: prefix.rfind(",") + 1]
+    return _matching((before + name for name in names), prefix)
 
 
-def _offered(names: Iterable[str], prefix: str) -> list[str]:
+def _matching(names: Iterable[str], prefix: str) -> list[str]:
     """Return the printable names that start with ``prefix``.
 
     The names come from hosts and are untrusted. They are quoted for bash, which inserts completions verbatim.

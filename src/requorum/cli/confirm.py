@@ -14,7 +14,7 @@ from requorum.cli import log
 if TYPE_CHECKING:
     from requorum.operations.operator import Operator
 
-TRIES = 3
+MAX_ATTEMPTS = 3
 F = TypeVar("F", bound=Callable[..., Any])
 
 
@@ -34,13 +34,13 @@ def options(func: F) -> F:
     )(name(func))
 
 
-def operator(yes: bool, confirm: str, output: str = "json", *, explain: bool = False) -> Operator:
+def make_operator(yes: bool, confirm: str, output: str = "json", *, explain: bool = False) -> Operator:
     """Return an Operator that prompts and shows progress on this terminal.
 
     The plan is printed only if the output format is a table and ``yes`` is false.
     """
     from requorum.cli.render import recovery as render_recovery
-    from requorum.cli.render.progress import Logged, Shown
+    from requorum.cli.render.progress import JsonProgress, TextProgress
     from requorum.operations.operator import Operator
 
     wide = output == "wide"
@@ -49,22 +49,22 @@ def operator(yes: bool, confirm: str, output: str = "json", *, explain: bool = F
         yes=yes,
         confirm=confirm,
         attended=sys.stdin.isatty(),
-        ask=typed,
-        ask_any=typed_any,
-        agree=agreed,
-        show=(lambda planned: render_recovery.planned(planned, wide=wide, explain=explain))
+        ask=ask_name,
+        ask_any=ask_any_name,
+        agree=ask_to_begin,
+        show=(lambda planned: render_recovery.print_plan(planned, wide=wide, explain=explain))
         if show_plan
         else (lambda _planned: None),
-        watch=Logged if log.is_json() else Shown,
+        watch=JsonProgress if log.is_json() else TextProgress,
     )
 
 
-def agreed(text: str, name: str) -> bool:
+def ask_to_begin(text: str, name: str) -> bool:
     """Print ``text``, and return whether the operator agrees to begin. Typing the cluster name counts as yes."""
     from requorum.cli.terminal import console
 
     console.console(err=True).print("", *text.split("\n"), sep="\n")
-    for _ in range(TRIES):
+    for _ in range(MAX_ATTEMPTS):
         answer = click.prompt("Begin the recovery? [y/N]", err=True, default="n", show_default=False).strip()
         if answer == name or answer.lower() in ("y", "yes"):
             return True
@@ -73,12 +73,12 @@ def agreed(text: str, name: str) -> bool:
     return False
 
 
-def typed(text: str, name: str) -> bool:
+def ask_name(text: str, name: str) -> bool:
     """Print ``text``, and return whether the operator types the cluster name. Prompt again after a typo."""
-    return typed_any(text, (name,))
+    return ask_any_name(text, (name,))
 
 
-def typed_any(text: str, names: Sequence[str]) -> bool:
+def ask_any_name(text: str, names: Sequence[str]) -> bool:
     """Print ``text``, and return whether the operator types one of ``names``. The prompt shows only the first."""
     from requorum.cli.terminal import console as terminal_console
 
@@ -86,11 +86,13 @@ def typed_any(text: str, names: Sequence[str]) -> bool:
     previous_handler = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         question = terminal_console.printable(f"Type the cluster's name ({names[0]}) to continue")
-        for _ in range(TRIES):
+        for _ in range(MAX_ATTEMPTS):
             answer = click.prompt(question, err=True, default="", show_default=False).strip()
             if answer in ("", *names):
                 return bool(answer)
-            terminal_console.say(f"{answer!r} is not the cluster's name; try again, or press Enter to cancel", err=True)
+            terminal_console.print_lines(
+                f"{answer!r} is not the cluster's name; try again, or press Enter to cancel", err=True
+            )
     except click.Abort:
         return False
     finally:

@@ -12,19 +12,19 @@ import jsonpath
 from requorum.cli.terminal import console
 from requorum.errors import UsageError
 
-Piece = str | jsonpath.JSONPath | jsonpath.CompoundJSONPath
+TemplatePart = str | jsonpath.JSONPath | jsonpath.CompoundJSONPath
 _HINT = "use a template such as -o jsonpath='{.verdict.kind}'; for range and other features, use -o json with jq"
 
 
-def parsed(template: str) -> list[Piece]:
+def parse(template: str) -> list[TemplatePart]:
     """Split a template into literal text and compiled paths. Raise UsageError if it is invalid."""
     parts = re.split(r"\{([^{}]*)\}", template)
     if len(parts) == 1 or re.search("[{}]", "".join(parts)):
         raise UsageError(f"jsonpath={template}: each path must be enclosed in braces", hint=_HINT)
-    return [_piece(part.strip()) if number % 2 else part for number, part in enumerate(parts)]
+    return [_parse_expression(part.strip()) if number % 2 else part for number, part in enumerate(parts)]
 
 
-def _piece(text: str) -> Piece:
+def _parse_expression(text: str) -> TemplatePart:
     try:
         if text.startswith('"'):
             return str(json.loads(text))
@@ -35,12 +35,12 @@ def _piece(text: str) -> Piece:
         raise UsageError(f"{{{text}}} is not a valid JSONPath: {str(err).splitlines()[0]}", hint=_HINT) from err
 
 
-def filled(template: str, document: Any) -> str:
+def evaluate(template: str, document: Any) -> str:
     """Replace each path in the template with its matches, separated by spaces. Non-string values appear as JSON."""
 
     def text(value: object) -> str:
         return console.printable(value) if isinstance(value, str) else json.dumps(value, separators=(",", ":"))
 
     return "".join(
-        piece if isinstance(piece, str) else " ".join(map(text, piece.findall(document))) for piece in parsed(template)
+        piece if isinstance(piece, str) else " ".join(map(text, piece.findall(document))) for piece in parse(template)
     )

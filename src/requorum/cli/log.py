@@ -8,13 +8,13 @@ import sys
 
 import click
 
-_WANTED: set[str] = set()
+_ENABLED: set[str] = set()
 
 
 def options() -> list[click.Parameter]:
     """Return the ``-v`` and ``--log-json`` options, which are accepted before or after the command name."""
     return [
-        click.Option(names, is_flag=True, is_eager=True, expose_value=False, callback=_turn_on, help=text)
+        click.Option(names, is_flag=True, is_eager=True, expose_value=False, callback=_enable, help=text)
         for names, text in (
             (
                 ["-v", "--verbose"],
@@ -25,22 +25,22 @@ def options() -> list[click.Parameter]:
     ]
 
 
-def _turn_on(_: click.Context, flag: click.Parameter, given: bool) -> None:
-    if given and flag.name and flag.name not in _WANTED:
-        _WANTED.add(flag.name)
+def _enable(_: click.Context, flag: click.Parameter, given: bool) -> None:
+    if given and flag.name and flag.name not in _ENABLED:
+        _ENABLED.add(flag.name)
         if flag.name == "verbose":
-            logging.getLogger("requorum.calls").addHandler(_Calls())
+            logging.getLogger("requorum.calls").addHandler(_CallHandler())
             logging.getLogger("requorum.calls").setLevel(logging.DEBUG)
 
 
 def use_json() -> None:
     """Enable JSON logging, as if ``--log-json`` had been given."""
-    _WANTED.add("log_json")
+    _ENABLED.add("log_json")
 
 
 def is_json() -> bool:
     """Return whether ``--log-json`` was given."""
-    return "log_json" in _WANTED
+    return "log_json" in _ENABLED
 
 
 def event(kind: str, /, **fields: object) -> None:
@@ -49,7 +49,7 @@ def event(kind: str, /, **fields: object) -> None:
     sys.stderr.write(json.dumps({"at": now, "event": kind, **fields}) + "\n")
 
 
-class Notes(io.StringIO):
+class NoteStream(io.StringIO):
     """A text stream that logs each non-blank line as a ``note`` event."""
 
     def write(self, text: str, /) -> int:
@@ -58,7 +58,7 @@ class Notes(io.StringIO):
         return len(text)
 
 
-class _Calls(logging.Handler):
+class _CallHandler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         host, message = vars(record)["host"], record.getMessage()
         if is_json():

@@ -17,7 +17,7 @@ from requorum.cli.terminal import host_options, waiting
 from requorum.error_codes import ErrorCode
 from requorum.errors import RequorumError
 
-_NO_BUG = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT)
+_ENVIRONMENT_ERRNOS = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT)
 """File errors that indicate a problem on this machine rather than a bug in requorum."""
 
 
@@ -52,7 +52,7 @@ class _HelpFormatter(click.HelpFormatter):
         return super().getvalue().replace(self._HYPHEN, "-")
 
 
-def _robust(stream: TextIO) -> TextIO:
+def _tolerant_stream(stream: TextIO) -> TextIO:
     """Return a version of ``stream`` that tolerates a closed pipe and unencodable characters."""
     if not isinstance(stream, io.TextIOWrapper):
         return stream
@@ -66,7 +66,7 @@ def _robust(stream: TextIO) -> TextIO:
 def main() -> None:
     """Run the command, report any error, and exit with the matching code."""
     gc.set_threshold(20_000)  # with the default of 700, garbage collection takes a tenth of the startup time
-    sys.stdout, sys.stderr = _robust(sys.stdout), _robust(sys.stderr)
+    sys.stdout, sys.stderr = _tolerant_stream(sys.stdout), _tolerant_stream(sys.stderr)
     if sys.stderr.isatty() and "--log-json" not in sys.argv and "_REQUORUM_COMPLETE" not in os.environ:
         waiting.DISPLAY.start(sys.stderr.fileno())
     host_options.remember(())
@@ -81,32 +81,32 @@ def main() -> None:
         if "--log-json" in sys.argv:  # click may fail before it applies any option
             log.use_json()
         if log.is_json():
-            _say("usage" if isinstance(err, click.UsageError) else "failed", err.format_message(), "", "")
+            _print_error("usage" if isinstance(err, click.UsageError) else "failed", err.format_message(), "", "")
         else:
-            terminal_console.say(*buffer.getvalue().splitlines(), err=True)
+            terminal_console.print_lines(*buffer.getvalue().splitlines(), err=True)
         sys.exit(errors.UsageError.exit_code if isinstance(err, click.UsageError) else err.exit_code)
     except click.Abort:
-        _say("interrupted", "interrupted", "", "")
+        _print_error("interrupted", "interrupted", "", "")
         sys.exit(errors.INTERRUPTED)
     except RequorumError as err:
-        _say(err.code, err.message, err.changed, err.hint)
+        _print_error(err.code, err.message, err.changed, err.hint)
         sys.exit(err.exit_code)
     except KeyboardInterrupt:
-        _say("interrupted", "interrupted", "", "run `requorum runs` to check for an unfinished run")
+        _print_error("interrupted", "interrupted", "", "run `requorum runs` to check for an unfinished run")
         sys.exit(errors.INTERRUPTED)
     except Exception as err:
-        if isinstance(err, OSError) and err.filename and err.errno in _NO_BUG:
-            _say("failed", f"{os.fsdecode(err.filename)}: {err.strerror}", "", "")
+        if isinstance(err, OSError) and err.filename and err.errno in _ENVIRONMENT_ERRNOS:
+            _print_error("failed", f"{os.fsdecode(err.filename)}: {err.strerror}", "", "")
             sys.exit(RequorumError.exit_code)
-        sys.exit(_bug(err))
+        sys.exit(_report_bug(err))
     sys.exit(code if isinstance(code, int) else 0)
 
 
-def _say(code: ErrorCode, message: str, changed: str, hint: str) -> None:
+def _print_error(code: ErrorCode, message: str, changed: str, hint: str) -> None:
     from requorum.cli.terminal import console  # imported late to keep --help and --version fast
 
     if log.is_json():
-        log.event("error", code=code, message=message, changed=changed, hint=host_options.added_to(hint))
+        log.event("error", code=code, message=message, changed=changed, hint=host_options.add_to_commands(hint))
         return
     for name, style, text in (
         ("error", "bold red", message),
@@ -119,7 +119,7 @@ def _say(code: ErrorCode, message: str, changed: str, hint: str) -> None:
             console.console(err=True).print(line, *rest, sep="\n")
 
 
-def _bug(err: Exception) -> int:
+def _report_bug(err: Exception) -> int:
     """Save the traceback of an unexpected exception to a file, print a short error, and return the exit code."""
     import datetime
     import platform
@@ -133,7 +133,7 @@ def _bug(err: Exception) -> int:
             f"requorum {__version__}, Python {platform.python_version()}\n{sys.argv}\n\n{traceback.format_exc()}"
         )
     summary = traceback.format_exception_only(err)[-1].strip()
-    _say(
+    _print_error(
         "bug",
         f"this is a bug in requorum: {summary}",
         "any run in progress was interrupted; run `requorum runs` to see its state",

@@ -35,14 +35,14 @@ class _Format(click.Choice[str]):
             return super().convert(value, param, ctx)
         from requorum.cli import jsonpath
 
-        jsonpath.parsed(value.removeprefix(JSONPATH))
+        jsonpath.parse(value.removeprefix(JSONPATH))
         return str(value)
 
 
-def output(*more: str) -> Callable[[F], F]:
+def output(*extra_formats: str) -> Callable[[F], F]:
     """Return a decorator that adds ``-o``, with the standard formats and ``extra_formats``."""
-    formats = ["table", "wide", "json", "yaml", *more, JSONPATH]
-    name_help = " The name format prints only run names (for survey, source IDs)." if "name" in more else ""
+    formats = ["table", "wide", "json", "yaml", *extra_formats, JSONPATH]
+    name_help = " The name format prints only run names (for survey, source IDs)." if "name" in extra_formats else ""
     return click.option(
         "-o",
         "--output",
@@ -53,7 +53,7 @@ def output(*more: str) -> Callable[[F], F]:
     )
 
 
-def for_programs(output: str) -> bool:
+def is_machine_readable(output: str) -> bool:
     """Return whether the output format is machine-readable."""
     return output not in ("table", "wide")
 
@@ -83,7 +83,7 @@ def explain(func: F) -> F:
 
 def duration(name: str, default: str | None, text: str) -> Callable[[F], F]:
     """Return a decorator that adds a timeout option, parsed into seconds. The default unit is seconds."""
-    parse = partial(_seconds, bare_unit="s", below=1e6, examples="90s, 10m or 1h")
+    parse = partial(_parse_seconds, bare_unit="s", below=1e6, examples="90s, 10m or 1h")
     return click.option(name, default=default, callback=parse, metavar="TIME", help=text)
 
 
@@ -92,11 +92,11 @@ def age(name: str, text: str) -> Callable[[F], F]:
 
     The unit is required, because reading ``30`` as seconds instead of days would select nearly every run.
     """
-    parse = partial(_seconds, bare_unit="", below=math.inf, examples="12h, 30d or 2w")
+    parse = partial(_parse_seconds, bare_unit="", below=math.inf, examples="12h, 30d or 2w")
     return click.option(name, callback=parse, metavar="DURATION", help=text)
 
 
-def _seconds(
+def _parse_seconds(
     _ctx: click.Context, _param: click.Parameter, value: str | None, *, bare_unit: str, below: float, examples: str
 ) -> float | None:
     """Convert a duration with the unit s, m, h, d or w to seconds."""
@@ -113,12 +113,12 @@ def _seconds(
     return seconds
 
 
-def again(where: HostSelection, powered_off: Sequence[str] = ()) -> list[str]:
+def selection_args(where: HostSelection, powered_off: Sequence[str] = ()) -> list[str]:
     """Return the arguments that give another command the same hosts and credentials.
 
     ``-i`` is included only if it was given on the command line.
     """
-    args = _given(
+    args = _nonempty_args(
         ("-i", str(where.inventory_path or "") if where.typed else ""),
         ("--hosts", where.hosts),
         ("--cluster", where.cluster),
@@ -127,15 +127,15 @@ def again(where: HostSelection, powered_off: Sequence[str] = ()) -> list[str]:
         ("--etcd-dir", str(where.etcd_dir or "")),
         *(("--powered-off", name) for name in powered_off),
     )
-    args += auth_options.again(where.etcd_auth)
-    return [*args, "-K"] if where.password is _password else args
+    args += auth_options.credential_args(where.etcd_auth)
+    return [*args, "-K"] if where.password is _prompt_sudo_password else args
 
 
-def sources_again(
+def source_args(
     *, snapshots: Sequence[str] = (), source: str = "", without: Sequence[str] = (), seen_revision: int = 0
 ) -> list[str]:
     """Return the arguments that give another command the same sources, excluded hosts and seen revision."""
-    return _given(
+    return _nonempty_args(
         *(("--snapshot", name) for name in snapshots),
         ("--source", source),
         *(("--without", name) for name in without),
@@ -143,19 +143,19 @@ def sources_again(
     )
 
 
-def _given(*pairs: tuple[str, str]) -> list[str]:
+def _nonempty_args(*pairs: tuple[str, str]) -> list[str]:
     return [word for option, value in pairs if value for word in (option, value)]
 
 
-def where(func: F) -> F:
+def cluster_selection(func: F) -> F:
     """Add the host, cluster and etcd credential options. The command receives a HostSelection as ``where``."""
 
     @functools.wraps(func)
     def wrapped(*args: Any, where: HostSelection, cluster: str, **kwargs: Any) -> Any:
         from requorum.cli.terminal import host_options
 
-        where = replace(where, cluster=cluster, etcd_auth=auth_options.take(kwargs))
-        host_options.remember(again(where))
+        where = replace(where, cluster=cluster, etcd_auth=auth_options.pop_credentials(kwargs))
+        host_options.remember(selection_args(where))
         return func(*args, where=where, **kwargs)
 
     command: Any = wrapped
@@ -170,11 +170,11 @@ def where(func: F) -> F:
         "cluster defined in the inventory. The recover, shutdown, startup and status commands also accept "
         "'all'.",
     )(command)
-    result: F = hosts(command)
+    result: F = host_selection(command)
     return result
 
 
-def hosts(func: F) -> F:
+def host_selection(func: F) -> F:
     """Add the inventory and ssh options. The command receives a HostSelection as ``where``.
 
     ``-b`` is accepted because Ansible users expect it. It has no effect: a non-root login always uses sudo.
@@ -205,9 +205,9 @@ def hosts(func: F) -> F:
             etcd_dir=etcd_dir,
             wait=wait,
             typed=source is ParameterSource.COMMANDLINE,
-            password=_password if ask_become_pass else str,
-            accept=_accept if sys.stdin.isatty() and sys.stderr.isatty() else None,
-            tell=functools.partial(terminal_console.say, err=True),
+            password=_prompt_sudo_password if ask_become_pass else str,
+            accept=_confirm_host_keys if sys.stdin.isatty() and sys.stderr.isatty() else None,
+            tell=functools.partial(terminal_console.print_lines, err=True),
         )
         return func(*args, where=selection, **kwargs)
 
@@ -253,7 +253,7 @@ def hosts(func: F) -> F:
     return result
 
 
-def _accept(text: str) -> bool:
+def _confirm_host_keys(text: str) -> bool:
     """Show ssh host keys, and return whether the operator trusts them."""
     from requorum.cli.terminal import console
 
@@ -262,7 +262,7 @@ def _accept(text: str) -> bool:
 
 
 @functools.cache  # prompt only once
-def _password() -> str:
+def _prompt_sudo_password() -> str:
     return str(click.prompt("sudo password for the hosts", hide_input=True, err=True))
 
 

@@ -53,7 +53,7 @@ COMMANDS = {
 _BY_NAME = {
     name.split()[0]: (module, summary) for group in COMMANDS.values() for name, (module, summary) in group.items()
 }
-_MEANT = {
+_SYNONYMS = {
     "doctor": "check --ready",
     "restore": "recover",
     "replace": "member replace",
@@ -64,7 +64,7 @@ _MEANT = {
 """Command names from other tools, mapped to the requorum command to suggest."""
 
 
-class _Commands(click.Group):
+class _LazyGroup(click.Group):
     """A group that lists, completes and suggests commands from ``COMMANDS`` without importing them."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -88,7 +88,7 @@ class _Commands(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        matches = [_MEANT[args[0]]] if args[0] in _MEANT else difflib.get_close_matches(args[0], _BY_NAME, n=1)
+        matches = [_SYNONYMS[args[0]]] if args[0] in _SYNONYMS else difflib.get_close_matches(args[0], _BY_NAME, n=1)
         if matches and args[0] not in _BY_NAME and not ctx.resilient_parsing:
             ctx.fail(f"No such command '{args[0]}'. Did you mean '{matches[0]}'?")
         return super().resolve_command(ctx, args)
@@ -117,7 +117,7 @@ def _exit_codes() -> str:
 
 
 @click.group(
-    cls=_Commands,
+    cls=_LazyGroup,
     params=log.options(),
     context_settings={
         "help_option_names": ["-h", "--help"],

@@ -38,45 +38,45 @@ class _Answers:
     login_offered: bool = False
 
     @property
-    def hosts(self) -> list[str]:
-        return options.again(self.where, self.powered_off)
+    def host_args(self) -> list[str]:
+        return options.selection_args(self.where, self.powered_off)
 
     @property
-    def words(self) -> list[str]:
-        return [*self.hosts, *options.sources_again(snapshots=self.snapshots)]
+    def recovery_args(self) -> list[str]:
+        return [*self.host_args, *options.source_args(snapshots=self.snapshots)]
 
 
-def walk(where: HostSelection) -> int:
+def run_wizard(where: HostSelection) -> int:
     """Guide the operator through survey, decision, action and final check, and return the exit code."""
-    _say("Nothing is changed until you confirm. Press Enter for the safe default.")
-    answers = _Answers(_hosts(where))
+    _print("Nothing is changed until you confirm. Press Enter for the safe default.")
+    answers = _Answers(_ask_for_hosts(where))
     with repeats.suppressed():
-        args = _unfinished(answers)
+        args = _ask_about_unfinished_runs(answers)
         if not args:
             _heading("1/4 Survey the disks")
             judged = _survey(answers)
             _heading("2/4 Decide")
-            args = _decision(answers, judged)
+            args = _choose_action(answers, judged)
         code = errors.DONE
         if args:
             _heading("3/4 Act")
             code = _run(args)
-    restart_command = next_command.typed("on-call", *options.again(answers.where))
+    restart_command = next_command.format_command("on-call", *options.selection_args(answers.where))
     if args[:1] == ["rollback"]:
-        _say(f"Run `{restart_command}` to start over.")
+        _print(f"Run `{restart_command}` to start over.")
         return code
     _heading("4/4 Check the result")
-    check = ["check", *options.again(answers.where, answers.off_hosts)]
+    check = ["check", *options.selection_args(answers.where, answers.off_hosts)]
     try:
         check_code = _run(check)
     except (RequorumError, click.Abort, KeyboardInterrupt) as err:
         if not args:
             raise
-        _say("", f"The command finished, but the final check failed: {str(err) or 'interrupted'}")
-        _say(f"Run `{next_command.typed(*check)}` to check again.")
+        _print("", f"The command finished, but the final check failed: {str(err) or 'interrupted'}")
+        _print(f"Run `{next_command.format_command(*check)}` to check again.")
         return errors.DONE_WITH_WARNINGS
     if check_code == RequorumError.exit_code:
-        _say(
+        _print(
             "",
             f"A critical problem remains. Run `{restart_command}` to address it."
             if args
@@ -84,17 +84,17 @@ def walk(where: HostSelection) -> int:
         )
     else:
         outcome = "Done. The cluster is serving." if args else "Nothing was changed. The cluster is serving."
-        _say("", f"{outcome} Read the warnings above." if code or check_code else outcome)
+        _print("", f"{outcome} Read the warnings above." if code or check_code else outcome)
     if not args:
         return check_code
     return errors.DONE_WITH_WARNINGS if code or check_code else errors.DONE  # 1 would mean that nothing was changed
 
 
-def _hosts(where: HostSelection) -> HostSelection:
-    if where.given or any(Path(name).is_file() for name in find.DEFAULTS):
+def _ask_for_hosts(where: HostSelection) -> HostSelection:
+    if where.given or any(Path(name).is_file() for name in find.DEFAULT_FILES):
         return where
-    for _ in range(confirm.TRIES):
-        _say(
+    for _ in range(confirm.MAX_ATTEMPTS):
+        _print(
             "",
             "Where does etcd run? Enter the path to an inventory (Kubespray or requorum), or a list of hosts such "
             "as cp1,cp2,cp3.",
@@ -112,20 +112,20 @@ def _hosts(where: HostSelection) -> HostSelection:
         try:
             selection.inventory()
         except UsageError as err:
-            _say(err.message)
+            _print(err.message)
         else:
             return selection
     raise UsageError("no inventory or hosts were specified", hint="pass `-i FILE` or `--hosts A,B,C`")
 
 
 def _survey(answers: _Answers) -> SurveyAndVerdict:
-    _show(["survey", "--verify", *answers.words])
-    with hosts.opened(answers.where, answers.powered_off) as cluster:
-        judged = surveys.judged(surveys.survey_hosts(cluster, answers.snapshots, answers.powered_off, in_full=True))
+    _print_command(["survey", "--verify", *answers.recovery_args])
+    with hosts.open_cluster(answers.where, answers.powered_off) as cluster:
+        judged = surveys.assess(surveys.survey_hosts(cluster, answers.snapshots, answers.powered_off, in_full=True))
         _offer_login(answers, cluster, judged.survey)
     answers.off_hosts = [host.name for host in judged.survey.powered_off]
-    render.survey_and_verdict(
-        judged.survey, judged.verdict, explain=False, needs=plan.obstacle(cluster, judged, answers.powered_off)
+    render.print_verdict(
+        judged.survey, judged.verdict, explain=False, needs=plan.recovery_obstacle(cluster, judged, answers.powered_off)
     )
     return judged
 
@@ -135,11 +135,13 @@ def _offer_login(answers: _Answers, cluster: hosts.ClusterAccess, survey: Survey
     if answers.login_offered or not (problem := access.check_on_disk(survey, cluster.connections)):
         return
     answers.login_offered = True
-    if problem.kind == "missing" and _yes("etcd authentication is enabled. Do you have the root user's password?"):
+    if problem.kind == "missing" and _ask_yes_no(
+        "etcd authentication is enabled. Do you have the root user's password?"
+    ):
         answers.where = replace(answers.where, etcd_auth=replace(answers.where.etcd_auth, ask=True))
 
 
-def _unfinished(answers: _Answers) -> list[str]:
+def _ask_about_unfinished_runs(answers: _Answers) -> list[str]:
     """Ask how to handle unfinished runs on the hosts. Return the chosen command's arguments, or an empty list."""
     where = (
         answers.where
@@ -149,90 +151,90 @@ def _unfinished(answers: _Answers) -> list[str]:
     unfinished = [run for run in runs.known(where).on_hosts if run.state not in (journal.FINISHED, journal.ROLLED_BACK)]
     if not unfinished:
         return []
-    with hosts.opened(where) as cluster:
+    with hosts.open_cluster(where) as cluster:
         survey = surveys.survey_hosts(cluster, in_full=False)
         _offer_login(answers, cluster, survey)
     where = replace(where, etcd_auth=answers.where.etcd_auth)
     _heading("Unfinished run found")
     for run in reversed(unfinished):
-        _say(f"Run {run.run} is unfinished. Check whether a colleague is still working on it.")
+        _print(f"Run {run.run} is unfinished. Check whether a colleague is still working on it.")
         if is_power_run(run.run):
-            if _yes("That run was a shutdown or startup. Start the cluster?"):
-                return ["startup", *options.again(where)]
+            if _ask_yes_no("That run was a shutdown or startup. Start the cluster?"):
+                return ["startup", *options.selection_args(where)]
             continue
-        if not run.state and _yes("Resume the run?"):
-            answers.off_hosts = _certainly_off(answers, [host.name for host in survey.hosts if host.unreachable])
-            without_args = options.sources_again(without=_taking_part(run.run, answers.off_hosts))
-            return ["resume", run.run, *options.again(where), *without_args]
-        if gates.living(survey):
-            _say(
+        if not run.state and _ask_yes_no("Resume the run?"):
+            answers.off_hosts = _confirm_powered_off(answers, [host.name for host in survey.hosts if host.unreachable])
+            without_args = options.source_args(without=_hosts_in_run(run.run, answers.off_hosts))
+            return ["resume", run.run, *options.selection_args(where), *without_args]
+        if gates.members_with_leader(survey):
+            _print(
                 "The cluster is serving. Rolling back a recovery STOPS the cluster and sets aside all writes "
                 "accepted since that recovery."
             )
-        if _yes("Roll back the run?"):
-            return ["rollback", run.run, *options.again(where)]
-        if not gates.living(survey):
-            raise _stopped("runs", *options.again(where))
+        if _ask_yes_no("Roll back the run?"):
+            return ["rollback", run.run, *options.selection_args(where)]
+        if not gates.members_with_leader(survey):
+            raise _canceled_error("runs", *options.selection_args(where))
     return []
 
 
-def _taking_part(run: str, off: list[str]) -> list[str]:
+def _hosts_in_run(run: str, off: list[str]) -> list[str]:
     """Return the hosts in ``off`` that are part of the run, or all of them if this machine lacks its plan."""
-    return [*filter(names.of_plan(journal.load_plan(run)).knows, off)] if journal.known_here(run) else off
+    return [*filter(names.from_plan(journal.load_plan(run)).knows, off)] if journal.exists_locally(run) else off
 
 
-def _decision(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
+def _choose_action(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
     """Ask the operator how to act on the verdict, and return the chosen command's arguments.
 
     Return an empty list if the cluster is running and no action is chosen.
     """
     if judged.verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS):
-        _say("The cluster is running. Do not restore it.")
-        _say(
+        _print("The cluster is running. Do not restore it.")
+        _print(
             *(
                 f"To start the stopped member, run: {line}"
-                for line in next_command.starts(judged.survey, judged.verdict)
+                for line in next_command.start_commands(judged.survey, judged.verdict)
             )
         )
-        for name in advice.to_replace(judged.survey, judged.verdict):
-            if _can_replace(answers, name) and _yes(
+        for name in advice.members_to_replace(judged.survey, judged.verdict):
+            if _can_replace(answers, name) and _ask_yes_no(
                 f"{name} cannot start from its data. Replace it? Its old data is kept."
             ):
-                return ["member", "replace", name, *answers.hosts]
+                return ["member", "replace", name, *answers.host_args]
         return []
-    if next_command.is_shut_down(judged.survey, judged.verdict) and _yes(
+    if next_command.is_shut_down(judged.survey, judged.verdict) and _ask_yes_no(
         "The cluster was shut down intentionally. Start it?"
     ):
-        return ["startup", *answers.hosts]
-    if not gates.living(judged.survey):
-        judged = _with_backup(answers, _without_silent(answers, judged))
-    verdict, args = judged.verdict, ["recover", *answers.words]
-    if next_command.can_choose(judged.survey, verdict):
-        _say(
+        return ["startup", *answers.host_args]
+    if not gates.members_with_leader(judged.survey):
+        judged = _ask_for_backup(answers, _resolve_missing_members(answers, judged))
+    verdict, args = judged.verdict, ["recover", *answers.recovery_args]
+    if next_command.can_choose_source(judged.survey, verdict):
+        _print(
             "The disks do not show which source is correct. The recovered cluster will lack any writes that exist "
             "only in the other sources. If in doubt, cancel and ask for help."
         )
         sources = {str(number): source.id for number, source in enumerate(verdict.sources, 1)}
         if chosen := sources.get(_ask("Number of the source to keep (press Enter to cancel)")):
-            _gate_recovery(answers, judged, chosen)
+            _check_recovery(answers, judged, chosen)
             return [*args, "--source", chosen]
-        raise _stopped("survey", "--explain", *answers.words)
-    _gate_recovery(answers, judged)
-    if not _yes("Recover the cluster as described above? You can roll back later."):
-        raise _stopped(*args)
+        raise _canceled_error("survey", "--explain", *answers.recovery_args)
+    _check_recovery(answers, judged)
+    if not _ask_yes_no("Recover the cluster as described above? You can roll back later."):
+        raise _canceled_error(*args)
     return args
 
 
-def _gate_recovery(answers: _Answers, judged: SurveyAndVerdict, source: str = "") -> None:
+def _check_recovery(answers: _Answers, judged: SurveyAndVerdict, source: str = "") -> None:
     """Run the checks that ``recover`` makes before it changes anything, and raise the same error if one fails."""
     try:
-        with hosts.opened(answers.where, answers.powered_off) as cluster:
-            planned = plan.from_verdict(cluster, judged, powered_off=answers.powered_off, source=source)
-            access.gate_recovery(planned.plan, judged.survey, cluster.connections)
+        with hosts.open_cluster(answers.where, answers.powered_off) as cluster:
+            planned = plan.plan_from_verdict(cluster, judged, powered_off=answers.powered_off, source=source)
+            access.check_for_recovery(planned.plan, judged.survey, cluster.connections)
             precheck.check(planned.plan, cluster.connections, cluster.programs)
     except RequorumError as err:
-        _say("The cluster cannot be recovered yet.")
-        retry = next_command.typed("recover", *answers.words, *options.sources_again(source=source))
+        _print("The cluster cannot be recovered yet.")
+        retry = next_command.format_command("recover", *answers.recovery_args, *options.source_args(source=source))
         err.hint = "; ".join(filter(None, [err.hint, f"run `{retry}` to try again"]))
         raise
 
@@ -240,49 +242,49 @@ def _gate_recovery(answers: _Answers, judged: SurveyAndVerdict, source: str = ""
 def _can_replace(answers: _Answers, name: str) -> bool:
     """Return whether the member can be replaced now. If it cannot, print the reason."""
     try:
-        with hosts.opened(answers.where, answers.powered_off) as cluster:
+        with hosts.open_cluster(answers.where, answers.powered_off) as cluster:
             replacement.plan_replacement(cluster, name, powered_off=answers.powered_off)
     except (Refused, UsageError) as err:
-        _say(f"{name} cannot start from its data, and cannot be replaced yet: {err.message}")
-        _say(*([f"Hint: {err.hint}"] if err.hint else []))
+        _print(f"{name} cannot start from its data, and cannot be replaced yet: {err.message}")
+        _print(*([f"Hint: {err.hint}"] if err.hint else []))
         return False
     return True
 
 
-def _without_silent(answers: _Answers, judged: SurveyAndVerdict) -> SurveyAndVerdict:
+def _resolve_missing_members(answers: _Answers, judged: SurveyAndVerdict) -> SurveyAndVerdict:
     """Have the operator confirm that all missing members are off, and return the updated survey and verdict.
 
     Ask about unreachable hosts first, then about voters that have no host in the inventory.
     """
-    while unconfirmed := [name for name in _not_vouched_for(answers, judged) if name not in answers.powered_off]:
-        answers.powered_off += _certainly_off(answers, unconfirmed)
+    while unconfirmed := [name for name in _missing_members(answers, judged) if name not in answers.powered_off]:
+        answers.powered_off += _confirm_powered_off(answers, unconfirmed)
         judged = _survey(answers)
     return judged
 
 
-def _not_vouched_for(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
+def _missing_members(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
     unreachable = [member.host for member in judged.survey.members if not member.reachable]
     if unreachable or not judged.verdict.unsurveyed:
         return unreachable
-    with hosts.opened(answers.where, answers.powered_off) as cluster:
-        confirmed_off = plan.with_members(cluster, judged.survey, answers.powered_off)
-    member_names = names.of_survey(judged.survey)
+    with hosts.open_cluster(answers.where, answers.powered_off) as cluster:
+        confirmed_off = plan.expand_powered_off(cluster, judged.survey, answers.powered_off)
+    member_names = names.from_survey(judged.survey)
     return [member_names.label(voter) for voter in judged.verdict.unsurveyed if voter not in confirmed_off]
 
 
-def _certainly_off(answers: _Answers, unreachable: list[str]) -> list[str]:
+def _confirm_powered_off(answers: _Answers, unreachable: list[str]) -> list[str]:
     """Ask whether each unreachable host is powered off, and return their names. Raise Refused on any "no"."""
     for name in unreachable:
-        _say(
+        _print(
             f"{name} could not be reached. Bring it back online if you can, because its disk may have the newest "
             "writes."
         )
-        if not _yes(f"Are you sure that {name} is powered off and will stay off?"):
-            raise _stopped("on-call", "--wait", "10m", *options.again(answers.where))
+        if not _ask_yes_no(f"Are you sure that {name} is powered off and will stay off?"):
+            raise _canceled_error("on-call", "--wait", "10m", *options.selection_args(answers.where))
     return unreachable
 
 
-def _with_backup(answers: _Answers, judged: SurveyAndVerdict) -> SurveyAndVerdict:
+def _ask_for_backup(answers: _Answers, judged: SurveyAndVerdict) -> SurveyAndVerdict:
     """Ask for a backup if the disks may lack writes, and return the updated survey and verdict."""
     while judged.verdict.start is None and not (
         judged.verdict.source and (answers.snapshots or judged.verdict.source.loss.proven_none)
@@ -297,34 +299,34 @@ def _with_backup(answers: _Answers, judged: SurveyAndVerdict) -> SurveyAndVerdic
             judged = _survey(answers)
         except UsageError as err:
             answers.snapshots = []
-            _say(err.message)
+            _print(err.message)
     return judged
 
 
-def _stopped(*args: str) -> Refused:
+def _canceled_error(*args: str) -> Refused:
     return Refused(
         "canceled at your request",
         code="not-confirmed",
         changed="nothing was changed",
-        hint=f"run `{next_command.typed(*args)}` when you are ready to continue",
+        hint=f"run `{next_command.format_command(*args)}` when you are ready to continue",
     )
 
 
 def _run(args: Sequence[str]) -> int:
-    _show(args)
+    _print_command(args)
     program = click.get_current_context().find_root().command
     return int(program.main(list(args), prog_name="requorum", standalone_mode=False) or 0)
 
 
-def _show(args: Sequence[str]) -> None:
-    console.console(err=True).print(console.styled((f"$ {next_command.typed(*args)}", "cyan")), soft_wrap=True)
+def _print_command(args: Sequence[str]) -> None:
+    console.console(err=True).print(console.styled((f"$ {next_command.format_command(*args)}", "cyan")), soft_wrap=True)
 
 
 def _heading(text: str) -> None:
     console.console(err=True).print("", console.styled((text, "bold")), sep="\n")
 
 
-def _say(*lines: str) -> None:
+def _print(*lines: str) -> None:
     console.console(err=True).print(*lines, sep="\n")
 
 
@@ -332,5 +334,5 @@ def _ask(question: str) -> str:
     return str(click.prompt(question, err=True, default="", show_default=False)).strip()
 
 
-def _yes(question: str) -> bool:
+def _ask_yes_no(question: str) -> bool:
     return click.confirm(console.printable(question), err=True)

@@ -18,13 +18,13 @@ ENGINES = (
 )
 SHELLS = ("sh", "bash", "dash", "ash", "zsh", "ksh", "busybox")
 _ETCD = re.compile(r"etcd(?:[-_]?v?[0-9][0-9a-z._-]*)?")
-_MEANT = re.compile(r"(?:^|[\s;&|({'\"`])(?:[\w./-]*/)?etcd(?:[-_]?v?[0-9][0-9a-z._-]*)?(?=$|[\s;&|)}'\"`\\])")
-_ASSIGNED = re.compile(r"([A-Za-z_][A-Za-z0-9_]*)=(.*)", re.DOTALL)
-_SPECIAL = re.compile(r"[;&|<>()`$*?\[\]{}~!#\n]")
+_ETCD_IN_SCRIPT = re.compile(r"(?:^|[\s;&|({'\"`])(?:[\w./-]*/)?etcd(?:[-_]?v?[0-9][0-9a-z._-]*)?(?=$|[\s;&|)}'\"`\\])")
+_ASSIGNMENT = re.compile(r"([A-Za-z_][A-Za-z0-9_]*)=(.*)", re.DOTALL)
+_SHELL_SYNTAX = re.compile(r"[;&|<>()`$*?\[\]{}~!#\n]")
 DATA_DIRS_HINT = (
     "find the data dirs on the hosts and run `requorum survey DIR DIR DIR`, then `requorum rebuild DIR DIR DIR -o FILE`"
 )
-_PLAIN_HINT = "start etcd directly, for example with `ExecStart=/path/to/etcd` and flags or an env file"
+_DIRECT_START_HINT = "start etcd directly, for example with `ExecStart=/path/to/etcd` and flags or an env file"
 
 
 class InContainer(RequorumError):
@@ -44,77 +44,81 @@ class Command:
 
     argv: tuple[str, ...]
     environment: Mapping[str, str] = field(default_factory=dict)
-    before: tuple[str, ...] = ()
+    prefix: tuple[str, ...] = ()
     shell: tuple[str, ...] = ()
-    execs: bool = False
+    uses_exec: bool = False
 
     @property
     def wrapped(self) -> bool:
         """Whether etcd is started through ``env`` or a shell."""
-        return bool(self.before or self.shell)
+        return bool(self.prefix or self.shell)
 
-    def with_argv(self, argv: Sequence[str], changed: Mapping[str, str] | None = None) -> list[str]:
+    def with_argv(self, argv: Sequence[str], overrides: Mapping[str, str] | None = None) -> list[str]:
         """Return the full command line with etcd's ``argv`` replaced and its inline variables updated from
         ``overrides``.
         """
         prefix = [
-            f"{match.group(1)}={(changed or {})[match.group(1)]}"
-            if (match := _ASSIGNED.fullmatch(word)) and match.group(1) in (changed or {})
+            f"{match.group(1)}={(overrides or {})[match.group(1)]}"
+            if (match := _ASSIGNMENT.fullmatch(word)) and match.group(1) in (overrides or {})
             else word
-            for word in self.before
+            for word in self.prefix
         ]
         words = [*prefix, *argv]
         if not self.shell:
             return words
-        exec_count = 1 if self.execs else 0
-        assignment_count = sum(1 for word in prefix if _ASSIGNED.fullmatch(word))
-        script = shlex.join(words) if not assignment_count else _script(words)
+        exec_count = 1 if self.uses_exec else 0
+        assignment_count = sum(1 for word in prefix if _ASSIGNMENT.fullmatch(word))
+        script = shlex.join(words) if not assignment_count else _join_script(words)
         return [*self.shell, "exec " * exec_count + script]
 
 
-def _script(words: Sequence[str]) -> str:
+def _join_script(words: Sequence[str]) -> str:
     """Quote ``words`` as a shell command, keeping any leading variable assignments valid."""
     parts, leading = [], True
     for word in words:
-        match = _ASSIGNED.fullmatch(word) if leading else None
+        match = _ASSIGNMENT.fullmatch(word) if leading else None
         leading = leading and match is not None
         parts.append(f"{match.group(1)}={shlex.quote(match.group(2))}" if match else shlex.quote(word))
     return " ".join(parts)
 
 
-def understood(words: Sequence[str], where: str) -> Command:
+def parse(words: Sequence[str], location: str) -> Command:
     """Extract etcd's command line from ``words``. Raise RequorumError if the command is not supported."""
     if not words:
-        raise RequorumError(f"{where}: the command line is empty", hint="check that this is the unit that runs etcd")
+        raise RequorumError(f"{location}: the command line is empty", hint="check that this is the unit that runs etcd")
     program = os.path.basename(words[0])
     if program in SHELLS:
-        return _of_shell(words, where)
-    prefix, rest, environment = _without_env(list(words), where)
+        return _parse_shell(words, location)
+    prefix, rest, environment = _split_env(list(words), location)
     if not rest:
-        raise RequorumError(f"{where}: {words[0]} is not followed by a command", hint=_PLAIN_HINT)
+        raise RequorumError(f"{location}: {words[0]} is not followed by a command", hint=_DIRECT_START_HINT)
     program = os.path.basename(rest[0])
     if program in SHELLS:
-        raise RequorumError(f"{where}: starting a shell through {words[0]} is not supported", hint=_PLAIN_HINT)
-    _must_be_etcd(program, rest, where)
-    return Command(argv=tuple(rest), environment=environment, before=tuple(prefix))
+        raise RequorumError(
+            f"{location}: starting a shell through {words[0]} is not supported", hint=_DIRECT_START_HINT
+        )
+    _require_etcd(program, rest, location)
+    return Command(argv=tuple(rest), environment=environment, prefix=tuple(prefix))
 
 
-def refuse_container(words: Sequence[str], where: str) -> None:
+def refuse_container(words: Sequence[str], location: str) -> None:
     """Raise InContainer if the command starts a container engine."""
     program = os.path.basename(words[0]) if words else ""
     if program in ENGINES:
         raise InContainer(
-            f"{where}: etcd runs in a {program} container that requorum cannot recover in place",
+            f"{location}: etcd runs in a {program} container that requorum cannot recover in place",
             hint=f"paths in the container may not match paths on the host; {DATA_DIRS_HINT}",
         )
 
 
-def _must_be_etcd(program: str, words: Sequence[str], location: str) -> None:
+def _require_etcd(program: str, words: Sequence[str], location: str) -> None:
     refuse_container(words, location)
     engine = next((os.path.basename(word) for word in words if os.path.basename(word) in ENGINES), "")
     if not _ETCD.fullmatch(program):
         engine_note = f"; its arguments mention {engine}, so etcd may be running in a container" if engine else ""
-        raise RequorumError(f"{location}: the command runs {words[0]} instead of etcd{engine_note}", hint=_PLAIN_HINT)
+        raise RequorumError(
+            f"{location}: the command runs {words[0]} instead of etcd{engine_note}", hint=_DIRECT_START_HINT
+        )
     if len(words) > 1 and words[1] in ("gateway", "grpc-proxy"):
         raise RequorumError(
             f"{location}: `etcd {words[1]}` is a proxy, not a cluster member",
@@ -122,22 +126,22 @@ def _must_be_etcd(program: str, words: Sequence[str], location: str) -> None:
         )
 
 
-def _without_env(words: list[str], location: str) -> tuple[list[str], list[str], dict[str, str]]:
+def _split_env(words: list[str], location: str) -> tuple[list[str], list[str], dict[str, str]]:
     """Split a command into its ``env`` prefix, the remaining words, and the variables that the prefix assigns."""
     if os.path.basename(words[0]) != "env":
         return [], words, {}
     position, environment = 1, {}
-    while position < len(words) and (match := _ASSIGNED.fullmatch(words[position])):
+    while position < len(words) and (match := _ASSIGNMENT.fullmatch(words[position])):
         environment[match.group(1)] = match.group(2)
         position += 1
     if position < len(words) and words[position].startswith("-"):
         raise RequorumError(
-            f"{location}: the {words[position]} option of {words[0]} is not supported", hint=_PLAIN_HINT
+            f"{location}: the {words[position]} option of {words[0]} is not supported", hint=_DIRECT_START_HINT
         )
     return words[:position], words[position:], environment
 
 
-def _of_shell(words: Sequence[str], location: str) -> Command:
+def _parse_shell(words: Sequence[str], location: str) -> Command:
     """Parse a ``sh -c`` command whose script only starts etcd, with literal arguments."""
     position = 1
     if os.path.basename(words[0]) == "busybox":
@@ -147,59 +151,61 @@ def _of_shell(words: Sequence[str], location: str) -> Command:
         has_script = has_script or "c" in words[position]
         position += 1
     if not has_script or position >= len(words):
-        raise RequorumError(f"{location}: unsupported shell command: {' '.join(words[:3])}", hint=_PLAIN_HINT)
+        raise RequorumError(f"{location}: unsupported shell command: {' '.join(words[:3])}", hint=_DIRECT_START_HINT)
     if position + 1 < len(words):
         # The script could use these arguments as $0, $1 and so on.
         raise RequorumError(
-            f"{location}: arguments after the inline {words[0]} script are not supported", hint=_PLAIN_HINT
+            f"{location}: arguments after the inline {words[0]} script are not supported", hint=_DIRECT_START_HINT
         )
     script = words[position] if "'" in words[position] else words[position].replace("\\\n", " ")
     engine = next((word for word in re.findall(r"[\w./-]+", script) if os.path.basename(word) in ENGINES), "")
     if engine:
         refuse_container([engine], location)
     excerpt = " ".join(script.split())[:120]
-    parts = plain(script, words[0], location)
+    parts = split_simple_command(script, words[0], location)
     first = parts[0] if parts else ""
     uses_exec = first == "exec"
     rest = parts[1:] if uses_exec else parts
     count, environment = 0, {}
-    while count < len(rest) and (match := _ASSIGNED.fullmatch(rest[count])):
+    while count < len(rest) and (match := _ASSIGNMENT.fullmatch(rest[count])):
         environment[match.group(1)] = match.group(2)
         count += 1
     if uses_exec and count:
         raise RequorumError(
             f"{location}: the {words[0]} script assigns a variable after `exec`, which is not supported: {excerpt}",
-            hint=_PLAIN_HINT,
+            hint=_DIRECT_START_HINT,
         )
-    prefix, etcd_argv, env_variables = _without_env(rest[count:], location) if rest[count:] else ([], [], {})
+    prefix, etcd_argv, env_variables = _split_env(rest[count:], location) if rest[count:] else ([], [], {})
     if not etcd_argv:
-        raise RequorumError(f"{location}: the {words[0]} script does not run a command: {excerpt}", hint=_PLAIN_HINT)
-    _must_be_etcd(os.path.basename(etcd_argv[0]), etcd_argv, location)
+        raise RequorumError(
+            f"{location}: the {words[0]} script does not run a command: {excerpt}", hint=_DIRECT_START_HINT
+        )
+    _require_etcd(os.path.basename(etcd_argv[0]), etcd_argv, location)
     return Command(
         argv=tuple(etcd_argv),
         environment={**environment, **env_variables},
-        before=(*rest[:count], *prefix),
+        prefix=(*rest[:count], *prefix),
         shell=tuple(words[:position]),
-        execs=uses_exec,
+        uses_exec=uses_exec,
     )
 
 
-def plain(script: str, shell: str, where: str) -> list[str]:
+def split_simple_command(script: str, shell: str, location: str) -> list[str]:
     """Split a shell script into words. Raise RequorumError unless it is a single command with literal arguments."""
     try:
         parts = shlex.split(script.strip(), posix=True)
     except ValueError as err:
-        raise RequorumError(f"{where}: cannot parse the {shell} script: {err}", hint=_PLAIN_HINT) from err
-    if _SPECIAL.search(_unquoted(script.strip())) or re.search(r"\\[$`]", script):
+        raise RequorumError(f"{location}: cannot parse the {shell} script: {err}", hint=_DIRECT_START_HINT) from err
+    if _SHELL_SYNTAX.search(_unquoted_characters(script.strip())) or re.search(r"\\[$`]", script):
         raise RequorumError(
-            f"{where}: etcd is started by a script ({shell}) that is not a single command with literal "
+            f"{location}: etcd is started by a script ({shell}) that is not a single command with literal "
             f"arguments: {' '.join(script.split())[:120]}",
-            hint=_PLAIN_HINT,
+            hint=_DIRECT_START_HINT,
         )
     return parts
 
 
-def _unquoted(script: str) -> str:
+def _unquoted_characters(script: str) -> str:
     """Return the characters of ``script`` that a shell may interpret.
 
     Escaped characters and text in single quotes are omitted. Inside double quotes, only dollar signs and backticks are
@@ -221,7 +227,7 @@ def _unquoted(script: str) -> str:
     return exposed
 
 
-def means_etcd(words: Sequence[str]) -> bool:
+def starts_etcd(words: Sequence[str]) -> bool:
     """Return whether a command appears to start etcd, either directly or through ``env`` or a shell script."""
     if not words:
         return False
@@ -230,4 +236,4 @@ def means_etcd(words: Sequence[str]) -> bool:
     program = os.path.basename(words[0])
     if program == "env":
         return any(_ETCD.fullmatch(os.path.basename(word)) for word in words[1:])
-    return program in SHELLS and any(_MEANT.search(word) for word in words[1:])
+    return program in SHELLS and any(_ETCD_IN_SCRIPT.search(word) for word in words[1:])

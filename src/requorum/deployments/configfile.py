@@ -41,23 +41,25 @@ class Entry:
     expected: str
 
 
-def entries(raw: bytes, path: str) -> list[Entry]:
+def parse_entries(raw: bytes, path: str) -> list[Entry]:
     """Return the settings in the order in which etcd applies them. Raise RequorumError if the file cannot be parsed."""
     parsed = _load(raw, path)
-    return list(_entries(parsed.text, parsed.root, _TOP_KEYS, ""))
+    return list(_iter_entries(parsed.text, parsed.root, _TOP_KEYS, ""))
 
 
-def edited(raw: bytes, changes: Mapping[str, str], path: str) -> bytes:
+def edit(raw: bytes, changes: Mapping[str, str], path: str) -> bytes:
     """Return the file with top-level settings changed. If a key is repeated, edit the one that takes effect."""
     parsed = _load(raw, path)
     data = parsed.root.plain()
     for name, value in changes.items():
-        key = max((key for key in data if _fold(key) == name), default=name)
-        data[key] = value if valuetypes.KEYS.get(name) not in ("integer", "unsigned", "boolean") else _typed(value)
-    return editing.edited(parsed, data)
+        key = max((key for key in data if _fold_case(key) == name), default=name)
+        data[key] = (
+            value if valuetypes.KEYS.get(name) not in ("integer", "unsigned", "boolean") else _parse_scalar(value)
+        )
+    return editing.edit(parsed, data)
 
 
-def _typed(text: str) -> int | bool:
+def _parse_scalar(text: str) -> int | bool:
     return text == "true" if text in ("true", "false") else int(text)
 
 
@@ -68,16 +70,16 @@ def _load(raw: bytes, path: str) -> Document:
     return parsed
 
 
-def _fold(key: str) -> str:
+def _fold_case(key: str) -> str:
     """Fold case as Go does, one character at a time."""
     return key.lower().replace("\u017f", "s")
 
 
-def _entries(text: str, mapping: Node, kinds: Mapping[str, Kind], prefix: str) -> Iterator[Entry]:
+def _iter_entries(text: str, mapping: Node, kinds: Mapping[str, Kind], prefix: str) -> Iterator[Entry]:
     present = {key: node for key, node in sorted(mapping.value.items()) if node.value is not None}
-    winners = {_fold(key): key for key in present}
+    winners = {_fold_case(key): key for key in present}
     for key, node in present.items():
-        name, value = _fold(key), node.plain()
+        name, value = _fold_case(key), node.plain()
         if name not in kinds:
             continue
         kind = kinds[name]
@@ -85,7 +87,7 @@ def _entries(text: str, mapping: Node, kinds: Mapping[str, Kind], prefix: str) -
             kind = "string"  # etcd validates only the value that takes effect
         expected = valuetypes.expected_in_file(kind, value)
         if name in _SECTIONS and not expected:
-            yield from _entries(text, node, _TLS_KEYS, _SECTIONS[name])
+            yield from _iter_entries(text, node, _TLS_KEYS, _SECTIONS[name])
         else:
             source = " ".join(text[node.start : node.end].split())
             yield Entry(name=prefix + name, key=key, value=value, source=source, line=node.line, expected=expected)

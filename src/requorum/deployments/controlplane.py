@@ -18,7 +18,7 @@ from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import cri, net, processes
 from requorum.polling import attempts
 
-PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
+COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 """The control plane components, in the order in which they are stopped and started."""
 READY_SECONDS = 120.0
 GRACE_SECONDS = processes.STOP_SECONDS / 2
@@ -32,37 +32,37 @@ keeps no local state. The controller manager and the scheduler exit immediately.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Read:
+class _Component:
     pod: manifest.Pod
     program: str
     command: tuple[str, ...]
 
 
-def find(host: Connection, local: Kubelet) -> tuple[ControlPod, ...]:
+def find(host: Connection, kubelet: Kubelet) -> tuple[ControlPod, ...]:
     """Return the control plane pods on a host, including fenced ones, in start order."""
     pods = []
-    for name in parked_manifests.names(host, local.folder):
-        path = local.folder / name
-        component = _read(host, path)
+    for name in parked_manifests.list_names(host, kubelet.manifest_dir):
+        path = kubelet.manifest_dir / name
+        component = _read_component(host, path)
         if component is not None:
             pods.append(
                 ControlPod(
                     manifest=str(path),
                     program=component.program,
-                    pod=f"{component.pod.name}-{local.node}",
+                    pod=f"{component.pod.name}-{kubelet.node}",
                     namespace=component.pod.namespace,
-                    socket=local.socket,
+                    socket=kubelet.socket,
                     fenced_by=parked_manifests.fenced_by(host, path),
                     fences=parked_manifests.fences(host, path),
                     images=component.pod.images,
                 )
             )
-    if local.fault and local.unit.main_pid and not pods:
-        raise RequorumError(local.fault)
-    return tuple(sorted(pods, key=lambda pod: (PROGRAMS.index(pod.program), pod.manifest)))
+    if kubelet.error and kubelet.unit.main_pid and not pods:
+        raise RequorumError(kubelet.error)
+    return tuple(sorted(pods, key=lambda pod: (COMPONENTS.index(pod.program), pod.manifest)))
 
 
-def _read(host: Connection, path: Path) -> _Read | None:
+def _read_component(host: Connection, path: Path) -> _Component | None:
     try:
         pod = manifest.read_pod(parked_manifests.read(host, path), str(path))
     except Unreachable:
@@ -73,8 +73,8 @@ def _read(host: Connection, path: Path) -> _Read | None:
         return None
     for command in pod.commands:
         for word in command:
-            if os.path.basename(word) in PROGRAMS:
-                return _Read(pod=pod, program=os.path.basename(word), command=command)
+            if os.path.basename(word) in COMPONENTS:
+                return _Component(pod=pod, program=os.path.basename(word), command=command)
     return None
 
 
@@ -87,7 +87,7 @@ def fence(host: Connection, pods: Sequence[ControlPod], run: str) -> None:
 def stop(
     host: Connection,
     pods: Sequence[ControlPod],
-    programs: Sequence[str] = PROGRAMS,
+    programs: Sequence[str] = COMPONENTS,
     grace: float = GRACE_SECONDS,
 ) -> None:
     """Stop the pods' processes, killing any that outlive ``grace`` seconds. kubelet must already be stopped.
@@ -95,14 +95,14 @@ def stop(
     Also stop any process that runs one of ``programs``, in case its manifest was moved manually. If the container
     runtime responds, wait until it reports that the containers are gone.
     """
-    command_lines = [component.command for pod in pods if (component := _read(host, Path(pod.manifest)))]
-    host.call(processes.stop_commands, command_lines, programs, grace)
+    command_lines = [component.command for pod in pods if (component := _read_component(host, Path(pod.manifest)))]
+    host.call(processes.stop_processes, command_lines, programs, grace)
 
     def wait_gone(pod: ControlPod) -> None:
         for attempt, _ in enumerate(attempts(processes.STOP_SECONDS, 0.2)):
             if attempt:  # kubelet may have started the container just before it exited
-                host.call(processes.stop_commands, command_lines, programs, grace)
-            if not (containers := _running(host, pod)):
+                host.call(processes.stop_processes, command_lines, programs, grace)
+            if not (containers := _running_containers(host, pod)):
                 return
         raise RequorumError(
             f"container {containers[0][:12]} of pod {pod.pod} did not stop",
@@ -112,14 +112,14 @@ def stop(
     parallel_map(wait_gone, pods)
 
 
-def _running(host: Connection, pod: ControlPod) -> tuple[str, ...]:
+def _running_containers(host: Connection, pod: ControlPod) -> tuple[str, ...]:
     try:
-        return host.call(cri.running, pod.socket, pod.namespace, pod.pod, sandbox=False)
+        return host.call(cri.list_running_containers, pod.socket, pod.namespace, pod.pod, sandbox=False)
     except RequorumError:
         return ()
 
 
-def give_back(host: Connection, pods: Sequence[ControlPod], run: str) -> None:
+def lift_fence(host: Connection, pods: Sequence[ControlPod], run: str) -> None:
     """Lift this run's fence on the pods. Each manifest is restored for kubelet unless another run also fences it."""
     for pod in pods:
         parked_manifests.release(host, Path(pod.manifest), run)
@@ -127,7 +127,7 @@ def give_back(host: Connection, pods: Sequence[ControlPod], run: str) -> None:
 
 def ready_url(host: Connection, pod: ControlPod) -> str:
     """Return the URL of an API server's readiness endpoint."""
-    component = _read(host, Path(pod.manifest))
+    component = _read_component(host, Path(pod.manifest))
     flags = settings.from_flags(component.command) if component else {}
     address = flags.get("bind-address", "")
     if not address.strip("0.:"):
@@ -139,6 +139,6 @@ def wait_ready(host: Connection, pod: ControlPod) -> str:
     """Wait until an API server is ready. Return an empty string on success, or the reason after a timeout."""
     url = ready_url(host, pod)
     for _ in attempts(READY_SECONDS, 0.2):
-        if not (problem := host.call(net.ready, url)):
+        if not (problem := host.call(net.diagnose_apiserver, url)):
             return ""
     return f"{pod.pod} is not ready after {READY_SECONDS:.0f} s: {problem}"

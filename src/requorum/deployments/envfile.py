@@ -31,9 +31,9 @@ _NOT_UTF8 = re.compile(f"[\ud800-\udfff\ufdd0-\ufdef{_NONCHARACTERS}]")
 class Rejected(RequorumError):
     """Raised for an env file that systemd cannot load. The unit then fails, or skips the file if it is optional."""
 
-    def __init__(self, where: str, problem: str) -> None:
-        super().__init__(f"{where}: systemd rejects the whole file: {problem}", hint="save the file as UTF-8 text")
-        self.where, self.problem = where, problem
+    def __init__(self, location: str, problem: str) -> None:
+        super().__init__(f"{location}: systemd rejects the whole file: {problem}", hint="save the file as UTF-8 text")
+        self.location, self.problem = location, problem
 
 
 class _Assignment(NamedTuple):
@@ -61,7 +61,7 @@ def _assignments(text: str, statement: re.Pattern[str] = _STATEMENT) -> Iterator
         yield _Assignment(match["name"].rstrip(" \t"), value, line, match.start("quoted"), match.end())
 
 
-def _effective(text: str, statement: re.Pattern[str] = _STATEMENT) -> dict[str, _Assignment]:
+def _effective_assignments(text: str, statement: re.Pattern[str] = _STATEMENT) -> dict[str, _Assignment]:
     return {entry.name: entry for entry in _assignments(text, statement) if _NAME.fullmatch(entry.name)}
 
 
@@ -77,7 +77,7 @@ def check(text: str, path: str) -> None:
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
         raise Rejected(f"{path}:{line}", "a NUL byte (the file may be UTF-16)")
-    if line := doubtful_line(text):
+    if line := ambiguous_line(text):
         raise RequorumError(
             f"{path}:{line}: the comment ends in a backslash, so some systemd versions ignore the next line",
             hint="remove the backslash",
@@ -89,22 +89,24 @@ def check(text: str, path: str) -> None:
 
 def parse(text: str) -> dict[str, str]:
     """Return the variables. The last assignment wins, and invalid names such as ``export NAME`` are ignored."""
-    return {name: entry.value for name, entry in _effective(text).items()}
+    return {name: entry.value for name, entry in _effective_assignments(text).items()}
 
 
-def lines(text: str) -> dict[str, int]:
+def line_numbers(text: str) -> dict[str, int]:
     """Return the line number of each variable's last assignment."""
-    return {name: entry.line for name, entry in _effective(text).items()}
+    return {name: entry.line for name, entry in _effective_assignments(text).items()}
 
 
-def doubtful_line(text: str) -> int:
+def ambiguous_line(text: str) -> int:
     """Return the line number of a comment whose trailing backslash changes the result before systemd 254, or 0."""
-    if not re.search(r"\\[\r\n]", text) or _effective(text) == _effective(text, _STATEMENT_BEFORE_254):
+    if not re.search(r"\\[\r\n]", text) or _effective_assignments(text) == _effective_assignments(
+        text, _STATEMENT_BEFORE_254
+    ):
         return 0
     return min(entry.line for entry in set(_assignments(text)) ^ set(_assignments(text, _STATEMENT_BEFORE_254))) - 1
 
 
-def edited(text: str, changes: Mapping[str, str]) -> str:
+def edit(text: str, changes: Mapping[str, str]) -> str:
     """Return the file with ``changes`` applied, preserving all other bytes.
 
     An existing variable is changed at its last assignment. A new variable is appended, or prepended if the file ends
@@ -112,16 +114,18 @@ def edited(text: str, changes: Mapping[str, str]) -> str:
     """
     newline = hostfile.line_end(text)
     for name, value in changes.items():
-        if entry := _effective(text).get(name):
-            text = text[: entry.start] + _quoted(value) + text[entry.end :]
+        if entry := _effective_assignments(text).get(name):
+            text = text[: entry.start] + _quote(value) + text[entry.end :]
             continue
-        line = f"{name}={_quoted(value)}{newline}"
+        line = f"{name}={_quote(value)}{newline}"
         appended = text + (newline if text and not text.endswith("\n") else "") + line
         text = (
-            appended if parse(appended) == {**parse(text), name: value} and not doubtful_line(appended) else line + text
+            appended
+            if parse(appended) == {**parse(text), name: value} and not ambiguous_line(appended)
+            else line + text
         )
     return text
 
 
-def _quoted(value: str) -> str:
+def _quote(value: str) -> str:
     return value if _PLAIN.fullmatch(value) else '"' + re.sub(r'["\\`$]', r"\\\g<0>", value) + '"'

@@ -11,12 +11,12 @@ _OCTAL = re.compile(r"[-+]?0[0-9_]+")
 _DURATION = re.compile(r"[-+]?(?:0|(?:(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[num\u00b5\u03bc]?s|m|h))+)")
 
 
-def boolean(text: str) -> bool | None:
+def parse_bool(text: str) -> bool | None:
     """Return the result of ``strconv.ParseBool``, or None for an error."""
     return _BOOLEANS.get(text)
 
 
-def integer(text: str) -> int | None:
+def parse_int(text: str) -> int | None:
     """Return the result of ``strconv.ParseInt`` with base 0, or None for a syntax error. A leading zero means octal."""
     try:
         return int(text, 8 if _OCTAL.fullmatch(text) else 0) if _INTEGER.fullmatch(text) else None

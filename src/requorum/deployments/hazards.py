@@ -15,7 +15,7 @@ _SHOWN_WITH_VALUE = (FORCE_NEW_CLUSTER, "unsafe-no-fsync")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Made:
+class SettingValue:
     """A setting and its configured value.
 
     - ``effective``: whether etcd uses the value; for example, it ignores variables if it has a config file
@@ -24,51 +24,53 @@ class Made:
 
     setting: Setting
     value: str
-    counts: bool = True
+    effective: bool = True
     expected: str = ""
 
 
-def _setting(name: str, spelled: str, where: str, by: Literal["flag", "variable", "key"]) -> Setting:
+def _setting(name: str, spelled: str, location: str, by: Literal["flag", "variable", "key"]) -> Setting:
     known, added = flagnames.known_in(name), flagnames.added_in(name)
-    return Setting(name=name, spelled=spelled, where=where, by=by, known_in=known, added_in=added)
+    return Setting(name=name, spelled=spelled, where=location, by=by, known_in=known, added_in=added)
 
 
-def by_flag(flag: settings.Flag, where: str) -> Made:
+def from_flag(flag: settings.Flag, location: str) -> SettingValue:
     """Return the setting that a command-line flag defines."""
     spelled = f"--{flag.name}" + (f"={flag.value}" if flag.name in _SHOWN_WITH_VALUE else "")
-    return Made(
-        setting=_setting(flag.name, spelled, where, "flag"),
+    return SettingValue(
+        setting=_setting(flag.name, spelled, location, "flag"),
         value=flag.value,
         expected="a value" if flag.incomplete else valuetypes.expected_in_text(flag.name, flag.value),
     )
 
 
-def by_variable(variable: str, value: str, where: str) -> Made:
+def from_variable(variable: str, value: str, location: str) -> SettingValue:
     """Return the setting that an environment variable defines."""
-    name = settings.flag_of(variable)
+    name = settings.flag_name(variable)
     spelled = variable + (f"={value}" if name in _SHOWN_WITH_VALUE else "")
-    return Made(
-        setting=_setting(name, spelled, where, "variable"),
+    return SettingValue(
+        setting=_setting(name, spelled, location, "variable"),
         value=value,
         expected=valuetypes.expected_in_text(name, value) if value and name != "version" else "",
     )
 
 
-def of_config_file(text: str, path: str) -> list[Made]:
+def from_config_file(text: str, path: str) -> list[SettingValue]:
     """Return a config file's settings with their line numbers. ``text`` must come from :func:`hostfile.decode`."""
     entries = []
-    for entry in configfile.entries(hostfile.encode(text), path):
+    for entry in configfile.parse_entries(hostfile.encode(text), path):
         setting = _setting(
             name=entry.name,
             spelled=f"{entry.key}: {entry.source[:40]}" if entry.name in _SHOWN_WITH_VALUE else f"{entry.key}:",
-            where=f"{path}:{entry.line}",
+            location=f"{path}:{entry.line}",
             by="key",
         )
-        entries.append(Made(setting=setting, value="" if entry.expected else str(entry.value), expected=entry.expected))
+        entries.append(
+            SettingValue(setting=setting, value="" if entry.expected else str(entry.value), expected=entry.expected)
+        )
     return entries
 
 
-def _gates(entries: Sequence[Made]) -> list[Setting]:
+def _feature_gates(entries: Sequence[SettingValue]) -> list[Setting]:
     """Return a separate Setting for each feature gate listed in ``feature-gates``."""
     return [
         Setting(
@@ -79,32 +81,36 @@ def _gates(entries: Sequence[Made]) -> list[Setting]:
             known_in=flagnames.gate_known_in(gate),
         )
         for entry in entries
-        if entry.setting.name == "feature-gates" and entry.counts
+        if entry.setting.name == "feature-gates" and entry.effective
         for gate in (word.partition("=")[0].strip() for word in entry.value.split(","))
         if gate
     ]
 
 
-def inspected(config: MemberConfig, made: Sequence[Made]) -> MemberConfig:
+def with_hazards(config: MemberConfig, made: Sequence[SettingValue]) -> MemberConfig:
     """Return ``config`` with its ``settings``, ``hazards`` and ``unsafe_no_fsync`` fields filled in.
 
     The settings must be ordered from lowest to highest precedence. etcd 3.4 and later refuse to start if a setting is
     given as both a variable and a flag, whatever the values ("is shadowed by corresponding command-line flag",
     pkg/flags).
     """
-    effective = {entry.setting.name: entry for entry in made if entry.counts}
+    effective = {entry.setting.name: entry for entry in made if entry.effective}
     by_flags = {entry.setting.name: entry.setting for entry in made if entry.setting.by == "flag"}
-    reads_file = any(entry.setting.by == "key" for entry in made) or not all(entry.counts for entry in made)
-    hazards = [_invalid(entry) for entry in made if entry.expected and (entry.counts or entry.setting.by == "flag")]
+    reads_file = any(entry.setting.by == "key" for entry in made) or not all(entry.effective for entry in made)
+    hazards = [
+        _invalid_value_hazard(entry)
+        for entry in made
+        if entry.expected and (entry.effective or entry.setting.by == "flag")
+    ]
     for name, entry in effective.items():
-        if not gosyntax.boolean(entry.value):
+        if not gosyntax.parse_bool(entry.value):
             continue
         if name == FORCE_NEW_CLUSTER:
-            hazards.append(_forced(entry.setting))
+            hazards.append(_force_new_cluster_hazard(entry.setting))
         elif name == "unsafe-no-fsync":
-            hazards.append(_unsynced(entry.setting))
+            hazards.append(_no_fsync_hazard(entry.setting))
         elif name == "enable-v2":
-            hazards.append(_v2(entry.setting))
+            hazards.append(_v2_store_hazard(entry.setting))
     if not reads_file:
         reported: set[str] = set()
         for entry in made:
@@ -112,17 +118,17 @@ def inspected(config: MemberConfig, made: Sequence[Made]) -> MemberConfig:
             known = entry.setting.name in flagnames.KNOWN
             if entry.setting.by == "variable" and flag is not None and known and entry.setting.name not in reported:
                 reported.add(entry.setting.name)
-                hazards.append(_shadowed(entry.setting, flag))
+                hazards.append(_shadowed_variable_hazard(entry.setting, flag))
     return replace(
         config,
-        settings=tuple(entry.setting for entry in made if entry.counts or entry.setting.by == "flag")
-        + tuple(_gates(made)),
+        settings=tuple(entry.setting for entry in made if entry.effective or entry.setting.by == "flag")
+        + tuple(_feature_gates(made)),
         hazards=tuple(hazards),
         unsafe_no_fsync=any(hazard.kind == "unsafe-no-fsync" for hazard in hazards),
     )
 
 
-def _invalid(entry: Made) -> Hazard:
+def _invalid_value_hazard(entry: SettingValue) -> Hazard:
     return Hazard(
         kind="invalid-value",
         setting=entry.setting.spelled.rstrip(":"),
@@ -135,7 +141,7 @@ def _invalid(entry: Made) -> Hazard:
     )
 
 
-def _forced(setting: Setting) -> Hazard:
+def _force_new_cluster_hazard(setting: Setting) -> Hazard:
     return Hazard(
         kind="force-new-cluster",
         setting=setting.spelled,
@@ -148,7 +154,7 @@ def _forced(setting: Setting) -> Hazard:
     )
 
 
-def _unsynced(setting: Setting) -> Hazard:
+def _no_fsync_hazard(setting: Setting) -> Hazard:
     return Hazard(
         kind="unsafe-no-fsync",
         setting=setting.spelled,
@@ -160,7 +166,7 @@ def _unsynced(setting: Setting) -> Hazard:
     )
 
 
-def _v2(setting: Setting) -> Hazard:
+def _v2_store_hazard(setting: Setting) -> Hazard:
     return Hazard(
         kind="enable-v2",
         setting=setting.spelled,
@@ -173,7 +179,7 @@ def _v2(setting: Setting) -> Hazard:
     )
 
 
-def _shadowed(variable: Setting, flag: Setting) -> Hazard:
+def _shadowed_variable_hazard(variable: Setting, flag: Setting) -> Hazard:
     name = variable.spelled.partition("=")[0]
     return Hazard(
         kind="shadowed",
@@ -187,10 +193,12 @@ def _shadowed(variable: Setting, flag: Setting) -> Hazard:
     )
 
 
-def of_environment(environment: Mapping[str, str], places: Mapping[str, str], default_location: str) -> list[Made]:
+def from_environment(
+    environment: Mapping[str, str], locations: Mapping[str, str], default_location: str
+) -> list[SettingValue]:
     """Return the settings that ETCD_* variables define, each with its location or else ``default_location``."""
     return [
-        by_variable(name, value, places.get(name) or default_location)
+        from_variable(name, value, locations.get(name) or default_location)
         for name, value in environment.items()
-        if settings.flag_of(name)
+        if settings.flag_name(name)
     ]

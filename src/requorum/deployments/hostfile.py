@@ -13,22 +13,22 @@ MAX_BYTES = 1 << 20
 class OverLimit(UsageError):
     """Raised when a file exceeds one of requorum's limits. The program that owns the file may still accept it."""
 
-    def __init__(self, where: str, problem: str) -> None:
-        super().__init__(f"{where}: {problem}", hint="check that this is the right file, or make it smaller")
+    def __init__(self, location: str, problem: str) -> None:
+        super().__init__(f"{location}: {problem}", hint="check that this is the right file, or make it smaller")
 
 
 def read(host: Connection, path: Path | str) -> bytes:
     """Read a file from a host. Raise OSError on failure, or OverLimit after reading one byte more than the limit."""
-    raw = host.call(files.read_begin, Path(path), MAX_BYTES + 1)
+    raw = host.call(files.read_head, Path(path), MAX_BYTES + 1)
     check_size(raw, str(path))
     return raw
 
 
 def rewrite(host: Connection, path: Path | str, run: str, change: Callable[[bytes], bytes]) -> None:
     """Replace a file with the result of calling ``change`` on its original content. Keep the original for a rollback."""
-    host.call(files.keep_aside, Path(path), run)
-    original = files.aside(Path(path), run)
-    host.call(files.write_like, Path(path), change(read(host, original)), original)
+    host.call(files.keep_original, Path(path), run)
+    original = files.aside_path(Path(path), run)
+    host.call(files.write_with_metadata, Path(path), change(read(host, original)), original)
 
 
 def check_size(raw: bytes, path: str) -> None:

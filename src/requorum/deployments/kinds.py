@@ -15,11 +15,11 @@ from requorum.deployments.process import manual_commands as _process_commands
 from requorum.deployments.process.values import ProcessDeployment
 from requorum.deployments.staticpod import driver as _staticpod
 from requorum.deployments.staticpod import manual_commands as _staticpod_commands
-from requorum.deployments.staticpod.values import NamedPod, StaticPodDeployment
+from requorum.deployments.staticpod.values import StaticPodDeployment, StaticPodSpec
 from requorum.deployments.systemd import driver as _systemd
 from requorum.deployments.systemd import manual_commands as _systemd_commands
-from requorum.deployments.systemd.values import NamedUnit, SystemdDeployment
-from requorum.deployments.values import Deployment, Named
+from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
+from requorum.deployments.values import AnySpec, Deployment
 from requorum.hosts.connection import Connection
 from requorum.shellwords import Line
 
@@ -39,14 +39,16 @@ class Driver(Protocol[D_contra]):
     - ``failure_reason``: why the member is not running after requorum started it
     """
 
-    STARTS_AT_ONCE: bool
+    STARTS_WHEN_UNFENCED: bool
 
     def read_config(self, host: Connection, deployment: D_contra, /) -> MemberConfig: ...
     def fenced_by(self, host: Connection, deployment: D_contra, /) -> str: ...
-    def prepare(self, host: Connection, deployment: D_contra, /) -> None: ...
+    def prepare_fence(self, host: Connection, deployment: D_contra, /) -> None: ...
     def fence(self, host: Connection, deployment: D_contra, run: str, /) -> None: ...
-    def prove_fence(self, host: Connection, deployment: D_contra, etcd: Path, folders: Sequence[Path], /) -> str: ...
-    def lift(
+    def verify_fence(
+        self, host: Connection, deployment: D_contra, etcd: Path, directories: Sequence[Path], /
+    ) -> str: ...
+    def lift_fence(
         self,
         host: Connection,
         deployment: D_contra,
@@ -55,27 +57,29 @@ class Driver(Protocol[D_contra]):
         temporary: Mapping[str, str],
         /,
     ) -> None: ...
-    def amend(self, host: Connection, deployment: D_contra, run: str, changes: Mapping[str, str], /) -> None: ...
-    def forget(self, host: Connection, deployment: D_contra, /) -> None: ...
-    def put_back(self, host: Connection, deployment: D_contra, run: str, holder: str = "", /) -> None: ...
-    def stop(self, host: Connection, deployment: D_contra, folders: Sequence[Path], /) -> tuple[int, ...]: ...
+    def change_settings(
+        self, host: Connection, deployment: D_contra, run: str, changes: Mapping[str, str], /
+    ) -> None: ...
+    def clear_temporary_settings(self, host: Connection, deployment: D_contra, /) -> None: ...
+    def restore_config(self, host: Connection, deployment: D_contra, run: str, holder: str = "", /) -> None: ...
+    def stop(self, host: Connection, deployment: D_contra, directories: Sequence[Path], /) -> tuple[int, ...]: ...
     def start(self, host: Connection, deployment: D_contra, etcd: Path, /) -> None: ...
-    def fault_of_start(self, host: Connection, deployment: D_contra, /) -> str: ...
-    def hindrance(self, host: Connection, deployment: D_contra, /) -> str: ...
-    def own_log(self, host: Connection, deployment: D_contra, lines: int, /) -> dict[str, str]: ...
-    def copy_out(
-        self, host: Connection, deployment: D_contra, names: Sequence[str], folder: Path, /
+    def start_blocker(self, host: Connection, deployment: D_contra, /) -> str: ...
+    def supervisor_problem(self, host: Connection, deployment: D_contra, /) -> str: ...
+    def read_server_logs(self, host: Connection, deployment: D_contra, lines: int, /) -> dict[str, str]: ...
+    def extract_binaries(
+        self, host: Connection, deployment: D_contra, names: Sequence[str], directory: Path, /
     ) -> Collection[str]: ...
-    def dead(self, host: Connection, deployment: D_contra, folders: Sequence[Path], /) -> str: ...
+    def failure_reason(self, host: Connection, deployment: D_contra, directories: Sequence[Path], /) -> str: ...
     def remove_set_aside(self, host: Connection, deployment: D_contra, run: str, /) -> None: ...
 
 
-class ByHand(Protocol[D_contra]):
+class ManualCommands(Protocol[D_contra]):
     """The shell commands that an operator can run in place of the driver's operations."""
 
-    def fence_at(self, deployment: D_contra, /) -> str: ...
+    def fence_location(self, deployment: D_contra, /) -> str: ...
     def fence(self, deployment: D_contra, run: str, /) -> tuple[Line, ...]: ...
-    def lift(
+    def lift_fence(
         self,
         deployment: D_contra,
         run: str,
@@ -85,15 +89,15 @@ class ByHand(Protocol[D_contra]):
         /,
     ) -> tuple[Line, ...]: ...
     def start(self, deployment: D_contra, /) -> tuple[Line, ...]: ...
-    def bring(self, deployment: D_contra, folder: str, version: str, /) -> tuple[Line, ...]: ...
+    def copy_binaries(self, deployment: D_contra, directory: str, version: str, /) -> tuple[Line, ...]: ...
 
 
 @dataclass(frozen=True, slots=True)
 class Kind(Generic[D_contra]):
     """The driver and the manual commands for one kind of deployment."""
 
-    acts: Driver[D_contra]
-    by_hand: ByHand[D_contra]
+    driver: Driver[D_contra]
+    manual_commands: ManualCommands[D_contra]
 
 
 _PROCESS: Kind[ProcessDeployment] = Kind(_process, _process_commands)
@@ -109,33 +113,33 @@ KINDS: dict[str, Kind[Never]] = {
 """The implementation for each value of a deployment's ``kind`` field."""
 
 
-def of(deployment: D) -> Driver[D]:
+def driver_for(deployment: D) -> Driver[D]:
     """Return the driver for a deployment."""
-    return _kind(deployment).acts
+    return _kind(deployment).driver
 
 
-def by_hand(deployment: D) -> ByHand[D]:
+def manual_commands_for(deployment: D) -> ManualCommands[D]:
     """Return the manual commands for a deployment."""
-    return _kind(deployment).by_hand
+    return _kind(deployment).manual_commands
 
 
 def _kind(deployment: D) -> Kind[D]:
     return cast("Kind[D]", KINDS[deployment.kind])
 
 
-def find(host: Connection, named: Named) -> Deployment | None:
+def find(host: Connection, spec: AnySpec) -> Deployment | None:
     """Discover how etcd is deployed on a host. Return None if no deployment is found.
 
     If the specified systemd unit is missing, or is neither running nor enabled, prefer a static pod that runs etcd.
     """
-    if isinstance(named, NamedUnit):
-        unit = _systemd.find(host, named)
-        deployment = unit and discovery.inside(host, unit)
-        return deployment if deployment and deployment.wanted else _staticpod.find(host, NamedPod()) or deployment
-    return _staticpod.find(host, named) if isinstance(named, NamedPod) else _process.find(host, named)
+    if isinstance(spec, UnitSpec):
+        unit = _systemd.find(host, spec)
+        deployment = unit and discovery.find_container(host, unit)
+        return deployment if deployment and deployment.wanted else _staticpod.find(host, StaticPodSpec()) or deployment
+    return _staticpod.find(host, spec) if isinstance(spec, StaticPodSpec) else _process.find(host, spec)
 
 
-def missing(named: Named) -> str:
+def not_found_message(spec: AnySpec) -> str:
     """Return the message for a host on which :func:`find` found no deployment."""
-    unit = f"{named.unit} is not installed and " if isinstance(named, NamedUnit) else ""
+    unit = f"{spec.unit} is not installed and " if isinstance(spec, UnitSpec) else ""
     return f"etcd was not found: {unit}no static pod manifest runs etcd; check that this is an etcd host"

@@ -17,7 +17,7 @@ from requorum.hosts.system import commands, cri, files, image_pins, systemd
 from requorum.hosts.system.systemd import Unit
 
 UNIT = "kubelet.service"
-FOLDER = "/etc/kubernetes/manifests"
+MANIFEST_DIR = "/etc/kubernetes/manifests"
 """The staticPodPath that kubeadm and Kubespray use."""
 SOCKETS = ("/run/containerd/containerd.sock", "/var/run/crio/crio.sock")
 ROOT = "/var/lib/kubelet"
@@ -39,30 +39,30 @@ class Kubelet:
     """
 
     unit: Unit
-    folder: Path
+    manifest_dir: Path
     socket: str
     node: str
     node_ip: str = ""
     root: str = ROOT
     thresholds: tuple[Threshold, ...] = ()
     logs: str = ""
-    fault: str = ""
+    error: str = ""
 
 
 def read(host: Connection) -> Kubelet:
     """Return the settings that kubelet would start with, using kubeadm's defaults for any that are not set."""
-    (unit,) = host.call(systemd.show, [UNIT])
-    return of_unit(host, unit)
+    (unit,) = host.call(systemd.show_units, [UNIT])
+    return from_unit(host, unit)
 
 
-def of_unit(host: Connection, unit: Unit) -> Kubelet:
+def from_unit(host: Connection, unit: Unit) -> Kubelet:
     """Return the settings of the kubelet that ``unit`` starts."""
     flags: dict[str, str] = {}
     config: dict[str, Any] = {}
     error, cwd = "", unit.working_dir.lstrip("!") or "/"
     try:
-        flags = {flag.name.replace("_", "-"): flag.value for flag in settings.flags_of(_words(host, unit))}
-        config = _config(host, flags, cwd)
+        flags = {flag.name.replace("_", "-"): flag.value for flag in settings.parse_flags(_command_line(host, unit))}
+        config = _read_config(host, flags, cwd)
     except Unreachable:
         raise
     except RequorumError as err:
@@ -71,38 +71,38 @@ def of_unit(host: Connection, unit: Unit) -> Kubelet:
         error = f"{err.filename}: {err.strerror}"
     socket = flags.get("container-runtime-endpoint") or str(config.get("containerRuntimeEndpoint") or "")
     if not socket:
-        socket = next((path for path in SOCKETS if host.call(files.there, Path(path))), SOCKETS[0])
-    directory = flags.get("pod-manifest-path") or str(config.get("staticPodPath") or FOLDER)
+        socket = next((path for path in SOCKETS if host.call(files.check_exists, Path(path))), SOCKETS[0])
+    directory = flags.get("pod-manifest-path") or str(config.get("staticPodPath") or MANIFEST_DIR)
     node = flags.get("hostname-override") or _hostname(host)
     return Kubelet(
         unit=unit,
-        folder=Path(unitfile.within(cwd, directory)),
+        manifest_dir=Path(unitfile.resolve_path(cwd, directory)),
         socket="/" + socket.removeprefix("unix:").lstrip("/"),
         node=node.strip().lower(),
         node_ip=flags.get("node-ip", "").partition(",")[0],
         root=flags.get("root-dir", ROOT),
-        thresholds=thresholds.of(flags, config),
+        thresholds=thresholds.from_settings(flags, config),
         logs=config.get("podLogsDir", ""),
-        fault=f"cannot read kubelet's configuration: {error}" if error and unit.there else "",
+        error=f"cannot read kubelet's configuration: {error}" if error and unit.installed else "",
     )
 
 
-def runtime_fault(host: Connection) -> str:
+def runtime_problem(host: Connection) -> str:
     """Return why kubelet's container runtime does not respond, or an empty string if it does."""
-    return host.call(cri.fault_of, read(host).socket)
+    return host.call(cri.diagnose_runtime, read(host).socket)
 
 
-def lacks_image(host: Connection, image: str) -> str:
+def missing_image_problem(host: Connection, image: str) -> str:
     """Return a message if the host lacks an image that a pod needs.
 
     Return an empty string if no image is known to be missing or the container runtime is down.
     """
     socket = read(host).socket
-    name = "" if host.call(cri.fault_of, socket) else host.call(image_pins.missing, socket, image)
+    name = "" if host.call(cri.diagnose_runtime, socket) else host.call(image_pins.find_missing_image, socket, image)
     return name and f"image {name} is missing on the host (add it with `crictl pull` or `ctr -n k8s.io images import`)"
 
 
-def disk_pressure(host: Connection, written: Mapping[str, int]) -> str:
+def disk_pressure(host: Connection, planned_bytes: Mapping[str, int]) -> str:
     """Return a warning if the planned writes would leave kubelet under disk pressure, or an empty string.
 
     ``planned_bytes`` maps each directory to the number of bytes that will be written there.
@@ -110,30 +110,32 @@ def disk_pressure(host: Connection, written: Mapping[str, int]) -> str:
     kubelet = read(host)
     image_store = "/var/lib/containers" if "crio" in kubelet.socket else "/var/lib/docker"
     if "containerd" in kubelet.socket:
-        image_store = host.call(image_pins.setting, "root") or "/var/lib/containerd"
+        image_store = host.call(image_pins.read_containerd_setting, "root") or "/var/lib/containerd"
     directories = {thresholds.IMAGES: image_store, thresholds.NODE: kubelet.root}
     try:
         watched = {signal: _file_system(host, directory) for signal, directory in directories.items()}
-        by_device = {_file_system(host, directory).device: size for directory, size in written.items()}
+        by_device = {_file_system(host, directory).device: size for directory, size in planned_bytes.items()}
     except (commands.ProgramError, IndexError, ValueError) as err:
         return f"kubelet may be low on disk space; the check with `df` failed ({err})"
-    return thresholds.crossed(kubelet.thresholds, watched, by_device)
+    return thresholds.describe_crossed(kubelet.thresholds, watched, by_device)
 
 
-def _file_system(host: Connection, folder: str) -> FileSystem:
+def _file_system(host: Connection, directory: str) -> FileSystem:
     """Return the file system of a directory, or of its nearest existing parent.
 
     Raise ProgramError if ``df`` fails, and IndexError or ValueError if its output is unexpected.
     """
-    path = next((path for path in (Path(folder), *Path(folder).parents) if host.call(files.there, path)), Path("/"))
+    path = next(
+        (path for path in (Path(directory), *Path(directory).parents) if host.call(files.check_exists, path)), Path("/")
+    )
     argv = ["df", "-B1", "--output=size,avail,source,target", "--", str(path)]
     size, free, device, mount = host.call(commands.run, argv, seconds=DF_SECONDS).out.splitlines()[1].split(None, 3)
     return FileSystem(device=device, mount=mount, size=int(size), free=int(free))
 
 
-def runs(host: Connection) -> bool:
+def is_running(host: Connection) -> bool:
     """Return whether kubelet is running."""
-    (unit,) = host.call(systemd.show, [UNIT])
+    (unit,) = host.call(systemd.show_units, [UNIT])
     return unit.main_pid != 0
 
 
@@ -143,16 +145,16 @@ def unfence(host: Connection, manifest: Path, fenced_by: str) -> None:
     These are ``fenced_by`` and the fences of shutdowns, startups and runs that fenced or changed ``manifest``. If a run
     on another cluster has also fenced kubelet, kubelet stays stopped until that run ends.
     """
-    (unit,) = host.call(systemd.show, [UNIT])
-    foreign = _others(host, unit, manifest, fenced_by)
+    (unit,) = host.call(systemd.show_units, [UNIT])
+    foreign = _foreign_fences(host, unit, manifest, fenced_by)
     if own_fences := [fence for fence in unit.fences if fence not in foreign]:
         host.call(systemd.unfence, [UNIT], own_fences)
 
 
-def held(host: Connection, manifest: Path, fenced_by: str) -> str:
+def foreign_fence_problem(host: Connection, manifest: Path, fenced_by: str) -> str:
     """Return a message if a run on another cluster keeps kubelet stopped, or an empty string."""
-    (unit,) = host.call(systemd.show, [UNIT])
-    foreign = " and ".join(_others(host, unit, manifest, fenced_by))
+    (unit,) = host.call(systemd.show_units, [UNIT])
+    foreign = " and ".join(_foreign_fences(host, unit, manifest, fenced_by))
     return (
         (
             f"{UNIT} is also fenced by run {foreign} of another cluster; finish that run first with "
@@ -163,14 +165,14 @@ def held(host: Connection, manifest: Path, fenced_by: str) -> str:
     )
 
 
-def _others(host: Connection, unit: Unit, manifest: Path, fenced_by: str) -> list[str]:
+def _foreign_fences(host: Connection, unit: Unit, manifest: Path, fenced_by: str) -> list[str]:
     own_fences = {fenced_by, parked_manifests.fenced_by(host, manifest)}
     return [
         fence
         for fence in unit.fences
         if fence not in own_fences
         and not is_power_run(fence)
-        and not host.call(files.there, parked_manifests.kept_path(manifest, fence))
+        and not host.call(files.check_exists, parked_manifests.original_path(manifest, fence))
     ]
 
 
@@ -178,11 +180,11 @@ def _hostname(host: Connection) -> str:
     return host.call(files.read_file, Path("/proc/sys/kernel/hostname")).decode(errors="replace").strip()
 
 
-def _words(host: Connection, unit: Unit) -> list[str]:
+def _command_line(host: Connection, unit: Unit) -> list[str]:
     """Return kubelet's command line, with variables expanded as described in systemd.service(5)."""
     environment = dict(unit.environment)
     for pattern in unit.env_files:
-        for path in _matching(host, Path(pattern.lstrip("-"))):
+        for path in _expand_wildcards(host, Path(pattern.lstrip("-"))):
             try:
                 environment.update(envfile.parse(envfile.read(host, str(path))))
             except FileNotFoundError:
@@ -190,26 +192,26 @@ def _words(host: Connection, unit: Unit) -> list[str]:
             except envfile.Rejected:
                 if pattern not in unit.optional:
                     raise
-    exec_start = unitfile.command(unit, unitfile.lines_of(host, unit))
+    exec_start = unitfile.parse_exec_start(unit, unitfile.read_assignments(host, unit))
     return (
-        exec_line.expanded(exec_start.words, unitfile.without_unset(environment, unit.unset))
+        exec_line.expand(exec_start.words, unitfile.without_unset(environment, unit.unset))
         if exec_start.expands
         else list(exec_start.words)
     )
 
 
-def _matching(host: Connection, pattern: Path) -> list[Path]:
+def _expand_wildcards(host: Connection, pattern: Path) -> list[Path]:
     """Expand wildcards in the last part of an ``EnvironmentFile=`` path."""
     if not set(pattern.name) & set("*?["):
         return [pattern]
-    names = fnmatch.filter(host.call(files.names_in, pattern.parent), pattern.name)
+    names = fnmatch.filter(host.call(files.list_dir, pattern.parent), pattern.name)
     return [pattern.parent / name for name in sorted(names) if name.startswith(".") == pattern.name.startswith(".")]
 
 
-def _config(host: Connection, flags: Mapping[str, str], cwd: str) -> dict[str, Any]:
+def _read_config(host: Connection, flags: Mapping[str, str], cwd: str) -> dict[str, Any]:
     """Read the config files named by kubelet's flags. Default to kubeadm's file, since a wrapper may hide the flags."""
     drop_ins = flags.get("config-dir", "")
     path = flags.get("config", "" if drop_ins else CONFIG)
-    if path and not host.call(files.there, Path(cwd, path)):
+    if path and not host.call(files.check_exists, Path(cwd, path)):
         return {}  # kubelet is installed, but the host has not joined a cluster
     return kubeletconfig.read(host, path and os.path.join(cwd, path), drop_ins and os.path.join(cwd, drop_ins))

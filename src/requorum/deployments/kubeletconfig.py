@@ -25,7 +25,7 @@ _SHAPE = {
 """The types of the KubeletConfiguration fields that requorum uses."""
 
 
-class Ambiguous(RequorumError):
+class AmbiguousDropIn(RequorumError):
     """Raised when the effect of a drop-in depends on the kubelet version."""
 
 
@@ -39,7 +39,7 @@ def read(host: Connection, path: str, drop_in_dir: str) -> dict[str, Any]:
     if path:
         parsed = _load(host, path)
         kubeobject.check(parsed, "kubelet.config.k8s.io/v1beta1", _KIND, _SHAPE)
-        config = _patched({}, _fields(parsed))
+        config = _apply_patch({}, _fields(parsed))
         for key in _PATHS:
             if config.get(key):
                 config[key] = os.path.normpath(os.path.join(os.path.dirname(path), config[key]))
@@ -49,7 +49,7 @@ def read(host: Connection, path: str, drop_in_dir: str) -> dict[str, Any]:
     for drop_in in _drop_ins(host, drop_in_dir) if drop_in_dir else ():
         patch = _load(host, str(drop_in))
         _check_drop_in(patch, main)
-        config = _patched(config, _fields(patch))
+        config = _apply_patch(config, _fields(patch))
         set_by.update(dict.fromkeys(_fields(patch), patch))
     for key, patch in set_by.items():  # kubelet checks types only after the merge
         kubeobject.check(patch, "", _KIND, {key: _SHAPE[key]})
@@ -69,12 +69,12 @@ def _check_drop_in(patch: document.Document, main: Mapping[str, Any]) -> None:
     """
     kubeobject.check(patch, "", _KIND, {})
     if patch.repeated_line:
-        raise kubeobject.rejected(f"{patch.path}:{patch.repeated_line}", "a drop-in must not repeat a key")
+        raise kubeobject.rejection_error(f"{patch.path}:{patch.repeated_line}", "a drop-in must not repeat a key")
     spellings = {key.lower(): key for key in _SHAPE}
     for key, node in patch.root.value.items():
         name = spellings.get(key.lower())
         if name and (key != name or (name in main and type(node.value) is not type(main[name]))):
-            raise Ambiguous(
+            raise AmbiguousDropIn(
                 f"{patch.path}:{node.line}: the effect of this key depends on the kubelet version; spell it as "
                 f"{name} and give it a valid value"
             )
@@ -96,12 +96,12 @@ def _drop_ins(host: Connection, directory: str) -> list[Path]:
     return sorted(map(Path, names), key=lambda path: path.parts)
 
 
-def _patched(base: object, patch: Mapping[str, Any]) -> dict[str, Any]:
+def _apply_patch(base: object, patch: Mapping[str, Any]) -> dict[str, Any]:
     """Apply a JSON merge patch (RFC 7386): mappings are merged, and null removes a key."""
     result = dict(base) if isinstance(base, dict) else {}
     for key, value in patch.items():
         if value is None:
             result.pop(key, None)
         else:
-            result[key] = _patched(result.get(key, {}), value) if isinstance(value, dict) else value
+            result[key] = _apply_patch(result.get(key, {}), value) if isinstance(value, dict) else value
     return result

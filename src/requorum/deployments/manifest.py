@@ -13,11 +13,11 @@ from typing import Any
 from requorum.deployments import command, hazards, hostfile, podvariables, settings
 from requorum.deployments.command import Command
 from requorum.deployments.goyaml import document, editing, kubeobject
-from requorum.deployments.hazards import Made
+from requorum.deployments.hazards import SettingValue
 from requorum.deployments.podvariables import Node
 from requorum.errors import RequorumError
 
-PATHS = (
+PATH_SETTINGS = (
     *("data-dir", "wal-dir", "trusted-ca-file", "cert-file", "key-file"),
     *("peer-trusted-ca-file", "peer-cert-file", "peer-key-file", "config-file"),
 )
@@ -64,7 +64,7 @@ class EtcdPod:
     image: str
     settings: Mapping[str, str]
     user: int = 0
-    made: tuple[Made, ...] = ()
+    entries: tuple[SettingValue, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,14 +78,14 @@ class Pod:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sight:
+class PodSummary:
     """The name and hostPath directories of a pod that appears to start etcd."""
 
     name: str
-    folders: tuple[str, ...]
+    host_paths: tuple[str, ...]
 
 
-def sight(raw: bytes, path: str) -> Sight | None:
+def detect_etcd(raw: bytes, path: str) -> PodSummary | None:
     """Return a summary of the pod if the manifest appears to start etcd, otherwise None.
 
     Unlike :func:`read`, this also recognizes unsupported ways of starting etcd. Raise OverLimit if the file exceeds a
@@ -95,11 +95,11 @@ def sight(raw: bytes, path: str) -> Sight | None:
         data = _load(raw, path)
         if kubeobject.type_field(data, "kind") != "Pod":
             return None
-        pod = _mapping(data.get("spec"), path, "spec")
-        if not any(command.means_etcd(_argv(item, path)) for item in _rows(pod, "containers", path)):
+        pod = _require_mapping(data.get("spec"), path, "spec")
+        if not any(command.starts_etcd(_argv(item, path)) for item in _mapping_list(pod, "containers", path)):
             return None
-        metadata = _mapping(data.get("metadata") or {}, path, "metadata")
-        return Sight(name=str(metadata.get("name") or ""), folders=tuple(_host_paths(pod, path).values()))
+        metadata = _require_mapping(data.get("metadata") or {}, path, "metadata")
+        return PodSummary(name=str(metadata.get("name") or ""), host_paths=tuple(_host_paths(pod, path).values()))
     except hostfile.OverLimit:
         raise
     except RequorumError:
@@ -111,8 +111,8 @@ def read_pod(raw: bytes, path: str) -> Pod | None:
     data = _load(raw, path)
     if kubeobject.type_field(data, "kind") != "Pod":
         return None
-    metadata = _mapping(data.get("metadata") or {}, path, "metadata")
-    containers = _rows(_mapping(data.get("spec"), path, "spec"), "containers", path)
+    metadata = _require_mapping(data.get("metadata") or {}, path, "metadata")
+    containers = _mapping_list(_require_mapping(data.get("spec"), path, "spec"), "containers", path)
     return Pod(
         name=str(metadata.get("name") or ""),
         namespace=str(metadata.get("namespace") or "default"),
@@ -130,68 +130,68 @@ def read(raw: bytes, path: str, node: Node | None = None) -> EtcdPod | None:
     data = _load(raw, path)
     if kubeobject.type_field(data, "kind") != "Pod":
         return None
-    pod = _mapping(data.get("spec"), path, "spec")
-    container = _etcd_of(pod, path)
+    pod = _require_mapping(data.get("spec"), path, "spec")
+    container = _etcd_container(pod, path)
     if container is None:
         return None
     parsed = document.load(raw, path, detect_json=True)
     kubeobject.check(parsed, "v1", "Pod", _POD)
     metadata = data.get("metadata") or {}
-    variables = podvariables.of_container(container, metadata, node or Node(), path)
-    words = [variables.filled(word, f"the command of {path}") for word in _argv(container, path)]
-    etcd_command = command.understood(words, path)
-    environment = {**variables.known(), **etcd_command.environment}
-    locations = _Places(parsed, pod["containers"].index(container), etcd_command)
-    if stray := settings.stray_word(etcd_command.argv):
+    variables = podvariables.resolve(container, metadata, node or Node(), path)
+    words = [variables.expand(word, f"the command of {path}") for word in _argv(container, path)]
+    etcd_command = command.parse(words, path)
+    environment = {**variables.resolved_values(), **etcd_command.environment}
+    locations = _Locations(parsed, pod["containers"].index(container), etcd_command)
+    if stray := settings.stray_argument(etcd_command.argv):
         raise RequorumError(
             f"{path}: etcd rejects the argument {stray!r}, which is neither a flag nor a flag's value",
             hint="boolean flags do not take a separate value; write `--flag` or `--flag=true`",
         )
-    flags = settings.flags_of(etcd_command.argv)
+    flags = settings.parse_flags(etcd_command.argv)
     entries = [
         *(
-            hazards.by_variable(name, value, locations.of_variable(name))
+            hazards.from_variable(name, value, locations.locate_variable(name))
             for name, value in environment.items()
-            if settings.flag_of(name)
+            if settings.flag_name(name)
         ),
-        *(hazards.by_flag(flag, locations.of_flag(flag)) for flag in flags),
+        *(hazards.from_flag(flag, locations.locate_flag(flag)) for flag in flags),
     ]
     values = {**settings.from_variables(environment), **settings.from_flags(etcd_command.argv)}
     if not values.get("config-file"):
-        values = settings.in_folder(values, str(container.get("workingDir") or ""), path)
-    mounts = _volumes(pod, container, path)
+        values = settings.resolve_directories(values, str(container.get("workingDir") or ""), path)
+    mounts = _host_mounts(pod, container, path)
     return EtcdPod(
         name=str(metadata.get("name") or ""),
         namespace=str(metadata.get("namespace") or "default"),
         container=str(container.get("name") or ""),
         image=str(container.get("image") or ""),
         settings={
-            name: _host_path(value, mounts, path) if name in PATHS and value else value
+            name: _host_path(value, mounts, path) if name in PATH_SETTINGS and value else value
             for name, value in values.items()
         },
         user=_user(pod, container, path),
-        made=tuple(entries),
+        entries=tuple(entries),
     )
 
 
-class _Places:
+class _Locations:
     """A lookup of the file and line of the etcd container's flags and variables."""
 
-    def __init__(self, parsed: document.Document, index: int, own: Command) -> None:
+    def __init__(self, parsed: document.Document, index: int, etcd_command: Command) -> None:
         container = parsed.root.value["spec"].items_of("containers")[index]
         self._words = [*container.items_of("command"), *container.items_of("args")]
         self._variables = {item.plain().get("name"): item.line for item in container.items_of("env")}
-        self._parsed, self._own = parsed, own
+        self._parsed, self._command = parsed, etcd_command
 
-    def of_flag(self, flag: settings.Flag) -> str:
+    def locate_flag(self, flag: settings.Flag) -> str:
         """Return the file and line of a flag."""
-        if self._own.shell:
+        if self._command.shell:
             return self._search(rf"--?{re.escape(flag.name)}(?![\w-])")
-        return f"{self._parsed.path}:{self._words[len(self._own.before) + flag.at].line}"
+        return f"{self._parsed.path}:{self._words[len(self._command.prefix) + flag.position].line}"
 
-    def of_variable(self, name: str) -> str:
+    def locate_variable(self, name: str) -> str:
         """Return the file and line of the variable's effective assignment."""
-        if name in self._own.environment:
+        if name in self._command.environment:
             return self._search(f"{name}=")
         return f"{self._parsed.path}:{self._variables[name]}"
 
@@ -208,13 +208,13 @@ class _Places:
 def _user(pod: Mapping[str, Any], container: Mapping[str, Any], path: str) -> int:
     """Return the container's ``runAsUser``, falling back to the pod's and then to 0."""
     for level in (container, pod):
-        user = _mapping(level.get("securityContext") or {}, path, "securityContext").get("runAsUser")
+        user = _require_mapping(level.get("securityContext") or {}, path, "securityContext").get("runAsUser")
         if isinstance(user, int) and user >= 0:
             return user
     return 0
 
 
-def edited(raw: bytes, changes: Mapping[str, str], path: str, node: Node | None = None) -> bytes:
+def edit(raw: bytes, changes: Mapping[str, str], path: str, node: Node | None = None) -> bytes:
     """Return the manifest with etcd's settings changed, appending flags that are missing.
 
     Only the first YAML document is edited.
@@ -223,19 +223,19 @@ def edited(raw: bytes, changes: Mapping[str, str], path: str, node: Node | None 
         raise RequorumError(f"{path}: the manifest does not run etcd")
     parsed = document.load(raw, path, detect_json=True)
     data = parsed.root.plain()
-    _change(data, {name: value.replace("$", "$$") for name, value in changes.items()}, path)
-    return editing.edited(parsed, data)
+    _change_settings(data, {name: value.replace("$", "$$") for name, value in changes.items()}, path)
+    return editing.edit(parsed, data)
 
 
-def _change(data: Any, changes: Mapping[str, str], path: str) -> None:
-    container = _etcd_of(_mapping(data, path, "the document").get("spec") or {}, path)
-    etcd_command = command.understood(_argv(container, path), path)
-    variables = {settings.variable_of(name): name for name in changes}
+def _change_settings(data: Any, changes: Mapping[str, str], path: str) -> None:
+    container = _etcd_container(_require_mapping(data, path, "the document").get("spec") or {}, path)
+    etcd_command = command.parse(_argv(container, path), path)
+    variables = {settings.variable_name(name): name for name in changes}
     flags = settings.from_flags(etcd_command.argv)
     by_variable = set()
     for variable in container.get("env") or []:
         name = variables.get(str(variable.get("name")))
-        if name and name not in flags and settings.variable_of(name) not in etcd_command.environment:
+        if name and name not in flags and settings.variable_name(name) not in etcd_command.environment:
             variable["value"] = changes[name]
             variable.pop("valueFrom", None)
             by_variable.add(name)
@@ -252,15 +252,15 @@ def _change_wrapped(
 ) -> None:
     """Rewrite the container's command line to change the settings of an etcd started through a shell or ``env``."""
     inline = {
-        settings.variable_of(name): value
+        settings.variable_name(name): value
         for name, value in changes.items()
-        if name not in flags and settings.variable_of(name) in etcd_command.environment
+        if name not in flags and settings.variable_name(name) in etcd_command.environment
     }
     argv = settings.with_flags(etcd_command.argv, {name: value for name, value in changes.items() if name in flags})
     argv += [
         f"--{name}={value}"
         for name, value in changes.items()
-        if name not in flags and settings.variable_of(name) not in inline
+        if name not in flags and settings.variable_name(name) not in inline
     ]
     words = etcd_command.with_argv(argv, inline)
     position = len(container.get("command") or [])
@@ -275,26 +275,28 @@ def _change_wrapped(
 
 
 def _load(raw: bytes, path: str) -> dict[str, Any]:
-    return _mapping(document.load(raw, path, detect_json=True).root.plain(), path, "the document")
+    return _require_mapping(document.load(raw, path, detect_json=True).root.plain(), path, "the document")
 
 
-def _mapping(data: Any, path: str, label: str) -> dict[str, Any]:
+def _require_mapping(data: Any, path: str, label: str) -> dict[str, Any]:
     if not isinstance(data, dict):
         raise RequorumError(f"{path}: {label} must be a mapping", hint="check that this file is a pod manifest")
     return data
 
 
-def _rows(data: Mapping[str, Any], key: str, path: str) -> list[Any]:
+def _mapping_list(data: Mapping[str, Any], key: str, path: str) -> list[Any]:
     """Return the list of mappings under ``key``. Raise RequorumError if the value has another type."""
     items = data.get(key) or []
     if not isinstance(items, list):
         raise RequorumError(f"{path}: {key} must be a list")
-    return [_mapping(item, path, f"each item of {key}") for item in items]
+    return [_require_mapping(item, path, f"each item of {key}") for item in items]
 
 
-def _etcd_of(pod: Mapping[str, Any], path: str) -> Any:
+def _etcd_container(pod: Mapping[str, Any], path: str) -> Any:
     """Return the container whose command or shell script starts etcd, or None."""
-    return next((item for item in _rows(pod, "containers", path) if command.means_etcd(_argv(item, path))), None)
+    return next(
+        (item for item in _mapping_list(pod, "containers", path) if command.starts_etcd(_argv(item, path))), None
+    )
 
 
 def _argv(container: Mapping[str, Any], path: str) -> list[str]:
@@ -310,17 +312,17 @@ def _argv(container: Mapping[str, Any], path: str) -> list[str]:
 def _host_paths(pod: Mapping[str, Any], path: str) -> dict[str, str]:
     """Return the paths of the pod's hostPath volumes, keyed by volume name."""
     return {
-        str(item.get("name")): str(_mapping(item["hostPath"], path, "a hostPath").get("path") or "")
-        for item in _rows(pod, "volumes", path)
+        str(item.get("name")): str(_require_mapping(item["hostPath"], path, "a hostPath").get("path") or "")
+        for item in _mapping_list(pod, "volumes", path)
         if item.get("hostPath")
     }
 
 
-def _volumes(pod: Mapping[str, Any], container: Mapping[str, Any], path: str) -> dict[str, str]:
+def _host_mounts(pod: Mapping[str, Any], container: Mapping[str, Any], path: str) -> dict[str, str]:
     """Return the host path of each of the container's hostPath mounts, keyed by container path."""
     host_paths = _host_paths(pod, path)
     volumes = {}
-    for item in _rows(container, "volumeMounts", path):
+    for item in _mapping_list(container, "volumeMounts", path):
         name = str(item.get("name"))
         if name not in host_paths:
             continue
@@ -353,13 +355,13 @@ def _set_flag(container: Any, name: str, value: str) -> None:
     """
     words = [(key, position) for key in ("command", "args") for position in range(len(container.get(key) or []))]
     argv = [str(container[key][position]) for key, position in words]
-    flags = [flag for flag in settings.flags_of(argv) if flag.name == name]
+    flags = [flag for flag in settings.parse_flags(argv) if flag.name == name]
     for flag in flags:
-        key, position = words[flag.at]
+        key, position = words[flag.position]
         if flag.count == 1:
             container[key][position] = f"--{name}={value}"
         else:
-            key, position = words[flag.at + 1]
+            key, position = words[flag.position + 1]
             container[key][position] = value
     if not flags:
         container["args" if container.get("args") else "command"].append(f"--{name}={value}")

@@ -9,44 +9,56 @@ from requorum.hosts.connection import Connection
 from requorum.hosts.system import net
 
 
-def unresolved(host: Connection, config: MemberConfig) -> tuple[str, ...]:
+def unresolved_names(host: Connection, config: MemberConfig) -> tuple[str, ...]:
     """Return the host names in the URLs of the member and its peers that do not resolve on the member's host."""
     peer_urls = [peer.partition("=")[2] for peer in config.initial_cluster.split(",")]
-    names = net.names_of([*config.peer_urls, config.endpoint, *peer_urls])
-    return host.call(net.unresolved, list(names)) if names else ()
+    names = net.host_names([*config.peer_urls, config.endpoint, *peer_urls])
+    return host.call(net.find_unresolvable, list(names)) if names else ()
 
 
-def still_at(host: Connection, config: MemberConfig, known: Sequence[str]) -> tuple[str, ...]:
+def equivalent_peer_urls(host: Connection, config: MemberConfig, registered: Sequence[str]) -> tuple[str, ...]:
     """Return the peer URLs in ``registered`` that are not in the member's configuration but still reach it.
 
     For example, the cluster may have recorded an IP address while the configuration uses a host name with the same
     port.
     """
-    ports = {_place(url)[1] for url in config.peer_urls}
-    candidates = [url for url in known if url not in config.peer_urls and _place(url)[1] in ports and _place(url)[0]]
-    local_names = host.call(net.local, [_place(url)[0] for url in candidates]) if candidates else ()
-    return tuple(url for url in candidates if _place(url)[0] in local_names and _listens_at(config, _place(url)[0]))
+    ports = {_host_and_port(url)[1] for url in config.peer_urls}
+    candidates = [
+        url
+        for url in registered
+        if url not in config.peer_urls and _host_and_port(url)[1] in ports and _host_and_port(url)[0]
+    ]
+    local_names = host.call(net.find_local_names, [_host_and_port(url)[0] for url in candidates]) if candidates else ()
+    return tuple(
+        url
+        for url in candidates
+        if _host_and_port(url)[0] in local_names and _listens_at(config, _host_and_port(url)[0])
+    )
 
 
-def not_its_own(host: Connection, config: MemberConfig) -> list[str]:
+def nonlocal_listen_addresses(host: Connection, config: MemberConfig) -> list[str]:
     """Return the addresses in the member's ``listen-peer-urls`` that do not belong to its host."""
     bound = sorted(
-        {name for url in config.listen_peer_urls if url.startswith("http") and (name := _place(url)[0]).strip("0.:")}
+        {
+            name
+            for url in config.listen_peer_urls
+            if url.startswith("http") and (name := _host_and_port(url)[0]).strip("0.:")
+        }
     )
-    local_names = host.call(net.local, bound) if bound else ()
+    local_names = host.call(net.find_local_names, bound) if bound else ()
     return [name for name in bound if name not in local_names]
 
 
 def _listens_at(config: MemberConfig, name: str) -> bool:
     """Return whether etcd may accept peer connections at ``name``. Assume so if a DNS lookup would be needed."""
     try:
-        bound = [ip_address(_place(url)[0]) for url in config.listen_peer_urls]
+        bound = [ip_address(_host_and_port(url)[0]) for url in config.listen_peer_urls]
         return not bound or any(address.is_unspecified or address == ip_address(name) for address in bound)
     except ValueError:
         return True
 
 
-def _place(url: str) -> tuple[str, int]:
+def _host_and_port(url: str) -> tuple[str, int]:
     """Return the host and port of a URL, or ``("", 0)`` if it is invalid."""
     try:
         parts = urlsplit(url.strip())
@@ -55,11 +67,11 @@ def _place(url: str) -> tuple[str, int]:
         return "", 0
 
 
-def fault(host: Connection, config: MemberConfig) -> str:
+def resolution_problem(host: Connection, config: MemberConfig) -> str:
     """Return a message if a host name in the member's own URLs does not resolve, or an empty string.
 
     Each peer's name is checked on that peer's host.
     """
-    names = net.names_of([*config.peer_urls, config.endpoint])
-    failed = host.call(net.unresolved, list(names)) if names else ()
+    names = net.host_names([*config.peer_urls, config.endpoint])
+    failed = host.call(net.find_unresolvable, list(names)) if names else ()
     return f"{host.name} cannot resolve {', '.join(failed)}" if failed else ""

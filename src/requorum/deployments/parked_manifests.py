@@ -17,49 +17,53 @@ from requorum.hosts.connection import Connection
 from requorum.hosts.system import files
 
 _FENCED = ".fenced-"
-_NOBODY = "nobody"
+_RELEASED = "nobody"
 """The placeholder run name for a manifest that was released but is not yet back in the manifest directory."""
 
 
-def folder_of(manifests: Path) -> Path:
+def parking_dir(manifests: Path) -> Path:
     """Return the directory that holds the fenced and set-aside files of a manifest directory."""
     return manifests.with_name(f"{manifests.name}.requorum")
 
 
 def fenced_path(manifest: Path, run: str) -> Path:
     """Return the path of a manifest while ``run`` has it fenced."""
-    return folder_of(manifest.parent) / f"{manifest.name}{_FENCED}{run}"
+    return parking_dir(manifest.parent) / f"{manifest.name}{_FENCED}{run}"
 
 
-def kept_path(manifest: Path, run: str) -> Path:
+def original_path(manifest: Path, run: str) -> Path:
     """Return the path at which ``run`` keeps the original of a manifest that it changed."""
-    return files.aside(folder_of(manifest.parent) / manifest.name, run)
+    return files.aside_path(parking_dir(manifest.parent) / manifest.name, run)
 
 
-def names(host: Connection, folder: Path) -> list[str]:
+def list_names(host: Connection, directory: Path) -> list[str]:
     """Return the file names of all manifests that belong in a directory, including fenced ones."""
-    listed = [name for name in host.call(files.names_in, folder) if not name.startswith(".")]
-    parked = [name for name in host.call(files.names_in, folder_of(folder)) if not name.startswith(".")]
+    listed = [name for name in host.call(files.list_dir, directory) if not name.startswith(".")]
+    parked = [name for name in host.call(files.list_dir, parking_dir(directory)) if not name.startswith(".")]
     return sorted({*listed, *(name.rpartition(_FENCED)[0] for name in parked if _FENCED in name)})
 
 
 def fenced_by(host: Connection, manifest: Path) -> str:
     """Return the run that has fenced a manifest, or an empty string if the manifest is in place or does not exist."""
-    return "" if host.call(files.there, manifest) else _run_of(host, manifest)
+    return "" if host.call(files.check_exists, manifest) else _last_holder(host, manifest)
 
 
 def fences(host: Connection, manifest: Path) -> tuple[str, ...]:
     """Return all runs that have fenced a manifest."""
-    return () if host.call(files.there, manifest) else tuple(run for run in _runs_of(host, manifest) if run != _NOBODY)
+    return (
+        ()
+        if host.call(files.check_exists, manifest)
+        else tuple(run for run in _holders(host, manifest) if run != _RELEASED)
+    )
 
 
-def _run_of(host: Connection, manifest: Path) -> str:
-    return next(reversed(_runs_of(host, manifest)), "")
+def _last_holder(host: Connection, manifest: Path) -> str:
+    return next(reversed(_holders(host, manifest)), "")
 
 
-def _runs_of(host: Connection, manifest: Path) -> list[str]:
+def _holders(host: Connection, manifest: Path) -> list[str]:
     prefix = f"{manifest.name}{_FENCED}"
-    listed = host.call(files.names_in, folder_of(manifest.parent))
+    listed = host.call(files.list_dir, parking_dir(manifest.parent))
     return [name[len(prefix) :] for name in listed if name.startswith(prefix)]
 
 
@@ -75,13 +79,13 @@ def fence(host: Connection, manifest: Path, run: str) -> None:
     Raise RequorumError if the manifest was recreated after this run fenced it.
     """
     target = fenced_path(manifest, run)
-    if not host.call(files.there, manifest):
-        if not host.call(files.there, target) and (other_run := _run_of(host, manifest)):
+    if not host.call(files.check_exists, manifest):
+        if not host.call(files.check_exists, target) and (other_run := _last_holder(host, manifest)):
             host.call(files.rename_durably, fenced_path(manifest, other_run), target)
         return
     host.call(files.make_dir, target.parent)
-    if host.call(files.there, kept_path(manifest, run)):
-        host.call(files.remove_made, target)  # left over if the run was killed while installing the edited manifest
+    if host.call(files.check_exists, original_path(manifest, run)):
+        host.call(files.remove_created, target)  # left over if the run was killed while installing the edited manifest
     try:
         host.call(files.rename_durably, manifest, target)
     except FileExistsError as err:
@@ -95,15 +99,15 @@ def fence_shared(host: Connection, manifest: Path, run: str) -> None:
     """Fence a manifest while leaving the fences of other runs in place."""
     target = fenced_path(manifest, run)
     if (
-        not host.call(files.there, target)
-        and not host.call(files.there, manifest)
-        and (other_run := _run_of(host, manifest))
+        not host.call(files.check_exists, target)
+        and not host.call(files.check_exists, manifest)
+        and (other_run := _last_holder(host, manifest))
     ):
         host.call(files.link_durably, fenced_path(manifest, other_run), target)
-    if host.call(files.there, target) and host.call(files.there, manifest):
+    if host.call(files.check_exists, target) and host.call(files.check_exists, manifest):
         parked, current = (host.call(files.read_file, path) for path in (target, manifest))
         if parked == current:  # another run restored the manifest just as this run fenced it
-            host.call(files.remove_made, target)
+            host.call(files.remove_created, target)
     fence(host, manifest, run)
 
 
@@ -113,62 +117,62 @@ def release(host: Connection, manifest: Path, run: str) -> None:
     If another run has also fenced the manifest, it stays fenced until that run releases it. Raise RequorumError if the
     manifest was recreated while it was fenced.
     """
-    original, fenced = kept_path(manifest, run), fenced_path(manifest, run)
-    exists = host.call(files.there, manifest)
-    if host.call(files.there, original):
+    original, fenced = original_path(manifest, run), fenced_path(manifest, run)
+    exists = host.call(files.check_exists, manifest)
+    if host.call(files.check_exists, original):
         if exists:
-            host.call(files.remove_made, fenced)
+            host.call(files.remove_created, fenced)
             host.call(files.replace_durably, original, manifest)
         else:
             host.call(files.replace_durably, original, fenced)
             host.call(files.rename_durably, fenced, manifest)
-        host.call(files.remove_made, original)  # rename() is a no-op between hard links to the same file
-    elif host.call(files.there, fenced):
+        host.call(files.remove_created, original)  # rename() is a no-op between hard links to the same file
+    elif host.call(files.check_exists, fenced):
         if exists:
             raise RequorumError(
                 f"{manifest} was recreated while it was fenced", hint=f"the original manifest is at {fenced}"
             )
-        host.call(files.replace_durably, fenced, fenced_path(manifest, _NOBODY))
-        host.call(files.remove_made, fenced)  # rename() is a no-op between hard links to the same file
-    _give_back(host, manifest)
+        host.call(files.replace_durably, fenced, fenced_path(manifest, _RELEASED))
+        host.call(files.remove_created, fenced)  # rename() is a no-op between hard links to the same file
+    _restore_if_unfenced(host, manifest)
     host.call(files.remove_if_empty, fenced.parent)
 
 
-def _give_back(host: Connection, manifest: Path) -> None:
+def _restore_if_unfenced(host: Connection, manifest: Path) -> None:
     """Move a released manifest back into the manifest directory if no run fences it anymore.
 
     This is safe for concurrent runs. Each removes its own link first, so the last one always sees that no fences
     remain.
     """
-    released = fenced_path(manifest, _NOBODY)
-    if not host.call(files.there, released) or fences(host, manifest):
+    released = fenced_path(manifest, _RELEASED)
+    if not host.call(files.check_exists, released) or fences(host, manifest):
         return
-    if host.call(files.there, manifest):
-        host.call(files.remove_made, released)
+    if host.call(files.check_exists, manifest):
+        host.call(files.remove_created, released)
         return
     with contextlib.suppress(FileNotFoundError, FileExistsError):  # another run moved it first
         host.call(files.rename_durably, released, manifest)
 
 
-def hold(host: Connection, manifest: Path, run: str, holder: str) -> None:
+def transfer_fence(host: Connection, manifest: Path, run: str, holder: str) -> None:
     """Transfer the original manifest from ``run`` to the fence of ``holder``, without exposing it to kubelet."""
-    if host.call(files.there, manifest):
+    if host.call(files.check_exists, manifest):
         fence(host, manifest, run)
-    original, fenced, target = kept_path(manifest, run), fenced_path(manifest, run), fenced_path(manifest, holder)
-    source = next((path for path in (original, fenced) if host.call(files.there, path)), None)
+    original, fenced, target = original_path(manifest, run), fenced_path(manifest, run), fenced_path(manifest, holder)
+    source = next((path for path in (original, fenced) if host.call(files.check_exists, path)), None)
     if source is None:
         return
-    if not host.call(files.there, target):
+    if not host.call(files.check_exists, target):
         host.call(files.link_durably, source, target)
-    host.call(files.remove_made, fenced)
-    host.call(files.remove_made, original)
+    host.call(files.remove_created, fenced)
+    host.call(files.remove_created, original)
 
 
-def keep(host: Connection, manifest: Path, run: str) -> None:
+def set_aside(host: Connection, manifest: Path, run: str) -> None:
     """Set a fenced manifest aside, so that it returns to the manifest directory only on a rollback."""
     fenced = fenced_path(manifest, run)
-    if host.call(files.there, fenced):
-        host.call(files.rename_durably, fenced, kept_path(manifest, run))
+    if host.call(files.check_exists, fenced):
+        host.call(files.rename_durably, fenced, original_path(manifest, run))
 
 
 def replace(host: Connection, manifest: Path, run: str, raw: bytes) -> None:
@@ -176,19 +180,19 @@ def replace(host: Connection, manifest: Path, run: str, raw: bytes) -> None:
 
     Raise RequorumError if the manifest was recreated while it was fenced.
     """
-    original, fenced = kept_path(manifest, run), fenced_path(manifest, run)
-    if not host.call(files.there, original):
-        if host.call(files.there, manifest):
+    original, fenced = original_path(manifest, run), fenced_path(manifest, run)
+    if not host.call(files.check_exists, original):
+        if host.call(files.check_exists, manifest):
             raise RequorumError(
                 f"{manifest} was recreated while it was fenced", hint=f"the original manifest is at {fenced}"
             )
         host.call(files.link_durably, fenced, original)
-    host.call(files.write_like, manifest, raw, original)
-    host.call(files.remove_made, fenced)
+    host.call(files.write_with_metadata, manifest, raw, original)
+    host.call(files.remove_created, fenced)
 
 
-def forget(host: Connection, manifest: Path, run: str) -> None:
+def remove_original(host: Connection, manifest: Path, run: str) -> None:
     """Delete the original manifest that ``run`` set aside."""
-    original = kept_path(manifest, run)
-    host.call(files.remove_made, original)
+    original = original_path(manifest, run)
+    host.call(files.remove_created, original)
     host.call(files.remove_if_empty, original.parent)

@@ -32,7 +32,7 @@ class Variables:
     values: dict[str, str] = field(default_factory=dict)
     unknown: dict[str, str] = field(default_factory=dict)
 
-    def filled(self, text: str, where: str) -> str:
+    def expand(self, text: str, location: str) -> str:
         """Expand ``$(NAME)`` references in ``text``. Raise RequorumError if a referenced value is unknown."""
 
         def value(match: re.Match[str]) -> str:
@@ -41,14 +41,14 @@ class Variables:
                 return "$"
             if name in self.unknown:
                 raise RequorumError(
-                    f"{where} uses $({name}), {self.unknown[name]}",
+                    f"{location} uses $({name}), {self.unknown[name]}",
                     hint=f"set the variable to a literal value in {self.path}",
                 )
             return self.values.get(name, match.group(0))
 
         return _REFERENCE.sub(value, text)
 
-    def known(self) -> dict[str, str]:
+    def resolved_values(self) -> dict[str, str]:
         """Return the resolved variables. Raise RequorumError if the value of an ETCD_* variable is unknown."""
         for name, reason in self.unknown.items():
             if name.startswith("ETCD_"):
@@ -59,7 +59,7 @@ class Variables:
         return self.values
 
 
-def of_container(container: Mapping[str, Any], about: Mapping[str, Any], node: Node, path: str) -> Variables:
+def resolve(container: Mapping[str, Any], metadata: Mapping[str, Any], node: Node, path: str) -> Variables:
     """Resolve a container's environment variables. Raise RequorumError if ``env`` is invalid or ``envFrom`` is used."""
     if container.get("envFrom"):
         raise RequorumError(
@@ -79,10 +79,10 @@ def of_container(container: Mapping[str, Any], about: Mapping[str, Any], node: N
         variables.values.pop(name, None)
         variables.unknown.pop(name, None)
         if source:
-            value, reason = _of_source(source, about, node, variables)
+            value, reason = _resolve_value_from(source, metadata, node, variables)
         else:
             text = entry.get("value")
-            value, reason = _of_text("" if text is None else str(text), variables)
+            value, reason = _resolve_value("" if text is None else str(text), variables)
         if reason:
             variables.unknown[name] = reason
         else:
@@ -90,14 +90,14 @@ def of_container(container: Mapping[str, Any], about: Mapping[str, Any], node: N
     return variables
 
 
-def _of_text(text: str, earlier: Variables) -> tuple[str, str]:
+def _resolve_value(text: str, earlier: Variables) -> tuple[str, str]:
     needed = [name for name in _REFERENCE.findall(text) if name in earlier.unknown]
     if needed:
         return "", earlier.unknown[needed[0]]
-    return earlier.filled(text, earlier.path), ""
+    return earlier.expand(text, earlier.path), ""
 
 
-def _of_source(source: Any, metadata: Mapping[str, Any], node: Node, earlier: Variables) -> tuple[str, str]:
+def _resolve_value_from(source: Any, metadata: Mapping[str, Any], node: Node, earlier: Variables) -> tuple[str, str]:
     """Resolve a ``valueFrom`` entry. Return ``(value, "")``, or ``("", reason)`` if the value is unknown."""
     field_ref = source.get("fieldRef") if isinstance(source, dict) else None
     if not isinstance(field_ref, dict):

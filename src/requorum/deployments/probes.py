@@ -18,52 +18,52 @@ from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, systemd
 
 TIMER = "requorum-kubelet-back"
-BACK_MINUTES = 35
+RESTART_MINUTES = 35
 """The delay before the safety timer restarts kubelet. It is longer than the timeout of one defragmentation."""
 _PROBE = re.compile(rb"^[^#\n]*\blivenessProbe\b", re.MULTILINE)
-_DEADLY = re.compile(rb"""^[^#\n]*\bpath["']?: *["']?/health(?!\S*exclude=NOSPACE)""", re.MULTILINE)
+_ALARM_SENSITIVE_PROBE = re.compile(rb"""^[^#\n]*\bpath["']?: *["']?/health(?!\S*exclude=NOSPACE)""", re.MULTILINE)
 
 
-def kills_under_alarm(host: Connection, deployment: Deployment) -> bool:
+def fails_during_nospace(host: Connection, deployment: Deployment) -> bool:
     """Return whether a member's probe fails while a NOSPACE alarm is active."""
-    return _in_manifest(host, deployment, _DEADLY)
+    return _manifest_matches(host, deployment, _ALARM_SENSITIVE_PROBE)
 
 
-def kills_in_defragmentation(host: Connection, deployment: Deployment) -> bool:
+def has_liveness_probe(host: Connection, deployment: Deployment) -> bool:
     """Return whether a member has any liveness probe."""
-    return _in_manifest(host, deployment, _PROBE)
+    return _manifest_matches(host, deployment, _PROBE)
 
 
-def _in_manifest(host: Connection, deployment: Deployment, pattern: re.Pattern[bytes]) -> bool:
+def _manifest_matches(host: Connection, deployment: Deployment, pattern: re.Pattern[bytes]) -> bool:
     if not isinstance(deployment, StaticPodDeployment):
         return False
     raw = parked_manifests.read(host, Path(deployment.manifest))
     return bool(pattern.search(raw.replace(b"\0", b"")))  # kubelet also reads UTF-16
 
 
-def defragmenting(host: Connection, deployment: Deployment) -> contextlib.AbstractContextManager[None]:
+def pause_for_defragmentation(host: Connection, deployment: Deployment) -> contextlib.AbstractContextManager[None]:
     """Return a context manager that pauses kubelet if it probes this member.
 
     A kubelet that was stopped for another reason stays stopped.
     """
-    if not kills_in_defragmentation(host, deployment):
+    if not has_liveness_probe(host, deployment):
         return contextlib.nullcontext()
-    states = {unit.active for unit in host.call(systemd.show, [kubelet.UNIT, f"{TIMER}.timer"])}
-    return paused(host) if states & {"active", "activating"} else contextlib.nullcontext()
+    states = {unit.active for unit in host.call(systemd.show_units, [kubelet.UNIT, f"{TIMER}.timer"])}
+    return pause_kubelet(host) if states & {"active", "activating"} else contextlib.nullcontext()
 
 
 def set_timer(host: Connection) -> None:
     """Set a timer on the host that starts kubelet :data:`RESTART_MINUTES` from now."""
     cancel_timer(host)
-    timer = ["systemd-run", "--collect", f"--unit={TIMER}", f"--on-active={BACK_MINUTES}m"]
+    timer = ["systemd-run", "--collect", f"--unit={TIMER}", f"--on-active={RESTART_MINUTES}m"]
     try:
-        host.call(commands.run, [*timer, "systemctl", "start", kubelet.UNIT], seconds=machine.SECONDS)
+        host.call(commands.run, [*timer, "systemctl", "start", kubelet.UNIT], seconds=machine.COMMAND_SECONDS)
     except commands.ProgramError as err:
         raise RequorumError(f"{host.name}: cannot set a timer to restart kubelet: {err}") from err
 
 
 @contextlib.contextmanager
-def paused(host: Connection) -> Iterator[None]:
+def pause_kubelet(host: Connection) -> Iterator[None]:
     """Stop kubelet for the duration of the block, leaving its containers running.
 
     A timer on the host restarts kubelet even if this process is killed.
@@ -73,7 +73,7 @@ def paused(host: Connection) -> Iterator[None]:
         host.call(systemd.stop, kubelet.UNIT)
         yield
     finally:
-        (pending,) = host.call(systemd.show, [f"{TIMER}.timer"])  # if this fails, the timer starts kubelet
+        (pending,) = host.call(systemd.show_units, [f"{TIMER}.timer"])  # if this fails, the timer starts kubelet
         if pending.active == "active":  # otherwise a shutdown has canceled the timer
             host.call(systemd.start, [kubelet.UNIT], wait=False)
         cancel_timer(host)
@@ -81,4 +81,4 @@ def paused(host: Connection) -> Iterator[None]:
 
 def cancel_timer(host: Connection) -> None:
     """Cancel the restart timer, which also prevents :func:`pause_kubelet` from restarting kubelet."""
-    machine.output(host, "systemctl", "stop", f"{TIMER}.timer")
+    machine.output_or_empty(host, "systemctl", "stop", f"{TIMER}.timer")

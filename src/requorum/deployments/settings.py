@@ -17,12 +17,12 @@ DEFAULT_QUOTA = 2 << 30
 CERTIFICATES = ("trusted-ca-file", "cert-file", "peer-trusted-ca-file", "peer-cert-file")
 
 
-def variable_of(flag: str) -> str:
+def variable_name(flag: str) -> str:
     """Return the environment variable for a flag, such as ``ETCD_DATA_DIR`` for ``data-dir``."""
     return "ETCD_" + flag.upper().replace("-", "_")
 
 
-def flag_of(variable: str) -> str:
+def flag_name(variable: str) -> str:
     """Return the flag for an environment variable, such as ``data-dir`` for ``ETCD_DATA_DIR``.
 
     Return an empty string for a name that etcd never reads, such as ``ETCD_data_dir``.
@@ -33,12 +33,12 @@ def flag_of(variable: str) -> str:
 
 def from_variables(environment: Mapping[str, str]) -> dict[str, str]:
     """Return the settings in ETCD_* variables. etcd ignores an empty variable."""
-    return {flag: value for name, value in environment.items() if value and (flag := flag_of(name))}
+    return {flag: value for name, value in environment.items() if value and (flag := flag_name(name))}
 
 
 def from_flags(argv: Sequence[str]) -> dict[str, str]:
     """Return the settings on a command line. If a flag is repeated, the last value wins."""
-    return {flag.name: flag.value for flag in flags_of(argv)}
+    return {flag.name: flag.value for flag in parse_flags(argv)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,12 +52,12 @@ class Flag:
 
     name: str
     value: str
-    at: int
+    position: int
     count: int
     incomplete: bool = False
 
 
-def flags_of(argv: Sequence[str]) -> list[Flag]:
+def parse_flags(argv: Sequence[str]) -> list[Flag]:
     """Parse a command line as Go's flag package does, and return the flags in order.
 
     Both ``--name=value`` and ``--name value`` are accepted, with one or two dashes. A boolean flag never consumes the
@@ -75,18 +75,20 @@ def flags_of(argv: Sequence[str]) -> list[Flag]:
         name, equals, value = word.lstrip("-").partition("=")
         takes_value = not equals and name not in WITHOUT_VALUE and position + 1 < len(argv)
         if takes_value and (name in KNOWN or not argv[position + 1].startswith("-")):
-            flags.append(Flag(name=name, value=argv[position + 1], at=position, count=2))
+            flags.append(Flag(name=name, value=argv[position + 1], position=position, count=2))
             position += 2
             continue
         incomplete = not equals and name in KNOWN and name not in WITHOUT_VALUE
-        flags.append(Flag(name=name, value=value if equals else "true", at=position, count=1, incomplete=incomplete))
+        flags.append(
+            Flag(name=name, value=value if equals else "true", position=position, count=1, incomplete=incomplete)
+        )
         position += 1
     return flags
 
 
-def stray_word(argv: Sequence[str]) -> str:
+def stray_argument(argv: Sequence[str]) -> str:
     """Return the first positional argument, which etcd would reject, or an empty string if there is none."""
-    consumed = {number for flag in flags_of(argv) for number in range(flag.at, flag.at + flag.count)}
+    consumed = {number for flag in parse_flags(argv) for number in range(flag.position, flag.position + flag.count)}
     positional = [word for number, word in enumerate(argv) if number and number not in consumed]
     return "" if not positional or positional == ["--"] else positional[0] or '""'
 
@@ -94,21 +96,21 @@ def stray_word(argv: Sequence[str]) -> str:
 def with_flags(argv: Sequence[str], changes: Mapping[str, str]) -> list[str]:
     """Return a copy of ``argv`` with new values for the flags in ``changes``. Missing flags are not added."""
     result = list(argv)
-    for flag in reversed(flags_of(argv)):
+    for flag in reversed(parse_flags(argv)):
         if flag.name in changes:
-            result[flag.at : flag.at + flag.count] = [f"--{flag.name}={changes[flag.name]}"]
+            result[flag.position : flag.position + flag.count] = [f"--{flag.name}={changes[flag.name]}"]
     return result
 
 
-_FOLDERS = ("data-dir", "wal-dir")
-PATHS = (
-    *_FOLDERS,
+_DIRECTORY_SETTINGS = ("data-dir", "wal-dir")
+PATH_SETTINGS = (
+    *_DIRECTORY_SETTINGS,
     *(f"{prefix}{name}" for prefix in ("", "peer-") for name in ("trusted-ca-file", "cert-file", "key-file")),
 )
 """The etcd settings whose values are paths."""
 
 
-def in_folder(values: Mapping[str, Any], folder: str, path: str) -> dict[str, Any]:
+def resolve_directories(values: Mapping[str, Any], working_dir: str, path: str) -> dict[str, Any]:
     """Return the settings with ``data-dir`` and ``wal-dir`` resolved against etcd's working directory.
 
     ``data-dir`` defaults to ``NAME.etcd``, as in etcd. Raise RequorumError if a path is relative and ``working_dir`` is
@@ -117,15 +119,15 @@ def in_folder(values: Mapping[str, Any], folder: str, path: str) -> dict[str, An
     resolved = dict(values)
     if not resolved.get("data-dir"):
         resolved["data-dir"] = f"{resolved.get('name', 'default')}.etcd"
-    for name in _FOLDERS:
+    for name in _DIRECTORY_SETTINGS:
         value = resolved.get(name)
         if isinstance(value, str) and value and not value.startswith("/"):
-            if not folder.startswith("/"):
+            if not working_dir.startswith("/"):
                 raise RequorumError(
                     f"{path}: {name} is the relative path {value!r}, and etcd's working directory is unknown",
                     hint=f"set {name} to an absolute path, such as /path/to/{value}",
                 )
-            resolved[name] = os.path.normpath(os.path.join(folder, value))
+            resolved[name] = os.path.normpath(os.path.join(working_dir, value))
     return resolved
 
 
@@ -135,8 +137,8 @@ def from_yaml(raw: bytes, path: str) -> dict[str, Any]:
     Other invalid values are reported later as hazards, so that the member's disk is still surveyed.
     """
     values = {}
-    for entry in configfile.entries(raw, path):
-        if entry.expected and entry.name in _FOLDERS:
+    for entry in configfile.parse_entries(raw, path):
+        if entry.expected and entry.name in _DIRECTORY_SETTINGS:
             raise RequorumError(f"{path}:{entry.line}: etcd rejects this file: {entry.key} must be {entry.expected}")
         if not entry.expected or isinstance(entry.value, str):
             values[entry.name] = entry.value
@@ -158,9 +160,9 @@ def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] 
         raise RequorumError(
             f"{path}: data-dir is not set to a valid path", hint="add `data-dir: /path/to/data` to the configuration"
         )
-    for url in [*_list(data.get("advertise-client-urls")), *_list(data.get("listen-client-urls"))]:
+    for url in [*_split_list(data.get("advertise-client-urls")), *_split_list(data.get("listen-client-urls"))]:
         _check_url(url, path)
-    endpoint = _first(data.get("advertise-client-urls")) or _first(data.get("listen-client-urls"))
+    endpoint = _first_item(data.get("advertise-client-urls")) or _first_item(data.get("listen-client-urls"))
     wal_dir = data.get("wal-dir") or os.path.join(data_dir, "member", "wal")
     tls_flags = {"ca": "trusted-ca-file", "cert": "cert-file", "key": "key-file"}
     files = {key: str(data.get(flag, "")) for key, flag in tls_flags.items()} if not client else dict(client)
@@ -174,7 +176,7 @@ def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] 
         name=str(name),
         data_dir=data_dir,
         wal_dir=str(wal_dir),
-        peer_urls=tuple(_list(data.get("initial-advertise-peer-urls") or "http://localhost:2380")),
+        peer_urls=tuple(_split_list(data.get("initial-advertise-peer-urls") or "http://localhost:2380")),
         endpoint=endpoint or "http://localhost:2379",
         initial_cluster=str(data.get("initial-cluster", "")),
         token=str(data.get("initial-cluster-token", "etcd-cluster")),
@@ -183,26 +185,27 @@ def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] 
         ca=files["ca"],
         cert=files["cert"],
         key=files["key"],
-        peer=_peer(data),
-        listen_peer_urls=tuple(_list(data.get("listen-peer-urls"))),
-        corrupt_check=_true(data.get("experimental-initial-corrupt-check")) or _gated(data.get("feature-gates")),
+        peer=_peer_tls(data),
+        listen_peer_urls=tuple(_split_list(data.get("listen-peer-urls"))),
+        corrupt_check=_is_true(data.get("experimental-initial-corrupt-check"))
+        or _gates_enable_corrupt_check(data.get("feature-gates")),
         certificates=tuple(str(data[flag]) for flag in CERTIFICATES if data.get(flag)),
     )
 
 
-def _peer(data: Mapping[str, Any]) -> PeerTls | None:
+def _peer_tls(data: Mapping[str, Any]) -> PeerTls | None:
     paths = [str(data.get(f"peer-{name}") or "") for name in ("trusted-ca-file", "cert-file", "key-file")]
     return PeerTls(ca=paths[0], cert=paths[1], key=paths[2]) if all(paths) else None
 
 
-def _true(value: Any) -> bool:
-    return bool(gosyntax.boolean(str(value)))
+def _is_true(value: Any) -> bool:
+    return bool(gosyntax.parse_bool(str(value)))
 
 
-def _gated(value: Any) -> bool:
+def _gates_enable_corrupt_check(value: Any) -> bool:
     """Return whether the feature gates (etcd 3.6 and later) enable the initial corruption check."""
-    gates = {name.strip(): state.strip() for name, _, state in (gate.partition("=") for gate in _list(value))}
-    return _true(gates.get("InitialCorruptCheck", gates.get("AllAlpha")))
+    gates = {name.strip(): state.strip() for name, _, state in (gate.partition("=") for gate in _split_list(value))}
+    return _is_true(gates.get("InitialCorruptCheck", gates.get("AllAlpha")))
 
 
 def _check_url(url: str, path: str) -> None:
@@ -215,13 +218,13 @@ def _check_url(url: str, path: str) -> None:
 
 
 def _quota(value: Any) -> int:
-    return gosyntax.integer(str(value)) or DEFAULT_QUOTA
+    return gosyntax.parse_int(str(value)) or DEFAULT_QUOTA
 
 
-def _list(value: object) -> list[str]:
+def _split_list(value: object) -> list[str]:
     return [word.strip() for word in str(value).split(",") if word.strip()] if value else []
 
 
-def _first(value: object) -> str:
-    values = _list(value)
+def _first_item(value: object) -> str:
+    values = _split_list(value)
     return values[0] if values else ""

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 IMAGES, NODE = "imagefs.available", "nodefs.available"
 """kubelet's eviction signals for the file systems that hold the container images and kubelet's root directory."""
 DEFAULT_EVICTION = {NODE: "10%", IMAGES: "15%"}
-_COLLECTS_AT = 85
+_DEFAULT_IMAGE_GC_PERCENT = 85
 _QUANTITY = re.compile(r"(\d{1,20}(?:\.\d{1,9})?)(?:(%)|([kKMGT])(i?))?")
 
 
@@ -25,7 +25,7 @@ class Threshold:
 
     signal: str
     free: str
-    does: str
+    action: str
 
     def free_bytes(self, size: int) -> float:
         """Return the threshold in bytes for a file system of ``size`` bytes, or 0 if it is disabled (100%) or
@@ -49,7 +49,7 @@ class FileSystem:
     free: int
 
 
-def of(flags: Mapping[str, str], config: Mapping[str, object]) -> tuple[Threshold, ...]:
+def from_settings(flags: Mapping[str, str], config: Mapping[str, object]) -> tuple[Threshold, ...]:
     """Return kubelet's disk thresholds, most severe first.
 
     Setting any hard threshold disables the default ones, unless ``mergeDefaultEvictionSettings`` is true.
@@ -58,13 +58,13 @@ def of(flags: Mapping[str, str], config: Mapping[str, object]) -> tuple[Threshol
     if hard is None or config.get("mergeDefaultEvictionSettings"):
         hard = {**DEFAULT_EVICTION, **(hard or {})}
     evictions = [
-        Threshold(signal=signal, free=free, does="deletes unused images and evicts pods")
+        Threshold(signal=signal, free=free, action="deletes unused images and evicts pods")
         for signal, free in (*hard.items(), *(soft or {}).items())
         if signal in DEFAULT_EVICTION
     ]
     high = str(flags.get("image-gc-high-threshold", config.get("imageGCHighThresholdPercent")))
-    gc_percent = max(int(high), 1) if re.fullmatch("[0-9]{1,3}", high) else _COLLECTS_AT
-    return (*evictions, Threshold(signal=IMAGES, free=f"{100 - gc_percent}%", does="deletes unused images"))
+    gc_percent = max(int(high), 1) if re.fullmatch("[0-9]{1,3}", high) else _DEFAULT_IMAGE_GC_PERCENT
+    return (*evictions, Threshold(signal=IMAGES, free=f"{100 - gc_percent}%", action="deletes unused images"))
 
 
 def _signals(flags: Mapping[str, str], config: Mapping[str, object], kind: str) -> dict[str, str] | None:
@@ -74,7 +74,9 @@ def _signals(flags: Mapping[str, str], config: Mapping[str, object], kind: str) 
     return {str(signal): str(free) for signal, free in configured.items()} if isinstance(configured, dict) else None
 
 
-def crossed(thresholds: tuple[Threshold, ...], watched: Mapping[str, FileSystem], written: Mapping[str, int]) -> str:
+def describe_crossed(
+    thresholds: tuple[Threshold, ...], watched: Mapping[str, FileSystem], planned_bytes: Mapping[str, int]
+) -> str:
     """Describe the first threshold that would be crossed after the planned writes, or return an empty string.
 
     ``watched`` maps eviction signals to file systems. ``planned_bytes`` maps devices to the number of bytes to be
@@ -84,12 +86,12 @@ def crossed(thresholds: tuple[Threshold, ...], watched: Mapping[str, FileSystem]
         disk = watched.get(threshold.signal)
         if disk is None or not disk.size:
             continue
-        planned = written.get(disk.device, 0)
+        planned = planned_bytes.get(disk.device, 0)
         remaining = max(disk.free - planned, 0)
         if remaining < threshold.free_bytes(disk.size):
             after = f" after this run writes up to {planned >> 20} MiB" if planned else ""
             return (
                 f"{disk.mount} has {remaining >> 20} MiB ({100 * remaining // disk.size}%) free{after}; kubelet "
-                f"{threshold.does} when less than {threshold.free} is free"
+                f"{threshold.action} when less than {threshold.free} is free"
             )
     return ""

@@ -10,20 +10,20 @@ from collections.abc import Mapping
 from typing import Protocol, Union
 
 from requorum.deployments.container.values import ContainerDeployment
-from requorum.deployments.process.values import NamedProcess, ProcessDeployment
-from requorum.deployments.staticpod.values import NamedPod, StaticPodDeployment
-from requorum.deployments.systemd.values import NamedUnit, SystemdDeployment
+from requorum.deployments.process.values import ProcessDeployment, ProcessSpec
+from requorum.deployments.staticpod.values import StaticPodDeployment, StaticPodSpec
+from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
 
-BY_HAND = "fence-"
+MANUAL_FENCE_PREFIX = "fence-"
 """The name prefix of a fence that does not belong to a run. ``requorum fence --lift`` lifts such a fence."""
 
-Named = Union[NamedProcess, NamedUnit, NamedPod]
+AnySpec = Union[ProcessSpec, UnitSpec, StaticPodSpec]
 Deployment = Union[ProcessDeployment, SystemdDeployment, ContainerDeployment, StaticPodDeployment]
 
-NAMED: Mapping[str, type[NamedProcess | NamedUnit | NamedPod]] = {
-    "systemd": NamedUnit,
-    "static-pod": NamedPod,
-    "process": NamedProcess,
+SPEC_TYPES: Mapping[str, type[ProcessSpec | UnitSpec | StaticPodSpec]] = {
+    "systemd": UnitSpec,
+    "static-pod": StaticPodSpec,
+    "process": ProcessSpec,
 }
 """The spec class for each value of the inventory's ``deployment`` key."""
 
@@ -36,10 +36,10 @@ class DeploymentSpec(Protocol):
         """Whether a supervisor on the host, such as systemd or kubelet, starts etcd automatically."""
 
     @property
-    def unseen(self) -> Deployment | None:
+    def assumed_deployment(self) -> Deployment | None:
         """The deployment as known from the inventory alone, or None if the host must be queried."""
 
-    def as_written(self) -> dict[str, str]:
+    def to_inventory(self) -> dict[str, str]:
         """Return the fields for a requorum inventory file. The default systemd unit needs none."""
 
 
@@ -47,7 +47,7 @@ class DeploymentInfo(Protocol):
     """A deployment as discovered on a host."""
 
     @property
-    def named(self) -> Named:
+    def named(self) -> AnySpec:
         """The spec that identifies this deployment in an inventory."""
 
     @property

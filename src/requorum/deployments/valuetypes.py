@@ -93,11 +93,11 @@ def expected_in_text(name: str, text: str) -> str:
     """Describe the valid values if etcd rejects ``text`` in a flag or variable. Otherwise return an empty string."""
     kind = KEYS.get(name)
     if name in flagnames.BOOLEANS:
-        return expected_in_file("boolean", gosyntax.boolean(text))
+        return expected_in_file("boolean", gosyntax.parse_bool(text))
     if kind == "duration":
         return "" if gosyntax.is_duration(text) else "a duration such as 5s"
     if (kind == "unsigned" and text.startswith(("+", "-"))) or (kind == "state" and not text):
         return _EXPECTED[kind]
     if kind in ("integer", "unsigned"):
-        return expected_in_file(kind, gosyntax.integer(text))
+        return expected_in_file(kind, gosyntax.parse_int(text))
     return expected_in_file(kind, text) if kind in ("urls", "state") else ""

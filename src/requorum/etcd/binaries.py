@@ -15,9 +15,9 @@ from requorum.hosts import timeouts
 from requorum.hosts.system import commands, files
 
 _VERSION = re.compile(r"(\d+)\.(\d+)\.(\d+)")
-TOOL_SECONDS = 10.0
+VERSION_SECONDS = 10.0
 _SCRIPT_BYTES = 1 << 16
-_ENGINE = re.compile(rb"(?<![\w-])(?:docker|podman|nerdctl|ctr|crictl|rkt|runc)(?![\w-])")
+_CONTAINER_ENGINE = re.compile(rb"(?<![\w-])(?:docker|podman|nerdctl|ctr|crictl|rkt|runc)(?![\w-])")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,29 +54,29 @@ class Binaries:
 
 
 @timeouts.composite
-def find(folders: Sequence[Path | str], *, of_image: bool = False) -> Binaries:
+def find(directories: Sequence[Path | str], *, of_image: bool = False) -> Binaries:
     """Return the binaries from the first directory that contains ``etcd``.
 
     Raises RequorumError if a binary is missing or does not run. With ``of_image``, etcdctl replaces a missing etcdutl
     before version 3.6. A wrapper script that starts a container is skipped, because asking for its version would start
     a member.
     """
-    folders = [Path(directory).absolute() for directory in folders or commands.PATH.split(":")]
-    for directory in folders:
-        etcd = commands.which("etcd", [directory])
+    directories = [Path(directory).absolute() for directory in directories or commands.PATH.split(":")]
+    for directory in directories:
+        etcd = commands.find_executable("etcd", [directory])
         if etcd is not None and not _starts_container(etcd):
             break
     else:
         raise RequorumError(
-            "etcd was not found in " + ", ".join(str(path) for path in folders),
+            "etcd was not found in " + ", ".join(str(path) for path in directories),
             hint="specify the directory that contains etcd, etcdctl and etcdutl with `--etcd-dir DIR`, or with "
             "`tools:` in the inventory",
         )
-    paths = {name: commands.which(name, [etcd.parent, *folders]) for name in ("etcdctl", "etcdutl")}
+    paths = {name: commands.find_executable(name, [etcd.parent, *directories]) for name in ("etcdctl", "etcdutl")}
     if (
         of_image
         and paths["etcdutl"] is None
-        and versions.numbers(version_of([etcd, "--version"])) < versions.NO_RESTORE_IN_CTL
+        and versions.parse(version_of([etcd, "--version"])) < versions.NO_RESTORE_IN_CTL
     ):
         paths["etcdutl"] = paths["etcdctl"]
     for name, path in paths.items():
@@ -90,7 +90,7 @@ def find(folders: Sequence[Path | str], *, of_image: bool = False) -> Binaries:
     version = version_of([etcd, "--version"])
     for binary in (etcdutl, etcdctl):
         binary_version = version_of([binary, "version"])
-        minors = versions.numbers(version)[:2], versions.numbers(binary_version)[:2]
+        minors = versions.parse(version)[:2], versions.parse(binary_version)[:2]
         # 3.4 has no etcdutl and its etcdctl restores incorrectly, so it needs the etcdutl of 3.5.
         mismatch_allowed = binary is etcdutl and minors == ((3, 4), (3, 5))
         if minors[0] != minors[1] and not mismatch_allowed:
@@ -103,9 +103,9 @@ def find(folders: Sequence[Path | str], *, of_image: bool = False) -> Binaries:
 
 def _starts_container(path: Path) -> bool:
     try:
-        if files.read_begin(path, 2) != b"#!":
+        if files.read_head(path, 2) != b"#!":
             return False
-        return bool(_ENGINE.search(files.read_begin(path, _SCRIPT_BYTES)))
+        return bool(_CONTAINER_ENGINE.search(files.read_head(path, _SCRIPT_BYTES)))
     except OSError:
         return False
 
@@ -117,16 +117,16 @@ _VERSIONS: dict[Any, str] = {}
 @timeouts.composite
 def version_of(argv: Sequence[str | Path]) -> str:
     """Return the first version number that a command prints. The result is cached until the binary changes."""
-    stamp = commands.stamp_of(argv[0])
+    stamp = commands.read_file_stamp(argv[0])
     key = (tuple(str(word) for word in argv), stamp)
     if stamp is None or key not in _VERSIONS:
-        _VERSIONS[key] = _asked(argv)
+        _VERSIONS[key] = _query_version(argv)
     return _VERSIONS[key]
 
 
-def _asked(argv: Sequence[str | Path]) -> str:
+def _query_version(argv: Sequence[str | Path]) -> str:
     try:
-        output = commands.run(argv, seconds=TOOL_SECONDS).out
+        output = commands.run(argv, seconds=VERSION_SECONDS).out
     except commands.ProgramError as err:
         raise RequorumError(
             str(err), hint="check that the binary was built for the host's operating system and architecture"

@@ -36,7 +36,7 @@ def client_flags(endpoint: str, ca: str, cert: str, key: str) -> list[str]:
 def ctl(
     binaries: Binaries,
     flags: Sequence[str],
-    words: Sequence[str],
+    args: Sequence[str],
     *,
     seconds: float,
     cwd: str | None = None,
@@ -52,7 +52,7 @@ def ctl(
         argv = ["sh", "-c", _WITH_PEM, "sh", *argv, f"--cert={_PEM_PATH}", f"--key={_PEM_PATH}"]
     elif login:
         argv += [f"--cert={login.cert}", f"--key={login.key}"]
-    argv += [f"--command-timeout={seconds:.0f}s", f"--dial-timeout={dial:.0f}s", *words]
+    argv += [f"--command-timeout={seconds:.0f}s", f"--dial-timeout={dial:.0f}s", *args]
     return commands.run(argv, seconds=seconds + dial + 2, env=env, cwd=cwd).out
 
 
@@ -61,15 +61,15 @@ def ctl(
 def ctl_json(
     binaries: Binaries,
     flags: Sequence[str],
-    words: Sequence[str],
+    args: Sequence[str],
     *,
     seconds: float,
     cwd: str | None = None,
     login: Credentials | None = None,
 ) -> Any:
     """Run etcdctl and return its parsed JSON output. Raises ProgramError if it fails or prints invalid JSON."""
-    output = ctl(binaries, flags, ["-w=json", *words], seconds=seconds, cwd=cwd, login=login)
+    output = ctl(binaries, flags, ["-w=json", *args], seconds=seconds, cwd=cwd, login=login)
     try:
         return json.loads(output)
     except ValueError as err:
-        raise commands.ProgramError([binaries.etcdctl, *flags, *words], "did not print JSON", output) from err
+        raise commands.ProgramError([binaries.etcdctl, *flags, *args], "did not print JSON", output) from err

@@ -10,7 +10,7 @@ _ACTIVE_PEER = re.compile(r"^etcd_network_active_peers\{.*\} [1-9]", re.MULTILIN
 
 
 @dataclass(frozen=True)
-class Measured:
+class MemberMetrics:
     """A member's state according to its metrics. ``committed`` and ``applied`` are raft indexes."""
 
     member_id: int
@@ -24,12 +24,12 @@ class Measured:
     applied: int
 
 
-def read(page: str) -> Measured | None:
+def parse(page: str) -> MemberMetrics | None:
     """Parse the text of ``/metrics``. Return None if a required metric is missing or invalid."""
     matches = {match["name"]: match for match in _METRIC.finditer(page)}
     try:
         values = {name: int(float(match["value"])) for name, match in matches.items()}
-        return Measured(
+        return MemberMetrics(
             member_id=int(matches["server_id"]["label"], 16),
             version=matches["server_version"]["label"],
             has_leader=bool(values["server_has_leader"]),

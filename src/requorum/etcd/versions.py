@@ -21,62 +21,62 @@ _BUMP_SINCE: dict[Version, Version] = {(3, 4): (3, 4, 27), (3, 5): (3, 5, 10), (
 
 
 @dataclass(frozen=True)
-class Fault:
+class KnownBug:
     """A known etcd bug, with the first and last affected release of each minor version.
 
     A bug is not ``serious`` if it affects at most one member, or needs a request that Kubernetes does not send.
     """
 
-    what: str
+    description: str
     versions: tuple[tuple[Version, Version], ...]
-    of_defragmentation: bool = False
+    affects_defragmentation: bool = False
     serious: bool = True
 
 
 _UNFIXED = 9999
 """The placeholder for the last affected patch number if a minor version has no fix."""
 _EARLY_INDEX = ((3, 5, 0), (3, 5, 2))
-FAULTS: tuple[Fault, ...] = (
-    Fault(
+KNOWN_BUGS: tuple[KnownBug, ...] = (
+    KnownBug(
         "members may have different data after a crash (etcd#13766)",
         (_EARLY_INDEX,),
     ),
-    Fault(
+    KnownBug(
         "a single-member cluster may acknowledge a write before it is on disk (etcd#14370)",
         (((3, 4, 0), (3, 4, 20)), ((3, 5, 0), (3, 5, 4))),
     ),
-    Fault(
+    KnownBug(
         "a crash during defragmentation may leave members with different data (etcd#14730)",
         (((3, 5, 0), (3, 5, 5)),),
-        of_defragmentation=True,
+        affects_defragmentation=True,
     ),
-    Fault(
+    KnownBug(
         "with authentication enabled, a newly added member may diverge from the others",
         (((3, 4, 20), (3, 4, 21)), ((3, 5, 5), (3, 5, 5))),
     ),
-    Fault(
+    KnownBug(
         "a crash during compaction may decrease the revision (etcd#17780)",
         (((3, 4, 0), (3, 4, 31)), ((3, 5, 0), (3, 5, 13))),
     ),
-    Fault(
+    KnownBug(
         "defragmenting a member while it receives a snapshot may corrupt the db",
         (((3, 4, 0), (3, 4, 37)), ((3, 5, 0), (3, 5, 22)), ((3, 6, 0), (3, 6, 4))),
-        of_defragmentation=True,
+        affects_defragmentation=True,
     ),
-    Fault(
+    KnownBug(
         "a failed write transaction may be partially applied (etcd#18799)",
         (((3, 5, 5), (3, 5, 16)),),
     ),
-    Fault(
+    KnownBug(
         "a promoted learner may remain a learner in the db, which can break an upgrade to 3.6 (etcd#19563, etcd#20797)",
         (((3, 5, 1), (3, 5, 23)),),
     ),
-    Fault(
+    KnownBug(
         "after a power cut, a member may lose a snapshot that it has just received and fail to start (etcd#22472)",
         (((3, 4, 0), (3, 4, _UNFIXED)), ((3, 5, 0), (3, 5, 34)), ((3, 6, 0), (3, 6, 14)), ((3, 7, 0), (3, 7, 1))),
         serious=False,
     ),
-    Fault(
+    KnownBug(
         "members may diverge after a write transaction that also reads at a compacted revision (etcd#21432)",
         (((3, 4, 0), (3, 4, _UNFIXED)), ((3, 5, 0), (3, 5, _UNFIXED)), ((3, 6, 0), (3, 6, _UNFIXED))),
         serious=False,
@@ -85,7 +85,7 @@ FAULTS: tuple[Fault, ...] = (
 """The known etcd bugs, most severe first."""
 
 
-def numbers(version: str) -> Version:
+def parse(version: str) -> Version:
     """Parse a version into a tuple for comparison. An invalid version gives an empty tuple, which sorts first."""
     try:
         return tuple(int(part) for part in version.split("."))
@@ -100,42 +100,42 @@ def minor_of(version: str) -> str:
 
 def can_bump(version: str) -> bool:
     """Return whether a version's ``snapshot restore`` supports ``--bump-revision`` (since 3.4.27, 3.5.10 and 3.6.0)."""
-    parsed = numbers(version)
+    parsed = parse(version)
     return parsed >= _BUMP_SINCE.get(parsed[:2], max(_BUMP_SINCE.values()))
 
 
 def may_save_index_early(version: str) -> bool:
     """Return whether a crash may leave a db whose consistent index is ahead of its data (etcd#13766)."""
-    return _EARLY_INDEX[0] <= numbers(version) <= _EARLY_INDEX[1]
+    return _EARLY_INDEX[0] <= parse(version) <= _EARLY_INDEX[1]
 
 
-def known_faults(version: str) -> tuple[str, ...]:
+def known_bugs(version: str) -> tuple[str, ...]:
     """Return descriptions of a version's known bugs, most severe first. An invalid version has none."""
-    return tuple(bug.what for bug in _faults_of(version))
+    return tuple(bug.description for bug in _bugs_of(version))
 
 
-def _faults_of(version: str) -> list[Fault]:
-    parsed = numbers(version)
-    return [bug for bug in FAULTS if any(first <= parsed <= last for first, last in bug.versions)]
+def _bugs_of(version: str) -> list[KnownBug]:
+    parsed = parse(version)
+    return [bug for bug in KNOWN_BUGS if any(first <= parsed <= last for first, last in bug.versions)]
 
 
-def defragmentation_faults(version: str) -> tuple[str, ...]:
+def defragmentation_bugs(version: str) -> tuple[str, ...]:
     """Return the known bugs of a version that defragmentation can trigger."""
-    return tuple(bug.what for bug in _faults_of(version) if bug.of_defragmentation)
+    return tuple(bug.description for bug in _bugs_of(version) if bug.affects_defragmentation)
 
 
-def serious_faults(version: str) -> tuple[str, ...]:
+def serious_bugs(version: str) -> tuple[str, ...]:
     """Return the known bugs of a version that are serious enough to call for an upgrade."""
-    return tuple(bug.what for bug in _faults_of(version) if bug.serious)
+    return tuple(bug.description for bug in _bugs_of(version) if bug.serious)
 
 
-def lesser_faults(version: str) -> list[tuple[str, str]]:
+def minor_bugs(version: str) -> list[tuple[str, str]]:
     """Return the less serious known bugs of a version, each with the first release that fixes it."""
-    bugs = [bug for bug in _faults_of(version) if not bug.serious]
-    return [(bug.what, ".".join(map(str, _next_without(bug, numbers(version))))) for bug in bugs]
+    bugs = [bug for bug in _bugs_of(version) if not bug.serious]
+    return [(bug.description, ".".join(map(str, _first_fixed(bug, parse(version))))) for bug in bugs]
 
 
-def _next_without(bug: Fault, version: Version) -> Version:
+def _first_fixed(bug: KnownBug, version: Version) -> Version:
     for first, last in bug.versions:
         if first <= version <= last:
             major, minor, patch = last
@@ -143,19 +143,19 @@ def _next_without(bug: Fault, version: Version) -> Version:
     return version
 
 
-def mended_in(version: str) -> str:
+def fixed_in(version: str) -> str:
     """Return the first release of the same minor version with all available fixes, or an empty string if none is
     missing.
     """
-    parsed = numbers(version)
+    parsed = parse(version)
     last_affected = [
-        last for bug in FAULTS for first, last in bug.versions if first[:2] == parsed[:2] and parsed <= last
+        last for bug in KNOWN_BUGS for first, last in bug.versions if first[:2] == parsed[:2] and parsed <= last
     ]
     patches = [last[2] + 1 for last in last_affected if last[2] != _UNFIXED]
     return f"{minor_of(version)}.{max(patches)}" if patches else ""
 
 
-def of_image(name: str) -> str:
+def from_image(name: str) -> str:
     """Return the version in an image's tag, or an empty string if the tag has none."""
     match = re.search(r"\d+\.\d+\.\d+", name.partition("@")[0].rpartition(":")[2])
     return match.group(0) if match else ""

@@ -43,15 +43,15 @@ def _from_package() -> Optional[Callable[..., int]]:
     return function
 
 
-def _sent(name: str) -> bytes:
+def _read_bundled(name: str) -> bytes:
     """Read a file from the zip bundle that contains this module. Raises AttributeError or OSError if either is missing."""
     loader = globals()["__loader__"]
     return bytes(loader.get_data(f"{loader.archive}/requorum/{name}"))
 
 
-def _library() -> str:
+def _library_path() -> str:
     """Copy the bundled crc32c library to an in-memory file, and return its path."""
-    raw, fd = _sent("libcrc32c.so"), os.memfd_create("crc32c")
+    raw, fd = _read_bundled("libcrc32c.so"), os.memfd_create("crc32c")
     with open(fd, "wb", closefd=False) as file:
         file.write(raw)
     return f"/proc/self/fd/{fd}"
@@ -63,9 +63,9 @@ def _from_extension() -> Optional[Callable[..., int]]:
     Calling the extension takes a third of the time of a ctypes call.
     """
     try:
-        if _sent("libcrc32c.suffix").decode() != importlib.machinery.EXTENSION_SUFFIXES[0]:
+        if _read_bundled("libcrc32c.suffix").decode() != importlib.machinery.EXTENSION_SUFFIXES[0]:
             return None
-        loader = importlib.machinery.ExtensionFileLoader("_crc32c", _library())
+        loader = importlib.machinery.ExtensionFileLoader("_crc32c", _library_path())
         module = importlib.util.module_from_spec(
             importlib.machinery.ModuleSpec(loader.name, loader, origin=loader.path)
         )
@@ -76,10 +76,10 @@ def _from_extension() -> Optional[Callable[..., int]]:
     return function
 
 
-def _from_library() -> Optional[Callable[..., int]]:
+def _from_ctypes() -> Optional[Callable[..., int]]:
     """Load the bundled crc32c library through ctypes, which works with any Python on the same architecture."""
     try:
-        library = ctypes.CDLL(_library())
+        library = ctypes.CDLL(_library_path())
         if library._crc32c_intel_probe():
             library.crc32c_init_hw_adler()
             function = library._crc32c_hw_adler
@@ -97,15 +97,15 @@ def _from_library() -> Optional[Callable[..., int]]:
     return fast if fast(b"123456789") == 0xE3069283 and fast(b"6789", fast(b"12345")) == 0xE3069283 else None
 
 
-def _choose() -> Callable[..., int]:
-    return _from_package() or _from_extension() or _from_library() or crc32c_python
+def _fastest_crc32c() -> Callable[..., int]:
+    return _from_package() or _from_extension() or _from_ctypes() or crc32c_python
 
 
-crc32c: Callable[..., int] = _choose()
+crc32c: Callable[..., int] = _fastest_crc32c()
 """The fastest available CRC-32C function. ``crc32c(data, seed)`` continues from the checksum ``seed``."""
 
 
-def crc32c_joined(first: int, second: int, size: int) -> int:
+def crc32c_combine(first: int, second: int, size: int) -> int:
     """Return the CRC-32C of two concatenated buffers, given the CRC of each and the ``size`` of the second in bytes.
 
     The first CRC is multiplied by x ** (8 * size), modulo the polynomial.
@@ -113,13 +113,13 @@ def crc32c_joined(first: int, second: int, size: int) -> int:
     power, square = 1 << 31, 1 << 23  # 1, and x to the power of 8
     while size:
         if size & 1:
-            power = _product(power, square)
-        square = _product(square, square)
+            power = _multiply(power, square)
+        square = _multiply(square, square)
         size >>= 1
-    return _product(power, first) ^ second
+    return _multiply(power, first) ^ second
 
 
-def _product(left: int, right: int) -> int:
+def _multiply(left: int, right: int) -> int:
     product = 0
     for bit in range(31, -1, -1):
         if left >> bit & 1:

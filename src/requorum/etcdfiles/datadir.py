@@ -38,7 +38,7 @@ def layout_of(data_dir: str, wal_dir: Optional[str] = None, inner: str = "member
     return Layout(data_dir, wal_dir or os.path.join(data_dir, inner, "wal"), inner)
 
 
-def holds_member(path: str) -> bool:
+def is_member_dir(path: str) -> bool:
     """Return whether ``path`` has a db or .snap file in ``snap/``, or a WAL segment in ``wal/``."""
     snap_dir, wal_dir = os.path.join(path, "snap"), os.path.join(path, "wal")
     try:
@@ -58,17 +58,17 @@ def kind_of(path: str) -> str:
     A data dir is recognized even if its ``member`` directory was renamed.
     """
     if os.path.isdir(path):
-        names = _names(path)
+        names = _list_directory(path)
         if "member" in names:
             return "data dir"
         if any(waldir.SEGMENT_NAME.match(name) for name in names):
             return "wal dir"
-        if holds_member(path):
+        if is_member_dir(path):
             return "member dir"
-        if inner_of(path):
+        if member_dir_name(path):
             return "data dir"
         candidates = sorted(
-            directory for directory in (os.path.join(path, name) for name in names) if _holds_any(directory)
+            directory for directory in (os.path.join(path, name) for name in names) if _has_member_data(directory)
         )
         hint = f"; use {candidates[0]} instead, which contains member data" if candidates else ""
         raise EtcdFileError(path, f"not an etcd data dir (no member/ directory and no WAL files){hint}", "absent")
@@ -80,25 +80,25 @@ def kind_of(path: str) -> str:
     return _kind_by_content(path)
 
 
-def inner_of(path: str) -> str:
+def member_dir_name(path: str) -> str:
     """Return the name of the member directory in a data dir: ``member``, or else the only subdirectory with member data.
 
     Return an empty string if ``path`` is itself a member directory, or if there is no unique match.
     """
-    names = _names(path)
+    names = _list_directory(path)
     if "member" in names:
         return "member"
-    if holds_member(path):
+    if is_member_dir(path):
         return ""
-    candidates = [name for name in names if holds_member(os.path.join(path, name))]
+    candidates = [name for name in names if is_member_dir(os.path.join(path, name))]
     return candidates[0] if len(candidates) == 1 else ""
 
 
-def _holds_any(path: str) -> bool:
-    return holds_member(path) or holds_member(os.path.join(path, "member"))
+def _has_member_data(path: str) -> bool:
+    return is_member_dir(path) or is_member_dir(os.path.join(path, "member"))
 
 
-def _names(path: str) -> "set[str]":
+def _list_directory(path: str) -> "set[str]":
     try:
         return set(os.listdir(path))
     except OSError as err:

@@ -12,8 +12,8 @@ BAD_SECTOR = (errno.EIO, errno.ENODATA, errno.EBADMSG, getattr(errno, "EUCLEAN",
 """The errno values for a bad sector, and for a block whose checksum or location the file system finds corrupt."""
 BLOCK = 4096
 """The size of a kernel page. The kernel reads whole pages, so one bad sector makes a whole page unreadable."""
-MOST_BAD_BLOCKS = 1024
-MOST_BAD_SECONDS = 120.0
+MAX_BAD_BLOCKS = 1024
+MAX_BAD_SECONDS = 120.0
 """The maximum total time to spend on one file's bad blocks. A disk can take 30 seconds to fail each read."""
 
 
@@ -114,15 +114,15 @@ class BadBlocks:
     @property
     def too_many(self) -> bool:
         """Whether the bad blocks have exhausted the count or time limit, so that reading should stop."""
-        return len(self.starts) >= MOST_BAD_BLOCKS or self.seconds > MOST_BAD_SECONDS
+        return len(self.starts) >= MAX_BAD_BLOCKS or self.seconds > MAX_BAD_SECONDS
 
-    def add(self, start: int, began: float) -> None:
+    def add(self, start: int, read_started: float) -> None:
         """Record a bad block at offset ``start``. ``read_started`` is the monotonic time at which the failed read began."""
         self.starts.add(start)
-        self.seconds += time.monotonic() - began
+        self.seconds += time.monotonic() - read_started
 
 
-def read_past(fd: int, size: int, offset: int, bad: BadBlocks) -> bytes:
+def read_tolerant(fd: int, size: int, offset: int, bad_blocks: BadBlocks) -> bytes:
     """Read up to ``size`` bytes at ``offset``, filling unreadable blocks with 0xFF.
 
     The filler cannot be mistaken for a record or for the zeros at the end of a WAL. Unreadable blocks are added to
@@ -133,20 +133,22 @@ def read_past(fd: int, size: int, offset: int, bad: BadBlocks) -> bytes:
         position = offset + len(data)
         block, remaining = position // BLOCK * BLOCK, size - len(data)
         chunk = b""
-        if block not in bad.starts:
+        if block not in bad_blocks.starts:
             read_started = time.monotonic()
             try:
                 chunk = os.pread(
-                    fd, min([start - position for start in bad.starts if start > position] + [remaining]), position
+                    fd,
+                    min([start - position for start in bad_blocks.starts if start > position] + [remaining]),
+                    position,
                 )
             except OSError as err:
-                if err.errno not in BAD_SECTOR or bad.too_many:
+                if err.errno not in BAD_SECTOR or bad_blocks.too_many:
                     raise
-                bad.add(block, read_started)
+                bad_blocks.add(block, read_started)
             else:
                 if not chunk:
                     break
-        if block in bad.starts:
+        if block in bad_blocks.starts:
             chunk = b"\xff" * min(block + BLOCK - position, remaining)
         data = data + chunk if data else chunk
     return data

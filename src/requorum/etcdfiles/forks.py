@@ -12,12 +12,12 @@ import signal
 from typing import Any, Callable, Collection, Iterator, List, NamedTuple, Sequence
 
 LIMIT_SECONDS = 900
-MOST = 4
+MAX_PROCESSES = 4
 """The maximum number of processes that read one file, to leave CPU time for the host's other work."""
-_LENGTH = 8
+_LENGTH_BYTES = 8
 
 
-class Failed(Exception):
+class ForkError(Exception):
     """A child process failed to start, died or timed out. In each case the caller can do the work itself."""
 
 
@@ -26,13 +26,13 @@ class _Fork(NamedTuple):
     pipe: int
 
 
-def processors() -> int:
+def process_count() -> int:
     """Return the number of processes to use. This is 1 on macOS, where fork without exec is unsafe."""
-    return min(len(os.sched_getaffinity(0)), MOST) if hasattr(os, "sched_getaffinity") else 1
+    return min(len(os.sched_getaffinity(0)), MAX_PROCESSES) if hasattr(os, "sched_getaffinity") else 1
 
 
 @contextlib.contextmanager
-def beside(tasks: Sequence[Callable[[], object]], keep: Collection[int]) -> Iterator[Callable[[], List[Any]]]:
+def run_forked(tasks: Sequence[Callable[[], object]], keep: Collection[int]) -> Iterator[Callable[[], List[Any]]]:
     """Start each task in its own child process, which keeps the file descriptors in ``keep`` open.
 
     Yields a function that waits for the results and returns them in task order, or raises :class:`ForkError`. All
@@ -41,8 +41,8 @@ def beside(tasks: Sequence[Callable[[], object]], keep: Collection[int]) -> Iter
     running: List[_Fork] = []
     try:
         for task in tasks:
-            running.append(_begun(task, keep))
-        yield lambda: [_result(fork) for fork in running]
+            running.append(_start_child(task, keep))
+        yield lambda: [_read_result(fork) for fork in running]
     finally:
         for fork in running:
             os.close(fork.pipe)
@@ -51,27 +51,27 @@ def beside(tasks: Sequence[Callable[[], object]], keep: Collection[int]) -> Iter
                 os.waitpid(fork.pid, 0)
 
 
-def _begun(task: Callable[[], object], keep: Collection[int]) -> _Fork:
+def _start_child(task: Callable[[], object], keep: Collection[int]) -> _Fork:
     try:
         read_end, write_end = os.pipe()
     except OSError as err:
-        raise Failed(str(err)) from err
+        raise ForkError(str(err)) from err
     # Block signals, so that the parent's handlers never run in the child.
     old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
         pid = os.fork()
         if pid == 0:
-            _work(task, {*keep, write_end}, write_end)
+            _run_child(task, {*keep, write_end}, write_end)
     except OSError as err:
         os.close(read_end)
-        raise Failed(str(err)) from err
+        raise ForkError(str(err)) from err
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
         os.close(write_end)
     return _Fork(pid, read_end)
 
 
-def _work(task: Callable[[], object], keep: Collection[int], pipe: int) -> None:
+def _run_child(task: Callable[[], object], keep: Collection[int], pipe: int) -> None:
     """Run a task in the child, write its result to ``pipe``, and exit without returning to the parent's code."""
     try:
         signal.set_wakeup_fd(-1)
@@ -84,7 +84,7 @@ def _work(task: Callable[[], object], keep: Collection[int], pipe: int) -> None:
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         raw = pickle.dumps(task(), pickle.HIGHEST_PROTOCOL)
         with open(pipe, "wb") as file:
-            file.write(len(raw).to_bytes(_LENGTH, "big"))
+            file.write(len(raw).to_bytes(_LENGTH_BYTES, "big"))
             file.write(raw)
         os._exit(0)
     finally:
@@ -104,10 +104,10 @@ def _close_all_but(keep: Collection[int]) -> None:
                 os.close(fd)
 
 
-def _result(fork: _Fork) -> Any:
+def _read_result(fork: _Fork) -> Any:
     with open(fork.pipe, "rb", closefd=False) as file:
-        length = int.from_bytes(file.read(_LENGTH), "big")
+        length = int.from_bytes(file.read(_LENGTH_BYTES), "big")
         raw = file.read()
     if not length or len(raw) != length:
-        raise Failed("a child process exited without returning a result")
+        raise ForkError("a child process exited without returning a result")
     return pickle.loads(raw)  # noqa: S301 - written by our own child process

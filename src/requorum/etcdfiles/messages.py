@@ -47,7 +47,7 @@ class ConfState:
 
 
 @dataclass(frozen=True)
-class SnapshotMark:
+class SnapshotRecord:
     """A WAL snapshot record (walpb.Snapshot), which identifies a .snap file by index and term."""
 
     index: int
@@ -77,7 +77,7 @@ class KeyValue:
     lease: int
 
 
-def _ints(data: Buffer, max_field: int) -> List[int]:
+def _varint_fields(data: Buffer, max_field: int) -> List[int]:
     """Return a message's varint fields up to ``max_field``, indexed by field number. Missing fields are 0."""
     values = [0] * (max_field + 1)
     for number, wire, value in protowire.fields(data):
@@ -134,7 +134,7 @@ _HARD_STATE = re.compile(rb"(\x08[\x80-\xff]*[\x00-\x7f]\x10[\x80-\xff]*[\x00-\x
 @lru_cache(maxsize=8)
 def _term_and_vote(data: bytes) -> Tuple[int, int]:
     """Decode the term and vote of a hard state. The result is cached because they rarely change."""
-    _, term, vote = _ints(data, 2)
+    _, term, vote = _varint_fields(data, 2)
     return term, vote
 
 
@@ -165,7 +165,7 @@ def encode_hard_state(state: HardState) -> bytes:
 
 def decode_wal_metadata(data: Buffer) -> Tuple[int, int]:
     """Decode an etcdserverpb.Metadata into (member id, cluster id)."""
-    _, node, cluster = _ints(data, 2)
+    _, node, cluster = _varint_fields(data, 2)
     return node, cluster
 
 
@@ -201,7 +201,7 @@ def encode_conf_state(state: ConfState) -> bytes:
     return encoded + protowire.int_field(5, 0)
 
 
-def decode_snapshot_mark(data: Buffer) -> SnapshotMark:
+def decode_snapshot_record(data: Buffer) -> SnapshotRecord:
     """Decode a walpb.Snapshot. Only etcd 3.5 and later include the ConfState."""
     index = term = 0
     conf = None
@@ -212,10 +212,10 @@ def decode_snapshot_mark(data: Buffer) -> SnapshotMark:
             term = as_int(value)
         elif number == 3:
             conf = decode_conf_state(as_bytes(value))
-    return SnapshotMark(index, term, conf)
+    return SnapshotRecord(index, term, conf)
 
 
-def encode_snapshot_mark(mark: SnapshotMark) -> bytes:
+def encode_snapshot_record(mark: SnapshotRecord) -> bytes:
     """Encode a walpb.Snapshot."""
     encoded = protowire.int_field(1, mark.index) + protowire.int_field(2, mark.term)
     return encoded + protowire.bytes_field(3, encode_conf_state(mark.conf_state)) if mark.conf_state else encoded
@@ -239,7 +239,7 @@ def decode_conf_change(entry: Entry) -> Tuple[ConfChange, ...]:
     changes = []
     for number, _, value in protowire.fields(entry.data):
         if number == 2:
-            _, kind, node = _ints(as_bytes(value), 2)
+            _, kind, node = _varint_fields(as_bytes(value), 2)
             changes.append(ConfChange(kind, node, b""))
     return tuple(changes)
 

@@ -17,17 +17,17 @@ FILES = (
     rf"(member/wal(\.tmp|\.broken\.[0-9.]*)?/{WAL}|member/snap/{SNAP}|fixtures/(client|peer)/(cert|key)\.pem"
     rf"|(member/)?\.touch)"
 )
-FOLDERS = r"(member(/snap|/wal(\.tmp|\.broken\.[0-9.]*)?)?|fixtures(/client|/peer)?)"
+DIRECTORIES = r"(member(/snap|/wal(\.tmp|\.broken\.[0-9.]*)?)?|fixtures(/client|/peer)?)"
 """The directories that etcd creates. A symlink with such a name also counts as etcd's, but its target does not."""
 
-_WAL, _FILES, _FOLDERS = (re.compile(pattern) for pattern in (WAL, FILES, FOLDERS))
+_WAL, _FILES, _DIRECTORIES = (re.compile(pattern) for pattern in (WAL, FILES, DIRECTORIES))
 
 
-def is_own(path: str, *, in_wal_dir: bool = False) -> bool:
+def is_etcd_file(path: str, *, in_wal_dir: bool = False) -> bool:
     """Return whether etcd creates a file at ``path``, relative to the data dir or, with ``in_wal_dir``, to the WAL dir."""
     return bool((_WAL if in_wal_dir else _FILES).fullmatch(path))
 
 
-def is_own_folder(path: str) -> bool:
+def is_etcd_directory(path: str) -> bool:
     """Return whether etcd creates a directory at ``path``, relative to the data dir."""
-    return bool(_FOLDERS.fullmatch(path))
+    return bool(_DIRECTORIES.fullmatch(path))

@@ -45,7 +45,7 @@ UNKNOWN: dict[UnknownCode, str] = {
     "unspecified": "The saved file has no code that this version recognizes. The value is treated as not read.",
 }
 
-HOLDS_NOTHING: tuple[UnknownCode, ...] = ("absent", "empty")
+NO_DATA_CODES: tuple[UnknownCode, ...] = ("absent", "empty")
 """The only codes that prove that a member's db or WAL contains no data."""
 
 LogRefusalCode = Literal[

@@ -15,7 +15,7 @@ FOREIGN = "foreign"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FoundFile:
+class LeftoverFile:
     """A leftover file in or next to a data dir.
 
     ``kind`` is one of:
@@ -43,7 +43,7 @@ class FoundFile:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FoundFolder:
+class LeftoverDir:
     """A directory other than the data dir that contains a member's db or WAL.
 
     ``path`` can be passed to requorum as a DIR argument. ``named_in`` is the configuration file that refers to the
@@ -67,7 +67,7 @@ class FoundFolder:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FoundRun:
+class LeftoverRun:
     """The work directory that a requorum run keeps next to a data dir.
 
     - ``state``: the run's state, as shown by ``requorum runs``.
@@ -106,7 +106,7 @@ class FoundRun:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HeldFile:
+class DisplacedFile:
     """A file that a running etcd has open but that is no longer in the data dir.
 
     ``path`` is its current location, or its last location if it was deleted.
@@ -119,7 +119,7 @@ class HeldFile:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Unread:
+class UnreadPath:
     """A file or directory that was not read, with the reason."""
 
     path: str
@@ -152,11 +152,11 @@ class Leftovers:
     - ``written``: the progress reported in the server log.
     """
 
-    files: tuple[FoundFile, ...] = ()
-    folders: tuple[FoundFolder, ...] = ()
-    runs: tuple[FoundRun, ...] = ()
-    held: tuple[HeldFile, ...] = ()
+    files: tuple[LeftoverFile, ...] = ()
+    folders: tuple[LeftoverDir, ...] = ()
+    runs: tuple[LeftoverRun, ...] = ()
+    held: tuple[DisplacedFile, ...] = ()
     v2_keys: int = 0
     v2_some: tuple[str, ...] = ()
-    unread: tuple[Unread, ...] = ()
+    unread: tuple[UnreadPath, ...] = ()
     written: ServerLogMarks = ServerLogMarks()

@@ -12,7 +12,7 @@ from requorum.evidence.model import Comparison, MemberEvidence
 from requorum.evidence.timelines import highest_revision
 
 
-def outvoted(compared: Sequence[Comparison]) -> tuple[dict[str, str], str]:
+def find_outvoted(compared: Sequence[Comparison]) -> tuple[dict[str, str], str]:
     """Return the members that differ from a majority, each with the difference, and a description of the first tie."""
     minority: dict[str, str] = {}
     tie = ""
@@ -34,37 +34,39 @@ def outvoted(compared: Sequence[Comparison]) -> tuple[dict[str, str], str]:
     return minority, tie
 
 
-def not_compared(member: MemberEvidence, untied: Sequence[Comparison]) -> bool:
+def could_not_compare(member: MemberEvidence, disjoint: Sequence[Comparison]) -> bool:
     """Return whether the member's WAL shares no entry with the others and its db could not be compared with theirs."""
-    return any(comparison.kind == "not-compared" for comparison in _of(member, untied))
+    return any(comparison.kind == "not-compared" for comparison in _comparisons_for(member, disjoint))
 
 
-def not_found_again(member: MemberEvidence, untied: Sequence[Comparison]) -> int:
+def max_unconfirmed_writes(member: MemberEvidence, disjoint: Sequence[Comparison]) -> int:
     """Return an upper bound on the member's newest writes that the other dbs could not confirm.
 
     This applies to a member whose WAL shares no entry with the others. The writes may have been overwritten or deleted
     since. Return 0 if nothing was compared or the dbs differ.
     """
-    comparisons = [comparison for comparison in _of(member, untied) if comparison.of_records]
+    comparisons = [comparison for comparison in _comparisons_for(member, disjoint) if comparison.of_records]
     if not comparisons or not all(comparison.agreed for comparison in comparisons):
         return 0
     return writes_after(member, max(comparison.records_up_to for comparison in comparisons))
 
 
-def held_alone(member: MemberEvidence, untied: Sequence[Comparison]) -> int:
+def max_unique_writes(member: MemberEvidence, disjoint: Sequence[Comparison]) -> int:
     """Return an upper bound on the writes that only this member has, or 0 if no comparison shows a difference.
 
     This applies to a member whose WAL shares no entry with the others.
     """
-    comparisons = _of(member, untied)
+    comparisons = _comparisons_for(member, disjoint)
     shared = max((comparison.records_up_to for comparison in comparisons if comparison.agreed), default=1)
     return 0 if all(comparison.agreed for comparison in comparisons) else max(writes_after(member, shared), 1)
 
 
 def writes_after(member: MemberEvidence, revision: int) -> int:
     """Return an upper bound on the writes on the member's disk after ``revision``."""
-    return revision_bumps.writes_between(revision, highest_revision(member), revision_bumps.of_member(member))
+    return revision_bumps.writes_between(
+        revision, highest_revision(member), revision_bumps.member_rebuild_records(member)
+    )
 
 
-def _of(member: MemberEvidence, disjoint: Sequence[Comparison]) -> list[Comparison]:
+def _comparisons_for(member: MemberEvidence, disjoint: Sequence[Comparison]) -> list[Comparison]:
     return [comparison for comparison in disjoint if comparison.stands and comparison.stands[0].member == member.name]

@@ -24,13 +24,13 @@ from requorum.evidence.model import (
     WalSlice,
 )
 from requorum.evidence.ranges import minus
-from requorum.evidence.timelines import agrees, heads
+from requorum.evidence.timelines import is_on_timeline, timeline_heads
 
 _NO_TERM = 1 << 62
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Route:
+class MergePlan:
     """The WAL slices to replay onto the db of ``base``, or onto an empty store if ``base`` is None.
 
     ``follows`` names the member whose WAL the slices reconstruct.
@@ -41,11 +41,11 @@ class Route:
     from_index: int
     to_index: int
     to_term: int
-    pieces: tuple[WalSlice, ...]
+    slices: tuple[WalSlice, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Stretch:
+class _Segment:
     """Consecutive entries of one term that ``member`` can contribute to the merged WAL."""
 
     first: int
@@ -56,9 +56,9 @@ class _Stretch:
     proven: bool = True
 
 
-def routes(
+def plan_merges(
     members: Sequence[MemberEvidence], without: Sequence[str] = (), forks: Sequence[Fork] = ()
-) -> tuple[Route, ...]:
+) -> tuple[MergePlan, ...]:
     """Return the best merge plan for each timeline that needs more than one member's own db and WAL.
 
     The best plan reaches the highest index. Ties go to a proven plan, then to the db with the fewest entries to replay.
@@ -70,66 +70,74 @@ def routes(
         group = [member for member in members if member.wal and member.wal.cluster_id == cluster]
         bases = [member for member in members if member in group or (member.wal is None and len(clusters) == 1)]
         bases = [member for member in bases if member.name not in without]
-        for head in heads(group, forks):
-            on_timeline = [member for member in group if agrees(member, head, forks)]
-            best = _best(head, on_timeline, [member for member in bases if member in on_timeline or member.wal is None])
+        for head in timeline_heads(group, forks):
+            on_timeline = [member for member in group if is_on_timeline(member, head, forks)]
+            best = _best_plan(
+                head, on_timeline, [member for member in bases if member in on_timeline or member.wal is None]
+            )
             if best is not None:
                 plans.append(best)
     broken_copies = {member.name: member.wal.wal_dir for member in members if member.wal and member.wal.cut_by_etcd}
     return tuple(
         replace(
             plan,
-            pieces=tuple(
-                replace(wal_slice, wal_dir=broken_copies.get(wal_slice.member, "")) for wal_slice in plan.pieces
+            slices=tuple(
+                replace(wal_slice, wal_dir=broken_copies.get(wal_slice.member, "")) for wal_slice in plan.slices
             ),
         )
         for plan in plans
     )
 
 
-def _log(member: MemberEvidence) -> LogEvidence:
+def _wal(member: MemberEvidence) -> LogEvidence:
     assert member.wal
     return member.wal
 
 
-def _best(followed: MemberEvidence, group: Sequence[MemberEvidence], bases: Sequence[MemberEvidence]) -> Route | None:
+def _best_plan(
+    followed: MemberEvidence, group: Sequence[MemberEvidence], bases: Sequence[MemberEvidence]
+) -> MergePlan | None:
     """Return the best merge plan for one timeline, or None. Use an altered db only if there is no alternative."""
-    segments = _history(followed, [member for member in group if member is not followed])
+    segments = _reconstruct_wal(followed, [member for member in group if member is not followed])
     sound = [
         member
         for member in bases
-        if member.sound_db and _lies_on(member.sound_db, segments) and _kind(member) not in _NO_BASE
+        if member.sound_db
+        and _is_on_timeline(member.sound_db, segments)
+        and _alignment_kind(member) not in _UNUSABLE_ALIGNMENTS
     ]
-    unaltered = [member for member in sound if _kind(member) != "altered"]
+    unaltered = [member for member in sound if _alignment_kind(member) != "altered"]
     # A WAL that starts from a restore needs a base db. A WAL whose start is unreadable may need one too.
-    restore_indexes = {_log(member).restored_at for member in group}
+    restore_indexes = {_wal(member).restored_at for member in group}
     starts_empty = 0 in restore_indexes and restore_indexes <= {0, None}
-    best = _furthest(followed, segments, unaltered, starts_empty) or _furthest(followed, segments, sound, starts_empty)
-    if best is None or (best.base is not None and {wal_slice.member for wal_slice in best.pieces} == {best.base.name}):
+    best = _furthest_plan(followed, segments, unaltered, starts_empty) or _furthest_plan(
+        followed, segments, sound, starts_empty
+    )
+    if best is None or (best.base is not None and {wal_slice.member for wal_slice in best.slices} == {best.base.name}):
         return None
     return best
 
 
-def _furthest(
-    followed: MemberEvidence, segments: Sequence[_Stretch], bases: Sequence[MemberEvidence], starts_empty: bool
-) -> Route | None:
-    plans: list[Route | None] = []
+def _furthest_plan(
+    followed: MemberEvidence, segments: Sequence[_Segment], bases: Sequence[MemberEvidence], starts_empty: bool
+) -> MergePlan | None:
+    plans: list[MergePlan | None] = []
     reached = 0
     for base in bases:
         assert base.readable_db
         reached = max(reached, base.readable_db.applied_index)
-        preferred = segments if base is followed else _nearest(base, segments)
-        plans.append(_route(followed.name, base, base.readable_db.applied_index, preferred))
-    from_empty = _route(followed.name, None, 0, segments) if starts_empty else None
+        preferred = segments if base is followed else _prefer_local_entries(base, segments)
+        plans.append(_plan_from(followed.name, base, base.readable_db.applied_index, preferred))
+    from_empty = _plan_from(followed.name, None, 0, segments) if starts_empty else None
     plans.append(from_empty if from_empty is not None and from_empty.to_index > reached else None)
     return max(
         (plan for plan in plans if plan is not None),
-        key=lambda plan: (plan.to_index, all(wal_slice.proven for wal_slice in plan.pieces), plan.from_index),
+        key=lambda plan: (plan.to_index, all(wal_slice.proven for wal_slice in plan.slices), plan.from_index),
         default=None,
     )
 
 
-def _lies_on(db: DbEvidence, segments: Sequence[_Stretch]) -> bool:
+def _is_on_timeline(db: DbEvidence, segments: Sequence[_Segment]) -> bool:
     """Return whether the term of the db's last entry fits this timeline. etcd 3.4 does not store that term."""
     if db.applied_index != db.consistent_index:
         return True  # the stored index and term are known to be wrong, and the db was aligned by its records instead
@@ -137,20 +145,20 @@ def _lies_on(db: DbEvidence, segments: Sequence[_Stretch]) -> bool:
     return not term or not db.term or term == db.term
 
 
-_NO_BASE = ("refuted", "unclear")
+_UNUSABLE_ALIGNMENTS = ("refuted", "unclear")
 """The alignment kinds that rule out a replay: the db came from another WAL, or its last applied entry is unknown."""
 
 
-def _kind(member: MemberEvidence) -> str:
+def _alignment_kind(member: MemberEvidence) -> str:
     db = member.readable_db
     return db.alignment.kind if db and db.alignment else ""
 
 
-def _term_at(segments: Iterable[_Stretch | TermRange], index: int) -> int:
+def _term_at(segments: Iterable[_Segment | TermRange], index: int) -> int:
     return next((segment.term for segment in segments if segment.first <= index <= segment.last), 0)
 
 
-def _route(follows: str, base: MemberEvidence | None, index: int, segments: Sequence[_Stretch]) -> Route | None:
+def _plan_from(follows: str, base: MemberEvidence | None, index: int, segments: Sequence[_Segment]) -> MergePlan | None:
     """Return a plan that covers the entries after ``index`` up to the first gap, or None if there are no such entries."""
     slices: list[WalSlice] = []
     term, to_index = 0, index
@@ -170,54 +178,56 @@ def _route(follows: str, base: MemberEvidence | None, index: int, segments: Sequ
         term, to_index = segment.term, segment.last
     if to_index == index:
         return None
-    return Route(follows=follows, base=base, from_index=index, to_index=to_index, to_term=term, pieces=tuple(slices))
+    return MergePlan(
+        follows=follows, base=base, from_index=index, to_index=to_index, to_term=term, slices=tuple(slices)
+    )
 
 
-def _history(followed: MemberEvidence, others: Sequence[MemberEvidence]) -> list[_Stretch]:
+def _reconstruct_wal(followed: MemberEvidence, others: Sequence[MemberEvidence]) -> list[_Segment]:
     """Reconstruct the WAL of ``followed`` as far as possible, filling its gaps from ``others``."""
     reason = "this is the most up-to-date WAL"
     known = [
-        _Stretch(first=entries.first, last=entries.last, term=entries.term, member=followed.name, why=reason)
-        for entries in _log(followed).runs
+        _Segment(first=entries.first, last=entries.last, term=entries.term, member=followed.name, why=reason)
+        for entries in _wal(followed).runs
     ]
     remaining = list(others)
     while True:
-        matched = [(member, index) for member in remaining if (index := last_shared(_log(member).runs, known))]
+        matched = [(member, index) for member in remaining if (index := last_shared_index(_wal(member).runs, known))]
         if not matched:
             break
         other, index = max(matched, key=lambda pair: (pair[1], pair[0].name))
         remaining.remove(other)
-        if _contradicts(_log(other).runs, known, index):
+        if _contradicts(_wal(other).runs, known, index):
             others = [member for member in others if member is not other]
             continue
-        known += _missing(other, known, 1, index, f"same term as the most up-to-date WAL at entry {index}")
+        known += _new_segments(other, known, 1, index, f"same term as the most up-to-date WAL at entry {index}")
     for gap, terms in _gaps(known, followed):
         if terms[0] == terms[1]:
             for other in others:
-                fillers = _missing(
+                fillers = _new_segments(
                     other, known, gap.first, gap.last, f"same term ({terms[0]}) as the entries before and after the gap"
                 )
                 known += [segment for segment in fillers if segment.term == terms[0]]
     for gap, terms in _gaps(known, followed):
-        for other in sorted(others, key=lambda member: _log(member).last, reverse=True):
-            fillers = _missing(other, known, gap.first, gap.last, "not proven to match the most up-to-date WAL")
+        for other in sorted(others, key=lambda member: _wal(member).last, reverse=True):
+            fillers = _new_segments(other, known, gap.first, gap.last, "not proven to match the most up-to-date WAL")
             known += [replace(segment, proven=False) for segment in fillers if terms[0] <= segment.term <= terms[1]]
     return sorted(known, key=lambda segment: segment.first)
 
 
-def _gaps(known: Sequence[_Stretch], followed: MemberEvidence) -> list[tuple[IndexRange, tuple[int, int]]]:
+def _gaps(known: Sequence[_Segment], followed: MemberEvidence) -> list[tuple[IndexRange, tuple[int, int]]]:
     """Return each missing index range with the terms just before and after it. The term before a leading gap is 0."""
-    last = _log(followed).last_index
+    last = _wal(followed).last_index
     missing = minus(
         [IndexRange(first=1, last=last)], [IndexRange(first=segment.first, last=segment.last) for segment in known]
     )
     return [(gap, (_term_at(known, gap.first - 1), _term_at(known, gap.last + 1) or _NO_TERM)) for gap in missing]
 
 
-def last_shared(runs: Iterable[TermRange], others: Sequence[_Stretch | TermRange]) -> int:
+def last_shared_index(term_ranges: Iterable[TermRange], others: Sequence[_Segment | TermRange]) -> int:
     """Return the last index at which two WALs have the same term, or 0. The WALs are identical up to that index."""
     index = 0
-    for entries in runs:
+    for entries in term_ranges:
         for segment in others:
             first, last = max(entries.first, segment.first), min(entries.last, segment.last)
             if first <= last and entries.term == segment.term:
@@ -225,7 +235,7 @@ def last_shared(runs: Iterable[TermRange], others: Sequence[_Stretch | TermRange
     return index
 
 
-def _contradicts(term_ranges: Sequence[TermRange], known: Sequence[_Stretch], index: int) -> bool:
+def _contradicts(term_ranges: Sequence[TermRange], known: Sequence[_Segment], index: int) -> bool:
     """Return whether two WALs disagree on a term before their shared entry ``index``.
 
     If so, they belong to different raft groups, even if their cluster IDs are equal.
@@ -238,26 +248,28 @@ def _contradicts(term_ranges: Sequence[TermRange], known: Sequence[_Stretch], in
     return False
 
 
-def _missing(other: MemberEvidence, known: Sequence[_Stretch], first: int, last: int, why: str) -> list[_Stretch]:
+def _new_segments(
+    other: MemberEvidence, known: Sequence[_Segment], first: int, last: int, reason: str
+) -> list[_Segment]:
     """Return the entries from ``first`` to ``last`` that the WAL of ``other`` has and ``known`` lacks."""
     covered = [IndexRange(first=segment.first, last=segment.last) for segment in known]
     return [
-        _Stretch(first=gap.first, last=gap.last, term=entries.term, member=other.name, why=why)
-        for entries in _log(other).runs
+        _Segment(first=gap.first, last=gap.last, term=entries.term, member=other.name, why=reason)
+        for entries in _wal(other).runs
         for gap in minus([IndexRange(first=max(entries.first, first), last=min(entries.last, last))], covered)
     ]
 
 
-def _nearest(base: MemberEvidence, segments: Sequence[_Stretch]) -> list[_Stretch]:
+def _prefer_local_entries(base: MemberEvidence, segments: Sequence[_Segment]) -> list[_Segment]:
     """Return ``segments`` with the entries taken from the WAL of ``base`` if possible, to copy less between hosts."""
     if base.wal is None:
         return list(segments)
     proven = [segment for segment in segments if segment.proven]
-    index = last_shared(base.wal.runs, proven)
+    index = last_shared_index(base.wal.runs, proven)
     if not index or _contradicts(base.wal.runs, proven, index):
         return list(segments)
     reason = f"same term as the most up-to-date WAL at entry {index}"
-    local = _missing(base, [], 1, index, reason)
+    local = _new_segments(base, [], 1, index, reason)
     covered = [IndexRange(first=segment.first, last=segment.last) for segment in local]
     rest = [
         replace(segment, first=remainder.first, last=remainder.last)

@@ -17,7 +17,7 @@ from requorum.deployments.run_names import STARTUP as STARTUP
 from requorum.deployments.run_names import held_by as held_by
 from requorum.deployments.run_names import is_power_run as is_power_run
 from requorum.deployments.staticpod.values import ControlPod as ControlPod
-from requorum.deployments.values import BY_HAND as BY_HAND
+from requorum.deployments.values import MANUAL_FENCE_PREFIX as MANUAL_FENCE_PREFIX
 from requorum.deployments.values import Deployment as Deployment
 from requorum.etcd.binaries import Binaries as Binaries
 from requorum.etcdfiles.wal import waldir
@@ -32,7 +32,7 @@ from requorum.evidence.host import OffHost as OffHost
 from requorum.evidence.host import ProcessEvidence as ProcessEvidence
 from requorum.evidence.host import Service as Service
 from requorum.evidence.leftovers import Leftovers as Leftovers
-from requorum.evidence.shutdown_record import PowerOff
+from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.hosts.ssh.address import HERE as HERE
 from requorum.hosts.ssh.address import Address as Address
 
@@ -200,7 +200,7 @@ class VoterSet:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class CutOff:
+class TruncatedEntries:
     """Entries that etcd's own repair truncated from a WAL, which then continued with different entries.
 
     The backup file at ``path`` has them as indexes ``fork`` to ``last``. Some are known to be committed. ``writes`` is
@@ -213,7 +213,7 @@ class CutOff:
     writes: int
 
 
-MOST_COMPACTIONS = 64
+MAX_COMPACTIONS = 64
 """The maximum number of recent compactions that a survey records for one WAL."""
 
 
@@ -268,7 +268,7 @@ class LogEvidence:
     """The index of the last classified WAL entry that enables authentication, or 0."""
     users_changed_at: int = 0
     """The index of the last classified WAL entry that changes which users can log in, or 0."""
-    cut_off: CutOff | None = None
+    cut_off: TruncatedEntries | None = None
     behind: int | None = None
     refusal_codes: tuple[LogRefusalCode, ...] = ()
 
@@ -315,13 +315,13 @@ class ReplayResult:
     doubts: tuple[str, ...]
 
 
-NOTHING = "nothing"
+NO_COMPARABLE_RECORDS = "nothing"
 """The comparison value of a snapshot that has no record old enough to compare with the disks.
 
 A snapshot without a checksum also gets this value if it has too few such records.
 """
 NOT_COMPARED = "the dbs could not be compared"
-SHORT = "short"
+SHORT_END = "short"
 """The ``end`` value of a WAL whose last file was truncated after an intact record. Any later entries are unknown."""
 
 
@@ -342,7 +342,7 @@ class WalSlice:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MergedLog:
+class MergedWal:
     """A WAL merged from several members, and the result of replaying it.
 
     - ``follows``: the member with the most up-to-date WAL, which the merge reconstructs.
@@ -423,8 +423,8 @@ class MemberEvidence:
     unresolved: tuple[str, ...] = ()
     still_at: tuple[str, ...] = ()
     around: Leftovers | Unknown = Unknown(code="skipped", unknown="not checked in this survey")
-    power_off: PowerOff | Unknown = Unknown(code="absent", unknown="")
-    power_off_here: PowerOff | Unknown = Unknown(code="absent", unknown="")
+    power_off: ShutdownRecord | Unknown = Unknown(code="absent", unknown="")
+    power_off_here: ShutdownRecord | Unknown = Unknown(code="absent", unknown="")
 
     @property
     def wal(self) -> LogEvidence | None:
@@ -535,7 +535,7 @@ class Survey:
     etcdutl_can_bump: bool = False
     hosts: tuple[HostEvidence, ...] = ()
     notes: tuple[str, ...] = field(default=())
-    merged: tuple[MergedLog, ...] = ()
+    merged: tuple[MergedWal, ...] = ()
     compared: tuple[Comparison, ...] = ()
     forks: tuple[Fork, ...] = ()
     logs_compared: bool = False

@@ -20,9 +20,9 @@ def union(*sets: Iterable[IndexRange]) -> IndexSet:
     return tuple(merged)
 
 
-def minus(runs: Iterable[IndexRange], other: Iterable[IndexRange]) -> IndexSet:
+def minus(ranges: Iterable[IndexRange], other: Iterable[IndexRange]) -> IndexSet:
     """Return the indexes in ``ranges`` that are not in ``other``."""
-    remaining = list(union(runs))
+    remaining = list(union(ranges))
     for removed in union(other):
         kept: list[IndexRange] = []
         for span in remaining:
@@ -37,15 +37,15 @@ def minus(runs: Iterable[IndexRange], other: Iterable[IndexRange]) -> IndexSet:
     return tuple(remaining)
 
 
-def within(runs: Iterable[IndexRange], first: int, last: int) -> IndexSet:
+def within(ranges: Iterable[IndexRange], first: int, last: int) -> IndexSet:
     """Return the indexes in ``ranges`` from ``first`` to ``last``, inclusive."""
     return tuple(
         IndexRange(first=max(span.first, first), last=min(span.last, last))
-        for span in runs
+        for span in ranges
         if span.last >= first and span.first <= last
     )
 
 
-def count(runs: Iterable[IndexRange]) -> int:
+def count(ranges: Iterable[IndexRange]) -> int:
     """Return the total number of indexes in ``ranges``."""
-    return sum(span.count for span in runs)
+    return sum(span.count for span in ranges)

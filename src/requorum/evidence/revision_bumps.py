@@ -7,21 +7,21 @@ is therefore only an upper bound.
 
 from collections.abc import Iterator, Sequence
 
-from requorum.evidence.leftovers import FoundRun
+from requorum.evidence.leftovers import LeftoverRun
 from requorum.evidence.model import MemberEvidence
 
-LEAST_BUMP = 1_000_000
+MIN_BUMP = 1_000_000
 """The smallest revision bump that requorum applies."""
 
 
-def of_cluster(members: Sequence[MemberEvidence], cluster_id: int) -> tuple[FoundRun, ...]:
+def cluster_rebuild_records(members: Sequence[MemberEvidence], cluster_id: int) -> tuple[LeftoverRun, ...]:
     """Return the members' records of the rebuild that created cluster ``cluster_id``."""
     return tuple(
         run for member in members for run in _runs(member) if cluster_id and run.rebuilt_cluster_id == cluster_id
     )
 
 
-def of_member(member: MemberEvidence) -> tuple[FoundRun, ...]:
+def member_rebuild_records(member: MemberEvidence) -> tuple[LeftoverRun, ...]:
     """Return the member's records of the rebuild that produced its data.
 
     A run that stopped before verification has not recorded a cluster ID. It matches if the db ends with that run's bump
@@ -29,11 +29,11 @@ def of_member(member: MemberEvidence) -> tuple[FoundRun, ...]:
     """
     db, wal = member.readable_db, member.wal
     marker = db.last_revision if db and db.bumped else 0
-    verified = of_cluster([member], wal.cluster_id if wal else 0)
+    verified = cluster_rebuild_records([member], wal.cluster_id if wal else 0)
     return verified or tuple(run for run in _runs(member) if marker and run.bumped_to == marker)
 
 
-def writes_between(low: int, high: int, records: Sequence[FoundRun]) -> int:
+def writes_between(low: int, high: int, records: Sequence[LeftoverRun]) -> int:
     """Return an upper bound on the writes after revision ``low`` up to ``high``, given the ``records`` of one rebuild.
 
     A range that crosses a bump counts as at least one write. The bump compacts the history, so the data before and
@@ -49,15 +49,15 @@ def writes_between(low: int, high: int, records: Sequence[FoundRun]) -> int:
 
 def may_include_bump(count: int) -> bool:
     """Return whether a write count is large enough to include an unrecorded revision bump."""
-    return count >= LEAST_BUMP
+    return count >= MIN_BUMP
 
 
-def at_most(count: int) -> str:
+def format_max_writes(count: int) -> str:
     """Format an upper bound on a number of writes, such as "at most 3 writes"."""
     if may_include_bump(count):
         return f"an unknown number of writes (at most {count} revisions, which may include a revision bump)"
     return f"at most {count} write{'s' * (count != 1)}"
 
 
-def _runs(member: MemberEvidence) -> Iterator[FoundRun]:
+def _runs(member: MemberEvidence) -> Iterator[LeftoverRun]:
     yield from member.leftovers.runs if member.leftovers else ()

@@ -7,7 +7,7 @@ from typing import Literal
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Disk:
+class RecordedDisk:
     """The state of one member's files after its etcd stopped.
 
     - ``term``, ``index``: the last WAL entry.
@@ -31,7 +31,7 @@ class Disk:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PowerOff:
+class ShutdownRecord:
     """The state of a cluster when it was shut down.
 
     - ``serial``: a sequence number that orders the records, because clocks are unreliable after an outage.
@@ -57,7 +57,7 @@ class PowerOff:
     hash: str = ""
     hash_revision: int = 0
     compacted: int = 0
-    disks: tuple[Disk, ...]
+    disks: tuple[RecordedDisk, ...]
     cordoned: tuple[str, ...] = ()
     cordoned_before: tuple[str, ...] = ()
     stopped: tuple[str, ...] = ()
@@ -66,6 +66,6 @@ class PowerOff:
     doubts: tuple[str, ...] = ()
     closed_by: str = ""
 
-    def disk(self, member: str) -> Disk | None:
+    def disk(self, member: str) -> RecordedDisk | None:
         """Return the recorded disk state of the named member, or None."""
         return next((disk for disk in self.disks if disk.member == member), None)

@@ -32,7 +32,7 @@ def known_commit(member: MemberEvidence) -> int:
     return commit
 
 
-def restored_with(member: MemberEvidence, boot: int = 0) -> int:
+def member_restore_revision(member: MemberEvidence, bootstrap_entries: int = 0) -> int:
     """Return a lower bound on the revision of the snapshot that the member was restored from.
 
     Return 0 if nothing shows a restore. The bound is the db's revision minus the writes that the WAL may have added
@@ -41,7 +41,9 @@ def restored_with(member: MemberEvidence, boot: int = 0) -> int:
     """
     wal, db = member.wal, member.readable_db
     if wal is None and db and db.sound and db.consistent_index:
-        max_writes = max(db.consistent_index - boot, db.applied_index - boot, 0)  # the consistent index may be wrong
+        max_writes = max(
+            db.consistent_index - bootstrap_entries, db.applied_index - bootstrap_entries, 0
+        )  # the consistent index may be wrong
         revision = db.last_revision - db.bumped
         return max(revision - max_writes, 1) if revision > max_writes + 1 else 0
     if wal is None or db is None or not wal.restored_at:
@@ -52,9 +54,9 @@ def restored_with(member: MemberEvidence, boot: int = 0) -> int:
     return max(db.last_revision - db.bumped - written, db.restored_revision)
 
 
-def restored_at(members: Sequence[MemberEvidence]) -> int:
+def cluster_restore_revision(members: Sequence[MemberEvidence]) -> int:
     """Return a lower bound on the revision that the cluster was restored at, or 0 if no member shows a restore."""
-    return max((restored_with(member, founded(members)) for member in members), default=0)
+    return max((member_restore_revision(member, count_bootstrap_entries(members)) for member in members), default=0)
 
 
 def highest_revision(member: MemberEvidence) -> int:
@@ -77,19 +79,19 @@ def max_writes_from(wal: LogEvidence, first: int) -> int:
     return count(union(within(wal.possible_writes, first, end), within(wal.unreadable, first, end), [unclassified]))
 
 
-def founded(members: Sequence[MemberEvidence]) -> int:
+def count_bootstrap_entries(members: Sequence[MemberEvidence]) -> int:
     """Return the number of bootstrap entries, one per initial member, or 0 if no WAL has them."""
     return max((len(member.wal.founders) for member in members if member.wal), default=0)
 
 
-def of_one_log(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]) -> bool:
+def wals_overlap(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]) -> bool:
     """Return whether two members' WALs have an entry with the same index and term before any known fork point.
 
     If so, they also share all earlier entries.
     """
     if member.wal is None or other.wal is None:
         return False
-    before_fork = (fork_of(member, other, forks) or 1 << 62) - 1
+    before_fork = (find_fork_point(member, other, forks) or 1 << 62) - 1
     return member.wal.cluster_id == other.wal.cluster_id and any(
         own_entries.term == other_entries.term
         and max(own_entries.first, other_entries.first) <= min(own_entries.last, other_entries.last, before_fork)
@@ -98,11 +100,11 @@ def of_one_log(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fo
     )
 
 
-def fork_of(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]) -> int:
+def find_fork_point(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]) -> int:
     """Return the first index at which two members' WALs are known to differ in term or contents, or 0."""
     if member.wal is None or other.wal is None:
         return 0
-    indexes = [_terms_differ(_terms_of(member, member.wal), _terms_of(other, other.wal))]
+    indexes = [_first_term_mismatch(_known_terms(member, member.wal), _known_terms(other, other.wal))]
     for fork in forks:
         own_groups = [position for position, group in enumerate(fork.groups) if member.name in group]
         other_groups = [position for position, group in enumerate(fork.groups) if other.name in group]
@@ -111,8 +113,13 @@ def fork_of(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]
     return min((index for index in indexes if index), default=0)
 
 
-def applied_alike(
-    member: MemberEvidence, db: DbEvidence, other: MemberEvidence, log: LogEvidence, only: bool, forks: Sequence[Fork]
+def shared_applied_index(
+    member: MemberEvidence,
+    db: DbEvidence,
+    other: MemberEvidence,
+    wal: LogEvidence,
+    single_cluster: bool,
+    forks: Sequence[Fork],
 ) -> int:
     """Return the index up to which the WAL of ``other`` is certain to have the entries that ``member`` applied.
 
@@ -121,23 +128,23 @@ def applied_alike(
     if all WALs belong to one cluster (``single_cluster``).
     """
     if member.wal:
-        if member.wal.cluster_id != log.cluster_id or fork_of(other, member, forks):
+        if member.wal.cluster_id != wal.cluster_id or find_fork_point(other, member, forks):
             return 0
         shared_ends = [
             min(own_entries.last, other_entries.last)
             for own_entries in member.wal.runs
-            for other_entries in log.runs
+            for other_entries in wal.runs
             if own_entries.term == other_entries.term
             and max(own_entries.first, other_entries.first) <= min(own_entries.last, other_entries.last)
         ]
         return max([known_commit(other), *shared_ends])
-    if not only:
+    if not single_cluster:
         return 0
-    term = log.term_at(db.consistent_index)
+    term = wal.term_at(db.consistent_index)
     return max(known_commit(other), db.consistent_index if term and term == db.term else 0)
 
 
-def _terms_of(member: MemberEvidence, wal: LogEvidence) -> tuple[TermRange, ...]:
+def _known_terms(member: MemberEvidence, wal: LogEvidence) -> tuple[TermRange, ...]:
     """Return the term ranges of ``wal``, including the db's last applied entry if the WAL has lost it.
 
     That entry is added only if the db's records match the rest of the WAL.
@@ -158,7 +165,7 @@ def _terms_of(member: MemberEvidence, wal: LogEvidence) -> tuple[TermRange, ...]
     )
 
 
-def _terms_differ(term_ranges: Sequence[TermRange], other: Sequence[TermRange]) -> int:
+def _first_term_mismatch(term_ranges: Sequence[TermRange], other: Sequence[TermRange]) -> int:
     """Return the first index at which two WALs must have different terms, or 0.
 
     The entry need not be readable in both. Terms never decrease, so a WAL with a lower term at a later index cannot
@@ -177,13 +184,13 @@ def _terms_differ(term_ranges: Sequence[TermRange], other: Sequence[TermRange]) 
     return min(indexes, default=0)
 
 
-def rewritten(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]) -> bool:
+def share_term_after_fork(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]) -> bool:
     """Return whether both WALs have entries of the same term at or after their fork point, which raft does not allow.
 
     A term has one leader, and two logs with entries of that term both match the leader's log up to those entries. Two
     leaders can share a term only if a member voted twice, after its disk was wiped or rolled back.
     """
-    fork = fork_of(member, other, forks)
+    fork = find_fork_point(member, other, forks)
     if not fork:
         return False
     assert member.wal
@@ -194,33 +201,38 @@ def rewritten(member: MemberEvidence, other: MemberEvidence, forks: Sequence[For
     return bool(own_terms & other_terms)
 
 
-def superseded(member: MemberEvidence, by: MemberEvidence, forks: Sequence[Fork]) -> bool:
+def is_superseded(member: MemberEvidence, by: MemberEvidence, forks: Sequence[Fork]) -> bool:
     """Return whether the member's entries from the fork point on are just the uncommitted tail of a deposed leader.
 
     The WAL of ``by`` must be more up to date, and none of those entries may be known to be committed. The member can
     still have the higher term at the fork point, because the leader of an intermediate term may have replicated
     nothing.
     """
-    fork = fork_of(member, by, forks)
-    return bool(fork) and _last(member) < _last(by) and not rewritten(member, by, forks) and known_commit(member) < fork
+    fork = find_fork_point(member, by, forks)
+    return (
+        bool(fork)
+        and _last_entry(member) < _last_entry(by)
+        and not share_term_after_fork(member, by, forks)
+        and known_commit(member) < fork
+    )
 
 
-def agrees(member: MemberEvidence, head: MemberEvidence, forks: Sequence[Fork]) -> bool:
+def is_on_timeline(member: MemberEvidence, head: MemberEvidence, forks: Sequence[Fork]) -> bool:
     """Return whether the member is on the timeline of ``head``: its WAL matches, apart from any superseded tail."""
-    return member is head or not fork_of(member, head, forks) or superseded(member, head, forks)
+    return member is head or not find_fork_point(member, head, forks) or is_superseded(member, head, forks)
 
 
-def heads(members: Sequence[MemberEvidence], forks: Sequence[Fork]) -> tuple[MemberEvidence, ...]:
+def timeline_heads(members: Sequence[MemberEvidence], forks: Sequence[Fork]) -> tuple[MemberEvidence, ...]:
     """Return the member with the most up-to-date WAL of each timeline, most up to date first."""
     with_wals = [member for member in members if member.wal]
-    with_wals.sort(key=lambda member: (_last(member), known_commit(member)), reverse=True)
+    with_wals.sort(key=lambda member: (_last_entry(member), known_commit(member)), reverse=True)
     head_members: list[MemberEvidence] = []
     for member in with_wals:
-        if not any(agrees(member, head, forks) for head in head_members):
+        if not any(is_on_timeline(member, head, forks) for head in head_members):
             head_members.append(member)
     return tuple(head_members)
 
 
-def _last(member: MemberEvidence) -> tuple[int, int]:
+def _last_entry(member: MemberEvidence) -> tuple[int, int]:
     assert member.wal
     return member.wal.last

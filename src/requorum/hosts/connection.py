@@ -18,7 +18,7 @@ from requorum.hosts.parallel import parallel_map
 from requorum.hosts.rpc import bundle
 from requorum.hosts.rpc.client import Channel
 from requorum.hosts.rpc.interpreters import Interpreters, read_greeting
-from requorum.hosts.shell.connection import Shell, tag_of
+from requorum.hosts.shell.connection import Shell, session_tag
 from requorum.hosts.shell.root_shells import RootShells
 from requorum.hosts.ssh import client, logins
 from requorum.hosts.ssh.address import Address
@@ -26,7 +26,7 @@ from requorum.hosts.system import capabilities, flock
 
 P = ParamSpec("P")
 T = TypeVar("T")
-Tell = Callable[[str], object]
+Notify = Callable[[str], object]
 """A callback that shows the operator a notice, such as which process requorum is waiting for."""
 
 HELLO_SECONDS = 45.0
@@ -52,7 +52,7 @@ class Connection(Protocol):
         """Whether the host can run the agent. Without it, only the shell fallbacks are available."""
 
     @property
-    def why_bare(self) -> str:
+    def python_rejection(self) -> str:
         """The reason why the host's Python cannot run the agent. Empty if Python is usable or is not installed."""
 
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
@@ -80,13 +80,13 @@ class LocalConnection:
 
     local = True
     has_python = True
-    why_bare = ""
+    python_rejection = ""
     credentials: Credentials | None = None
 
-    def __init__(self, name: str = "localhost", tell: Tell = str) -> None:
+    def __init__(self, name: str = "localhost", tell: Notify = str) -> None:
         self.name = name
-        self._tell = tell
-        self._held: list[str] = []
+        self._notify = tell
+        self._locked_paths: list[str] = []
 
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call the function in this process."""
@@ -109,18 +109,18 @@ class LocalConnection:
     def hold(self, path: str) -> None:
         """Lock ``path`` until the connection closes, waiting for any other holder first."""
         with activity.waiting(self.name, lambda: _EARLIER_WORK):
-            flock.wait(self.name, lambda: flock.hold(path), self._tell)
-        self._held.append(path)
+            flock.wait(self.name, lambda: flock.acquire(path), self._notify)
+        self._locked_paths.append(path)
 
     def close(self) -> None:
         """Release this connection's locks."""
-        while self._held:
-            flock.let_go(self._held.pop())
+        while self._locked_paths:
+            flock.release(self._locked_paths.pop())
 
 
 def _send_agent(session: client.Session) -> None:
     """Send the agent's code. Write errors are ignored, because reading the response reveals why the session ended."""
-    raw = bundle.made()
+    raw = bundle.archive_bytes()
     with contextlib.suppress(OSError, ValueError):
         session.stdin.write(f"{len(raw)}\n".encode() + raw)
         session.stdin.flush()
@@ -132,34 +132,34 @@ class SshConnection:
     local = False
     credentials: Credentials | None = None
 
-    def __init__(self, name: str, address: Address, control: Path, password: str = "", tell: Tell = str) -> None:
+    def __init__(self, name: str, address: Address, control: Path, password: str = "", notify: Notify = str) -> None:
         self.name = name
         self.address = address
         self.control = control
         self.password = password
-        self._tell = tell
-        self._gate = threading.Lock()
+        self._notify = notify
+        self._lock = threading.Lock()
         self._channel: Channel | None = None
         self._shell: Shell | None = None
         self._master: client.Session | None = None
-        self._begun: client.Session | None = None
-        self._held: list[str] = []
+        self._early_session: client.Session | None = None
+        self._locked_paths: list[str] = []
         self._tag = ""
         self._master_tag = ""
         self._master_pid = 0
-        self._shells = RootShells(name, functools.partial(self._session, tagged=False), lambda: self._tag)
+        self._shells = RootShells(name, functools.partial(self._start_session, tagged=False), lambda: self._tag)
         self._pythons = Interpreters(address.python)
         self.sudo_unresolved = False
         """Whether sudo has reported that it cannot resolve the host's own name."""
 
     @property
-    def why_bare(self) -> str:
+    def python_rejection(self) -> str:
         """The reason why the host's Python cannot run the agent, or an empty string."""
         return self._pythons.rejection if self._shell is not None else ""
 
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run the function on the host, and wait for the result up to the function's time limit."""
-        channel = self._connected()
+        channel = self._connect()
         with trace.call(self.name, function, args):
             if isinstance(channel, Shell):
                 return channel.call(function, *args, **kwargs)
@@ -169,73 +169,73 @@ class SshConnection:
     @property
     def has_python(self) -> bool:
         """Whether the host can run the agent."""
-        return not isinstance(self._connected(), Shell)
+        return not isinstance(self._connect(), Shell)
 
-    def _connected(self) -> "Channel | Shell":
+    def _connect(self) -> "Channel | Shell":
         """Connect if necessary, and return the channel to the agent, or a shell if the host has no usable Python."""
-        with self._gate:
+        with self._lock:
             if self._shell is not None:
-                logins.retrying(self._keep_master)
+                logins.retry_dropped(self._ensure_master)
                 return self._shell
             if self._channel is None or not self._channel.alive:
-                session, has_python = logins.retrying(self._open)
+                session, has_python = logins.retry_dropped(self._open)
                 if not has_python:
-                    self._shell = Shell(self.name, self._session, self._shells)
+                    self._shell = Shell(self.name, self._start_session, self._shells)
                     self._adopt_master(session)
                     return self._shell
                 channel = Channel(self.name, session)
                 try:
-                    for path in self._held:
-                        self._wait(channel, path)
+                    for path in self._locked_paths:
+                        self._hold_with_agent(channel, path)
                 except BaseException:
                     channel.session.process.kill()  # unsafe to use without the locks; the next connection retries them
                     raise
                 self._channel = channel
             return self._channel
 
-    def _wait(self, channel: Channel, path: str) -> None:
+    def _hold_with_agent(self, channel: Channel, path: str) -> None:
         with activity.waiting(self.name, lambda: _EARLIER_WORK):
-            flock.wait(self.name, lambda: channel.call(flock.hold, (path,), {}), self._tell)
+            flock.wait(self.name, lambda: channel.call(flock.acquire, (path,), {}), self._notify)
 
     def _hold_without_python(self, shell: Shell, paths: Collection[str]) -> None:
         """Wait for other connections to release ``paths``, then claim them in the tag of this connection's processes."""
         with activity.waiting(self.name, lambda: _EARLIER_WORK):
-            shell.wait_for_others(self._tag, self._tell, paths)
-            self._tag = tag_of(self._master_tag, {*self._held, *paths})
-            shell.show_tag_while(self._master_pid)
+            shell.wait_for_others(self._tag, self._notify, paths)
+            self._tag = session_tag(self._master_tag, {*self._locked_paths, *paths})
+            shell.keep_tag_visible(self._master_pid)
             # Check again, because another connection may have claimed the paths at the same moment.
-            shell.wait_for_others(self._tag, self._tell, paths)
+            shell.wait_for_others(self._tag, self._notify, paths)
 
     def _login_stage(self) -> str:
         """Return the current stage of the login. ssh creates its control socket as soon as it has authenticated."""
         return "sudo" if self.control.exists() else "ssh login"
 
     def _on_error_line(self, line: str) -> None:
-        self._pythons.note(line)
+        self._pythons.record_rejection(line)
         if line.startswith(client.UNRESOLVED) and not self.sudo_unresolved:
             self.sudo_unresolved = True
-            self._tell(f"warning: {self.name}: {SUDO_UNRESOLVED}")
+            self._notify(f"warning: {self.name}: {SUDO_UNRESOLVED}")
 
-    def _keep_master(self) -> None:
+    def _ensure_master(self) -> None:
         """Ensure that a host without Python has an idle ssh master session, which the other sessions share.
 
         A new master session first waits for any work that earlier connections left running.
         """
-        if self._master is not None and self._shell is not None and self._shell.overran:
+        if self._master is not None and self._shell is not None and self._shell.timed_out:
             self._master.end()
-            self._shell.overran = False
+            self._shell.timed_out = False
         if self._master is not None and self._master.process.poll() is None:
             return
         self._shells.close()
         with contextlib.suppress(FileNotFoundError):
             self.control.unlink()
         self._master_tag = secrets.token_hex(8)
-        self._tag = tag_of(self._master_tag)
+        self._tag = session_tag(self._master_tag)
         argv = client.client_args(self.address, self.control, master=True)
         script = "echo $$; exec cat > /dev/null"
         command = client.as_root(script, [], password=bool(self.password), tag=self._tag)
         master = self._start_master(argv, command)
-        timer = client.killer(master, HELLO_SECONDS)
+        timer = client.kill_after(master, HELLO_SECONDS)
         with activity.waiting(self.name, self._login_stage):
             ready = master.stdout.readline(4096)
         timer.cancel()
@@ -248,28 +248,28 @@ class SshConnection:
     def _adopt_master(self, master: client.Session) -> None:
         try:
             self._shells.prepare()
-            if self._held and self._shell is not None:
-                self._hold_without_python(self._shell, self._held)
+            if self._locked_paths and self._shell is not None:
+                self._hold_without_python(self._shell, self._locked_paths)
         except BaseException:
             master.end()  # unsafe to use without the locks; the next connection retries them
             raise
         self._master = master
 
-    def begin(self) -> None:
+    def start_login(self) -> None:
         """Start the ssh login in the background. If it fails, the first call on this connection reports the error."""
-        with self._gate, contextlib.suppress(Unreachable):
-            if self._channel is None and self._shell is None and self._begun is None:
-                self._begun = self._log_in()
-                threading.Thread(target=_send_agent, args=(self._begun,), daemon=True).start()
+        with self._lock, contextlib.suppress(Unreachable):
+            if self._channel is None and self._shell is None and self._early_session is None:
+                self._early_session = self._log_in()
+                threading.Thread(target=_send_agent, args=(self._early_session,), daemon=True).start()
 
     def _log_in(self) -> client.Session:
         """Start ssh and a remote Python that waits for the agent's code."""
         argv = client.client_args(self.address, self.control, master=True)
         with contextlib.suppress(FileNotFoundError):
             self.control.unlink()  # left by a master session that died
-        trace.command("this machine", argv)
+        trace.log_command("this machine", argv)
         self._master_tag = secrets.token_hex(8)
-        args = [bundle.BOOT, f"{client.TAG}={tag_of(self._master_tag)}", *self._pythons.candidates]
+        args = [bundle.BOOT, f"{client.TAG}={session_tag(self._master_tag)}", *self._pythons.candidates]
         command = client.as_root(shell_scripts.load("hosts/scripts/start_agent.sh"), args, password=bool(self.password))
         return self._start_master(argv, command)
 
@@ -278,9 +278,9 @@ class SshConnection:
 
     def _open(self) -> tuple[client.Session, bool]:
         """Log in, and return the session and whether the agent started."""
-        early_session, self._begun = self._begun, None
+        early_session, self._early_session = self._early_session, None
         session = early_session or self._log_in()
-        timer = client.killer(session, HELLO_SECONDS)
+        timer = client.kill_after(session, HELLO_SECONDS)
         try:
             with activity.waiting(self.name, self._login_stage):
                 if early_session is None:
@@ -291,47 +291,47 @@ class SshConnection:
         if "hello" in hello:
             return session, True
         if "no_python" in hello and isinstance(hello["no_python"], int):
-            self._tag, self._master_pid = tag_of(self._master_tag), hello["no_python"]
+            self._tag, self._master_pid = session_tag(self._master_tag), hello["no_python"]
             return session, False
         session.end()
         # Never fall back to the shell after an agent has run: the shell would not wait for the agent's unfinished work.
-        if self._channel is None and self._pythons.drop_broken(session.said()):
+        if self._channel is None and self._pythons.drop_broken(session.stderr_tail()):
             return self._open()
         raise session.failure(self.name, self.address, banner)
 
     def hold(self, path: str) -> None:
         """Lock ``path`` on the host, and reacquire the lock after every reconnection."""
-        channel = self._connected()
+        channel = self._connect()
         if isinstance(channel, Shell):
-            if path not in self._held:
+            if path not in self._locked_paths:
                 self._hold_without_python(channel, [path])
         else:
-            self._wait(channel, path)
-        if path not in self._held:
-            self._held.append(path)
+            self._hold_with_agent(channel, path)
+        if path not in self._locked_paths:
+            self._locked_paths.append(path)
 
     @contextlib.contextmanager
     def read_from(self, path: str, offset: int) -> Iterator[IO[bytes]]:
         """Open a file on the host for reading, starting at byte ``offset``."""
-        channel = self._connected()
+        channel = self._connect()
         if isinstance(channel, Shell):
             reading = channel.read_from(path, offset)
         else:
-            reading = client.read_from(self._session, self.name, path, offset)
+            reading = client.read_from(self._start_session, self.name, path, offset)
         with activity.waiting(self.name, lambda: f"read {path}"), reading as stream:
             yield stream
 
     @contextlib.contextmanager
     def append_to(self, path: str) -> Iterator[IO[bytes]]:
         """Open a file on the host for appending."""
-        self._connected()
+        self._connect()
         with (
             activity.waiting(self.name, lambda: f"write {path}"),
-            client.append_to(self._session, self.name, path) as stream,
+            client.append_to(self._start_session, self.name, path) as stream,
         ):
             yield stream
 
-    def _session(self, script: str, args: Sequence[str], *, tagged: bool = True) -> client.Session:
+    def _start_session(self, script: str, args: Sequence[str], *, tagged: bool = True) -> client.Session:
         """Start a script as root. Pass ``tagged=False`` for a persistent shell, so that other connections do not wait
         for it.
         """
@@ -342,10 +342,10 @@ class SshConnection:
     def close(self) -> None:
         """Stop the agent and close all ssh sessions."""
         self._shells.close()
-        if self._begun is not None:
-            self._begun.process.kill()
-            self._begun.end()
-            self._begun = None
+        if self._early_session is not None:
+            self._early_session.process.kill()
+            self._early_session.end()
+            self._early_session = None
         if self._channel is not None:
             self._channel.session.end()
             self._channel = None
@@ -367,15 +367,15 @@ def socket_directory() -> tempfile.TemporaryDirectory[str]:
 class Connections:
     """The connections to a cluster's hosts, by host name. Each connects on first use."""
 
-    def __init__(self, addresses: Mapping[str, Address], password: str = "", tell: Tell = str) -> None:
+    def __init__(self, addresses: Mapping[str, Address], password: str = "", notify: Notify = str) -> None:
         if local := [name for name, address in addresses.items() if address.local]:
             capabilities.require_linux(f"a local host ({', '.join(local)})")
-        self._folder = socket_directory() if len(local) < len(addresses) else None
-        directory = Path(self._folder.name) if self._folder else Path()
-        self._all: dict[str, Connection] = {
-            name: LocalConnection(name, tell)
+        self._socket_dir = socket_directory() if len(local) < len(addresses) else None
+        directory = Path(self._socket_dir.name) if self._socket_dir else Path()
+        self._by_name: dict[str, Connection] = {
+            name: LocalConnection(name, notify)
             if address.local
-            else SshConnection(name, address, directory / str(number), password, tell)
+            else SshConnection(name, address, directory / str(number), password, notify)
             for number, (name, address) in enumerate(addresses.items())
         }
 
@@ -386,27 +386,29 @@ class Connections:
         self.close()
 
     def __getitem__(self, name: str) -> Connection:
-        return self._all[name]
+        return self._by_name[name]
 
-    def begin(self, but: Collection[str]) -> None:
+    def start_logins(self, exclude: Collection[str]) -> None:
         """Start background logins to all remote hosts except those in ``exclude``."""
-        remote = [host for name, host in self._all.items() if name not in but and isinstance(host, SshConnection)]
+        remote = [
+            host for name, host in self._by_name.items() if name not in exclude and isinstance(host, SshConnection)
+        ]
         for connection in remote:
-            connection.begin()
+            connection.start_login()
         if remote:
-            bundle.made()  # build it now: in a background thread, it would be starved by the caller's imports
+            bundle.archive_bytes()  # build it now: in a background thread, it would be starved by the caller's imports
 
     def sudo_unresolved(self, name: str) -> bool:
         """Return whether sudo on a host has reported that it cannot resolve the host's own name."""
-        connection = self._all[name]
+        connection = self._by_name[name]
         return isinstance(connection, SshConnection) and connection.sudo_unresolved
 
     def names(self) -> list[str]:
         """Return the names of all hosts."""
-        return list(self._all)
+        return list(self._by_name)
 
     def close(self) -> None:
         """Close all connections."""
-        parallel_map(lambda connection: connection.close(), self._all.values())
-        if self._folder:
-            self._folder.cleanup()
+        parallel_map(lambda connection: connection.close(), self._by_name.values())
+        if self._socket_dir:
+            self._socket_dir.cleanup()

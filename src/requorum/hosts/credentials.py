@@ -31,7 +31,7 @@ class Credentials:
         return f"the password of user {self.user}" if self.password else f"the certificate {self.cert}"
 
 
-def masked(text: str, environ: Mapping[str, str]) -> str:
+def mask_passwords(text: str, environ: Mapping[str, str]) -> str:
     """Hide etcdctl's passwords in the output of a program that inherited ``environ``."""
     passwords = (environ.get("ETCDCTL_PASSWORD", ""), environ.get("ETCDCTL_USER", "").partition(":")[2])
     for password in sorted(filter(None, passwords), key=len, reverse=True):

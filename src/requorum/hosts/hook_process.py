@@ -18,7 +18,7 @@ from requorum import shell_scripts
 from requorum.errors import RequorumError
 from requorum.hosts import trace
 from requorum.hosts.connection import Connection
-from requorum.hosts.credentials import masked
+from requorum.hosts.credentials import mask_passwords
 from requorum.hosts.parallel import Task
 from requorum.hosts.system import commands
 
@@ -31,7 +31,7 @@ _TIMEOUT_STATUSES = (124, 128 + signal.SIGKILL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ended:
+class HookExit:
     """The outcome of a hook process.
 
     - ``status``: the exit status if the hook exited, or 128 + N if signal N killed it.
@@ -43,11 +43,11 @@ class Ended:
     output: str = ""
 
 
-def run_here(
+def run_locally(
     argv: Sequence[str], env: Mapping[str, str], cwd: str, seconds: float, interrupted: Callable[[], bool]
-) -> Ended:
+) -> HookExit:
     """Run a hook on this machine with the operator's environment plus ``env``. Raises OSError if it cannot start."""
-    trace.command("this machine", argv)
+    trace.log_command("this machine", argv)
     child = subprocess.Popen(
         argv,
         stdin=subprocess.DEVNULL,
@@ -69,10 +69,12 @@ def run_here(
                 _collect(child, child.stdout.fileno(), output, GRACE_SECONDS, lambda: False)
         finally:
             _signal_group(child.pid, signal.SIGKILL)
-    text = masked(output.decode(errors="replace"), os.environ)
+    text = mask_passwords(output.decode(errors="replace"), os.environ)
     if not exited:
-        return Ended(how="interrupted" if stopped else "timed-out", output=text)
-    return Ended(how="exited", status=128 - child.returncode if child.returncode < 0 else child.returncode, output=text)
+        return HookExit(how="interrupted" if stopped else "timed-out", output=text)
+    return HookExit(
+        how="exited", status=128 - child.returncode if child.returncode < 0 else child.returncode, output=text
+    )
 
 
 def _has_exited(child: subprocess.Popen[bytes]) -> bool:
@@ -103,9 +105,9 @@ def _signal_group(group: int, number: signal.Signals) -> None:
         os.killpg(group, number)
 
 
-def run_on(
+def run_on_host(
     host: Connection, argv: Sequence[str], env: Mapping[str, str], seconds: float, interrupted: Callable[[], bool]
-) -> Ended:
+) -> HookExit:
     """Run a hook on a host, which enforces the timeout itself. Raises RequorumError if the outcome is unknown."""
     token, began = secrets.token_hex(16), time.monotonic()
     script = shell_scripts.load("hosts/scripts/run_hook.sh")
@@ -117,28 +119,28 @@ def run_on(
         while not call.wait(1 if killed else _POLL_SECONDS):
             if interrupted():
                 killed = True
-                _kill_on(host, token)  # repeated, because the hook may not have started yet
+                _kill_hook(host, token)  # repeated, because the hook may not have started yet
     except KeyboardInterrupt:
-        _kill_on(host, token)
+        _kill_hook(host, token)
         raise
     try:
         output, _, status_line = call.result().out.rpartition("\n")
     except commands.TimedOut:  # a process that left the group still holds the hook's output open
-        _kill_on(host, token)
-        return Ended(how="timed-out")
+        _kill_hook(host, token)
+        return HookExit(how="timed-out")
     except commands.ProgramError as err:
         raise RequorumError(f"the hook's shell on {host.name} did not finish") from err
     if not (status_line.isascii() and status_line.isdigit() and len(status_line) <= 3):
         raise RequorumError(f"{host.name} did not report the hook's exit status")
     status, output = int(status_line), output[-MAX_OUTPUT:]
     if killed and status:
-        return Ended(how="interrupted", output=output)
+        return HookExit(how="interrupted", output=output)
     if status in _TIMEOUT_STATUSES and time.monotonic() - began >= seconds:
-        return Ended(how="timed-out", output=output)
-    return Ended(how="exited", status=status, output=output)
+        return HookExit(how="timed-out", output=output)
+    return HookExit(how="exited", status=status, output=output)
 
 
-def _kill_on(host: Connection, token: str) -> None:
+def _kill_hook(host: Connection, token: str) -> None:
     """Kill every process on the host that has the hook's token in its environment."""
     with contextlib.suppress(RequorumError, commands.ProgramError, OSError):
         script = shell_scripts.load("hosts/scripts/kill_hook.sh")

@@ -8,7 +8,7 @@ from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files
 
 
-def fault(host: Connection, command: str, search_path: str) -> str:
+def launch_error(host: Connection, command: str, search_path: str) -> str:
     """Return why ``command`` would fail to start with ``search_path`` as its PATH, or an empty string if it would
     start.
 
@@ -17,7 +17,7 @@ def fault(host: Connection, command: str, search_path: str) -> str:
     program = _find(host, command, search_path)
     if program is None:
         return f"{command} is not an executable file" if "/" in command else f"{command} was not found in {search_path}"
-    shebang = re.match(rb"#! *(?:/usr/bin/env +(?=\w))?([^\s\0]+)", host.call(files.read_begin, program, 256))
+    shebang = re.match(rb"#! *(?:/usr/bin/env +(?=\w))?([^\s\0]+)", host.call(files.read_head, program, 256))
     if shebang and not _find(host, interpreter := os.fsdecode(shebang[1]), search_path):
         return f"{program} needs the interpreter {interpreter}, which is missing"
     return ""
@@ -25,4 +25,6 @@ def fault(host: Connection, command: str, search_path: str) -> str:
 
 def _find(host: Connection, command: str, search_path: str) -> Path | None:
     directory, name = os.path.split(command)
-    return host.call(commands.which, name, [os.path.join("/", directory)] if directory else search_path.split(":"))
+    return host.call(
+        commands.find_executable, name, [os.path.join("/", directory)] if directory else search_path.split(":")
+    )

@@ -15,12 +15,12 @@ class Location:
         return f"{self.host}:{self.path}" if self.host else self.path
 
     @property
-    def whole(self) -> bool:
+    def is_absolute(self) -> bool:
         """Whether the path is absolute."""
         return self.path.startswith("/")
 
 
-def location(text: str, hosts: Collection[str]) -> Location:
+def parse_location(text: str, hosts: Collection[str]) -> Location:
     """Parse ``HOST:PATH``. Text that does not start with one of ``hosts`` is a local path, even if it contains colons."""
     host, colon, path = text.partition(":")
     return Location(host, path) if colon and host in hosts else Location("", text)

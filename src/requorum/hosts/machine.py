@@ -9,8 +9,8 @@ from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import capabilities, commands, files
 
-SECONDS = 10.0
-LATER_SECONDS = 5
+COMMAND_SECONDS = 10.0
+POWER_OFF_DELAY_SECONDS = 5
 """The delay before the machine that runs requorum powers off, which leaves time to write the report."""
 POWER_OFF = (
     "systemctl poweroff --ignore-inhibitors",
@@ -34,8 +34,8 @@ class TimeService:
     If neither responds, ``summary`` is empty and ``fault`` gives the reason.
     """
 
-    synchronised: bool = False
-    says: str = ""
+    synchronized: bool = False
+    summary: str = ""
     fault: str = ""
 
 
@@ -43,10 +43,10 @@ def probe(host: Connection, *argv: str) -> commands.Completed:
     """Run a program in the C locale, and return its output. Raises ProgramError."""
     # Map every failure to status 1: `ip` exits with 255, which looks like a lost ssh connection.
     command = ("sh", "-c", '"$@" || exit 1', "sh", *argv)
-    return host.call(commands.run, command, seconds=SECONDS, env={"LC_ALL": "C"})
+    return host.call(commands.run, command, seconds=COMMAND_SECONDS, env={"LC_ALL": "C"})
 
 
-def output(host: Connection, *argv: str) -> str:
+def output_or_empty(host: Connection, *argv: str) -> str:
     """Run a program and return its output, or an empty string if it fails. Use :func:`probe` if failure matters."""
     try:
         return probe(host, *argv).out
@@ -59,38 +59,41 @@ def boot_id(host: Connection) -> str:
     return host.call(files.read_file, Path("/proc/sys/kernel/random/boot_id")).decode(errors="replace").strip()
 
 
-def is_this_one(host: Connection) -> bool:
+def is_this_machine(host: Connection) -> bool:
     """Return whether ``host`` is the machine that runs requorum, even if it is reached over ssh. Raises OSError."""
     return host.local or (capabilities.has_proc() and boot_id(host) == boot_id(LocalConnection()))
 
 
 def time_service(host: Connection) -> TimeService:
     """Return the synchronization status of the host's clock."""
-    if leap := output(host, "chronyc", "-c", "tracking").strip().rpartition(",")[2]:
+    if leap := output_or_empty(host, "chronyc", "-c", "tracking").strip().rpartition(",")[2]:
         synchronized = leap != "Not synchronised"
-        return TimeService(synchronised=synchronized, says=f"chrony is {'' if synchronized else 'not '}synchronized")
+        return TimeService(synchronized=synchronized, summary=f"chrony is {'' if synchronized else 'not '}synchronized")
     try:
         response = probe(host, "timedatectl", "show", "--value", "--property=NTPSynchronized").out.strip()
     except commands.ProgramError as err:
-        response = commands.last_line(err.detail) or err.what
+        response = commands.last_line(err.detail) or err.outcome
     if response not in ("yes", "no"):
         return TimeService(fault=f"no time service responded; timedatectl: {response or 'no output'}")
     synchronized = response == "yes"
-    return TimeService(synchronised=synchronized, says=f"the clock is {'' if synchronized else 'not '}synchronized")
+    return TimeService(synchronized=synchronized, summary=f"the clock is {'' if synchronized else 'not '}synchronized")
 
 
-def power_off(host: Connection, *, later: bool = False) -> None:
+def power_off(host: Connection, *, delayed: bool = False) -> None:
     """Power off a host, ignoring block inhibitors. Raises ProgramError, or ConnectionLost if the host goes down at
     once.
     """
-    timer = ["systemd-run", f"--on-active={LATER_SECONDS}", "--timer-property=AccuracySec=1s"] if later else []
-    host.call(commands.run, [*timer, "sh", "-c", " || ".join(POWER_OFF)], seconds=SECONDS)
+    timer = (
+        ["systemd-run", f"--on-active={POWER_OFF_DELAY_SECONDS}", "--timer-property=AccuracySec=1s"] if delayed else []
+    )
+    host.call(commands.run, [*timer, "sh", "-c", " || ".join(POWER_OFF)], seconds=COMMAND_SECONDS)
 
 
-def clients(host: Connection, port: int) -> tuple[str, ...]:
+def remote_clients(host: Connection, port: int) -> tuple[str, ...]:
     """Return the addresses of the remote clients that are connected to a TCP port on the host."""
     rows = [
-        line.split() for line in output(host, "ss", "-Htn", "state", "established", f"sport = :{port}").splitlines()
+        line.split()
+        for line in output_or_empty(host, "ss", "-Htn", "state", "established", f"sport = :{port}").splitlines()
     ]
     endpoints = [
         [end.rpartition(":")[0].strip("[]").removeprefix("::ffff:") for end in row[2:4]] for row in rows if row[3:]
@@ -98,7 +101,7 @@ def clients(host: Connection, port: int) -> tuple[str, ...]:
     return tuple(sorted({remote for local, remote in endpoints if remote != local and not remote.startswith("127.")}))
 
 
-def rule(port: int) -> list[str]:
+def blocking_rule(port: int) -> list[str]:
     """Return the ``ip rule`` arguments that block outgoing packets from a TCP port.
 
     Local clients are unaffected, because the local routing table takes priority. The rule does not survive a reboot.
@@ -106,32 +109,32 @@ def rule(port: int) -> list[str]:
     return ["pref", "7", "iif", "lo", "ipproto", "6", "sport", str(port), "prohibit"]
 
 
-def shut_out(host: Connection, port: int) -> tuple[str, ...]:
+def block_clients(host: Connection, port: int) -> tuple[str, ...]:
     """Block remote clients from a port, close their connections, and return their addresses.
 
     The result is empty if the host's kernel or tools do not support blocking.
     """
-    if [*map(int, re.findall(r"\d{1,6}", output(host, "uname", "-r"))[:2])] < [4, 17]:
+    if [*map(int, re.findall(r"\d{1,6}", output_or_empty(host, "uname", "-r"))[:2])] < [4, 17]:
         return ()  # an older kernel would ignore the port and block all outgoing traffic
     for family in ("-4", "-6"):
         # Cilium and VRFs lower the local table's priority, so the rule would block local clients too.
-        if re.search(r"^0:\s+from all lookup local", output(host, "ip", family, "rule")):
-            output(host, "ip", family, "rule", "add", *rule(port))
-    connected = clients(host, port) if f"sport {port} prohibit" in output(host, "ip", "rule") else ()
+        if re.search(r"^0:\s+from all lookup local", output_or_empty(host, "ip", family, "rule")):
+            output_or_empty(host, "ip", family, "rule", "add", *blocking_rule(port))
+    connected = remote_clients(host, port) if f"sport {port} prohibit" in output_or_empty(host, "ip", "rule") else ()
     for address in connected:
-        output(host, "ss", "-HtnK", f"sport = :{port} and dst [{address}]")
+        output_or_empty(host, "ss", "-HtnK", f"sport = :{port} and dst [{address}]")
     return connected
 
 
-def let_in(host: Connection, port: int) -> None:
+def unblock_clients(host: Connection, port: int) -> None:
     """Remove any rule that :func:`block_clients` added. Raises RequorumError if the host still lists the rule."""
     for family in ("-4", "-6"):
-        argv = ["ip", family, "rule", "del", *rule(port)]
+        argv = ["ip", family, "rule", "del", *blocking_rule(port)]
         try:
             probe(host, *argv)
         except commands.ProgramError as err:  # usually because there is no such rule
-            if re.search(rf"(?m)^7:.* sport {port} prohibit", output(host, "ip", family, "rule")):
+            if re.search(rf"(?m)^7:.* sport {port} prohibit", output_or_empty(host, "ip", family, "rule")):
                 raise RequorumError(
-                    f"{host.name}: port {port} is still closed to clients: {commands.last_line(err.detail) or err.what}",
+                    f"{host.name}: port {port} is still closed to clients: {commands.last_line(err.detail) or err.outcome}",
                     hint=f"run `{shellwords.join(argv)}` on {host.name} to reopen the port",
                 ) from err

@@ -48,7 +48,9 @@ def sweep(
     if len(addresses) <= limit or seconds_per_host >= client.CONNECT_SECONDS:
         return visit([*addresses], settings)
     results = visit([*addresses], replace(settings, connect_seconds=seconds_per_host, retry_seconds=seconds_per_host))
-    unresponsive = [name for name, result in results.items() if isinstance(result, client.NoAnswer | client.Dropped)]
+    unresponsive = [
+        name for name, result in results.items() if isinstance(result, client.NoResponse | client.LoginDropped)
+    ]
     retried = visit(unresponsive, replace(settings, deadline=(time.monotonic() + deadline) / 2))
     return results | {name: result for name, result in retried.items() if not isinstance(result, TimeoutError)}
 
@@ -80,8 +82,8 @@ def _connect(name: str, address: Address, settings: _Settings, cleanup: contextl
         with contextlib.ExitStack() as attempt:
             control = Path(attempt.enter_context(socket_directory()), "0")
             timeout = math.ceil(max(settings.connect_seconds, logins.LIMITER.overdue_seconds))
-            argv = client.client_args(address, control, master=True, first=[f"ConnectTimeout={timeout}"])
-            trace.command("this machine", argv)
+            argv = client.client_args(address, control, master=True, overrides=[f"ConnectTimeout={timeout}"])
+            trace.log_command("this machine", argv)
             session = logins.start(lambda: client.Session(argv, command, settings.password), control, settings.deadline)
             attempt.callback(session.end)
             attempt.callback(_kill, session)
@@ -96,7 +98,7 @@ def _connect(name: str, address: Address, settings: _Settings, cleanup: contextl
 
     def opener(script: str, args: Sequence[str]) -> client.Session:
         retry_deadline = min(settings.deadline, time.monotonic() + settings.retry_seconds)
-        return logins.retrying(lambda: log_in(script, args), retry_deadline)
+        return logins.retry_dropped(lambda: log_in(script, args), retry_deadline)
 
     shells = RootShells(name, opener)
     shells.prepare()

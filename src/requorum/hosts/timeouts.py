@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 F = TypeVar("F", bound="Callable[..., Any]")
 
-USUAL_SECONDS = 60.0
+DEFAULT_SECONDS = 60.0
 
 
 def time_limit(seconds: float) -> Callable[[F], F]:
@@ -23,16 +23,16 @@ def time_limit(seconds: float) -> Callable[[F], F]:
     return mark
 
 
-def seconds_of(function: Callable[..., Any], named: float | None = None) -> float:
+def call_timeout(function: Callable[..., Any], requested: float | None = None) -> float:
     """Return the time limit for a remote call of ``function``.
 
     If the call has its own timeout, ``requested``, the limit is at most that timeout plus :data:`DEFAULT_SECONDS`.
     """
-    limit = float(getattr(function, "seconds", USUAL_SECONDS))
-    return limit if named is None else min(limit, named + USUAL_SECONDS)
+    limit = float(getattr(function, "seconds", DEFAULT_SECONDS))
+    return limit if requested is None else min(limit, requested + DEFAULT_SECONDS)
 
 
-def seconds_for(size: int) -> float:
+def timeout_for_size(size: int) -> float:
     """Return the timeout for a program that processes ``size`` bytes: two minutes, plus one second per 5 MB."""
     return 120 + size / 5e6
 
@@ -41,7 +41,7 @@ _HOST: ContextVar[Any] = ContextVar("host", default=None)
 
 
 @contextlib.contextmanager
-def on(host: Any) -> Iterator[None]:
+def forward_to(host: Any) -> Iterator[None]:
     """Forward every call of a :func:`primitive` function in the block to ``host``, which has no Python."""
     token = _HOST.set(host)
     try:
@@ -50,12 +50,12 @@ def on(host: Any) -> Iterator[None]:
         _HOST.reset(token)
 
 
-def elsewhere() -> bool:
+def is_forwarding() -> bool:
     """Return whether primitive calls are currently being forwarded to a remote host."""
     return _HOST.get() is not None
 
 
-def part(function: F) -> F:
+def primitive(function: F) -> F:
     """Mark a function as a basic host operation, which :func:`forward_to` redirects to its shell fallback."""
 
     @functools.wraps(function)

@@ -11,30 +11,30 @@ from requorum.hosts import activity
 from requorum.hosts.system import commands
 
 _LOG = logging.getLogger("requorum.calls")
-_NAME = re.compile(r"/\S*|\S+\.service|https?://[^\s@]+")
+_LOGGABLE = re.compile(r"/\S*|\S+\.service|https?://[^\s@]+")
 
 
 @contextlib.contextmanager
 def call(host: str, function: Callable[..., object], args: Sequence[object]) -> Iterator[None]:
     """Log a function call on a host, and show it as the host's current activity during the block."""
     if _LOG.isEnabledFor(logging.DEBUG):
-        command(host, _words(function, args))
-    with activity.waiting(host, lambda: _action(function, args)):
+        log_command(host, _loggable_args(function, args))
+    with activity.waiting(host, lambda: _describe_call(function, args)):
         yield
 
 
-def _words(function: Callable[..., object], args: Sequence[object]) -> list[str]:
+def _loggable_args(function: Callable[..., object], args: Sequence[object]) -> list[str]:
     flat = [item for arg in args for item in (arg if isinstance(arg, list | tuple) else [arg])]
     words = [str(item) for item in flat if isinstance(item, str | Path)]
     name = f"{function.__module__.rpartition('.')[2]}.{function.__name__}"
     if name.startswith("client.ctl"):
         return ["etcdctl", *words]
-    return words if function is commands.run else [name, *filter(_NAME.fullmatch, words)]
+    return words if function is commands.run else [name, *filter(_LOGGABLE.fullmatch, words)]
 
 
-def _action(function: Callable[..., object], args: Sequence[object]) -> str:
+def _describe_call(function: Callable[..., object], args: Sequence[object]) -> str:
     """Describe a call in a few words, such as ``systemctl stop etcd.service`` or ``read member /var/lib/etcd``."""
-    first, *rest = _words(function, args)
+    first, *rest = _loggable_args(function, args)
     if first.endswith(f".{function.__name__}"):
         return " ".join([function.__name__.replace("_", " "), *rest[:1]])
     if any("\n" in word for word in rest[:2]):
@@ -42,6 +42,6 @@ def _action(function: Callable[..., object], args: Sequence[object]) -> str:
     return " ".join([Path(first).name, *[word for word in rest if not word.startswith("-")][:2]])
 
 
-def command(host: str, argv: Sequence[str]) -> None:
+def log_command(host: str, argv: Sequence[str]) -> None:
     """Log a command line."""
     _LOG.debug("%s", shlex.join(argv), extra={"host": host})

@@ -21,10 +21,10 @@ from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.system import files, peer_transfer
 from requorum.hosts.system.peer_transfer import PeerTls
 
-Tell = Callable[[str, int, int], None]
+ProgressCallback = Callable[[str, int, int], None]
 """A progress callback that receives the host name, the bytes copied so far and the total size."""
 
-BLOCK = 1 << 20
+BLOCK_BYTES = 1 << 20
 _PIPE_BYTES = 1 << 20
 STALL_SECONDS = 120.0
 
@@ -39,32 +39,35 @@ class _Target:
 
     @property
     def part(self) -> Path:
-        return files.part_of(self.path)
+        return files.partial_path(self.path)
 
 
-def copy(source: Connection, path: str, targets: Sequence[tuple[Connection, str]], sha256: str, tell: Tell) -> None:
+def copy(
+    source: Connection, path: str, targets: Sequence[tuple[Connection, str]], sha256: str, on_progress: ProgressCallback
+) -> None:
     """Copy a file to each target through this process, verify its SHA-256, and sync it to disk.
 
     If a target fails, the others still finish. RequorumError is then raised for the first failed target.
     """
-    size = source.call(files.size_of, path)
+    size = source.call(files.read_size, path)
     pending = [(host, Path(target)) for host, target in targets]
     for _ in range(2):
         transfers = [
-            _Target(host, target, host.call(files.size_if_there, files.part_of(target))) for host, target in pending
+            _Target(host, target, host.call(files.read_size_or_zero, files.partial_path(target)))
+            for host, target in pending
         ]
         if source.local and all(host.local for host, _ in pending):
             for target in transfers:
-                target.host.call(files.remove_made, target.part)
+                target.host.call(files.remove_created, target.part)
                 target.host.call(files.copy_durably, Path(path), target.part)
         else:
             for target in transfers:
                 if target.offset > size:
-                    target.host.call(files.remove_made, target.part)
+                    target.host.call(files.remove_created, target.part)
                     target.offset = 0
-            _stream(source, path, size, transfers, tell)
+            _stream(source, path, size, transfers, on_progress)
         verified = parallel_map(
-            lambda target: target.host.call(files.finish_part, target.part, target.path, sha256), transfers
+            lambda target: target.host.call(files.finish_transfer, target.part, target.path, sha256), transfers
         )
         pending = [(target.host, target.path) for target, intact in zip(transfers, verified, strict=True) if not intact]
         if not pending:
@@ -86,23 +89,27 @@ class Peer:
     tls: PeerTls
 
 
-def straight(source: Peer, path: str, targets: Sequence[tuple[Peer, str]], sha256: str, tell: Tell) -> list[Peer]:
+def copy_directly(
+    source: Peer, path: str, targets: Sequence[tuple[Peer, str]], sha256: str, on_progress: ProgressCallback
+) -> list[Peer]:
     """Copy a file directly from one member's host to others. Return the targets for which the copy failed."""
-    size = source.host.call(files.size_of, path)
+    size = source.host.call(files.read_size, path)
     token = secrets.token_bytes(peer_transfer.TOKEN_BYTES)
     try:
-        port = source.host.call(peer_transfer.offer, path, source.address, source.port, source.tls, token, len(targets))
+        port = source.host.call(
+            peer_transfer.serve_file, path, source.address, source.port, source.tls, token, len(targets)
+        )
     except RequorumError:
         return [peer for peer, _ in targets]
 
     def fetch(peer: Peer, target: str) -> bool:
-        part = files.part_of(Path(target))
+        part = files.partial_path(Path(target))
         ended = threading.Event()
-        watch = threading.Thread(target=_watch, args=(peer.host, part, size, ended, tell), daemon=True)
+        watch = threading.Thread(target=_report_progress, args=(peer.host, part, size, ended, on_progress), daemon=True)
         watch.start()
         try:
-            digest = peer.host.call(peer_transfer.take, source.address, port, peer.tls, token, part, size)
-            return peer.host.call(files.finish_part, part, Path(target), sha256, digest)
+            digest = peer.host.call(peer_transfer.download_file, source.address, port, peer.tls, token, part, size)
+            return peer.host.call(files.finish_transfer, part, Path(target), sha256, digest)
         except (RequorumError, OSError):
             return False
         finally:
@@ -111,32 +118,34 @@ def straight(source: Peer, path: str, targets: Sequence[tuple[Peer, str]], sha25
     try:
         arrived = parallel_map(lambda pair: fetch(*pair), targets)
     finally:
-        source.host.call(peer_transfer.withdraw, port)
+        source.host.call(peer_transfer.stop_serving, port)
     return [peer for (peer, _), done in zip(targets, arrived, strict=True) if not done]
 
 
-def _watch(host: Connection, part: Path, size: int, ended: threading.Event, on_progress: Tell) -> None:
+def _report_progress(
+    host: Connection, part: Path, size: int, ended: threading.Event, on_progress: ProgressCallback
+) -> None:
     """Report the progress of a direct transfer by polling the size of the partial file."""
     while not ended.wait(0.5):
         with contextlib.suppress(RequorumError, OSError):
-            on_progress(host.name, host.call(files.size_if_there, part), size)
+            on_progress(host.name, host.call(files.read_size_or_zero, part), size)
     on_progress(host.name, size, size)
 
 
-def _stream(source: Connection, path: str, size: int, targets: list[_Target], on_progress: Tell) -> None:
+def _stream(source: Connection, path: str, size: int, targets: list[_Target], on_progress: ProgressCallback) -> None:
     start = min((target.offset for target in targets), default=size)
     with source.read_from(path, start) as reader:
         writers = [Task(functools.partial(_write, target, size, on_progress)) for target in targets]
         offset = start
         try:
-            _widen(reader)
-            while offset < size and (block := reader.read(min(BLOCK, size - offset))):
+            _enlarge_pipe(reader)
+            while offset < size and (block := reader.read(min(BLOCK_BYTES, size - offset))):
                 for target in targets:
-                    _give(target, block[max(target.offset - offset, 0) :])
+                    _enqueue(target, block[max(target.offset - offset, 0) :])
                 offset += len(block)
         finally:
             for target in targets:
-                _give(target, None)
+                _enqueue(target, None)
             for writer in writers:
                 writer.wait()
     if offset < size:
@@ -149,7 +158,7 @@ def _stream(source: Connection, path: str, size: int, targets: list[_Target], on
         raise RequorumError(f"{failed[0].host.name}: {error}") from error
 
 
-def _give(target: _Target, block: bytes | None) -> None:
+def _enqueue(target: _Target, block: bytes | None) -> None:
     """Queue a block for a target's writer, or None to stop the writer. Failed and stalled targets are skipped."""
     if target.fault is not None:
         return
@@ -159,11 +168,11 @@ def _give(target: _Target, block: bytes | None) -> None:
         target.fault = RequorumError(f"the transfer to {target.host.name} has stalled for {STALL_SECONDS:.0f} s")
 
 
-def _write(target: _Target, size: int, on_progress: Tell) -> None:
+def _write(target: _Target, size: int, on_progress: ProgressCallback) -> None:
     written = target.offset
     try:
         with target.host.append_to(str(target.part)) as stream:
-            _widen(stream)
+            _enlarge_pipe(stream)
             while (block := target.blocks.get(timeout=STALL_SECONDS * 2)) is not None:
                 stream.write(block)
                 written += len(block)
@@ -175,6 +184,6 @@ def _write(target: _Target, size: int, on_progress: Tell) -> None:
                 target.blocks.get_nowait()
 
 
-def _widen(stream: IO[bytes]) -> None:
+def _enlarge_pipe(stream: IO[bytes]) -> None:
     with contextlib.suppress(OSError, AttributeError, ValueError):
         fcntl.fcntl(stream.fileno(), fcntl.F_SETPIPE_SZ, _PIPE_BYTES)

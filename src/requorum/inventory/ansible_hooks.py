@@ -9,7 +9,7 @@ _MAX_DEPTH = 3
 """The nesting depth of a valid value: the list of hooks, each hook's mapping, and its command list."""
 
 
-def declared(inventory: AnsibleInventory) -> object:
+def read_variable(inventory: AnsibleInventory) -> object:
     """Return ``requorum_after_recovery`` with its templates evaluated, or None if it is not set.
 
     Raises UsageError if the value differs between the hosts that define it.
@@ -19,7 +19,7 @@ def declared(inventory: AnsibleInventory) -> object:
         raw = host.variables.get(ANSIBLE_VARIABLE)
         if raw is None or raw is literal:
             continue
-        value = _filled(raw, host, inventory)
+        value = _expand_templates(raw, host, inventory)
         if not first_host:
             first_host, expected = host.name, value
             # A value without templates need not be evaluated again for other hosts.
@@ -32,13 +32,13 @@ def declared(inventory: AnsibleInventory) -> object:
     return expected
 
 
-def _filled(value: object, host: AnsibleHost, inventory: AnsibleInventory, depth: int = 0) -> object:
+def _expand_templates(value: object, host: AnsibleHost, inventory: AnsibleInventory, depth: int = 0) -> object:
     if isinstance(value, list | dict) and depth >= _MAX_DEPTH:
         return None  # too deep to be valid; hooks.parse reports the entry
     if isinstance(value, list):
-        return [_filled(item, host, inventory, depth + 1) for item in value]
+        return [_expand_templates(item, host, inventory, depth + 1) for item in value]
     if isinstance(value, dict):
-        return {key: _filled(item, host, inventory, depth + 1) for key, item in value.items()}
+        return {key: _expand_templates(item, host, inventory, depth + 1) for key, item in value.items()}
     if not isinstance(value, Vaulted) and not (isinstance(value, str) and ("{{" in value or "{%" in value)):
         return value
     text = resolve(value, host)

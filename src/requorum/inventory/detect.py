@@ -10,25 +10,25 @@ from requorum.inventory import own_yaml
 from requorum.inventory.ansible import files
 from requorum.inventory.yaml_tree import ListNode, MapNode, Node, ScalarNode
 
-_OWN_LINE = re.compile(
+_NATIVE_LINE = re.compile(
     r"""^(?:\{\s*)?["']?(?:schema|hosts|cluster)["']?[ \t]*:(?!\d)|^[ \t]*["']?schema["']?[ \t]*:[ \t"']*requorum""",
     re.MULTILINE,
 )
 _GROUP_KEYS = {"hosts", "children", "vars"}
 
 
-def own_tree(path: Path) -> Node | None:
+def parse_if_native(path: Path) -> Node | None:
     """Return the YAML tree of a file that looks like a ``requorum.yaml``, even an invalid one.
 
     Return None for an Ansible inventory. Raises UsageError if the file is empty or cannot be read or parsed.
     """
-    if path.is_dir() or files.is_program(path):
+    if path.is_dir() or files.is_dynamic_inventory(path):
         return None
     raw = input_files.read(path)
     text = raw.decode(input_files.encoding_of(raw), "replace").removeprefix("\ufeff")
     if not text.strip():
         raise UsageError(f"{path}: the file is empty", hint="specify another inventory with `-i FILE`")
-    likely = _OWN_LINE.search(text)
+    likely = _NATIVE_LINE.search(text)
     if not likely and not ("schema" in text and "requorum" in text):
         return None
     with input_files.parsing(path):
@@ -38,10 +38,10 @@ def own_tree(path: Path) -> Node | None:
             if likely:
                 raise
             return None
-    return tree if _is_own(_entries(tree)) else None
+    return tree if _is_native(_entries(tree)) else None
 
 
-def _is_own(root: dict[str, Node]) -> bool:
+def _is_native(root: dict[str, Node]) -> bool:
     """Return whether the top-level entries are those of a ``requorum.yaml``.
 
     The values are checked too, because ``schema``, ``cluster`` and ``hosts`` are also valid Ansible group names.

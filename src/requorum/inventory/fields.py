@@ -8,7 +8,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 Keys = tuple[str | int, ...]
-CONTROL = re.compile("[\0-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+CONTROL_CHARS = re.compile("[\0-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 """Control characters, line separators, text direction overrides and undecodable bytes."""
 _TRUE = ("true", "yes", "on", "y", "t", "1")
 _FALSE = ("false", "no", "off", "n", "f", "0")
@@ -45,9 +45,9 @@ def describe(keys: Keys) -> str:
     return text
 
 
-def choices(typed: str, known: Collection[str]) -> str:
+def choices_hint(value: str, known: Collection[str]) -> str:
     """Return a hint that lists the valid values and suggests the one closest to a mistyped value."""
-    closest = difflib.get_close_matches(typed[:80].lower(), known, n=1)
+    closest = difflib.get_close_matches(value[:80].lower(), known, n=1)
     shown = ", ".join(itertools.islice(known, _MAX_CHOICES_SHOWN)) + ", …" * (len(known) > _MAX_CHOICES_SHOWN)
     return (f"did you mean {closest[0]!r}? " if closest else "") + f"valid choices: {shown}"
 
@@ -85,13 +85,13 @@ class Field:
         """Raise Invalid unless the value is a mapping whose keys are all among ``keys``."""
         for key in self._mapping():
             if key not in keys:
-                raise self[key].invalid(f"unknown key {key[:80]!r}", choices(key, keys))
+                raise self[key].invalid(f"unknown key {key[:80]!r}", choices_hint(key, keys))
 
-    def named(self) -> dict[str, "Field"]:
+    def named_entries(self) -> dict[str, "Field"]:
         """Return the entries of a mapping. Raises Invalid if a key is blank or contains control characters."""
         entries = {str(name): self[name] for name in self._mapping()}
         for name, entry in entries.items():
-            if not name.strip() or CONTROL.search(name):
+            if not name.strip() or CONTROL_CHARS.search(name):
                 raise entry.invalid("a name cannot be empty or contain control characters")
         return entries
 
@@ -117,7 +117,7 @@ class Field:
         text = self.text()
         if isinstance(self.value, Unquoted | bool) and text.lower() in ("true", "false"):
             raise self.wrong_type("a string", "put the value in quotes, or remove the key to use the default")
-        if CONTROL.search(text):
+        if CONTROL_CHARS.search(text):
             raise self.invalid(f"{text[:80]!r} contains a control character")
         return text
 
@@ -133,7 +133,7 @@ class Field:
         """Return the value, or ``default`` if it is unset. Raises Invalid if the result is not in ``known``."""
         text = self.text() or default
         if text not in known:
-            raise self.invalid(f"unknown value {text[:80]!r}", choices(text, known))
+            raise self.invalid(f"unknown value {text[:80]!r}", choices_hint(text, known))
         return text
 
     def boolean(self) -> bool:

@@ -6,24 +6,24 @@ from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.deployments.staticpod.values import NamedPod
-from requorum.deployments.systemd.values import NamedUnit
+from requorum.deployments.staticpod.values import StaticPodSpec
+from requorum.deployments.systemd.values import UnitSpec
 from requorum.errors import UsageError
 from requorum.hosts.ssh.address import Address
 from requorum.inventory import ansible_hooks, detect, hooks, owners
 from requorum.inventory import inventory as native
 from requorum.inventory.ansible import inventory as ansible
 from requorum.inventory.ansible import settings
-from requorum.inventory.fields import CONTROL, Field, Invalid
+from requorum.inventory.fields import CONTROL_CHARS, Field, Invalid
 from requorum.inventory.inventory import Host, Inventory
 from requorum.inventory.kubespray import DERIVED_GROUPS, KubesprayHost, kubespray_hosts
 from requorum.shellwords import quote
 
-DEFAULTS = ("requorum.yaml", "inventory.yaml")
-_BOTH = ("etcd", "control-plane")
+DEFAULT_FILES = ("requorum.yaml", "inventory.yaml")
+_DEFAULT_ROLES = ("etcd", "control-plane")
 _EVENTS = "events"
-_TYPED = ("ansible_user", "ansible_private_key_file")
-_ACCEPTED = "requorum_accepted"
+_LOGIN_VARIABLES = ("ansible_user", "ansible_private_key_file")
+_ACCEPTED_VARIABLE = "requorum_accepted"
 
 
 def open_inventory(
@@ -36,16 +36,18 @@ def open_inventory(
     - ``cluster``: the etcd cluster to select if the hosts run several. The default is the main cluster.
     """
     if hosts and path is None:
-        inventory = _plain(hosts, user, key)
+        inventory = _from_host_names(hosts, user, key)
     else:
-        inventory = _open(path, {name: value for name, value in zip(_TYPED, (user, key), strict=True) if value})
-        inventory = _only(inventory, hosts) if hosts else inventory
+        inventory = _open(
+            path, {name: value for name, value in zip(_LOGIN_VARIABLES, (user, key), strict=True) if value}
+        )
+        inventory = _select_hosts(inventory, hosts) if hosts else inventory
         # Do not resolve the path: Ansible reads the group_vars next to a symbolic link, not next to its target.
         origin_path = str(path.absolute() if path else inventory.path)
         origin = hooks.Origin(path=origin_path, user=user, key=key and os.path.abspath(os.path.expanduser(key)))
         inventory = replace(inventory, after_recovery=replace(inventory.after_recovery, origin=origin))
     if cluster:
-        return inventory if cluster == inventory.cluster else native.of_another(inventory, cluster)
+        return inventory if cluster == inventory.cluster else native.select_cluster(inventory, cluster)
     cluster_notes = tuple(
         (f"these hosts also run the {name} cluster, which is not included; use `--cluster {quote(name)}` to select it")
         for name in inventory.others
@@ -55,17 +57,17 @@ def open_inventory(
 
 def host_names(path: Path | None) -> list[str]:
     """Return an inventory's host names without running Ansible, whose plugins might access the network."""
-    path = _named(path)
-    if tree := detect.own_tree(path):
+    path = _locate(path)
+    if tree := detect.parse_if_native(path):
         return [host.name for host in native.from_tree(tree, path).hosts]
     return [host.name for host in kubespray_hosts(ansible.load(path, use_ansible=False))]
 
 
-def _named(path: Path | None) -> Path:
+def _locate(path: Path | None) -> Path:
     if path is None:
-        path = next((Path(name) for name in DEFAULTS if Path(name).is_file()), None)
+        path = next((Path(name) for name in DEFAULT_FILES if Path(name).is_file()), None)
         if path is not None:
-            owners.must_be_own(path)
+            owners.require_trusted(path)
     if path is None:
         raise UsageError(
             "no inventory was specified",
@@ -77,23 +79,25 @@ def _named(path: Path | None) -> Path:
 
 
 def _open(path: Path | None, login_vars: Mapping[str, str]) -> Inventory:
-    path = _named(path)
-    tree = detect.own_tree(path)
+    path = _locate(path)
+    tree = detect.parse_if_native(path)
     if tree is None:
-        return _of_ansible(path, login_vars)
+        return _from_ansible(path, login_vars)
     inventory = native.from_tree(tree, path)
-    login = [login_vars.get(name, "") for name in _TYPED]
-    hosts, workers = (tuple(_with(host, *login) for host in group) for group in (inventory.hosts, inventory.workers))
+    login = [login_vars.get(name, "") for name in _LOGIN_VARIABLES]
+    hosts, workers = (
+        tuple(_with_login(host, *login) for host in group) for group in (inventory.hosts, inventory.workers)
+    )
     return replace(inventory, hosts=hosts, workers=workers)
 
 
-def _with(host: Host, user: str, key: str) -> Host:
+def _with_login(host: Host, user: str, key: str) -> Host:
     if host.address.local or not (user or key):
         return host
     return replace(host, address=replace(host.address, user=host.address.user or user, key=host.address.key or key))
 
 
-def _of_ansible(path: Path, login_vars: Mapping[str, str]) -> Inventory:
+def _from_ansible(path: Path, login_vars: Mapping[str, str]) -> Inventory:
     """Convert an Ansible inventory to an Inventory. The cluster is named after the inventory's directory."""
     parsed = ansible.load_with_groups(path, DERIVED_GROUPS)
     ansible_settings = settings.load(os.environ, Path.cwd())
@@ -111,22 +115,22 @@ def _of_ansible(path: Path, login_vars: Mapping[str, str]) -> Inventory:
     notes = [f"{host.name}: {note}" for host in hosts for note in host.notes]
     notes += [ansible_settings.note] if ansible_settings.note else []
     others = (
-        {_EVENTS: NamedUnit(unit="etcd-events.service")}
+        {_EVENTS: UnitSpec(unit="etcd-events.service")}
         if any(host.etcd_events_cluster_enabled for host in hosts)
         else {}
     )
-    raw_accepted = next(filter(None, (host.variables.get(_ACCEPTED) for host in parsed.hosts)), None)
+    raw_accepted = next(filter(None, (host.variables.get(_ACCEPTED_VARIABLE) for host in parsed.hosts)), None)
     try:
-        accepted = native.accepted_in(Field(raw_accepted, (_ACCEPTED,)))
+        accepted = native.parse_accepted(Field(raw_accepted, (_ACCEPTED_VARIABLE,)))
     except Invalid as err:
         accepted = ()
-        notes.append(native.none_accepted(f"{path}: {err}"))
+        notes.append(native.invalid_accepted_note(f"{path}: {err}"))
     workers = kubespray_hosts(parsed, {**ansible_settings.ways, **login_vars}, workers=True)
     roles = {host.name: host.roles for host in (*hosts, *workers)}
     try:
         for host in (*hosts, *workers):
             _check_names(host)
-        declared = Field(ansible_hooks.declared(parsed), (hooks.ANSIBLE_VARIABLE,))
+        declared = Field(ansible_hooks.read_variable(parsed), (hooks.ANSIBLE_VARIABLE,))
         after_recovery = hooks.parse(declared, path, roles, name, others)
     except Invalid as err:
         raise UsageError(f"{path}: {err}", hint=err.hint) from err
@@ -163,7 +167,7 @@ def _check_names(host: KubesprayHost) -> None:
 
 
 def _host(host: KubesprayHost) -> Host:
-    etcd = NamedPod() if host.etcd_deployment_type == "kubeadm" else NamedUnit()
+    etcd = StaticPodSpec() if host.etcd_deployment_type == "kubeadm" else UnitSpec()
     return Host(name=host.name, roles=host.roles, etcd=etcd, address=_address(host), member=host.etcd_member_name)
 
 
@@ -180,22 +184,22 @@ def _address(host: KubesprayHost) -> Address:
     )
 
 
-def _plain(hosts: str, user: str, key: str) -> Inventory:
+def _from_host_names(hosts: str, user: str, key: str) -> Inventory:
     names = [name.strip() for name in hosts.split(",") if name.strip()]
     if not names or any(name.startswith("-") for name in names):
         raise UsageError(f"--hosts {quote(hosts)} is not a valid list of hosts")
-    if any(map(CONTROL.search, names)):
+    if any(map(CONTROL_CHARS.search, names)):
         raise UsageError(f"--hosts {quote(hosts)} contains a control character", hint="separate the hosts with commas")
     entries = []
     for name in names:
         host_user, _, host = name.rpartition("@")
         local = host in ("localhost", "127.0.0.1")
         address = Address(host=host, user=host_user or user, key=key, local=local)
-        entries.append(Host(name=host, roles=_BOTH, etcd=NamedUnit(), address=address, assumed=True))
+        entries.append(Host(name=host, roles=_DEFAULT_ROLES, etcd=UnitSpec(), address=address, assumed=True))
     return Inventory(path=Path.cwd() / "--hosts", cluster="etcd", hosts=tuple(entries), tools=None, snapshots=())
 
 
-def _only(inventory: Inventory, hosts: str) -> Inventory:
+def _select_hosts(inventory: Inventory, hosts: str) -> Inventory:
     names = {name.strip() for name in hosts.split(",") if name.strip()}
     unknown = names - {host.name for host in (*inventory.hosts, *inventory.workers)}
     if unknown:

@@ -77,7 +77,7 @@ def parse(
     return AfterRecovery(origin=Origin(path=str(path)), declared=tuple(hooks.values()))
 
 
-def as_written(hook: Hook) -> dict[str, object]:
+def to_entry(hook: Hook) -> dict[str, object]:
     """Convert a hook back to an inventory entry that :func:`parse` accepts."""
     entry = {"name": hook.name, "command": [*hook.command], "run_on": hook.run_on, "timeout": hook.seconds}
     return {**entry, **({"cluster": hook.cluster} if hook.cluster else {})}

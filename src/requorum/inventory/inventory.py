@@ -25,9 +25,9 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from requorum import input_files
-from requorum.deployments.values import NAMED, Named
+from requorum.deployments.values import SPEC_TYPES, AnySpec
 from requorum.errors import UsageError
-from requorum.hosts.location import location
+from requorum.hosts.location import parse_location
 from requorum.hosts.ssh.address import HERE, Address
 from requorum.inventory import hooks, limits, own_yaml
 from requorum.inventory.fields import Field, Invalid, WrongType
@@ -51,7 +51,7 @@ class Host:
 
     name: str
     roles: tuple[str, ...]
-    etcd: Named
+    etcd: AnySpec
     address: Address = HERE
     member: str = ""
     assumed: bool = False
@@ -82,24 +82,24 @@ class Inventory:
     tools: Path | None
     snapshots: tuple[str, ...]
     notes: tuple[str, ...] = ()
-    others: Mapping[str, Named] = field(default_factory=dict)
+    others: Mapping[str, AnySpec] = field(default_factory=dict)
     accepted: tuple[Accepted, ...] = ()
     workers: tuple[Host, ...] = ()
     main: "Inventory | None" = None
     after_recovery: hooks.AfterRecovery = field(default_factory=hooks.AfterRecovery)
 
     @property
-    def folder(self) -> Path:
+    def directory(self) -> Path:
         """The directory that contains the inventory file."""
         return self.path.parent
 
     @property
-    def called(self) -> str:
+    def cluster_option(self) -> str:
         """The ``--cluster`` value that selects this cluster, or an empty string for the main cluster."""
         return self.cluster.removeprefix(f"{self.main.cluster}-") if self.main else ""
 
 
-def of_another(inventory: Inventory, name: str) -> Inventory:
+def select_cluster(inventory: Inventory, name: str) -> Inventory:
     """Return the inventory of another cluster on the same hosts. Raises UsageError if ``name`` is not defined."""
     if name not in inventory.others:
         known = ", ".join(inventory.others)
@@ -126,10 +126,10 @@ def of_another(inventory: Inventory, name: str) -> Inventory:
     )
 
 
-def neighbours(inventory: Inventory) -> dict[str, Inventory]:
+def other_clusters(inventory: Inventory) -> dict[str, Inventory]:
     """Return the inventories of the other clusters on the same hosts, keyed by their ``--cluster`` value."""
     main = inventory.main or inventory
-    clusters = {main.cluster: main} | {name: of_another(main, name) for name in main.others}
+    clusters = {main.cluster: main} | {name: select_cluster(main, name) for name in main.others}
     return {name: other for name, other in clusters.items() if other.cluster != inventory.cluster}
 
 
@@ -152,17 +152,17 @@ def from_tree(tree: Node | None, path: Path) -> Inventory:
     except Invalid as err:
         raise UsageError(located(err), hint=err.hint) from err
     try:
-        return replace(inventory, accepted=accepted_in(root["accepted"]))
+        return replace(inventory, accepted=parse_accepted(root["accepted"]))
     except WrongType as err:
         raise UsageError(located(err), hint=_ACCEPTED_EXAMPLE) from err
     except Invalid as err:
-        return replace(inventory, notes=(none_accepted(located(err)),))
+        return replace(inventory, notes=(invalid_accepted_note(located(err)),))
 
 
-def accepted_in(accepted: Field) -> tuple[Accepted, ...]:
+def parse_accepted(accepted: Field) -> tuple[Accepted, ...]:
     """Parse the inventory's accepted warnings. Raises Invalid if an entry is malformed."""
     warnings = []
-    for name, entry in accepted.named().items():
+    for name, entry in accepted.named_entries().items():
         raw_date, reason = entry["date"].text(), entry["reason"].text()
         entry.allow("date", "reason")
         try:
@@ -175,7 +175,7 @@ def accepted_in(accepted: Field) -> tuple[Accepted, ...]:
     return tuple(warnings)
 
 
-def none_accepted(problem: str) -> str:
+def invalid_accepted_note(problem: str) -> str:
     """Return the note that reports an invalid ``accepted`` entry. Such a mistake does not block a recovery."""
     return f"the list of accepted warnings is ignored: {problem}; {_ACCEPTED_EXAMPLE}"
 
@@ -185,11 +185,11 @@ def _inventory(root: Field, path: Path) -> Inventory:
     if root["schema"].unset:
         raise root.invalid(f"missing schema: add 'schema: {SCHEMA}' as the first line")
     root["schema"].choice([SCHEMA])
-    entries, directory = root["hosts"].named(), path.parent
+    entries, directory = root["hosts"].named_entries(), path.parent
     if not entries:
         raise root["hosts"].invalid("at least one host is required")
     limits.HOSTS.check(len(entries))
-    cluster, others = root["cluster"].text() or directory.name, root["clusters"].named()
+    cluster, others = root["cluster"].text() or directory.name, root["clusters"].named_entries()
     for name, entry in [(cluster, root["cluster"]), *others.items()]:
         if not re.sub("[-_.]", "", name).isalnum():
             raise entry.invalid(
@@ -217,8 +217,8 @@ def _path(entry: Field, directory: Path) -> Path:
 
 def _snapshot(entry: Field, hosts: Collection[str], directory: Path) -> str:
     """Return the location of a snapshot, either as a local path or as ``HOST:PATH``."""
-    snapshot = location(entry.name(), hosts)
-    return str(snapshot if snapshot.host and snapshot.whole else _path(entry, directory))
+    snapshot = parse_location(entry.name(), hosts)
+    return str(snapshot if snapshot.host and snapshot.is_absolute else _path(entry, directory))
 
 
 def _host(name: str, entry: Field, directory: Path) -> Host:
@@ -233,11 +233,11 @@ def _host(name: str, entry: Field, directory: Path) -> Host:
     return Host(name=name, roles=roles, etcd=etcd, address=address)
 
 
-def _deployment(entry: Field, directory: Path) -> Named:
-    spec = NAMED[entry["deployment"].choice(NAMED, "systemd")]
+def _deployment(entry: Field, directory: Path) -> AnySpec:
+    spec = SPEC_TYPES[entry["deployment"].choice(SPEC_TYPES, "systemd")]
     entry.allow("deployment", *spec.keys)
     try:
-        return spec.read({key: entry[key].name() for key in spec.keys}, directory)
+        return spec.from_inventory({key: entry[key].name() for key in spec.keys}, directory)
     except ValueError as err:
         raise entry[spec.keys[0]].invalid(str(err)) from err  # only the first key has further rules
     except RuntimeError as err:

@@ -19,24 +19,24 @@ ROLE_OF_GROUP = {
     "kube-master": CONTROL_PLANE,
     "kube_master": CONTROL_PLANE,
 }
-WORKERS = ("kube_node", "kube-node", "calico_rr", "calico-rr")
+WORKER_GROUPS = ("kube_node", "kube-node", "calico_rr", "calico-rr")
 DERIVED_GROUPS = {
     "kube_control_plane": ("kube-master",),
     "kube_node": ("kube-node",),
     "calico_rr": ("calico-rr",),
     "no_floating": ("no-floating",),
-    "k8s_cluster": ("k8s-cluster", "kube_control_plane", "kube-master", *WORKERS),
+    "k8s_cluster": ("k8s-cluster", "kube_control_plane", "kube-master", *WORKER_GROUPS),
 }
 """The groups that Kubespray populates at run time (roles/dynamic_groups). Their variables also apply to the hosts."""
-SECRETS = {
+SECRET_VARIABLES = {
     *(f"ansible_{use}{word}" for use in ("", "ssh_", "become_", "sudo_", "su_") for word in ("pass", "password")),
     *(f"ansible_{use}{word}" for use in ("", "ssh_") for word in ("private_key", "private_key_passphrase")),
 }
 SSH_ARGUMENTS = ("ansible_ssh_args", "ansible_ssh_common_args", "ansible_ssh_extra_args")
 BASTION = "bastion"
-OWN_WAY = re.compile(r"-[JF]|(-o)?\s*(?i:Proxy(Jump|Command))\b")
+PROXY_OPTION = re.compile(r"-[JF]|(-o)?\s*(?i:Proxy(Jump|Command))\b")
 """A pattern for ssh arguments that set their own route to a host: -J, -F, ProxyJump and ProxyCommand."""
-NO_WAYS: Mapping[str, str] = {}
+NO_DEFAULTS: Mapping[str, str] = {}
 TRUE = ("true", "yes", "on", "1", "y", "t")
 
 
@@ -73,24 +73,26 @@ class KubesprayHost:
 
 
 def kubespray_hosts(
-    inventory: AnsibleInventory, ways: Mapping[str, str] = NO_WAYS, *, workers: bool = False
+    inventory: AnsibleInventory, defaults: Mapping[str, str] = NO_DEFAULTS, *, workers: bool = False
 ) -> tuple[KubesprayHost, ...]:
     """Return the etcd and control-plane hosts, sorted by name. With ``workers``, return the other nodes instead.
 
     ``defaults`` supplies the connection variables that a host does not set.
     """
-    bastion = next((_host(host, (), ways) for host in inventory.hosts if BASTION in (host.name, *host.groups)), None)
+    bastion = next(
+        (_host(host, (), defaults) for host in inventory.hosts if BASTION in (host.name, *host.groups)), None
+    )
     hosts = [
-        _host(host, roles, ways)
+        _host(host, roles, defaults)
         for host in inventory.hosts
         if (roles := _roles(host)) and (roles == (WORKER,)) == workers
     ]
-    return tuple(_behind(bastion, host) if bastion is not None else host for host in hosts)
+    return tuple(_with_bastion(bastion, host) if bastion is not None else host for host in hosts)
 
 
-def _behind(bastion: KubesprayHost, host: KubesprayHost) -> KubesprayHost:
+def _with_bastion(bastion: KubesprayHost, host: KubesprayHost) -> KubesprayHost:
     """Route a host through the bastion, unless it is the bastion, is local, or sets its own route in ssh arguments."""
-    if host.name == bastion.name or host.connection == "local" or any(map(OWN_WAY.match, host.ssh_arguments)):
+    if host.name == bastion.name or host.connection == "local" or any(map(PROXY_OPTION.match, host.ssh_arguments)):
         return host
     key = bastion.private_key_file or host.private_key_file
     return replace(host, bastion=replace(bastion, user=bastion.user or host.user, private_key_file=key))
@@ -99,16 +101,16 @@ def _behind(bastion: KubesprayHost, host: KubesprayHost) -> KubesprayHost:
 def _roles(host: AnsibleHost) -> tuple[str, ...]:
     roles = {ROLE_OF_GROUP[group] for group in host.groups if group in ROLE_OF_GROUP}
     return tuple(role for role in (ETCD, CONTROL_PLANE) if role in roles) or (WORKER,) * any(
-        group in WORKERS for group in host.groups
+        group in WORKER_GROUPS for group in host.groups
     )
 
 
 @dataclass(slots=True)
-class _Asked:
+class _VariableReader:
     """A reader for one host's variables that records a note for each value it cannot use."""
 
     host: AnsibleHost
-    ways: Mapping[str, str]
+    defaults: Mapping[str, str]
     notes: list[str] = field(default_factory=list)
 
     def text(self, *names: str) -> str:
@@ -116,7 +118,7 @@ class _Asked:
 
         List legacy aliases last, because Ansible gives them precedence.
         """
-        result = self.ways.get(names[0], "")
+        result = self.defaults.get(names[0], "")
         for name in names:
             value = self.host.variables.get(name)
             if value is None:
@@ -130,16 +132,16 @@ class _Asked:
                 self.notes.append(f"{name} is ignored because only Ansible can evaluate it")
         return result
 
-    def read(self, read: Callable[[str], T], default: T, *names: str) -> T:
+    def read(self, convert: Callable[[str], T], default: T, *names: str) -> T:
         """Return a variable's value converted with ``convert``, or ``default`` if it is unset or invalid."""
         text = self.text(*names)
         try:
-            return read(text) if text else default
+            return convert(text) if text else default
         except ValueError:
             self.notes.append(f"{names[0]} is ignored because its value is invalid: {text[:80]!r}")
             return default
 
-    def true(self, name: str) -> bool:
+    def boolean(self, name: str) -> bool:
         """Return whether a variable is set to one of Ansible's spellings of true, such as ``yes``."""
         return self.text(name).strip().lower() in TRUE
 
@@ -165,10 +167,10 @@ class _Asked:
 
 
 def _host(host: AnsibleHost, roles: tuple[str, ...], defaults: Mapping[str, str]) -> KubesprayHost:
-    variables = _Asked(host, defaults)
+    variables = _VariableReader(host, defaults)
     no_arguments: tuple[str, ...] = ()
-    arguments = [variables.read(_words, no_arguments, name) for name in SSH_ARGUMENTS]
-    kubeadm = variables.true("etcd_kubeadm_enabled")  # used by Kubespray before 2.19
+    arguments = [variables.read(_split_arguments, no_arguments, name) for name in SSH_ARGUMENTS]
+    kubeadm = variables.boolean("etcd_kubeadm_enabled")  # used by Kubespray before 2.19
     result = KubesprayHost(
         name=host.name,
         roles=roles,
@@ -177,7 +179,7 @@ def _host(host: AnsibleHost, roles: tuple[str, ...], defaults: Mapping[str, str]
         port=variables.read(_port, 0, "ansible_port", "ansible_ssh_port"),
         user=variables.text("ansible_user", "ansible_ssh_user"),
         connection=re.sub(r"^ansible\.(builtin|legacy)\.", "", variables.text("ansible_connection")) or "ssh",
-        become=variables.true("ansible_become"),
+        become=variables.boolean("ansible_become"),
         become_method=variables.text("ansible_become_method"),
         become_user=variables.text("ansible_become_user"),
         private_key_file=variables.text("ansible_private_key_file", "ansible_ssh_private_key_file"),
@@ -190,12 +192,14 @@ def _host(host: AnsibleHost, roles: tuple[str, ...], defaults: Mapping[str, str]
         bin_dir=variables.text("bin_dir"),
         notes=(),
     )
-    secrets = [f"{name} is set, but requorum does not use it" for name in sorted(host.variables.keys() & SECRETS)]
+    secrets = [
+        f"{name} is set, but requorum does not use it" for name in sorted(host.variables.keys() & SECRET_VARIABLES)
+    ]
     return replace(result, notes=tuple(dict.fromkeys((*variables.notes, *secrets))))
 
 
 @functools.lru_cache(maxsize=64)
-def _words(text: str) -> tuple[str, ...]:
+def _split_arguments(text: str) -> tuple[str, ...]:
     return tuple(shlex.split(text))
 
 

@@ -57,7 +57,7 @@ def value_of(node: Node | None, keys: Keys = ()) -> object:
 
 def _mapping(node: MapNode, keys: Keys) -> dict[str, object]:
     values: dict[str, object] = {}
-    for source in yaml_tree.merged(node):
+    for source in yaml_tree.merge_sources(node):
         values.update(_mapping(source, keys))
     lines: dict[str, int] = {}
     for key, value in node.pairs:
@@ -91,7 +91,7 @@ def _pair(node: MapNode, name: str | int) -> tuple[Node, Node] | None:
     for key, value in node.pairs:
         if isinstance(key, ScalarNode) and key.text == name:
             return key, value
-    return next(filter(None, (_pair(source, name) for source in reversed([*yaml_tree.merged(node)]))), None)
+    return next(filter(None, (_pair(source, name) for source in reversed([*yaml_tree.merge_sources(node)]))), None)
 
 
 class _Dumper(yaml.SafeDumper):

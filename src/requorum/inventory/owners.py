@@ -14,9 +14,9 @@ from requorum.errors import Refused
 from requorum.shellwords import quote
 
 
-def must_be_own(path: Path) -> None:
+def require_trusted(path: Path) -> None:
     """Raise Refused if a user other than the operator or root could have written the inventory file."""
-    if reason := why_not_own(path):
+    if reason := distrust_reason(path):
         raise Refused(
             f"./{path.name} was not loaded automatically: {reason}, and an inventory can run commands on this machine",
             code="inventory-not-trusted",
@@ -25,25 +25,25 @@ def must_be_own(path: Path) -> None:
         )
 
 
-def why_not_own(path: Path) -> str:
+def distrust_reason(path: Path) -> str:
     """Return how another user could modify a file or its directory, or an empty string if no other user could."""
     targets = dict.fromkeys((path, path.resolve(), path.resolve().parent, path.absolute().parent))
-    return next((f"{target} {problem}" for target in targets if (problem := _why_not(target))), "")
+    return next((f"{target} {problem}" for target in targets if (problem := _permission_problem(target))), "")
 
 
-def _why_not(path: Path) -> str:
+def _permission_problem(path: Path) -> str:
     """Return the ownership or permission problem that lets another user write to ``path``, or an empty string."""
     info = path.stat()
-    if info.st_uid not in _operator():
-        return f"is owned by {_name(info.st_uid)}"
+    if info.st_uid not in _trusted_uids():
+        return f"is owned by {_user_name(info.st_uid)}"
     if info.st_mode & stat.S_IWOTH:
         return "is world-writable"
-    if info.st_mode & stat.S_IWGRP and not _is_private(info.st_gid, info.st_uid):
+    if info.st_mode & stat.S_IWGRP and not _is_private_group(info.st_gid, info.st_uid):
         return f"is group-writable (gid {info.st_gid})"
     return ""
 
 
-def _operator() -> set[int]:
+def _trusted_uids() -> set[int]:
     """Return the trusted user IDs: the current user, root, and the user who became root through sudo."""
     ids = {0, os.geteuid()}
     if os.geteuid() == 0 and os.environ.get("SUDO_UID", "").isdigit():
@@ -51,7 +51,7 @@ def _operator() -> set[int]:
     return ids
 
 
-def _is_private(gid: int, uid: int) -> bool:
+def _is_private_group(gid: int, uid: int) -> bool:
     """Return whether ``gid`` is the user's private group, as created by Debian and Red Hat.
 
     Such a group has the user's name and no other members.
@@ -63,7 +63,7 @@ def _is_private(gid: int, uid: int) -> bool:
     return (group.gr_name, user.pw_gid) == (user.pw_name, gid) and set(group.gr_mem) <= {user.pw_name}
 
 
-def _name(uid: int) -> str:
+def _user_name(uid: int) -> str:
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:

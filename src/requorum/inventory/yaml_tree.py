@@ -80,7 +80,7 @@ def is_merge(key: Node) -> bool:
     return key.tag == CORE + "merge" or (isinstance(key, ScalarNode) and key.plain and key.text == "<<")
 
 
-def merged(node: MapNode) -> Iterator[MapNode]:
+def merge_sources(node: MapNode) -> Iterator[MapNode]:
     """Yield the mappings that ``node`` merges with ``<<``, lowest precedence first. Raises Malformed."""
     for key, value in node.pairs:
         if is_merge(key):

@@ -13,12 +13,12 @@ from requorum.etcdfiles import protowire
 from requorum.shellwords import quote
 
 REGISTRY = "/registry/"
-MASTERS = "/registry/masterleases/"
+MASTER_LEASES = "/registry/masterleases/"
 WEBHOOKS = ("validatingwebhookconfigurations", "mutatingwebhookconfigurations")
 _MAGIC = b"k8s\x00"
 
 
-def master_note(key: str, flags: Sequence[str]) -> str:
+def master_lease_note(key: str, flags: Sequence[str]) -> str:
     """Return advice for an API server record that has no lease. ``flags`` are the etcdctl connection flags."""
     return (
         f"the endpoint record of API server {key.rpartition('/')[2]} has no lease and will never expire; if no "
@@ -33,7 +33,7 @@ def webhook_notes(key: str, value: bytes) -> tuple[str, ...]:
         return ()
     kind, name = segments[0].removesuffix("s"), segments[1]
     try:
-        services = sorted({service for fails_closed, service in _webhooks(value) if fails_closed and service})
+        services = sorted({service for fails_closed, service in _parse_webhooks(value) if fails_closed and service})
     except (protowire.WireError, UnicodeDecodeError):
         return ()
     if not services:
@@ -46,7 +46,7 @@ def webhook_notes(key: str, value: bytes) -> tuple[str, ...]:
     return (note,)
 
 
-def _webhooks(value: bytes) -> list[tuple[bool, str]]:
+def _parse_webhooks(value: bytes) -> list[tuple[bool, str]]:
     """Return whether each webhook fails closed, and its service as ``namespace/name`` (empty if it uses a URL).
 
     The value is a magic prefix followed by a protobuf runtime.Unknown, whose field 2 is the object. The object's field
@@ -56,17 +56,19 @@ def _webhooks(value: bytes) -> list[tuple[bool, str]]:
     if not value.startswith(_MAGIC):
         return []
     webhooks = []
-    for raw in _all(value[len(_MAGIC) :], 2):
-        for webhook in _all(raw, 2):
-            policy = b"".join(bytes(field) for field in _all(webhook, 4)).decode()
+    for raw in _field_values(value[len(_MAGIC) :], 2):
+        for webhook in _field_values(raw, 2):
+            policy = b"".join(bytes(field) for field in _field_values(webhook, 4)).decode()
             service = ""
-            for config in _all(webhook, 2):
-                for field in _all(config, 1):
-                    names = [b"".join(bytes(part) for part in _all(field, number)).decode() for number in (1, 2)]
+            for config in _field_values(webhook, 2):
+                for field in _field_values(config, 1):
+                    names = [
+                        b"".join(bytes(part) for part in _field_values(field, number)).decode() for number in (1, 2)
+                    ]
                     service = "/".join(names)
             webhooks.append((policy in ("", "Fail"), service))
     return webhooks
 
 
-def _all(message: Any, wanted: int) -> list[Any]:
+def _field_values(message: Any, wanted: int) -> list[Any]:
     return [value for number, wire, value in protowire.fields(message) if (number, wire) == (wanted, protowire.BYTES)]

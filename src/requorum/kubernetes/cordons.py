@@ -33,7 +33,9 @@ _OWNER = {
 }
 
 
-def change(kubectl: Kubectl, targets: Sequence[Object], *, cordon: bool, go_on: Callable[[], object] = str) -> None:
+def set_cordoned(
+    kubectl: Kubectl, targets: Sequence[Object], *, cordon: bool, before_batch: Callable[[], object] = str
+) -> None:
     """Cordon or uncordon nodes, with control-plane nodes last. Raises RequorumError.
 
     Rejected patches are retried, and nodes that were deleted in the meantime are skipped. ``before_batch`` is called
@@ -45,7 +47,7 @@ def change(kubectl: Kubectl, targets: Sequence[Object], *, cordon: bool, go_on: 
     def send(batch: tuple[list[str], str]) -> None:
         try:
             if not stopped.is_set():
-                go_on()
+                before_batch()
                 kubectl.patch_nodes(*batch)
         except commands.ExitedNonZero as err:
             rejections.append(err)
@@ -53,7 +55,7 @@ def change(kubectl: Kubectl, targets: Sequence[Object], *, cordon: bool, go_on: 
             stopped.set()  # every further batch would wait for the same timeout
             raise
 
-    with kubectl.reporting():
+    with kubectl.translate_errors():
         for _ in range(ATTEMPTS):
             rejections.clear()
             for control_plane in (False, True):
@@ -63,7 +65,7 @@ def change(kubectl: Kubectl, targets: Sequence[Object], *, cordon: bool, go_on: 
                 return
             names = {node.name for node in targets}
             targets = [
-                node for node in nodes.listed(kubectl) if node.name in names and node.spec.unschedulable != cordon
+                node for node in nodes.list_nodes(kubectl) if node.name in names and node.spec.unschedulable != cordon
             ]
         if targets:
             raise rejections[0]

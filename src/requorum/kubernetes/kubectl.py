@@ -21,9 +21,9 @@ from requorum.kubernetes import calls
 from requorum.kubernetes.objects import MANAGER, Object, Page, fields_of
 
 T = TypeVar("T")
-ADMIN = "/etc/kubernetes/admin.conf"
-SECONDS = 30.0
-DIRECTORIES = (*cri.FOLDERS, "/snap/bin")
+ADMIN_KUBECONFIG = "/etc/kubernetes/admin.conf"
+KUBECTL_SECONDS = 30.0
+DIRECTORIES = (*cri.SEARCH_DIRS, "/snap/bin")
 PAGE_SIZE = 250
 MAX_PAGES = 2000
 """The maximum number of pages in a list, in case the server never stops sending continue tokens."""
@@ -39,19 +39,19 @@ class Kubectl:
     def __str__(self) -> str:
         return f"kubectl on {self.host.name}" + (f" with {self.kubeconfig}" if self.kubeconfig else "")
 
-    def run(self, *words: str, seconds: float = SECONDS) -> str:
+    def run(self, *args: str, seconds: float = KUBECTL_SECONDS) -> str:
         """Return kubectl's output; raises ProgramError."""
-        return self.host.call(commands.run, self._argv(*words), seconds=seconds, env=self._env()).out
+        return self.host.call(commands.run, self._argv(*args), seconds=seconds, env=self._env()).out
 
     def patch_nodes(self, names: Sequence[str], patch: str) -> None:
         """Apply a merge patch to each node. Raises ProgramError; a rejected patch does not stop the others."""
         argv = self._argv("patch", f"--field-manager={MANAGER}", "--type=merge", f"--patch={patch}")
-        trace.command(self.host.name, [*argv, "nodes", *names])
-        self.host.call(calls.kubectl_patch, argv, nodes=names, env=self._env(), seconds=SECONDS + len(names))
+        trace.log_command(self.host.name, [*argv, "nodes", *names])
+        self.host.call(calls.kubectl_patch, argv, nodes=names, env=self._env(), seconds=KUBECTL_SECONDS + len(names))
 
-    def get(self, shape: type[T], *words: str, seconds: float = SECONDS) -> T:
+    def get(self, shape: type[T], *args: str, seconds: float = KUBECTL_SECONDS) -> T:
         """Return the fields of an object that ``shape`` declares; raises RequorumError."""
-        return self._read(shape, [*words, "-o=json"], seconds)
+        return self._read(shape, [*args, "-o=json"], seconds)
 
     def items(self, path: str, *, selector: str = "", page_size: int = PAGE_SIZE) -> Iterator[Object]:
         """Yield the objects at an API path that match a field selector. Raises RequorumError.
@@ -61,7 +61,7 @@ class Kubectl:
         token = ""
         for _ in range(MAX_PAGES):
             query = urlencode({"limit": page_size, "fieldSelector": selector, "continue": token})
-            page = self._read(Page, [f"--raw={self._server_path}{path}?{query}"], SECONDS)
+            page = self._read(Page, [f"--raw={self._server_path}{path}?{query}"], KUBECTL_SECONDS)
             kind = page.kind.removesuffix("List")
             yield from (msgspec.structs.replace(item, kind=kind) for item in page.items)
             if not (token := page.metadata.next_page):
@@ -69,26 +69,26 @@ class Kubectl:
         raise RequorumError(f"{self}: the list {path} has more than {MAX_PAGES} pages")
 
     @contextlib.contextmanager
-    def reporting(self) -> Iterator[None]:
+    def translate_errors(self) -> Iterator[None]:
         """Convert a failed call or an invalid response to a RequorumError that names the host and kubeconfig."""
         try:
             yield
         except commands.ProgramError as err:
-            raise RequorumError(f"{self}: {commands.last_line(err.detail) or err.what}") from err
+            raise RequorumError(f"{self}: {commands.last_line(err.detail) or err.outcome}") from err
         except (msgspec.DecodeError, ValueError, RecursionError) as err:
             raise RequorumError(f"{self}: the response cannot be parsed: {err}") from err
 
     @functools.cached_property
     def _server_path(self) -> str:
         """The path prefix of the API server's URL. A proxy may use it to select the cluster, but ``--raw`` drops it."""
-        with self.reporting():
+        with self.translate_errors():
             server = self.run("config", "view", "--minify", "-o=jsonpath={.clusters[0].cluster.server}").strip()
             return urlsplit(server if "://" in server else f"//{server}").path.rstrip("/")
 
     def _read(self, shape: type[T], args: Sequence[str], seconds: float) -> T:
         argv = self._argv("get", *args)
-        trace.command(self.host.name, argv)
-        with self.reporting():
+        trace.log_command(self.host.name, argv)
+        with self.translate_errors():
             text = self.host.call(calls.kubectl_get, argv, fields=fields_of(shape), env=self._env(), seconds=seconds)
             return decoding.from_json(text, shape)
 
@@ -111,7 +111,7 @@ def candidates(kubeconfig: str, hosts: Sequence[Connection]) -> Iterator[Kubectl
     If ``kubeconfig`` is given, use only that. Otherwise try each host's admin.conf, then the operator's default.
     """
     for host in () if kubeconfig else hosts:
-        if host.call(files.there, Path(ADMIN)):
-            yield Kubectl(host=host, kubeconfig=ADMIN)
+        if host.call(files.check_exists, Path(ADMIN_KUBECONFIG)):
+            yield Kubectl(host=host, kubeconfig=ADMIN_KUBECONFIG)
     if kubeconfig or shutil.which("kubectl", path=_local_path()):
         yield Kubectl(host=LocalConnection("this machine"), kubeconfig=kubeconfig)

@@ -4,10 +4,10 @@ import math
 from collections.abc import Iterator
 
 from requorum.hosts.system import commands
-from requorum.kubernetes.kubectl import SECONDS, Kubectl
+from requorum.kubernetes.kubectl import KUBECTL_SECONDS, Kubectl
 from requorum.kubernetes.objects import Object
 
-DRAIN = ("--ignore-daemonsets", "--delete-emptydir-data")
+DRAIN_FLAGS = ("--ignore-daemonsets", "--delete-emptydir-data")
 """The flags for ``kubectl drain``. ``--force`` is omitted, because it would permanently delete pods without a
 controller.
 """
@@ -15,7 +15,7 @@ LEASE_PAGE_SIZE = 2500
 """The page size for listing leases, which are less than a tenth of the size of node objects."""
 
 
-def listed(kubectl: Kubectl) -> tuple[Object, ...]:
+def list_nodes(kubectl: Kubectl) -> tuple[Object, ...]:
     """Return all nodes, with control-plane nodes last."""
     return tuple(sorted(kubectl.items("/api/v1/nodes"), key=lambda node: node.control_plane))
 
@@ -40,10 +40,12 @@ def heartbeats(kubectl: Kubectl) -> dict[str, str | None]:
 def drain(kubectl: Kubectl, name: str, seconds: float) -> str:
     """Drain a node, waiting up to ``seconds``. Return the reason for a failure, or an empty string on success."""
     try:
-        kubectl.run("drain", *DRAIN, f"--timeout={math.ceil(seconds)}s", "--", name, seconds=seconds + SECONDS)
+        kubectl.run(
+            "drain", *DRAIN_FLAGS, f"--timeout={math.ceil(seconds)}s", "--", name, seconds=seconds + KUBECTL_SECONDS
+        )
     except commands.ProgramError as err:
         budget = [line for line in err.detail.splitlines() if "disruption budget" in line]
-        return commands.last_line(budget[0] if budget else err.detail) or err.what
+        return commands.last_line(budget[0] if budget else err.detail) or err.outcome
     return ""
 
 

@@ -15,7 +15,7 @@ after an interruption or a manual change.
 """
 UNKNOWN_MANAGER = "before-first-apply"
 """The owner that the first server-side apply gives to all existing fields of an object without managedFields."""
-SHOWN = 5
+MAX_SHOWN = 5
 
 
 class _Part(Struct, rename="camel", frozen=True):
@@ -164,12 +164,12 @@ def fields_of(shape: Any) -> dict[str, Any]:
     return {member.encode_name: fields_of(member.type) for member in structs.fields(shape)}
 
 
-def under_way(nodes: Sequence[Object], rollouts: Iterable[Object]) -> Iterator[Reason]:
+def in_progress_warnings(nodes: Sequence[Object], rollouts: Iterable[Object]) -> Iterator[Reason]:
     """Yield warnings about rollouts and upgrades that a shutdown would interrupt."""
     if rolling := [workload.title for workload in rollouts]:
         yield Reason(
             code="rollout-in-progress",
-            text=f"a rollout is in progress and will continue after startup: {some(rolling)}",
+            text=f"a rollout is in progress and will continue after startup: {abbreviate_names(rolling)}",
         )
     if len(versions := sorted({node.status.node_info.kubelet_version for node in nodes} - {""})) > 1:
         yield Reason(
@@ -179,6 +179,6 @@ def under_way(nodes: Sequence[Object], rollouts: Iterable[Object]) -> Iterator[R
         )
 
 
-def some(names: Sequence[str]) -> str:
+def abbreviate_names(names: Sequence[str]) -> str:
     """Join the first few names, followed by a count of the rest."""
-    return ", ".join(names[:SHOWN]) + (f" and {len(names) - SHOWN} more" if names[SHOWN:] else "")
+    return ", ".join(names[:MAX_SHOWN]) + (f" and {len(names) - MAX_SHOWN} more" if names[MAX_SHOWN:] else "")

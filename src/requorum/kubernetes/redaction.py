@@ -3,7 +3,7 @@
 import re
 
 _STRING = r'"(?:[^"\\\n]|\\.)*"?'  # the last line may be truncated
-_OF_REQUESTS = (
+_REDACTIONS = (
     (re.compile(rf'("(?:request|response|key|range_begin|range_end|detail)":){_STRING}'), r'\1"(left out)"'),
     (re.compile(rf'("steps":)\[(?:{_STRING},?)*\]?'), r'\1["(left out)"]'),
     (re.compile(rf"\b((?:request|result) ){_STRING}"), r'\1"(left out)"'),  # 3.4's plain text
@@ -16,8 +16,8 @@ See ``warnOfExpensiveRequest`` in etcdserver/util.go and ``logInfo`` in pkg/trac
 """
 
 
-def without_keys(log: str) -> str:
+def redact_requests(log: str) -> str:
     """Return a server log with the details of individual requests removed."""
-    for pattern, replacement in _OF_REQUESTS:
+    for pattern, replacement in _REDACTIONS:
         log = pattern.sub(replacement, log)
     return log

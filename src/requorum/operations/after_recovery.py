@@ -20,7 +20,7 @@ from requorum.inventory.hooks import CONTROL_PLANE, LOCAL, Hook
 from requorum.inventory.inventory import Inventory
 from requorum.operations import hosts
 from requorum.operations.hosts import ClusterAccess, HostSelection
-from requorum.operations.operator import Operator, Watch
+from requorum.operations.operator import Operator, ProgressObserver
 from requorum.polling import attempts
 from requorum.procedures.model import Plan, Step, StepKind
 from requorum.reasons import Reason, add_warnings, reasons_of
@@ -44,7 +44,7 @@ _ROW_KIND = cast("StepKind", "hook")
 """The step kind used to display a hook's progress. It is not a valid StepKind, so a plan can never contain a hook."""
 
 
-def finish(report: R, at: HostSelection, operator: Operator, *, planned_now: bool = False) -> R:
+def run_and_report(report: R, at: HostSelection, operator: Operator, *, planned_now: bool = False) -> R:
     """Run the hooks of a finished run, and return ``report`` with their results. Failures become warnings.
 
     Set ``planned_now`` if this process created the plan from the inventory. If that plan has no hooks, the inventory is
@@ -56,7 +56,7 @@ def finish(report: R, at: HostSelection, operator: Operator, *, planned_now: boo
         expected = bool(plan.hooks or hooks_origin.recall(plan.run))
         if plan.kind == "replace member" or not (expected or (at.inventory_path and not planned_now)):
             return report
-        inventory = inventory_of(plan, at)
+        inventory = load_hook_inventory(plan, at)
         if not inventory.after_recovery.hooks:
             if hooks_origin.recall(plan.run):
                 raise UsageError(f"{inventory.path} no longer lists any hooks")
@@ -65,7 +65,7 @@ def finish(report: R, at: HostSelection, operator: Operator, *, planned_now: boo
             return report
         waited = plan.power.etcd_only or any(reason.code in _ALREADY_WAITED for reason in reasons_of(report))
         excluded = (*plan.powered_off, *journals.load(report.run).left_out)
-        hooks_report = run(
+        hooks_report = run_pending(
             plan, inventory, at, operator, need_all=True, wait=0 if waited else READY_SECONDS, without=excluded
         )
     except (RequorumError, OSError, KeyboardInterrupt) as err:
@@ -73,12 +73,12 @@ def finish(report: R, at: HostSelection, operator: Operator, *, planned_now: boo
             return report
         cause = str(err) or "interrupted"
         return add_warnings(
-            report, _unfinished(report.run, at, cause, needs_inventory=not hooks_origin.recall(report.run))
+            report, _pending_warning(report.run, at, cause, needs_inventory=not hooks_origin.recall(report.run))
         )
     return add_warnings(replace(report, hooks=hooks_report.hooks), *reasons_of(hooks_report))
 
 
-def finish_all(
+def run_and_report_all(
     reports: Iterable[R], at: HostSelection, operator: Operator, worlds: Sequence[ClusterAccess] = ()
 ) -> Iterator[R]:
     """Yield each report with its hook results. The runs must have been planned by this process.
@@ -89,19 +89,19 @@ def finish_all(
     waiting: list[R] = []
     try:
         for report in reports:
-            if waiting or _plans_hooks(report.run):
+            if waiting or _has_hooks(report.run):
                 waiting.append(report)
             else:
                 yield report
     except (RequorumError, KeyboardInterrupt):
         for report in waiting:
-            warning = _unfinished(report.run, at, "another cluster's run did not finish")
-            yield add_warnings(report, warning) if _plans_hooks(report.run) else report
+            warning = _pending_warning(report.run, at, "another cluster's run did not finish")
+            yield add_warnings(report, warning) if _has_hooks(report.run) else report
         raise
     for access in worlds if waiting else ():
         _disconnect(access.connections)
     for report in waiting:
-        yield finish(report, replace(at, cluster="", typed=False), operator, planned_now=True)
+        yield run_and_report(report, replace(at, cluster="", typed=False), operator, planned_now=True)
 
 
 def _disconnect(connections: Connections) -> None:
@@ -110,14 +110,14 @@ def _disconnect(connections: Connections) -> None:
         connections[name].close()
 
 
-def _plans_hooks(run: str) -> bool:
+def _has_hooks(run: str) -> bool:
     try:
         return bool(journals.load_plan(run).hooks)
     except UsageError:
         return hooks_origin.recall(run) is not None
 
 
-def inventory_of(plan: Plan, at: HostSelection) -> Inventory:
+def load_hook_inventory(plan: Plan, at: HostSelection) -> Inventory:
     """Load the inventory that defines a run's hooks.
 
     An inventory given with ``-i`` takes precedence, then the one recorded for the run, then the default. Raises
@@ -133,7 +133,7 @@ def inventory_of(plan: Plan, at: HostSelection) -> Inventory:
         cluster=cluster or (origin.cluster if origin else ""),
     )
     if origin and Path(origin.path).resolve() == inventory.path:
-        matches = origin.cluster == inventory.called
+        matches = origin.cluster == inventory.cluster_option
     else:
         matches = bool(cluster) or inventory.cluster == plan.cluster.rpartition("-")[0]
     if not matches:
@@ -144,17 +144,17 @@ def inventory_of(plan: Plan, at: HostSelection) -> Inventory:
     return inventory
 
 
-def inherit(inventory: Inventory, earlier: Plan, at: HostSelection) -> Inventory:
+def inherit_hooks(inventory: Inventory, earlier: Plan, at: HostSelection) -> Inventory:
     """Return ``inventory``, which was derived from the plan ``earlier``, with the hooks of the original inventory added."""
     try:
-        return replace(inventory, after_recovery=inventory_of(earlier, at).after_recovery)
+        return replace(inventory, after_recovery=load_hook_inventory(earlier, at).after_recovery)
     except RequorumError as err:
         if hooks_origin.recall(earlier.run):
             at.tell(f"warning: skipping the after-recovery hooks because they cannot be read: {err.message}")
         return inventory
 
 
-def run(
+def run_pending(
     plan: Plan,
     inventory: Inventory,
     at: HostSelection,
@@ -179,15 +179,15 @@ def run(
     hooks = inventory.after_recovery.hooks
     workers = [host for host in inventory.workers if any(hook.run_on == host.name for hook in hooks)]
     addresses = {host.name: host.address for host in (*inventory.hosts, *workers)}
-    with hosts.connected(addresses, at, without) as connections:
-        journal = journals.load(plan.run, connections, hosts.absent(connections, without))
-        _gate_finished(journal)
+    with hosts.connect(addresses, at, without) as connections:
+        journal = journals.load(plan.run, connections, hosts.unavailable_hosts(connections, without))
+        _require_finished(journal)
         hooks_origin.remember(plan.run, inventory)
         pending = (
             number for number, hook in enumerate(hooks) if repeat or not hooks_journal.has_succeeded(journal, hook)
         )
         first = next(pending, len(hooks))
-        results = [_without_running(hook, "succeeded-earlier") for hook in hooks[:first]]
+        results = [_skipped_result(hook, "succeeded-earlier") for hook in hooks[:first]]
         obstacle = ""
         if hooks[first:]:
             with operator.watch() as watch:
@@ -197,12 +197,12 @@ def run(
                 while not obstacle and len(results) < len(hooks):
                     result, obstacle = runner.run(hooks[len(results)])
                     results.append(result)
-    skipped = [_without_running(hook, "not-run") for hook in hooks[len(results) :]]
+    skipped = [_skipped_result(hook, "not-run") for hook in hooks[len(results) :]]
     report = Hooks(run=plan.run, cluster=plan.cluster, hooks=(*results, *skipped))
-    return add_warnings(report, _warning(report, obstacle, at, len(results) > first)) if obstacle else report
+    return add_warnings(report, _failure_warning(report, obstacle, at, len(results) > first)) if obstacle else report
 
 
-def _gate_finished(journal: Journal) -> None:
+def _require_finished(journal: Journal) -> None:
     run = journal.plan.run
     if journal.successor:
         raise UsageError(
@@ -216,17 +216,17 @@ def _gate_finished(journal: Journal) -> None:
         raise UsageError(f"cannot run the hooks of run {run}, which is {journal.state}")
 
 
-def _without_running(hook: Hook, state: HookState) -> HookResult:
+def _skipped_result(hook: Hook, state: HookState) -> HookResult:
     return HookResult(name=hook.name, host=hook.run_on, state=state)
 
 
 def _wait_ready(
-    journal: Journal, connections: Connections, watch: Watch, seconds: float, *, need_all: bool
+    journal: Journal, connections: Connections, watch: ProgressObserver, seconds: float, *, need_all: bool
 ) -> hooks_readiness.Readiness:
     row = Step(id="hooks/ready", kind=_ROW_KIND, member="", host="cluster")
     watch.step(row, "begins", "waiting for the cluster to become ready")
     for _ in attempts(seconds, 1):
-        readiness = hooks_readiness.look(journal, connections, need_all=need_all)
+        readiness = hooks_readiness.probe(journal, connections, need_all=need_all)
         if not readiness.obstacle or watch.interrupted():
             break
     watch.step(row, "failed" if readiness.obstacle else "done", "" if readiness.obstacle else "ready")
@@ -240,7 +240,7 @@ class _Runner:
     journal: Journal
     connections: Connections
     inventory: Inventory
-    watch: Watch
+    watch: ProgressObserver
     ready: Sequence[str]
 
     def run(self, hook: Hook) -> tuple[HookResult, str]:
@@ -251,7 +251,7 @@ class _Runner:
             host = self._host(hook)
             hooks_journal.begin(self.journal, hook, host)
         except RequorumError as err:
-            return _without_running(hook, "not-run"), f"hook {hook.name} did not run: {err.message}"
+            return _skipped_result(hook, "not-run"), f"hook {hook.name} did not run: {err.message}"
         row, start = Step(id=f"hook/{hook.name}", kind=_ROW_KIND, member="", host=hook.name), time.monotonic()
         place = "this machine" if host == LOCAL else host
         self.watch.step(row, "begins", f"on {place} (timeout {hook.seconds} s)")
@@ -262,7 +262,7 @@ class _Runner:
             state=state,
             status=status,
             seconds=round(time.monotonic() - start, 3),
-            output_file=hooks_journal.keep_output(self.journal, hook, output),
+            output_file=hooks_journal.save_output(self.journal, hook, output),
         )
         with contextlib.suppress(RequorumError):  # at worst, a missing record makes the hook run again
             hooks_journal.end(self.journal, hook, state, status)
@@ -290,9 +290,9 @@ class _Runner:
                 path = self.inventory.path
                 directory = path if path.is_dir() else path.parent
                 env[f"{environment.PREFIX}INVENTORY"] = str(path)
-                outcome = hook_process.run_here(hook.command, env, str(directory), hook.seconds, interrupted)
+                outcome = hook_process.run_locally(hook.command, env, str(directory), hook.seconds, interrupted)
             else:
-                outcome = hook_process.run_on(self.connections[host], hook.command, env, hook.seconds, interrupted)
+                outcome = hook_process.run_on_host(self.connections[host], hook.command, env, hook.seconds, interrupted)
         except OSError as err:
             return "failed", None, "", f"could not be started: {hook.command[0]}: {err.strerror}"
         except RequorumError as err:
@@ -306,24 +306,24 @@ class _Runner:
         return "succeeded", 0, outcome.output, ""
 
 
-def _warning(report: Hooks, obstacle: str, selection: HostSelection, attempted: bool) -> Reason:
+def _failure_warning(report: Hooks, obstacle: str, selection: HostSelection, attempted: bool) -> Reason:
     """Return a warning about the first unsuccessful hook, or about why no hook was attempted."""
     if not attempted:
-        return _unfinished(report.run, selection, obstacle)
+        return _pending_warning(report.run, selection, obstacle)
     stopped, *later = (hook for hook in report.hooks if hook.state not in ("succeeded", "succeeded-earlier"))
     parts = [obstacle]
     parts += [f"see {stopped.output_file} for the output"] if stopped.output_file else []
     parts += [f"skipped hooks: {', '.join(hook.name for hook in later)}"] if later else []
-    text = "; ".join([*parts, f"run `{_command(report.run, selection)}` to continue from hook {stopped.name}"])
+    text = "; ".join([*parts, f"run `{_hooks_command(report.run, selection)}` to continue from hook {stopped.name}"])
     return Reason(code=_CODES.get(stopped.state, "hook-failed"), subject=stopped.name, text=text)
 
 
-def _unfinished(run: str, selection: HostSelection, cause: str, *, needs_inventory: bool = False) -> Reason:
-    command = _command(run, selection) + (" -i INVENTORY" if needs_inventory else "")
+def _pending_warning(run: str, selection: HostSelection, cause: str, *, needs_inventory: bool = False) -> Reason:
+    command = _hooks_command(run, selection) + (" -i INVENTORY" if needs_inventory else "")
     return Reason(
         code="hook-not-run", text=f"after-recovery hooks are still pending: {cause}; use `{command}` to run them"
     )
 
 
-def _command(run: str, selection: HostSelection) -> str:
+def _hooks_command(run: str, selection: HostSelection) -> str:
     return f"requorum hooks {run}" + ("" if selection.password is str else " -K")

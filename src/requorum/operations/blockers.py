@@ -7,17 +7,17 @@ from collections.abc import Collection, Iterator, Sequence
 
 from requorum import shellwords
 from requorum.deployments.run_names import SHUTDOWN, held_by, is_power_run
-from requorum.deployments.values import BY_HAND
-from requorum.evidence.leftovers import FoundRun
+from requorum.deployments.values import MANUAL_FENCE_PREFIX
+from requorum.evidence.leftovers import LeftoverRun
 from requorum.evidence.model import MemberEvidence
-from requorum.inventory.inventory import neighbours
+from requorum.inventory.inventory import other_clusters
 from requorum.operations.hosts import ClusterAccess
-from requorum.procedures.replace import serves
+from requorum.procedures.replace import is_serving_voter
 from requorum.proof import advice
 from requorum.reports.status import Item
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.state import journal, takeover, traces
-from requorum.run.state.traces import Standing
+from requorum.run.state.traces import RunStatus
 from requorum.verdict import model
 
 
@@ -31,12 +31,12 @@ class Blockers:
     def __init__(self, world: ClusterAccess, judged: SurveyAndVerdict, options: Sequence[str] = ()) -> None:
         self.world, self.survey, self.verdict, self.options = world, judged.survey, judged.verdict, options
         self.has_quorum = judged.verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS)
-        self.places = traces.places(self.survey)
+        self.places = traces.member_layouts(self.survey)
         self.fences = traces.fences(self.survey)
         self.locks = traces.locks(world.connections, self.places)
-        self._standings: dict[str, Standing] = {}
+        self._standings: dict[str, RunStatus] = {}
         self._neighbours: dict[str, tuple[str, bool]] = {}
-        self._note_neighbours({fence.run for fence in self.fences})
+        self._record_neighbors({fence.run for fence in self.fences})
 
     def items(self) -> list[Item]:
         """Return the unfinished runs that hold a fence or a lock, then the fences, then the locks."""
@@ -47,12 +47,12 @@ class Blockers:
             *self._lock_items(),
         ]
 
-    def standing(self, run: str) -> Standing:
+    def standing(self, run: str) -> RunStatus:
         """Return a run's state as recorded on the reachable members."""
         if run not in self._standings:
             members = sum("etcd" in host.roles and not host.assumed for host in self.world.inventory.hosts)
             cluster_size = max(members, len(self.survey.members))
-            self._standings[run] = traces.standing(self.world.connections, self.places, run, of=cluster_size)
+            self._standings[run] = traces.read_status(self.world.connections, self.places, run, total=cluster_size)
         return self._standings[run]
 
     def is_live(self, run: str) -> bool:
@@ -65,7 +65,7 @@ class Blockers:
 
     def note_neighbours(self, runs: Collection[str]) -> None:
         """Record which of ``runs`` belong to other clusters in the inventory. Runs that hold a fence are already covered."""
-        self._note_neighbours({run for run in runs if not self.is_holding(run) and not self.standing(run).hosts})
+        self._record_neighbors({run for run in runs if not self.is_holding(run) and not self.standing(run).hosts})
 
     def is_neighbours(self, run: str) -> bool:
         """Return whether a run belongs to another cluster.
@@ -76,7 +76,7 @@ class Blockers:
 
     def is_unfinished(self, run: str) -> bool:
         """Return whether a run of this cluster is in progress, or still needs to be resumed or rolled back."""
-        if not run or run.startswith(BY_HAND) or held_by(run) or run in self._neighbours:
+        if not run or run.startswith(MANUAL_FENCE_PREFIX) or held_by(run) or run in self._neighbours:
             return False
         return self.is_live(run) or not (self.standing(run).ended or self.standing(run).forgotten)
 
@@ -95,7 +95,7 @@ class Blockers:
             host="",
             run=run,
             what=description,
-            age_seconds=age(run),
+            age_seconds=run_age(run),
             command=command,
             live=self.is_live(run),
         )
@@ -111,7 +111,7 @@ class Blockers:
             # A host without Python cannot detect that the lock holder has disconnected.
             unsure = any(lock.needs_take_over and not self.world.connections[lock.host].has_python for lock in locks)
             return self.typed("startup", *["--take-over"] * unsure)
-        if (member := self.awaited(run)) and self._is_followed(run):
+        if (member := self.awaited(run)) and self._has_finished_successor(run):
             return self.typed("member", "replace", member.name)
         command = "rollback" if self.standing(run).state == journal.ROLLING_BACK else "resume"
         return self.typed(command, run, *["--take-over"] * any(lock.needs_take_over for lock in locks))
@@ -122,7 +122,7 @@ class Blockers:
         The member must be the only one that was skipped, and must be down while a majority is serving. The verdict may
         be undecided in this state, because the member's disk is ahead of the others until it is rolled back.
         """
-        majority_serving = 2 * sum(map(serves, self.survey.members)) > len(self.survey.members)
+        majority_serving = 2 * sum(map(is_serving_voter, self.survey.members)) > len(self.survey.members)
         if not majority_serving or is_power_run(run) or self.standing(run).state != journal.ROLLING_BACK:
             return None
         locks = [lock for lock in self.locks if lock.run == run]
@@ -133,14 +133,17 @@ class Blockers:
         skipped |= {lock.host for lock in locks}
         if any(lock.needs_take_over for lock in locks):
             return None
-        return next((member for member in self.survey.members if skipped == {member.host} and not serves(member)), None)
+        return next(
+            (member for member in self.survey.members if skipped == {member.host} and not is_serving_voter(member)),
+            None,
+        )
 
-    def kept_runs(self) -> list[tuple[str, FoundRun]]:
+    def kept_runs(self) -> list[tuple[str, LeftoverRun]]:
         """Return a (host, run) pair for each run that has files on a member's host."""
         members = self.survey.members
         return [(member.host, run) for member in members if member.leftovers for run in member.leftovers.runs]
 
-    def _is_followed(self, run: str) -> bool:
+    def _has_finished_successor(self, run: str) -> bool:
         """Return whether a later run has finished. If so, completing this rollback will not restore a skipped member."""
         later = {stored.run for _, stored in self.kept_runs() if stored.run > run and not is_power_run(stored.run)}
         return any(self.standing(other).state == journal.FINISHED for other in later)
@@ -153,15 +156,21 @@ class Blockers:
         if run in self._neighbours:
             cluster, live = self._neighbours[run]
             return "" if live else self.typed("status", "--cluster", cluster)
-        if run.startswith(BY_HAND):
+        if run.startswith(MANUAL_FENCE_PREFIX):
             return self.typed("fence", "--lift")
         if self.is_unfinished(run):
             return self.finishing(run)
-        if self.is_unfinished(held_by(run)) and self._all_answer() and not self._is_followed(held_by(run)):
+        if (
+            self.is_unfinished(held_by(run))
+            and self._all_reachable()
+            and not self._has_finished_successor(held_by(run))
+        ):
             return self.finishing(held_by(run))
         if is_power_run(run):
             return self.typed("startup")
-        down = next((member for member in self.survey.members if member.host == host and not serves(member)), None)
+        down = next(
+            (member for member in self.survey.members if member.host == host and not is_serving_voter(member)), None
+        )
         if down and (etcd_fenced or (self.has_quorum and host in self.standing(run).hosts)):
             return self.way_back(down.name)
         return self.typed("fence", "--lift", *([] if self.standing(run).agreed else ["--run", run]))
@@ -169,9 +178,9 @@ class Blockers:
     def way_back(self, member: str) -> str:
         """Return the command that puts a member back in service."""
         bin_dir = self.world.programs.folder if self.world.programs else ""
-        return self.typed(*advice.way_back(self.survey, self.verdict, member, bin_dir))
+        return self.typed(*advice.repair_command(self.survey, self.verdict, member, bin_dir))
 
-    def _all_answer(self) -> bool:
+    def _all_reachable(self) -> bool:
         return not self.verdict.unsurveyed and all(member.reachable for member in self.survey.members)
 
     def typed(self, *words: str) -> str:
@@ -183,7 +192,7 @@ class Blockers:
 
     def origin(self, run: str) -> str:
         """Describe the run that owns a fence or lock as a noun phrase, such as "an unfinished run"."""
-        if run.startswith(BY_HAND):
+        if run.startswith(MANUAL_FENCE_PREFIX):
             return "`requorum fence`"
         if held_by(run):
             return f"the partial rollback of run {held_by(run)} (a member with newer data could otherwise join)"
@@ -204,7 +213,7 @@ class Blockers:
                 host=fence.host,
                 run=fence.run,
                 what=f"{', '.join(fence.programs)} fenced by {self.origin(fence.run)}",
-                age_seconds=age(fence.run),
+                age_seconds=run_age(fence.run),
                 command=self.releasing(fence.run, fence.host, etcd_fenced=fence.of_etcd),
                 live=self.is_live(fence.run),
             )
@@ -219,7 +228,7 @@ class Blockers:
                 what=f"{lock.fault}; remove the lock file only if no run is in progress"
                 if lock.fault
                 else f"locked by {self.origin(lock.run)}",
-                age_seconds=age(lock.run),
+                age_seconds=run_age(lock.run),
                 command=shellwords.join(["rm", lock.path])
                 if lock.fault
                 else self.releasing(lock.run, lock.host, etcd_fenced=fenced),
@@ -227,23 +236,23 @@ class Blockers:
                 paths=(lock.path,),
             )
 
-    def _note_neighbours(self, runs: set[str]) -> None:
+    def _record_neighbors(self, runs: set[str]) -> None:
         """Record which runs belong to other clusters that share kubelet, the control plane and images with this one."""
         own = {fence.run for fence in self.fences if fence.of_etcd} | {lock.run for lock in self.locks}
         foreign = runs - own
         reached = {host.name for host in self.survey.hosts if not host.unreachable}
         connections = self.world.connections
-        for name, inventory in neighbours(self.world.inventory).items() if foreign else ():
+        for name, inventory in other_clusters(self.world.inventory).items() if foreign else ():
             members = takeover.members_on([host for host in inventory.hosts if host.name in reached], connections)
-            places = [(member.host, member.place) for member in members if member.place]
+            places = [(member.host, member.layout) for member in members if member.layout]
             live = {lock.run for lock in traces.locks(connections, places) if lock.live}
             fenced = {member.deployment.fenced_by for member in members if member.deployment}
             for run in foreign:
-                if run in fenced or traces.standing(connections, places, run, of=len(members)).hosts:
+                if run in fenced or traces.read_status(connections, places, run, total=len(members)).hosts:
                     self._neighbours[run] = (name, run in live)
 
 
-def age(run: str) -> int | None:
+def run_age(run: str) -> int | None:
     """Return a run's age in seconds from the timestamp in its ID, or None if the timestamp is missing or in the future."""
     stamp = re.search(r"\d{8}-\d{6}", run)
     try:

@@ -12,18 +12,18 @@ from requorum.operations import survey as surveys
 from requorum.operations.blockers import Blockers
 from requorum.operations.hosts import ClusterAccess
 from requorum.procedures import authentication, shutdown
-from requorum.procedures.replace import serves
+from requorum.procedures.replace import is_serving_voter
 from requorum.proof import access, renewal, samples, trends
 from requorum.proof import check as checks
 from requorum.proof.check import Check
-from requorum.proof.prove import Asked, Different, Proof, compare
+from requorum.proof.prove import Asked, DataMismatch, Proof, compare
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.survey.member.endpoint import Denied
 from requorum.verdict.model import Finding, Level
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Checked:
+class CheckResult:
     """The result of a health check, with the data that it is based on.
 
     - ``report``: the findings and the overall state
@@ -36,7 +36,7 @@ class Checked:
     judged: SurveyAndVerdict
 
 
-def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revision: int = 0) -> Checked:
+def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revision: int = 0) -> CheckResult:
     """Check a cluster's member status, hashes, certificates, clocks, alarms, quota, versions and free space.
 
     - ``powered_off``: hosts or members that are known to be powered off
@@ -44,9 +44,9 @@ def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revisio
 
     Raises Unreachable if no host responds.
     """
-    assessment = surveys.judged(surveys.survey_hosts(world, (), powered_off, in_full=False), seen_revision)
-    proof, fault, level, differ = comparison(world, assessment.survey)
-    report = checks.judge(
+    assessment = surveys.assess(surveys.survey_hosts(world, (), powered_off, in_full=False), seen_revision)
+    proof, fault, level, differ = compare_members(world, assessment.survey)
+    report = checks.evaluate(
         assessment.survey,
         assessment.verdict,
         proof,
@@ -54,74 +54,74 @@ def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revisio
         level,
         world.inventory.accepted,
         [
-            *_blocked(world, assessment),
+            *_blocker_findings(world, assessment),
             *ups.findings(world, assessment),
             *cron.findings(),
-            *_over_time(world, assessment.survey, proof),
+            *_trend_findings(world, assessment.survey, proof),
             *_kubernetes_certificates(world, assessment.survey),
         ],
         differ,
     )
-    if last := ready.last(world.inventory):
+    if last := ready.last_report(world.inventory):
         report = replace(report, ready_at=last.at, ready_state=last.state)
-    return Checked(report=report, proof=proof, judged=assessment)
+    return CheckResult(report=report, proof=proof, judged=assessment)
 
 
-def compared(world: ClusterAccess, survey: Survey) -> tuple[Proof | None, str, Level]:
+def comparison_summary(world: ClusterAccess, survey: Survey) -> tuple[Proof | None, str, Level]:
     """Compare the serving members like :func:`compare_members`, but return only the result, error message and severity."""
-    return comparison(world, survey)[:3]
+    return compare_members(world, survey)[:3]
 
 
-def comparison(world: ClusterAccess, survey: Survey) -> tuple[Proof | None, str, Level, bool]:
+def compare_members(world: ClusterAccess, survey: Survey) -> tuple[Proof | None, str, Level, bool]:
     """Compare the data of the serving members.
 
     Return the result (None on failure or if no member is serving), an error message, its severity, and whether the
     members' data differs.
     """
-    clients = serving(world, survey)
+    clients = serving_clients(world, survey)
     if not clients:
         return None, "", "info", False
     learners = [member.status.member_id for member in survey.members if member.status and member.status.learner]
     try:
-        return compare(clients, later=learners), "", "info", False
+        return compare(clients, joining_later=learners), "", "info", False
     except Denied as err:
         return None, f"{err.message}; {err.hint}", "warning", False
     except RequorumError as err:
-        return None, f"{err.message}; {err.hint}" if err.hint else err.message, "danger", isinstance(err, Different)
+        return None, f"{err.message}; {err.hint}" if err.hint else err.message, "danger", isinstance(err, DataMismatch)
 
 
-def serving(world: ClusterAccess, survey: Survey) -> list[Asked]:
+def serving_clients(world: ClusterAccess, survey: Survey) -> list[Asked]:
     """Return an etcdctl client for each serving voter whose binaries and configuration are known."""
     return [
-        Asked(host=world.connections[member.host], tools=member.binaries, config=member.known_config)
+        Asked(host=world.connections[member.host], binaries=member.binaries, config=member.known_config)
         for member in survey.members
-        if serves(member) and member.binaries and member.known_config
+        if is_serving_voter(member) and member.binaries and member.known_config
     ]
 
 
 def require_root(world: ClusterAccess, survey: Survey) -> None:
     """Raise Refused if authentication is enabled and the serving members deny root access."""
     if authentication.user_store(survey).enabled:
-        access.require_root(serving(world, survey))
+        access.require_root(serving_clients(world, survey))
 
 
-def certificates_of(world: ClusterAccess, survey: Survey, *, etcd: bool = True) -> dict[str, list[Certificate]]:
+def certificates_by_host(world: ClusterAccess, survey: Survey, *, etcd: bool = True) -> dict[str, list[Certificate]]:
     """Return the Kubernetes certificates by host. Include etcd's certificates if ``etcd`` is true."""
     by_host = {member.host: [*member.certificates] for member in survey.members if etcd}
     if names := [host.name for host in survey.hosts if host.services or host.pods]:
-        from requorum.survey.member.tls import of_kubernetes  # slow to import
+        from requorum.survey.member.tls import kubernetes_certificates  # slow to import
 
         for name, certificates in zip(
-            names, parallel_map(lambda name: of_kubernetes(world.connections[name]), names), strict=True
+            names, parallel_map(lambda name: kubernetes_certificates(world.connections[name]), names), strict=True
         ):
             by_host.setdefault(name, []).extend(certificates)
     return by_host
 
 
-def _blocked(cluster_access: ClusterAccess, judged: SurveyAndVerdict) -> Iterator[Finding]:
+def _blocker_findings(cluster_access: ClusterAccess, assessment: SurveyAndVerdict) -> Iterator[Finding]:
     """Yield findings for unfinished runs, fences and locks, which can exist even when etcd is healthy."""
-    items = Blockers(cluster_access, judged).items()
-    already_reported = any(finding.code == "run-unfinished" for finding in judged.verdict.findings)
+    items = Blockers(cluster_access, assessment).items()
+    already_reported = any(finding.code == "run-unfinished" for finding in assessment.verdict.findings)
     explained = {item.run for item in items if item.kind == "unfinished-run"}
     fenced = {(item.host, item.run) for item in items if item.kind == "fence"}
     for item in items:
@@ -143,25 +143,25 @@ def _blocked(cluster_access: ClusterAccess, judged: SurveyAndVerdict) -> Iterato
             yield Finding(code="lock-left", level="warning", subject=item.host, text=text)
 
 
-def _over_time(cluster_access: ClusterAccess, survey: Survey, proof: Proof | None) -> Iterator[Finding]:
+def _trend_findings(cluster_access: ClusterAccess, survey: Survey, proof: Proof | None) -> Iterator[Finding]:
     """Yield findings about host suspensions and projected db growth, using samples from earlier checks."""
     used = {row.member: row.db_in_use for row in proof.rows} if proof else {}
     histories = parallel_map(
-        lambda member: samples.of(cluster_access.connections[member.host], member, used.get(member.name, 0)),
+        lambda member: samples.take_sample(cluster_access.connections[member.host], member, used.get(member.name, 0)),
         survey.members,
     )
     for member, history in zip(survey.members, histories, strict=True):
         if history.fault:
             yield _not_checked(member.name, "host suspensions and db growth", history.fault)
-        yield from trends.sleep(member.name, history)
+        yield from trends.suspension_findings(member.name, history)
         if member.known_config:
-            yield from trends.growth(member.name, history.samples, member.known_config.quota)
+            yield from trends.growth_findings(member.name, history.samples, member.known_config.quota)
 
 
 def _kubernetes_certificates(cluster_access: ClusterAccess, survey: Survey) -> Iterator[Finding]:
     """Yield findings for Kubernetes certificates that expire soon, grouped by host and renewal method."""
     try:
-        by_host = certificates_of(cluster_access, survey, etcd=False)
+        by_host = certificates_by_host(cluster_access, survey, etcd=False)
     except (RequorumError, OSError) as err:
         yield _not_checked("cluster", "Kubernetes certificates", str(err))
         return
@@ -171,9 +171,9 @@ def _kubernetes_certificates(cluster_access: ClusterAccess, survey: Survey) -> I
             if certificate.fault:
                 yield _not_checked(host, "Kubernetes certificates", certificate.fault)
             else:
-                groups.setdefault((host, renewal.for_kubernetes(certificate.path)), []).append(certificate)
+                groups.setdefault((host, renewal.kubernetes_advice(certificate.path)), []).append(certificate)
     for (host, advice), group in groups.items():
-        for reason in shutdown.expiring({host: group}, shutdown.soon(time.time())):
+        for reason in shutdown.expiry_warnings({host: group}, shutdown.default_expiry_cutoff(time.time())):
             text = f"{reason.text} ({advice})"
             yield Finding(
                 code="certificate-expiring", level="warning", subject="cluster", text=text, name="certificates"

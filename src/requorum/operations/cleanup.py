@@ -17,18 +17,18 @@ from requorum.evidence.model import Survey
 from requorum.hosts.system import cleanup, files
 from requorum.operations import cleanup_remains, hosts, records, recover, run_hosts
 from requorum.operations import survey as surveys
-from requorum.operations.blockers import age
+from requorum.operations.blockers import run_age
 from requorum.operations.cleanup_remains import NOT_REMOVED, Remains
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.procedures import recover as procedures_recover
-from requorum.procedures.model import Plan, snap_work_of, trees_of, wal_work_of, work_of
-from requorum.procedures.names import of_plans
+from requorum.procedures.model import Plan, snap_work_dir_of, stored_trees, wal_work_dir_of, work_dir_of
+from requorum.procedures.names import from_plans
 from requorum.reports.runs import Cleaned, Cleanup, NotCleaned, Refusal
 from requorum.run.engine import hints, newer_data, rollback, superseded
 from requorum.run.engine.newer_data import NewerData
 from requorum.run.history import data_extent, run_order
-from requorum.run.history.data_extent import Holding
+from requorum.run.history.data_extent import DataExtent
 from requorum.run.state import journal as journals
 from requorum.run.state import lock, takeover
 from requorum.run.state.journal import Journal
@@ -38,7 +38,7 @@ from requorum.run.support.context import Context
 from requorum.shellwords import quote
 from requorum.survey import gather
 
-FLAG = "--delete-newer-data"
+DELETE_NEWER_FLAG = "--delete-newer-data"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,10 +84,10 @@ def clean_up(
     try:
         return _clean_up_known(run, at, operator, options)
     except (Refused, UsageError) as err:
-        if journals.known_here(run):
+        if journals.exists_locally(run):
             may_have_remains = err.code == "run-unfinished"  # another machine may have finished it
         else:
-            may_have_remains = run_hosts.has_inventory(at) or records.closed_plan(run) is not None
+            may_have_remains = run_hosts.has_inventory(at) or records.archived_plan(run) is not None
         if not may_have_remains:
             raise
         if cleaned := _clean_up_remains(run, at, operator, options):
@@ -97,53 +97,53 @@ def clean_up(
 
 def _clean_up_remains(run: str, selection: HostSelection, operator: Operator, options: _Options) -> Cleaned | None:
     """Clean up on hosts that missed an earlier cleanup of the run. Return None if there are none."""
-    known = journals.known_here(run)
-    plan = journals.load_plan(run) if known else records.closed_plan(run)
+    known = journals.exists_locally(run)
+    plan = journals.load_plan(run) if known else records.archived_plan(run)
     with (
-        run_hosts.world_of(plan, selection, options.without)
+        run_hosts.open_plan_cluster(plan, selection, options.without)
         if plan
-        else hosts.opened(selection, options.without) as access
+        else hosts.open_cluster(selection, options.without) as access
     ):
         remains = None
         with contextlib.suppress(Unreachable):
             remains = cleanup_remains.find(run, access, options.without)
         if remains is None or (known and remains.blockers.is_holding(run)):
             return None  # this machine can still resume that run, or roll it back
-        _gate_remains(remains, options)
+        _approve_remains(remains, options)
         old_names = (plan.cluster,) if plan else ()
-        operator.gate("\n".join(_announcement_of_remains(remains)), remains.cluster, also=old_names)
-        return cleanup_remains.delete(remains if operator.yes else _remains_again(remains, options))
+        operator.gate("\n".join(_remains_prompt_lines(remains)), remains.cluster, also=old_names)
+        return cleanup_remains.delete(remains if operator.yes else _recheck_remains(remains, options))
 
 
-def _gate_remains(remains: Remains, options: _Options) -> Remains:
-    cleanup_remains.gate(remains)
+def _approve_remains(remains: Remains, options: _Options) -> Remains:
+    cleanup_remains.require_deletable(remains)
     if remains.newer is not None and not options.delete_newer_data:
         raise Refused(
-            f"run {remains.run} has data in {_where(remains.newer)} that may be missing from the cluster: "
+            f"run {remains.run} has data in {_format_locations(remains.newer)} that may be missing from the cluster: "
             f"{remains.newer.why}",
             code="newer-data",
             changed=NOT_REMOVED,
-            hint=f"run `{_command(remains.run, options.without)} {FLAG}` to delete the data anyway",
+            hint=f"run `{_cleanup_command(remains.run, options.without)} {DELETE_NEWER_FLAG}` to delete the data anyway",
         )
     return remains
 
 
-def _remains_again(before: Remains, options: _Options) -> Remains:
+def _recheck_remains(before: Remains, options: _Options) -> Remains:
     """Repeat the safety checks, because the cluster may have changed while the confirmation prompt was open."""
     rechecked = cleanup_remains.find(before.run, before.blockers.world, options.without)
     if rechecked is None or rechecked.hosts != before.hosts or (rechecked.newer is not None and before.newer is None):
-        raise _changed_since(before.run)
-    return _gate_remains(rechecked, options)
+        raise _changed_error(before.run)
+    return _approve_remains(rechecked, options)
 
 
 def _clean_up_known(run: str, selection: HostSelection, operator: Operator, options: _Options) -> Cleaned:
-    with recover.opened(run, selection, options.without) as journal:
-        context = run_hosts.context_of(journal, selection)
-        current = data_extent.current(context, verify=True)
+    with recover.open_run(run, selection, options.without) as journal:
+        context = run_hosts.make_context(journal, selection)
+        current = data_extent.read_current(context, verify=True)
         approved = _approve(context, current, options)
         name = data_extent.current_name(context.plan, current)
-        operator.gate("\n".join(_announcement(approved)), name, also=(context.plan.cluster,))
-        return _delete(approved if operator.yes else _approve_again(approved, options), options)
+        operator.gate("\n".join(_prompt_lines(approved)), name, also=(context.plan.cluster,))
+        return _delete(approved if operator.yes else _recheck(approved, options), options)
 
 
 def clean_up_all(
@@ -166,47 +166,49 @@ def clean_up_all(
     options = _Options(without=without, delete_newer_data=delete_newer_data, take_over=take_over)
     local = _local_plans()
     opening = (
-        hosts.opened(at, without) if run_hosts.has_inventory(at) else run_hosts.world_of(_newest(local), at, without)
+        hosts.open_cluster(at, without)
+        if run_hosts.has_inventory(at)
+        else run_hosts.open_plan_cluster(_newest_plan(local), at, without)
     )
     with opening as access:
-        excluded = _hosts_named(access, local, without)
-        assessment = surveys.judged(surveys.survey_hosts(access, (), excluded, in_full=False))
-        name, absent = assessment.verdict.cluster, hosts.absent(access.connections, excluded)
+        excluded = _resolve_hosts(access, local, without)
+        assessment = surveys.assess(surveys.survey_hosts(access, (), excluded, in_full=False))
+        name, absent = assessment.verdict.cluster, hosts.unavailable_hosts(access.connections, excluded)
         approved, remains, skipped, too_new = [], [], [], []
-        for run in _runs_of(access, assessment.survey, local, absent):
+        for run in _find_runs(access, assessment.survey, local, absent):
             try:
-                if not journals.known_here(run) and (
-                    leftover := cleanup_remains.in_survey(run, access, assessment, excluded)
+                if not journals.exists_locally(run) and (
+                    leftover := cleanup_remains.find_in_survey(run, access, assessment, excluded)
                 ):
-                    if older_than and (age(run) or 0) < older_than:
+                    if older_than and (run_age(run) or 0) < older_than:
                         too_new.append(run)
                     else:
-                        remains.append(_gate_remains(leftover, options))
+                        remains.append(_approve_remains(leftover, options))
                     continue
-                journal = _open(run, access, absent)
-                if older_than and _age(journal) < older_than:
+                journal = _open_journal(run, access, absent)
+                if older_than and _idle_seconds(journal) < older_than:
                     too_new.append(run)
                     continue
-                context = run_hosts.context_of(journal, at)
+                context = run_hosts.make_context(journal, at)
                 run_options = replace(options, without=[host for host in excluded if host in journal.absent])
-                approved.append(_approve(context, _current(context), run_options))
+                approved.append(_approve(context, _current_data(context), run_options))
             except (RequorumError, OSError) as err:
                 skipped.append(NotCleaned(run=run, refusal=Refusal.of(err)))
         cleaned = []
         if approved or remains:
-            operator.gate(_announcement_of_all(name, approved, remains, skipped), name)
+            operator.gate(_bulk_prompt(name, approved, remains, skipped), name)
         # Delete these first: the journals of later runs may be needed to show that this data is not newer.
         for leftover in remains:
             try:
-                cleaned.append(cleanup_remains.delete(leftover if operator.yes else _remains_again(leftover, options)))
+                cleaned.append(
+                    cleanup_remains.delete(leftover if operator.yes else _recheck_remains(leftover, options))
+                )
             except (RequorumError, OSError) as err:
                 skipped.append(NotCleaned(run=leftover.run, refusal=Refusal.of(err)))
         for candidate in approved:
             try:
                 run_options = replace(options, without=candidate.without)
-                cleaned.append(
-                    _delete(candidate if operator.yes else _approve_again(candidate, run_options), run_options)
-                )
+                cleaned.append(_delete(candidate if operator.yes else _recheck(candidate, run_options), run_options))
             except (RequorumError, OSError) as err:
                 skipped.append(NotCleaned(run=candidate.context.plan.run, refusal=Refusal.of(err)))
         return Cleanup(cluster=name, cleaned=tuple(cleaned), skipped=tuple(skipped), too_new=tuple(too_new))
@@ -216,7 +218,7 @@ def _local_plans() -> list[Plan]:
     return [journal.plan for journal in journals.all_runs()[0]]
 
 
-def _newest(plans: Sequence[Plan]) -> Plan:
+def _newest_plan(plans: Sequence[Plan]) -> Plan:
     """Return the newest plan, to use in place of an inventory. Raises UsageError unless all plans are for one cluster."""
     if plans:
         newest = run_order.newest_first(plans)[0]
@@ -233,12 +235,12 @@ def _disks_of(plan: Plan) -> set[tuple[str, str, str]]:
     return {(member.host, plan.host(member.host).address.host, member.place.data_dir) for member in plan.members}
 
 
-def _hosts_named(access: ClusterAccess, plans: Sequence[Plan], names: Sequence[str]) -> list[str]:
-    known = of_plans(plans, {host.name: host.member for host in access.inventory.hosts})
+def _resolve_hosts(access: ClusterAccess, plans: Sequence[Plan], names: Sequence[str]) -> list[str]:
+    known = from_plans(plans, {host.name: host.member for host in access.inventory.hosts})
     return [known.host(name, "--without") for name in names]
 
 
-def _runs_of(access: ClusterAccess, survey: Survey, local: Sequence[Plan], absent: dict[str, str]) -> list[str]:
+def _find_runs(access: ClusterAccess, survey: Survey, local: Sequence[Plan], absent: dict[str, str]) -> list[str]:
     """Return the IDs of the runs recorded on the cluster's hosts, plus the local runs that involve the same data dirs."""
     addresses = {host.name: host.address.host for host in access.inventory.hosts}
     disks = {
@@ -247,70 +249,72 @@ def _runs_of(access: ClusterAccess, survey: Survey, local: Sequence[Plan], absen
     reachable = replace(
         access.inventory, hosts=tuple(host for host in access.inventory.hosts if host.name not in absent)
     )
-    on_hosts = [run["run"] for run in takeover.known(reachable, access.connections)]
+    on_hosts = [run["run"] for run in takeover.list_runs(reachable, access.connections)]
     return sorted({*on_hosts, *(plan.run for plan in local if _disks_of(plan) & disks)})
 
 
-def _open(run: str, access: ClusterAccess, absent: dict[str, str]) -> Journal:
-    if not journals.known_here(run):
+def _open_journal(run: str, access: ClusterAccess, absent: dict[str, str]) -> Journal:
+    if not journals.exists_locally(run):
         takeover.fetch(run, access.inventory, access.connections, access.programs.folder if access.programs else "")
     plan = journals.load_plan(run)
     names = {*(host.name for host in plan.hosts), *(member.host for member in plan.members)}
     missing = dict.fromkeys(names - set(access.connections.names()), "the host is not in the inventory")
-    return journals.of_plan(
+    return journals.load_for_plan(
         plan, access.connections, {host: reason for host, reason in absent.items() if host in names} | missing
     )
 
 
-def _age(journal: Journal) -> float:
+def _idle_seconds(journal: Journal) -> float:
     """Return the seconds since a run's last activity, or 0 if the timestamp is invalid."""
     try:
-        last = datetime.datetime.fromisoformat(max(journal.last_sign, journal.plan.made))
+        last = datetime.datetime.fromisoformat(max(journal.last_activity, journal.plan.made))
         return (datetime.datetime.now(datetime.UTC) - last).total_seconds()
     except (ValueError, TypeError):
         return 0.0
 
 
-def _current(context: Context) -> list[Holding]:
+def _current_data(context: Context) -> list[DataExtent]:
     """Read the members' current data, unless the run is a shutdown or startup that kept no data.
 
     Most runs in a bulk cleanup are such shutdowns, so this saves time.
     """
     return (
-        [] if context.plan.switches and not newer_data.kept_data(context) else data_extent.current(context, verify=True)
+        []
+        if context.plan.switches and not newer_data.kept_data(context)
+        else data_extent.read_current(context, verify=True)
     )
 
 
-def _approve(context: Context, current: Sequence[Holding], options: _Options) -> _Approved:
+def _approve(context: Context, current: Sequence[DataExtent], options: _Options) -> _Approved:
     """Check that a run is safe to clean up, without changing anything. Raises RequorumError if it is not."""
     journal = context.journal
-    without = recover.hosts_named(journal.plan, options.without)
+    without = recover.resolve_hosts(journal.plan, options.without)
     later = run_order.later_runs(journal) if current else []
-    abandoned = _gate_state(context, without, current, later)
-    _gate_absent(journal, without)
+    abandoned = _check_state(context, without, current, later)
+    _require_reachable(journal, without)
     if not abandoned:
-        _gate_services(context)
-    _gate_members(context, abandoned=abandoned, take_over=options.take_over)
+        _require_services_unfenced(context)
+    _require_members_released(context, abandoned=abandoned, take_over=options.take_over)
     approved = _Approved(context=context, without=without, newer=None, abandoned=abandoned)
     if approved.rolled_back:
-        _gate_old_data(context)
+        _require_old_data_restored(context)
     newer = newer_data.find(context, current, later)
     if newer is not None and not options.delete_newer_data:
         raise _newer_refusal(approved, newer)
     return replace(approved, newer=newer)
 
 
-def _approve_again(approved: _Approved, options: _Options) -> _Approved:
+def _recheck(approved: _Approved, options: _Options) -> _Approved:
     """Repeat the safety checks, because the run may have been rolled back while the confirmation prompt was open."""
     before = approved.context.journal
     context = replace(approved.context, journal=journals.load(before.plan.run, before.connections, before.absent))
-    rechecked = _approve(context, _current(context), options)
+    rechecked = _approve(context, _current_data(context), options)
     if context.journal.state != before.state or (rechecked.newer is not None and approved.newer is None):
-        raise _changed_since(before.plan.run)
+        raise _changed_error(before.plan.run)
     return rechecked
 
 
-def _changed_since(run: str) -> Refused:
+def _changed_error(run: str) -> Refused:
     return Refused(
         f"run {run} or its cluster changed while requorum was waiting for confirmation",
         code="not-confirmed",
@@ -319,15 +323,15 @@ def _changed_since(run: str) -> Refused:
     )
 
 
-def _gate_state(
-    context: Context, without: Sequence[str], current: Sequence[Holding], later: Sequence[run_order.LaterRun]
+def _check_state(
+    context: Context, without: Sequence[str], current: Sequence[DataExtent], later: Sequence[run_order.LaterRun]
 ) -> bool:
     """Return whether the run is unfinished but superseded on every host.
 
     Raises Refused if the run is unfinished and can still be resumed or rolled back.
     """
     journal, run = context.journal, context.plan.run
-    pending_hosts = [member.host for member in rollback.open_members(journal)]
+    pending_hosts = [member.host for member in rollback.pending_members(journal)]
     if journal.state in (journals.FINISHED, journals.ROLLED_BACK):
         return False
     if journal.state == journals.ROLLING_BACK and set(pending_hosts) <= set(without):
@@ -335,39 +339,41 @@ def _gate_state(
     supersession = (
         None if context.plan.switches else superseded.by_run(context, later) or superseded.by_data(context, current)
     )
-    if supersession is not None and not supersession.rest:
+    if supersession is not None and not supersession.remaining_hosts:
         return True
     hint = hints.hint(journal) if supersession is None else superseded.refusal(run, supersession).hint
-    if supersession is None and records.is_partly_back(journal):
-        hint += f"; if you have permanently lost {', '.join(pending_hosts)}, run `{_command(run, pending_hosts)}`"
+    if supersession is None and records.is_partially_rolled_back(journal):
+        hint += (
+            f"; if you have permanently lost {', '.join(pending_hosts)}, run `{_cleanup_command(run, pending_hosts)}`"
+        )
     raise Refused(
-        f"run {run} cannot be cleaned up yet (state: {records.state_of(journal)})",
+        f"run {run} cannot be cleaned up yet (state: {records.run_state(journal)})",
         code="run-unfinished",
         changed=NOT_REMOVED,
         hint=hint,
     )
 
 
-def _gate_absent(journal: Journal, without: Sequence[str]) -> None:
+def _require_reachable(journal: Journal, without: Sequence[str]) -> None:
     unreachable = {name: reason for name, reason in journal.absent.items() if name not in without}
     if unreachable:
         raise Unreachable(
             "; ".join(f"{name}: {reason}" for name, reason in unreachable.items()),
             changed=NOT_REMOVED,
             hint="rerun this command when every host is reachable; if the missing hosts are permanently lost, "
-            f"run `{_command(journal.plan.run, [*journal.absent])}`",
+            f"run `{_cleanup_command(journal.plan.run, [*journal.absent])}`",
         )
 
 
-def _gate_members(context: Context, *, abandoned: bool, take_over: bool) -> None:
+def _require_members_released(context: Context, *, abandoned: bool, take_over: bool) -> None:
     """Raise Refused if a member is fenced by this run or locked by any run.
 
     An abandoned run's own lock is allowed, because the cleanup releases it.
     """
     journal, run = context.journal, context.plan.run
-    for member in data_extent.reachable(context):
+    for member in data_extent.reachable_members(context):
         host = context.host(member)
-        if kinds.of(member.deployment).fenced_by(host, member.deployment) == run:
+        if kinds.driver_for(member.deployment).fenced_by(host, member.deployment) == run:
             raise Refused(
                 f"{member.name} is still fenced by this run ({member.why or 'the fence was never lifted'})",
                 code="member-fenced",
@@ -380,8 +386,8 @@ def _gate_members(context: Context, *, abandoned: bool, take_over: bool) -> None
             )
         lock_info = lock.read(host, member)
         if abandoned and lock_info.get("run") == run:
-            lock.gate_take(host, member, run, take_over=take_over, command="cleanup")
-        elif lock_info and not (is_power_run(lock_info["run"]) and lock.abandoned(host, member, lock_info)):
+            lock.require_acquirable(host, member, run, take_over=take_over, command="cleanup")
+        elif lock_info and not (is_power_run(lock_info["run"]) and lock.claim_if_abandoned(host, member, lock_info)):
             quoted = quote(str(lock_info.get("run")))
             raise Refused(
                 f"{member.name} is locked by run {quoted}",
@@ -394,7 +400,7 @@ def _gate_members(context: Context, *, abandoned: bool, take_over: bool) -> None
             )
 
 
-def _gate_services(context: Context) -> None:
+def _require_services_unfenced(context: Context) -> None:
     """Raise Refused if this run still fences services on a host that it skipped.
 
     The cleanup would delete the journal, which is the only evidence that those fences are safe to lift.
@@ -416,11 +422,11 @@ def _gate_services(context: Context) -> None:
                 )
 
 
-def _gate_old_data(context: Context) -> None:
+def _require_old_data_restored(context: Context) -> None:
     """Raise Refused if a rollback did not move all the old data back, because that data may be the only copy."""
-    for member in data_extent.reachable(context):
-        for directory, _ in trees_of(member, context.plan.run, "old"):
-            if context.host(member).call(files.names_in, Path(directory)):
+    for member in data_extent.reachable_members(context):
+        for directory, _ in stored_trees(member, context.plan.run, "old"):
+            if context.host(member).call(files.list_dir, Path(directory)):
                 raise Refused(
                     f"{directory} still holds {member.name}'s old data, although the run was rolled back",
                     code="old-data-left",
@@ -432,43 +438,43 @@ def _gate_old_data(context: Context) -> None:
 
 def _newer_refusal(approved: _Approved, newer: NewerData) -> Refused:
     run = approved.context.plan.run
-    hint = f"run `{_command(run, approved.without)} {FLAG}` to delete the data anyway"
+    hint = f"run `{_cleanup_command(run, approved.without)} {DELETE_NEWER_FLAG}` to delete the data anyway"
     if approved.rolled_back and any(
         Path(location.path).name == data_extent.ROLLED_BACK for location in newer.locations
     ):
         hint = f"run `requorum rollback {run} --undo` to restore the data, or {hint}"
     return Refused(
-        f"run {run} has data in {_where(newer)} that may be missing from the cluster: {newer.why}",
+        f"run {run} has data in {_format_locations(newer)} that may be missing from the cluster: {newer.why}",
         code="newer-data",
         changed=NOT_REMOVED,
         hint=hint,
     )
 
 
-def _command(run: str, without: Sequence[str]) -> str:
+def _cleanup_command(run: str, without: Sequence[str]) -> str:
     return shellwords.requorum("cleanup", run, *(word for host in without for word in ("--without", host)))
 
 
-def _where(newer: NewerData) -> str:
+def _format_locations(newer: NewerData) -> str:
     return ", ".join(map(str, newer.locations))
 
 
-def _announcement(approved: _Approved) -> list[str]:
+def _prompt_lines(approved: _Approved) -> list[str]:
     plan = approved.context.plan
     contents = "the restored data that was rolled back" if approved.rolled_back else "the old data"
     contents = "its directories on the hosts" if plan.switches else contents
     return [
         f"Cleaning up run {plan.run} will permanently delete its snapshots and {contents}.",
-        *_may_lack(approved.newer),
+        *_newer_data_lines(approved.newer),
     ]
 
 
-def _announcement_of_remains(remains: Remains) -> list[str]:
+def _remains_prompt_lines(remains: Remains) -> list[str]:
     text = f"Cleaning up run {remains.run} will permanently delete its remaining files on {', '.join(remains.hosts)}."
-    return [text, *_may_lack(remains.newer)]
+    return [text, *_newer_data_lines(remains.newer)]
 
 
-def _may_lack(newer: NewerData | None) -> list[str]:
+def _newer_data_lines(newer: NewerData | None) -> list[str]:
     if newer is None:
         return []
     return [
@@ -477,13 +483,13 @@ def _may_lack(newer: NewerData | None) -> list[str]:
     ]
 
 
-def _announcement_of_all(
+def _bulk_prompt(
     cluster: str, approved: Sequence[_Approved], remains: Sequence[Remains], skipped: Sequence[NotCleaned]
 ) -> str:
     count = len(approved) + len(remains)
     lines = [f"Cleaning up {count} of {count + len(skipped)} selected runs for cluster {cluster}."]
-    lines += [line for leftover in remains for line in _announcement_of_remains(leftover)]
-    lines += [line for run in approved for line in _announcement(run)]
+    lines += [line for leftover in remains for line in _remains_prompt_lines(leftover)]
+    lines += [line for run in approved for line in _prompt_lines(run)]
     lines += [f"Skipping run {entry.run}: {entry.refusal.message}" for entry in skipped]
     return "\n".join(lines)
 
@@ -491,18 +497,18 @@ def _announcement_of_all(
 def _delete(approved: _Approved, options: _Options) -> Cleaned:
     context = approved.context
     journal, plan = context.journal, context.plan
-    if not (journal.folder / "plan.json").exists():
+    if not (journal.directory / "plan.json").exists():
         raise UsageError(f"run {plan.run} was not found on this machine")
     if approved.abandoned:
         _release(context, take_over=options.take_over)
     if journal.state == journals.FINISHED and not plan.switches:
         run_order.mark_earlier_runs(journal)
-    for host in procedures_recover.with_images(plan):
+    for host in procedures_recover.hosts_with_images(plan):
         if host.name not in journal.absent:
             pin_images.unpin(context.connections[host.name], plan.run)
     kept = _remove(context)
     mirrors.remove(plan)
-    records.close(journal)
+    records.archive(journal)
     return Cleaned(
         run=plan.run, rolled_back=approved.rolled_back, kept=kept, left=approved.without, newer=approved.newer
     )
@@ -512,10 +518,12 @@ def _release(context: Context, *, take_over: bool) -> None:
     """Release an abandoned run's locks and its kubelet and control plane fences, since it will never be rolled back."""
     run = context.plan.run
     locked = [
-        member for member in data_extent.reachable(context) if lock.read(context.host(member), member).get("run") == run
+        member
+        for member in data_extent.reachable_members(context)
+        if lock.read(context.host(member), member).get("run") == run
     ]
     for member in locked:
-        lock.take(context.host(member), member, run, context.epoch, take_over=take_over, command="cleanup")
+        lock.acquire(context.host(member), member, run, context.epoch, take_over=take_over, command="cleanup")
     for host in context.plan.hosts:
         if host.name not in context.journal.absent and (host.services or host.pods):
             leftover_fences.release(context.connections[host.name], run.__eq__)
@@ -526,11 +534,13 @@ def _release(context: Context, *, take_over: bool) -> None:
 def _remove(context: Context) -> tuple[str, ...]:
     """Remove the run's directories, and return the files that were preserved as ``HOST: PATH`` strings."""
     kept, run = [], context.plan.run
-    for member in data_extent.reachable(context):
+    for member in data_extent.reachable_members(context):
         host, dirs = context.host(member), (Path(member.place.data_dir), Path(member.place.wal_dir))
-        for directory in dict.fromkeys(place_of(member, run) for place_of in (work_of, snap_work_of, wal_work_of)):
+        for directory in dict.fromkeys(
+            place_of(member, run) for place_of in (work_dir_of, snap_work_dir_of, wal_work_dir_of)
+        ):
             kept += [f"{member.host}: {path}" for path in host.call(cleanup.remove_run, Path(directory), *dirs)]
-            host.call(files.remove_made, Path(directory).parent / lock.BUSY)
+            host.call(files.remove_created, Path(directory).parent / lock.BUSY_FILE)
             host.call(files.remove_if_empty, Path(directory).parent)
-        kinds.of(member.deployment).remove_set_aside(host, member.deployment, run)
+        kinds.driver_for(member.deployment).remove_set_aside(host, member.deployment, run)
     return tuple(kept)

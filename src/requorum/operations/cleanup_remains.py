@@ -55,17 +55,17 @@ class Remains:
 
 def find(run: str, world: ClusterAccess, without: Sequence[str]) -> Remains | None:
     """Survey all hosts except those in ``without``, and return the files that a run's cleanup missed, or None."""
-    return in_survey(run, world, surveys.judged(surveys.survey_hosts(world, (), without, in_full=False)), without)
+    return find_in_survey(run, world, surveys.assess(surveys.survey_hosts(world, (), without, in_full=False)), without)
 
 
-def in_survey(run: str, world: ClusterAccess, judged: SurveyAndVerdict, without: Sequence[str]) -> Remains | None:
+def find_in_survey(run: str, world: ClusterAccess, judged: SurveyAndVerdict, without: Sequence[str]) -> Remains | None:
     """Use the survey in ``judged`` to find the files that a run's cleanup missed, ignoring the hosts in ``without``.
 
     Return None unless most members have no record of the run and at least one host still has its plan.
     """
     survey, blockers = judged.survey, Blockers(world, judged)
     run_state = blockers.standing(run)
-    excluded = [names.of_survey(survey).host(name, "--without") for name in without]
+    excluded = [names.from_survey(survey).host(name, "--without") for name in without]
     members = tuple(
         member for member in survey.members if member.host in run_state.hosts and member.host not in excluded
     )
@@ -76,12 +76,12 @@ def in_survey(run: str, world: ClusterAccess, judged: SurveyAndVerdict, without:
         cluster=judged.verdict.cluster,
         members=members,
         left=tuple(dict.fromkeys([*excluded, *(host.name for host in survey.hosts if host.unreachable)])),
-        newer=_newer(run, blockers, members, excluded),
+        newer=_find_newer_data(run, blockers, members, excluded),
         blockers=blockers,
     )
 
 
-def gate(remains: Remains) -> None:
+def require_deletable(remains: Remains) -> None:
     """Raise Refused if the run may still hold a fence or lock, or if another run has locked a host that has its files."""
     for item in remains.blockers.items():
         same_run = item.run == remains.run
@@ -113,25 +113,25 @@ def delete(remains: Remains) -> Cleaned:
         host, layout = remains.blockers.world.connections[member.host], member.layout
         if traces.runs_pods(remains.blockers.survey, member.host):
             pin_images.unpin(host, run)
-        kinds.of(member.known_deployment).remove_set_aside(host, member.known_deployment, run)
+        kinds.driver_for(member.known_deployment).remove_set_aside(host, member.known_deployment, run)
         for work_dir in reversed(traces.work_dirs(layout)):
             preserved = host.call(cleanup.remove_run, work_dir / run, Path(layout.data_dir), Path(layout.wal_dir))
             kept += [f"{member.host}: {path}" for path in preserved]
-            host.call(files.remove_made, work_dir / lock.BUSY)
+            host.call(files.remove_created, work_dir / lock.BUSY_FILE)
             host.call(files.remove_if_empty, work_dir)
     return Cleaned(
         run=run, rolled_back=False, kept=tuple(kept), left=remains.left, newer=remains.newer, only_on=remains.hosts
     )
 
 
-def _newer(
+def _find_newer_data(
     run: str, blockers: Blockers, members: Sequence[MemberEvidence], excluded: Sequence[str]
 ) -> NewerData | None:
     """Return the run's data that may be missing from the cluster, or None if there is none.
 
     All of the data is assumed to be missing unless this machine's record of the run shows otherwise.
     """
-    data = tuple(location for member in members for location in _data(run, blockers.world, member))
+    data = tuple(location for member in members for location in _data_locations(run, blockers.world, member))
     if not data:
         return None
     reason = (
@@ -140,28 +140,30 @@ def _newer(
     )
     with contextlib.suppress(RequorumError, OSError):
         access = blockers.world
-        journal = records.finished_journal(run, access.connections, hosts.absent(access.connections, excluded))
+        journal = records.finished_journal(
+            run, access.connections, hosts.unavailable_hosts(access.connections, excluded)
+        )
         if journal is not None:
-            context = run_hosts.context_of(journal, access.where)
+            context = run_hosts.make_context(journal, access.where)
             if set(data) <= set(newer_data.kept_data(context)):
                 return newer_data.find(
-                    context, data_extent.current(context, verify=True), run_order.later_runs(journal)
+                    context, data_extent.read_current(context, verify=True), run_order.later_runs(journal)
                 )
     return NewerData(cause="undetermined", why=reason, locations=data)
 
 
-def _data(run: str, access: ClusterAccess, member: MemberEvidence) -> list[Location]:
+def _data_locations(run: str, access: ClusterAccess, member: MemberEvidence) -> list[Location]:
     """Return the locations of the run's snapshots and non-empty data dirs on a member's host."""
     assert member.layout
     host = access.connections[member.host]
     paths = [
         work_dir / run / name
         for work_dir in traces.work_dirs(member.layout)
-        for name in host.call(files.names_in, work_dir / run)
+        for name in host.call(files.list_dir, work_dir / run)
     ]
     return [
         Location(host=member.host, path=str(path))
         for path in paths
         if (path.suffix == ".db" and path.name != "empty.db")
-        or (path.name.removesuffix("-wal") in cleanup.TREES and host.call(files.names_in, path))
+        or (path.name.removesuffix("-wal") in cleanup.TREES and host.call(files.list_dir, path))
     ]

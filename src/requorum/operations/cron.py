@@ -19,7 +19,7 @@ _JOB = re.compile(r"(?:@\w+|[\d*]\S*(?:\s+\S+){4})\s+(?:(?!PATH=)\w+=\S*\s+)*((?
 def findings() -> list[Finding]:
     """Read the crontab, if there is one, and check its jobs."""
     try:
-        return list(judge(commands.run(["crontab", "-l"], seconds=10, tied=False).out))
+        return list(check_crontab(commands.run(["crontab", "-l"], seconds=10, tied=False).out))
     except commands.NotFound:
         return []
     except (commands.ProgramError, OSError) as err:
@@ -29,7 +29,7 @@ def findings() -> list[Finding]:
         return [Finding(code="probe-failed", level="info", subject="this machine", text=text)]
 
 
-def judge(crontab: str) -> Iterator[Finding]:
+def check_crontab(crontab: str) -> Iterator[Finding]:
     """Yield a finding for each requorum job in the ``crontab`` text that may fail to start. Raises OSError."""
     path = ""
     for number, line in enumerate(map(str.strip, crontab.split("\n")), 1):
@@ -37,8 +37,8 @@ def judge(crontab: str) -> Iterator[Finding]:
             path = setting[1].strip().strip("\"'")  # cron expands no variables here
         elif job := _JOB.match(line):
             command = os.path.expanduser(job[1].replace("$HOME", "~"))
-            if fault := launchers.fault(LocalConnection(), command, path or _MINIMAL_PATH):
-                certain = launchers.fault(LocalConnection(), command, path or commands.PATH)
+            if fault := launchers.launch_error(LocalConnection(), command, path or _MINIMAL_PATH):
+                certain = launchers.launch_error(LocalConnection(), command, path or commands.PATH)
                 level: Level = "warning" if certain else "info"
                 text = (
                     f"line {number} of the crontab {'will' if certain else 'may'} not run: {fault}; run "

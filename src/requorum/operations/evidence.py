@@ -16,12 +16,12 @@ from requorum.hosts.system import commands, files, systemd
 from requorum.kubernetes import redaction
 from requorum.operations import recover
 from requorum.operations.hosts import HostSelection
-from requorum.procedures.model import Plan, PlanMember, work_of
+from requorum.procedures.model import Plan, PlanMember, work_dir_of
 from requorum.run.state.journal import Journal
 from requorum.survey import gather
 from requorum.survey.member import status
 
-LINES = 5000
+MAX_LOG_LINES = 5000
 README = """Post-mortem evidence from a requorum run. It contains no etcd keys or values, certificates or private keys.
 
 plan.json          the planned steps and the reasons for them
@@ -34,7 +34,7 @@ HOST/now.json      the state of the member and its systemd units when this archi
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Collected:
+class EvidenceArchive:
     """A summary of an evidence archive.
 
     - ``files``: the number of files in the archive at ``path``
@@ -46,29 +46,29 @@ class Collected:
     missing: tuple[str, ...]
 
 
-def collect(run: str, at: HostSelection, target: Path) -> Collected:
+def collect(run: str, at: HostSelection, target: Path) -> EvidenceArchive:
     """Write a run's plan, journals, survey and server logs to the archive ``target``. Raises UsageError if it exists."""
     if target.exists():
         raise UsageError(f"{target} already exists", hint="choose a different file name with `--save FILE`")
-    with recover.opened(run, at) as journal:
+    with recover.open_run(run, at) as journal:
         assert journal.connections is not None
         parts = {"README": README.encode()}
         for name in ("plan.json", "journal.jsonl", "survey.json"):
-            path = journal.folder / name
+            path = journal.directory / name
             if path.exists():
                 parts[name] = files.read_file(path)
         missing = []
-        for host, part in _of_hosts(journal).items():
+        for host, part in _collect_from_hosts(journal).items():
             if isinstance(part, str):
                 missing.append(f"{host}: {part}")
                 continue
             parts.update({f"{host}/{name}": raw for name, raw in part.items()})
-    if not files.create_exclusively(target.absolute(), _packed(run, parts)):
+    if not files.create_exclusively(target.absolute(), _pack(run, parts)):
         raise UsageError(f"{target} already exists")
-    return Collected(path=str(target), files=len(parts), missing=tuple(missing))
+    return EvidenceArchive(path=str(target), files=len(parts), missing=tuple(missing))
 
 
-def _of_hosts(journal: Journal) -> dict[str, "dict[str, bytes] | str"]:
+def _collect_from_hosts(journal: Journal) -> dict[str, "dict[str, bytes] | str"]:
     plan, connections = journal.plan, journal.connections
     assert connections is not None
 
@@ -76,7 +76,7 @@ def _of_hosts(journal: Journal) -> dict[str, "dict[str, bytes] | str"]:
         if member.host in journal.absent:
             return journal.absent[member.host]
         try:
-            return _of_host(plan, member, connections)
+            return _collect_from_host(plan, member, connections)
         except (RequorumError, commands.ProgramError, OSError) as err:
             return str(err)
 
@@ -85,30 +85,30 @@ def _of_hosts(journal: Journal) -> dict[str, "dict[str, bytes] | str"]:
     )
 
 
-def _of_host(plan: Plan, member: PlanMember, connections: Connections) -> dict[str, bytes]:
+def _collect_from_host(plan: Plan, member: PlanMember, connections: Connections) -> dict[str, bytes]:
     host = connections[member.host]
     contents: dict[str, bytes] = {}
-    journal_path = Path(work_of(member, plan.run)) / "journal.jsonl"
-    if host.call(files.there, journal_path):
+    journal_path = Path(work_dir_of(member, plan.run)) / "journal.jsonl"
+    if host.call(files.check_exists, journal_path):
         contents["journal.jsonl"] = host.call(files.read_file, journal_path)
     state: dict[str, Any] = {"endpoint": member.config.endpoint}
-    server_logs = kinds.of(member.deployment).own_log(host, member.deployment, LINES)
-    contents.update({name: redaction.without_keys(text).encode() for name, text in server_logs.items()})
+    server_logs = kinds.driver_for(member.deployment).read_server_logs(host, member.deployment, MAX_LOG_LINES)
+    contents.update({name: redaction.redact_requests(text).encode() for name, text in server_logs.items()})
     if member.deployment.supervised:
         state["units"] = [
             {"unit": unit.name, "active": unit.active, "sub": unit.sub, "fenced_by": unit.fenced_by}
-            for unit in host.call(systemd.show, [*dict.fromkeys((*member.deployment.units, *gather.SERVICES))])
-            if unit.there
+            for unit in host.call(systemd.show_units, [*dict.fromkeys((*member.deployment.units, *gather.SERVICES))])
+            if unit.installed
         ]
-    listening = status.answers(host, member.config.endpoint)
+    listening = status.is_listening(host, member.config.endpoint)
     state["status"] = (
-        msgspec.to_builtins(status.ask(host, member.config, member.tools)) if listening else "nothing listens"
+        msgspec.to_builtins(status.query(host, member.config, member.tools)) if listening else "nothing listens"
     )
     contents["now.json"] = msgspec.json.format(msgspec.json.encode(state), indent=1)
     return contents
 
 
-def _packed(run: str, parts: dict[str, bytes]) -> bytes:
+def _pack(run: str, parts: dict[str, bytes]) -> bytes:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w:gz") as archive:
         for name, raw in sorted(parts.items()):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from requorum.deployments import controlplane, kinds, kubelet
 from requorum.deployments.run_names import held_by, is_power_run
-from requorum.deployments.values import BY_HAND
+from requorum.deployments.values import MANUAL_FENCE_PREFIX
 from requorum.errors import Locked, Refused, RequorumError, Unreachable, UsageError
 from requorum.evidence.model import HostEvidence, MemberEvidence, Survey, Unknown
 from requorum.hosts.connection import Connection
@@ -28,12 +28,12 @@ from requorum.run.support import leftover_fences
 from requorum.shellwords import quote
 from requorum.survey import gather
 from requorum.verdict import model
-from requorum.verdict.explain.text import who_leads
+from requorum.verdict.explain.text import describe_serving
 
 Target = MemberEvidence | HostEvidence
 
 
-class _EtcdKeptError(Exception):
+class _EtcdStillFencedError(Exception):
     """Raised when etcd must stay fenced because ``run`` ended without this member.
 
     ``released`` lists the other things that were released on the host.
@@ -52,13 +52,13 @@ def fence(world: ClusterAccess, operator: Operator, *, powered_off: Sequence[str
 
     Raises Refused if the cluster is live and the operator does not confirm, and Unreachable if no host responds.
     """
-    assessment = surveys.judged(surveys.survey_hosts(world, (), powered_off, in_full=False))
-    serving, verdict = gates.living(assessment.survey), assessment.verdict
+    assessment = surveys.assess(surveys.survey_hosts(world, (), powered_off, in_full=False))
+    serving, verdict = gates.members_with_leader(assessment.survey), assessment.verdict
     has_quorum = verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS)
     if serving or has_quorum:
-        _gate_alive(verdict.cluster, verdict.summary if has_quorum else who_leads(serving), operator)
-    name = next(iter(_own(assessment.survey)), f"{BY_HAND}{plans.new_run()}")
-    rows = _everywhere(world, _targets(assessment.survey), partial(_fence, name))
+        _confirm_outage(verdict.cluster, verdict.summary if has_quorum else describe_serving(serving), operator)
+    name = next(iter(_member_fences(assessment.survey)), f"{MANUAL_FENCE_PREFIX}{plans.new_run_id()}")
+    rows = _run_on_all(world, _targets(assessment.survey), partial(_fence, name))
     return Fences(lifted=False, hosts=tuple(rows))
 
 
@@ -76,33 +76,35 @@ def lift(
     Raises Refused if ``run`` is unfinished, belongs to another cluster, or is a manual fence.
     """
     survey = surveys.survey_hosts(world, (), powered_off, in_full=False)
-    blockers = Blockers(world, surveys.judged(survey), options)
+    blockers = Blockers(world, surveys.assess(survey), options)
     if run:
-        _gate_abandoned(blockers, run)
-        rows = _everywhere(world, _targets(survey), partial(_lift_run, survey, run))
+        _require_liftable(blockers, run)
+        rows = _run_on_all(world, _targets(survey), partial(_lift_run, survey, run))
     else:
         is_finished = leftover_fences.finished_in(survey, world.connections)
-        rows = _everywhere(world, _targets(survey), partial(_lift, _manual(blockers), is_finished), start.APART)
+        rows = _run_on_all(
+            world, _targets(survey), partial(_lift, _manual_fences(blockers), is_finished), start.STAGGER_SECONDS
+        )
     members = {member.host: member.name for member in survey.members}
     rows = [replace(row, command=blockers.way_back(members[row.host])) if row.kept_by else row for row in rows]
     return Fences(lifted=True, hosts=tuple(rows))
 
 
-def _manual(blockers: Blockers) -> tuple[str, ...]:
+def _manual_fences(blockers: Blockers) -> tuple[str, ...]:
     """Return the names of the manual fences to lift.
 
     If no member has a manual fence, an earlier lift was interrupted. In that case, return every manual fence that does
     not belong to another cluster.
     """
-    manual = {fence.run for fence in blockers.fences if fence.run.startswith(BY_HAND)}
-    return _own(blockers.survey) or tuple(run for run in manual if not blockers.is_neighbours(run))
+    manual = {fence.run for fence in blockers.fences if fence.run.startswith(MANUAL_FENCE_PREFIX)}
+    return _member_fences(blockers.survey) or tuple(run for run in manual if not blockers.is_neighbours(run))
 
 
-def _gate_abandoned(blockers: Blockers, run: str) -> None:
+def _require_liftable(blockers: Blockers, run: str) -> None:
     if not journal.is_run_name(run):
         raise UsageError(f"{run!r} is not a valid run ID", hint="run `requorum status` to list the runs")
     blockers.note_neighbours([run])
-    if blockers.is_unfinished(run) or blockers.is_neighbours(run) or run.startswith(BY_HAND):
+    if blockers.is_unfinished(run) or blockers.is_neighbours(run) or run.startswith(MANUAL_FENCE_PREFIX):
         command = blockers.releasing(run, "")
         raise Refused(
             f"--run cannot lift the fences of {run}, which were set by {blockers.origin(run)}",
@@ -120,20 +122,20 @@ def _lift_run(survey: Survey, run: str, connection: Connection, target: Target) 
     return f"released {', '.join(released)}" if released else "the run left nothing to release on this host"
 
 
-def _own(survey: Survey) -> tuple[str, ...]:
+def _member_fences(survey: Survey) -> tuple[str, ...]:
     """Return the names of the manual fences on this cluster's members.
 
     A manual fence with any other name belongs to another cluster, which also needs kubelet and the API servers stopped.
     """
     runs = [member.known_deployment.fenced_by for member in survey.members if member.known_deployment]
-    return tuple(dict.fromkeys(run for run in runs if run.startswith(BY_HAND)))
+    return tuple(dict.fromkeys(run for run in runs if run.startswith(MANUAL_FENCE_PREFIX)))
 
 
 def _targets(survey: Survey) -> list[Target]:
     return [*survey.members, *(host for host in survey.hosts if "etcd" not in host.roles)]
 
 
-def _gate_alive(cluster: str, summary: str, operator: Operator) -> None:
+def _confirm_outage(cluster: str, summary: str, operator: Operator) -> None:
     text = f"fencing would take down a live cluster: {summary}"
     if not operator.yes and not operator.attended:
         raise Refused(
@@ -142,7 +144,7 @@ def _gate_alive(cluster: str, summary: str, operator: Operator) -> None:
     operator.gate(text, cluster)
 
 
-def _everywhere(
+def _run_on_all(
     access: ClusterAccess, targets: Sequence[Target], action: Callable[[Connection, Target], str], stagger: float = 0.0
 ) -> list[FenceRow]:
     """Run ``action`` on all hosts in parallel, ``stagger`` seconds apart, and return each host's result or error."""
@@ -152,7 +154,7 @@ def _everywhere(
         name = target.host if isinstance(target, MemberEvidence) else target.name
         try:
             return FenceRow(host=name, ok=True, what=action(access.connections[name], target))
-        except _EtcdKeptError as kept:
+        except _EtcdStillFencedError as kept:
             prefix = f"released {', '.join(kept.released)}; " if kept.released else ""
             description = f"{prefix}etcd stays fenced because run {kept.run} ended without this member"
             return FenceRow(host=name, ok=False, what=description, kept_by=kept.run, released=kept.released)
@@ -166,8 +168,8 @@ def _everywhere(
     return parallel_map(lambda numbered: run_on_host(*numbered), enumerate(targets))
 
 
-def _gate_locked(connection: Connection, member: MemberEvidence) -> None:
-    if member.layout and connection.call(files.there, Path(member.layout.work) / "lock.json"):
+def _require_unlocked(connection: Connection, member: MemberEvidence) -> None:
+    if member.layout and connection.call(files.check_exists, Path(member.layout.work) / "lock.json"):
         with contextlib.suppress(RequorumError):
             if is_power_run(lock.read_at(connection, Path(member.layout.work) / "lock.json").get("run", "")):
                 return  # a shutdown or a startup lifts only its own fences
@@ -177,13 +179,13 @@ def _gate_locked(connection: Connection, member: MemberEvidence) -> None:
 def _fence(run: str, connection: Connection, target: Target) -> str:
     affected = []
     if isinstance(target, MemberEvidence):
-        _gate_locked(connection, target)
+        _require_unlocked(connection, target)
     if isinstance(target, HostEvidence) or target.known_deployment:
-        services = gather.services_of(connection) if _on_systemd(target) else ()
-        pods = gather.pods_of(connection) if _on_systemd(target) else ()
+        services = gather.services_of(connection) if _uses_systemd(target) else ()
+        pods = gather.pods_of(connection) if _uses_systemd(target) else ()
         controlplane.fence(connection, pods, run)
         connection.call(systemd.fence, [service.unit for service in services], run, shared=True)
-        if _on_systemd(target):
+        if _uses_systemd(target):
             controlplane.stop(connection, pods)
         affected += [pod.program for pod in pods if not pod.fenced_by]
         affected += [service.unit.removesuffix(".service") for service in services if not service.fenced_by]
@@ -191,13 +193,13 @@ def _fence(run: str, connection: Connection, target: Target) -> str:
         return f"fenced {', '.join(affected) or 'nothing'}"
     if isinstance(target.deployment, Unknown):
         raise RequorumError(target.deployment.unknown)
-    driver = kinds.of(target.deployment)
+    driver = kinds.driver_for(target.deployment)
     fenced_by = driver.fenced_by(connection, target.deployment)
     driver.fence(connection, target.deployment, fenced_by or run)
     directories = [Path(directory) for directory in dict.fromkeys((target.data_dir, target.wal_dir)) if directory]
     driver.stop(connection, target.deployment, directories)
     etcd = target.binaries.etcd if target.binaries else "etcd"
-    driver.prove_fence(connection, target.deployment, Path(etcd), directories)
+    driver.verify_fence(connection, target.deployment, Path(etcd), directories)
     return f"fenced {', '.join(['etcd', *affected])}" if not fenced_by else f"already fenced by {fenced_by}"
 
 
@@ -206,17 +208,17 @@ def _release_leftovers(is_finished: leftover_fences.IsFinished, connection: Conn
 
     Raises _EtcdStillFencedError if such a run has also fenced etcd, because that fence must stay.
     """
-    released = leftover_fences.release(connection, is_finished) if _on_systemd(target) else []
+    released = leftover_fences.release(connection, is_finished) if _uses_systemd(target) else []
     if isinstance(target, HostEvidence) or target.known_deployment is None:
         return released
     fenced = is_finished(target.known_deployment.fenced_by)
     if target.layout and (run := leftover_fences.stale_lock(connection, target.layout, is_finished)):
         if not fenced and kubelet.UNIT in target.known_deployment.units:  # a fenced pod needs its image pinned
             pin_images.unpin(connection, run)
-        connection.call(files.remove_made, Path(target.layout.work, "lock.json"))
+        connection.call(files.remove_created, Path(target.layout.work, "lock.json"))
         released.append("the lock")
     if fenced:
-        raise _EtcdKeptError(target.known_deployment.fenced_by, released)
+        raise _EtcdStillFencedError(target.known_deployment.fenced_by, released)
     return released
 
 
@@ -228,29 +230,29 @@ def _lift(names: Sequence[str], is_finished: leftover_fences.IsFinished, connect
         return [fence for fence in fences if fence in names]
 
     # List the services first: restoring a static pod also lifts kubelet's fence, but kubelet must still be started.
-    services = gather.services_of(connection) if _on_systemd(target) else ()
+    services = gather.services_of(connection) if _uses_systemd(target) else ()
     if isinstance(target, MemberEvidence):
-        _gate_locked(connection, target)
+        _require_unlocked(connection, target)
         if isinstance(target.deployment, Unknown):
             raise RequorumError(target.deployment.unknown)
-        driver = kinds.of(target.deployment)
+        driver = kinds.driver_for(target.deployment)
         fenced_by = driver.fenced_by(connection, target.deployment)
         if run := held_by(fenced_by):
             raise RequorumError(
                 f"etcd is fenced by the partial rollback of run {run}; run `requorum status` for details"
             )
-        if fenced_by and not fenced_by.startswith(BY_HAND):
+        if fenced_by and not fenced_by.startswith(MANUAL_FENCE_PREFIX):
             raise RequorumError(
                 f"etcd is fenced by run {fenced_by}; run `requorum rollback {quote(fenced_by)}` to undo that run"
             )
         if fenced_by:
             should_start = target.deployment.wanted
-            driver.put_back(connection, target.deployment, fenced_by)
+            driver.restore_config(connection, target.deployment, fenced_by)
             if should_start and target.binaries:
                 driver.start(connection, target.deployment, Path(target.binaries.etcd))
             advice = "" if target.deployment.supervised else " (not managed by a supervisor, so start it manually)"
             affected.append(f"etcd{advice}")
-    if _on_systemd(target):
+    if _uses_systemd(target):
         fenced_services = [service for service in services if matching(service.fences)]
         for service in fenced_services:
             connection.call(systemd.unfence, [service.unit], matching(service.fences))
@@ -261,12 +263,12 @@ def _lift(names: Sequence[str], is_finished: leftover_fences.IsFinished, connect
         pods = [pod for pod in gather.pods_of(connection) if matching(pod.fences)]
         for pod in pods:
             for name in matching(pod.fences):
-                controlplane.give_back(connection, [pod], name)
+                controlplane.lift_fence(connection, [pod], name)
         affected += [pod.program for pod in pods]
     return f"released {', '.join(affected)}" if affected else "the host was not fenced"
 
 
-def _on_systemd(target: Target) -> bool:
+def _uses_systemd(target: Target) -> bool:
     return isinstance(target, HostEvidence) or (
         target.known_deployment is not None and target.known_deployment.supervised
     )

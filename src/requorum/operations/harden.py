@@ -22,17 +22,17 @@ from requorum.procedures.model import PlanMember
 from requorum.proof import check, prove, readiness
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.state import lock
-from requorum.run.support.context import folders_of
+from requorum.run.support.context import member_directories
 from requorum.survey.member import binaries, health
 from requorum.verdict import model
 from requorum.verdict.checks import settings
 
-ALONE = "/run/requorum-harden.lock"
+RESTART_LOCK = "/run/requorum-harden.lock"
 """The lock held on every host during pod restarts, so that two operators cannot take down two members at once."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Hardened:
+class HardenResult:
     """The result of hardening one member. ``ok`` is true if the setting was changed, and ``what`` describes the outcome."""
 
     host: str
@@ -40,16 +40,16 @@ class Hardened:
     what: str
 
 
-def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -> Iterator[Hardened]:
+def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -> Iterator[HardenResult]:
     """Change ``initial-cluster-state`` from ``new`` to ``existing``, and yield a result per affected member.
 
     Static pods are changed only if ``restart`` is true, and then one at a time. Raises Refused unless every member is
     serving, Locked if a run holds a member's lock, and StoppedMidway if a change fails.
     """
-    assessment, run = _healthy(world), f"harden-{plans.new_run()}"
+    assessment, run = _require_healthy(world), f"harden-{plans.new_run_id()}"
     members = []
-    for evidence in check.founding(assessment.survey):
-        if reason := readiness.not_understood(evidence) or settings.refusal(assessment.survey, [evidence])[0]:
+    for evidence in check.bootstrapping_members(assessment.survey):
+        if reason := readiness.setup_problem(evidence) or settings.refusal(assessment.survey, [evidence])[0]:
             raise Refused(
                 f"cannot change the configuration of {evidence.name}: {reason}",
                 code="start-blocked",
@@ -57,27 +57,27 @@ def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -
                 hint="fix the problem, then rerun this command",
             )
         members.append(recover.planned_member(evidence, "keep", "", assessment.survey, "", run))
-        _gate_free(world.connections[evidence.host], members[-1])
-    selected = [member for member in members if restart or not _restarts(member)]
+        _require_unlocked(world.connections[evidence.host], members[-1])
+    selected = [member for member in members if restart or not _restarts_on_change(member)]
     voters = sum(member.status is not None and not member.status.learner for member in assessment.survey.members)
     if selected:
-        operator.gate(_question(selected, voters), assessment.verdict.cluster)
-    if any(map(_restarts, selected)):
+        operator.gate(_prompt(selected, voters), assessment.verdict.cluster)
+    if any(map(_restarts_on_change, selected)):
         for name in sorted(member.host for member in assessment.survey.members):
-            world.connections[name].hold(ALONE)
+            world.connections[name].hold(RESTART_LOCK)
     for member in members:
         if member not in selected:
-            yield Hardened(
+            yield HardenResult(
                 host=member.host,
                 ok=False,
                 what="skipped because kubelet would restart the etcd pod; use `--restart` to allow the restart",
             )
             continue
-        if _restarts(member):
-            _healthy(world, "only the changes listed above were made")
-        _gate_free(world.connections[member.host], member)
+        if _restarts_on_change(member):
+            _require_healthy(world, "only the changes listed above were made")
+        _require_unlocked(world.connections[member.host], member)
         try:
-            _change(world, member, run)
+            _update_config(world, member, run)
         except (RequorumError, OSError, KeyboardInterrupt) as err:
             raise StoppedMidway(
                 f"{member.name}: {str(err) or 'interrupted'}",
@@ -86,12 +86,12 @@ def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -
                 hint="run `requorum check` to see the cluster's state; once all members are serving, rerun "
                 "`requorum harden` to finish",
             ) from err
-        detail = "the etcd pod was restarted and is serving" if _restarts(member) else "nothing was restarted"
-        yield Hardened(host=member.host, ok=True, what=f"initial-cluster-state is now 'existing'; {detail}")
+        detail = "the etcd pod was restarted and is serving" if _restarts_on_change(member) else "nothing was restarted"
+        yield HardenResult(host=member.host, ok=True, what=f"initial-cluster-state is now 'existing'; {detail}")
 
 
-def _healthy(access: ClusterAccess, changed: str = "nothing was changed") -> SurveyAndVerdict:
-    assessment = surveys.judged(surveys.survey_hosts(access, in_full=False))
+def _require_healthy(access: ClusterAccess, changed: str = "nothing was changed") -> SurveyAndVerdict:
+    assessment = surveys.assess(surveys.survey_hosts(access, in_full=False))
     if assessment.verdict.kind != model.HEALTHY or assessment.verdict.unsurveyed:
         raise Refused(
             f"cannot confirm that every member is serving: {assessment.verdict.summary}",
@@ -102,7 +102,7 @@ def _healthy(access: ClusterAccess, changed: str = "nothing was changed") -> Sur
     return assessment
 
 
-def _gate_free(host: Connection, member: PlanMember) -> None:
+def _require_unlocked(host: Connection, member: PlanMember) -> None:
     if lock_info := lock.read(host, member):
         raise Locked(
             f"{member.name} is locked by run {lock_info.get('run')}",
@@ -110,45 +110,45 @@ def _gate_free(host: Connection, member: PlanMember) -> None:
         )
 
 
-def _restarts(member: PlanMember) -> bool:
-    return kinds.of(member.deployment).STARTS_AT_ONCE
+def _restarts_on_change(member: PlanMember) -> bool:
+    return kinds.driver_for(member.deployment).STARTS_WHEN_UNFENCED
 
 
-def _question(members: list[PlanMember], voters: int) -> str:
+def _prompt(members: list[PlanMember], voters: int) -> str:
     text = f"initial-cluster-state will be set to 'existing' on {', '.join(member.host for member in members)}."
-    if not any(map(_restarts, members)):
+    if not any(map(_restarts_on_change, members)):
         return f"{text} Nothing will be restarted."
     impact = "the API server on that host will lose access to etcd" if voters >= 3 else "THE CLUSTER WILL BE DOWN"
     return f"{text} kubelet will restart etcd on one host at a time. During each restart, {impact} for about a minute."
 
 
-def _change(access: ClusterAccess, member: PlanMember, run: str) -> None:
+def _update_config(access: ClusterAccess, member: PlanMember, run: str) -> None:
     """Update a member's configuration, and keep the original file until the change has been verified."""
-    host, driver = access.connections[member.host], kinds.of(member.deployment)
-    old_pids = _pids(host, folders_of(member))
-    driver.amend(host, member.deployment, run, {"initial-cluster-state": "existing"})
+    host, driver = access.connections[member.host], kinds.driver_for(member.deployment)
+    old_pids = _pids(host, member_directories(member))
+    driver.change_settings(host, member.deployment, run, {"initial-cluster-state": "existing"})
     updated = driver.read_config(host, kinds.find(host, member.deployment.named) or member.deployment)
     if updated != replace(member.config, state="existing", settings=updated.settings, hazards=updated.hazards):
-        driver.put_back(host, member.deployment, run)
+        driver.restore_config(host, member.deployment, run)
         raise RequorumError(
             "the updated configuration did not have the expected settings, so the original was restored"
         )
     for _ in attempts(prove.HEALTH_SECONDS, 0.5):
-        if not _restarts(member) or not (reason := _not_back(host, member, old_pids)):
+        if not _restarts_on_change(member) or not (reason := _not_serving_reason(host, member, old_pids)):
             driver.remove_set_aside(host, member.deployment, run)
             return
-    driver.put_back(host, member.deployment, run)
+    driver.restore_config(host, member.deployment, run)
     raise RequorumError(
         f"the new etcd pod was not serving after {prove.HEALTH_SECONDS:.0f} s ({reason}); the original manifest was restored"
     )
 
 
-def _not_back(host: Connection, member: PlanMember, old_pids: set[int]) -> str:
+def _not_serving_reason(host: Connection, member: PlanMember, old_pids: set[int]) -> str:
     """Return why a restarted member is not serving yet, or an empty string if it is serving."""
-    if old_pids & _pids(host, folders_of(member)):
+    if old_pids & _pids(host, member_directories(member)):
         return "the old etcd process is still running"
     return health.check(host, member.config, lambda: binaries.find(host, member.deployment, member.config)).reason
 
 
 def _pids(host: Connection, directories: list[Path]) -> set[int]:
-    return {holder.pid for holder in host.call(processes.holders_of, directories)}
+    return {holder.pid for holder in host.call(processes.find_holders, directories)}

@@ -22,8 +22,8 @@ def run_hooks(
 
     Raises UsageError unless the run is a finished recovery or startup and the inventory has hooks.
     """
-    if not journals.known_here(run) and at.given:
-        with hosts.opened(at) as access:
+    if not journals.exists_locally(run) and at.given:
+        with hosts.open_cluster(at) as access:
             takeover.fetch(run, access.inventory, access.connections, access.programs.folder if access.programs else "")
             origin.remember(run, access.inventory)
     plan = journals.load_plan(run)
@@ -32,10 +32,10 @@ def run_hooks(
             f"run {run} is a '{plan.kind}' run, but hooks apply only to recoveries and startups",
             hint="run `requorum runs` to list the runs",
         )
-    inventory = after_recovery.inventory_of(plan, at)
+    inventory = after_recovery.load_hook_inventory(plan, at)
     if not inventory.after_recovery.hooks:
         raise UsageError(
             f"{inventory.path} defines no hooks for cluster {inventory.cluster}",
             hint=f"define hooks under {KEY}, or in the Ansible variable {ANSIBLE_VARIABLE}",
         )
-    return after_recovery.run(plan, inventory, at, operator, need_all=False, wait=ready_seconds, repeat=repeat)
+    return after_recovery.run_pending(plan, inventory, at, operator, need_all=False, wait=ready_seconds, repeat=repeat)

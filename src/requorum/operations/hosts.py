@@ -13,7 +13,7 @@ from requorum.errors import RequorumError, Unreachable, UsageError
 from requorum.etcd import binaries
 from requorum.etcd.binaries import Binaries
 from requorum.hosts.connection import Connections
-from requorum.hosts.location import location
+from requorum.hosts.location import parse_location
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.ssh import known_hosts
 from requorum.hosts.ssh.address import Address
@@ -27,7 +27,7 @@ from requorum.polling import attempts
 if TYPE_CHECKING:  # deferred, so that connecting to the hosts can start sooner
     from requorum.procedures.model import Plan
 
-WAIT_STEP = 2.0
+RETRY_SECONDS = 2.0
 ALL = "all"
 """The cluster name that selects every cluster in an inventory."""
 
@@ -88,24 +88,24 @@ class ClusterAccess:
 
 
 @contextlib.contextmanager
-def opened(at: HostSelection, powered_off: Sequence[str] = ()) -> Iterator[ClusterAccess]:
+def open_cluster(at: HostSelection, powered_off: Sequence[str] = ()) -> Iterator[ClusterAccess]:
     """Load the inventory selected by ``at``, and yield access to its hosts. Connections are established on first use.
 
     Hosts and members in ``powered_off`` are not waited for. Raises UsageError if the inventory is invalid.
     """
     inventory = at.inventory()
-    for note, names in _grouped(inventory.notes).items():
+    for note, names in _group_notes(inventory.notes).items():
         at.tell(f"note: {abridged(names) + ': ' if names else ''}{note}")
     plain = any(not host.etcd.supervised for host in inventory.hosts)
     _require_linux_binaries(at, plain=plain)
-    local_binaries = find_programs(at.etcd_dir, inventory) if plain or at.etcd_dir else None
+    local_binaries = find_binaries(at.etcd_dir, inventory) if plain or at.etcd_dir else None
     addresses = {host.name: host.address for host in inventory.hosts}
     off = [*powered_off, *(host.name for host in inventory.hosts if host.member in powered_off)]
-    with connected(addresses, at, off) as connections:
+    with connect(addresses, at, off) as connections:
         yield ClusterAccess(inventory=inventory, connections=connections, programs=local_binaries, where=at)
 
 
-def each_cluster(at: HostSelection) -> list[HostSelection]:
+def select_clusters(at: HostSelection) -> list[HostSelection]:
     """Expand ``at`` into one selection per cluster, main cluster first. Only :data:`ALL` selects more than one."""
     if at.cluster != ALL:
         return [at]
@@ -114,14 +114,14 @@ def each_cluster(at: HostSelection) -> list[HostSelection]:
 
 
 @contextlib.contextmanager
-def opened_each(at: HostSelection, powered_off: Sequence[str] = ()) -> Iterator[list[ClusterAccess]]:
+def open_clusters(at: HostSelection, powered_off: Sequence[str] = ()) -> Iterator[list[ClusterAccess]]:
     """Open every cluster that ``at`` selects, and yield them as a list with the main cluster first."""
     with contextlib.ExitStack() as stack:
-        yield [stack.enter_context(opened(selection, powered_off)) for selection in each_cluster(at)]
+        yield [stack.enter_context(open_cluster(selection, powered_off)) for selection in select_clusters(at)]
 
 
 @contextlib.contextmanager
-def of_plan(plan: "Plan", at: HostSelection, without: Sequence[str] = ()) -> Iterator[Connections]:
+def connect_to_plan_hosts(plan: "Plan", at: HostSelection, without: Sequence[str] = ()) -> Iterator[Connections]:
     """Yield connections to a plan's hosts. Hosts in ``without`` are not waited for.
 
     If ``at`` specifies an inventory, its addresses override those stored in the plan.
@@ -131,18 +131,18 @@ def of_plan(plan: "Plan", at: HostSelection, without: Sequence[str] = ()) -> Ite
     if at.given:
         current = {host.name: host.address for host in at.inventory().hosts}
         addresses.update({name: address for name, address in current.items() if name in addresses})
-    with connected(addresses, at, without) as connections:
+    with connect(addresses, at, without) as connections:
         yield connections
 
 
-def absent(connections: Connections, without: Sequence[str] = ()) -> dict[str, str]:
+def unavailable_hosts(connections: Connections, without: Sequence[str] = ()) -> dict[str, str]:
     """Return the hosts that are unreachable or listed in ``without``, each mapped to the reason."""
 
     def absence_reason(name: str) -> str:
         if name in without:
             return "excluded with --without"
         try:
-            connections[name].call(net.clock)
+            connections[name].call(net.read_clock)
         except RequorumError as err:
             return err.message.removeprefix(f"{name}: ") + (f" ({err.hint})" if err.hint else "")
         return ""
@@ -151,7 +151,7 @@ def absent(connections: Connections, without: Sequence[str] = ()) -> dict[str, s
     return {name: reason for name, reason in zip(names, parallel_map(absence_reason, names), strict=True) if reason}
 
 
-def programs_of_plan(plan: "Plan", at: HostSelection) -> Binaries | None:
+def binaries_for_plan(plan: "Plan", at: HostSelection) -> Binaries | None:
     """Return the local etcd binaries to use for a plan, or None if it needs none.
 
     ``at.etcd_dir`` overrides the directory stored in the plan.
@@ -175,7 +175,7 @@ def _require_linux_binaries(selection: HostSelection, *, plain: bool) -> None:
         )
 
 
-def find_programs(named: Path | None, of: Inventory | None) -> Binaries:
+def find_binaries(named: Path | None, of: Inventory | None) -> Binaries:
     """Find the etcd binaries on this machine.
 
     Use the directory ``named`` if given, otherwise the directory set in the inventory ``of``, otherwise PATH.
@@ -190,8 +190,8 @@ def absolute_snapshots(named: Sequence[str], hosts: Sequence[str]) -> tuple[str,
     Raises UsageError if a local file is missing, a remote path is relative, or a host is not in ``hosts``.
     """
     paths = []
-    for snapshot in (location(text, hosts) for text in named):
-        if snapshot.host and not snapshot.whole:
+    for snapshot in (parse_location(text, hosts) for text in named):
+        if snapshot.host and not snapshot.is_absolute:
             raise UsageError(f"{snapshot}: a path on a remote host must be absolute")
         if not snapshot.host and not Path(snapshot.path).exists():
             host, colon, path = snapshot.path.partition(":")
@@ -202,7 +202,7 @@ def absolute_snapshots(named: Sequence[str], hosts: Sequence[str]) -> tuple[str,
     return tuple(paths)
 
 
-def _grouped(notes: Sequence[str]) -> dict[str, list[str]]:
+def _group_notes(notes: Sequence[str]) -> dict[str, list[str]]:
     """Map each distinct inventory note to the hosts that it applies to, so that it is printed only once."""
     groups: dict[str, list[str]] = {}
     for note in notes:
@@ -214,7 +214,7 @@ def _grouped(notes: Sequence[str]) -> dict[str, list[str]]:
 
 
 @contextlib.contextmanager
-def connected(
+def connect(
     addresses: Mapping[str, Address], where: HostSelection, powered_off: Sequence[str] = ()
 ) -> Iterator[Connections]:
     """Yield connections to ``addresses``, using the settings and credentials in ``where``.
@@ -232,21 +232,21 @@ def connected(
         for name in addresses:
             connections[name].credentials = credentials
         if where.accept is not None:
-            known_hosts.record(
+            known_hosts.confirm_new_keys(
                 {name: address for name, address in addresses.items() if name not in powered_off}, where.accept
             )
         if where.wait:
-            _wait(connections, [name for name in addresses if name not in powered_off], where)
+            _wait_for_hosts(connections, [name for name in addresses if name not in powered_off], where)
         yield connections
 
 
-def _wait(connections: Connections, names: Sequence[str], where: HostSelection) -> None:
-    deadline = time.monotonic() + where.wait
+def _wait_for_hosts(connections: Connections, names: Sequence[str], selection: HostSelection) -> None:
+    deadline = time.monotonic() + selection.wait
     for name in names:
-        for attempt, _ in enumerate(attempts(deadline - time.monotonic(), WAIT_STEP)):
+        for attempt, _ in enumerate(attempts(deadline - time.monotonic(), RETRY_SECONDS)):
             try:
-                connections[name].call(net.clock)
+                connections[name].call(net.read_clock)
                 break
             except Unreachable as err:  # the survey reports hosts that stay unreachable
                 if attempt == 0 and time.monotonic() <= deadline:
-                    where.tell(f"waiting for {name}: {err.message}")
+                    selection.tell(f"waiting for {name}: {err.message}")

@@ -15,7 +15,7 @@ from requorum.etcdfiles.wal.waldir import Log
 from requorum.evidence.model import DbEvidence, Fault, LogEvidence, Unknown
 from requorum.survey.readers import data_dir, wal
 
-MOST_LISTED = 10_000
+MAX_LISTED = 10_000
 """Maximum number of unreadable WAL indexes listed individually in the JSON. ``unreadable_runs`` has them all as ranges."""
 
 
@@ -27,15 +27,15 @@ def inspect(path: Path, *, verify: bool) -> dict[str, Any]:
     """
     try:
         kind = datadir.kind_of(str(path))
-        facts = _LOOK[kind](path, verify)
+        facts = _INSPECTORS[kind](path, verify)
     except EtcdFileError as err:
         raise RequorumError(str(err)) from err
     damage = facts.pop("damage")
     return {"schema": "requorum/Inspection/v1", "path": str(path), "kind": kind, **facts, "damage": damage}
 
 
-def _data_dir(path: Path, verify: bool) -> dict[str, Any]:
-    inner = datadir.inner_of(str(path))
+def _inspect_data_dir(path: Path, verify: bool) -> dict[str, Any]:
+    inner = datadir.member_dir_name(str(path))
     layout = datadir.layout_of(str(path), inner=inner)
     db, wal_evidence, replay = data_dir.read_member(layout.data_dir, layout.wal_dir, in_full=verify, inner=inner)
     damage = [*_faults(db), *(wal_evidence.faults if isinstance(wal_evidence, LogEvidence) else ())]
@@ -53,7 +53,7 @@ def _data_dir(path: Path, verify: bool) -> dict[str, Any]:
     }
 
 
-def _db(path: Path, verify: bool) -> dict[str, Any]:
+def _inspect_db(path: Path, verify: bool) -> dict[str, Any]:
     db = data_dir.read_snapshot(str(path), "", in_full=verify).db
     if isinstance(db, Unknown):
         raise RequorumError(db.unknown)
@@ -85,15 +85,15 @@ def _status(db: DbEvidence | Unknown) -> dict[str, Any] | None:
     }
 
 
-def _wal_dir(path: Path, _: bool) -> dict[str, Any]:
-    return _log(waldir.read_log(str(path)))
+def _inspect_wal_dir(path: Path, _: bool) -> dict[str, Any]:
+    return _describe_wal(waldir.read_log(str(path)))
 
 
-def _wal_file(path: Path, _: bool) -> dict[str, Any]:
-    return _log(waldir.read_segment(str(path)))
+def _inspect_wal_file(path: Path, _: bool) -> dict[str, Any]:
+    return _describe_wal(waldir.read_segment(str(path)))
 
 
-def _log(contents: Log) -> dict[str, Any]:
+def _describe_wal(contents: Log) -> dict[str, Any]:
     term, index = contents.last
     return {
         "log": {
@@ -106,25 +106,25 @@ def _log(contents: Log) -> dict[str, Any]:
             "commit": contents.hard_state.commit if contents.hard_state else 0,
             "snapshots": [{"index": mark.index, "term": mark.term} for mark in contents.marks],
             "end": contents.end,
-            "unreadable": list(itertools.islice(contents.unreadable, MOST_LISTED)),
-            "unreadable_runs": [list(span) for span in contents.unreadable.runs],
+            "unreadable": list(itertools.islice(contents.unreadable, MAX_LISTED)),
+            "unreadable_runs": [list(span) for span in contents.unreadable.ranges],
         },
-        "damage": [wal.fault(damage) for damage in contents.damage],
+        "damage": [wal.to_fault(damage) for damage in contents.damage],
     }
 
 
-def _snap(path: Path, _: bool) -> dict[str, Any]:
+def _inspect_snap(path: Path, _: bool) -> dict[str, Any]:
     file = snapfile.read_snap(str(path))
     conf = file.conf_state
     snap = {"index": file.index, "term": file.term, "voters": list(conf.voters), "learners": list(conf.learners)}
     return {"snap": snap, "damage": []}
 
 
-_LOOK = {
-    "data dir": _data_dir,
-    "member dir": _data_dir,
-    "db": _db,
-    "wal dir": _wal_dir,
-    "wal": _wal_file,
-    "snap": _snap,
+_INSPECTORS = {
+    "data dir": _inspect_data_dir,
+    "member dir": _inspect_data_dir,
+    "db": _inspect_db,
+    "wal dir": _inspect_wal_dir,
+    "wal": _inspect_wal_file,
+    "snap": _inspect_snap,
 }

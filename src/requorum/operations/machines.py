@@ -12,9 +12,9 @@ from requorum.abridge import FIRST, abridged
 from requorum.errors import RequorumError, Unreachable, UsageError
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection, Connections
-from requorum.hosts.credentials import masked
+from requorum.hosts.credentials import mask_passwords
 from requorum.hosts.parallel import call_with_timeout, parallel_map, process_limit
-from requorum.hosts.rpc.client import Lost
+from requorum.hosts.rpc.client import ConnectionLost
 from requorum.hosts.ssh import client
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.sweep import sweep
@@ -28,15 +28,15 @@ from requorum.procedures.model import Plan
 from requorum.reasons import Reason, add_warnings
 from requorum.reports.power import Shutdown
 
-OFF_SECONDS = 180.0
+POWER_OFF_SECONDS = 180.0
 """Maximum time for a group of hosts to power off, including kubelet's graceful shutdown and unmounting storage."""
 WAKE_SECONDS = 60.0
-LEAST_SECONDS = 2.0
+MIN_WAVE_SECONDS = 2.0
 WAKE_PROCESSES = 64
 _STILL_ON = "the host still responds after the power-off request"
 
 
-def silent(hosts: Sequence[Host], ask: Callable[[Host], object], seconds: float) -> dict[str, str]:
+def unresponsive_hosts(hosts: Sequence[Host], ask: Callable[[Host], object], seconds: float) -> dict[str, str]:
     """Call ``ask`` for each host, and return an error message for each host where it fails or exceeds ``seconds``."""
 
     def probe(host: Host) -> str:
@@ -56,23 +56,23 @@ def power_off(plan: Plan, connections: Connections, at: HostSelection, report: S
     """
     addresses = {host.name: host.address for host in plan.power.workers}
     targets = {*report.safe, *plan.power.shared, *(part.host for part in report.left)}
-    waves = [[name for name in wave if name in targets] for wave in shutdown.waves(plan)]
+    waves = [[name for name in wave if name in targets] for wave in shutdown.power_off_groups(plan)]
     faults: dict[str, str] = {}
     local_hosts: list[str] = []
     for number, wave in enumerate(waves):
         at.tell(f"powering off {abridged(wave)}")
-        budget = max((deadline - time.monotonic()) / (len(waves) - number), LEAST_SECONDS)
+        budget = max((deadline - time.monotonic()) / (len(waves) - number), MIN_WAVE_SECONDS)
         if addresses.keys() >= set(wave):
-            faults |= _workers_off({name: addresses[name] for name in wave}, at.password(), budget, local_hosts)
+            faults |= _power_off_workers({name: addresses[name] for name in wave}, at.password(), budget, local_hosts)
         else:
-            switch_off = partial(_off, seconds=min(OFF_SECONDS, budget), local_hosts=local_hosts)
+            switch_off = partial(_power_off_host, seconds=min(POWER_OFF_SECONDS, budget), local_hosts=local_hosts)
             faults.update(zip(wave, parallel_map(switch_off, [connections[name] for name in wave]), strict=True))
     if local_hosts:
         with Connections(
             {name: addresses[name] for name in local_hosts if name in addresses}, at.password(), at.tell
         ) as extra:
             try:
-                machine.power_off((extra if local_hosts[0] in addresses else connections)[local_hosts[0]], later=True)
+                machine.power_off((extra if local_hosts[0] in addresses else connections)[local_hosts[0]], delayed=True)
             except (RequorumError, commands.ProgramError) as err:
                 faults |= dict.fromkeys(local_hosts, str(err))
                 local_hosts.clear()
@@ -91,23 +91,23 @@ def power_off(plan: Plan, connections: Connections, at: HostSelection, report: S
     )
 
 
-def _off(host: Connection, *, seconds: float, local_hosts: list[str]) -> str:
+def _power_off_host(host: Connection, *, seconds: float, local_hosts: list[str]) -> str:
     """Power off a host. Return an empty string on success, or the reason why the power-off is unconfirmed."""
     deadline = time.monotonic() + seconds
     try:
         return call_with_timeout(
-            lambda: _await_disconnect(host, deadline) if _request_off(host, local_hosts) else "", seconds
+            lambda: _await_disconnect(host, deadline) if _request_power_off(host, local_hosts) else "", seconds
         )
     except (RequorumError, OSError, commands.ProgramError) as err:
         return str(err).removeprefix(f"{host.name}: ")
 
 
-def _request_off(host: Connection, local_hosts: list[str]) -> bool:
+def _request_power_off(host: Connection, local_hosts: list[str]) -> bool:
     """Request a power-off and return True. If the host is this machine, add it to ``local_hosts`` and return False."""
-    if machine.is_this_one(host):
+    if machine.is_this_machine(host):
         local_hosts.append(host.name)
         return False
-    with contextlib.suppress(Lost, commands.Killed):
+    with contextlib.suppress(ConnectionLost, commands.Killed):
         machine.power_off(host)
     return True
 
@@ -115,13 +115,13 @@ def _request_off(host: Connection, local_hosts: list[str]) -> bool:
 def _await_disconnect(host: Connection, deadline: float) -> str:
     while time.monotonic() < deadline:
         try:
-            host.call(commands.run, ["sleep", "1"], seconds=machine.SECONDS)
+            host.call(commands.run, ["sleep", "1"], seconds=machine.COMMAND_SECONDS)
         except (Unreachable, commands.Killed):
             return ""
     return _STILL_ON
 
 
-def _workers_off(
+def _power_off_workers(
     addresses: Mapping[str, Address], password: str, seconds: float, local_hosts: list[str]
 ) -> dict[str, str]:
     """Power off the workers within ``seconds``, and return an error message for each (empty on success).
@@ -134,28 +134,28 @@ def _workers_off(
     faults: dict[str, str] = {}
 
     def job(host: Connection) -> str:
-        if not _request_off(host, local_hosts):
+        if not _request_power_off(host, local_hosts):
             return ""
         faults[host.name] = "timed out after requesting the power-off"
-        return _await_disconnect(host, time.monotonic() + OFF_SECONDS) if stay_connected else faults[host.name]
+        return _await_disconnect(host, time.monotonic() + POWER_OFF_SECONDS) if stay_connected else faults[host.name]
 
     results = sweep(addresses, job, password, deadline)
     pending = {} if stay_connected else {name: addresses[name] for name in faults}
     for name, result in results.items():
         if name not in faults or not isinstance(result, TimeoutError):
             faults[name] = str(result).removeprefix(f"{name}: ")
-    for remaining in attempts(min(deadline - time.monotonic(), OFF_SECONDS), 1) if pending else ():
+    for remaining in attempts(min(deadline - time.monotonic(), POWER_OFF_SECONDS), 1) if pending else ():
         if not remaining:
             break
         for name, result in sweep(pending, lambda _: _STILL_ON, password, deadline).items():
-            if isinstance(result, client.NoAnswer):
+            if isinstance(result, client.NoResponse):
                 faults[name] = ""
                 del pending[name]
             elif isinstance(result, str):
                 faults[name] = result
             elif not isinstance(result, TimeoutError):
                 faults[name] = (
-                    f"the power-off was requested, but checking the host failed: {workers.describe(name, result)}"
+                    f"the power-off was requested, but checking the host failed: {workers.describe_error(name, result)}"
                 )
         if not pending:
             break
@@ -168,9 +168,9 @@ def wake_unreachable(command: str, hosts: Sequence[Host], at: HostSelection) -> 
     errors = {name: error for name, error in results.items() if error is not None}
     at.tell(f"hosts to wake: {abridged([*errors]) or 'none (all are reachable)'}")
     maybe_on = [
-        f"{name} may already be powered on: {workers.describe(name, error)}"
+        f"{name} may already be powered on: {workers.describe_error(name, error)}"
         for name, error in errors.items()
-        if not isinstance(error, client.NoAnswer)
+        if not isinstance(error, client.NoResponse)
     ]
     for warnings in (maybe_on, wake(command, [host for host in hosts if host.name in errors])):
         for warning in warnings[:FIRST]:
@@ -196,7 +196,7 @@ def wake(command: str, hosts: Sequence[Host]) -> list[str]:
         try:
             commands.run(argv, seconds=WAKE_SECONDS, env=os.environ)
         except commands.ProgramError as err:
-            return f"the wake command failed for {host.name}, which may still be off: {masked(str(err), os.environ)}"
+            return f"the wake command failed for {host.name}, which may still be off: {mask_passwords(str(err), os.environ)}"
         return ""
 
     return [*filter(None, parallel_map(wake_host, hosts if words else (), limit=process_limit(WAKE_PROCESSES)))]

@@ -22,7 +22,7 @@ from requorum.etcdfiles.mvcc.usage import Usage
 from requorum.evidence.model import Survey
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files, flock, processes
-from requorum.hosts.timeouts import seconds_for
+from requorum.hosts.timeouts import timeout_for_size
 from requorum.operations import check
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
@@ -33,20 +33,20 @@ from requorum.procedures.model import PlanMember
 from requorum.proof import alarms, prove
 from requorum.proof.prove import Asked, Proof
 from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
-from requorum.reports.power import DbSize, Maintenance, Measured
+from requorum.reports.power import DbSize, Maintenance, MaintenanceAction
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.state import lock, previous_runs
 from requorum.run.support import nospace
-from requorum.run.support.context import folders_of
+from requorum.run.support.context import member_directories
 from requorum.shellwords import operand
 from requorum.survey.member import binaries, health
 from requorum.survey.readers import data_dir
 from requorum.verdict import model
-from requorum.verdict.recovery.start_as_is import why_not
+from requorum.verdict.recovery.start_as_is import disk_start_blocker_text
 
 UNCHANGED = "no data was changed"
 SNAPSHOT = "before-maintain.db"
-PROBE = (
+PROBE_WARNING = (
     "kubelet on {} kills etcd while an alarm is active; change the probes in etcd.yaml to use "
     "/health?exclude=NOSPACE&serializable=true"
 )
@@ -58,7 +58,7 @@ def maintain(
     *,
     dry_run: bool = False,
     show: Callable[[Maintenance], object] = str,
-    tell: Callable[[Measured], object] = str,
+    tell: Callable[[MaintenanceAction], object] = str,
 ) -> Maintenance:
     """Compact and defragment a running cluster, and disarm its NOSPACE alarm if every db is then within its quota.
 
@@ -69,64 +69,63 @@ def maintain(
     Raises Refused if a CORRUPT alarm is active, free space is too low, or not all members are serving the same data.
     Raises Locked if another command is in progress, and StoppedMidway if an action fails.
     """
-    assessment = surveys.judged(surveys.survey_hosts(world, in_full=False))
+    assessment = surveys.assess(surveys.survey_hosts(world, in_full=False))
     survey, cluster = assessment.survey, assessment.verdict.cluster
-    previous_runs.look(survey, world.connections, take_over=False)
+    previous_runs.read(survey, world.connections, take_over=False)
     check.require_root(world, survey)
-    _gate_corrupt(world, survey)
+    _refuse_if_corrupt(world, survey)
     members = [
         recover.planned_member(member, "keep", "", survey, "", "")
         for member in survey.members
-        if shutdown.understood(member)
+        if shutdown.is_manageable(member)
     ]
     looping = [
         member
         for member in members
-        if _alarmed(survey, alarms.NOSPACE)
-        and probes.kills_under_alarm(world.connections[member.host], member.deployment)
+        if _has_alarm(survey, alarms.NOSPACE)
+        and probes.fails_during_nospace(world.connections[member.host], member.deployment)
     ]
     with contextlib.ExitStack() as stack:
         if looping and not dry_run:
-            _gate_loop(assessment, looping)
+            _require_restartable(assessment, looping)
             hosts = ", ".join(member.host for member in looping)
             operator.gate(
                 f"kubelet kills etcd while the NOSPACE alarm is active, so kubelet will be stopped on {hosts} "
                 "during maintenance. Pods will keep running.",
                 cluster,
             )
-            _alone(world, members)
-            parallel_map(lambda member: _out_of_the_loop(world, member, stack), looping)
-            assessment = surveys.judged(surveys.survey_hosts(world, in_full=False))
-        clients, verification = _well(world, assessment)
+            _lock_members(world, members)
+            parallel_map(lambda member: _break_crash_loop(world, member, stack), looping)
+            assessment = surveys.assess(surveys.survey_hosts(world, in_full=False))
+        clients, verification = _require_healthy(world, assessment)
         report = Maintenance(
             cluster=cluster,
-            dbs=tuple(parallel_map(_size, clients)),
+            dbs=tuple(parallel_map(_db_size, clients)),
             usage=_usage(clients),
             alarms=verification.alarms,
             alarms_left=verification.alarms,
-            known_faults=_known_faults(verification),
+            known_faults=_known_bugs(verification),
         )
         if looping:
-            text = PROBE.format(", ".join(member.host for member in looping))
+            text = PROBE_WARNING.format(", ".join(member.host for member in looping))
             report = add_warnings(report, Reason(code="probe-kills-etcd", text=text))
-        report = add_warnings(report, *_learners(survey))
+        report = add_warnings(report, *_learner_warnings(survey))
         show(report)
         if dry_run:
             return report
-        _gate_room(members, report)
+        _require_free_space(members, report)
         probed = [
             member.host
             for member in members
-            if member not in looping
-            and probes.kills_in_defragmentation(world.connections[member.host], member.deployment)
+            if member not in looping and probes.has_liveness_probe(world.connections[member.host], member.deployment)
         ]
-        operator.gate(_question(verification, probed), cluster)
-        _alone(world, members)
+        operator.gate(_prompt(verification, probed), cluster)
+        _lock_members(world, members)
         try:
-            return _make_room(
+            return _reclaim_space(
                 clients,
                 members,
-                _actions(clients, verification, partial(_guard, world, members, looping)),
+                _compact_and_defragment(clients, verification, partial(_protect_from_kubelet, world, members, looping)),
                 report,
                 tell,
             )
@@ -140,26 +139,26 @@ def maintain(
             ) from err
 
 
-def _alarmed(survey: Survey, kind: str) -> bool:
+def _has_alarm(survey: Survey, kind: str) -> bool:
     """Return whether an alarm is active, according to the running members or, if none responds, their dbs."""
     live_errors = [member.status.errors for member in survey.members if member.status]
     messages = live_errors or [member.readable_db.alarms for member in survey.members if member.readable_db]
     return any(kind in text for texts in messages for text in texts)
 
 
-def _known_faults(verification: Proof) -> tuple[str, ...]:
+def _known_bugs(verification: Proof) -> tuple[str, ...]:
     """Describe the known defragmentation bugs in the members' etcd versions."""
     return tuple(
         (
             f"etcd {version} has a known bug: {'; '.join(faults)}. If maintenance can wait, upgrade to "
-            f"{versions.mended_in(version)} or later first"
+            f"{versions.fixed_in(version)} or later first"
         )
         for version in sorted({row.version for row in verification.rows})
-        if (faults := versions.defragmentation_faults(version))
+        if (faults := versions.defragmentation_bugs(version))
     )
 
 
-def _learners(survey: Survey) -> Iterator[Reason]:
+def _learner_warnings(survey: Survey) -> Iterator[Reason]:
     for member in survey.members:
         if member.status and member.status.learner:
             yield (
@@ -173,15 +172,15 @@ def _learners(survey: Survey) -> Iterator[Reason]:
             )
 
 
-def _gate_corrupt(access: ClusterAccess, survey: Survey) -> None:
+def _refuse_if_corrupt(access: ClusterAccess, survey: Survey) -> None:
     """Raise Refused if a CORRUPT alarm is active.
 
     The alarm may name the member that detected the mismatch, so hashes are used to find the member that differs.
     """
-    if not _alarmed(survey, alarms.CORRUPT):
+    if not _has_alarm(survey, alarms.CORRUPT):
         return
     hashes = {member.name: member.status.hash for member in survey.members if member.status and member.status.hash}
-    clients = check.serving(access, survey)
+    clients = check.serving_clients(access, survey)
     disarm = f"etcdctl {shellwords.join(clients[0].flags if clients else ())} alarm disarm"
     common, count = next(iter(Counter(hashes.values()).most_common()), ("", 0))
     comparable = len({text.partition(" ")[2] for text in hashes.values()}) == 1
@@ -209,24 +208,30 @@ def _gate_corrupt(access: ClusterAccess, survey: Survey) -> None:
     )
 
 
-def _gate_loop(assessment: SurveyAndVerdict, looping: Sequence[PlanMember]) -> None:
+def _require_restartable(assessment: SurveyAndVerdict, looping: Sequence[PlanMember]) -> None:
     """Raise Refused unless the crash-looping members are safe to start and kubelet would soon restart them anyway."""
     sound = assessment.verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS, model.START_AS_IS)
     stopped = [member for member in assessment.survey.members if member.status is None]
-    if not sound or any(map(why_not, stopped)) or any(member.deployment.fenced_by for member in looping):
-        raise _unwell(assessment)
+    if (
+        not sound
+        or any(map(disk_start_blocker_text, stopped))
+        or any(member.deployment.fenced_by for member in looping)
+    ):
+        raise _unhealthy_error(assessment)
 
 
-def _out_of_the_loop(access: ClusterAccess, member: PlanMember, stack: contextlib.ExitStack) -> None:
+def _break_crash_loop(access: ClusterAccess, member: PlanMember, stack: contextlib.ExitStack) -> None:
     """Make kubelet start etcd without its back-off delay, then stop kubelet before the liveness probe kills etcd again."""
     host, config = access.connections[member.host], member.config
     deadline, reason = time.monotonic() + prove.HEALTH_SECONDS, "kubelet has not started etcd"
     while time.monotonic() < deadline:
-        kinds.of(member.deployment).start(host, member.deployment, Path(member.tools.etcd))
-        wait_until(lambda: host.call(processes.holders_of, folders_of(member)), deadline - time.monotonic(), 0.2)
-        stack.enter_context(probes.paused(host))
+        kinds.driver_for(member.deployment).start(host, member.deployment, Path(member.tools.etcd))
+        wait_until(
+            lambda: host.call(processes.find_holders, member_directories(member)), deadline - time.monotonic(), 0.2
+        )
+        stack.enter_context(probes.pause_kubelet(host))
         for remaining in attempts(deadline - time.monotonic(), 0.5):
-            if not remaining or not host.call(processes.holders_of, folders_of(member)):
+            if not remaining or not host.call(processes.find_holders, member_directories(member)):
                 break
             probe = health.check(host, config, lambda: binaries.find(host, member.deployment, config))
             if probe.serving:
@@ -240,7 +245,7 @@ def _out_of_the_loop(access: ClusterAccess, member: PlanMember, stack: contextli
     )
 
 
-def _guard(
+def _protect_from_kubelet(
     access: ClusterAccess, members: Sequence[PlanMember], paused: Sequence[PlanMember], target: Asked
 ) -> contextlib.AbstractContextManager[None]:
     """Return a context manager that keeps kubelet from killing etcd while ``target`` is being defragmented.
@@ -250,11 +255,11 @@ def _guard(
     parallel_map(lambda member: probes.set_timer(access.connections[member.host]), paused)
     for member in members:
         if member.name == target.name and member not in paused:
-            return probes.defragmenting(target.host, member.deployment)
+            return probes.pause_for_defragmentation(target.host, member.deployment)
     return contextlib.nullcontext()
 
 
-def _unwell(assessment: SurveyAndVerdict) -> Refused:
+def _unhealthy_error(assessment: SurveyAndVerdict) -> Refused:
     return Refused(
         "cannot confirm that every member is serving, and defragmentation pauses each member in turn: "
         f"{assessment.verdict.summary}",
@@ -264,27 +269,27 @@ def _unwell(assessment: SurveyAndVerdict) -> Refused:
     )
 
 
-def _well(access: ClusterAccess, assessment: SurveyAndVerdict) -> tuple[list[Asked], Proof]:
-    clients = check.serving(access, assessment.survey)
+def _require_healthy(access: ClusterAccess, assessment: SurveyAndVerdict) -> tuple[list[Asked], Proof]:
+    clients = check.serving_clients(access, assessment.survey)
     if assessment.verdict.kind != model.HEALTHY or assessment.verdict.unsurveyed or not clients:
-        raise _unwell(assessment)
+        raise _unhealthy_error(assessment)
     return clients, prove.compare(clients)
 
 
-def _alone(access: ClusterAccess, members: Sequence[PlanMember]) -> None:
+def _lock_members(access: ClusterAccess, members: Sequence[PlanMember]) -> None:
     """Lock every member, so that no other command can take a second member out of service during maintenance."""
     for member in members:
-        host, path = access.connections[member.host], lock.path_of(member).with_name(lock.BUSY)
+        host, path = access.connections[member.host], lock.path_of(member).with_name(lock.BUSY_FILE)
         host.call(files.make_dir, path.parent)
-        if host.has_python and (other := host.call(flock.hold, str(path))):
+        if host.has_python and (other := host.call(flock.acquire, str(path))):
             raise Locked(
                 f"another command is in progress on {member.name}: {other}", hint="wait for that command to finish"
             )
         host.hold(str(path))
 
 
-def _size(member: Asked) -> DbSize:
-    row = prove.row_of(member)
+def _db_size(member: Asked) -> DbSize:
+    row = prove.endpoint_status(member)
     return DbSize(
         member=member.name, leader=row.leader, size=row.db_size, in_use=row.db_in_use, quota=member.config.quota
     )
@@ -298,7 +303,7 @@ def _usage(members: Sequence[Asked]) -> tuple[Usage, ...]:
     return ()
 
 
-def _gate_room(members: Sequence[PlanMember], report: Maintenance) -> None:
+def _require_free_space(members: Sequence[PlanMember], report: Maintenance) -> None:
     """Raise Refused if a host lacks space for the db copy that defragmentation writes. Running out would crash etcd."""
     needed = max(db.in_use for db in report.dbs) + shutdown.SPARE_BYTES
     for member in members:
@@ -312,7 +317,7 @@ def _gate_room(members: Sequence[PlanMember], report: Maintenance) -> None:
             )
 
 
-def _question(verification: Proof, probed: Sequence[str]) -> str:
+def _prompt(verification: Proof, probed: Sequence[str]) -> str:
     pause = (
         f" On {', '.join(probed)}, kubelet will be stopped during defragmentation so that its liveness probe "
         "does not kill etcd. Pods will keep running, but the node may become NotReady."
@@ -325,18 +330,18 @@ def _question(verification: Proof, probed: Sequence[str]) -> str:
     )
 
 
-def _make_room(
+def _reclaim_space(
     clients: Sequence[Asked],
     members: Sequence[PlanMember],
-    actions: Iterator[Measured],
+    actions: Iterator[MaintenanceAction],
     report: Maintenance,
-    on_action: Callable[[Measured], object],
+    on_action: Callable[[MaintenanceAction], object],
 ) -> Maintenance:
-    snapshot, done = _snapshot(clients, members, report), []
+    snapshot, done = _save_snapshot(clients, members, report), []
     for result in actions:
         on_action(result)
         done.append(result)
-    dbs = parallel_map(_size, clients)
+    dbs = parallel_map(_db_size, clients)
     fits = not any(0 < db.quota <= db.size for db in dbs)
     if fits and prove.compare(clients).alarms == (alarms.NOSPACE,):  # etcdctl disarms all active alarms at once
         nospace.disarm(clients[0])
@@ -354,11 +359,11 @@ def _make_room(
             code="quota-nearly-full",
             subject=db.member,
             text=f"{db.member}'s db still uses {db.size >> 20} MiB of its {db.quota >> 20} MiB quota; delete "
-            f"unneeded keys, or set quota-backend-bytes to {nospace.SPARE * db.size} and restart one "
+            f"unneeded keys, or set quota-backend-bytes to {nospace.QUOTA_FACTOR * db.size} and restart one "
             "member at a time; then rerun `requorum maintain`",
         )
         for db in dbs
-        if 0 < nospace.FULL * db.quota <= db.size
+        if 0 < nospace.FULL_FRACTION * db.quota <= db.size
     ]
     if after.alarms:
         warnings.append(
@@ -370,7 +375,7 @@ def _make_room(
     return with_warnings(replace(report, snapshot=snapshot, done=tuple(done), alarms_left=after.alarms), warnings)
 
 
-def _snapshot(clients: Sequence[Asked], members: Sequence[PlanMember], report: Maintenance) -> str:
+def _save_snapshot(clients: Sequence[Asked], members: Sequence[PlanMember], report: Maintenance) -> str:
     """Save a snapshot, replacing any earlier maintenance snapshot on that host, and return its ``HOST:PATH``.
 
     Return an empty string if no host has space for both the snapshot and the defragmentation.
@@ -379,30 +384,32 @@ def _snapshot(clients: Sequence[Asked], members: Sequence[PlanMember], report: M
     size = max(db.size for db in report.dbs)
     for member in clients:
         if (layout := layouts.get(member.name)) and layout.free > 2 * size + shutdown.SPARE_BYTES:
-            prove.tell(member, "snapshot", "save", f"{layout.work}/{SNAPSHOT}", seconds=seconds_for(size))
+            prove.etcdctl_text(member, "snapshot", "save", f"{layout.work}/{SNAPSHOT}", seconds=timeout_for_size(size))
             return f"{member.host.name}:{layout.work}/{SNAPSHOT}"
     return ""
 
 
-def _actions(
+def _compact_and_defragment(
     clients: Sequence[Asked], verification: Proof, guard: Callable[[Asked], contextlib.AbstractContextManager[None]]
-) -> Iterator[Measured]:
+) -> Iterator[MaintenanceAction]:
     if (last := verification.revision - 1) > max(verification.compacted, 0):
-        before, start = _size(clients[0]), time.monotonic()
+        before, start = _db_size(clients[0]), time.monotonic()
         nospace.compact(clients[0], last)
         # Each member compacts on its own and frees the pages one commit later. A repeated request waits for that.
         parallel_map(lambda member: nospace.compact(member, last), clients)
-        yield _measured(f"compact to revision {last}", before.in_use, _size(clients[0]).in_use, start)
+        yield _action_result(f"compact to revision {last}", before.in_use, _db_size(clients[0]).in_use, start)
     pending = [*clients]
     while pending:
-        member, before = min(zip(pending, parallel_map(_size, pending), strict=True), key=lambda pair: pair[1].leader)
+        member, before = min(
+            zip(pending, parallel_map(_db_size, pending), strict=True), key=lambda pair: pair[1].leader
+        )
         start = time.monotonic()
         with guard(member):
-            prove.tell(member, "defrag", seconds=nospace.DEFRAG_SECONDS)
+            prove.etcdctl_text(member, "defrag", seconds=nospace.DEFRAG_SECONDS)
         parallel_map(lambda member: prove.wait_healthy(member, lambda _: "", prove.SETTLE_SECONDS), clients)
-        yield _measured(f"defragment {member.name}", before.size, _size(member).size, start)
+        yield _action_result(f"defragment {member.name}", before.size, _db_size(member).size, start)
         pending.remove(member)
 
 
-def _measured(action: str, before: int, after: int, start: float) -> Measured:
-    return Measured(action=action, before=before, after=after, seconds=round(time.monotonic() - start, 2))
+def _action_result(action: str, before: int, after: int, start: float) -> MaintenanceAction:
+    return MaintenanceAction(action=action, before=before, after=after, seconds=round(time.monotonic() - start, 2))

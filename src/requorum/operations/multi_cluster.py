@@ -37,7 +37,9 @@ def recover_all(
     operator. Raises StoppedMidway if a step fails after a change.
     """
     recovered = _recover_each(worlds, operator, powered_off, without, tell)
-    yield from after_recovery.finish_all(recovered, worlds[0].where if worlds else HostSelection(), operator, worlds)
+    yield from after_recovery.run_and_report_all(
+        recovered, worlds[0].where if worlds else HostSelection(), operator, worlds
+    )
 
 
 def _recover_each(
@@ -64,20 +66,20 @@ def _recover_each(
     for cluster_plan, access in planned:
         operator.show(cluster_plan)
         operator.gate_name(cluster_plan.plan.cluster)
-        recover.gate_outage(cluster_plan.plan, access.connections, access.programs, operator)
+        recover.confirm_outage(cluster_plan.plan, access.connections, access.programs, operator)
     journals: list[tuple[Journal, ClusterAccess]] = []
     current = ""
     try:
         for cluster_plan, access in planned[1:]:
-            journals.append((recover.begun(cluster_plan, access.connections), access))
+            journals.append((recover.create_run(cluster_plan, access.connections), access))
             current = cluster_plan.plan.run
-            recover.carry_out(journals[-1][0], access.programs, operator, fresh=True, until="fence")
+            recover.execute_run(journals[-1][0], access.programs, operator, fresh=True, until="fence")
         cluster_plan, access = planned[0]
-        journals.insert(0, (recover.begun(cluster_plan, access.connections), access))
+        journals.insert(0, (recover.create_run(cluster_plan, access.connections), access))
         for number, (journal, access) in enumerate(journals, 1):
             current = journal.plan.run
             later_runs = [later.plan.run for later, _ in journals[number:]]
-            report = recover.carry_out(journal, access.programs, operator, fresh=number == 1, behind=later_runs)
+            report = recover.execute_run(journal, access.programs, operator, fresh=number == 1, behind=later_runs)
             if report is not None:
                 yield report
     except RequorumError as err:
@@ -95,7 +97,9 @@ def _recover_each(
 
 
 @contextlib.contextmanager
-def turn_of(world: ClusterAccess, worlds: Sequence[ClusterAccess], done: Sequence[str] = ()) -> Iterator[None]:
+def cluster_error_context(
+    world: ClusterAccess, worlds: Sequence[ClusterAccess], done: Sequence[str] = ()
+) -> Iterator[None]:
     """Add the name of the cluster ``world`` to errors raised in the block, if ``worlds`` has several clusters.
 
     ``done`` describes the changes already made to other clusters. If there are any, the error becomes StoppedMidway.
@@ -106,7 +110,7 @@ def turn_of(world: ClusterAccess, worlds: Sequence[ClusterAccess], done: Sequenc
         if len(worlds) == 1 or not (done or isinstance(raised, RequorumError)):
             raise
         err = raised if isinstance(raised, RequorumError) else RequorumError("interrupted")
-        name, selector = world.inventory.cluster, world.inventory.called
+        name, selector = world.inventory.cluster, world.inventory.cluster_option
         select_one = f"use `--cluster {quote(selector)}`" if selector else "omit `--cluster`"
         err.message = f"{name}: {err.message}"
         err.hint = "; ".join(

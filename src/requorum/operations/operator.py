@@ -11,11 +11,11 @@ from typing import Protocol
 from requorum.errors import Refused
 from requorum.procedures import outage
 from requorum.procedures.model import Plan, Step
-from requorum.reports.plan import Planned
+from requorum.reports.plan import PlanReport
 from requorum.shellwords import quote
 
 
-class Watch(Protocol):
+class ProgressObserver(Protocol):
     """An observer that receives a run's progress events and can ask the run to stop."""
 
     def phase(self, number: int, of: int, title: str) -> None:
@@ -37,7 +37,7 @@ class Watch(Protocol):
         """Return whether the run should stop at the next safe point."""
 
 
-class Silent:
+class NullObserver:
     """A progress observer that ignores all events."""
 
     def phase(self, number: int, of: int, title: str) -> None:
@@ -79,8 +79,8 @@ class Operator:
     attended: bool = False
     ask: Callable[[str, str], bool] = lambda _text, _name: False
     agree: Callable[[str, str], bool] = lambda _text, _name: True
-    show: Callable[[Planned], object] = lambda _planned: None
-    watch: Callable[[], AbstractContextManager[Watch]] = lambda: nullcontext(Silent())
+    show: Callable[[PlanReport], object] = lambda _planned: None
+    watch: Callable[[], AbstractContextManager[ProgressObserver]] = lambda: nullcontext(NullObserver())
     ask_any: Callable[[str, Sequence[str]], bool] | None = None
 
     def gate_presence(self) -> None:

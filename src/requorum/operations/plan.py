@@ -20,7 +20,7 @@ from requorum.operations.hosts import ClusterAccess
 from requorum.procedures import names, recover
 from requorum.procedures.model import Plan
 from requorum.proof import access
-from requorum.reports.plan import Planned
+from requorum.reports.plan import PlanReport
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import runbook
 from requorum.run.hooks import origin
@@ -40,7 +40,7 @@ def plan_recovery(
     powered_off: Sequence[str] = (),
     without: Sequence[str] = (),
     seen_revision: int = 0,
-) -> Planned:
+) -> PlanReport:
     """Survey the cluster in full and return a recovery plan, without changing anything.
 
     - ``snapshots``: extra snapshots to consider as sources, each a local path or ``HOST:PATH``
@@ -53,41 +53,41 @@ def plan_recovery(
     responds, and UsageError for an unknown name.
     """
     survey = surveys.survey_hosts(world, snapshots, powered_off, in_full=True)
-    excluded = _members_named(survey, without)
-    assessment = surveys.judged(resurvey.only_reading(survey, excluded), seen_revision)
-    planned = from_verdict(world, assessment, powered_off=powered_off, without=excluded, source=source)
-    return replace(planned, plan=access.gate_recovery(planned.plan, planned.survey, world.connections))
+    excluded = _resolve_members(survey, without)
+    assessment = surveys.assess(resurvey.mark_read_only(survey, excluded), seen_revision)
+    planned = plan_from_verdict(world, assessment, powered_off=powered_off, without=excluded, source=source)
+    return replace(planned, plan=access.check_for_recovery(planned.plan, planned.survey, world.connections))
 
 
-def from_verdict(
+def plan_from_verdict(
     world: ClusterAccess,
     judged: SurveyAndVerdict,
     *,
     powered_off: Sequence[str],
     without: Sequence[str] = (),
     source: str = "",
-) -> Planned:
+) -> PlanReport:
     """Plan a recovery from ``judged``, which must hold a current, full survey and its verdict.
 
     See :func:`plan_recovery` for the other parameters and the errors.
     """
-    off = with_members(world, judged.survey, powered_off)
-    gate_powered_off(world, judged.survey, off)
+    off = expand_powered_off(world, judged.survey, powered_off)
+    require_powered_off(world, judged.survey, off)
     plan = recover.make_plan(
         judged.survey,
         judged.verdict,
-        run=new_run(),
+        run=new_run_id(),
         tools=world.programs.folder if world.programs else "",
         powered_off=off,
         without=without,
         source_id=source,
     )
     plan = origin.with_hooks(plan, world.inventory)
-    space.require_room(plan, judged.survey)
-    return Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(plan))
+    space.require_space(plan, judged.survey)
+    return PlanReport(survey=judged.survey, verdict=judged.verdict, plan=runbook.with_commands(plan))
 
 
-def obstacle(world: ClusterAccess, judged: SurveyAndVerdict, powered_off: Sequence[str] = ()) -> str:
+def recovery_obstacle(world: ClusterAccess, judged: SurveyAndVerdict, powered_off: Sequence[str] = ()) -> str:
     """Return why a recovery would be refused, followed by any hint.
 
     The result is empty if no obstacle is known, or if the verdict does not call for a recovery.
@@ -95,8 +95,11 @@ def obstacle(world: ClusterAccess, judged: SurveyAndVerdict, powered_off: Sequen
     if judged.verdict.kind not in (START_AS_IS, REBUILD):
         return ""
     try:
-        off, bin_dir = with_members(world, judged.survey, powered_off), world.programs.folder if world.programs else ""
-        planned = recover.make_plan(judged.survey, judged.verdict, run=new_run(), tools=bin_dir, powered_off=off)
+        off, bin_dir = (
+            expand_powered_off(world, judged.survey, powered_off),
+            world.programs.folder if world.programs else "",
+        )
+        planned = recover.make_plan(judged.survey, judged.verdict, run=new_run_id(), tools=bin_dir, powered_off=off)
     except RequorumError as err:
         return "; ".join(filter(None, [err.message, err.hint]))
     short_of_space = [member for member in planned.started if member.place.free < disk_probe.START_BYTES]
@@ -106,11 +109,11 @@ def obstacle(world: ClusterAccess, judged: SurveyAndVerdict, powered_off: Sequen
     )
 
 
-def _members_named(survey: Survey, without: Sequence[str]) -> tuple[str, ...]:
+def _resolve_members(survey: Survey, without: Sequence[str]) -> tuple[str, ...]:
     """Resolve the ``--without`` arguments to member names. Raises UsageError if one is not a surveyed member."""
     if not without:
         return ()
-    known, hosts = names.of_survey(survey), {member.host for member in survey.members}
+    known, hosts = names.from_survey(survey), {member.host for member in survey.members}
     members = {name: known.member(name, "--without") for name in without}
     for name, member in members.items():
         if not any(node.member == member and node.host in hosts for node in known.nodes):
@@ -122,22 +125,22 @@ def _members_named(survey: Survey, without: Sequence[str]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(members.values()))
 
 
-def new_run() -> str:
+def new_run_id() -> str:
     """Return a new run ID, made of the current UTC time and four random hex digits."""
     return f"{datetime.datetime.now(datetime.UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
 
 
-def with_members(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> tuple[str, ...]:
+def expand_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> tuple[str, ...]:
     """Expand ``powered_off`` to both host and member names. Raises UsageError for an unknown or ambiguous name."""
     if not powered_off:
         return ()
-    nodes = surveys.nodes_named(world, survey, powered_off)
-    verbatim = [name for name in powered_off if name not in nodes or nodes[name].answers]
-    off = [name for node in nodes.values() if not node.answers for name in (node.host, *node.members, *node.voters)]
+    nodes = surveys.resolve_powered_off(world, survey, powered_off)
+    verbatim = [name for name in powered_off if name not in nodes or nodes[name].reachable]
+    off = [name for node in nodes.values() if not node.reachable for name in (node.host, *node.members, *node.voters)]
     return tuple(dict.fromkeys(filter(None, [*off, *verbatim])))
 
 
-def gate_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> None:
+def require_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> None:
     """Raise Refused if a member that was declared powered off responds at any of its URLs.
 
     Each URL is probed from this machine and from every surveyed host, because the operator's own network may be at
@@ -145,7 +148,7 @@ def gate_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence
     """
     hosts = {host.name: host for host in world.inventory.hosts}
     peers = [peer for member in survey.members if member.readable_db for peer in member.readable_db.peers]
-    nodes = names.of_survey(survey).nodes if powered_off else ()
+    nodes = names.from_survey(survey).nodes if powered_off else ()
     probe_hosts: list[Connection] = [LocalConnection("this machine")]
     probe_hosts += [world.connections[host.name] for host in survey.hosts if not host.unreachable]
     for name in powered_off:
@@ -155,15 +158,15 @@ def gate_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence
             for peer in peers
             if (peer.name in (name, member) and peer.name)
             or name == f"{peer.id:x}"
-            or (name in hosts and _is_at(peer, hosts[name].address.host))
+            or (name in hosts and _has_address(peer, hosts[name].address.host))
             for url in (*peer.peer_urls, *peer.client_urls)
         }
-        urls |= {url for node in nodes if node.is_called(name) and not node.answers for url in node.peer_urls}
+        urls |= {url for node in nodes if node.is_called(name) and not node.reachable for url in node.peer_urls}
         surveyed = {member.name for member in survey.members}
         probes = (
             [(connection, url) for url in sorted(urls) for connection in probe_hosts] if name not in surveyed else []
         )
-        responses = parallel_map(lambda pair: status.answers(*pair), probes)
+        responses = parallel_map(lambda pair: status.is_listening(*pair), probes)
         for (connection, url), responded in zip(probes, responses, strict=True):
             if responded:
                 raise Refused(
@@ -173,33 +176,33 @@ def gate_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence
                 )
 
 
-def _is_at(peer: Peer, address: str) -> bool:
+def _has_address(peer: Peer, address: str) -> bool:
     return address in names.addresses_of((*peer.peer_urls, *peer.client_urls))
 
 
 def save(made: Plan, path: Path) -> None:
     """Write the plan ``made`` to a new file. Raises UsageError if the file exists, and RequorumError if the write fails."""
-    gate_new(path)
+    require_new_file(path)
     try:
         raw = msgspec.json.format(msgspec.json.encode(made), indent=1)
         written = files.create_exclusively(path.absolute(), raw)
     except OSError as err:
         raise RequorumError(f"{path}: {err.strerror}") from err
     if not written:
-        raise _exists(path)
+        raise _exists_error(path)
 
 
-def gate_new(path: Path) -> None:
+def require_new_file(path: Path) -> None:
     """Raise UsageError if ``path`` already exists, or if its parent is not a writable directory."""
     if path.exists():
-        raise _exists(path)
+        raise _exists_error(path)
     if not path.absolute().parent.is_dir():
         raise UsageError(f"{path.absolute().parent} is not a directory")
     if not os.access(path.absolute().parent, os.W_OK):
         raise UsageError(f"cannot create {path}: the directory is not writable", hint="choose a different directory")
 
 
-def _exists(path: Path) -> UsageError:
+def _exists_error(path: Path) -> UsageError:
     return UsageError(f"{path} already exists", hint="choose a different file name")
 
 

@@ -26,15 +26,15 @@ from requorum.procedures import outage, recover
 from requorum.procedures.authentication import user_store
 from requorum.procedures.model import PlanMember
 from requorum.proof import access, check, readiness
-from requorum.proof.readiness import Tried
+from requorum.proof.readiness import CheckResult
 from requorum.reports.ready import Ready, ReadyHost
 from requorum.run import manual_recovery
-from requorum.run.state.journal import operator_here
+from requorum.run.state.journal import current_operator
 from requorum.run.support import disk_probe, space
 from requorum.shellwords import quote
-from requorum.state import state_folder
+from requorum.state import state_directory
 from requorum.survey import gather
-from requorum.survey.member.copies import ROOM_HINT
+from requorum.survey.member.copies import NO_SPACE_HINT
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Finding
 
@@ -53,59 +53,63 @@ def check_ready(world: ClusterAccess, *, powered_off: Sequence[str] = ()) -> Rea
         world.inventory, world.connections, world.programs, in_full=False, powered_off=powered_off
     )
     survey = surveys.without_powered_off(world, survey, powered_off)
-    verdict, run = decide(survey), f"by-hand-{plans.new_run()}"
+    verdict, run = decide(survey), f"by-hand-{plans.new_run_id()}"
     bin_dir = world.programs.folder if world.programs else ""
     members = {
         member.host: recover.planned_member(member, "restore", "", survey, bin_dir, run)
         for member in survey.members
-        if not readiness.not_understood(member)
+        if not readiness.setup_problem(member)
     }
-    host_results = parallel_map(lambda host: list(_tried(world, survey, host, members.get(host.name))), survey.hosts)
+    host_results = parallel_map(
+        lambda host: list(_check_host(world, survey, host, members.get(host.name))), survey.hosts
+    )
     findings = [
         Finding(code=readiness.CODES[name], level=level, subject=host.name, text=fault, name=name)
         for host, results in zip(survey.hosts, host_results, strict=True)
         for name, level, fault in results
         if fault
     ]
-    findings += _room_here(survey)
+    findings += _check_local_space(survey)
     if problem := access.check_on_disk(survey, world.connections):
-        findings.append(readiness.of_credentials(problem))
-    findings += readiness.holes(survey, verdict, plans.with_members(world, survey, powered_off))
+        findings.append(readiness.credentials_finding(problem))
+    findings += readiness.cluster_findings(survey, verdict, plans.expand_powered_off(world, survey, powered_off))
     findings, accepted = check.without_accepted(findings, world.inventory.accepted)
     all_known = bool(members) and len(members) == len(survey.members) and not verdict.unsurveyed
     report = Ready(
         cluster=verdict.cluster,
         at=survey.at,
-        by=operator_here(),
+        by=current_operator(),
         state=check.state_of(findings),
         hosts=tuple(
-            ReadyHost(name=host.name, passed=_passed(results), facts=_facts(survey, host, members.get(host.name)))
+            ReadyHost(
+                name=host.name, passed=_passed_checks(results), facts=_host_facts(survey, host, members.get(host.name))
+            )
             for host, results in zip(survey.hosts, host_results, strict=True)
         ),
         findings=tuple(findings),
         accepted=accepted,
-        seconds=outage.seconds(list(members.values())) if members else 0,
-        losses=readiness.losses(survey, verdict) if members else {},
+        seconds=outage.estimate_seconds(list(members.values())) if members else 0,
+        losses=readiness.loss_by_disaster(survey, verdict) if members else {},
         runbook=manual_recovery.runbook(
             list(members.values()), survey.hosts, run, auth_enabled=user_store(survey).enabled
         )
         if all_known
         else (),
     )
-    return _written_down(report, _path(world.inventory))
+    return _save_report(report, _report_path(world.inventory))
 
 
-def _room_here(survey: Survey) -> list[Finding]:
+def _check_local_space(survey: Survey) -> list[Finding]:
     """Check that this machine has enough free space for the files that a recovery copies from hosts without Python."""
     hosts = tuple(host.name for host in survey.hosts if not host.python and "etcd" in host.roles)
     if not hosts:
         return []
     builds_locally = all(member.host in hosts for member in survey.members if member.reachable)
-    need = space.room_for_copies(survey, hosts, built=_largest_db(survey) if builds_locally else 0)
-    free = files.free_bytes(state_folder().absolute())
+    need = space.space_for_copies(survey, hosts, built=_largest_db(survey) if builds_locally else 0)
+    free = files.measure_free_space(state_directory().absolute())
     text = (
-        f"only {free >> 20} MiB is free in {state_folder()}, but a recovery needs up to {need >> 20} MiB for "
-        f"copies from {', '.join(hosts)}; {ROOM_HINT}"
+        f"only {free >> 20} MiB is free in {state_directory()}, but a recovery needs up to {need >> 20} MiB for "
+        f"copies from {', '.join(hosts)}; {NO_SPACE_HINT}"
     )
     shortage = Finding(code="no-space", level="danger", subject="this machine", text=text, name="room")
     return [shortage] if free < need else []
@@ -115,15 +119,15 @@ def _largest_db(survey: Survey) -> int:
     return max((member.readable_db.file_size for member in survey.members if member.readable_db), default=0)
 
 
-def last(inventory: Inventory) -> Ready | None:
+def last_report(inventory: Inventory) -> Ready | None:
     """Return the last saved readiness report for an inventory, or None if it is missing or unreadable."""
     try:
-        return decoding.from_json(files.read_file(_path(inventory)), Ready)
+        return decoding.from_json(files.read_file(_report_path(inventory)), Ready)
     except (OSError, ValueError, msgspec.DecodeError):
         return None
 
 
-def _path(inventory: Inventory) -> Path:
+def _report_path(inventory: Inventory) -> Path:
     """Return the path of a cluster's saved readiness report.
 
     The path depends on the cluster's name and hosts, because the ID changes with every rebuild and names are not
@@ -132,10 +136,10 @@ def _path(inventory: Inventory) -> Path:
     hosts = sorted(f"{host.name} {host.address.host}" for host in inventory.hosts)
     encoding = sys.getfilesystemencoding()  # the locale may be unable to encode the name
     name = inventory.cluster.encode(encoding, "replace").decode(encoding)
-    return state_folder() / "ready" / f"{name}-{hashlib.sha256(repr(hosts).encode()).hexdigest()[:8]}.json"
+    return state_directory() / "ready" / f"{name}-{hashlib.sha256(repr(hosts).encode()).hexdigest()[:8]}.json"
 
 
-def _written_down(report: Ready, path: Path) -> Ready:
+def _save_report(report: Ready, path: Path) -> Ready:
     try:
         files.make_dir(path.parent)
         files.write_durably(path, msgspec.json.encode(report))
@@ -149,18 +153,18 @@ def _written_down(report: Ready, path: Path) -> Ready:
     return report
 
 
-def _passed(results: Sequence[Tried]) -> tuple[str, ...]:
+def _passed_checks(results: Sequence[CheckResult]) -> tuple[str, ...]:
     failed = {name for name, _, fault in results if fault}
     return tuple(dict.fromkeys(name for name, _, _ in results if name not in failed))
 
 
-def _tried(
+def _check_host(
     cluster_access: ClusterAccess, survey: Survey, host: HostEvidence, member: PlanMember | None
-) -> Iterator[Tried]:
+) -> Iterator[CheckResult]:
     if host.unreachable:
         address = next(candidate.address for candidate in cluster_access.inventory.hosts if candidate.name == host.name)
         reason = host.unreachable.removeprefix(f"{host.name}: ")
-        yield "ssh", "danger", f"unreachable: {reason}; {client.hint_of(address, reason)}"
+        yield "ssh", "danger", f"unreachable: {reason}; {client.error_hint(address, reason)}"
         return
     if not host.address.local:
         yield from (("ssh", "danger", ""), ("host key", "danger", ""), ("root", "danger", ""))
@@ -168,14 +172,16 @@ def _tried(
             yield "sudo-dns", "warning", SUDO_UNRESOLVED
     elif os.geteuid() and (host.services or (member and member.deployment.supervised)):
         yield "root", "danger", "only root can stop this host's systemd units; rerun this command with sudo"
-    yield from readiness.of_host(survey, host, brought=cluster_access.programs is not None)
+    yield from readiness.check_host(survey, host, local_binaries=cluster_access.programs is not None)
     try:
-        yield from _asked(cluster_access.connections[host.name], survey, host, member)
+        yield from _check_prerequisites(cluster_access.connections[host.name], survey, host, member)
     except (RequorumError, OSError) as err:
         yield "host", "danger", f"the checks on this host could not be completed: {err}"
 
 
-def _asked(connection: Connection, survey: Survey, host: HostEvidence, member: PlanMember | None) -> Iterator[Tried]:
+def _check_prerequisites(
+    connection: Connection, survey: Survey, host: HostEvidence, member: PlanMember | None
+) -> Iterator[CheckResult]:
     """Check a host's free space, configuration and images, which the survey does not cover.
 
     Any member may be chosen to build the snapshot, so every member needs enough space for that.
@@ -185,30 +191,30 @@ def _asked(connection: Connection, survey: Survey, host: HostEvidence, member: P
     if member is not None:
         layout = member.place
         need = space_needed[layout.data_dir] = max(
-            disk_probe.room_to_build(db_size), layout.used + disk_probe.START_BYTES
+            disk_probe.space_to_build(db_size), layout.used + disk_probe.START_BYTES
         )
         shortage = (
             f"only {layout.free >> 20} MiB is free next to {layout.data_dir}, but a recovery needs up to {need >> 20} "
             "MiB"
         )
         yield "room", "danger", shortage if layout.free < need else ""
-        path = connection.call(member_files.locked, [Path(name) for name in member.deployment.files])
+        path = connection.call(member_files.find_immutable, [Path(name) for name in member.deployment.files])
         yield (
             "settings",
             "danger",
             path and f"{path} is write-protected; run `chattr -i -a {quote(path)}` to allow changes",
         )
-        yield "settings", "danger", name_resolution.fault(connection, member.config)
+        yield "settings", "danger", name_resolution.resolution_problem(connection, member.config)
         images += filter(None, [member.pod_image])
     if images:
-        yield from _images(connection, images)
+        yield from _check_images(connection, images)
         yield "image-gc", "warning", kubelet.disk_pressure(connection, space_needed)
 
 
-def _images(connection: Connection, images: Sequence[str]) -> Iterator[Tried]:
+def _check_images(connection: Connection, images: Sequence[str]) -> Iterator[CheckResult]:
     """Check that the container images are on the host and would survive a power cut."""
     socket = kubelet.read(connection).socket
-    if error := kubelet.runtime_fault(connection):
+    if error := kubelet.runtime_problem(connection):
         yield "images", "danger", f"container images cannot be checked: {error}"
     elif not connection.call(cri.has_client, socket):
         yield (
@@ -217,15 +223,15 @@ def _images(connection: Connection, images: Sequence[str]) -> Iterator[Tried]:
             f"container images were not checked; install crictl so that requorum can query {socket}",
         )
     else:
-        yield from (("images", "danger", kubelet.lacks_image(connection, image)) for image in images)
+        yield from (("images", "danger", kubelet.missing_image_problem(connection, image)) for image in images)
     if "crio" in socket:
         yield "image-wipe", "warning", _CRIO_WIPES.format(", ".join(dict.fromkeys(images)))
 
 
-def _facts(survey: Survey, host: HostEvidence, member: PlanMember | None) -> dict[str, str]:
+def _host_facts(survey: Survey, host: HostEvidence, member: PlanMember | None) -> dict[str, str]:
     facts = {
         "roles": ", ".join(host.roles),
-        "log in": "this machine" if host.address.local else client.login(host.address),
+        "log in": "this machine" if host.address.local else client.login_command(host.address),
         "stopped with etcd": ", ".join(
             [*(pod.program for pod in host.pods), *(service.unit for service in host.services)]
         ),

@@ -12,19 +12,19 @@ from requorum.evidence.model import Survey
 from requorum.hosts.connection import LocalConnection
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
-from requorum.operations.hosts import find_programs
+from requorum.operations.hosts import find_binaries
 from requorum.procedures import gates
-from requorum.procedures.recover import seen_warning, unproven_warning
+from requorum.procedures.recover import seen_revision_warning, unproven_warning
 from requorum.reasons import Reason, with_warnings
-from requorum.reports.rebuild import Rebuild, Rebuilt
-from requorum.run.steps.common.resurvey import witnesses
+from requorum.reports.rebuild import Rebuild, RebuildResult
+from requorum.run.steps.common.resurvey import reference_members
 from requorum.shellwords import quote
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers
 from requorum.verdict.model import Source, Verdict
 from requorum.workbench import audit, build
 from requorum.workbench.audit import Audit
-from requorum.workbench.build import Part
+from requorum.workbench.build import WalPart
 from requorum.workbench.recipes import recipe_of
 
 
@@ -37,7 +37,7 @@ def rebuild(
     source: str = "",
     snapshots: Sequence[str] = (),
     seen_revision: int = 0,
-) -> Rebuilt:
+) -> RebuildResult:
     """Build the most complete snapshot possible from copied data dirs, using a temporary etcd to replay the WAL.
 
     - ``dirs``, ``wal_dirs``: the data dirs and any separate WAL directories, which are only read
@@ -51,21 +51,21 @@ def rebuild(
     safety check fails, for example if the result lacks data from other disks and ``source`` was not given.
     """
     target = target.absolute()
-    _gate_target(target, (*dirs, *wal_dirs))
-    binaries = find_programs(etcd_dir, None)
-    assessment = surveys.judged(
+    _check_target(target, (*dirs, *wal_dirs))
+    binaries = find_binaries(etcd_dir, None)
+    assessment = surveys.assess(
         surveys.survey_dirs(dirs, snapshots, wal_dirs, in_full=True, programs=binaries), seen_revision
     )
     survey, verdict = assessment.survey, assessment.verdict
-    _gate_dead(survey)
-    _gate_verdict(survey, verdict, named=bool(source))
-    chosen = _choose(survey, verdict, source)
+    _require_stopped(survey)
+    _require_rebuildable(survey, verdict, explicit_source=bool(source))
+    chosen = _choose_source(survey, verdict, source)
     directory = Path(tempfile.mkdtemp(prefix=".requorum-", dir=target.parent))
     try:
         built = build.build(
-            recipe_of(chosen, _parts(chosen, survey)), directory / target.name, directory / "bench", binaries
+            recipe_of(chosen, _wal_parts(chosen, survey)), directory / target.name, directory / "bench", binaries
         )
-        audit_result = _audited(survey, verdict, directory / target.name)
+        audit_result = _audit_snapshot(survey, verdict, directory / target.name)
         if audit_result.differ and not source:
             raise Refused(
                 f"the snapshot built from {chosen.id} does not match the data on other disks: "
@@ -87,14 +87,14 @@ def rebuild(
             warnings=(),
             audit=audit_result,
         ),
-        _warnings(survey, verdict, chosen, audit_result, named=bool(source)),
+        _warnings(survey, verdict, chosen, audit_result, explicit_source=bool(source)),
     )
-    return Rebuilt(judged=assessment, report=report)
+    return RebuildResult(judged=assessment, report=report)
 
 
-def _gate_target(target: Path, inputs: Sequence[Path]) -> None:
+def _check_target(target: Path, inputs: Sequence[Path]) -> None:
     """Raise UsageError if ``target`` already exists or is inside one of the input directories."""
-    plans.gate_new(target)
+    plans.require_new_file(target)
     real = Path(os.path.realpath(target))
     for directory in inputs:
         if Path(os.path.realpath(directory)) in real.parents:
@@ -104,7 +104,7 @@ def _gate_target(target: Path, inputs: Sequence[Path]) -> None:
             )
 
 
-def _gate_dead(survey: Survey) -> None:
+def _require_stopped(survey: Survey) -> None:
     for member in survey.members:
         if member.known_process and member.known_process.running:
             raise Refused(
@@ -115,17 +115,17 @@ def _gate_dead(survey: Survey) -> None:
             )
 
 
-def _gate_verdict(survey: Survey, verdict: Verdict, *, named: bool) -> None:
+def _require_rebuildable(survey: Survey, verdict: Verdict, *, explicit_source: bool) -> None:
     if verdict.rebuild_refusal:
         raise Refused(verdict.rebuild_refusal, code=verdict.rebuild_refusal_code, hint=verdict.rebuild_hint)
     reason, hint = leftovers.v2_refusal(survey)
-    if reason and not named:
+    if reason and not explicit_source:
         raise Refused(reason, code="v2-keys", hint=hint)
 
 
-def _audited(survey: Survey, verdict: Verdict, built: Path) -> Audit:
+def _audit_snapshot(survey: Survey, verdict: Verdict, built: Path) -> Audit:
     """Compare the built snapshot with the db of each member that the verdict relies on."""
-    names = witnesses(verdict)
+    names = reference_members(verdict)
     others = [
         audit.Db(name=member.name, host=LocalConnection(), path=member.readable_db.path)
         for member in survey.members
@@ -135,17 +135,17 @@ def _audited(survey: Survey, verdict: Verdict, built: Path) -> Audit:
 
 
 def _warnings(
-    survey: Survey, verdict: Verdict, source: Source, audit_result: Audit, *, named: bool
+    survey: Survey, verdict: Verdict, source: Source, audit_result: Audit, *, explicit_source: bool
 ) -> tuple[Reason, ...]:
     """Return the warnings that a recovery from ``source`` would also give. Any warning results in exit code 3."""
-    warnings = list(gates.chosen_against(verdict, source)) if named else []
+    warnings = list(gates.source_choice_warnings(verdict, source)) if explicit_source else []
     reason = source.loss.unproven
     if not source.loss.known and not reason:
         reason = source.loss.why[0] if source.loss.why else "the data loss cannot be determined"
     warnings += unproven_warning(reason)
     if source.revision < survey.seen_revision:
-        warnings.append(seen_warning(survey.seen_revision, source.revision))
-    if keys := leftovers.v2_keys(survey):
+        warnings.append(seen_revision_warning(survey.seen_revision, source.revision))
+    if keys := leftovers.describe_v2_keys(survey):
         warnings.append(Reason(code="v2-keys-dropped", text=f"the snapshot does not include {keys}"))
     return (
         *warnings,
@@ -156,16 +156,16 @@ def _warnings(
     )
 
 
-def _parts(source: Source, survey: Survey) -> tuple[Part, ...]:
+def _wal_parts(source: Source, survey: Survey) -> tuple[WalPart, ...]:
     wal_dirs = {member.name: member.wal_dir for member in survey.members}
     return tuple(
-        Part(wal_dir=wal_slice.wal_dir or wal_dirs[wal_slice.member], first=wal_slice.first, last=wal_slice.last)
+        WalPart(wal_dir=wal_slice.wal_dir or wal_dirs[wal_slice.member], first=wal_slice.first, last=wal_slice.last)
         for wal_slice in source.pieces
     )
 
 
-def _choose(survey: Survey, verdict: Verdict, source_id: str) -> Source:
+def _choose_source(survey: Survey, verdict: Verdict, source_id: str) -> Source:
     """Choose the source to build. Raises Refused if the verdict is undecided and ``source_id`` is empty."""
     if verdict.kind == model.UNDECIDED and not source_id:
-        raise Refused(verdict.summary, code="undecided", hint=gates.how_to_decide(verdict))
-    return gates.choose(survey, verdict, source_id)
+        raise Refused(verdict.summary, code="undecided", hint=gates.undecided_hint(verdict))
+    return gates.choose_source(survey, verdict, source_id)

@@ -19,12 +19,12 @@ from requorum.operations.blockers import Blockers
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.procedures.model import Plan
-from requorum.procedures.names import of_plan
-from requorum.procedures.regressions import weaker
+from requorum.procedures.names import from_plan
+from requorum.procedures.regressions import find_regressions
 from requorum.proof import access
 from requorum.proof.prove import Proof
 from requorum.reasons import Reason, merged, reasons_of, with_warnings
-from requorum.reports.plan import Planned
+from requorum.reports.plan import PlanReport
 from requorum.reports.runs import LeftFenced, Recovery, Snapshot
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import execute, hints, precheck, runbook
@@ -37,7 +37,7 @@ from requorum.run.steps.replace import rejoin
 from requorum.run.steps.restore import stage
 from requorum.run.support import live_guard, member_api, space
 from requorum.run.support.context import Context
-from requorum.state import state_folder
+from requorum.state import state_directory
 from requorum.verdict.decide import decide
 
 
@@ -61,27 +61,27 @@ def recover(
     planned = plans.plan_recovery(
         world, snapshots=snapshots, source=source, powered_off=powered_off, without=without, seen_revision=seen_revision
     )
-    (report,) = after_recovery.finish_all([begin(planned, world, operator)], world.where, operator, [world])
+    (report,) = after_recovery.run_and_report_all([start_run(planned, world, operator)], world.where, operator, [world])
     return report
 
 
-def begin(planned: Planned, world: ClusterAccess, operator: Operator, *, take_over: bool = False) -> Recovery:
+def start_run(planned: PlanReport, world: ClusterAccess, operator: Operator, *, take_over: bool = False) -> Recovery:
     """Show a new plan, ask for confirmation, and execute it. Hooks are not run.
 
     Set ``take_over`` only if the holder of an existing lock is known to be dead. Raises Refused, Locked or
     StoppedMidway.
     """
     if not take_over:
-        _gate_unfinished(planned, world)
+        _require_no_unfinished_run(planned, world)
     operator.show(planned)
     operator.gate_name(planned.plan.cluster)
-    gate_outage(planned.plan, world.connections, world.programs, operator)
-    return _whole(
-        carry_out(begun(planned, world.connections), world.programs, operator, fresh=True, take_over=take_over)
+    confirm_outage(planned.plan, world.connections, world.programs, operator)
+    return _require_report(
+        execute_run(create_run(planned, world.connections), world.programs, operator, fresh=True, take_over=take_over)
     )
 
 
-def _gate_unfinished(planned: Planned, cluster_access: ClusterAccess) -> None:
+def _require_no_unfinished_run(planned: PlanReport, cluster_access: ClusterAccess) -> None:
     """Raise Locked if an unfinished run holds a lock that the plan needs, so that the operator is not prompted in vain."""
     blockers = Blockers(cluster_access, SurveyAndVerdict(survey=planned.survey, verdict=planned.verdict))
     members = {member.host: member for member in planned.plan.members}
@@ -93,7 +93,7 @@ def _gate_unfinished(planned: Planned, cluster_access: ClusterAccess) -> None:
         ):
             host, member = cluster_access.connections[host_lock.host], members[host_lock.host]
             if lock_info := lock.read(host, member):
-                error = lock.of_another(host, member, lock_info)
+                error = lock.locked_error(host, member, lock_info)
                 if blockers.standing(host_lock.run).state == journals.ROLLING_BACK and not host_lock.live:
                     error.hint = (
                         "the run that holds the lock is partially rolled back; run "
@@ -102,7 +102,7 @@ def _gate_unfinished(planned: Planned, cluster_access: ClusterAccess) -> None:
                 raise error
 
 
-def gate_outage(plan: Plan, connections: Connections, programs: Binaries | None, operator: Operator) -> None:
+def confirm_outage(plan: Plan, connections: Connections, programs: Binaries | None, operator: Operator) -> None:
     """Ask the operator to confirm the outage, after checking that the plan's first step can succeed.
 
     ``programs`` holds the local etcd binaries, if any. Raises Refused if the operator declines.
@@ -112,11 +112,11 @@ def gate_outage(plan: Plan, connections: Connections, programs: Binaries | None,
     operator.gate_outage(plan)
 
 
-def begun(planned: Planned, connections: Connections) -> Journal:
+def create_run(planned: PlanReport, connections: Connections) -> Journal:
     """Create the journal for a new run, and save the survey next to it. Raises UsageError if the run already exists."""
-    journal = _journal(planned.plan, connections)
+    journal = _create_journal(planned.plan, connections)
     assessment = SurveyAndVerdict(survey=planned.survey, verdict=planned.verdict)
-    files.write_durably(journal.folder / "survey.json", msgspec.json.encode(assessment))
+    files.write_durably(journal.directory / "survey.json", msgspec.json.encode(assessment))
     return journal
 
 
@@ -128,13 +128,13 @@ def recover_saved(plan: Plan, at: HostSelection, operator: Operator) -> Recovery
     """
     operator.gate_presence()
     operator.gate_name(plan.cluster)
-    binaries = hosts.programs_of_plan(plan, at)
-    with hosts.of_plan(plan, at) as connections:
-        _gate_world(plan, connections, binaries, operator)
+    binaries = hosts.binaries_for_plan(plan, at)
+    with hosts.connect_to_plan_hosts(plan, at) as connections:
+        _require_plan_current(plan, connections, binaries, operator)
         access.warn_if_missing(plan, connections, at.tell)
-        gate_outage(plan, connections, binaries, operator)
-        report = _whole(carry_out(_journal(plan, connections), binaries, operator, fresh=True))
-    return after_recovery.finish(report, at, operator)
+        confirm_outage(plan, connections, binaries, operator)
+        report = _require_report(execute_run(_create_journal(plan, connections), binaries, operator, fresh=True))
+    return after_recovery.run_and_report(report, at, operator)
 
 
 def resume(
@@ -148,22 +148,22 @@ def resume(
     Raises UsageError if the run has ended, is being rolled back, or is a shutdown or startup. Raises Refused, Locked or
     StoppedMidway if the run cannot continue.
     """
-    with opened(run, at, without) as journal, by_state(journal):
-        gate_recovery(journal)
+    with open_run(run, at, without) as journal, translate_errors(journal):
+        require_recovery_run(journal)
         if journal.state:
             raise UsageError(f"run {run} is already {journal.state}", hint=hints.hint(journal))
         operator.gate_presence()
         operator.gate_name(journal.plan.cluster)
-        leaving = gate_absent(journal, without)
-        binaries = hosts.programs_of_plan(journal.plan, at)
-        context = run_hosts.context_of(journal, at)
+        leaving = exclude_hosts(journal, without)
+        binaries = hosts.binaries_for_plan(journal.plan, at)
+        context = run_hosts.make_context(journal, at)
         member_api.require_root(context)
         access.warn_if_missing(journal.plan, context.connections, at.tell)
-        report = _whole(carry_out(journal, binaries, operator, take_over=take_over, leaving=leaving))
-    return after_recovery.finish(report, at, operator)
+        report = _require_report(execute_run(journal, binaries, operator, take_over=take_over, leaving=leaving))
+    return after_recovery.run_and_report(report, at, operator)
 
 
-def gate_recovery(journal: Journal) -> None:
+def require_recovery_run(journal: Journal) -> None:
     """Raise UsageError if the run is a shutdown or a startup, which are resumed and undone by their own operations."""
     if journal.plan.switches:
         raise UsageError(
@@ -172,15 +172,15 @@ def gate_recovery(journal: Journal) -> None:
         )
 
 
-def remaining(run: str, at: HostSelection) -> list[str]:
+def remaining_runbook(run: str, at: HostSelection) -> list[str]:
     """Return a run's remaining steps as runbook lines. Raises UsageError if the run has ended or is being rolled back."""
-    with opened(run, at) as journal:
+    with open_run(run, at) as journal:
         if journal.state:
             raise UsageError(f"run {run} is already {journal.state}", hint=hints.hint(journal))
-        return runbook.rest_as_text(journal.plan, tuple(journal.done))
+        return runbook.remaining_lines(journal.plan, tuple(journal.done))
 
 
-def gate_absent(journal: Journal, without: Sequence[str]) -> dict[str, str]:
+def exclude_hosts(journal: Journal, without: Sequence[str]) -> dict[str, str]:
     """Exclude the hosts in ``without`` from the rest of a run, and return each newly excluded host with the reason.
 
     Raises StoppedMidway if any other host is unreachable. Raises Refused if the run needs an excluded host, or if etcd
@@ -188,63 +188,63 @@ def gate_absent(journal: Journal, without: Sequence[str]) -> dict[str, str]:
     """
     unavailable = {name: cause for name, cause in journal.absent.items() if name not in journal.left_out}
     if unexpected := {
-        name: cause for name, cause in unavailable.items() if name not in hosts_named(journal.plan, without)
+        name: cause for name, cause in unavailable.items() if name not in resolve_hosts(journal.plan, without)
     }:
         raise StoppedMidway(
             "; ".join(f"{name}: {cause}" for name, cause in unexpected.items()),
-            changed=hints.changed(journal),
+            changed=hints.describe_changes(journal),
             hint=hints.hint(journal, [*unavailable]),
         )
     if not unavailable:
         return {}
-    if cause := hints.why_not_without(journal, [*unavailable]):
+    if cause := hints.skip_blocker(journal, [*unavailable]):
         raise Refused(
             f"the run cannot continue without {', '.join(unavailable)}: {cause}",
             code="host-needed",
-            changed=hints.changed(journal),
+            changed=hints.describe_changes(journal),
             hint=hints.hint(journal, [*unavailable]),
         )
     journal.leave_out(unavailable)
     excluded = [member for member in journal.plan.members if member.host in unavailable and not journal.plan.switches]
     assert journal.connections is not None
-    if url := live_guard.answering(
+    if url := live_guard.responding_url(
         Context(journal=journal, connections=journal.connections, ask=lambda _: False), excluded
     ):
         raise Refused(
             f"etcd on an excluded host still responds at {url} and could form a separate cluster",
             code="member-running",
-            changed=hints.changed(journal),
+            changed=hints.describe_changes(journal),
             hint=f"stop that etcd or power off its host, then rerun this command; {hints.hint(journal)}",
         )
     return unavailable
 
 
-def hosts_named(plan: Plan, names: Sequence[str]) -> tuple[str, ...]:
+def resolve_hosts(plan: Plan, names: Sequence[str]) -> tuple[str, ...]:
     """Resolve the ``--without`` arguments to a plan's hosts. Raises UsageError for an unknown or ambiguous name."""
-    known = of_plan(plan)
+    known = from_plan(plan)
     return tuple(known.host(name, "--without") for name in names)
 
 
 @contextlib.contextmanager
-def opened(run: str, at: HostSelection, without: Sequence[str] = ()) -> Iterator[Journal]:
+def open_run(run: str, at: HostSelection, without: Sequence[str] = ()) -> Iterator[Journal]:
     """Yield a run's journal, connected to the run's hosts. Raises UsageError if the run is unknown.
 
     If this machine has no copy of the run, it is fetched from the hosts. Unreachable hosts and those in ``without`` are
     listed in ``journal.absent``.
     """
-    if not journals.known_here(run) and (at := run_hosts.for_run(run, at)).given:
-        with hosts.opened(at) as cluster_access:
+    if not journals.exists_locally(run) and (at := run_hosts.selection_for_run(run, at)).given:
+        with hosts.open_cluster(at) as cluster_access:
             bin_dir = cluster_access.programs.folder if cluster_access.programs else ""
             takeover.fetch(run, cluster_access.inventory, cluster_access.connections, bin_dir)
             origin.remember(run, cluster_access.inventory)
     plan = journals.load_plan(run)
-    excluded = hosts_named(plan, without)
-    with hosts.of_plan(plan, at, excluded) as connections:
-        yield journals.load(run, connections, hosts.absent(connections, excluded))
+    excluded = resolve_hosts(plan, without)
+    with hosts.connect_to_plan_hosts(plan, at, excluded) as connections:
+        yield journals.load(run, connections, hosts.unavailable_hosts(connections, excluded))
 
 
 @contextlib.contextmanager
-def by_state(journal: Journal) -> Iterator[None]:
+def translate_errors(journal: Journal) -> Iterator[None]:
     """Convert errors raised in the block so that they correctly report whether the run has changed anything.
 
     After the first change, an error whose exit code means "nothing changed" becomes StoppedMidway.
@@ -254,58 +254,58 @@ def by_state(journal: Journal) -> Iterator[None]:
     except BaseException as err:
         if hints.has_changed(journal):
             if isinstance(err, KeyboardInterrupt):
-                raise execute.interruption(journal) from err
-            if isinstance(err, OSError) or (isinstance(err, RequorumError) and err.exit_code in _UNCHANGED):
-                raise _midway(journal, err) from err
+                raise execute.interrupted_error(journal) from err
+            if isinstance(err, OSError) or (isinstance(err, RequorumError) and err.exit_code in _UNCHANGED_EXIT_CODES):
+                raise _midway_error(journal, err) from err
         elif isinstance(err, OSError):
-            raise RequorumError(execute.text_of(err), changed="nothing was changed") from err
+            raise RequorumError(execute.error_text(err), changed="nothing was changed") from err
         raise
 
 
-_UNCHANGED = (RequorumError.exit_code, Unreachable.exit_code)
+_UNCHANGED_EXIT_CODES = (RequorumError.exit_code, Unreachable.exit_code)
 """The exit codes that mean that nothing was changed."""
 
 
-def _midway(journal: Journal, err: OSError | RequorumError) -> StoppedMidway:
+def _midway_error(journal: Journal, err: OSError | RequorumError) -> StoppedMidway:
     hint = err.hint if isinstance(err, RequorumError) else ""
     excluded = err.hosts if isinstance(err, Unreachable) else ()
     return StoppedMidway(
-        execute.text_of(err),
-        changed=hints.changed(journal),
+        execute.error_text(err),
+        changed=hints.describe_changes(journal),
         hint="; ".join(part for part in (hint, hints.hint(journal, excluded)) if part),
     )
 
 
-def _journal(plan: Plan, connections: Connections) -> Journal:
-    if (state_folder() / "runs" / plan.run).exists():
+def _create_journal(plan: Plan, connections: Connections) -> Journal:
+    if (state_directory() / "runs" / plan.run).exists():
         raise UsageError(f"run {plan.run} has already started", hint=f"run `requorum resume {plan.run}` to continue")
     return journals.create(origin.without_commands(plan), connections)
 
 
-def _whole(recovery: Recovery | None) -> Recovery:
+def _require_report(recovery: Recovery | None) -> Recovery:
     assert recovery is not None, "every plan ends with a verification"
     return recovery
 
 
-def _gate_world(plan: Plan, connections: Connections, programs: Binaries | None, operator: Operator) -> None:
+def _require_plan_current(plan: Plan, connections: Connections, binaries: Binaries | None, operator: Operator) -> None:
     """Survey the cluster again, and raise Refused if a saved plan no longer matches the disks.
 
     If the plan's guarantees have become weaker, the operator may accept that at a prompt. An unattended run is refused.
     """
-    survey = resurvey.survey_again(plan, connections, programs)
+    survey = resurvey.survey_again(plan, connections, binaries)
     verdict = decide(survey)
     try:
-        current_plan = resurvey.plan_now(plan, survey, verdict)
-        cause = resurvey.another_to_the_letter(plan, current_plan)
-        regressions = weaker(plan, current_plan)
+        current_plan = resurvey.replan(plan, survey, verdict)
+        cause = resurvey.describe_plan_change(plan, current_plan)
+        regressions = find_regressions(plan, current_plan)
     except RequorumError as err:
         cause, regressions = err.message, ()
     if regressions or cause:  # another run may be causing the difference right now
         for member in plan.members:
-            lock.gate_free(connections[member.host], member, plan.run)
+            lock.require_no_active_run(connections[member.host], member, plan.run)
     if regressions or not cause:
-        space.require_room(plan, survey)
-        access.gate_recovery(plan, survey, connections)
+        space.require_space(plan, survey)
+        access.check_for_recovery(plan, survey, connections)
     if regressions:
         text = (
             "the cluster has changed since this plan was created, and the plan's guarantees are now weaker: "
@@ -331,7 +331,7 @@ def _gate_world(plan: Plan, connections: Connections, programs: Binaries | None,
         )
 
 
-def carry_out(
+def execute_run(
     journal: Journal,
     programs: Binaries | None,
     operator: Operator,
@@ -368,31 +368,33 @@ def carry_out(
         context = Context(
             journal=journal,
             connections=journal.connections,
-            programs=programs,
+            local_binaries=programs,
             ask=ask,
             yes=operator.yes,
             take_over=take_over,
             fresh=fresh,
-            leaving=leaving or {},
-            moved=watch.moved,
-            caught_up=watch.caught_up,
+            newly_left_out=leaving or {},
+            on_transfer=watch.moved,
+            on_catch_up=watch.caught_up,
             interrupted=lambda: watch.interrupted() or time.monotonic() > deadline,
             deadline=deadline,
-            behind=tuple(behind),
+            following_runs=tuple(behind),
         )
-        with by_state(journal), contextlib.closing(context.copies):
+        with translate_errors(journal), contextlib.closing(context.copies):
             verification = execute.execute(context, watch, until=until)
     return _report(journal, verification) if verification is not None else None
 
 
-def _report(journal: Journal, proof: Proof) -> Recovery:
+def _report(journal: Journal, verification: Proof) -> Recovery:
     plan = journal.plan  # includes any changes from the re-survey after fencing
-    saved = finish_snapshot.STEP.of(journal)
-    joined = {member.name: rejoin.STEP.of(journal, member.name) for member in plan.members if member.rejoins}
+    saved = finish_snapshot.STEP.result_in(journal)
+    joined = {member.name: rejoin.STEP.result_in(journal, member.name) for member in plan.members if member.rejoins}
     failed = {name: result.failed for name, result in joined.items() if result and result.failed}
     last = next((result.proof for result in reversed(joined.values()) if result and result.proof), None)
     if last:
-        proof = with_warnings(replace(last, notes=proof.notes), merged(reasons_of(proof), reasons_of(last)))
+        verification = with_warnings(
+            replace(last, notes=verification.notes), merged(reasons_of(verification), reasons_of(last))
+        )
     report = Recovery(
         run=plan.run,
         cluster=plan.cluster,
@@ -404,7 +406,7 @@ def _report(journal: Journal, proof: Proof) -> Recovery:
         removed=plan.lost,
         unproven=plan.unproven,
         weaker=journal.decision.weaker if journal.decision else (),
-        proof=proof,
+        proof=verification,
         snapshot=Snapshot(host=saved.host, path=saved.path, size=saved.size) if saved and not saved.failed else None,
         warnings=(),
         left_fenced=tuple(
@@ -414,9 +416,9 @@ def _report(journal: Journal, proof: Proof) -> Recovery:
             or (member.role == "leave fenced" and (not member.rejoins or member.name in failed))
         ),
     )
-    warnings = [*reasons_of(plan), *_given_up(journal), *reasons_of(proof)]
-    if proof.refuses_writes:
-        warnings.append(Reason(code="alarm-active", text=proof.refuses_writes))
+    warnings = [*reasons_of(plan), *_unrecovered_warnings(journal), *reasons_of(verification)]
+    if verification.refuses_writes:
+        warnings.append(Reason(code="alarm-active", text=verification.refuses_writes))
     warnings += [*service_warnings(journal), *pin_images.warnings(journal)]
     if saved and saved.failed:
         text = f"a snapshot of the recovered cluster could not be saved: {saved.failed}"
@@ -427,7 +429,7 @@ def _report(journal: Journal, proof: Proof) -> Recovery:
     return with_warnings(report, warnings)
 
 
-def _given_up(journal: Journal) -> list[Reason]:
+def _unrecovered_warnings(journal: Journal) -> list[Reason]:
     """Return warnings about data that other disks have but the operator's chosen source lacks."""
     audit = stage.audit_of(journal)
     return [
@@ -439,7 +441,7 @@ def _given_up(journal: Journal) -> list[Reason]:
     ]
 
 
-def not_ready(journal: Journal) -> list[str]:
+def service_warning_texts(journal: Journal) -> list[str]:
     """Return the text of :func:`service_warnings`."""
     return [reason.text for reason in service_warnings(journal)]
 
@@ -448,11 +450,11 @@ def service_warnings(journal: Journal) -> list[Reason]:
     """Return warnings about API servers that restarted but are not ready, and services that another run keeps stopped."""
     warnings: list[Reason] = []
     for host in journal.plan.hosts:
-        if started := start_services.STEP.of(journal, host.name):
+        if started := start_services.STEP.result_in(journal, host.name):
             warnings += [Reason(code="apiserver-not-ready", subject=host.name, text=text) for text in started.not_ready]
             warnings += [Reason(code="service-held", subject=host.name, text=text) for text in started.held]
     for member in journal.plan.members:
-        if member.rejoins and (joined := rejoin.STEP.of(journal, member.name)):
+        if member.rejoins and (joined := rejoin.STEP.result_in(journal, member.name)):
             warnings += [
                 Reason(code="apiserver-not-ready", subject=member.host, text=text) for text in joined.not_ready
             ]

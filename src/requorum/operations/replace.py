@@ -9,15 +9,15 @@ from requorum.operations.blockers import Blockers
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
 from requorum.procedures import names
-from requorum.procedures.replace import member_named, replace_plan, serves
-from requorum.reports.plan import Planned
+from requorum.procedures.replace import is_serving_voter, replace_plan, resolve_member
+from requorum.reports.plan import PlanReport
 from requorum.reports.runs import Recovery
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import runbook
 from requorum.run.support import live_guard
 
 
-def plan_replacement(world: ClusterAccess, name: str, *, on: str = "", powered_off: Sequence[str] = ()) -> Planned:
+def plan_replacement(world: ClusterAccess, name: str, *, on: str = "", powered_off: Sequence[str] = ()) -> PlanReport:
     """Plan the replacement of the member ``name``, without changing anything. Raises Refused if it would be unsafe.
 
     ``on`` is the inventory host for the new member, and defaults to the old member's host.
@@ -28,25 +28,25 @@ def plan_replacement(world: ClusterAccess, name: str, *, on: str = "", powered_o
 def _survey(access: ClusterAccess, powered_off: Sequence[str]) -> SurveyAndVerdict:
     survey = surveys.survey_hosts(access, (), powered_off, in_full=False)
     check.require_root(access, survey)
-    return surveys.judged(survey)
+    return surveys.assess(survey)
 
 
 def _plan(
     access: ClusterAccess, assessment: SurveyAndVerdict, name: str, on: str, powered_off: Sequence[str]
-) -> Planned:
+) -> PlanReport:
     plan = replace_plan(
         assessment.survey,
         assessment.verdict,
         name,
-        on=on,
-        run=plans.new_run(),
+        new_host=on,
+        run=plans.new_run_id(),
         tools=access.programs.folder if access.programs else "",
-        powered_off=plans.with_members(access, assessment.survey, powered_off),
+        powered_off=plans.expand_powered_off(access, assessment.survey, powered_off),
     )
     statuses = [member.status for member in assessment.survey.members if member.status]
     peers = [peer for status in statuses for peer in status.members]
-    live_guard.refuse_answering(plan, peers, [access.connections[member.host] for member in plan.members])
-    return Planned(survey=assessment.survey, verdict=assessment.verdict, plan=runbook.written_out(plan))
+    live_guard.refuse_if_responding(plan, peers, [access.connections[member.host] for member in plan.members])
+    return PlanReport(survey=assessment.survey, verdict=assessment.verdict, plan=runbook.with_commands(plan))
 
 
 def replace(
@@ -63,21 +63,21 @@ def replace(
     if not on and _finish_rollback(world, assessment, name, operator, powered_off):
         assessment = _survey(world, powered_off)
     planned = _plan(world, assessment, name, on, powered_off)
-    name = member_named(names.of_survey(planned.survey), name, on=on, powered_off=powered_off)
-    if any(member.name == name and serves(member) for member in planned.survey.members):
+    name = resolve_member(names.from_survey(planned.survey), name, new_host=on, powered_off=powered_off)
+    if any(member.name == name and is_serving_voter(member) for member in planned.survey.members):
         text = (
             f"{name} is still serving. It will be STOPPED before the final confirmation, and might not be able to "
             "restart from its current data."
         )
         operator.gate(text, planned.plan.cluster)
-    return recover.begin(planned, world, operator)
+    return recover.start_run(planned, world, operator)
 
 
 def _finish_rollback(
     access: ClusterAccess, assessment: SurveyAndVerdict, name: str, operator: Operator, powered_off: Sequence[str]
 ) -> bool:
     """Finish any rollback that skipped this member's host, and return whether one was finished."""
-    name = member_named(names.of_survey(assessment.survey), name, powered_off=powered_off)
+    name = resolve_member(names.from_survey(assessment.survey), name, powered_off=powered_off)
     blockers = Blockers(access, assessment)
     for run in sorted({stored.run for _, stored in blockers.kept_runs()}):
         if (member := blockers.awaited(run)) and member.name == name:

@@ -9,26 +9,26 @@ from pathlib import Path
 
 from requorum import shellwords
 from requorum.deployments import kinds
-from requorum.deployments.values import BY_HAND
+from requorum.deployments.values import MANUAL_FENCE_PREFIX
 from requorum.errors import Locked, Refused, RequorumError, UsageError
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files, net
 from requorum.operations import hosts, recover
 from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
-from requorum.procedures.model import PlanMember, trees_of, work_of
-from requorum.reports.runs import PartLeft, Refusal, Rollback, RollbackPreview
+from requorum.procedures.model import PlanMember, stored_trees, work_dir_of
+from requorum.reports.runs import IncompleteHost, Refusal, Rollback, RollbackPreview
 from requorum.run.engine import hints, rollback_preview, strays, superseded
 from requorum.run.engine import rollback as rollback_run
 from requorum.run.history import data_extent, run_order, writes
-from requorum.run.history.data_extent import Holding
+from requorum.run.history.data_extent import DataExtent
 from requorum.run.history.writes import Count
 from requorum.run.state import journal as journals
 from requorum.run.state import lock
 from requorum.run.state.journal import Journal
 from requorum.run.support import member_api
 from requorum.run.support.context import Context
-from requorum.state import state_folder
+from requorum.state import state_directory
 
 
 def roll_back(
@@ -51,20 +51,20 @@ def roll_back(
     Raises Refused if the run was superseded, the write limit is exceeded, or the operator declines. Raises Locked if a
     lock cannot be taken, and UsageError if the run was already rolled back or is a shutdown or startup.
     """
-    with recover.opened(run, at, without) as journal, recover.by_state(journal):
-        recover.gate_recovery(journal)
+    with recover.open_run(run, at, without) as journal, recover.translate_errors(journal):
+        recover.require_recovery_run(journal)
         context = _context(journal, at, take_over=take_over)
-        current = data_extent.current(context)
-        _gate(context, current)
+        current = data_extent.read_current(context)
+        _check_preconditions(context, current)
         first_revision = writes.first_revision(context)
-        expected = _going_out_of_service(context, first_revision, current)
+        expected = _count_affected_writes(context, first_revision, current)
         name = data_extent.current_name(context.plan, current)
-        operator.gate(_question(run, name, expected), name, also=(context.plan.cluster,))
+        operator.gate(_prompt(run, name, expected), name, also=(context.plan.cluster,))
         if operator.yes:
-            _gate_writes(journal, expected, discard_writes)
+            _check_write_limit(journal, expected, discard_writes)
         if expected.writes:
-            _record(journal, expected, here_only=True)
-        return _carry_out(context, operator, first_revision)
+            _record_write_count(journal, expected, here_only=True)
+        return _execute(context, operator, first_revision)
 
 
 def finish_fenced(run: str, at: HostSelection, operator: Operator) -> bool:
@@ -73,21 +73,21 @@ def finish_fenced(run: str, at: HostSelection, operator: Operator) -> bool:
     Return False without changing anything if a later run has superseded this one. Raises UsageError if the run is not
     being rolled back.
     """
-    with recover.opened(run, at) as journal, recover.by_state(journal):
+    with recover.open_run(run, at) as journal, recover.translate_errors(journal):
         if journal.state != journals.ROLLING_BACK:
             raise UsageError(f"run {run} is not being rolled back", hint=hints.hint(journal))
-        context = replace(_context(journal, at, take_over=False), holder=f"{BY_HAND}{run}")
+        context = replace(_context(journal, at, take_over=False), hold_fence=f"{MANUAL_FENCE_PREFIX}{run}")
         try:
-            _gate(context, data_extent.current(context))
+            _check_preconditions(context, data_extent.read_current(context))
         except Refused as err:
             if err.code != "run-superseded":
                 raise
             return False
-        _carry_out(context, operator, writes.first_revision(context))
+        _execute(context, operator, writes.first_revision(context))
         return True
 
 
-def _carry_out(context: Context, operator: Operator, first_revision: int) -> Rollback:
+def _execute(context: Context, operator: Operator, first_revision: int) -> Rollback:
     with operator.watch() as watch:
         context = replace(context, interrupted=watch.interrupted)
         undone, skipped = rollback_run.roll_back(context, watch)
@@ -106,24 +106,24 @@ def dry_run(
 
     ``discard_writes`` is the write limit for an unattended rollback, or None to preview an interactive one.
     """
-    with _borrowed(run), recover.opened(run, at, without) as journal:
-        recover.gate_recovery(journal)
+    with _discard_if_fetched(run), recover.open_run(run, at, without) as journal:
+        recover.require_recovery_run(journal)
         context = _context(journal, at, take_over=take_over)
-        current = data_extent.current(context)
+        current = data_extent.read_current(context)
         report = RollbackPreview(run=run, cluster=data_extent.current_name(context.plan, current))
         try:
-            _gate(context, current)
-            expected = _going_out_of_service(context, writes.first_revision(context), current)
+            _check_preconditions(context, current)
+            expected = _count_affected_writes(context, writes.first_revision(context), current)
             report = replace(
                 report,
                 actions=rollback_preview.actions(context),
                 set_aside_writes=expected.writes,
                 writes_exact=expected.exact,
-                left=_parts_left(rollback_run.skipped_hosts(journal)),
-                removed=_removed(context),
+                left=_incomplete_hosts(rollback_run.skipped_hosts(journal)),
+                removed=_removed_member(context),
             )
             if discard_writes is not None:
-                _gate_writes(journal, expected, discard_writes)
+                _check_write_limit(journal, expected, discard_writes)
         except (Refused, Locked, UsageError) as err:
             return replace(report, refusal=Refusal.of(err))
         return report
@@ -131,13 +131,13 @@ def dry_run(
 
 def writes_since(context: Context) -> int:
     """Return the number of writes that the cluster has accepted since the recovery, or -1 if it is unknown."""
-    return writes.in_service(context, writes.first_revision(context), data_extent.current(context)).writes
+    return writes.count_in_service(context, writes.first_revision(context), data_extent.read_current(context)).writes
 
 
 @contextlib.contextmanager
-def _borrowed(run: str) -> Iterator[None]:
+def _discard_if_fetched(run: str) -> Iterator[None]:
     """Delete the local copy of a run on exit if it was fetched inside the block and no other command has started using it."""
-    directory = state_folder() / "runs" / run
+    directory = state_directory() / "runs" / run
     fetched = journals.is_run_name(run) and not directory.exists()
     try:
         yield
@@ -152,52 +152,52 @@ def _context(journal: Journal, selection: HostSelection, *, take_over: bool) -> 
     return Context(
         journal=journal,
         connections=journal.connections,
-        programs=hosts.programs_of_plan(journal.plan, selection),
+        local_binaries=hosts.binaries_for_plan(journal.plan, selection),
         ask=lambda _: True,
         take_over=take_over,
     )
 
 
-def _gate(context: Context, current: Sequence[Holding]) -> None:
+def _check_preconditions(context: Context, current: Sequence[DataExtent]) -> None:
     """Run the rollback safety checks that the operator's confirmation cannot override."""
     journal, run = context.journal, context.plan.run
     if journal.state == journals.ROLLED_BACK:
         raise UsageError(f"run {run} has already been rolled back", hint=hints.hint(journal))
     supersession = superseded.by_run(context, run_order.later_runs(journal))
     if supersession is None:
-        _gate_locks(context)  # first, because an unfinished later run would also explain a different cluster ID
+        _check_locks(context)  # first, because an unfinished later run would also explain a different cluster ID
         supersession = superseded.by_data(context, current)
     if supersession is not None:
         raise superseded.refusal(run, supersession)
-    _gate_lost_journal(context)
-    if any(step.kind == "add learner" for step in context.begun()):
+    _require_journal(context)
+    if any(step.kind == "add learner" for step in context.begun_steps()):
         member_api.require_root(context)
-    rollback_run.gate(context)
+    rollback_run.require_reversible(context)
 
 
-def _gate_locks(context: Context) -> None:
-    for member in rollback_run.open_members(context.journal):
+def _check_locks(context: Context) -> None:
+    for member in rollback_run.pending_members(context.journal):
         try:
             if member.host not in context.journal.absent:
                 host, run = context.host(member), context.plan.run
-                lock.gate_take(host, member, run, take_over=context.take_over, command="rollback")
+                lock.require_acquirable(host, member, run, take_over=context.take_over, command="rollback")
         except Locked:
             raise
-        except data_extent.UNREADABLE:
+        except data_extent.READ_ERRORS:
             continue  # the rollback skips this host, and reports why
 
 
-def _gate_lost_journal(context: Context) -> None:
+def _require_journal(context: Context) -> None:
     """Raise UsageError if the journal records no steps although the disks show that the run made changes."""
     journal, run = context.journal, context.plan.run
     if journal.begun:
         return
-    for member in data_extent.reachable(context):
-        work_dir = Path(work_of(member, run))
+    for member in data_extent.reachable_members(context):
+        work_dir = Path(work_dir_of(member, run))
         host = context.host(member)
-        fenced = kinds.of(member.deployment).fenced_by(host, member.deployment) == run
-        kept = [tree for name in ("old", "copy") for tree, _ in trees_of(member, run, name)]
-        if fenced or any(host.call(files.there, Path(tree)) for tree in kept):
+        fenced = kinds.driver_for(member.deployment).fenced_by(host, member.deployment) == run
+        kept = [tree for name in ("old", "copy") for tree, _ in stored_trees(member, run, name)]
+        if fenced or any(host.call(files.check_exists, Path(tree)) for tree in kept):
             raise UsageError(
                 f"cannot determine what run {run} changed: its journal is missing from both this machine and "
                 f"{member.name}",
@@ -205,20 +205,20 @@ def _gate_lost_journal(context: Context) -> None:
             )
 
 
-def _going_out_of_service(context: Context, first_revision: int, current: Sequence[Holding]) -> Count:
+def _count_affected_writes(context: Context, first_revision: int, current: Sequence[DataExtent]) -> Count:
     """Count the writes that the rollback will take out of service.
 
     A resumed rollback may already have moved the data, so the count in its journal serves as a minimum.
     """
     journal = context.journal
     if journal.state != journals.ROLLING_BACK:
-        return writes.in_service(context, first_revision, current)
-    pending = rollback_run.open_members(journal)
-    count = writes.in_service(context, first_revision, [data for data in current if data.member in pending])
+        return writes.count_in_service(context, first_revision, current)
+    pending = rollback_run.pending_members(journal)
+    count = writes.count_in_service(context, first_revision, [data for data in current if data.member in pending])
     return count if count.writes > journal.discarded else Count(writes=journal.discarded)
 
 
-def _question(run: str, cluster: str, expected: Count) -> str:
+def _prompt(run: str, cluster: str, expected: Count) -> str:
     text = (
         f"Rolling back run {run} on cluster {cluster} will stop everything that it started, set its data aside, "
         "and restore the old data."
@@ -226,7 +226,7 @@ def _question(run: str, cluster: str, expected: Count) -> str:
     return f"{text}\nThis will revert {expected} made since the recovery." if expected.writes else text
 
 
-def _gate_writes(journal: Journal, expected: Count, allowed: int) -> None:
+def _check_write_limit(journal: Journal, expected: Count, allowed: int) -> None:
     if journal.state == journals.ROLLING_BACK:
         return  # the operator agreed when the rollback began
     if expected.writes > allowed or (expected.writes == writes.UNKNOWN and not allowed):
@@ -239,31 +239,31 @@ def _gate_writes(journal: Journal, expected: Count, allowed: int) -> None:
         )
 
 
-def _record(journal: Journal, count: Count, *, here_only: bool = False) -> None:
+def _record_write_count(journal: Journal, count: Count, *, here_only: bool = False) -> None:
     with contextlib.suppress(RequorumError):  # informational: the rollback does not depend on this record
-        journal.write(journals.DISCARDING, here_only=here_only, writes=count.writes)
+        journal.write(journals.DISCARDING, local_only=here_only, writes=count.writes)
 
 
-def _report(context: Context, first_revision: int, undone: int, left: dict[str, str]) -> Rollback:
+def _report(context: Context, first_revision: int, undone: int, skipped: dict[str, str]) -> Rollback:
     """Build the rollback report. Writes are recounted, because clients may have written more since the prompt."""
     journal = context.journal
-    members = [member for member in data_extent.reachable(context) if member.host not in left]
+    members = [member for member in data_extent.reachable_members(context) if member.host not in skipped]
     served = writes.may_have_served(context)
-    set_aside = data_extent.kept(context, data_extent.ROLLED_BACK, members) if served else []
-    count = writes.set_aside(context, first_revision, set_aside)
-    if left and journal.discarded > max(count.writes, 0):  # the newest data is on a host that was skipped
+    set_aside = data_extent.read_kept(context, data_extent.ROLLED_BACK, members) if served else []
+    count = writes.count_set_aside(context, first_revision, set_aside)
+    if skipped and journal.discarded > max(count.writes, 0):  # the newest data is on a host that was skipped
         count = Count(writes=journal.discarded, exact=False)
     if count.writes or journal.discarded:
-        _record(journal, count)
+        _record_write_count(journal, count)
     running = parallel_map(partial(_is_running, context), members)
-    still_fenced = [member for member in members if left and _is_held(context, member)]
+    still_fenced = [member for member in members if skipped and _stays_fenced(context, member)]
     return Rollback(
         run=context.plan.run,
         undone=undone,
         set_aside_writes=max(count.writes, 0),
         writes_exact=count.exact,
-        left=_parts_left(left),
-        removed=_removed(context),
+        left=_incomplete_hosts(skipped),
+        removed=_removed_member(context),
         set_aside=data_extent.locations(context, (data_extent.ROLLED_BACK,), members) if served else (),
         bring_back=f"requorum rollback {context.plan.run} --undo" if count.writes else "",
         running=tuple(member.name for member, is_running in zip(members, running, strict=True) if is_running),
@@ -271,41 +271,41 @@ def _report(context: Context, first_revision: int, undone: int, left: dict[str, 
         fenced_by_hand=tuple(member.name for member in members if _has_manual_fence(context, member)),
         restart_clients=served and context.plan.auth_enabled,
         held=tuple(member.name for member in still_fenced),
-        go_on=_recovery_without(journal, left) if 2 * len(still_fenced) > len(context.plan.members) else "",
+        go_on=_recover_command(journal, skipped) if 2 * len(still_fenced) > len(context.plan.members) else "",
     )
 
 
 def _has_manual_fence(context: Context, member: PlanMember) -> bool:
     """Return whether a member has the same manual fence that it had before the run."""
     before = member.deployment.fenced_by
-    if not before.startswith(BY_HAND):
+    if not before.startswith(MANUAL_FENCE_PREFIX):
         return False
     try:
-        return kinds.of(member.deployment).fenced_by(context.host(member), member.deployment) == before
-    except data_extent.UNREADABLE:
+        return kinds.driver_for(member.deployment).fenced_by(context.host(member), member.deployment) == before
+    except data_extent.READ_ERRORS:
         return False
 
 
-def _is_held(context: Context, member: PlanMember) -> bool:
+def _stays_fenced(context: Context, member: PlanMember) -> bool:
     try:
         return strays.is_held(context, member)
-    except data_extent.UNREADABLE:
+    except data_extent.READ_ERRORS:
         return False
 
 
-def _recovery_without(journal: Journal, left: dict[str, str]) -> str:
+def _recover_command(journal: Journal, skipped: dict[str, str]) -> str:
     """Return the command that recovers the cluster without the hosts that the rollback skipped."""
     words = ["requorum", "recover"]
     for member in journal.plan.members:
-        if member.host in left:
-            words += ["--powered-off" if _is_silent(journal, member) else "--without", member.host]
+        if member.host in skipped:
+            words += ["--powered-off" if _is_unreachable(journal, member) else "--without", member.host]
     return shellwords.join(words)
 
 
-def _is_silent(journal: Journal, member: PlanMember) -> bool:
-    host = journal.host_of(member)
+def _is_unreachable(journal: Journal, member: PlanMember) -> bool:
+    host = journal.connection_to(member)
     try:
-        return host is None or not host.call(net.clock)
+        return host is None or not host.call(net.read_clock)
     except (RequorumError, OSError):
         return True
 
@@ -313,15 +313,15 @@ def _is_silent(journal: Journal, member: PlanMember) -> bool:
 def _is_running(context: Context, member: PlanMember) -> bool | None:
     try:
         return data_extent.is_running(context, member)
-    except data_extent.UNREADABLE:
+    except data_extent.READ_ERRORS:
         return None
 
 
-def _parts_left(skipped: dict[str, str]) -> tuple[PartLeft, ...]:
-    return tuple(PartLeft(host=host, why=reason) for host, reason in skipped.items())
+def _incomplete_hosts(skipped: dict[str, str]) -> tuple[IncompleteHost, ...]:
+    return tuple(IncompleteHost(host=host, why=reason) for host, reason in skipped.items())
 
 
-def _removed(context: Context) -> str:
+def _removed_member(context: Context) -> str:
     """Return the member that the run started to remove, or an empty string. etcd cannot undo a member's removal."""
     plan = context.plan
     steps = [step.id for phase in plan.phases for step in phase.steps if step.kind == "remove member"]

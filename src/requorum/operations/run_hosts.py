@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.deployments.systemd.values import NamedUnit
+from requorum.deployments.systemd.values import UnitSpec
 from requorum.errors import RequorumError
 from requorum.inventory import find
 from requorum.inventory.inventory import Host, Inventory
@@ -15,58 +15,58 @@ from requorum.procedures.model import Plan
 from requorum.run.state import journal as journals
 from requorum.run.state.journal import Journal
 from requorum.run.support.context import Context
-from requorum.state import state_folder
+from requorum.state import state_directory
 
 
 def has_inventory(at: HostSelection) -> bool:
     """Return whether ``at`` specifies hosts or the current directory contains an inventory."""
-    return at.given or any(Path(name).is_file() for name in find.DEFAULTS)
+    return at.given or any(Path(name).is_file() for name in find.DEFAULT_FILES)
 
 
-def for_run(run: str, at: HostSelection) -> HostSelection:
+def selection_for_run(run: str, at: HostSelection) -> HostSelection:
     """Return the host selection to use for a run.
 
     If ``at`` specifies no hosts and this machine has no record of the run, use the inventory in the current directory.
     """
-    recorded = journals.is_run_name(run) and (state_folder() / "records" / run).is_dir()
-    if at.given or journals.known_here(run) or recorded or not has_inventory(at):
+    recorded = journals.is_run_name(run) and (state_directory() / "records" / run).is_dir()
+    if at.given or journals.exists_locally(run) or recorded or not has_inventory(at):
         return at
     return replace(at, inventory_path=at.inventory().path)
 
 
-def context_of(journal: Journal, at: HostSelection) -> Context:
+def make_context(journal: Journal, at: HostSelection) -> Context:
     """Return a context for inspecting a run's members. If no etcd binaries are found, their disks are read directly."""
     assert journal.connections is not None
     binaries = None
     with contextlib.suppress(RequorumError):
-        binaries = hosts.programs_of_plan(journal.plan, at)
-    return Context(journal=journal, connections=journal.connections, programs=binaries, ask=lambda _: False)
+        binaries = hosts.binaries_for_plan(journal.plan, at)
+    return Context(journal=journal, connections=journal.connections, local_binaries=binaries, ask=lambda _: False)
 
 
 @contextlib.contextmanager
-def world_of(plan: Plan, at: HostSelection, powered_off: Sequence[str] = ()) -> Iterator[ClusterAccess]:
+def open_plan_cluster(plan: Plan, at: HostSelection, powered_off: Sequence[str] = ()) -> Iterator[ClusterAccess]:
     """Yield access to the cluster that a plan belongs to.
 
     Use the inventory in ``at`` if given, then the one in the current directory if it matches the plan, and otherwise
     the hosts stored in the plan.
     """
-    if at.given or (has_inventory(at) and _describes(at.inventory(), plan)):
-        with hosts.opened(at, powered_off) as access:
+    if at.given or (has_inventory(at) and _matches_plan(at.inventory(), plan)):
+        with hosts.open_cluster(at, powered_off) as access:
             yield access
         return
-    with hosts.of_plan(plan, at, powered_off) as connections:
+    with hosts.connect_to_plan_hosts(plan, at, powered_off) as connections:
         yield ClusterAccess(
-            inventory=inventory_of(plan), connections=connections, programs=hosts.programs_of_plan(plan, at)
+            inventory=inventory_from_plan(plan), connections=connections, programs=hosts.binaries_for_plan(plan, at)
         )
 
 
-def inventory_of(plan: Plan) -> Inventory:
+def inventory_from_plan(plan: Plan) -> Inventory:
     """Build an inventory from the hosts stored in a plan."""
     members = {member.host: member for member in (*plan.members, *plan.only_read)}
     plan_hosts = tuple(
         Host(name=host.name, roles=host.roles, etcd=member.deployment.named, address=host.address, member=member.name)
         if (member := members.get(host.name))
-        else Host(name=host.name, roles=host.roles, etcd=NamedUnit(), address=host.address, assumed=True)
+        else Host(name=host.name, roles=host.roles, etcd=UnitSpec(), address=host.address, assumed=True)
         for host in plan.hosts
     )
     return Inventory(
@@ -74,12 +74,12 @@ def inventory_of(plan: Plan) -> Inventory:
     )
 
 
-def _describes(inventory: Inventory, plan: Plan) -> bool:
+def _matches_plan(inventory: Inventory, plan: Plan) -> bool:
     """Return whether an inventory describes the same cluster and members as a plan.
 
     Members that run as plain processes all share this machine's address, so their configuration files must match too.
     """
-    by_name, planned = {host.name: host for host in inventory.hosts}, inventory_of(plan)
+    by_name, planned = {host.name: host for host in inventory.hosts}, inventory_from_plan(plan)
     return inventory.cluster == planned.cluster and all(
         (other := by_name.get(host.name))
         and other.address == host.address

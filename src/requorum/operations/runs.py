@@ -22,10 +22,10 @@ def known(at: HostSelection) -> Runs:
 
     The hosts of an unfinished run are always queried, because another machine may have continued it.
     """
-    on_hosts, not_queried = _on_hosts(at)
+    on_hosts, not_queried = _runs_on_hosts(at)
     local_runs, journal_errors = journals.all_runs()
-    rows, record_errors = records.closed()
-    rows += map(records.of, parallel_map(partial(_as_hosts_say, at), local_runs))
+    rows, record_errors = records.archived_runs()
+    rows += map(records.summarize, parallel_map(partial(_refresh_from_hosts, at), local_runs))
     return Runs(
         runs=tuple(sorted(rows, key=lambda row: row.began)),
         unreadable=(*journal_errors, *record_errors),
@@ -34,7 +34,7 @@ def known(at: HostSelection) -> Runs:
     )
 
 
-def _on_hosts(selection: HostSelection) -> tuple[tuple[RunOnHosts, ...], tuple[str, ...]]:
+def _runs_on_hosts(selection: HostSelection) -> tuple[tuple[RunOnHosts, ...], tuple[str, ...]]:
     """Return the runs recorded on the hosts, and the reasons why any hosts could not be queried.
 
     Errors are raised only if the hosts or the inventory were specified explicitly.
@@ -42,10 +42,10 @@ def _on_hosts(selection: HostSelection) -> tuple[tuple[RunOnHosts, ...], tuple[s
     if not run_hosts.has_inventory(selection):
         return (), ()
     try:
-        with hosts.opened(selection) as access:
-            absent = hosts.absent(access.connections)
+        with hosts.open_cluster(selection) as access:
+            absent = hosts.unavailable_hosts(access.connections)
             reachable = tuple(host for host in access.inventory.hosts if host.name not in absent)
-            host_runs = takeover.known(replace(access.inventory, hosts=reachable), access.connections)
+            host_runs = takeover.list_runs(replace(access.inventory, hosts=reachable), access.connections)
     except RequorumError as err:
         if selection.hosts or (selection.inventory_path and selection.typed):
             raise
@@ -54,10 +54,13 @@ def _on_hosts(selection: HostSelection) -> tuple[tuple[RunOnHosts, ...], tuple[s
     return runs, tuple(f"{host}: {reason}" for host, reason in absent.items())
 
 
-def _as_hosts_say(selection: HostSelection, journal: Journal) -> Journal:
+def _refresh_from_hosts(selection: HostSelection, journal: Journal) -> Journal:
     """Update an unfinished run's journal from its hosts. Return it unchanged if the hosts are unreachable."""
     if not journal.begun or journal.state in (journals.FINISHED, journals.ROLLED_BACK):
         return journal
-    with contextlib.suppress(RequorumError, OSError), hosts.of_plan(journal.plan, selection) as connections:
+    with (
+        contextlib.suppress(RequorumError, OSError),
+        hosts.connect_to_plan_hosts(journal.plan, selection) as connections,
+    ):
         return journals.load(journal.plan.run, connections)
     return journal

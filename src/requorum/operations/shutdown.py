@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from requorum.errors import Locked, RequorumError, Unreachable, UsageError
 from requorum.evidence.model import SHUTDOWN, Survey
-from requorum.evidence.shutdown_record import PowerOff
+from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.hosts.system import net
 from requorum.operations import hosts, machines, multi_cluster, recover
@@ -19,11 +19,11 @@ from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.procedures import shutdown as procedure
-from requorum.procedures.model import Plan, Power
+from requorum.procedures.model import Plan, PowerSettings
 from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
-from requorum.reports.plan import Planned
+from requorum.reports.plan import PlanReport
 from requorum.reports.power import Shutdown
-from requorum.reports.runs import PartLeft
+from requorum.reports.runs import IncompleteHost
 from requorum.run.engine import emergency_stop, hints, runbook
 from requorum.run.hooks import origin
 from requorum.run.state import lock, previous_runs, takeover
@@ -33,24 +33,24 @@ from requorum.run.support import power
 from requorum.survey import gather
 from requorum.verdict.cluster import shutdown_record
 
-REACH, CHECKS, LAST_RESORT, MACHINES = 0.15, 0.15, 0.25, 0.2
+CONNECT_SHARE, CHECKS_SHARE, EMERGENCY_STOP_SHARE, POWER_OFF_SHARE = 0.15, 0.15, 0.25, 0.2
 """The fractions of the time limit for connecting, for the checks, for an emergency stop, and for powering off."""
-LATER = 0.25
+LATER_CLUSTERS_SHARE = 0.25
 """The fraction of the remaining time reserved for later clusters. They need less, since their clients are already stopped."""
-LEAST_REACH_SECONDS = 5.0
+MIN_CONNECT_SECONDS = 5.0
 
 
 def plan_shutdown(
     at: HostSelection,
     worlds: Sequence[ClusterAccess],
-    wanted: Power,
+    wanted: PowerSettings,
     *,
     back_by: datetime.date | None = None,
     powered_off: Sequence[str] = (),
     within: float = math.inf,
     take_over: bool = False,
     gate_name: Callable[[str], object] = str,
-) -> list[tuple[ClusterAccess, Planned]]:
+) -> list[tuple[ClusterAccess, PlanReport]]:
     """Return a shutdown plan for each cluster in ``worlds``. A cluster that is already shut down gets an empty plan.
 
     - ``wanted``: the shutdown options, such as ``drain``, ``poweroff`` and ``force``
@@ -66,15 +66,17 @@ def plan_shutdown(
     wanted = replace(wanted, force=wanted.force or math.isfinite(within))
     skipped: list[str] = []
 
-    def plan_cluster(access: ClusterAccess) -> tuple[ClusterAccess, Planned] | None:
+    def plan_cluster(access: ClusterAccess) -> tuple[ClusterAccess, PlanReport] | None:
         first = access is worlds[0]
         options = wanted if first else replace(wanted, drain=0.0, kubeconfig="")
         try:
-            with multi_cluster.turn_of(access, worlds):
-                planned = _plan(at, access, options, back_by, powered_off, within, take_over, alone=len(worlds) == 1)
+            with multi_cluster.cluster_error_context(access, worlds):
+                planned = _plan(
+                    at, access, options, back_by, powered_off, within, take_over, only_cluster=len(worlds) == 1
+                )
                 gate_name(planned.plan.cluster)
         except RequorumError as err:
-            if first or not wanted.force or _must_yield(err):
+            if first or not wanted.force or _is_concurrent_shutdown(err):
                 raise
             skipped.append(err.message)
             return None
@@ -84,7 +86,7 @@ def plan_shutdown(
     cluster_plans = [
         *filter(None, map(plan_cluster, worlds) if math.isinf(within) else parallel_map(plan_cluster, worlds))
     ]
-    sequenced = procedure.in_turn([planned.plan for _, planned in cluster_plans], skipped)
+    sequenced = procedure.sequence_plans([planned.plan for _, planned in cluster_plans], skipped)
     return [
         (access, replace(planned, plan=plan)) for (access, planned), plan in zip(cluster_plans, sequenced, strict=True)
     ]
@@ -93,52 +95,56 @@ def plan_shutdown(
 def _plan(
     selection: HostSelection,
     access: ClusterAccess,
-    options: Power,
+    options: PowerSettings,
     back_by: datetime.date | None,
     powered_off: Sequence[str],
-    within: float,
+    time_limit: float,
     take_over: bool,
     *,
-    alone: bool,
-) -> Planned:
-    survey, unresponsive = _surveyed(access, powered_off, within)
-    verdict, absent = surveys.judged(survey).verdict, (*powered_off, *unresponsive)
+    only_cluster: bool,
+) -> PlanReport:
+    survey, unresponsive = _survey_within(access, powered_off, time_limit)
+    verdict, absent = surveys.assess(survey).verdict, (*powered_off, *unresponsive)
     workers = takeover.workers_of(access.inventory)
     worker_names = {worker.name for worker in workers}
-    off = plans.with_members(access, survey, [name for name in absent if name not in worker_names])
+    off = plans.expand_powered_off(access, survey, [name for name in absent if name not in worker_names])
     try:
-        previous = previous_runs.look(survey, access.connections, take_over=take_over)
+        previous = previous_runs.read(survey, access.connections, take_over=take_over)
     except RequorumError as err:
-        if math.isinf(within) or _must_yield(err):
+        if math.isinf(time_limit) or _is_concurrent_shutdown(err):
             raise
-        previous = previous_runs.Earlier()
-    others = checks.other_clusters(access, survey, max(CHECKS * within, LEAST_REACH_SECONDS)) if alone else {}
+        previous = previous_runs.PreviousRuns()
+    others = (
+        checks.other_clusters(access, survey, max(CHECKS_SHARE * time_limit, MIN_CONNECT_SECONDS))
+        if only_cluster
+        else {}
+    )
     options = replace(
         options,
-        cordoned=shutdown_record.cordoned(survey),
-        not_stopped=checks.answering_unseen(access, survey),
+        cordoned=shutdown_record.cordoned_nodes(survey),
+        not_stopped=checks.unsurveyed_running_members(access, survey),
         shared=tuple(sorted({name for names in others.values() for name in names})),
         workers=tuple(host for host in workers if host.name not in powered_off),
     )
-    neighbor_warnings = procedure.running_beside(others, options)
-    run, bin_dir = plans.new_run() + SHUTDOWN, access.programs.folder if access.programs else ""
+    neighbor_warnings = procedure.check_other_clusters(others, options)
+    run, bin_dir = plans.new_run_id() + SHUTDOWN, access.programs.folder if access.programs else ""
     origin.remember(run, access.inventory)  # rolling back a shutdown runs a startup, which needs the hooks
-    if procedure.is_down(survey, options) and not previous.interrupted:
+    if procedure.is_shut_down(survey, options) and not previous.interrupted:
         empty_plan = with_warnings(
             replace(procedure.base_plan(survey, verdict, {}, run, bin_dir, ()), kind="shutdown", power=options),
             neighbor_warnings,
         )
-        return Planned(survey=survey, verdict=verdict, plan=empty_plan)
-    plans.gate_powered_off(access, survey, () if options.force else off)
+        return PlanReport(survey=survey, verdict=verdict, plan=empty_plan)
+    plans.require_powered_off(access, survey, () if options.force else off)
     objections = [
         Reason(code="host-not-stopped", subject=name, text=f"the services on {name} cannot be stopped: {cause}")
         for name, cause in unresponsive.items()
     ]
-    objections += procedure.objections(survey, verdict, off)
-    objections += checks.check_workers(selection, options, back_by) if math.isinf(within) else ()
+    objections += procedure.find_risks(survey, verdict, off)
+    objections += checks.check_workers(selection, options, back_by) if math.isinf(time_limit) else ()
     try:
         cluster_objections, warnings, kubernetes = call_with_timeout(
-            lambda: checks.check_cluster(access, survey, options, back_by), CHECKS * within
+            lambda: checks.check_cluster(access, survey, options, back_by), CHECKS_SHARE * time_limit
         )
     except (RequorumError, OSError) as err:
         cluster_objections = [
@@ -148,19 +154,27 @@ def _plan(
     cordon = kubernetes and (bool(options.drain) or not options.suspend)
     options = replace(options, cordon=cordon, drain=options.drain * cordon)
     plan = procedure.shutdown_plan(
-        survey, verdict, options, [*objections, *cluster_objections], run=run, tools=bin_dir, ran=previous.ran
+        survey,
+        verdict,
+        options,
+        [*objections, *cluster_objections],
+        run=run,
+        tools=bin_dir,
+        stopped_units=previous.stopped,
     )
     plan = add_warnings(plan, *warnings, *neighbor_warnings)
-    return Planned(survey=survey, verdict=verdict, plan=runbook.written_out(plan))
+    return PlanReport(survey=survey, verdict=verdict, plan=runbook.with_commands(plan))
 
 
-def _surveyed(access: ClusterAccess, off: Sequence[str], within: float) -> tuple[Survey, dict[str, str]]:
+def _survey_within(access: ClusterAccess, off: Sequence[str], time_limit: float) -> tuple[Survey, dict[str, str]]:
     """Survey the cluster within the time limit. Also return the hosts that were skipped as unreachable or hung."""
-    if math.isinf(within):
+    if math.isinf(time_limit):
         return surveys.survey_hosts(access, (), off, in_full=False), {}
     targets = [host for host in access.inventory.hosts if host.name not in off]
-    seconds = max(REACH * within, LEAST_REACH_SECONDS)
-    unresponsive = machines.silent(targets, lambda host: access.connections[host.name].call(net.clock), seconds)
+    seconds = max(CONNECT_SHARE * time_limit, MIN_CONNECT_SECONDS)
+    unresponsive = machines.unresponsive_hosts(
+        targets, lambda host: access.connections[host.name].call(net.read_clock), seconds
+    )
 
     def survey_responsive() -> tuple[Survey, dict[str, str]]:
         without = dict(unresponsive) if len(unresponsive) < len(targets) else {}
@@ -168,13 +182,13 @@ def _surveyed(access: ClusterAccess, off: Sequence[str], within: float) -> tuple
 
     with contextlib.suppress(TimeoutError):
         return call_with_timeout(survey_responsive, seconds)
-    unresponsive |= machines.silent(
+    unresponsive |= machines.unresponsive_hosts(
         [host for host in targets if host.name not in unresponsive],
         lambda host: gather.survey_member(host, access.connections[host.name], access.programs, in_full=False),
         seconds,
     )
     try:
-        return call_with_timeout(survey_responsive, max(within / 2, power.MUST_SECONDS))
+        return call_with_timeout(survey_responsive, max(time_limit / 2, power.RESERVED_SECONDS))
     except TimeoutError as err:
         raise Unreachable(
             "timed out while detecting which services run on the hosts",
@@ -183,7 +197,7 @@ def _surveyed(access: ClusterAccess, off: Sequence[str], within: float) -> tuple
         ) from err
 
 
-def _must_yield(err: Exception) -> bool:
+def _is_concurrent_shutdown(err: Exception) -> bool:
     """Return whether an error means that another shutdown is in progress.
 
     An emergency shutdown gives way to no other kind of run, because a clean stop harms a run less than a power cut
@@ -195,7 +209,7 @@ def _must_yield(err: Exception) -> bool:
 def shut_down(
     at: HostSelection,
     operator: Operator,
-    wanted: Power,
+    wanted: PowerSettings,
     *,
     back_by: datetime.date | None = None,
     powered_off: Sequence[str] = (),
@@ -209,10 +223,10 @@ def shut_down(
     """
     operator.gate_presence()
     deadline = time.monotonic() + within
-    stop_deadline = deadline - MACHINES * within if wanted.poweroff and math.isfinite(within) else deadline
+    stop_deadline = deadline - POWER_OFF_SHARE * within if wanted.poweroff and math.isfinite(within) else deadline
     if math.isfinite(within):  # the power is failing: a missing password file must not prevent the shutdown
         at = replace(at, etcd_auth=replace(at.etcd_auth, optional=True))
-    with hosts.opened_each(at, powered_off) as clusters:
+    with hosts.open_clusters(at, powered_off) as clusters:
         cluster_plans = plan_shutdown(
             at,
             clusters,
@@ -231,15 +245,17 @@ def shut_down(
         for access, planned in cluster_plans:
             now = time.monotonic()
             cluster_deadline = (
-                stop_deadline if access is cluster_plans[-1][0] else now + (1 - LATER) * (stop_deadline - now)
+                stop_deadline
+                if access is cluster_plans[-1][0]
+                else now + (1 - LATER_CLUSTERS_SHARE) * (stop_deadline - now)
             )
             done = [
                 f"{earlier.cluster} is {'partially ' * bool(earlier.left)}shut down"
                 for earlier in reports
                 if not earlier.already
             ]
-            with multi_cluster.turn_of(access, clusters, done):
-                report = _carried_out(planned, access, operator, cluster_deadline, take_over=take_over)
+            with multi_cluster.cluster_error_context(access, clusters, done):
+                report = _execute(planned, access, operator, cluster_deadline, take_over=take_over)
             if planned.plan.power.poweroff:
                 report = machines.power_off(planned.plan, access.connections, at, report, deadline)
             unsafe = {part.host for earlier in reports for part in earlier.left}
@@ -247,15 +263,15 @@ def shut_down(
             yield reports[-1]
 
 
-def _carried_out(
-    planned: Planned, access: ClusterAccess, operator: Operator, deadline: float, *, take_over: bool
+def _execute(
+    planned: PlanReport, access: ClusterAccess, operator: Operator, deadline: float, *, take_over: bool
 ) -> Shutdown:
     if not planned.plan.phases:
-        return _already(planned)
+        return _already_down_report(planned)
     if planned.plan.power.force:
-        return _hurried(planned, access, operator, deadline, take_over=take_over)
-    journal = recover.begun(planned, access.connections)
-    recover.carry_out(journal, access.programs, operator, fresh=True, take_over=take_over)
+        return _execute_forced(planned, access, operator, deadline, take_over=take_over)
+    journal = recover.create_run(planned, access.connections)
+    recover.execute_run(journal, access.programs, operator, fresh=True, take_over=take_over)
     return _report(planned.plan, journal)
 
 
@@ -266,14 +282,14 @@ def resume(
 
     See :func:`requorum.operations.recover.resume` for the parameters. Raises UsageError if the run has already ended.
     """
-    with recover.opened(run, at, without) as journal, recover.by_state(journal):
+    with recover.open_run(run, at, without) as journal, recover.translate_errors(journal):
         assert journal.connections is not None
         if journal.state:
             raise UsageError(f"run {run} is already {journal.state}", hint=hints.hint(journal))
         operator.gate(procedure.announcement(journal.plan), journal.plan.cluster)
-        leaving = recover.gate_absent(journal, without)
-        recover.carry_out(
-            journal, hosts.programs_of_plan(journal.plan, at), operator, take_over=take_over, leaving=leaving
+        leaving = recover.exclude_hosts(journal, without)
+        recover.execute_run(
+            journal, hosts.binaries_for_plan(journal.plan, at), operator, take_over=take_over, leaving=leaving
         )
         report = _report(journal.plan, journal)
         if journal.plan.power.poweroff:
@@ -281,24 +297,24 @@ def resume(
         return report
 
 
-def _hurried(
-    planned: Planned, access: ClusterAccess, operator: Operator, deadline: float, *, take_over: bool
+def _execute_forced(
+    planned: PlanReport, access: ClusterAccess, operator: Operator, deadline: float, *, take_over: bool
 ) -> Shutdown:
     """Execute a forced shutdown, falling back to an emergency stop if the plan fails or runs out of time."""
     plan, journal = planned.plan, None
-    limit = deadline - min(LAST_RESORT * (deadline - time.monotonic()), power.MUST_SECONDS)
+    limit = deadline - min(EMERGENCY_STOP_SHARE * (deadline - time.monotonic()), power.RESERVED_SECONDS)
     with operator.watch() as watch:
         watched = replace(operator, watch=lambda: contextlib.nullcontext(watch))
         try:
-            journal = new_journal = recover.begun(planned, access.connections)
+            journal = new_journal = recover.create_run(planned, access.connections)
             call_with_timeout(
-                lambda: recover.carry_out(
+                lambda: recover.execute_run(
                     new_journal, access.programs, watched, fresh=True, take_over=take_over, deadline=limit
                 ),
                 limit - time.monotonic(),
             )
         except (RequorumError, OSError) as err:
-            locked = isinstance(err, Locked) if math.isinf(deadline) else _must_yield(err)
+            locked = isinstance(err, Locked) if math.isinf(deadline) else _is_concurrent_shutdown(err)
             if locked or (watch.interrupted() and isinstance(err, RequorumError)):
                 raise
             cause = "the time limit was reached" if time.monotonic() >= limit else str(err)
@@ -306,14 +322,16 @@ def _hurried(
             return _report(plan, journal)
         watch.phase(0, 0, "stop all services on every host immediately")
         not_stopped = emergency_stop.stop_everything(
-            plan, access.connections, min(max(deadline - time.monotonic(), LEAST_REACH_SECONDS), machines.OFF_SECONDS)
+            plan,
+            access.connections,
+            min(max(deadline - time.monotonic(), MIN_CONNECT_SECONDS), machines.POWER_OFF_SECONDS),
         )
     report = _report(plan, journal)
     return add_warnings(
         replace(
             report,
             safe=tuple(name for name in report.safe if name not in not_stopped),
-            left=(*report.left, *(PartLeft(host=name, why=reason) for name, reason in not_stopped.items())),
+            left=(*report.left, *(IncompleteHost(host=name, why=reason) for name, reason in not_stopped.items())),
             notes=(
                 *report.notes,
                 *["the stopped etcd members are fenced and will not start at boot"] * plan.power.hold,
@@ -323,12 +341,12 @@ def _hurried(
     )
 
 
-def _doubts(certificate: PowerOff) -> list[Reason]:
-    return [Reason(code="shutdown-record-doubt", text=text) for text in certificate.doubts]
+def _record_warnings(record: ShutdownRecord) -> list[Reason]:
+    return [Reason(code="shutdown-record-doubt", text=text) for text in record.doubts]
 
 
-def _already(planned: Planned) -> Shutdown:
-    record = shutdown_record.in_force(planned.survey.members)
+def _already_down_report(planned: PlanReport) -> Shutdown:
+    record = shutdown_record.active_record(planned.survey.members)
     assert record is not None
     updated = replace(
         _report(planned.plan, None),
@@ -337,11 +355,11 @@ def _already(planned: Planned) -> Shutdown:
         already=True,
         notes=tuple(f"{host.name} is unreachable" for host in planned.survey.hosts if host.unreachable),
     )
-    return with_warnings(updated, (*reasons_of(planned.plan), *_doubts(record)))
+    return with_warnings(updated, (*reasons_of(planned.plan), *_record_warnings(record)))
 
 
 def _report(plan: Plan, journal: Journal | None) -> Shutdown:
-    record = record_state.STEP.of(journal) if journal else None
+    record = record_state.STEP.result_in(journal) if journal else None
     outcomes = power.outcomes(journal) if journal else []
     unsafe = {*plan.power.not_stopped, *plan.power.shared, *(journal.left_out if journal else ())}
     report = Shutdown(
@@ -349,9 +367,9 @@ def _report(plan: Plan, journal: Journal | None) -> Shutdown:
         cluster=plan.cluster,
         certificate=record,
         suspend=plan.power.suspend,
-        safe=tuple(name for wave in procedure.waves(plan) for name in wave if name not in unsafe),
+        safe=tuple(name for wave in procedure.power_off_groups(plan) for name in wave if name not in unsafe),
         left=tuple(
-            PartLeft(
+            IncompleteHost(
                 host=name, why="not stopped, because the host was unreachable or its deployment was not recognized"
             )
             for name in plan.power.not_stopped
@@ -363,6 +381,6 @@ def _report(plan: Plan, journal: Journal | None) -> Shutdown:
         (
             *reasons_of(plan),
             *(reason for outcome in outcomes for reason in reasons_of(outcome)),
-            *(_doubts(record) if record else ()),
+            *(_record_warnings(record) if record else ()),
         ),
     )

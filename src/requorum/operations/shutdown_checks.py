@@ -9,22 +9,23 @@ from requorum.errors import RequorumError
 from requorum.evidence.model import Survey
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.hosts.system import net
-from requorum.inventory.inventory import Host, neighbours
+from requorum.inventory.inventory import Host
+from requorum.inventory.inventory import other_clusters as neighbours
 from requorum.kubernetes import nodes, objects
 from requorum.operations import check, workers
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.procedures import shutdown as procedure
-from requorum.procedures.model import Power
+from requorum.procedures.model import PowerSettings
 from requorum.proof.kubernetes import kubectl_for
 from requorum.reasons import Reason
 from requorum.survey import gather
-from requorum.survey.member.tls import of_kubernetes
-from requorum.verdict.cluster.wal_checks import runs_now
+from requorum.survey.member.tls import kubernetes_certificates
+from requorum.verdict.cluster.wal_checks import is_running as runs_now
 
 
-def answering_unseen(world: ClusterAccess, survey: Survey) -> tuple[str, ...]:
+def unsurveyed_running_members(world: ClusterAccess, survey: Survey) -> tuple[str, ...]:
     """Return the members that could not be surveyed but still respond at their peer URLs."""
-    surveyed = [member for member in survey.members if procedure.understood(member)]
+    surveyed = [member for member in survey.members if procedure.is_manageable(member)]
     peers = {peer for member in surveyed if member.readable_db for peer in member.readable_db.peers}
     probes = [
         (peer.name, url)
@@ -34,7 +35,7 @@ def answering_unseen(world: ClusterAccess, survey: Survey) -> tuple[str, ...]:
     ]
     with contextlib.suppress(RequorumError):
         responses = parallel_map(
-            lambda pair: world.connections[surveyed[0].host].call(net.answers, pair[1], 1.0), probes
+            lambda pair: world.connections[surveyed[0].host].call(net.probe_port, pair[1], 1.0), probes
         )
         return tuple(sorted({name for (name, _), responded in zip(probes, responses, strict=True) if responded}))
     return tuple(sorted({name for name, _ in probes}))  # the probe failed, so any of them may be running
@@ -71,12 +72,12 @@ def other_clusters(world: ClusterAccess, survey: Survey, seconds: float) -> dict
     }
 
 
-def of_workers(at: HostSelection, wanted: Power, back_by: datetime.date | None) -> list[str]:
+def check_workers_as_text(at: HostSelection, wanted: PowerSettings, back_by: datetime.date | None) -> list[str]:
     """Return the text of :func:`check_workers`."""
     return [reason.text for reason in check_workers(at, wanted, back_by)]
 
 
-def check_workers(at: HostSelection, wanted: Power, back_by: datetime.date | None) -> list[Reason]:
+def check_workers(at: HostSelection, wanted: PowerSettings, back_by: datetime.date | None) -> list[Reason]:
     """Return the reasons not to shut down the workers: unreachable hosts, and certificates that expire by ``back_by``.
 
     kubelet cannot renew an expired certificate. Nothing is checked unless ``wanted.poweroff`` or ``back_by`` is set.
@@ -84,28 +85,28 @@ def check_workers(at: HostSelection, wanted: Power, back_by: datetime.date | Non
     if not wanted.workers or not (wanted.poweroff or back_by):
         return []
     addresses = {host.name: host.address for host in wanted.workers}
-    results = workers.ask(addresses, lambda host: of_kubernetes(host) if back_by else (), at)
+    results = workers.query(addresses, lambda host: kubernetes_certificates(host) if back_by else (), at)
     objections = [
         Reason(
             code="worker-unreachable",
             subject=name,
-            text=f"worker {name} is unreachable: {workers.describe(name, result)}",
+            text=f"worker {name} is unreachable: {workers.describe_error(name, result)}",
         )
         for name, result in results.items()
         if isinstance(result, Exception)
     ]
     if back_by:
         certificates = {name: result for name, result in results.items() if not isinstance(result, Exception)}
-        objections += procedure.expiring(certificates, _end_of(back_by))
+        objections += procedure.expiry_warnings(certificates, _end_of_day(back_by))
     return objections
 
 
-def _end_of(day: datetime.date) -> float:
+def _end_of_day(day: datetime.date) -> float:
     return datetime.datetime.combine(day, datetime.time.max, datetime.UTC).timestamp()
 
 
-def of_cluster(
-    world: ClusterAccess, survey: Survey, wanted: Power, back_by: datetime.date | None
+def check_cluster_as_text(
+    world: ClusterAccess, survey: Survey, wanted: PowerSettings, back_by: datetime.date | None
 ) -> tuple[list[str], list[str], bool]:
     """Return the result of :func:`check_cluster` as text."""
     objections, warnings, kubernetes = check_cluster(world, survey, wanted, back_by)
@@ -113,13 +114,13 @@ def of_cluster(
 
 
 def check_cluster(
-    world: ClusterAccess, survey: Survey, wanted: Power, back_by: datetime.date | None
+    world: ClusterAccess, survey: Survey, wanted: PowerSettings, back_by: datetime.date | None
 ) -> tuple[list[Reason], list[Reason], bool]:
     """Return the reasons to refuse a shutdown, the warnings, and whether the Kubernetes API is available.
 
     ``wanted`` holds the shutdown options, and ``back_by`` is the planned restart date, if any.
     """
-    verification, fault, _, differ = check.comparison(world, survey)
+    verification, fault, _, differ = check.compare_members(world, survey)
     objections = [Reason(code="members-differ" if differ else "members-not-compared", text=fault)] if fault else []
     if verification and verification.alarms:
         objections.append(
@@ -128,20 +129,24 @@ def check_cluster(
                 text=f"etcd has active alarms ({', '.join(verification.alarms)}); run `requorum maintain` first",
             )
         )
-    warnings = [*procedure.under_way(survey)]
-    certificates = check.certificates_of(world, survey)
+    warnings = [*procedure.pending_changes(survey)]
+    certificates = check.certificates_by_host(world, survey)
     if back_by:
-        objections += procedure.expiring(certificates, _end_of(back_by))
+        objections += procedure.expiry_warnings(certificates, _end_of_day(back_by))
     else:
-        warnings += procedure.expiring(certificates, procedure.soon(time.time()))
+        warnings += procedure.expiry_warnings(certificates, procedure.default_expiry_cutoff(time.time()))
     kubectl = None
     try:
         connections = [world.connections[host.name] for host in survey.hosts if not host.unreachable]
-        kubectl = kubectl_for(check.serving(world, survey)[0], wanted.kubeconfig, connections) if verification else None
+        kubectl = (
+            kubectl_for(check.serving_clients(world, survey)[0], wanted.kubeconfig, connections)
+            if verification
+            else None
+        )
         if kubectl:
-            all_nodes, rollouts = parallel_map(lambda query: query(kubectl), (nodes.listed, nodes.rollouts))
-            warnings += objects.under_way(all_nodes, rollouts)
-            warnings += _unnamed(world, [node.name for node in all_nodes]) if wanted.poweroff else ()
+            all_nodes, rollouts = parallel_map(lambda query: query(kubectl), (nodes.list_nodes, nodes.rollouts))
+            warnings += objects.in_progress_warnings(all_nodes, rollouts)
+            warnings += _unlisted_node_warnings(world, [node.name for node in all_nodes]) if wanted.poweroff else ()
         elif verification and (wanted.drain or wanted.kubeconfig):
             objections.append(
                 Reason(
@@ -157,8 +162,8 @@ def check_cluster(
     return objections, warnings, kubectl is not None
 
 
-def _unnamed(access: ClusterAccess, names: Sequence[str]) -> list[Reason]:
+def _unlisted_node_warnings(access: ClusterAccess, names: Sequence[str]) -> list[Reason]:
     known = {host.name.lower().partition(".")[0] for host in (*access.inventory.hosts, *access.inventory.workers)}
-    others = objects.some([name for name in names if name.partition(".")[0] not in known])
+    others = objects.abbreviate_names([name for name in names if name.partition(".")[0] not in known])
     text = f"only hosts in the inventory are powered off, and these nodes match none of them by name: {others}"
     return [Reason(code="nodes-not-in-inventory", text=text)] if others else []

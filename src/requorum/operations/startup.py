@@ -14,7 +14,7 @@ from requorum.evidence.model import STARTUP, Survey
 from requorum.hosts import machine
 from requorum.hosts.parallel import in_background, parallel_map
 from requorum.hosts.system import net
-from requorum.inventory.inventory import neighbours
+from requorum.inventory.inventory import other_clusters
 from requorum.operations import (
     after_recovery,
     check,
@@ -32,10 +32,10 @@ from requorum.operations.operator import Operator
 from requorum.polling import attempts
 from requorum.procedures import gates, shutdown
 from requorum.procedures import startup as procedure
-from requorum.procedures.model import Plan, Power
+from requorum.procedures.model import Plan, PowerSettings
 from requorum.proof import access
 from requorum.reasons import Reason, merged, reasons_of, texts, with_warnings
-from requorum.reports.plan import Planned
+from requorum.reports.plan import PlanReport
 from requorum.reports.power import Startup
 from requorum.reports.runs import Recovery
 from requorum.reports.survey import SurveyAndVerdict
@@ -52,9 +52,9 @@ from requorum.verdict.cluster import shutdown_record
 
 BOOT_SECONDS = 600.0
 """Default time to wait for hosts to boot after waking them."""
-COMING_SECONDS = 60.0
+SELF_START_SECONDS = 60.0
 UNCHANGED = "nothing was started or changed"
-KEPT_BACK = (
+ETCD_ONLY_NOTE = (
     "Kubernetes was left unchanged because the main cluster is still down; starting the main cluster will also "
     "start Kubernetes"
 )
@@ -75,13 +75,13 @@ class NotStarted(Refused):
             "run `requorum survey --verify` to see how to recover and what would be lost; after the recovery, "
             "rerun `requorum startup`"
         )
-        hint += forced if shutdown_record.in_force(judged.survey.members) else ""
-        super().__init__(why, changed=UNCHANGED, hint=shutdown_record.mixed_up(judged.survey) or hint)
+        hint += forced if shutdown_record.active_record(judged.survey.members) else ""
+        super().__init__(why, changed=UNCHANGED, hint=shutdown_record.swapped_disks_hint(judged.survey) or hint)
         self.judged, self.called = judged, called
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Found:
+class _Precheck:
     """The results of the checks that precede a startup.
 
     - ``survey``: the survey, including the shutdown record even if ``assessment`` ignores it
@@ -91,7 +91,7 @@ class _Found:
     survey: Survey
     assessment: SurveyAndVerdict
     powered_off: Sequence[str]
-    previous: previous_runs.Earlier
+    previous: previous_runs.PreviousRuns
     decision: procedure.Decision
     clock_warnings: Sequence[Reason]
     notes: Sequence[str]
@@ -100,7 +100,7 @@ class _Found:
 def start_up(
     at: HostSelection,
     operator: Operator,
-    wanted: Power,
+    wanted: PowerSettings,
     *,
     wake: str = "",
     powered_off: Sequence[str] = (),
@@ -118,13 +118,13 @@ def start_up(
     Raises Refused, Locked or Unreachable before anything is started, and StoppedMidway for a later failure.
     """
     started = _start_each(at, operator, wanted, wake, powered_off, opened, take_over=take_over)
-    yield from after_recovery.finish_all(started, at, operator, opened)
+    yield from after_recovery.run_and_report_all(started, at, operator, opened)
 
 
 def _start_each(
     selection: HostSelection,
     operator: Operator,
-    options: Power,
+    options: PowerSettings,
     wake: str,
     powered_off: Sequence[str],
     opened: Sequence[ClusterAccess],
@@ -133,27 +133,29 @@ def _start_each(
 ) -> Iterator[Startup]:
     operator.gate_presence()
     if wake:
-        inventory = hosts.each_cluster(selection)[0].inventory()
+        inventory = hosts.select_clusters(selection)[0].inventory()
         skipped = set(powered_off)
         targets = [host for host in (*inventory.hosts, *inventory.workers) if not {host.name, host.member} & skipped]
         machines.wake_unreachable(wake, targets, selection)
         selection = replace(selection, wait=selection.wait or BOOT_SECONDS)
-    with contextlib.nullcontext([*opened]) if opened else hosts.opened_each(selection, powered_off) as clusters:
+    with contextlib.nullcontext([*opened]) if opened else hosts.open_clusters(selection, powered_off) as clusters:
         workers = {host.name for host in clusters[0].inventory.workers}
         off = [name for name in powered_off if name not in workers]
-        prechecks, done = list[_Found](), list[str]()
+        prechecks, done = list[_Precheck](), list[str]()
         for cluster_access in clusters:
-            with multi_cluster.turn_of(cluster_access, clusters):
-                prechecks.append(precheck := _judge(cluster_access, options, off, selection.tell, take_over=take_over))
+            with multi_cluster.cluster_error_context(cluster_access, clusters):
+                prechecks.append(
+                    precheck := _run_precheck(cluster_access, options, off, selection.tell, take_over=take_over)
+                )
                 operator.gate_name(precheck.assessment.verdict.cluster)
         for cluster_access, precheck in reversed([*zip(clusters, prechecks, strict=True)]):
-            with multi_cluster.turn_of(cluster_access, clusters, done):
+            with multi_cluster.cluster_error_context(cluster_access, clusters, done):
                 report = _start(cluster_access, precheck, operator, options, off, selection.tell, take_over=take_over)
             done.append(f"{report.cluster} is up")
             yield report
 
 
-def switch_on_after(
+def start_up_after(
     run: str, at: HostSelection, operator: Operator, *, take_over: bool = False, without: Sequence[str] = ()
 ) -> Startup:
     """Roll back a shutdown or resume a startup, by running a new startup on the run's reachable hosts.
@@ -162,30 +164,30 @@ def switch_on_after(
     back or is a finished startup, and Refused if the cluster has been shut down again since.
     """
     operator.gate_presence()
-    with recover.opened(run, at, without) as journal:
+    with recover.open_run(run, at, without) as journal:
         assert journal.connections is not None
         plan = journal.plan
         if journal.state == journals.ROLLED_BACK or (journal.state and plan.kind == "startup"):
             raise UsageError(f"run {run} is already {journal.state}", hint=hints.hint(journal))
-        inventory = after_recovery.inherit(run_hosts.inventory_of(plan), plan, at)
+        inventory = after_recovery.inherit_hooks(run_hosts.inventory_from_plan(plan), plan, at)
         cluster_access = ClusterAccess(
-            inventory=inventory, connections=journal.connections, programs=hosts.programs_of_plan(plan, at)
+            inventory=inventory, connections=journal.connections, programs=hosts.binaries_for_plan(plan, at)
         )
-        options = plan.power if plan.kind == "startup" else Power(kubeconfig=plan.power.kubeconfig)
+        options = plan.power if plan.kind == "startup" else PowerSettings(kubeconfig=plan.power.kubeconfig)
         off = (*journal.absent, *plan.powered_off)
         if plan.kind == "shutdown":
-            _gate_later(plan, surveys.survey_hosts(cluster_access, (), off, in_full=False))
-        precheck = _judge(cluster_access, options, off, at.tell, take_over=take_over)
+            _require_latest_shutdown(plan, surveys.survey_hosts(cluster_access, (), off, in_full=False))
+        precheck = _run_precheck(cluster_access, options, off, at.tell, take_over=take_over)
         report = _start(cluster_access, precheck, operator, options, off, at.tell, take_over=take_over)
         if plan.kind == "startup":
             journal.write(journals.FINISHED, successor=report.run)
         elif not journal.absent:
             journal.write(journals.ROLLED_BACK)
-    return after_recovery.finish(report, at, operator)
+    return after_recovery.run_and_report(report, at, operator)
 
 
-def _gate_later(plan: Plan, survey: Survey) -> None:
-    last = shutdown_record.in_force(survey.members)
+def _require_latest_shutdown(plan: Plan, survey: Survey) -> None:
+    last = shutdown_record.active_record(survey.members)
     if last and last.run != plan.run and last.serial >= plan.power.serial:
         raise Refused(
             f"the cluster has since been shut down again by {last.by} (run {last.run})",
@@ -195,32 +197,32 @@ def _gate_later(plan: Plan, survey: Survey) -> None:
         )
 
 
-def _judge(
+def _run_precheck(
     cluster_access: ClusterAccess,
-    options: Power,
+    options: PowerSettings,
     off: Sequence[str],
     notify: Callable[[str], object],
     *,
     take_over: bool,
-) -> _Found:
+) -> _Precheck:
     """Decide how to start a cluster, without changing it. Raises Refused, Locked or Unreachable if it must not start."""
-    names = _answering(cluster_access, off)
+    names = _reachable_hosts(cluster_access, off)
     connections = [cluster_access.connections[name] for name in names]
     with in_background(lambda: parallel_map(machine.time_service, connections)) as time_services:
-        survey = shutdown_record.vouched(_surveyed(cluster_access, off, notify))
+        survey = shutdown_record.accept_short_wals(_survey_when_settled(cluster_access, off, notify))
     services = dict(zip(names, time_services.result(), strict=True))
-    powered_off = plans.with_members(cluster_access, survey, off)
-    previous = previous_runs.look(survey, cluster_access.connections, take_over=take_over)
-    assessment = surveys.judged(shutdown_record.ignored(survey) if options.force else survey)
-    clocks, notes = _clocks(survey, services, force=options.force)
+    powered_off = plans.expand_powered_off(cluster_access, survey, off)
+    previous = previous_runs.read(survey, cluster_access.connections, take_over=take_over)
+    assessment = surveys.assess(shutdown_record.without_records(survey) if options.force else survey)
+    clocks, notes = _check_clocks(survey, services, force=options.force)
     decision = procedure.decide(
         assessment.survey, assessment.verdict, interrupted=previous.interrupted, forced=options.force
     )
-    if decision.way == "refuse":
-        raise NotStarted(decision.why, assessment, cluster_access.inventory.called)
-    if decision.way == "start":
-        _gate_obstacles(cluster_access, survey, decision.start)
-    return _Found(
+    if decision.action == "refuse":
+        raise NotStarted(decision.reason, assessment, cluster_access.inventory.cluster_option)
+    if decision.action == "start":
+        _require_startable(cluster_access, survey, decision.start)
+    return _Precheck(
         survey=survey,
         assessment=assessment,
         powered_off=powered_off,
@@ -233,53 +235,68 @@ def _judge(
 
 def _start(
     cluster_access: ClusterAccess,
-    found: _Found,
+    precheck: _Precheck,
     operator: Operator,
-    options: Power,
+    options: PowerSettings,
     off: Sequence[str],
     notify: Callable[[str], object],
     *,
     take_over: bool,
-    looks: int = 3,
+    attempts_left: int = 3,
 ) -> Startup:
-    survey, assessment, decision = found.survey, found.assessment, found.decision
+    survey, assessment, decision = precheck.survey, precheck.assessment, precheck.decision
     if problem := access.check_on_disk(survey, cluster_access.connections):
         notify(f"warning: {problem.text}")  # only warn: an outdated password must not keep the cluster down
-    if decision.way == "recover":
-        notify(decision.why)
+    if decision.action == "recover":
+        notify(decision.reason)
         try:
-            recovery = recover.begin(
-                plans.from_verdict(cluster_access, assessment, powered_off=off),
+            recovery = recover.start_run(
+                plans.plan_from_verdict(cluster_access, assessment, powered_off=off),
                 cluster_access,
                 operator,
                 take_over=take_over,
             )
-        except live_guard.Lives:
-            if looks == 1:
+        except live_guard.ClusterLive:
+            if attempts_left == 1:
                 raise
             notify("etcd has started on its own in the meantime")
-            found = _judge(cluster_access, options, off, notify, take_over=take_over)
-            return _start(cluster_access, found, operator, options, off, notify, take_over=take_over, looks=looks - 1)
-        report = _after(recovery, cluster_access, operator, options, off)
+            precheck = _run_precheck(cluster_access, options, off, notify, take_over=take_over)
+            return _start(
+                cluster_access,
+                precheck,
+                operator,
+                options,
+                off,
+                notify,
+                take_over=take_over,
+                attempts_left=attempts_left - 1,
+            )
+        report = _finish_after_recovery(recovery, cluster_access, operator, options, off)
         recovery_warnings = [reason for reason in reasons_of(recovery) if reason.code != "nodes-cordoned"]
-        updated = replace(report, found=decision.why, recovery=recovery)
+        updated = replace(report, found=decision.reason, recovery=recovery)
         return with_warnings(updated, merged(recovery_warnings, reasons_of(report)))
-    run, bin_dir = plans.new_run() + STARTUP, cluster_access.programs.folder if cluster_access.programs else ""
+    run, bin_dir = plans.new_run_id() + STARTUP, cluster_access.programs.folder if cluster_access.programs else ""
     stopped = (
-        neighbours(cluster_access.inventory).keys()
-        - shutdown_checks.other_clusters(cluster_access, survey, COMING_SECONDS).keys()
+        other_clusters(cluster_access.inventory).keys()
+        - shutdown_checks.other_clusters(cluster_access, survey, SELF_START_SECONDS).keys()
     )
     main = cluster_access.inventory.main
     options = replace(
-        options, cordoned=shutdown_record.cordoned(survey), etcd_only=main is not None and main.cluster in stopped
+        options, cordoned=shutdown_record.cordoned_nodes(survey), etcd_only=main is not None and main.cluster in stopped
     )
     plan = procedure.startup_plan(
-        assessment.survey, assessment.verdict, decision, options, run=run, tools=bin_dir, ran=found.previous.ran
+        assessment.survey,
+        assessment.verdict,
+        decision,
+        options,
+        run=run,
+        tools=bin_dir,
+        stopped_units=precheck.previous.stopped,
     )
     warnings = [
         *reasons_of(plan),
-        *found.clock_warnings,
-        *shutdown.expiring(check.certificates_of(cluster_access, survey), time.time()),
+        *precheck.clock_warnings,
+        *shutdown.expiry_warnings(check.certificates_by_host(cluster_access, survey), time.time()),
     ]
     warnings += [
         Reason(
@@ -287,7 +304,7 @@ def _start(
             subject=name,
             text=f"{name} was skipped; rerun `requorum startup` when the host is back",
         )
-        for name in found.powered_off
+        for name in precheck.powered_off
         if name in cluster_access.connections.names()
     ]
     warnings += [
@@ -300,27 +317,29 @@ def _start(
         for name in sorted(() if main else stopped)
     ]
     plan = with_warnings(
-        replace(plan, powered_off=tuple(name for name in found.powered_off if name in assessment.verdict.unsurveyed)),
+        replace(
+            plan, powered_off=tuple(name for name in precheck.powered_off if name in assessment.verdict.unsurveyed)
+        ),
         warnings,
     )
     plan = origin.with_hooks(plan, cluster_access.inventory)
-    planned = Planned(survey=assessment.survey, verdict=assessment.verdict, plan=runbook.written_out(plan))
+    planned = PlanReport(survey=assessment.survey, verdict=assessment.verdict, plan=runbook.with_commands(plan))
     operator.show(planned)
     operator.gate(f"This will start cluster {plan.cluster}.", plan.cluster)
-    journal = recover.begun(planned, cluster_access.connections)
-    recover.carry_out(journal, cluster_access.programs, operator, fresh=True, take_over=take_over)
-    return _report(journal, (*found.notes, *[KEPT_BACK] * options.etcd_only))
+    journal = recover.create_run(planned, cluster_access.connections)
+    recover.execute_run(journal, cluster_access.programs, operator, fresh=True, take_over=take_over)
+    return _report(journal, (*precheck.notes, *[ETCD_ONLY_NOTE] * options.etcd_only))
 
 
-def _after(
-    recovery: Recovery, cluster_access: ClusterAccess, operator: Operator, options: Power, off: Sequence[str]
+def _finish_after_recovery(
+    recovery: Recovery, cluster_access: ClusterAccess, operator: Operator, options: PowerSettings, off: Sequence[str]
 ) -> Startup:
     """Run the remaining startup steps, such as uncordoning nodes, after a recovery has started etcd."""
     confirmed = replace(operator, yes=True, confirm=recovery.cluster, show=lambda _: None)
     try:
         return _start(
             cluster_access,
-            _judge(cluster_access, options, off, str, take_over=False),
+            _run_precheck(cluster_access, options, off, str, take_over=False),
             confirmed,
             options,
             off,
@@ -335,12 +354,12 @@ def _after(
         ) from err
 
 
-def _answering(cluster_access: ClusterAccess, off: Sequence[str]) -> list[str]:
+def _reachable_hosts(cluster_access: ClusterAccess, off: Sequence[str]) -> list[str]:
     """Return the reachable hosts. Raises Unreachable if a host is down and was clearly not declared powered off."""
 
     def error_of(name: str) -> Unreachable | None:
         try:
-            cluster_access.connections[name].call(net.clock)
+            cluster_access.connections[name].call(net.read_clock)
         except (RequorumError, OSError) as err:
             return err if isinstance(err, Unreachable) else None  # the survey reports any other error
         return None
@@ -355,11 +374,11 @@ def _answering(cluster_access: ClusterAccess, off: Sequence[str]) -> list[str]:
         hint = errors[names[0]].hint
         raise Unreachable(f"no host can be reached: {'; '.join(reasons.values())}", changed=UNCHANGED, hint=hint)
     if errors and set(off) <= set(all_hosts):  # mapping a member's name or ID to its host requires the survey
-        raise _unreachable(reasons, off)
+        raise _unreachable_error(reasons, off)
     return [name for name in names if name not in errors]
 
 
-def _unreachable(reasons: Mapping[str, str], off: Sequence[str]) -> Unreachable:
+def _unreachable_error(reasons: Mapping[str, str], off: Sequence[str]) -> Unreachable:
     flags = "".join(f" --powered-off {quote(name)}" for name in (*off, *reasons))
     return Unreachable(
         "; ".join(reasons.values()) or "no etcd host is reachable",
@@ -369,21 +388,21 @@ def _unreachable(reasons: Mapping[str, str], off: Sequence[str]) -> Unreachable:
     )
 
 
-def _surveyed(cluster_access: ClusterAccess, off: Sequence[str], notify: Callable[[str], object]) -> Survey:
+def _survey_when_settled(cluster_access: ClusterAccess, off: Sequence[str], notify: Callable[[str], object]) -> Survey:
     """Survey every disk in full, first allowing time for any members that are starting on their own."""
-    for attempt, _ in enumerate(attempts(COMING_SECONDS, 1)):
+    for attempt, _ in enumerate(attempts(SELF_START_SECONDS, 1)):
         survey = surveys.survey_hosts(cluster_access, (), off, in_full=True)
         unreachable = {host.name: host.unreachable for host in survey.hosts if host.unreachable}
         if attempt == 0 and (unreachable or not survey.members):
-            raise _unreachable(unreachable, off)
-        if not procedure.coming_up(survey):
+            raise _unreachable_error(unreachable, off)
+        if not procedure.is_starting_up(survey):
             break
         if attempt == 0:
             notify("waiting for etcd, which is already starting")
     return survey
 
 
-def _clocks(
+def _check_clocks(
     survey: Survey, services: Mapping[str, machine.TimeService], *, force: bool
 ) -> tuple[list[Reason], list[str]]:
     """Return warnings about wrong clocks and notes about unsynchronized ones.
@@ -392,11 +411,13 @@ def _clocks(
     """
     wrong = [
         Reason(
-            code="clock-wrong", subject=name, text=f"{name}: {problem} ({services[name].says or services[name].fault})"
+            code="clock-wrong",
+            subject=name,
+            text=f"{name}: {problem} ({services[name].summary or services[name].fault})",
         )
         for name, problem in procedure.wrong_clocks(survey).items()
     ]
-    if wrong and not force and not gates.living(survey):
+    if wrong and not force and not gates.members_with_leader(survey):
         raise Refused(
             f"a wrong clock would affect the expiry of certificates, tokens and leases: {'; '.join(texts(wrong))}",
             code="clock-wrong",
@@ -404,14 +425,14 @@ def _clocks(
             hint="set the clock with `chronyc makestep` or `date -s`, then rerun this command; if the clock is "
             "correct, add `--force`",
         )
-    unsynchronized = [name for name, service in services.items() if service.says and not service.synchronised]
+    unsynchronized = [name for name, service in services.items() if service.summary and not service.synchronized]
     return wrong, [
         f"the clock on {', '.join(unsynchronized)} has not been synchronized by a time service yet"
     ] if unsynchronized else []
 
 
-def _gate_obstacles(cluster_access: ClusterAccess, survey: Survey, names: Sequence[str]) -> None:
-    if obstacles := [*procedure.obstacles(survey, names), *_lost_addresses(cluster_access, survey, names)]:
+def _require_startable(cluster_access: ClusterAccess, survey: Survey, names: Sequence[str]) -> None:
+    if obstacles := [*procedure.start_blockers(survey, names), *_missing_addresses(cluster_access, survey, names)]:
         raise Refused(
             "; ".join(obstacles),
             code="start-blocked",
@@ -420,13 +441,17 @@ def _gate_obstacles(cluster_access: ClusterAccess, survey: Survey, names: Sequen
         )
 
 
-def _lost_addresses(cluster_access: ClusterAccess, survey: Survey, names: Sequence[str]) -> Iterator[str]:
+def _missing_addresses(cluster_access: ClusterAccess, survey: Survey, names: Sequence[str]) -> Iterator[str]:
     for member in survey.members:
         deployment, config = member.known_deployment, member.known_config
         if member.name not in names or deployment is None or config is None:
             continue
         on_host = not deployment.image or "kubelet.service" in deployment.units
-        for address in name_resolution.not_its_own(cluster_access.connections[member.host], config) if on_host else ():
+        for address in (
+            name_resolution.nonlocal_listen_addresses(cluster_access.connections[member.host], config)
+            if on_host
+            else ()
+        ):
             yield (
                 f"{member.host} no longer has the address {address}, which {member.name} listens on (restore "
                 "the address, or update etcd's configuration and run `requorum recover`)"
@@ -436,8 +461,8 @@ def _lost_addresses(cluster_access: ClusterAccess, survey: Survey, names: Sequen
 def _report(journal: Journal, notes: Sequence[str]) -> Startup:
     plan, outcomes = journal.plan, power.outcomes(journal)
     verification, nodes = (
-        verify_startup.STEP.of(journal) or verify_startup.Back(),
-        uncordon.STEP.of(journal) or power.Outcome(),
+        verify_startup.STEP.result_in(journal) or verify_startup.StartupCheck(),
+        uncordon.STEP.result_in(journal) or power.Outcome(),
     )
     report = Startup(
         run=plan.run,

@@ -8,15 +8,15 @@ from dataclasses import dataclass, field
 
 from requorum import shellwords
 from requorum.deployments.run_names import held_by
-from requorum.deployments.values import BY_HAND
+from requorum.deployments.values import MANUAL_FENCE_PREFIX
 from requorum.errors import RequorumError, UsageError
 from requorum.evidence.model import HostEvidence, Unknown
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import cleanup
 from requorum.operations import survey as surveys
-from requorum.operations.blockers import Blockers, age
+from requorum.operations.blockers import Blockers, run_age
 from requorum.operations.hosts import ClusterAccess
-from requorum.reports.runs import PartLeft
+from requorum.reports.runs import IncompleteHost
 from requorum.reports.status import Item, ItemKind, Status
 from requorum.run.history import run_order
 from requorum.run.hooks import journal as hooks_journal
@@ -26,7 +26,7 @@ from requorum.run.state.journal import Journal
 from requorum.run.state.traces import Entry
 from requorum.verdict.explain import rolled_back
 
-_TREES = {
+_DIRECTORY_LABELS = {
     "old": "data from before the run",
     "copy": "a copy of the data from before the run",
     "new": "restored data that was staged but never installed",
@@ -35,7 +35,7 @@ _TREES = {
 
 
 @dataclass(slots=True)
-class _Found:
+class _HostListing:
     """The files and image pins on one host, keyed by run, and any errors from listing them."""
 
     host: str
@@ -53,17 +53,17 @@ def status(world: ClusterAccess, *, powered_off: Sequence[str] = (), options: Se
     Pending hooks are read from this machine, and everything else from the hosts. Raises Unreachable if no host
     responds.
     """
-    assessment = surveys.judged(surveys.survey_hosts(world, (), powered_off, in_full=False))
+    assessment = surveys.assess(surveys.survey_hosts(world, (), powered_off, in_full=False))
     blockers = Blockers(world, assessment, options)
-    listings = parallel_map(lambda host: _read(blockers, host), assessment.survey.hosts)
+    listings = parallel_map(lambda host: _list_host(blockers, host), assessment.survey.hosts)
     blockers.note_neighbours({run for listing in listings for run in listing.pins})
     items = blockers.items()
-    items += _hooks(blockers, {run for listing in listings for run in listing.entries})
+    items += _hook_items(blockers, {run for listing in listings for run in listing.entries})
     listed = {item.run for item in items if item.kind == "unfinished-run"}
     runs = sorted({run for listing in listings for run in listing.entries} - listed)
     items += [blockers.unfinished(run) for run in runs if blockers.is_unfinished(run)]
     for listing in listings:
-        items += [*_pins(blockers, listing), *_files(blockers, listing)]
+        items += [*_pin_items(blockers, listing), *_file_items(blockers, listing)]
     kinds = typing.get_args(ItemKind)
     by_run = kinds.index("set-aside")
     return Status(
@@ -71,12 +71,14 @@ def status(world: ClusterAccess, *, powered_off: Sequence[str] = (), options: Se
         items=tuple(
             sorted(items, key=lambda item: (min(kinds.index(item.kind), by_run), item.run, kinds.index(item.kind)))
         ),
-        unreachable=tuple(PartLeft(host=listing.host, why=error) for listing in listings for error in listing.faults),
+        unreachable=tuple(
+            IncompleteHost(host=listing.host, why=error) for listing in listings for error in listing.faults
+        ),
     )
 
 
-def _read(blockers: Blockers, host: HostEvidence) -> _Found:
-    listing, connection = _Found(host.name), blockers.world.connections[host.name]
+def _list_host(blockers: Blockers, host: HostEvidence) -> _HostListing:
+    listing, connection = _HostListing(host.name), blockers.world.connections[host.name]
     if host.unreachable or host.fault:
         listing.faults.append((host.unreachable or host.fault).removeprefix(f"{host.name}: "))
     if host.unreachable:
@@ -98,7 +100,7 @@ def _read(blockers: Blockers, host: HostEvidence) -> _Found:
     return listing
 
 
-def _hooks(blockers: Blockers, runs: Collection[str]) -> Iterator[Item]:
+def _hook_items(blockers: Blockers, runs: Collection[str]) -> Iterator[Item]:
     """Yield an item for the pending hooks of the latest run that has hooks.
 
     Earlier runs are ignored, because every recovery or startup runs all the hooks again.
@@ -112,28 +114,28 @@ def _hooks(blockers: Blockers, runs: Collection[str]) -> Iterator[Item]:
                 finished[run] = journal
     for plan in run_order.newest_first([journal.plan for journal in finished.values()])[:1]:
         journal = finished[plan.run]
-        pending = [name for name in declared if name in hooks_journal.left(journal)]
+        pending = [name for name in declared if name in hooks_journal.outstanding(journal)]
         if pending and not journal.successor and not blockers.standing(plan.run).forgotten:
             yield Item(
                 kind="hook",
                 host="",
                 run=plan.run,
                 what=f"has after-recovery hooks that this machine has not run successfully: {', '.join(pending)}",
-                age_seconds=age(plan.run),
+                age_seconds=run_age(plan.run),
                 command=blockers.typed("hooks", plan.run),
             )
 
 
-def _unpinning(blockers: Blockers, run: str, host: str) -> str:
+def _unpin_command(blockers: Blockers, run: str, host: str) -> str:
     """Return the next command to run in order to remove a run's image pins from a host."""
     if blockers.is_neighbours(run):
         return blockers.releasing(run, host)
     if blockers.standing(run).forgotten and not blockers.is_live(run):
-        return _unfencing(blockers, run, host) or blockers.typed("fence", "--lift", "--run", run)
-    return _unfencing(blockers, run, host) or _cleaning(blockers, run, host, [])
+        return _unfence_command(blockers, run, host) or blockers.typed("fence", "--lift", "--run", run)
+    return _unfence_command(blockers, run, host) or _cleanup_command(blockers, run, host, [])
 
 
-def _pins(blockers: Blockers, listing: _Found) -> Iterator[Item]:
+def _pin_items(blockers: Blockers, listing: _HostListing) -> Iterator[Item]:
     for run, images in listing.pins.items():
         owner = f" from {blockers.origin(run)}" if blockers.is_neighbours(run) else ""
         yield Item(
@@ -141,16 +143,16 @@ def _pins(blockers: Blockers, listing: _Found) -> Iterator[Item]:
             host=listing.host,
             run=run,
             what=f"{len(images)} pinned image{'s' * (len(images) != 1)}{owner}",
-            age_seconds=age(run),
-            command=_unpinning(blockers, run, listing.host),
+            age_seconds=run_age(run),
+            command=_unpin_command(blockers, run, listing.host),
             live=blockers.is_live(run),
             paths=images,
         )
 
 
-def _files(blockers: Blockers, listing: _Found) -> Iterator[Item]:
+def _file_items(blockers: Blockers, listing: _HostListing) -> Iterator[Item]:
     for run, entries in listing.entries.items():
-        if run.startswith(BY_HAND) or held_by(run):
+        if run.startswith(MANUAL_FENCE_PREFIX) or held_by(run):
             continue  # a plain process is fenced by renaming its configuration, and that fence is listed already
         groups: dict[tuple[ItemKind, str], list[Entry]] = {}
         for entry in entries:
@@ -161,9 +163,9 @@ def _files(blockers: Blockers, listing: _Found) -> Iterator[Item]:
             run_paths = sorted(
                 {str(entry.path.parent if entry.path.parent.name == run else entry.path) for entry in entries}
             )
-            count = rolled_back.writes(blockers.survey).get(run)
+            count = rolled_back.writes_by_run(blockers.survey).get(run)
             if count and group[0].path.name.removesuffix("-wal") == "rolled-back":
-                description += f", with {rolled_back.counted(count)} that the cluster lacks"
+                description += f", with {rolled_back.format_writes(count)} that the cluster lacks"
             forgotten = bool(run) and blockers.standing(run).forgotten and not blockers.is_live(run)
             yield Item(
                 kind=kind,
@@ -174,16 +176,16 @@ def _files(blockers: Blockers, listing: _Found) -> Iterator[Item]:
                     "; most members have no record of this run, so make sure that you no longer need these files"
                     * forgotten
                 ),
-                age_seconds=age(run) if run else max(int(time.time()) - group[0].modified, 0),
+                age_seconds=run_age(run) if run else max(int(time.time()) - group[0].modified, 0),
                 size=sum(entry.size for entry in group),
-                command=_unfencing(blockers, run, listing.host)
-                or _cleaning(blockers, run, listing.host, run_paths if run else paths),
+                command=_unfence_command(blockers, run, listing.host)
+                or _cleanup_command(blockers, run, listing.host, run_paths if run else paths),
                 live=blockers.is_live(run),
                 paths=tuple(paths),
             )
 
 
-def _unfencing(blockers: Blockers, run: str, host: str) -> str:
+def _unfence_command(blockers: Blockers, run: str, host: str) -> str:
     """Return the command that lifts a run's fence on a host, or an empty string if there is no fence.
 
     The run's image pins and files are needed until the fence is lifted.
@@ -194,20 +196,20 @@ def _unfencing(blockers: Blockers, run: str, host: str) -> str:
 
 def _classify(entry: Entry) -> tuple[ItemKind, str]:
     tree = entry.path.name.removesuffix("-wal")
-    if traces.ORIGINAL in entry.path.name:
+    if traces.ORIGINAL_SEPARATOR in entry.path.name:
         return "set-aside", "etcd's configuration from before the run"
     if tree in cleanup.TREES:
-        return "set-aside", _TREES.get(tree, tree)
+        return "set-aside", _DIRECTORY_LABELS.get(tree, tree)
     if entry.path.suffix == ".db":
         return "snapshot", f"snapshot {entry.path.name}"
     return "run-files", "plan, journal and working files"
 
 
-def _cleaning(blockers: Blockers, run: str, host: str, paths: Sequence[str]) -> str:
+def _cleanup_command(blockers: Blockers, run: str, host: str, paths: Sequence[str]) -> str:
     """Return the next command to run in order to delete a run's files."""
     if blockers.is_unfinished(run) or blockers.is_live(run):
         return blockers.finishing(run)
-    if run in rolled_back.writes(blockers.survey) and not blockers.standing(run).forgotten:
+    if run in rolled_back.writes_by_run(blockers.survey) and not blockers.standing(run).forgotten:
         return blockers.typed("rollback", run, "--undo")  # cleanup refuses until these writes are restored
     if run and not blockers.standing(run).forgotten:
         return blockers.typed("cleanup", run)

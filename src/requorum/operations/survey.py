@@ -17,7 +17,7 @@ from requorum.survey import gather
 from requorum.verdict.decide import decide
 
 
-def judged(survey: Survey, seen_revision: int = 0) -> SurveyAndVerdict:
+def assess(survey: Survey, seen_revision: int = 0) -> SurveyAndVerdict:
     """Compute the verdict for a survey, and return both.
 
     ``seen_revision`` is a revision that the cluster is known to have served. If it is 0, the survey's own value is
@@ -69,7 +69,7 @@ def survey_hosts(
         address = next(host.address for host in world.inventory.hosts if host.name == unreachable[0].name)
         raise Unreachable(
             f"no host can be reached: {'; '.join(host.unreachable for host in unreachable)}",
-            hint=client.hint_of(address, unreachable[0].unreachable),
+            hint=client.error_hint(address, unreachable[0].unreachable),
         )
     return without_powered_off(world, survey, powered_off)
 
@@ -84,14 +84,14 @@ def without_powered_off(world: ClusterAccess, survey: Survey, powered_off: Seque
     if not powered_off:
         return survey
     survey = _without_hosts(world, survey, powered_off)
-    known = [*filter(names.of_survey(survey).knows, powered_off)]
-    unreachable = [node.host for node in nodes_named(world, survey, known).values() if not node.answers]
+    known = [*filter(names.from_survey(survey).knows, powered_off)]
+    unreachable = [node.host for node in resolve_powered_off(world, survey, known).values() if not node.reachable]
     return _without_hosts(world, survey, [*powered_off, *unreachable])
 
 
-def nodes_named(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> dict[str, names.Node]:
+def resolve_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> dict[str, names.Node]:
     """Resolve the ``--powered-off`` arguments to nodes, omitting hosts that are never surveyed, such as workers."""
-    known = names.of_survey(survey)
+    known = names.from_survey(survey)
     others = {host.name for host in (*world.inventory.hosts, *world.inventory.workers) if not known.knows(host.name)}
     if not names.peers_of(survey.members):  # without a member list, no name can be rejected
         others |= {name for name in powered_off if not known.knows(name)}

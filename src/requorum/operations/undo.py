@@ -16,10 +16,10 @@ from requorum.reasons import Reason, add_warnings
 from requorum.reports.runs import Recovery
 from requorum.run.engine import hints, newer_data
 from requorum.run.history import data_extent, run_order, writes
-from requorum.run.history.data_extent import Holding, Location
+from requorum.run.history.data_extent import DataExtent, Location
 from requorum.run.state import journal as journals
 from requorum.run.support.context import Context
-from requorum.verdict.explain.text import who_leads
+from requorum.verdict.explain.text import describe_serving
 from requorum.workbench import build
 
 UNCHANGED = "nothing was changed"
@@ -37,30 +37,30 @@ def undo_rollback(
     is serving or the data was already restored. Errors from the recovery itself propagate.
     """
     operator.gate_presence()
-    at = run_hosts.for_run(run, at)
-    with recover.opened(run, at, powered_off) as journal:
-        recover.gate_recovery(journal)
+    at = run_hosts.selection_for_run(run, at)
+    with recover.open_run(run, at, powered_off) as journal:
+        recover.require_recovery_run(journal)
         if journal.state not in (journals.ROLLED_BACK, journals.ROLLING_BACK):
             raise UsageError(f"run {run} was not rolled back, so there is nothing to undo", hint=hints.hint(journal))
-        context = run_hosts.context_of(journal, at)
-        set_aside = _set_aside(context)
+        context = run_hosts.make_context(journal, at)
+        set_aside = _read_set_aside(context)
         best = max((data for data in set_aside if data.db), key=_completeness)
-        _gate_cluster(context, best, again)
-        gap = _gap(context, best, set_aside)
+        _require_undoable(context, best, again)
+        gap = _describe_gap(context, best, set_aside)
         if gap:
             at.tell(f"warning: {gap}")
-        snapshot = _snapshot(context, best, at)
-    with run_hosts.world_of(journal.plan, at, powered_off) as access:
+        snapshot = _build_snapshot(context, best, at)
+    with run_hosts.open_plan_cluster(journal.plan, at, powered_off) as access:
         source = f"snapshot {snapshot.path}"
         report = recover.recover(access, operator, snapshots=[str(snapshot)], source=source, powered_off=powered_off)
     return add_warnings(report, Reason(code="set-aside-data-incomplete", text=gap)) if gap else report
 
 
-def _set_aside(context: Context) -> list[Holding]:
+def _read_set_aside(context: Context) -> list[DataExtent]:
     """Return each member's set-aside data. Raises NoSource unless at least one member has an intact db."""
-    run, members = context.plan.run, data_extent.reachable(context)
+    run, members = context.plan.run, data_extent.reachable_members(context)
     set_aside = (
-        data_extent.kept(context, data_extent.ROLLED_BACK, members, verify=True)
+        data_extent.read_kept(context, data_extent.ROLLED_BACK, members, verify=True)
         if writes.may_have_served(context)
         else []
     )
@@ -72,36 +72,36 @@ def _set_aside(context: Context) -> list[Holding]:
             hint="run `requorum survey` to list the available recovery sources",
         )
     # A WAL can only be replayed on a host with Python.
-    return [replace(data, tail=None) if not context.host(data.member).has_python else data for data in set_aside]
+    return [replace(data, replay=None) if not context.host(data.member).has_python else data for data in set_aside]
 
 
-def _completeness(data: Holding) -> tuple[int, int, bool]:
+def _completeness(data: DataExtent) -> tuple[int, int, bool]:
     """Return a sort key that ranks set-aside data by the last term and index that can be replayed.
 
     All the data comes from one cluster, so raft's log ordering applies.
     """
     assert data.db is not None
-    if data.tail is not None:
-        return data.tail.to_term, data.tail.to_index, _is_complete(data)
+    if data.replay is not None:
+        return data.replay.to_term, data.replay.to_index, _is_complete(data)
     return data.db.term, data.db.applied_index, _is_complete(data)
 
 
-def _is_complete(data: Holding) -> bool:
+def _is_complete(data: DataExtent) -> bool:
     """Return whether a snapshot built from this data would include every write in its WAL."""
-    return data.whole and data.db is not None and (data.tail is not None or data.revision == data.db.revision)
+    return data.complete and data.db is not None and (data.replay is not None or data.revision == data.db.revision)
 
 
-def _gap(context: Context, best: Holding, set_aside: Sequence[Holding]) -> str:
+def _describe_gap(context: Context, best: DataExtent, set_aside: Sequence[DataExtent]) -> str:
     """Describe the acknowledged writes that the snapshot may lack. The result is empty if it provably has them all.
 
     An acknowledged entry is in a majority of the WALs, so it is in any WAL that is at least as up to date as a
     majority.
     """
     assert best.db is not None
-    name, last = best.member.name, best.tail.to_index if best.tail else best.db.applied_index
-    if best.log is None or not _is_complete(best):
+    name, last = best.member.name, best.replay.to_index if best.replay else best.db.applied_index
+    if best.wal is None or not _is_complete(best):
         return f"{name}'s set-aside WAL cannot be replayed past entry {last}, so any later writes are not restored"
-    covered = sum(bool(data.log and data.log.end_is_read and data.log.last <= best.log.last) for data in set_aside)
+    covered = sum(bool(data.wal and data.wal.end_is_read and data.wal.last <= best.wal.last) for data in set_aside)
     if covered < writes.quorum(context.plan):
         return (
             f"writes after {name}'s entry {last} may be missing: too few of the other set-aside WALs are known to "
@@ -110,9 +110,9 @@ def _gap(context: Context, best: Holding, set_aside: Sequence[Holding]) -> str:
     return ""
 
 
-def _gate_cluster(context: Context, best: Holding, options: Sequence[str]) -> None:
-    run, current = context.plan.run, data_extent.current(context)
-    if restoring_run := newer_data.brought_back_by(run, best.revision, current, run_order.later_runs(context.journal)):
+def _require_undoable(context: Context, best: DataExtent, options: Sequence[str]) -> None:
+    run, current = context.plan.run, data_extent.read_current(context)
+    if restoring_run := newer_data.restored_by(run, best.revision, current, run_order.later_runs(context.journal)):
         raise Refused(
             f"run {restoring_run} has already restored the data set aside by the rollback of run {run}",
             code="run-superseded",
@@ -121,7 +121,7 @@ def _gate_cluster(context: Context, best: Holding, options: Sequence[str]) -> No
         )
     if serving := [data.member.name for data in current if data.serving]:
         raise Refused(
-            f"{who_leads(serving)}; an undo would set aside every write that the cluster has accepted since the rollback",
+            f"{describe_serving(serving)}; an undo would set aside every write that the cluster has accepted since the rollback",
             code="cluster-live",
             changed=UNCHANGED,
             hint=f"to undo the rollback anyway, stop the cluster with `{shellwords.requorum('fence', *options)}`, "
@@ -129,24 +129,24 @@ def _gate_cluster(context: Context, best: Holding, options: Sequence[str]) -> No
         )
 
 
-def _snapshot(context: Context, best: Holding, selection: HostSelection) -> Location:
+def _build_snapshot(context: Context, best: DataExtent, selection: HostSelection) -> Location:
     """Build a snapshot from set-aside data and return its location. If there is nothing to replay, use the db itself."""
     assert best.db is not None
-    member, replay = best.member, best.tail
+    member, replay = best.member, best.replay
     db = Location(host=member.host, path=best.db.path)
-    if replay is None or best.log is None or replay.to_index == replay.from_index:
+    if replay is None or best.wal is None or replay.to_index == replay.from_index:
         return db
     selection.tell(
         f"replaying entries {replay.from_index + 1} to {replay.to_index} of the set-aside WAL on {member.host}"
     )
-    part = build.Part(wal_dir=best.log.wal_dir, first=replay.from_index + 1, last=replay.to_index)
+    part = build.WalPart(wal_dir=best.wal.wal_dir, first=replay.from_index + 1, last=replay.to_index)
     recipe = build.Recipe(
         db=db.path, parts=(part,), revision=replay.revision, exact=not replay.doubts, saved_snapshot=False
     )
-    work_dir = context.work(member)
+    work_dir = context.work_dir(member)
     try:
         context.host(member).call(
-            build.build, recipe, work_dir / run_order.REPLAYED, work_dir / "bench", context.tools(member)
+            build.build, recipe, work_dir / run_order.REPLAYED_SNAPSHOT, work_dir / "bench", context.binaries_of(member)
         )
     except (RequorumError, OSError) as err:
         db_only = shellwords.requorum("recover", "--snapshot", str(db), "--source", f"snapshot {db.path}")
@@ -156,4 +156,4 @@ def _snapshot(context: Context, best: Holding, selection: HostSelection) -> Loca
             hint=f"fix the problem and rerun this command, or run `{db_only}` to recover without the entries "
             f"after {replay.from_index}",
         ) from err
-    return Location(host=member.host, path=str(work_dir / run_order.REPLAYED))
+    return Location(host=member.host, path=str(work_dir / run_order.REPLAYED_SNAPSHOT))

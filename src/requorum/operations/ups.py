@@ -10,7 +10,7 @@ from requorum.hosts import launchers
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, files, systemd
-from requorum.inventory.inventory import neighbours
+from requorum.inventory.inventory import other_clusters
 from requorum.operations.hosts import ClusterAccess
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.verdict.model import Finding, Level
@@ -27,7 +27,7 @@ def findings(world: ClusterAccess, judged: SurveyAndVerdict) -> list[Finding]:
     """Return the problems with the UPS hook's setup on this machine and on every reachable host."""
     if not judged.verdict.cluster_id:
         return []
-    others = [inventory.cluster for inventory in neighbours(world.inventory).values()]
+    others = [inventory.cluster for inventory in other_clusters(world.inventory).values()]
     reachable = [world.connections[host.name] for host in judged.survey.hosts if not host.unreachable]
     hosts = [LocalConnection("this machine"), *(host for host in reachable if not host.local)]
     results = parallel_map(lambda host: list(_check(host, judged.verdict.cluster, others)), hosts)
@@ -36,7 +36,7 @@ def findings(world: ClusterAccess, judged: SurveyAndVerdict) -> list[Finding]:
 
 def _check(host: Connection, cluster: str, others: Collection[str]) -> Iterator[Finding]:
     try:
-        for fault in _faults(host, cluster, others):
+        for fault in _find_problems(host, cluster, others):
             text = f"the UPS hook would not shut down {'every' if others else 'the'} cluster: {fault}"
             yield Finding(code="ups-misconfigured", level="warning", subject=host.name, text=text, name="ups")
     except (RequorumError, OSError) as err:
@@ -45,7 +45,7 @@ def _check(host: Connection, cluster: str, others: Collection[str]) -> Iterator[
         yield Finding(code="probe-failed", level=level, subject=host.name, text=text, name="ups")
 
 
-def _faults(host: Connection, cluster: str, others: Collection[str]) -> Iterator[str]:
+def _find_problems(host: Connection, cluster: str, others: Collection[str]) -> Iterator[str]:
     if not (text := _read(host, SETTINGS)):
         return
     settings = envfile.parse(text)
@@ -62,20 +62,20 @@ def _faults(host: Connection, cluster: str, others: Collection[str]) -> Iterator
     # systemd accepts this syntax, but the hook's shell does not.
     if re.search(r"(?m)^\w+(?:[ \t]+=|=[ \t]+[^\s#]|=.*\r$)", text):
         yield f"{SETTINGS} must have Unix line endings and no spaces around '='"
-    yield from _handover_faults(host)
-    if fault := launchers.fault(host, settings.get("REQUORUM") or "requorum", SEARCH_PATH):
+    yield from _selinux_problems(host)
+    if fault := launchers.launch_error(host, settings.get("REQUORUM") or "requorum", SEARCH_PATH):
         yield f"{fault}; set REQUORUM in {SETTINGS} to the full path of a working installation"
     if not _exists(host, settings.get("INVENTORY", "")):
         yield f"INVENTORY in {SETTINGS} must be the full path of an existing inventory"
 
 
-def _handover_faults(host: Connection) -> Iterator[str]:
+def _selinux_problems(host: Connection) -> Iterator[str]:
     """Check the systemd units that run the shutdown under SELinux, which prevents the UPS daemon from running ssh."""
     if _read(host, _ENFORCE).strip() != "1":
         return
-    watcher, service = host.call(systemd.show, _UNITS)
+    watcher, service = host.call(systemd.show_units, _UNITS)
     if not (
-        watcher.active == "active" and watcher.enabled == "enabled" and service.there and _exists(host, str(_HOOK))
+        watcher.active == "active" and watcher.enabled == "enabled" and service.installed and _exists(host, str(_HOOK))
     ):
         yield (
             f"SELinux prevents the UPS daemon from running ssh; install the hook's files in {_HOOK.parent}, "
@@ -93,6 +93,6 @@ def _read(host: Connection, path: Path) -> str:
 def _exists(host: Connection, path: str) -> bool:
     """Return whether ``path`` is absolute and exists. Raises PermissionError if the user is not allowed to check."""
     try:
-        return path.startswith("/") and host.call(files.size_of, path) >= 0
+        return path.startswith("/") and host.call(files.read_size, path) >= 0
     except (FileNotFoundError, NotADirectoryError):
         return False

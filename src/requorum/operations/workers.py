@@ -9,13 +9,13 @@ from requorum.hosts.connection import Connection
 from requorum.hosts.ssh import known_hosts
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.sweep import sweep
-from requorum.operations.hosts import WAIT_STEP, HostSelection
+from requorum.operations.hosts import RETRY_SECONDS, HostSelection
 from requorum.polling import attempts
 
 R = TypeVar("R")
 
 
-def ask(
+def query(
     addresses: Mapping[str, Address], job: Callable[[Connection], R], at: HostSelection
 ) -> dict[str, R | Exception]:
     """Run a read-only ``job`` on each host, and return the result or exception by host name.
@@ -23,10 +23,10 @@ def ask(
     Unknown host keys are passed to ``at.accept``. Unreachable hosts are retried for up to ``at.wait`` seconds.
     """
     if at.accept is not None:
-        known_hosts.record(addresses, at.accept)
+        known_hosts.confirm_new_keys(addresses, at.accept)
     password, pending = at.password(), addresses
     results: dict[str, R | Exception] = {}
-    for attempt, remaining in enumerate(attempts(at.wait, WAIT_STEP)):
+    for attempt, remaining in enumerate(attempts(at.wait, RETRY_SECONDS)):
         results |= sweep(pending, job, password)
         pending = {name: addresses[name] for name, result in results.items() if isinstance(result, Unreachable)}
         if not pending:
@@ -36,7 +36,7 @@ def ask(
     return results
 
 
-def describe(name: str, error: Exception) -> str:
+def describe_error(name: str, error: Exception) -> str:
     """Return an error's message and hint, without the leading host name."""
     hint = f" ({error.hint})" if isinstance(error, RequorumError) and error.hint else ""
     return str(error).removeprefix(f"{name}: ") + hint

@@ -5,7 +5,7 @@ from requorum.procedures.model import Plan, PlanMember
 CORRUPT_CHECK = "experimental-initial-corrupt-check"
 
 
-def settings(plan: Plan, member: PlanMember) -> dict[str, str]:
+def permanent_settings(plan: Plan, member: PlanMember) -> dict[str, str]:
     """Return the permanent settings to write before a member's first start.
 
     If the data dir is wiped later, they make etcd refuse to start instead of bootstrapping a new cluster.
@@ -21,7 +21,7 @@ def settings(plan: Plan, member: PlanMember) -> dict[str, str]:
     return {"initial-cluster-state": "existing"} if member.role == "start" else {}
 
 
-def for_now(plan: Plan, member: PlanMember) -> dict[str, str]:
+def first_start_settings(plan: Plan, member: PlanMember) -> dict[str, str]:
     """Return the temporary settings that disable the initial corruption check for the first start after a rebuild.
 
     The check is redundant then, because the members' dbs have the same SHA-256. It also makes members that start
@@ -30,7 +30,7 @@ def for_now(plan: Plan, member: PlanMember) -> dict[str, str]:
     Since etcd 3.6 the check is a feature gate, and etcd refuses to start if the gate and the old variable disagree. In
     those versions the check stays enabled and the starts are staggered.
     """
-    if not has_check(plan, member) or not member.deployment.takes_variables:
+    if not has_corruption_check(plan, member) or not member.deployment.takes_variables:
         return {}
     if not member.tools.version.startswith("3.5."):
         return {}
@@ -42,11 +42,11 @@ def for_now(plan: Plan, member: PlanMember) -> dict[str, str]:
     )
 
 
-def has_check(plan: Plan, member: PlanMember) -> bool:
+def has_corruption_check(plan: Plan, member: PlanMember) -> bool:
     """Return whether the plan is a rebuild and the member has etcd's initial corruption check enabled."""
     return plan.kind == "rebuild" and member.config.corrupt_check
 
 
-def apart(plan: Plan) -> bool:
+def needs_staggered_start(plan: Plan) -> bool:
     """Return whether starts must be staggered because a member will run etcd's initial corruption check."""
-    return any(member.config.corrupt_check and not for_now(plan, member) for member in plan.started)
+    return any(member.config.corrupt_check and not first_start_settings(plan, member) for member in plan.started)

@@ -13,7 +13,7 @@ from requorum.reasons import Reason, merged, reasons_of, with_warnings
 from requorum.verdict.model import Finding, RolledBackWrites, Source
 from requorum.warning_codes import WarningCode
 
-_NOT_SEEN_AGAIN: tuple[WarningCode, ...] = ("control-plane-not-stopped", "unspecified")
+_CARRIED_OVER: tuple[WarningCode, ...] = ("control-plane-not-stopped", "unspecified")
 """Warnings that stay in the plan even if the re-survey does not repeat them.
 
 The re-survey does not visit control-plane hosts, and a warning without a code could be about anything.
@@ -63,7 +63,7 @@ class Decision:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LastLook:
+class ResurveyResult:
     """The journaled result of the re-survey.
 
     ``decision`` is None in journals of older releases, which recorded only the source and the revision.
@@ -76,14 +76,16 @@ class LastLook:
     decision: Decision | None = None
 
 
-def decision(agreed: Plan, current: Plan, weaker: tuple[str, ...] = (), witnesses: tuple[str, ...] = ()) -> Decision:
+def make_decision(
+    approved: Plan, current: Plan, weaker: tuple[str, ...] = (), witnesses: tuple[str, ...] = ()
+) -> Decision:
     """Return the decision that updates the ``approved`` plan to match the ``current`` plan from the re-survey.
 
     ``witnesses`` are the members whose dbs the built source must match. Warnings about control-plane hosts are carried
     over, because the re-survey visits only the members.
     """
-    carried_over = [reason for reason in reasons_of(agreed) if reason.code in _NOT_SEEN_AGAIN]
-    left_out = [member for member in agreed.members if member.role == "left out"]
+    carried_over = [reason for reason in reasons_of(approved) if reason.code in _CARRIED_OVER]
+    left_out = [member for member in approved.members if member.role == "left out"]
     decided = Decision(
         kind=current.kind,
         summary=current.summary,
@@ -113,24 +115,24 @@ def decision(agreed: Plan, current: Plan, weaker: tuple[str, ...] = (), witnesse
     return with_warnings(decided, merged(carried_over, reasons_of(current)))
 
 
-def in_force(agreed: Plan, resurvey: LastLook) -> Plan:
+def apply_resurvey(approved: Plan, resurvey: ResurveyResult) -> Plan:
     """Return the approved plan, updated with the re-survey's result. Phases up to the re-survey are unchanged."""
     if resurvey.decision is None:
-        return replace(agreed, source=resurvey.source or agreed.source, least_revision=resurvey.least_revision)
-    return decided_on(agreed, resurvey.decision)
+        return replace(approved, source=resurvey.source or approved.source, least_revision=resurvey.least_revision)
+    return apply_decision(approved, resurvey.decision)
 
 
-def decided_on(agreed: Plan, decided: Decision) -> Plan:
+def apply_decision(approved: Plan, decided: Decision) -> Plan:
     """Return the approved plan with the fields, member roles and remaining phases that the re-survey decided."""
     roles = {role.member: role for role in decided.roles}
     members = tuple(
         replace(member, role=roles[member.name].role, why=roles[member.name].why, rejoins=roles[member.name].rejoins)
         if member.name in roles
         else member
-        for member in agreed.members
+        for member in approved.members
     )
     plan = replace(
-        agreed,
+        approved,
         kind=decided.kind,
         summary=decided.summary,
         proof=decided.proof,
@@ -151,22 +153,22 @@ def decided_on(agreed: Plan, decided: Decision) -> Plan:
         named=decided.named,
     )
     plan = with_warnings(plan, reasons_of(decided))
-    return replace(plan, phases=_phases(agreed, plan))
+    return replace(plan, phases=_updated_phases(approved, plan))
 
 
-def _phases(approved: Plan, plan: Plan) -> tuple[Phase, ...]:
+def _updated_phases(approved: Plan, plan: Plan) -> tuple[Phase, ...]:
     """Return the phases of the updated plan. Those after the re-survey are regenerated if their inputs changed."""
-    if _outline(approved) == _outline(plan):
+    if _step_inputs(approved) == _step_inputs(plan):
         return approved.phases
     outline = outlines.START if plan.kind == "start as is" else outlines.REBUILD
     if not any(phase.steps[0].kind == "pin images" for phase in approved.phases):
         # Older releases did not pin images. Step IDs in the journal contain the phase number, which must not shift.
-        outline = [phase for phase in outline if phase[2] is not outlines.with_images]
+        outline = [phase for phase in outline if phase[2] is not outlines.hosts_with_images]
     regenerated = outlines.with_phases(plan, outline)
-    return (*approved.phases[: _last_look(approved)], *regenerated.phases[_last_look(regenerated) :])
+    return (*approved.phases[: _resurvey_position(approved)], *regenerated.phases[_resurvey_position(regenerated) :])
 
 
-def _outline(plan: Plan) -> tuple[object, ...]:
+def _step_inputs(plan: Plan) -> tuple[object, ...]:
     """Return the plan fields that determine its steps."""
     return (
         plan.kind,
@@ -176,14 +178,14 @@ def _outline(plan: Plan) -> tuple[object, ...]:
     )
 
 
-def _last_look(plan: Plan) -> int:
+def _resurvey_position(plan: Plan) -> int:
     """Return the number of phases up to and including the re-survey."""
     return next(
         (number for number, phase in enumerate(plan.phases, 1) if phase.steps[0].kind == "look again"), len(plan.phases)
     )
 
 
-def without_programs(agreed: Plan, plan: Plan) -> tuple[str, ...]:
+def members_without_binaries(approved: Plan, plan: Plan) -> tuple[str, ...]:
     """Return the members that ``plan`` starts but that lack etcd binaries, because ``approved`` did not start them."""
-    supplied = {member.name for member in outlines.bring(agreed)}
-    return tuple(member.name for member in outlines.bring(plan) if member.name not in supplied)
+    supplied = {member.name for member in outlines.members_needing_binaries(approved)}
+    return tuple(member.name for member in outlines.members_needing_binaries(plan) if member.name not in supplied)

@@ -3,17 +3,17 @@
 from collections.abc import Sequence
 
 from requorum.errors import NoSource, Refused, Unreachable, UsageError
-from requorum.evidence.codes import HOLDS_NOTHING
+from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.model import MemberEvidence, Survey, Unknown
 from requorum.procedures import ahead, names
 from requorum.reasons import Reason
 from requorum.shellwords import operand, quote
 from requorum.verdict import model
 from requorum.verdict.checks import clocks, leftovers, settings
-from requorum.verdict.checks.members import certificate_findings, not_seen
+from requorum.verdict.checks.members import certificate_findings, is_inaccessible
 from requorum.verdict.cluster.wal_checks import majority
 from requorum.verdict.explain import rolled_back
-from requorum.verdict.explain.text import loss_text, who_leads
+from requorum.verdict.explain.text import describe_serving, loss_text
 from requorum.verdict.model import Source, Verdict
 
 
@@ -23,7 +23,7 @@ class NothingToRecover(Refused):
     default_code = "nothing-to-recover"
 
 
-def pass_all(
+def check_all(
     survey: Survey, verdict: Verdict, powered_off: Sequence[str], source_id: str = "", without: Sequence[str] = ()
 ) -> None:
     """Run the safety checks for a recovery, and raise Refused at the first one that fails.
@@ -35,36 +35,36 @@ def pass_all(
         raise Refused(verdict.refusal, code=verdict.refusal_code, hint=verdict.refusal_hint)
     if source_id and verdict.rebuild_refusal:
         raise Refused(verdict.rebuild_refusal, code=verdict.rebuild_refusal_code, hint=verdict.rebuild_hint)
-    _gate_living(survey, verdict)
+    _refuse_live_cluster(survey, verdict)
     if verdict.kind == model.UNDECIDED and not source_id:
         raise Refused(
             verdict.summary,
             code="undecided",
-            hint="; otherwise, ".join(filter(None, (_read_first(survey), how_to_decide(verdict)))),
+            hint="; otherwise, ".join(filter(None, (_unread_files_hint(survey), undecided_hint(verdict)))),
         )
     reason, hint = leftovers.v2_refusal(survey)
     if reason and verdict.kind == model.REBUILD and not source_id:
         raise Refused(reason, code="v2-keys", hint=hint)
     if not survey.members:
         raise UsageError("cannot recover a cluster with no members", hint="list the members in the inventory")
-    _gate_without(survey, without)
-    _gate_configured(survey, without)
-    _gate_unsurveyed(survey, verdict, powered_off)
+    _check_exclusions(survey, without)
+    _check_members(survey, without)
+    _require_voters_surveyed(survey, verdict, powered_off)
 
 
-def _read_first(survey: Survey) -> str:
+def _unread_files_hint(survey: Survey) -> str:
     """Return advice for files that were not read because of permissions or a bad configuration, or an empty string."""
     if any(isinstance(member.db, Unknown) and member.db.code == "denied" for member in survey.members):
         return "the current user cannot read the members' files: rerun the command as root"
     unread = [
         member.config.unknown
         for member in survey.members
-        if member.reachable and isinstance(member.config, Unknown) and not_seen(survey, member)
+        if member.reachable and isinstance(member.config, Unknown) and is_inaccessible(survey, member)
     ]
     return f"first fix the unreadable etcd configuration, or its path in the inventory: {unread[0]}" if unread else ""
 
 
-def how_to_decide(verdict: Verdict) -> str:
+def undecided_hint(verdict: Verdict) -> str:
     """Return advice on how to choose a source when the verdict is undecided."""
     if not verdict.sources:
         return (
@@ -81,12 +81,12 @@ def how_to_decide(verdict: Verdict) -> str:
     )
 
 
-def living(survey: Survey) -> tuple[str, ...]:
+def members_with_leader(survey: Survey) -> tuple[str, ...]:
     """Return the names of the members that respond and report a leader, regardless of what the disks show."""
     return tuple(member.name for member in survey.members if member.status and member.status.leader)
 
 
-def fence_first(verdict: Verdict) -> str:
+def fence_hint(verdict: Verdict) -> str:
     """Return advice on how to stop a live cluster deliberately, which a recovery never does on its own."""
     return (
         "to abandon the live cluster anyway, stop it with `requorum fence` (if unattended, add "
@@ -94,37 +94,37 @@ def fence_first(verdict: Verdict) -> str:
     )
 
 
-def _gate_living(survey: Survey, verdict: Verdict) -> None:
+def _refuse_live_cluster(survey: Survey, verdict: Verdict) -> None:
     """Raise Refused if the cluster is serving. The operator must stop it explicitly with ``requorum fence``."""
-    serving = living(survey)
-    disks_ahead = [reason for member in survey.members if (reason := ahead.why(survey, member))]
+    serving = members_with_leader(survey)
+    disks_ahead = [reason for member in survey.members if (reason := ahead.reason_to_keep_disk(survey, member))]
     if serving and disks_ahead:
         raise Refused(
             f"{', '.join(serving)} {'is' if len(serving) == 1 else 'are'} serving, but another disk may have newer "
             f"data; {'; '.join(disks_ahead)}",
             code="stopped-disk-ahead",
             hint="decide which data is correct before anything is replaced or restored; "
-            f"{fence_first(verdict)}, which reads every disk in full",
+            f"{fence_hint(verdict)}, which reads every disk in full",
         )
     if verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS):
-        raise NothingToRecover(f"nothing to recover: {verdict.summary}", hint=_instead(survey, verdict))
+        raise NothingToRecover(f"nothing to recover: {verdict.summary}", hint=_live_cluster_hint(survey, verdict))
     if serving:
         raise Refused(
-            f"{who_leads(serving)}, and a recovery never stops a live cluster ({verdict.summary})",
+            f"{describe_serving(serving)}, and a recovery never stops a live cluster ({verdict.summary})",
             code="cluster-live",
-            hint=f"run `requorum check` to inspect the running members; {fence_first(verdict)}",
+            hint=f"run `requorum check` to inspect the running members; {fence_hint(verdict)}",
         )
 
 
-def _instead(survey: Survey, verdict: Verdict) -> str:
+def _live_cluster_hint(survey: Survey, verdict: Verdict) -> str:
     """Return advice on what to do instead of a recovery while the cluster has quorum."""
-    advice = f"a restore would discard the data of the running members; {fence_first(verdict)}"
+    advice = f"a restore would discard the data of the running members; {fence_hint(verdict)}"
     if verdict.kind != model.REPLACE_MEMBERS:
         return advice
     down = [
         member
         for member in survey.members
-        if not (member.status and member.status.leader) and not not_seen(survey, member)
+        if not (member.status and member.status.leader) and not is_inaccessible(survey, member)
     ]
     if not down:
         return advice
@@ -132,7 +132,7 @@ def _instead(survey: Survey, verdict: Verdict) -> str:
     return f"if a member does not come back up, run {commands} to replace it; {advice}"
 
 
-def one_disk_each(survey: Survey) -> None:
+def require_separate_data_dirs(survey: Survey) -> None:
     """Raise Refused if two members share a data dir, because a rebuild needs a separate one for each."""
     owners: dict[str, MemberEvidence] = {}
     for member in survey.members:
@@ -148,7 +148,7 @@ def one_disk_each(survey: Survey) -> None:
         owners |= dict.fromkeys(member.disk, member)
 
 
-def _gate_without(survey: Survey, without: Sequence[str]) -> None:
+def _check_exclusions(survey: Survey, without: Sequence[str]) -> None:
     """Raise Refused if the members excluded with ``--without`` are running or could form a quorum. They are not fenced."""
     if without and len(without) >= majority(len(survey.members)):
         raise Refused(
@@ -166,7 +166,7 @@ def _gate_without(survey: Survey, without: Sequence[str]) -> None:
             )
 
 
-def _gate_configured(survey: Survey, without: Sequence[str]) -> None:
+def _check_members(survey: Survey, without: Sequence[str]) -> None:
     """Raise Refused unless every member, even one without data, can be fenced and started."""
     unreachable = {host.name: host.unreachable for host in survey.hosts if host.unreachable}
     for member in survey.members:
@@ -208,7 +208,7 @@ def _gate_configured(survey: Survey, without: Sequence[str]) -> None:
                 code="layout-obstacle",
                 hint=f"{member.place.remedy}{alternative if can_exclude else ''}",
             )
-        if unresolved := [name for name in member.unresolved if name in settings.reached_at(survey)]:
+        if unresolved := [name for name in member.unresolved if name in settings.member_host_names(survey)]:
             raise Refused(
                 f"{member.host} cannot resolve {', '.join(unresolved)}, so the members would not be able to reach each "
                 "other",
@@ -224,10 +224,10 @@ def _gate_configured(survey: Survey, without: Sequence[str]) -> None:
                 )
 
 
-def _gate_unsurveyed(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> None:
+def _require_voters_surveyed(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> None:
     """Raise Refused if a voter was neither surveyed nor declared powered off. Unfenced voters could form a quorum."""
     if voters := [name for name in verdict.unsurveyed if name not in powered_off]:
-        cluster_names = names.of_survey(survey)
+        cluster_names = names.from_survey(survey)
         labels = [cluster_names.label(voter) for voter in voters]
         urls = ", ".join(
             url for node in cluster_names.nodes if set(node.voters) & set(voters) for url in node.peer_urls
@@ -242,13 +242,13 @@ def _gate_unsurveyed(survey: Survey, verdict: Verdict, powered_off: Sequence[str
         )
 
 
-def choose(survey: Survey, verdict: Verdict, source_id: str, powered_off: Sequence[str] = ()) -> Source:
+def choose_source(survey: Survey, verdict: Verdict, source_id: str, powered_off: Sequence[str] = ()) -> Source:
     """Return the source called ``source_id``, or the best source if ``source_id`` is empty.
 
     Raises UsageError for an unknown ID. See :func:`raise_no_source` for a verdict without sources.
     """
     if not verdict.sources:
-        gate_no_source(survey, verdict, powered_off)
+        raise_no_source(survey, verdict, powered_off)
     if not source_id:
         return verdict.sources[0]
     for source in verdict.sources:
@@ -258,7 +258,7 @@ def choose(survey: Survey, verdict: Verdict, source_id: str, powered_off: Sequen
     raise UsageError(f"unknown source {source_id!r}", hint=f"available sources: {available}")
 
 
-def gate_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str] = ()) -> None:
+def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str] = ()) -> None:
     """Raise the error that explains why the verdict has no source. It is NoSource only if every disk was read."""
     for finding in verdict.findings:
         if finding.code == "snapshot-other-cluster":
@@ -272,7 +272,7 @@ def gate_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str] 
             "snapshot with `--snapshot FILE`",
             changed="nothing was changed",
         )
-    unread = unread_parts(survey)
+    unread = unread_files(survey)
     if unread:
         raise Refused(
             f"found no usable source, but these files could not be read in full: {'; '.join(unread)}",
@@ -292,7 +292,7 @@ def gate_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str] 
     )
 
 
-def unread_parts(survey: Survey) -> tuple[str, ...]:
+def unread_files(survey: Survey) -> tuple[str, ...]:
     """Describe each db, WAL and snapshot that was not read in full because of permissions, I/O errors or damage.
 
     A supplied file that turned out not to be a snapshot counts as read.
@@ -301,19 +301,19 @@ def unread_parts(survey: Survey) -> tuple[str, ...]:
     for member in survey.members:
         for part, evidence in (("db", member.db), ("WAL", member.log)):
             if isinstance(evidence, Unknown):
-                if evidence.code not in HOLDS_NOTHING:
+                if evidence.code not in NO_DATA_CODES:
                     unread.append(f"{member.name}'s {part} ({evidence.unknown})")
             elif evidence.faults:
                 unread.append(f"{member.name}'s {part} ({evidence.faults[0].detail})")
     unread += [
         f"{snapshot.path} ({snapshot.db.unknown})"
         for snapshot in survey.snapshots
-        if isinstance(snapshot.db, Unknown) and snapshot.db.code not in (*HOLDS_NOTHING, "invalid")
+        if isinstance(snapshot.db, Unknown) and snapshot.db.code not in (*NO_DATA_CODES, "invalid")
     ]
     return tuple(unread)
 
 
-def chosen_against(verdict: Verdict, source: Source) -> tuple[Reason, ...]:
+def source_choice_warnings(verdict: Verdict, source: Source) -> tuple[Reason, ...]:
     """Return warnings for a source that the operator chose, unless the verdict recommends the same source."""
     warnings = []
     if verdict.kind == model.UNDECIDED:
@@ -343,7 +343,7 @@ def chosen_against(verdict: Verdict, source: Source) -> tuple[Reason, ...]:
                 subject=source.id,
                 text=f"you chose {source.id}, which reaches revision {source.revision}; {best.id} would reach "
                 f"revision {best.revision} "
-                f"({loss_text(best.loss)}{rolled_back.exception(verdict.rolled_back_writes)})",
+                f"({loss_text(best.loss)}{rolled_back.format_caveat(verdict.rolled_back_writes)})",
             )
         )
     return tuple(warnings)

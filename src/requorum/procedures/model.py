@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from requorum.evidence.model import HERE, Address, Binaries, ControlPod, Deployment, DiskLayout, MemberConfig, Service
-from requorum.evidence.shutdown_record import PowerOff
+from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.reasons import Reason
 from requorum.verdict.model import Finding, RolledBackWrites, Source
 
@@ -80,7 +80,7 @@ class PlanHost:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Power:
+class PowerSettings:
     """The plan fields that only a shutdown or a startup uses.
 
     - ``drain``: the timeout for draining nodes, in seconds, or 0 to drain none.
@@ -110,7 +110,7 @@ class Power:
     cordoned: tuple[str, ...] = ()
     etcd_only: bool = False
     serial: int = 0
-    certificate: PowerOff | None = None
+    certificate: ShutdownRecord | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -250,7 +250,7 @@ class Plan:
     only_read: tuple[PlanMember, ...] = ()
     full: bool = False
     lost: str = ""
-    power: Power = Power()
+    power: PowerSettings = PowerSettings()
     hooks: tuple[PlanHook, ...] = ()
     earlier_runs: tuple[str, ...] = ()
     without_python: tuple[str, ...] = ()
@@ -327,23 +327,23 @@ def images_of(plan: Plan, host: PlanHost) -> tuple[str, ...]:
     return tuple(dict.fromkeys(filter(None, names)))
 
 
-def work_of(member: PlanMember, run: str) -> str:
+def work_dir_of(member: PlanMember, run: str) -> str:
     """Return the run's work directory on the file system of the member's data dir."""
     return f"{member.place.work}/{run}"
 
 
-def snap_work_of(member: PlanMember, run: str) -> str:
+def snap_work_dir_of(member: PlanMember, run: str) -> str:
     """Return the run's work directory on the file system of the member's db."""
     return f"{member.place.snap_work or member.place.work}/{run}"
 
 
-def wal_work_of(member: PlanMember, run: str) -> str:
+def wal_work_dir_of(member: PlanMember, run: str) -> str:
     """Return the run's work directory on the file system of the member's WAL."""
     return f"{member.place.wal_work}/{run}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Part:
+class DirPair:
     """A member's WAL dir or snap dir, paired with its counterpart in a run's work directory.
 
     - ``directory``: the directory that etcd uses.
@@ -352,31 +352,31 @@ class Part:
     - ``is_wal``: True for the WAL dir, False for the snap dir.
     """
 
-    folder: str
+    directory: str
     kept: str
     work: str
-    log: bool
+    is_wal: bool
 
 
-def parts_of(member: PlanMember, run: str, name: str) -> tuple[Part, Part]:
+def dir_pairs(member: PlanMember, run: str, name: str) -> tuple[DirPair, DirPair]:
     """Return the member's WAL dir and snap dir, each with its counterpart in the run's work directory.
 
     ``name`` selects the counterpart: ``old``, ``new``, ``copy`` or ``rolled-back``.
     """
-    layout, work, wal_work = member.place, snap_work_of(member, run), wal_work_of(member, run)
+    layout, work, wal_work = member.place, snap_work_dir_of(member, run), wal_work_dir_of(member, run)
     tree = f"{work}/{name}"
     wal = f"{wal_work}/{name}-wal" if layout.wal_apart else f"{tree}/member/wal"
     snap_dir = layout.snap_dir or f"{layout.data_dir}/member/snap"
     return (
-        Part(folder=layout.wal_dir, kept=wal, work=wal_work, log=True),
-        Part(folder=snap_dir, kept=f"{tree}/member/snap", work=work, log=False),
+        DirPair(directory=layout.wal_dir, kept=wal, work=wal_work, is_wal=True),
+        DirPair(directory=snap_dir, kept=f"{tree}/member/snap", work=work, is_wal=False),
     )
 
 
-def trees_of(member: PlanMember, run: str, name: str) -> tuple[tuple[str, str], ...]:
+def stored_trees(member: PlanMember, run: str, name: str) -> tuple[tuple[str, str], ...]:
     """Return the trees that a run stores under ``name``, as (stored tree, original directory) pairs.
 
     There is one pair for the data dir, and a second if the WAL dir is separate.
     """
-    data = (f"{snap_work_of(member, run)}/{name}", member.place.data_dir)
-    return (data, (f"{wal_work_of(member, run)}/{name}-wal", member.place.wal_dir))[: 1 + member.place.wal_apart]
+    data = (f"{snap_work_dir_of(member, run)}/{name}", member.place.data_dir)
+    return (data, (f"{wal_work_dir_of(member, run)}/{name}-wal", member.place.wal_dir))[: 1 + member.place.wal_apart]

@@ -34,7 +34,7 @@ class Node:
     ids: tuple[int, ...] = ()
     peer_urls: tuple[str, ...] = ()
     voters: tuple[str, ...] = ()
-    answers: bool = False
+    reachable: bool = False
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -58,7 +58,7 @@ class Node:
 
 
 @dataclass(frozen=True, slots=True)
-class Names:
+class NameResolver:
     """A lookup of one cluster's hosts and members by name or ID.
 
     A failed lookup raises UsageError, which is built from the ``option`` and ``code`` arguments. If a name is both one
@@ -74,25 +74,29 @@ class Names:
 
     def find(self, name: str, option: str, code: ErrorCode = "usage") -> Node:
         """Return the node with the host name ``name``, or else the only node with that member name or ID."""
-        return next((node for node in self.nodes if name and node.host == name), None) or self._only(name, option, code)
+        return next((node for node in self.nodes if name and node.host == name), None) or self._find_unique(
+            name, option, code
+        )
 
     def host(self, name: str, option: str, code: ErrorCode = "usage") -> str:
         """Resolve ``name`` to a host name."""
         node = self.find(name, option, code)
         if not node.host:
-            raise UsageError(f"{option} {name}: this member has no host in the inventory", code=code, hint=self._known)
+            raise UsageError(
+                f"{option} {name}: this member has no host in the inventory", code=code, hint=self._known_names_hint
+            )
         return node.host
 
     def member(self, name: str, option: str, code: ErrorCode = "not-a-member") -> str:
         """Resolve ``name`` to a member name."""
         if any(node.members[:1] == (name,) for node in self.nodes):
             return name
-        member = self._only(name, option, code).member
-        hosts = [node.host for node in self.nodes if node.answers and node.member == member]
+        member = self._find_unique(name, option, code).member
+        hosts = [node.host for node in self.nodes if node.reachable and node.member == member]
         if len(hosts) > 1:  # plans identify members by name, so the run could act on the wrong host
             raise UsageError(
                 f"{option} {name} is ambiguous: {' and '.join(hosts)} are both configured as the member {member}",
-                hint=f"correct the inventory, or the member name in one host's etcd configuration; {self._known}",
+                hint=f"correct the inventory, or the member name in one host's etcd configuration; {self._known_names_hint}",
             )
         return member
 
@@ -103,28 +107,31 @@ class Names:
             return voter
         return nodes[0].names[0]
 
-    def _only(self, name: str, option: str, code: ErrorCode) -> Node:
+    def _find_unique(self, name: str, option: str, code: ErrorCode) -> Node:
         matches = [node for node in self.nodes if node.is_called(name)]
         if not matches:
-            raise UsageError(f"{option} {name}: no host or member has this name", code=code, hint=self._known)
+            raise UsageError(
+                f"{option} {name}: no host or member has this name", code=code, hint=self._known_names_hint
+            )
         if len(matches) > 1:
             choices = " or ".join(node.names[0] for node in matches)
             raise UsageError(
-                f"{option} {name} is ambiguous: it could refer to {choices}", hint=f"use the host name; {self._known}"
+                f"{option} {name} is ambiguous: it could refer to {choices}",
+                hint=f"use the host name; {self._known_names_hint}",
             )
         return matches[0]
 
     @property
-    def _known(self) -> str:
+    def _known_names_hint(self) -> str:
         return f"known names: {', '.join(map(str, self.nodes))}"
 
 
-def of_plan(plan: Plan) -> Names:
+def from_plan(plan: Plan) -> NameResolver:
     """Return a resolver for the hosts and members of a plan."""
-    return of_plans([plan], {})
+    return from_plans([plan], {})
 
 
-def of_plans(plans: Sequence[Plan], inventory: Mapping[str, str]) -> Names:
+def from_plans(plans: Sequence[Plan], inventory: Mapping[str, str]) -> NameResolver:
     """Return a resolver for the hosts and members of several plans, with their IDs before and after each rebuild.
 
     ``inventory`` maps additional hosts to their member names, which may be empty.
@@ -135,36 +142,38 @@ def of_plans(plans: Sequence[Plan], inventory: Mapping[str, str]) -> Names:
         for member in (*plan.members, *plan.only_read):
             rebuilt = replace(member.config, token=plan.token).founder_id if plan.token else 0
             planned = Node(members=(member.name,), ids=tuple(filter(None, (member.member_id, rebuilt))))
-            nodes[member.host] = _joined(nodes.get(member.host, Node(host=member.host)), planned, read=False)
-    return Names(tuple(nodes.values()))
+            nodes[member.host] = _merge(nodes.get(member.host, Node(host=member.host)), planned, read=False)
+    return NameResolver(tuple(nodes.values()))
 
 
-def of_survey(survey: Survey) -> Names:
+def from_survey(survey: Survey) -> NameResolver:
     """Return a resolver for the surveyed hosts, the powered-off hosts, and all members that the disks list."""
-    nodes = _hosts(survey)
+    nodes = _host_nodes(survey)
     read = [member for member in survey.members if member.known_config]
     unread = _unread_hosts(survey, read)
     views = cluster_views(survey)
     unsurveyed = {voter for view in views for voter in view.unsurveyed}
     records = peers_of(survey.members)
     ids = {peer_id for view in views for voters in view.voter_sets for peer_id in (*voters.voters, *voters.learners)}
-    voters = [_listed(peer_id, records, read, unsurveyed) for peer_id in sorted(ids or {peer.id for peer in records})]
+    voters = [
+        _node_for_id(peer_id, records, read, unsurveyed) for peer_id in sorted(ids or {peer.id for peer in records})
+    ]
     hostless: list[Node] = []
     # Voters with a known host go first. They add the member name that links a predecessor or successor to that host.
     for voter in sorted(voters, key=lambda voter: not _host_of(voter, nodes, read, unread)):
         if host := _host_of(voter, nodes, read, unread):
-            nodes[host] = _joined(nodes[host], voter, read=host not in unread)
+            nodes[host] = _merge(nodes[host], voter, read=host not in unread)
         elif duplicate := next((node for node in hostless if _overlap(node, voter)), None):
-            hostless[hostless.index(duplicate)] = _joined(duplicate, voter, read=False)
+            hostless[hostless.index(duplicate)] = _merge(duplicate, voter, read=False)
         else:
             hostless.append(voter)
-    return Names((*nodes.values(), *hostless))
+    return NameResolver((*nodes.values(), *hostless))
 
 
 def voters_at(survey: Survey, members: Sequence[PlanMember]) -> list[str]:
     """Return the entries of ``Verdict.unsurveyed`` that share a peer URL with any of ``members``."""
     urls = {url for member in members for url in member.config.peer_urls}
-    nodes = of_survey(survey).nodes if urls else ()
+    nodes = from_survey(survey).nodes if urls else ()
     return [voter for node in nodes if urls & set(node.peer_urls) for voter in node.voters]
 
 
@@ -189,9 +198,9 @@ def addresses_of(urls: Iterable[str]) -> set[str]:
     return addresses - {""}
 
 
-def _hosts(survey: Survey) -> dict[str, Node]:
+def _host_nodes(survey: Survey) -> dict[str, Node]:
     """Return a node for each host, using the host's own evidence if available and the inventory otherwise."""
-    nodes = {host.name: Node(host=host.name, answers=not host.unreachable) for host in survey.hosts}
+    nodes = {host.name: Node(host=host.name, reachable=not host.unreachable) for host in survey.hosts}
     for member in survey.members:
         configured = member.known_config is not None
         live_id = member.status.member_id if member.status else 0
@@ -200,7 +209,7 @@ def _hosts(survey: Survey) -> dict[str, Node]:
             members=(member.name,) if configured or member.name != member.host else (),
             ids=tuple(peer_id for peer_id in dict.fromkeys((live_id, member_id(member))) if peer_id),
             peer_urls=member.known_config.peer_urls if member.known_config else (),
-            answers=member.reachable,
+            reachable=member.reachable,
         )
     for off in survey.powered_off:
         nodes[off.name] = Node(host=off.name, members=_distinct([off.member]))
@@ -222,7 +231,7 @@ def _unread_hosts(survey: Survey, read: Sequence[MemberEvidence]) -> dict[str, s
     }
 
 
-def _listed(peer_id: int, records: Sequence[Peer], read: Sequence[MemberEvidence], unsurveyed: set[str]) -> Node:
+def _node_for_id(peer_id: int, records: Sequence[Peer], read: Sequence[MemberEvidence], unsurveyed: set[str]) -> Node:
     """Build the node for one member ID from the cluster's membership records."""
     matching = [peer for peer in records if peer.id == peer_id]
     urls = next((peer.peer_urls for peer in matching if peer.peer_urls), ())
@@ -268,7 +277,7 @@ def _overlap(first: Node, second: Node) -> bool:
     return bool(set(first.peer_urls) & set(second.peer_urls) or set(first.members) & set(second.members))
 
 
-def _joined(node: Node, voter: Node, *, read: bool) -> Node:
+def _merge(node: Node, voter: Node, *, read: bool) -> Node:
     """Merge ``voter`` into ``node``. If the node's configuration was ``read``, its name and peer URLs are kept."""
     return replace(
         node,

@@ -3,17 +3,17 @@
 from collections.abc import Sequence
 
 from requorum.procedures.model import Plan, PlanMember
-from requorum.verdict.explain.summary import duration
+from requorum.verdict.explain.summary import format_duration
 
-FIXED_SECONDS, POD_SECONDS, BYTES_A_SECOND = 15, 30, 25e6
+FIXED_SECONDS, POD_SECONDS, BYTES_PER_SECOND = 15, 30, 25e6
 """A recovery's fixed time, extra time for static pods, and throughput. Conservative figures from ``./dev bench lab``."""
 
 
-def seconds(members: Sequence[PlanMember]) -> int:
+def estimate_seconds(members: Sequence[PlanMember]) -> int:
     """Estimate the duration of a recovery in seconds, excluding time spent at prompts."""
     data_bytes = max((member.place.used for member in members), default=0)
     return round(
-        FIXED_SECONDS + POD_SECONDS * any(member.pod_image for member in members) + data_bytes / BYTES_A_SECOND
+        FIXED_SECONDS + POD_SECONDS * any(member.pod_image for member in members) + data_bytes / BYTES_PER_SECOND
     )
 
 
@@ -22,7 +22,7 @@ def announcement(plan: Plan) -> str:
     to_stop: dict[str, list[str]] = {}
     to_fence: dict[str, list[str]] = {}
     for name in dict.fromkeys([*(member.host for member in plan.members), *(host.name for host in plan.hosts)]):
-        services = _programs(plan, name)
+        services = _services_to_fence(plan, name)
         for hosts, running in ((to_stop, True), (to_fence, False)):
             if matching := [program for program, may_run in services.items() if may_run == running]:
                 hosts.setdefault(", ".join(matching), []).append(name)
@@ -30,21 +30,21 @@ def announcement(plan: Plan) -> str:
     if to_stop:
         lines += [
             f"To recover {plan.cluster}, requorum will stop these services and keep them from restarting:",
-            *_by_host(to_stop),
+            *_format_by_host(to_stop),
         ]
     if to_fence:
         intro = "" if to_stop else f"Nothing needs to be stopped to recover {plan.cluster}. "
-        lines += [f"{intro}These services are already down and will be kept from starting:", *_by_host(to_fence)]
+        lines += [f"{intro}These services are already down and will be kept from starting:", *_format_by_host(to_fence)]
     return "\n".join(
         [
             *lines,
-            f"The recovery takes about {duration(seconds(plan.members))}, plus the time you spend at prompts.",
+            f"The recovery takes about {format_duration(estimate_seconds(plan.members))}, plus the time you spend at prompts.",
             "You will be asked again before any data is moved.",
         ]
     )
 
 
-def _programs(plan: Plan, name: str) -> dict[str, bool]:
+def _services_to_fence(plan: Plan, name: str) -> dict[str, bool]:
     """Map each service that a recovery fences on a host to whether it may be running.
 
     An unfenced static pod always counts as running, because pods keep running when kubelet stops.
@@ -59,5 +59,5 @@ def _programs(plan: Plan, name: str) -> dict[str, bool]:
     return services
 
 
-def _by_host(hosts: dict[str, list[str]]) -> list[str]:
+def _format_by_host(hosts: dict[str, list[str]]) -> list[str]:
     return [f"  on {', '.join(names)}: {services}" for services, names in hosts.items()]

@@ -15,17 +15,17 @@ The selector returns the members or hosts that get a step. None stands for a sin
 """
 
 
-def bring(plan: Plan) -> tuple[PlanMember, ...]:
+def members_needing_binaries(plan: Plan) -> tuple[PlanMember, ...]:
     """Return the members that the plan starts or keeps running and whose hosts lack etcd binaries."""
     return tuple(member for member in plan.started if member.bring_tools)
 
 
-def with_images(plan: Plan) -> tuple[PlanHost, ...]:
+def hosts_with_images(plan: Plan) -> tuple[PlanHost, ...]:
     """Return the hosts on which the run fences static pods."""
     return tuple(host for host in plan.hosts if images_of(plan, host))
 
 
-def _hosts(plan: Plan) -> tuple[PlanHost, ...]:
+def _hosts_with_services(plan: Plan) -> tuple[PlanHost, ...]:
     return tuple(host for host in plan.hosts if host.services or host.pods)
 
 
@@ -34,28 +34,28 @@ def all_members(plan: Plan) -> tuple[PlanMember, ...]:
     return plan.members
 
 
-def _together(plan: Plan) -> tuple[None, ...]:
+def _once_if_several_members(plan: Plan) -> tuple[None, ...]:
     """Select one cluster-wide step if the plan starts several members, otherwise no step."""
     return (None,) if len(plan.started) > 1 else ()
 
 
-def _starting(plan: Plan) -> tuple[PlanMember, ...]:
+def _started_members(plan: Plan) -> tuple[PlanMember, ...]:
     return plan.started
 
 
-def _damaged(plan: Plan) -> tuple[PlanMember, ...]:
+def _rejoining_members(plan: Plan) -> tuple[PlanMember, ...]:
     return tuple(member for member in plan.members if member.rejoins)
 
 
-def _first(plan: Plan) -> tuple[PlanMember, ...]:
+def _initial_quorum(plan: Plan) -> tuple[PlanMember, ...]:
     return tuple(member for member in plan.started if member.name in plan.first)
 
 
-def _rest(plan: Plan) -> tuple[PlanMember, ...]:
+def _remaining_members(plan: Plan) -> tuple[PlanMember, ...]:
     return tuple(member for member in plan.started if member.name not in plan.first)
 
 
-def _source_host(plan: Plan) -> tuple[PlanMember, ...]:
+def _builder(plan: Plan) -> tuple[PlanMember, ...]:
     return (plan.member(plan.source_on),)
 
 
@@ -81,48 +81,48 @@ def with_phases(plan: Plan, outline: Outline) -> Plan:
 
 _PREPARE: Outline = [
     ("lock every member", "lock", all_members),
-    ("pin the static pod images so that kubelet does not delete them", "pin images", with_images),
-    ("stop the services that write to etcd", "stop services", _hosts),
+    ("pin the static pod images so that kubelet does not delete them", "pin images", hosts_with_images),
+    ("stop the services that write to etcd", "stop services", _hosts_with_services),
     ("stop etcd and fence it so that it cannot restart", "fence", all_members),
-    ("copy etcd binaries to the hosts that lack them", "bring tools", bring),
+    ("copy etcd binaries to the hosts that lack them", "bring tools", members_needing_binaries),
     ("re-survey every disk in full and recheck the verdict", "look again", None),
 ]
 
 _VERIFY: Outline = [
     ("verify the cluster", "prove", None),
     ("start saving a snapshot of the verified data", "save snapshot", None),
-    ("restart the stopped services", "start services", _hosts),
+    ("restart the stopped services", "start services", _hosts_with_services),
     ("wait for the snapshot to finish", "finish snapshot", None),
 ]
 
 START: Outline = [
     *_PREPARE,
-    ("back up the WALs and dbs", "copy aside", _starting),
-    ("run preflight checks", "preflight", _starting),
+    ("back up the WALs and dbs", "copy aside", _started_members),
+    ("run preflight checks", "preflight", _started_members),
     ("get final confirmation (no data has been moved yet)", "the operator's word", None),
-    ("configure and unfence a quorum with the most up-to-date WAL", "configure", _first),
-    ("start the initial quorum", "start", _first),
+    ("configure and unfence a quorum with the most up-to-date WAL", "configure", _initial_quorum),
+    ("start the initial quorum", "start", _initial_quorum),
     ("wait for the initial quorum to elect an up-to-date leader", "wait for a leader", None),
-    ("configure and unfence the remaining members", "configure", _rest),
-    ("start the remaining members", "start", _rest),
+    ("configure and unfence the remaining members", "configure", _remaining_members),
+    ("start the remaining members", "start", _remaining_members),
     *_VERIFY,
-    ("set damaged members' data aside and resync them from the cluster", "join anew", _damaged),
-    ("unpin the images", "unpin images", with_images),
+    ("set damaged members' data aside and resync them from the cluster", "join anew", _rejoining_members),
+    ("unpin the images", "unpin images", hosts_with_images),
     ("release the locks", "unlock", all_members),
 ]
 
 REBUILD: Outline = [
     *_PREPARE,
-    ("build a snapshot from the source and test it in a temporary etcd", "build source", _source_host),
-    ("stage a new data dir next to each member's old data", "restore beside", _starting),
-    ("copy the restored db to the other members", "ship", _together),
-    ("run preflight checks", "preflight", _starting),
+    ("build a snapshot from the source and test it in a temporary etcd", "build source", _builder),
+    ("stage a new data dir next to each member's old data", "restore beside", _started_members),
+    ("copy the restored db to the other members", "ship", _once_if_several_members),
+    ("run preflight checks", "preflight", _started_members),
     ("get final confirmation (no data has been moved yet)", "the operator's word", None),
-    ("set the old data aside", "set aside", _starting),
-    ("move the restored data into place", "move in", _starting),
-    ("configure the new cluster token and lift the fences", "configure", _starting),
-    ("start etcd", "start", _starting),
+    ("set the old data aside", "set aside", _started_members),
+    ("move the restored data into place", "move in", _started_members),
+    ("configure the new cluster token and lift the fences", "configure", _started_members),
+    ("start etcd", "start", _started_members),
     *_VERIFY,
-    ("unpin the images", "unpin images", with_images),
+    ("unpin the images", "unpin images", hosts_with_images),
     ("release the locks", "unlock", all_members),
 ]

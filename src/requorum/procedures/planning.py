@@ -24,8 +24,8 @@ def new_plan(
 ) -> Plan:
     """Return a plan with the fields that all kinds of plan share. The caller sets the kind and adds the phases."""
     if not tools:
-        _gate_programs(members, survey)
-    cordoned = shutdown_record.left_cordoned(survey)
+        _require_binaries(members, survey)
+    cordoned = shutdown_record.uncordon_hint(survey)
     dangers = tuple(finding for finding in verdict.findings if finding.level == "danger")
     plan = Plan(
         run=run,
@@ -55,9 +55,9 @@ def new_plan(
         dangers=tuple(f"{finding.subject}: {finding.text}" for finding in dangers),
         danger_findings=dangers,
         seen_revision=survey.seen_revision,
-        full=any(_is_full(member) for member in survey.members),
+        full=any(_is_at_quota(member) for member in survey.members),
         auth_enabled=authentication.user_store(survey).enabled,
-        earlier_runs=_runs_kept(survey),
+        earlier_runs=_earlier_runs(survey),
         hosts=tuple(
             PlanHost(name=host.name, roles=host.roles, address=host.address, services=host.services, pods=host.pods)
             for host in survey.hosts
@@ -65,7 +65,7 @@ def new_plan(
         ),
     )
     return with_warnings(
-        plan, (*_left_alone(survey), *([Reason(code="nodes-cordoned", text=cordoned)] if cordoned else []))
+        plan, (*_control_plane_warnings(survey), *([Reason(code="nodes-cordoned", text=cordoned)] if cordoned else []))
     )
 
 
@@ -92,27 +92,27 @@ def planned_member(evidence: MemberEvidence, role: str, why: str, survey: Survey
         was_running=_was_running(evidence),
         member_id=member_id(evidence),
         stopped=evidence.known_process is not None and not evidence.known_process.running,
-        tools=_tools(evidence, survey, tools, run),
-        bring_tools=evidence.name in _without_tools(survey),
+        tools=_binaries_for(evidence, survey, tools, run),
+        bring_tools=evidence.name in _members_without_binaries(survey),
     )
 
 
-def _tools(evidence: MemberEvidence, survey: Survey, directory: str, run: str) -> Binaries:
+def _binaries_for(evidence: MemberEvidence, survey: Survey, directory: str, run: str) -> Binaries:
     """Return the etcd binaries on the member's host or, if it has none, the paths at which the run supplies them."""
     if evidence.binaries and not evidence.binaries.in_container:
         return evidence.binaries
     assert evidence.layout
-    version = versions.program_of(evidence, survey)
+    version = versions.binary_version(evidence, survey)
     if directory and minor_of(version) == minor_of(survey.etcd_version):
         version = survey.etcd_version  # the operator's binaries take precedence over the image's
-    if evidence.name in _without_tools(survey):
+    if evidence.name in _members_without_binaries(survey):
         directory = f"{evidence.layout.work}/{run}/tools"
     return Binaries(
         etcd=f"{directory}/etcd", etcdctl=f"{directory}/etcdctl", etcdutl=f"{directory}/etcdutl", version=version
     )
 
 
-def _without_tools(survey: Survey) -> set[str]:
+def _members_without_binaries(survey: Survey) -> set[str]:
     return {
         member.name
         for member in survey.members
@@ -129,12 +129,12 @@ def _was_running(evidence: MemberEvidence) -> bool:
     return evidence.known_deployment is not None and evidence.known_deployment.wanted
 
 
-def _runs_kept(survey: Survey) -> tuple[str, ...]:
+def _earlier_runs(survey: Survey) -> tuple[str, ...]:
     scans = [member.leftovers for member in survey.members if member.leftovers]
     return tuple(sorted({kept.run for scan in scans for kept in scan.runs}))
 
 
-def _is_full(member: MemberEvidence) -> bool:
+def _is_at_quota(member: MemberEvidence) -> bool:
     """Return whether the member's db has reached its quota. The size is checked too: the alarm may be only in the WAL."""
     if (db := member.readable_db) is None:
         return False
@@ -142,7 +142,7 @@ def _is_full(member: MemberEvidence) -> bool:
     return any("NOSPACE" in alarm for alarm in db.alarms) or 0 < quota <= db.total_size
 
 
-def _gate_programs(members: Sequence[PlanMember], survey: Survey) -> None:
+def _require_binaries(members: Sequence[PlanMember], survey: Survey) -> None:
     """Raise Refused, before anything is stopped, if the run could not obtain working etcd binaries.
 
     Binaries can be copied from another host or extracted from an image, but extraction requires containerd.
@@ -170,7 +170,7 @@ def _gate_programs(members: Sequence[PlanMember], survey: Survey) -> None:
             )
 
 
-def _left_alone(survey: Survey) -> tuple[Reason, ...]:
+def _control_plane_warnings(survey: Survey) -> tuple[Reason, ...]:
     """Return a warning for each control-plane host whose components cannot be stopped and may keep writing to etcd."""
     warnings = [
         Reason(

@@ -3,13 +3,13 @@
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from requorum.etcd.versions import numbers
+from requorum.etcd.versions import parse
 from requorum.evidence.model import Deployment, MemberEvidence, Survey, Unknown, held_by
 from requorum.procedures import authentication, gates, names, rejoining
 from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.outlines import REBUILD as REBUILD
 from requorum.procedures.outlines import START as START
-from requorum.procedures.outlines import with_images as with_images
+from requorum.procedures.outlines import hosts_with_images as hosts_with_images
 from requorum.procedures.outlines import with_phases as with_phases
 from requorum.procedures.planning import new_plan
 from requorum.procedures.planning import planned_member as planned_member
@@ -17,18 +17,18 @@ from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.shellwords import operand
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers, versions
-from requorum.verdict.cluster.identity import identities
+from requorum.verdict.cluster.identity import identify_members
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.loss.quorum_proof import start_loss
 from requorum.verdict.model import Source, Verdict
 
-FULL = (
+QUOTA_NOTE = (
     "a db has reached its quota, so etcd rejects all writes; once the members are serving, requorum compacts "
     "and defragments their dbs, and raises the quota if that is not enough"
 )
 
 
-@leftovers.half_done_first
+@leftovers.mention_unfinished_runs
 def make_plan(
     survey: Survey,
     verdict: Verdict,
@@ -39,7 +39,7 @@ def make_plan(
     without: Sequence[str] = (),
     source_id: str = "",
     named: bool | None = None,
-    held: str = "",
+    holding_run_id: str = "",
 ) -> Plan:
     """Return the recovery plan for a verdict.
 
@@ -51,24 +51,24 @@ def make_plan(
 
     Raises Refused if a safety check fails, and NoSource if there is nothing to rebuild from.
     """
-    held = held or holding_run(member.deployment for member in survey.members)
-    held = held if verdict.kind == model.START_AS_IS else ""
-    if held and not source_id:
-        gates.pass_all(survey, replace(verdict, kind=model.REBUILD), powered_off, without=without)
-        source_id, named = gates.choose(survey, verdict, "", powered_off).id, False
-    gates.pass_all(survey, verdict, powered_off, source_id, without)
+    holding_run_id = holding_run_id or holding_run(member.deployment for member in survey.members)
+    holding_run_id = holding_run_id if verdict.kind == model.START_AS_IS else ""
+    if holding_run_id and not source_id:
+        gates.check_all(survey, replace(verdict, kind=model.REBUILD), powered_off, without=without)
+        source_id, named = gates.choose_source(survey, verdict, "", powered_off).id, False
+    gates.check_all(survey, verdict, powered_off, source_id, without)
     only_read = tuple(
-        planned_member(member, "leave fenced", _why_out(member), survey, tools, run)
+        planned_member(member, "leave fenced", _exclusion_reason(member), survey, tools, run)
         for member in survey.members
         if member.name in without
     )
-    unsurveyed = _voters_off(survey, verdict)
+    unsurveyed = _unsurveyed_labels(survey, verdict)
     survey = replace(survey, members=tuple(member for member in survey.members if member.name not in without))
-    plan = _made(survey, verdict, run, tools, powered_off, source_id, named, unsurveyed)
-    if held:
+    plan = _start_or_rebuild_plan(survey, verdict, run, tools, powered_off, source_id, named, unsurveyed)
+    if holding_run_id:
         text = (
             "the recovery rebuilds the members with a new cluster ID instead of starting them as is: otherwise "
-            f"a member that the rollback of run {held} did not reach could join them with different data"
+            f"a member that the rollback of run {holding_run_id} did not reach could join them with different data"
         )
         plan = replace(plan, summary=f"rebuild from {source_id}")
         plan = add_warnings(plan, Reason(code="rebuilt-after-rollback", text=text))
@@ -81,15 +81,15 @@ def make_plan(
         )
         for member in only_read
     )
-    plan = replace(plan, only_read=only_read, without_python=_without_python(survey, (*plan.members, *only_read)))
+    plan = replace(plan, only_read=only_read, without_python=_hosts_without_python(survey, (*plan.members, *only_read)))
     return add_warnings(plan, *exclusions)
 
 
-def _voters_off(survey: Survey, verdict: Verdict) -> dict[str, str]:
+def _unsurveyed_labels(survey: Survey, verdict: Verdict) -> dict[str, str]:
     """Map each unsurveyed voter to a display name. A member ID is the last resort, because a rebuild changes it."""
     if not verdict.unsurveyed:
         return {}
-    cluster_names = names.of_survey(survey)
+    cluster_names = names.from_survey(survey)
     return {voter: cluster_names.label(voter) for voter in verdict.unsurveyed}
 
 
@@ -99,17 +99,17 @@ def holding_run(deployments: Iterable[Deployment | Unknown]) -> str:
     return next(filter(None, runs), "")
 
 
-def _without_python(survey: Survey, members: Sequence[PlanMember]) -> tuple[str, ...]:
+def _hosts_without_python(survey: Survey, members: Sequence[PlanMember]) -> tuple[str, ...]:
     """Return the hosts that have a member or a snapshot but no Python."""
     data_hosts = {member.host for member in members} | {snapshot.host for snapshot in survey.snapshots}
     return tuple(host.name for host in survey.hosts if not host.python and host.name in data_hosts)
 
 
-def _why_out(member: MemberEvidence) -> str:
+def _exclusion_reason(member: MemberEvidence) -> str:
     return member.layout.obstacle if member.layout else ""
 
 
-def _made(
+def _start_or_rebuild_plan(
     survey: Survey,
     verdict: Verdict,
     run: str,
@@ -121,12 +121,12 @@ def _made(
 ) -> Plan:
     if verdict.kind == model.START_AS_IS and not source_id:
         return _start_plan(survey, verdict, run, tools, tuple(powered_off), unsurveyed)
-    source = gates.choose(survey, verdict, source_id, powered_off)
-    gates.one_disk_each(survey)
+    source = gates.choose_source(survey, verdict, source_id, powered_off)
+    gates.require_separate_data_dirs(survey)
     plan = _rebuild_plan(survey, verdict, source, run, tools, tuple(powered_off), unsurveyed)
     if not (bool(source_id) if named is None else named):
         return plan
-    return with_warnings(replace(plan, named=True), (*gates.chosen_against(verdict, source), *reasons_of(plan)))
+    return with_warnings(replace(plan, named=True), (*gates.source_choice_warnings(verdict, source), *reasons_of(plan)))
 
 
 def _start_plan(
@@ -146,8 +146,8 @@ def _start_plan(
         )
         for member in survey.members
     )
-    moved = identities(survey).moved
-    rejoins = rejoining.ids(survey, verdict.start)
+    moved = identify_members(survey).moved
+    rejoins = rejoining.voter_ids(survey, verdict.start)
     members = tuple(
         replace(member, moved=member.name in moved, rejoins=rejoins.get(member.name, 0)) for member in members
     )
@@ -166,10 +166,10 @@ def _start_plan(
         for voter, name in unsurveyed.items()
     )
     starting = [member for member in survey.members if member.name not in fenced]
-    warnings += _upgrades(survey, starting)
+    warnings += _upgrade_warnings(survey, starting)
     unproven = verdict.basis.unproven if verdict.basis else ""
     warnings += unproven_warning(unproven)
-    warnings += _lost_elsewhere(verdict)
+    warnings += _divergence_warnings(verdict)
     plan = new_plan(survey, verdict, run, tools, members, powered_off)
     plan = replace(
         plan,
@@ -179,20 +179,20 @@ def _start_plan(
         highest=verdict.start.highest,
         least_revision=verdict.start.revision,
         loss_at_most=start_loss(verdict.basis).at_most,
-        rolled_back_writes=rolled_back.not_in(survey, None),
+        rolled_back_writes=rolled_back.writes_missing_from(survey, None),
         unproven=unproven,
     )
     return with_phases(add_warnings(plan, *warnings), START)
 
 
-def _upgrades(survey: Survey, members: Sequence[MemberEvidence]) -> tuple[Reason, ...]:
+def _upgrade_warnings(survey: Survey, members: Sequence[MemberEvidence]) -> tuple[Reason, ...]:
     return tuple(
         Reason(code="minor-upgrade", subject=finding.subject, text=f"{finding.subject}: {finding.text}")
-        for finding in versions.upgrades(survey, members)
+        for finding in versions.upgrade_findings(survey, members)
     )
 
 
-def seen_warning(seen_revision: int, revision: int) -> Reason:
+def seen_revision_warning(seen_revision: int, revision: int) -> Reason:
     """Return the warning for a recovery that ends at ``revision``, below a revision known to have been served."""
     return Reason(
         code="seen-revision-lost",
@@ -215,7 +215,7 @@ def unproven_warning(unproven: str) -> tuple[Reason, ...]:
     )
 
 
-def _least_revision(survey: Survey, source: Source, bump: int) -> int:
+def _min_revision(survey: Survey, source: Source, bump: int) -> int:
     """Return the minimum revision that the rebuilt cluster is guaranteed to reach.
 
     A bump is added to the revision of the db's last record. That can be lower than the db's own revision if the db was
@@ -230,7 +230,7 @@ def _least_revision(survey: Survey, source: Source, bump: int) -> int:
     return min([source.revision, *last]) + bump
 
 
-def _lost_elsewhere(verdict: Verdict) -> tuple[Reason, ...]:
+def _divergence_warnings(verdict: Verdict) -> tuple[Reason, ...]:
     """Return warnings for the writes that exist only on a timeline that the recovery discards."""
     return tuple(
         Reason(code="divergent-writes-lost", text=f"lost: {text}")
@@ -257,7 +257,7 @@ def _rebuild_plan(
         )
         for voter, name in unsurveyed.items()
     ]
-    if keys := leftovers.v2_keys(survey):
+    if keys := leftovers.describe_v2_keys(survey):
         warnings.append(
             Reason(code="v2-keys-dropped", text=f"the rebuild drops {keys}, because v2 keys are not stored in the db")
         )
@@ -269,11 +269,11 @@ def _rebuild_plan(
         unproven = source.loss.why[0] if source.loss.why else "the loss is unknown"
     warnings += unproven_warning(unproven)
     if source.loss.known and source.loss.at_most:
-        warnings += _lost_elsewhere(verdict)
+        warnings += _divergence_warnings(verdict)
     if source.revision < survey.seen_revision:
-        warnings.append(seen_warning(survey.seen_revision, source.revision))
-    builder = _bench_host(survey, members, source)
-    warnings += _upgrades(survey, survey.members)
+        warnings.append(seen_revision_warning(survey.seen_revision, source.revision))
+    builder = _choose_builder(survey, members, source)
+    warnings += _upgrade_warnings(survey, survey.members)
     if bump and not (survey.etcdutl_can_bump and builder.tools.can_bump):
         bump = 0
         warnings.append(
@@ -292,9 +292,9 @@ def _rebuild_plan(
         auth_enabled=auth_enabled,
         token=f"requorum-{run}",
         bump=bump,
-        least_revision=_least_revision(survey, source, bump),
+        least_revision=_min_revision(survey, source, bump),
         loss_at_most=source.loss.at_most,
-        rolled_back_writes=rolled_back.not_in(survey, source),
+        rolled_back_writes=rolled_back.writes_missing_from(survey, source),
         unproven=unproven,
         proof=(*plan.proof, f"the revision is bumped by {bump}, so that clients never see a revision reused")
         if bump
@@ -303,7 +303,7 @@ def _rebuild_plan(
     return with_phases(add_warnings(plan, *warnings), REBUILD)
 
 
-def _bench_host(survey: Survey, members: Sequence[PlanMember], source: Source) -> PlanMember:
+def _choose_builder(survey: Survey, members: Sequence[PlanMember], source: Source) -> PlanMember:
     """Choose the member on whose host the source is built.
 
     Prefer a host with Python, then the host that has the source, then the most free space. During an upgrade, use the
@@ -312,13 +312,16 @@ def _bench_host(survey: Survey, members: Sequence[PlanMember], source: Source) -
     without_python = {host.name for host in survey.hosts if not host.python}
     data_minor = versions.data_minor([member for member in survey.members if member.name == source.member])
     minors = {member.tools.minor for member in members}
-    minor = data_minor if data_minor and data_minor in minors else min(minors, key=numbers)
+    minor = data_minor if data_minor and data_minor in minors else min(minors, key=parse)
     compatible = [member for member in members if member.tools.minor == minor]
     candidates = [member for member in compatible if member.host not in without_python] or compatible
-    return next((member for member in candidates if member.name == source.member), _roomiest(candidates, source.host))
+    return next(
+        (member for member in candidates if member.name == source.member),
+        _on_host_or_most_free(candidates, source.host),
+    )
 
 
-def _roomiest(members: Sequence[PlanMember], host: str) -> PlanMember:
+def _on_host_or_most_free(members: Sequence[PlanMember], host: str) -> PlanMember:
     """Return the member on ``host`` if there is one, otherwise the member with the most free space."""
     return next(
         (member for member in members if member.host == host), max(members, key=lambda member: member.place.free)

@@ -7,7 +7,7 @@ from collections import Counter
 
 from requorum.procedures.model import Plan
 from requorum.reasons import reasons_of
-from requorum.verdict.explain.rolled_back import counted
+from requorum.verdict.explain.rolled_back import format_writes
 from requorum.verdict.explain.text import loss_text
 from requorum.verdict.model import Finding
 from requorum.warning_codes import WarningCode
@@ -17,28 +17,28 @@ _COMPARED_ELSEWHERE: tuple[WarningCode, ...] = ("loss-unproven", "member-stays-f
 """Warnings that only restate a plan field. The field is compared instead of the warning."""
 
 
-def weaker(agreed: Plan, current: Plan) -> tuple[str, ...]:
+def find_regressions(approved: Plan, current: Plan) -> tuple[str, ...]:
     """Return one sentence for each way in which the ``current`` plan is worse than the ``approved`` plan."""
     return (
-        *_kind(agreed, current),
-        *_source(agreed, current),
-        *_loss(agreed, current),
-        *_rolled_back(agreed, current),
-        *_proof(agreed, current),
-        *_bump(agreed, current),
-        *_members(agreed, current),
-        *_warnings(agreed, current),
-        *_dangers(agreed, current),
+        *_compare_kind(approved, current),
+        *_compare_source(approved, current),
+        *_compare_loss(approved, current),
+        *_compare_rolled_back(approved, current),
+        *_compare_proof(approved, current),
+        *_compare_bump(approved, current),
+        *_compare_members(approved, current),
+        *_new_warnings(approved, current),
+        *_new_dangers(approved, current),
     )
 
 
-def _kind(approved: Plan, current: Plan) -> tuple[str, ...]:
+def _compare_kind(approved: Plan, current: Plan) -> tuple[str, ...]:
     if _RANK.get(current.kind, 2) <= _RANK.get(approved.kind, 2):
         return ()
     return (f"the plan changed from {approved.kind!r} to {current.kind!r}: {current.summary}",)
 
 
-def _source(approved: Plan, current: Plan) -> tuple[str, ...]:
+def _compare_source(approved: Plan, current: Plan) -> tuple[str, ...]:
     before, after = approved.source, current.source
     if before is None or after is None:
         return ()
@@ -61,7 +61,7 @@ def _source(approved: Plan, current: Plan) -> tuple[str, ...]:
     return tuple(changes)
 
 
-def _loss(approved: Plan, current: Plan) -> tuple[str, ...]:
+def _compare_loss(approved: Plan, current: Plan) -> tuple[str, ...]:
     known = current.loss_at_most >= 0
     if approved.loss_at_most < 0 or (known and current.loss_at_most <= approved.loss_at_most):
         return ()
@@ -71,11 +71,11 @@ def _loss(approved: Plan, current: Plan) -> tuple[str, ...]:
     return (f"more writes may be lost than you approved (now: {loss}; approved: {before})",)
 
 
-def _rolled_back(approved: Plan, current: Plan) -> tuple[str, ...]:
+def _compare_rolled_back(approved: Plan, current: Plan) -> tuple[str, ...]:
     known = {set_aside.run for set_aside in approved.rolled_back_writes}
     return tuple(
         (
-            f"the recovered cluster will not contain {counted(set_aside.writes)} that the rollback of run {set_aside.run} "
+            f"the recovered cluster will not contain {format_writes(set_aside.writes)} that the rollback of run {set_aside.run} "
             "set aside"
         )
         for set_aside in current.rolled_back_writes
@@ -83,18 +83,18 @@ def _rolled_back(approved: Plan, current: Plan) -> tuple[str, ...]:
     )
 
 
-def _proof(approved: Plan, current: Plan) -> tuple[str, ...]:
+def _compare_proof(approved: Plan, current: Plan) -> tuple[str, ...]:
     before = approved.unproven or (approved.source.loss.unproven if approved.source else "")
     return () if before or not current.unproven else (f"the reported loss is no longer proven: {current.unproven}",)
 
 
-def _bump(approved: Plan, current: Plan) -> tuple[str, ...]:
+def _compare_bump(approved: Plan, current: Plan) -> tuple[str, ...]:
     if approved.bump or not current.bump:
         return ()
     return (f"the revision must now be bumped by {current.bump}, so that clients never see a revision reused",)
 
 
-def _members(approved: Plan, current: Plan) -> tuple[str, ...]:
+def _compare_members(approved: Plan, current: Plan) -> tuple[str, ...]:
     started = {member.name for member in approved.started}
     changes = [
         f"{member.name} would now stay fenced" + (f": {member.why}" if member.why else "")
@@ -105,7 +105,7 @@ def _members(approved: Plan, current: Plan) -> tuple[str, ...]:
     return (*changes, *(f"{name} would no longer be a member" for name in sorted(started - names)))
 
 
-def _warnings(approved: Plan, current: Plan) -> tuple[str, ...]:
+def _new_warnings(approved: Plan, current: Plan) -> tuple[str, ...]:
     """Return the warnings that the operator has not approved.
 
     Warnings are matched by code and subject, never by text. A warning without a code always counts as new.
@@ -119,23 +119,24 @@ def _warnings(approved: Plan, current: Plan) -> tuple[str, ...]:
     )
 
 
-def _dangers(approved: Plan, current: Plan) -> tuple[str, ...]:
+def _new_dangers(approved: Plan, current: Plan) -> tuple[str, ...]:
     """Return the dangers that the operator has not approved, ignoring disks that neither plan uses.
 
     Release 0.1.0 did not record dangers, so nothing counts as new against one of its plans.
     """
     if approved.dangers is None:
         return ()
-    before, after = (Counter(map(_key, plan.danger_findings)) for plan in (approved, current))
+    before, after = (Counter(map(_danger_key, plan.danger_findings)) for plan in (approved, current))
     fenced = {member.name for member in approved.members if member.role == "leave fenced"}
     unused = {member.name for member in current.members if member.role == "leave fenced"} & fenced
     return tuple(
         f"danger: {danger.subject}: {danger.text}"
         for danger in current.danger_findings
-        if danger.subject not in unused and (not danger.code or after[_key(danger)] > before[_key(danger)])
+        if danger.subject not in unused
+        and (not danger.code or after[_danger_key(danger)] > before[_danger_key(danger)])
     )
 
 
-def _key(danger: Finding) -> tuple[str, str, str]:
+def _danger_key(danger: Finding) -> tuple[str, str, str]:
     """Return a key for a danger that does not depend on its text. Hazardous settings share a code, so add the name."""
     return danger.code, danger.subject, danger.name if danger.code == "hazardous-setting" else ""

@@ -1,11 +1,11 @@
 """Choose the damaged members that rejoin with an empty data dir after the others have started as is."""
 
 from requorum.evidence.model import DiskLayout, Survey
-from requorum.verdict.cluster.identity import recorded
+from requorum.verdict.cluster.identity import recorded_peers
 from requorum.verdict.model import StartAsIs
 
 
-def ids(survey: Survey, start: StartAsIs) -> dict[str, int]:
+def voter_ids(survey: Survey, start: StartAsIs) -> dict[str, int]:
     """Map each member that can rejoin automatically to its voter ID.
 
     A member qualifies if disk damage is the only reason not to start it, and an empty etcd can use its directories.
@@ -14,16 +14,16 @@ def ids(survey: Survey, start: StartAsIs) -> dict[str, int]:
     wals = [member.wal for member in survey.members if member.name in start.first and member.wal]
     voters = {voter for wal in wals for voter in (wal.voter_sets[-1].voters if wal.voter_sets else ())}
     id_by_url = {
-        url: peer.id for peer in recorded(survey.members).values() if peer.id in voters for url in peer.peer_urls
+        url: peer.id for peer in recorded_peers(survey.members).values() if peer.id in voters for url in peer.peer_urls
     }
     damaged = {left.member for left in start.left_behind if left.damaged}
     id_by_name = {
         member.name: next((id_by_url[url] for url in member.known_config.peer_urls if url in id_by_url), 0)
         for member in survey.members
-        if member.name in damaged and member.known_config and _can_begin_empty(member.layout)
+        if member.name in damaged and member.known_config and _can_start_empty(member.layout)
     }
     return {name: voter_id for name, voter_id in id_by_name.items() if voter_id}
 
 
-def _can_begin_empty(layout: DiskLayout | None) -> bool:
+def _can_start_empty(layout: DiskLayout | None) -> bool:
     return layout is not None and not layout.obstacle and not layout.wal_fixed

@@ -7,71 +7,84 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from requorum.errors import Refused, UsageError
-from requorum.evidence.majority import not_compared
+from requorum.evidence.majority import could_not_compare
 from requorum.evidence.model import MemberEvidence, Peer, Survey, Unknown
 from requorum.procedures import ahead, gates, names
 from requorum.procedures.model import Plan, PlanMember
-from requorum.procedures.outlines import Outline, all_members, bring, with_images, with_phases
+from requorum.procedures.outlines import Outline, all_members, hosts_with_images, members_needing_binaries, with_phases
 from requorum.procedures.planning import new_plan, planned_member
 from requorum.reasons import Reason, with_warnings
 from requorum.shellwords import quote
 from requorum.verdict.checks import leftovers, settings
-from requorum.verdict.checks.members import KEEP_A_COPY
-from requorum.verdict.cluster.wal_checks import majority, runs_now
+from requorum.verdict.checks.members import NOT_COMPARED_WARNING
+from requorum.verdict.cluster.wal_checks import is_running, majority
 from requorum.verdict.model import Verdict
 
-_NEVER = "never restore a snapshot on a single member of a live cluster"
+_NO_RESTORE_HINT = "never restore a snapshot on a single member of a live cluster"
 
 
-@leftovers.half_done_first
+@leftovers.mention_unfinished_runs
 def replace_plan(
-    survey: Survey, verdict: Verdict, name: str, *, on: str = "", run: str, tools: str, powered_off: Sequence[str] = ()
+    survey: Survey,
+    verdict: Verdict,
+    name: str,
+    *,
+    new_host: str = "",
+    run: str,
+    tools: str,
+    powered_off: Sequence[str] = (),
 ) -> Plan:
     """Return the plan to replace the member ``name``, on its current host or on ``new_host``.
 
     Both accept a host name, a member name or a member ID. Raises Refused if the cluster has no quorum or would lose it
     during the replacement.
     """
-    resolver = names.of_survey(survey)
-    name = member_named(resolver, name, on=on, powered_off=powered_off)
-    on = on and resolver.host(on, "--with")
+    resolver = names.from_survey(survey)
+    name = resolve_member(resolver, name, new_host=new_host, powered_off=powered_off)
+    new_host = new_host and resolver.host(new_host, "--with")
     survey = _with_listed_names(survey, resolver)
-    live = [member for member in survey.members if serves(member) and member.name != name]
+    live = [member for member in survey.members if is_serving_voter(member) and member.name != name]
     for member in survey.members:
-        if member.name == name and (reason := ahead.why(survey, member)):
+        if member.name == name and (reason := ahead.reason_to_keep_disk(survey, member)):
             stop_first = (
                 (
                     f"{name} is running, so it may simply have advanced after the other members were queried; stop "
                     "it and rerun the command; if the command is refused again, "
                 )
-                if runs_now(member)
+                if is_running(member)
                 else ""
             )
             raise Refused(
                 f"cannot replace {name}: {reason}",
                 code="stopped-disk-ahead",
                 hint=f"{stop_first}decide whether this disk or the live cluster has the correct data, and keep "
-                f"the disk until then; {gates.fence_first(verdict)}, which reads every disk in full; to "
+                f"the disk until then; {gates.fence_hint(verdict)}, which reads every disk in full; to "
                 "abandon the disk instead, move its data dir aside and rerun the command",
             )
-    listed = _listed(live)
+    listed = _member_list(live)
     unreachable_ids = {
-        peer_id for node in resolver.nodes if node.member == name and not node.answers for peer_id in node.ids
+        peer_id for node in resolver.nodes if node.member == name and not node.reachable for peer_id in node.ids
     }
     old = next((peer for peer in listed if peer.name == name), None)
     old = old or next((peer for peer in listed if not peer.name and peer.id in unreachable_ids), None)
     members = [planned_member(member, "keep", "", survey, tools, run) for member in live]
-    if not on and all(member.pod_image for member in members) and (lost := _lost(survey, name, powered_off)):
+    if (
+        not new_host
+        and all(member.pod_image for member in members)
+        and (lost := _lost_kubeadm_host(survey, name, powered_off))
+    ):
         old = old or next((peer for peer in listed if peer.name == lost), None)
-        _gate_quorum(survey, listed, old, name)
+        _require_quorum(survey, listed, old, name)
         plan = new_plan(survey, verdict, run, tools, tuple(members), tuple(powered_off))
-        return _removal(replace(plan, least_revision=_revision(live)), (old and old.name) or lost, old, listed)
-    target = _target(survey, name, on)
-    old = old or _listed_under_another_name(survey, listed, target, name)
-    _gate_healthy(survey, listed, name)
-    _gate_quorum(survey, listed, old, name)
-    _gate_identity(listed, old, target, name)
-    _gate(survey, listed, old, target, name, on, powered_off)
+        return _removal_plan(
+            replace(plan, least_revision=_highest_revision(live)), (old and old.name) or lost, old, listed
+        )
+    target = _find_target(survey, name, new_host)
+    old = old or _find_by_peer_url(survey, listed, target, name)
+    _refuse_healthy_member(survey, listed, name)
+    _require_quorum(survey, listed, old, name)
+    _check_identity(listed, old, target, name)
+    _check_can_join(survey, listed, old, target, name, new_host, powered_off)
     if refusal := settings.coded_refusal(survey, [target]):
         raise Refused(refusal.text, code=refusal.code, hint=refusal.hint)
     assert target.known_config
@@ -79,31 +92,37 @@ def replace_plan(
     urls = target.known_config.peer_urls
     initial_cluster = [f"{peer.name}={url}" for peer in remaining for url in peer.peer_urls if peer.name]
     initial_cluster += [f"{target.known_config.name}={url}" for url in urls]
-    members.append(planned_member(target, "replace", why_down(survey, name), survey, tools, run))
+    members.append(planned_member(target, "replace", down_reason(survey, name), survey, tools, run))
     plan = with_warnings(
         replace(
             new_plan(survey, verdict, run, tools, tuple(members), tuple(powered_off)),
             kind="replace member",
-            summary=f"replace {name}: {why_down(survey, name)}",
+            summary=f"replace {name}: {down_reason(survey, name)}",
             replaces=old.id if old else 0,
             joins=",".join(initial_cluster),
-            least_revision=_revision(live),
+            least_revision=_highest_revision(live),
         ),
-        (*_moved(name, on, target), *_unknown_disk(survey, name)),
+        (*_initial_cluster_warning(name, new_host, target), *_not_compared_warning(survey, name)),
     )
     return with_phases(plan, REPLACE)
 
 
-def member_named(known: names.Names, name: str, *, on: str = "", powered_off: Sequence[str] = ()) -> str:
+def resolve_member(
+    resolver: names.NameResolver, name: str, *, new_host: str = "", powered_off: Sequence[str] = ()
+) -> str:
     """Resolve the name of the member to replace.
 
     An unknown name is accepted with ``--with`` or ``--powered-off``, because a removed member whose host is gone does
     not appear in the survey.
     """
-    return name if (on or name in powered_off) and not known.knows(name) else known.member(name, "member replace")
+    return (
+        name
+        if (new_host or name in powered_off) and not resolver.knows(name)
+        else resolver.member(name, "member replace")
+    )
 
 
-def _with_listed_names(survey: Survey, resolver: names.Names) -> Survey:
+def _with_listed_names(survey: Survey, resolver: names.NameResolver) -> Survey:
     """Return the survey with members renamed from host name to listed name if their configuration was not read."""
     listed = {node.host: node.member for node in resolver.nodes}
     taken = {member.name for member in survey.members}
@@ -116,11 +135,11 @@ def _with_listed_names(survey: Survey, resolver: names.Names) -> Survey:
     return replace(survey, members=tuple(members))
 
 
-def _revision(live: Sequence[MemberEvidence]) -> int:
+def _highest_revision(live: Sequence[MemberEvidence]) -> int:
     return max(member.status.revision for member in live if member.status)
 
 
-def _lost(survey: Survey, name: str, powered_off: Sequence[str]) -> str:
+def _lost_kubeadm_host(survey: Survey, name: str, powered_off: Sequence[str]) -> str:
     """Return the member's host if it is powered off or has no control plane left, otherwise an empty string.
 
     kubeadm names a member after its host. Only ``kubeadm join`` can recreate the certificates and manifests, and it
@@ -133,7 +152,7 @@ def _lost(survey: Survey, name: str, powered_off: Sequence[str]) -> str:
     return evidence.host if evidence.absent and evidence.host in empty_hosts else ""
 
 
-def _removal(plan: Plan, name: str, old: Peer | None, listed: Sequence[Peer]) -> Plan:
+def _removal_plan(plan: Plan, name: str, old: Peer | None, listed: Sequence[Peer]) -> Plan:
     """Return a plan that only removes the member, so that ``kubeadm join`` can add its successor."""
     join_hint = (
         f"run `kubectl delete node {quote(name)}`; on {plan.speaker.host}, run `kubeadm token create --print-join-command "
@@ -169,18 +188,18 @@ def _removal(plan: Plan, name: str, old: Peer | None, listed: Sequence[Peer]) ->
     return with_phases(plan, REMOVE)
 
 
-def _unknown_disk(survey: Survey, name: str) -> tuple[Reason, ...]:
+def _not_compared_warning(survey: Survey, name: str) -> tuple[Reason, ...]:
     """Return a warning if the member's data could not be compared, because it may hold the only copy of some writes."""
     return tuple(
-        Reason(code="data-not-compared", subject=name, text=f"{name}: {KEEP_A_COPY}")
+        Reason(code="data-not-compared", subject=name, text=f"{name}: {NOT_COMPARED_WARNING}")
         for member in survey.members
-        if member.name == name and not_compared(member, survey.untied)
+        if member.name == name and could_not_compare(member, survey.untied)
     )
 
 
-def _moved(name: str, on: str, target: MemberEvidence) -> tuple[Reason, ...]:
+def _initial_cluster_warning(name: str, new_host: str, target: MemberEvidence) -> tuple[Reason, ...]:
     """Return a warning that ``initial-cluster`` is outdated if the new member has a different host and name."""
-    if not on or target.name == name:
+    if not new_host or target.name == name:
         return ()
     text = f"the other members still list {name} in initial-cluster, which matters only if a data dir is wiped"
     return (
@@ -192,24 +211,24 @@ def _moved(name: str, on: str, target: MemberEvidence) -> tuple[Reason, ...]:
     )
 
 
-def _new(plan: Plan) -> tuple[PlanMember, ...]:
+def _new_member(plan: Plan) -> tuple[PlanMember, ...]:
     return (plan.replaced,)
 
 
-def _staying_bare(plan: Plan) -> tuple[PlanMember, ...]:
-    return tuple(member for member in bring(plan) if member.role == "keep")
+def _others_needing_binaries(plan: Plan) -> tuple[PlanMember, ...]:
+    return tuple(member for member in members_needing_binaries(plan) if member.role == "keep")
 
 
-def _new_bare(plan: Plan) -> tuple[PlanMember, ...]:
+def _new_member_needing_binaries(plan: Plan) -> tuple[PlanMember, ...]:
     """Select the new member if its host lacks etcd binaries.
 
     This step must follow the fence. Extracting binaries from an image may start the container runtime, and kubelet
     would then start etcd on the old data.
     """
-    return tuple(member for member in bring(plan) if member.role == "replace")
+    return tuple(member for member in members_needing_binaries(plan) if member.role == "replace")
 
 
-def _departing(plan: Plan) -> tuple[None, ...]:
+def _once_if_listed(plan: Plan) -> tuple[None, ...]:
     """Select one cluster-wide step if the cluster still lists the old member, otherwise no step."""
     return (None,) if plan.replaces else ()
 
@@ -227,12 +246,12 @@ def _is_corrupt(survey: Survey, member: MemberEvidence, listed: Sequence[Peer]) 
     return alarmed and any(2 * other_hashes.count(digest) > len(listed) for digest in other_hashes)
 
 
-def serves(member: MemberEvidence) -> bool:
+def is_serving_voter(member: MemberEvidence) -> bool:
     """Return whether the member responds, has a leader and is not a learner."""
     return member.status is not None and bool(member.status.leader) and not member.status.learner
 
 
-def would_not_restart(member: MemberEvidence) -> str:
+def restart_blocker(member: MemberEvidence) -> str:
     """Return why a running member would fail to restart, or an empty string.
 
     etcd reads its WAL only at startup, so it keeps serving with a damaged WAL. The db is not checked, because it
@@ -242,7 +261,7 @@ def would_not_restart(member: MemberEvidence) -> str:
     return wal.refusals[0] if member.status and wal and wal.faults and wal.refusals else ""
 
 
-def _listed(live: Sequence[MemberEvidence]) -> tuple[Peer, ...]:
+def _member_list(live: Sequence[MemberEvidence]) -> tuple[Peer, ...]:
     for member in live:
         if member.status and member.status.members:
             return member.status.members
@@ -253,12 +272,12 @@ def _listed(live: Sequence[MemberEvidence]) -> tuple[Peer, ...]:
     )
 
 
-def _target(survey: Survey, name: str, on: str) -> MemberEvidence:
+def _find_target(survey: Survey, name: str, new_host: str) -> MemberEvidence:
     """Return the evidence from the host that will run the new member."""
-    if on:
-        member = next((member for member in survey.members if member.host == on), None)
+    if new_host:
+        member = next((member for member in survey.members if member.host == new_host), None)
         if member is None:
-            raise UsageError(f"--with {quote(on)}: not an etcd host in the inventory")
+            raise UsageError(f"--with {quote(new_host)}: not an etcd host in the inventory")
         return member
     member = next((member for member in survey.members if member.name == name), None)
     if member is None:
@@ -270,9 +289,7 @@ def _target(survey: Survey, name: str, on: str) -> MemberEvidence:
     return member
 
 
-def _listed_under_another_name(
-    survey: Survey, listed: Sequence[Peer], target: MemberEvidence, name: str
-) -> Peer | None:
+def _find_by_peer_url(survey: Survey, listed: Sequence[Peer], target: MemberEvidence, name: str) -> Peer | None:
     """Find the member to replace by its peer URL, in case it was renamed, or was added but never started.
 
     Peers that match another surveyed member are skipped, because a copied configuration has the same URL.
@@ -286,7 +303,7 @@ def _listed_under_another_name(
     )
 
 
-def _gate_identity(listed: Sequence[Peer], old: Peer | None, target: MemberEvidence, name: str) -> None:
+def _check_identity(listed: Sequence[Peer], old: Peer | None, target: MemberEvidence, name: str) -> None:
     """Raise Refused if the target is configured as a different cluster member, whose data the run would set aside."""
     if target.known_config is None:
         return
@@ -303,7 +320,7 @@ def _gate_identity(listed: Sequence[Peer], old: Peer | None, target: MemberEvide
             )
 
 
-def why_down(survey: Survey, name: str) -> str:
+def down_reason(survey: Survey, name: str) -> str:
     """Return why the member is not serving, based on its disk and its process."""
     member = next((member for member in survey.members if member.name == name), None)
     if member is None:
@@ -321,20 +338,22 @@ def why_down(survey: Survey, name: str) -> str:
     return member.live.unknown if isinstance(member.live, Unknown) else "the member is serving"
 
 
-def _gate_healthy(survey: Survey, listed: Sequence[Peer], name: str) -> None:
+def _refuse_healthy_member(survey: Survey, listed: Sequence[Peer], name: str) -> None:
     current = next((member for member in survey.members if member.name == name), None)
     if (
         current is not None
-        and serves(current)
-        and not (would_not_restart(current) or _is_corrupt(survey, current, listed))
+        and is_serving_voter(current)
+        and not (restart_blocker(current) or _is_corrupt(survey, current, listed))
     ):
-        raise Refused(f"nothing to replace: {name} is serving and has a leader", code="member-healthy", hint=_NEVER)
+        raise Refused(
+            f"nothing to replace: {name} is serving and has a leader", code="member-healthy", hint=_NO_RESTORE_HINT
+        )
 
 
-def _gate_quorum(survey: Survey, listed: Sequence[Peer], old: Peer | None, name: str) -> None:
+def _require_quorum(survey: Survey, listed: Sequence[Peer], old: Peer | None, name: str) -> None:
     """Raise Refused unless the cluster has quorum now and would keep it without the member to replace."""
     voters = [peer for peer in listed if not peer.learner]
-    serving_ids = {member.status.member_id for member in survey.members if serves(member) and member.status}
+    serving_ids = {member.status.member_id for member in survey.members if is_serving_voter(member) and member.status}
     serving = [peer for peer in voters if peer.id in serving_ids]
     if len(serving) < majority(len(voters)):
         raise Refused(
@@ -352,13 +371,13 @@ def _gate_quorum(survey: Survey, listed: Sequence[Peer], old: Peer | None, name:
         )
 
 
-def _gate(
+def _check_can_join(
     survey: Survey,
     listed: Sequence[Peer],
     old: Peer | None,
     target: MemberEvidence,
     name: str,
-    on: str,
+    new_host: str,
     powered_off: Sequence[str],
 ) -> None:
     others = [peer for peer in listed if peer.learner and peer is not old]
@@ -393,13 +412,19 @@ def _gate(
             hint=f"set wal-dir to a subdirectory ({target.place.wal_dir}/wal) in the etcd configuration, then "
             "rerun the command",
         )
-    if on and target.status:
+    if new_host and target.status:
         raise Refused(
-            f"{on} is already running a member of etcd cluster {target.status.cluster_id:x}",
+            f"{new_host} is already running a member of etcd cluster {target.status.cluster_id:x}",
             code="member-running",
             hint="stop etcd on that host, or choose a host that is not running etcd",
         )
-    if on and current is not None and current.host != on and not current.reachable and name not in powered_off:
+    if (
+        new_host
+        and current is not None
+        and current.host != new_host
+        and not current.reachable
+        and name not in powered_off
+    ):
         raise Refused(
             f"{name}'s host {current.host} is unreachable and may still be running etcd",
             code="member-unreachable",
@@ -409,26 +434,28 @@ def _gate(
 
 REPLACE: Outline = [
     ("lock every member", "lock", all_members),
-    ("pin the static pod images so that kubelet does not delete them", "pin images", with_images),
-    ("copy etcd binaries to the hosts that lack them", "bring tools", _staying_bare),
+    ("pin the static pod images so that kubelet does not delete them", "pin images", hosts_with_images),
+    ("copy etcd binaries to the hosts that lack them", "bring tools", _others_needing_binaries),
     ("start saving a snapshot", "save snapshot", None),
     ("wait for the snapshot to finish", "finish snapshot", None),
-    ("stop the member and fence it so that it cannot restart", "fence", _new),
-    ("copy etcd binaries to the new member's host", "bring tools", _new_bare),
-    ("run preflight checks", "preflight", _new),
+    ("stop the member and fence it so that it cannot restart", "fence", _new_member),
+    ("copy etcd binaries to the new member's host", "bring tools", _new_member_needing_binaries),
+    ("run preflight checks", "preflight", _new_member),
     ("get final confirmation (no data has been moved yet)", "the operator's word", None),
-    ("remove the old member from the cluster", "remove member", _departing),
-    ("set the old data aside", "set aside", _new),
+    ("remove the old member from the cluster", "remove member", _once_if_listed),
+    ("set the old data aside", "set aside", _new_member),
     ("add the new member as a non-voting learner", "add learner", None),
-    ("configure the current member list and lift the fence", "configure", _new),
-    ("start the new member with an empty data dir", "start", _new),
+    ("configure the current member list and lift the fence", "configure", _new_member),
+    ("start the new member with an empty data dir", "start", _new_member),
     ("wait for the learner to catch up, then promote it", "promote", None),
     ("verify the cluster", "prove", None),
-    ("unpin the images", "unpin images", with_images),
+    ("unpin the images", "unpin images", hosts_with_images),
     ("release the locks", "unlock", all_members),
 ]
 
 REMOVE: Outline = [
-    phase for phase in REPLACE if phase[2] not in (_new, _new_bare) and phase[1] not in ("add learner", "promote")
+    phase
+    for phase in REPLACE
+    if phase[2] not in (_new_member, _new_member_needing_binaries) and phase[1] not in ("add learner", "promote")
 ]
 """The phases of a removal, which are those of a replacement except for the new member's steps."""

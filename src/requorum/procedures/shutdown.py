@@ -7,17 +7,17 @@ from dataclasses import replace
 from requorum.abridge import abridged, abridged_warnings
 from requorum.errors import Refused
 from requorum.evidence.model import Certificate, MemberEvidence, Survey
-from requorum.evidence.shutdown_record import PowerOff
+from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.procedures import outlines, planning
-from requorum.procedures.model import Plan, PlanHost, Power
-from requorum.procedures.replace import serves, would_not_restart
+from requorum.procedures.model import Plan, PlanHost, PowerSettings
+from requorum.procedures.replace import is_serving_voter, restart_blocker
 from requorum.reasons import Reason, add_warnings, texts, with_warnings
 from requorum.shellwords import operand, quote
 from requorum.verdict import model
 from requorum.verdict.checks.members import EXPIRES_SOON_DAYS
 from requorum.verdict.cluster import shutdown_record
-from requorum.verdict.cluster.identity import identities
-from requorum.verdict.cluster.wal_checks import runs_now
+from requorum.verdict.cluster.identity import identify_members
+from requorum.verdict.cluster.wal_checks import is_running
 from requorum.verdict.model import Verdict
 
 CONTROLLERS = ("kube-controller-manager", "kube-scheduler")
@@ -28,12 +28,12 @@ SPARE_BYTES = 256 << 20
 SNAPSHOTS_KEPT = 3
 
 
-def understood(member: MemberEvidence) -> bool:
+def is_manageable(member: MemberEvidence) -> bool:
     """Return whether the member's configuration, deployment and layout are known, so it can be stopped and started."""
     return all((member.known_config, member.known_deployment, member.layout))
 
 
-def objections(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -> Iterator[Reason]:
+def find_risks(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -> Iterator[Reason]:
     """Yield each reason why the cluster might not come back intact after a shutdown."""
     if verdict.kind != model.HEALTHY:
         yield Reason(code="cluster-unhealthy", text=f"the cluster is not healthy: {verdict.summary}")
@@ -53,22 +53,22 @@ def objections(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -
                     text=f"cannot stop member {name}, because it was not surveyed",
                 )
     for member in survey.members:
-        if member.reachable and not understood(member):
+        if member.reachable and not is_manageable(member):
             yield Reason(
                 code="member-not-stopped",
                 subject=member.name,
                 text=f"cannot stop member {member.name}, because requorum cannot determine how it is deployed",
             )
-        if text := restart_fails(member, survey):
+        if text := restart_warning(member, survey):
             yield Reason(code="restart-would-fail", subject=member.name, text=f"{member.name}: {text}")
-        if not has_room(member):
+        if not has_snapshot_space(member):
             yield Reason(
                 code="no-space",
                 subject=member.host,
                 text=f"{member.host} lacks the free space next to {member.data_dir} for a snapshot plus a "
                 f"{SPARE_BYTES >> 20} MiB reserve",
             )
-    for name, urls in identities(survey).moved.items():
+    for name, urls in identify_members(survey).moved.items():
         yield Reason(
             code="peer-url-changed",
             subject=name,
@@ -82,9 +82,9 @@ def objections(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -
     )
 
 
-def restart_fails(member: MemberEvidence, survey: Survey) -> str:
+def restart_warning(member: MemberEvidence, survey: Survey) -> str:
     """Return a warning with advice if a running member would fail to restart, otherwise an empty string."""
-    if not (reason := would_not_restart(member)):
+    if not (reason := restart_blocker(member)):
         return ""
     advice = f"run `requorum member replace {operand(member.name)}` to replace it"
     if len(survey.members) < 3:  # a replacement needs a quorum of other members
@@ -95,7 +95,7 @@ def restart_fails(member: MemberEvidence, survey: Survey) -> str:
     return f"the member is running but would fail to restart ({reason}); {advice}"
 
 
-def running_beside(others: Mapping[str, Sequence[str]], power: Power) -> tuple[Reason, ...]:
+def check_other_clusters(others: Mapping[str, Sequence[str]], power: PowerSettings) -> tuple[Reason, ...]:
     """Return a warning for each other etcd cluster that may be running on the same hosts.
 
     Raises Refused instead if the hosts would be powered off and ``--force`` was not given.
@@ -123,15 +123,15 @@ def running_beside(others: Mapping[str, Sequence[str]], power: Power) -> tuple[R
     return warnings
 
 
-def in_turn(plans: Sequence[Plan], skipped: Sequence[str]) -> list[Plan]:
+def sequence_plans(plans: Sequence[Plan], skipped: Sequence[str]) -> list[Plan]:
     """Adjust the shutdown plans of clusters that share hosts, so that they can run in sequence.
 
     Only the last plan powers hosts off or reports them as safe to power off. ``skipped`` has a reason for each cluster
     without a plan. If there is any, no host is reported as safe.
     """
 
-    def shared(plan: Plan) -> Power:
-        return replace(plan.power, shared=tuple(name for wave in waves(plan) for name in wave))
+    def shared(plan: Plan) -> PowerSettings:
+        return replace(plan.power, shared=tuple(name for wave in power_off_groups(plan) for name in wave))
 
     *before, last = plans
     if skipped:
@@ -140,13 +140,13 @@ def in_turn(plans: Sequence[Plan], skipped: Sequence[str]) -> list[Plan]:
     return [*(replace(plan, power=replace(shared(plan), poweroff=False)) for plan in before), last]
 
 
-def has_room(member: MemberEvidence) -> bool:
+def has_snapshot_space(member: MemberEvidence) -> bool:
     """Return whether the member's disk has space for a snapshot plus the reserve. An unknown layout counts as enough."""
     db_size = member.readable_db.total_size if member.readable_db else 0
     return member.layout is None or member.layout.free >= db_size + SPARE_BYTES
 
 
-def expiring(certificates: Mapping[str, Sequence[Certificate]], before: float) -> Iterator[Reason]:
+def expiry_warnings(certificates: Mapping[str, Sequence[Certificate]], before: float) -> Iterator[Reason]:
     """Yield warnings for each host's certificates that are unreadable or expire before the Unix time ``before``."""
     for host, host_certificates in certificates.items():
         for unread in (certificate for certificate in host_certificates if certificate.fault):
@@ -166,12 +166,12 @@ def expiring(certificates: Mapping[str, Sequence[Certificate]], before: float) -
             )
 
 
-def soon(now: float) -> float:
+def default_expiry_cutoff(now: float) -> float:
     """Return the Unix time until which certificates should stay valid if the length of the outage is not given."""
     return now + EXPIRES_SOON_DAYS * 86400
 
 
-def under_way(survey: Survey) -> Iterator[Reason]:
+def pending_changes(survey: Survey) -> Iterator[Reason]:
     """Yield a warning for each pending etcd change that a shutdown would interrupt or that the restart would apply."""
     for member in survey.members:
         if member.status and member.status.next_at:
@@ -195,15 +195,15 @@ def under_way(survey: Survey) -> Iterator[Reason]:
         )
 
 
-def is_down(survey: Survey, power: Power) -> bool:
+def is_shut_down(survey: Survey, power: PowerSettings) -> bool:
     """Return whether an earlier shutdown already satisfies this request and nothing has run since."""
-    record = shutdown_record.in_force(survey.members)
+    record = shutdown_record.active_record(survey.members)
     if record is None or (power.hold and not record.held):
         return False
     for member in (member for member in survey.members if member.reachable):
-        recorded, current = record.disk(member.name), shutdown_record.disk_of(member)
+        recorded, current = record.disk(member.name), shutdown_record.disk_state(member)
         if (
-            runs_now(member)
+            is_running(member)
             or not recorded
             or not current
             or (recorded.term, recorded.index) != (current.term, current.index)
@@ -213,7 +213,7 @@ def is_down(survey: Survey, power: Power) -> bool:
 
 
 def base_plan(
-    survey: Survey, verdict: Verdict, roles: Mapping[str, str], run: str, tools: str, ran: Collection[str]
+    survey: Survey, verdict: Verdict, roles: Mapping[str, str], run: str, tools: str, stopped_units: Collection[str]
 ) -> Plan:
     """Return a plan with the fields that a shutdown and a startup share.
 
@@ -223,13 +223,13 @@ def base_plan(
     # Cluster-wide requests go to the first member, so put a serving voter first.
     participants = sorted(
         (member for member in survey.members if member.name in roles),
-        key=lambda member: (not serves(member), _learns(member)),
+        key=lambda member: (not is_serving_voter(member), _is_learner(member)),
     )
     hosts = tuple(
         replace(
             host,
             services=tuple(
-                replace(service, wanted=service.wanted or f"{host.name}: {service.unit}" in ran)
+                replace(service, wanted=service.wanted or f"{host.name}: {service.unit}" in stopped_units)
                 for service in host.services
             ),
         )
@@ -241,12 +241,12 @@ def base_plan(
     return with_warnings(replace(plan, members=members, hosts=hosts, snapshots=(), full=False), ())
 
 
-def _learns(member: MemberEvidence) -> bool:
+def _is_learner(member: MemberEvidence) -> bool:
     wal = member.wal
     return wal is not None and any(wal.member_id in last.learners for last in wal.voter_sets[-1:])
 
 
-def stopped_by(plan: Plan) -> tuple[str, ...]:
+def services_stopped_by(plan: Plan) -> tuple[str, ...]:
     """Return the static pods and units, other than etcd, that the plan stops, each as ``HOST: NAME``."""
     return tuple(
         f"{host.name}: {name}"
@@ -261,15 +261,15 @@ def stopped_by(plan: Plan) -> tuple[str, ...]:
 def shutdown_plan(
     survey: Survey,
     verdict: Verdict,
-    power: Power,
+    power: PowerSettings,
     risks: Sequence[Reason],
     *,
     run: str,
     tools: str,
-    ran: Collection[str],
+    stopped_units: Collection[str],
 ) -> Plan:
     """Return the shutdown plan. Raises Refused if there are ``risks``, unless ``--force`` turns them into warnings."""
-    roles = {member.name: "keep" for member in survey.members if understood(member)}
+    roles = {member.name: "keep" for member in survey.members if is_manageable(member)}
     if not roles or (risks and not power.force):
         raise Refused(
             f"shutdown refused: {'; '.join(abridged_warnings(risks)) or 'no member was found'}",
@@ -279,20 +279,20 @@ def shutdown_plan(
             "add `--force` to stop as much as possible, in which case the cluster may not come back on "
             "its own",
         )
-    last = shutdown_record.newest(survey.members)
-    snapshot = any(map(serves, survey.members)) and all(map(has_room, survey.members))
+    last = shutdown_record.latest_record(survey.members)
+    snapshot = any(map(is_serving_voter, survey.members)) and all(map(has_snapshot_space, survey.members))
     unmanageable = {
-        member.host for member in survey.members if member.reachable and not (understood(member) or member.absent)
+        member.host for member in survey.members if member.reachable and not (is_manageable(member) or member.absent)
     }
     unmanageable |= {host.name for host in survey.hosts if host.fault}
     plan = replace(
-        base_plan(survey, verdict, roles, run, tools, ran),
+        base_plan(survey, verdict, roles, run, tools, stopped_units),
         kind="shutdown",
         power=replace(
             power,
             snapshot=snapshot,
             not_stopped=(*power.not_stopped, *sorted(unmanageable)),
-            certificate=_still_binding(survey),
+            certificate=_open_record(survey),
             serial=last.serial + 1 if last else 1,
         ),
         powered_off=verdict.unsurveyed,
@@ -300,24 +300,24 @@ def shutdown_plan(
     return outlines.with_phases(with_warnings(plan, risks), SHUTDOWN)
 
 
-def _still_binding(survey: Survey) -> PowerOff | None:
+def _open_record(survey: Survey) -> ShutdownRecord | None:
     """Return the shutdown record that no startup has closed yet, or None.
 
     The disks of members that have since been replaced and are serving are omitted.
     """
-    if (record := shutdown_record.in_force(survey.members)) is None:
+    if (record := shutdown_record.active_record(survey.members)) is None:
         return None
     ids = {
         member.name: member.status.member_id
         for member in survey.members
-        if member.status and member.status.leader and not shutdown_record.contradiction(member, record)
+        if member.status and member.status.leader and not shutdown_record.describe_mismatch(member, record)
     }
     return replace(record, disks=tuple(disk for disk in record.disks if ids.get(disk.member) in (None, disk.member_id)))
 
 
-def doubts(survey: Survey, verdict: Verdict) -> Iterator[str]:
+def record_caveats(survey: Survey, verdict: Verdict) -> Iterator[str]:
     """Yield each reason why the shutdown record cannot state that all WALs end at one entry and all dbs are intact."""
-    disks = [disk for member in survey.members if (disk := shutdown_record.disk_of(member))]
+    disks = [disk for member in survey.members if (disk := shutdown_record.disk_state(member))]
     if verdict.start is None:
         yield f"cannot confirm that the members can start as is: {verdict.summary}"
     else:
@@ -328,35 +328,37 @@ def doubts(survey: Survey, verdict: Verdict) -> Iterator[str]:
     yield from (f"{name}'s disk was not read" for name in verdict.unsurveyed)
 
 
-def in_place_of(before: PowerOff | None, made: PowerOff, survey: Survey) -> PowerOff:
+def merge_records(previous: ShutdownRecord | None, new_record: ShutdownRecord, survey: Survey) -> ShutdownRecord:
     """Merge a new shutdown record with the previous one, which no startup has closed.
 
     A disk that contradicts the previous record keeps its old entry, so a second shutdown cannot hide a swapped disk.
     Details that the new record lacks are carried over if they are still valid.
     """
-    if before is None:
-        return made
+    if previous is None:
+        return new_record
     changed = {
-        member.name: reason for member in survey.members if (reason := shutdown_record.contradiction(member, before))
+        member.name: reason
+        for member in survey.members
+        if (reason := shutdown_record.describe_mismatch(member, previous))
     }
-    kept = [disk for disk in before.disks if disk.member in changed or not made.disk(disk.member)]
-    hashed = made if made.hash else before
+    kept = [disk for disk in previous.disks if disk.member in changed or not new_record.disk(disk.member)]
+    hashed = new_record if new_record.hash else previous
     return replace(
-        made,
-        disks=(*(disk for disk in made.disks if disk.member not in changed), *kept),
+        new_record,
+        disks=(*(disk for disk in new_record.disks if disk.member not in changed), *kept),
         hash=hashed.hash,
         hash_revision=hashed.hash_revision,
         compacted=hashed.compacted,
-        cordoned=made.cordoned or before.cordoned,
-        snapshots=made.snapshots or (before.snapshots if made.revision <= before.revision else ()),
+        cordoned=new_record.cordoned or previous.cordoned,
+        snapshots=new_record.snapshots or (previous.snapshots if new_record.revision <= previous.revision else ()),
         doubts=(
-            *made.doubts,
+            *new_record.doubts,
             *(f"{name} does not match the previous shutdown record: {reason}" for name, reason in changed.items()),
         ),
     )
 
 
-def waves(plan: Plan) -> list[list[str]]:
+def power_off_groups(plan: Plan) -> list[list[str]]:
     """Return the hosts in groups, in power-off order: workers, then the control plane, then etcd."""
     groups = [
         [host.name for host in plan.power.workers],
@@ -373,18 +375,18 @@ def announcement(plan: Plan) -> str:
     if power.drain:
         lines.append("Every node will be drained, which evicts its pods and deletes their emptyDir volumes.")
     if power.poweroff:
-        lines.append(f"These hosts will then be POWERED OFF: {'; then '.join(map(abridged, waves(plan)))}.")
+        lines.append(f"These hosts will then be POWERED OFF: {'; then '.join(map(abridged, power_off_groups(plan)))}.")
     return "\n".join(lines)
 
 
-def _with(programs: Sequence[str]) -> object:
+def _hosts_running(programs: Sequence[str]) -> object:
     def hosts(plan: Plan) -> tuple[PlanHost, ...]:
         return tuple(host for host in plan.hosts if any(host.running(programs)))
 
     return hosts
 
 
-def _held(plan: Plan) -> tuple[PlanHost, ...]:
+def _hosts_to_fence(plan: Plan) -> tuple[PlanHost, ...]:
     return tuple(host for host in plan.hosts if plan.power.hold and (host.services or host.pods))
 
 
@@ -397,10 +399,10 @@ SHUTDOWN: outlines.Outline = [
     ),
     ("cordon the nodes", "cordon", lambda plan: (None,) * plan.power.cordon),
     ("drain the workers, then the control-plane nodes", "drain", lambda plan: (None,) * bool(plan.power.drain)),
-    ("stop the controller managers and schedulers", "stop controllers", _with(CONTROLLERS)),
-    ("stop the API servers", "stop apiservers", _with(API_SERVERS)),
-    ("stop the kubelets", "stop kubelets", _with(KUBELETS)),
-    ("fence the stopped services so that they do not start at boot", "stop services", _held),
+    ("stop the controller managers and schedulers", "stop controllers", _hosts_running(CONTROLLERS)),
+    ("stop the API servers", "stop apiservers", _hosts_running(API_SERVERS)),
+    ("stop the kubelets", "stop kubelets", _hosts_running(KUBELETS)),
+    ("fence the stopped services so that they do not start at boot", "stop services", _hosts_to_fence),
     ("wait until all members have the same index and hash", "settle", None),
     ("stop etcd on the followers, then on the leader", "stop etcd", None),
     ("read every disk in full and write the shutdown record", "certify", None),

@@ -13,14 +13,14 @@ from requorum.reasons import Reason, merged, reasons_of, with_warnings
 from requorum.shellwords import operand
 
 
-def without(plan: Plan, hosts: Mapping[str, str]) -> Plan:
+def skip_hosts(plan: Plan, hosts: Mapping[str, str]) -> Plan:
     """Return the plan with the members on ``hosts`` marked as left out. ``hosts`` maps each name to the reason."""
     skipped = [member for member in plan.members if member.host in hosts and member.role != "leave fenced"]
     members = tuple(
         replace(member, role="left out", why=hosts[member.host]) if member in skipped else member
         for member in plan.members
     )
-    warnings = [_warning(member) for member in skipped]
+    warnings = [_skip_warning(member) for member in skipped]
     if plan.switches:
         warnings = [
             Reason(code="host-not-stopped", subject=host, text=f"{host} was skipped, so its services were not stopped")
@@ -29,7 +29,7 @@ def without(plan: Plan, hosts: Mapping[str, str]) -> Plan:
     return with_warnings(replace(_with_spares(plan, hosts), members=members), merged(reasons_of(plan), warnings))
 
 
-def _stand_ins(plan: Plan, hosts: Collection[str]) -> dict[str, str]:
+def _choose_substitutes(plan: Plan, hosts: Collection[str]) -> dict[str, str]:
     """Map each lost member of the initial quorum (``plan.first``) to a spare that can start in its place.
 
     The result is empty if there are too few spares, or if the new quorum would lack the most up-to-date WAL.
@@ -47,7 +47,7 @@ def _with_spares(plan: Plan, hosts: Collection[str]) -> Plan:
 
     Their steps swap phases but keep their IDs, so the journal stays valid.
     """
-    substitutes = _stand_ins(plan, hosts)
+    substitutes = _choose_substitutes(plan, hosts)
     if not substitutes:
         return plan
     partner = substitutes | {spare: lost for lost, spare in substitutes.items()}
@@ -65,7 +65,7 @@ def _with_spares(plan: Plan, hosts: Collection[str]) -> Plan:
     )
 
 
-def _warning(member: PlanMember) -> Reason:
+def _skip_warning(member: PlanMember) -> Reason:
     if member.role == "replace":
         return Reason(
             code="member-left-out",
@@ -84,29 +84,29 @@ def _warning(member: PlanMember) -> Reason:
     )
 
 
-def refusal(plan: Plan, hosts: Collection[str], *, moved: bool, led: bool) -> str:
+def skip_blocker(plan: Plan, hosts: Collection[str], *, moved: bool, established: bool) -> str:
     """Return why the run cannot continue without ``hosts``, or an empty string if it can.
 
     - ``moved``: whether data was moved or a member was started. Until then, the remaining disks are re-surveyed.
     - ``established``: whether the initial quorum has elected a leader or, in a replacement, the new member votes.
     """
     participants = [
-        member for member in plan.members if member.role != "leave fenced" and (led or member.role != "replace")
+        member for member in plan.members if member.role != "leave fenced" and (established or member.role != "replace")
     ]
     remaining = [member for member in participants if member.host not in hosts and member.role != "left out"]
     names = ", ".join(member.name for member in participants if member not in remaining)
-    total = len(participants) + len(_down_before(plan))
+    total = len(participants) + len(_already_down(plan))
     if len(remaining) * 2 <= total and not (plan.switches and remaining):
         return f"without {names}, only {len(remaining)} of {total} members remain, which is not a majority"
-    if plan.adds_member and not led and plan.replaced.host in hosts:
+    if plan.adds_member and not established and plan.replaced.host in hosts:
         return f"{plan.replaced.name} is the member being replaced"
     lost_first = [member.name for member in participants if member.name in plan.first and member not in remaining]
-    if plan.kind == "start as is" and moved and lost_first and not led and not _stand_ins(plan, hosts):
+    if plan.kind == "start as is" and moved and lost_first and not established and not _choose_substitutes(plan, hosts):
         return f"{', '.join(lost_first)} may have the most up-to-date WAL, and the other members have not joined yet"
     return ""
 
 
-def _down_before(plan: Plan) -> set[str]:
+def _already_down(plan: Plan) -> set[str]:
     """Return the other cluster members that were already down when the replacement was planned."""
     listed = {name for name, _, url in (part.partition("=") for part in plan.joins.split(",")) if url}
     return listed - {member.config.name for member in plan.members}

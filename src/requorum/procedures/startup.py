@@ -4,22 +4,22 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from requorum.evidence.model import BY_HAND, MemberEvidence, Survey, is_power_run
+from requorum.evidence.model import MANUAL_FENCE_PREFIX, MemberEvidence, Survey, is_power_run
 from requorum.procedures import ahead, gates, outlines, shutdown
-from requorum.procedures.model import Plan, PlanHost, PlanMember, Power
+from requorum.procedures.model import Plan, PlanHost, PlanMember, PowerSettings
 from requorum.reasons import Reason, with_warnings
 from requorum.shellwords import operand
 from requorum.verdict import model
 from requorum.verdict.checks import settings, versions
 from requorum.verdict.checks.members import certificate_faults
 from requorum.verdict.cluster import shutdown_record
-from requorum.verdict.cluster.identity import identities
-from requorum.verdict.cluster.wal_checks import majority, runs_now
-from requorum.verdict.explain.summary import duration
+from requorum.verdict.cluster.identity import identify_members
+from requorum.verdict.cluster.wal_checks import is_running, majority
+from requorum.verdict.explain.summary import format_duration
 from requorum.verdict.model import Verdict
-from requorum.verdict.recovery.start_as_is import why_not
+from requorum.verdict.recovery.start_as_is import disk_start_blocker_text
 
-CLOCK_SECONDS = 300.0
+MAX_CLOCK_ERROR_SECONDS = 300.0
 """The largest tolerated clock error, in seconds. kubeadm and cfssl backdate certificates by this amount."""
 
 
@@ -33,10 +33,10 @@ class Decision:
     - ``skipped``: (name, reason) for each member that is left untouched.
     """
 
-    way: Literal["start", "recover", "refuse"]
-    why: str
+    action: Literal["start", "recover", "refuse"]
+    reason: str
     start: tuple[str, ...] = ()
-    left: tuple[tuple[str, str], ...] = ()
+    skipped: tuple[tuple[str, str], ...] = ()
 
 
 def decide(survey: Survey, verdict: Verdict, *, interrupted: bool, forced: bool) -> Decision:
@@ -45,50 +45,52 @@ def decide(survey: Survey, verdict: Verdict, *, interrupted: bool, forced: bool)
     - ``interrupted``: whether a shutdown or startup is unfinished, which explains why the members are stopped.
     - ``forced``: whether ``--force`` was given. If so, the caller has removed the shutdown record from the survey.
     """
-    record, serving = shutdown_record.in_force(survey.members), gates.living(survey)
+    record, serving = shutdown_record.active_record(survey.members), gates.members_with_leader(survey)
     changed = {
         member.name: reason
         for member in survey.members
-        if record and (reason := shutdown_record.contradiction(member, record))
+        if record and (reason := shutdown_record.describe_mismatch(member, record))
     }
     if verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS) and not changed.keys() & serving:
         down = {
-            member.name: changed.get(member.name) or _unfit(survey, member)
+            member.name: changed.get(member.name) or _join_blocker(survey, member)
             for member in survey.members
             if member.name not in serving
         }
         return Decision(
-            way="start",
-            why="etcd was already serving",
+            action="start",
+            reason="etcd was already serving",
             start=tuple(name for name, reason in down.items() if not reason),
-            left=tuple((name, reason) for name, reason in down.items() if reason),
+            skipped=tuple((name, reason) for name, reason in down.items() if reason),
         )
     if record and changed:
         details = "; ".join(f"{name}: {reason}" for name, reason in changed.items())
         return Decision(
-            way="refuse",
-            why=f"the disks do not match the shutdown record from {shutdown_record.when(record)}: {details}",
+            action="refuse",
+            reason=f"the disks do not match the shutdown record from {shutdown_record.format_time(record)}: {details}",
         )
-    if manually_fenced := [member.name for member in survey.members if _fenced(member).startswith(BY_HAND)]:
+    if manually_fenced := [
+        member.name for member in survey.members if _blocking_fence(member).startswith(MANUAL_FENCE_PREFIX)
+    ]:
         return Decision(
-            way="refuse",
-            why=f"etcd was fenced manually on {', '.join(manually_fenced)}; run `requorum fence --lift` to lift the fence",
+            action="refuse",
+            reason=f"etcd was fenced manually on {', '.join(manually_fenced)}; run `requorum fence --lift` to lift the fence",
         )
     all_names = tuple(member.name for member in survey.members)
-    undisturbed = not serving and not identities(survey).moved and not any(map(_fenced, survey.members))
+    undisturbed = not serving and not identify_members(survey).moved and not any(map(_blocking_fence, survey.members))
     as_is = verdict.kind == model.START_AS_IS and verdict.start is not None and not verdict.refusal
     all_can_start = as_is and verdict.start is not None and not verdict.start.left_behind
     if (
         undisturbed
         and all_can_start
         and record
-        and all(shutdown_record.unchanged(member, record) for member in survey.members)
+        and all(shutdown_record.is_unchanged(member, record) for member in survey.members)
     ):
         subject = f"the disks of {', '.join(all_names)} are" if verdict.unsurveyed else "every disk is"
-        reason = f"{subject} unchanged since the shutdown of {shutdown_record.when(record)}"
-        return Decision(way="start", why=reason, start=all_names)
+        reason = f"{subject} unchanged since the shutdown of {shutdown_record.format_time(record)}"
+        return Decision(action="start", reason=reason, start=all_names)
     if undisturbed and all_can_start and (interrupted or forced):
-        return Decision(way="start", why="the members can start as is", start=all_names)
+        return Decision(action="start", reason="the members can start as is", start=all_names)
     record_problem = (
         "the shutdown record does not cover the current state of the disks"
         if record
@@ -97,29 +99,29 @@ def decide(survey: Survey, verdict: Verdict, *, interrupted: bool, forced: bool)
         else "no shutdown record was found"
     )
     if as_is:
-        return Decision(way="recover", why=f"{record_problem}, but the members can start as is")
+        return Decision(action="recover", reason=f"{record_problem}, but the members can start as is")
     if len(verdict.unsurveyed) >= len(survey.members):
         return Decision(
-            way="refuse",
-            why=f"too few members are available without {', '.join(verdict.unsurveyed)}; power on more hosts first",
+            action="refuse",
+            reason=f"too few members are available without {', '.join(verdict.unsurveyed)}; power on more hosts first",
         )
-    return Decision(way="refuse", why=f"{record_problem}, and the verdict is '{verdict.kind}': {verdict.summary}")
+    return Decision(action="refuse", reason=f"{record_problem}, and the verdict is '{verdict.kind}': {verdict.summary}")
 
 
-def _fenced(member: MemberEvidence) -> str:
+def _blocking_fence(member: MemberEvidence) -> str:
     """Return the owner of the member's fence, or an empty string if there is no fence or a startup may lift it."""
     fence_owner = member.known_deployment.fenced_by if member.known_deployment else ""
     return "" if is_power_run(fence_owner) else fence_owner
 
 
-def _unfit(survey: Survey, member: MemberEvidence) -> str:
+def _join_blocker(survey: Survey, member: MemberEvidence) -> str:
     """Return why a stopped member must not join the live cluster, or an empty string if it can."""
-    if not shutdown.understood(member):
+    if not shutdown.is_manageable(member):
         return "cannot determine how the member is deployed"
-    if fence_owner := _fenced(member):
+    if fence_owner := _blocking_fence(member):
         return (
             "the member was fenced manually"
-            if fence_owner.startswith(BY_HAND)
+            if fence_owner.startswith(MANUAL_FENCE_PREFIX)
             else f"the member is fenced by run {fence_owner}"
         )
     listed = {
@@ -132,17 +134,17 @@ def _unfit(survey: Survey, member: MemberEvidence) -> str:
     if listed and wal is not None and (wal.cluster_id, wal.member_id, member.name) not in listed:
         return "the IDs in the member's WAL do not match any cluster member of that name"
     # An earlier startup that skipped this member closed the shutdown record, but the disk must still match it.
-    record = shutdown_record.newest(survey.members)
+    record = shutdown_record.latest_record(survey.members)
     recorded = record.disk(member.name) if record else None
     same_member = recorded is not None and wal is not None and recorded.member_id == wal.member_id
     return (
-        ahead.why(survey, member)
-        or why_not(member)
-        or (shutdown_record.contradiction(member, record) if record and same_member else "")
+        ahead.reason_to_keep_disk(survey, member)
+        or disk_start_blocker_text(member)
+        or (shutdown_record.describe_mismatch(member, record) if record and same_member else "")
     )
 
 
-def coming_up(survey: Survey) -> bool:
+def is_starting_up(survey: Survey) -> bool:
     """Return whether a majority is starting on its own, as after a reboot, and some members have no leader yet.
 
     In that case the caller should wait before it evaluates the disks.
@@ -159,31 +161,31 @@ def coming_up(survey: Survey) -> bool:
     def starts(member: MemberEvidence) -> bool:
         deployment = member.known_deployment
         unfenced_pod = deployment is not None and "kubelet.service" in deployment.units and not deployment.fenced_by
-        return runs_now(member) or (unfenced_pod and member.host in kubelets and not why_not(member))
+        return is_running(member) or (unfenced_pod and member.host in kubelets and not disk_start_blocker_text(member))
 
     starting = sum(map(starts, survey.members))
-    return len(gates.living(survey)) < starting >= majority(len(survey.members))
+    return len(gates.members_with_leader(survey)) < starting >= majority(len(survey.members))
 
 
 def wrong_clocks(survey: Survey) -> dict[str, str]:
     """Map each host whose clock is wrong to a description of the error."""
     wrong = {
         host.name: (
-            f"the clock is {duration(abs(host.clock_ahead))} {'ahead of' if host.clock_ahead > 0 else 'behind'} "
+            f"the clock is {format_duration(abs(host.clock_ahead))} {'ahead of' if host.clock_ahead > 0 else 'behind'} "
             "this machine's clock"
         )
         for host in survey.hosts
-        if abs(host.clock_ahead) > CLOCK_SECONDS
+        if abs(host.clock_ahead) > MAX_CLOCK_ERROR_SECONDS
     }
-    record = shutdown_record.in_force(survey.members)
+    record = shutdown_record.active_record(survey.members)
     for member in survey.members:
         recorded = record and record.disk(member.name)
-        if recorded and member.clock and (seconds_back := recorded.clock - member.clock) > CLOCK_SECONDS:
-            wrong[member.host] = f"the clock is {duration(seconds_back)} earlier than it was at shutdown"
+        if recorded and member.clock and (seconds_back := recorded.clock - member.clock) > MAX_CLOCK_ERROR_SECONDS:
+            wrong[member.host] = f"the clock is {format_duration(seconds_back)} earlier than it was at shutdown"
     return wrong
 
 
-def obstacles(survey: Survey, names: Collection[str]) -> Iterator[str]:
+def start_blockers(survey: Survey, names: Collection[str]) -> Iterator[str]:
     """Yield the problems, other than disk contents, that would make starting the named members fail or cause harm."""
     members = [member for member in survey.members if member.name in names]
     for reason, hint in (
@@ -191,34 +193,43 @@ def obstacles(survey: Survey, names: Collection[str]) -> Iterator[str]:
     ):
         if reason:
             yield f"{reason} ({hint})"
-    if not any(map(shutdown.understood, survey.members)):
+    if not any(map(shutdown.is_manageable, survey.members)):
         yield "cannot determine how any member is deployed; run `requorum check --ready` for details"
     for member in members:
-        if not shutdown.understood(member):
+        if not shutdown.is_manageable(member):
             yield f"cannot determine how {member.name} is deployed"
         yield from (f"{member.host}: {text}" for level, text in certificate_faults(member) if level == "danger")
-        if unresolved := [name for name in member.unresolved if name in settings.reached_at(survey)]:
+        if unresolved := [name for name in member.unresolved if name in settings.member_host_names(survey)]:
             yield f"{member.host} cannot resolve {', '.join(unresolved)}"
 
 
 def startup_plan(
-    survey: Survey, verdict: Verdict, decision: Decision, power: Power, *, run: str, tools: str, ran: Collection[str]
+    survey: Survey,
+    verdict: Verdict,
+    decision: Decision,
+    power: PowerSettings,
+    *,
+    run: str,
+    tools: str,
+    stopped_units: Collection[str],
 ) -> Plan:
     """Return the plan that carries out a decision to start.
 
     The host of a skipped member is left untouched, because starting its kubelet could start the member too.
     """
-    record, skipped = shutdown_record.in_force(survey.members), dict(decision.left)
-    known = {member.name for member in survey.members if shutdown.understood(member)}
-    roles = dict.fromkeys(known.intersection(gates.living(survey)), "keep") | dict.fromkeys(decision.start, "start")
-    plan = shutdown.base_plan(survey, verdict, roles, run, tools, ran)
+    record, skipped = shutdown_record.active_record(survey.members), dict(decision.skipped)
+    known = {member.name for member in survey.members if shutdown.is_manageable(member)}
+    roles = dict.fromkeys(known.intersection(gates.members_with_leader(survey)), "keep") | dict.fromkeys(
+        decision.start, "start"
+    )
+    plan = shutdown.base_plan(survey, verdict, roles, run, tools, stopped_units)
     skipped_hosts = {member.host for member in survey.members if member.name in skipped}
     wal_ends = {member.wal.last for member in survey.members if member.wal}
     plan = with_warnings(
         replace(
             plan,
             kind="startup",
-            summary=decision.why,
+            summary=decision.reason,
             power=replace(power, certificate=record),
             hosts=tuple(host for host in plan.hosts if host.name not in skipped_hosts),
             first=verdict.start.first if verdict.start and len(wal_ends) > 1 else (),
@@ -235,13 +246,16 @@ def startup_plan(
                 )
                 for name, reason in skipped.items()
             ),
-            *(Reason(code="shutdown-record-ignored", text=text) for text in shutdown_record.odd_copies(survey)),
+            *(
+                Reason(code="shutdown-record-ignored", text=text)
+                for text in shutdown_record.describe_ignored_copies(survey)
+            ),
         ),
     )
     return outlines.with_phases(plan, STARTUP)
 
 
-def _stacked(plan: Plan) -> tuple[PlanHost, ...]:
+def _stacked_hosts(plan: Plan) -> tuple[PlanHost, ...]:
     """Return the hosts on which starting kubelet for etcd would also start the control plane.
 
     The result is empty if a quorum is already serving.
@@ -251,11 +265,11 @@ def _stacked(plan: Plan) -> tuple[PlanHost, ...]:
     return tuple(plan.host(member.host) for member in plan.members if member.pod_image)
 
 
-def _first(plan: Plan) -> tuple[PlanMember, ...]:
+def _initial_quorum(plan: Plan) -> tuple[PlanMember, ...]:
     return tuple(member for member in plan.members if member.name in plan.first)
 
 
-def _rest(plan: Plan) -> tuple[PlanMember, ...]:
+def _remaining_members(plan: Plan) -> tuple[PlanMember, ...]:
     """Return the members to start after the initial quorum.
 
     This includes serving members that an interrupted shutdown fenced but did not stop.
@@ -264,26 +278,26 @@ def _rest(plan: Plan) -> tuple[PlanMember, ...]:
     return tuple(member for member in wanted if member.name not in plan.first)
 
 
-def _without_tools(plan: Plan) -> tuple[PlanMember, ...]:
-    return tuple(member for member in outlines.bring(plan) if not member.deployment.image)
+def _members_needing_binaries(plan: Plan) -> tuple[PlanMember, ...]:
+    return tuple(member for member in outlines.members_needing_binaries(plan) if not member.deployment.image)
 
 
-def _hosts(plan: Plan) -> tuple[PlanHost, ...]:
+def _hosts_with_services(plan: Plan) -> tuple[PlanHost, ...]:
     return tuple(host for host in plan.hosts if (host.services or host.pods) and not plan.power.etcd_only)
 
 
 STARTUP: outlines.Outline = [
     ("lock every member", "lock", outlines.all_members),
-    ("pin the static pod images so that kubelet does not delete them", "pin images", _stacked),
-    ("keep the control plane stopped until etcd is verified", "stop services", _stacked),
-    ("copy etcd binaries to the hosts that lack them", "bring tools", _without_tools),
-    ("start a quorum with the most up-to-date WAL", "switch on", _first),
+    ("pin the static pod images so that kubelet does not delete them", "pin images", _stacked_hosts),
+    ("keep the control plane stopped until etcd is verified", "stop services", _stacked_hosts),
+    ("copy etcd binaries to the hosts that lack them", "bring tools", _members_needing_binaries),
+    ("start a quorum with the most up-to-date WAL", "switch on", _initial_quorum),
     ("wait for the initial quorum to elect a leader", "wait for a leader", lambda plan: (None,) * bool(plan.first)),
-    ("start etcd", "switch on", _rest),
+    ("start etcd", "switch on", _remaining_members),
     ("verify that revisions and hashes match and no data is missing", "prove return", None),
-    ("start the API servers, controller managers, schedulers and kubelets", "start services", _hosts),
+    ("start the API servers, controller managers, schedulers and kubelets", "start services", _hosts_with_services),
     ("wait for the nodes and uncordon those that the shutdown cordoned", "uncordon", None),
     ("wait for the workloads", "wait for workloads", None),
-    ("unpin the images", "unpin images", _stacked),
+    ("unpin the images", "unpin images", _stacked_hosts),
     ("release the locks", "unlock", outlines.all_members),
 ]

@@ -41,7 +41,7 @@ def require_root(members: Iterable[Endpoint]) -> None:
     """Raise Refused if a serving member denies root access. Unresponsive members are left for the caller to report."""
     for member in members:
         try:
-            if member.host.call(net.answers, member.config.endpoint):
+            if member.host.call(net.probe_port, member.config.endpoint):
                 member.text(["role", "list"])  # cheap, and needs the root role in every version
         except Denied as err:
             raise Refused(err.message, code=err.code, changed="nothing was changed", hint=err.hint) from err
@@ -49,7 +49,7 @@ def require_root(members: Iterable[Endpoint]) -> None:
             continue
 
 
-def gate_recovery(plan: Plan, survey: Survey, connections: Connections) -> Plan:
+def check_for_recovery(plan: Plan, survey: Survey, connections: Connections) -> Plan:
     """Check the credentials for a recovery and return the plan. Raises Refused if they are wrong.
 
     Missing or unverifiable credentials only add a warning, because a lost password must not keep a cluster down.
@@ -75,10 +75,12 @@ def gate_recovery(plan: Plan, survey: Survey, connections: Connections) -> Plan:
     return add_warnings(plan, Reason(code="credentials-unconfirmed", text=text))
 
 
-def warn_if_missing(plan: Plan, connections: Connections, tell: Callable[[str], object]) -> None:
+def warn_if_missing(plan: Plan, connections: Connections, notify: Callable[[str], object]) -> None:
     """Warn if a saved recovery plan needs credentials and none were given, even if they were given at planning time."""
     if plan.auth_enabled and plan.kind != "replace member" and connections[plan.members[0].host].credentials is None:
-        tell("warning: authentication is enabled and no credentials were given, so the hash comparison may be skipped")
+        notify(
+            "warning: authentication is enabled and no credentials were given, so the hash comparison may be skipped"
+        )
 
 
 def check_on_disk(survey: Survey, connections: Connections, source: Source | None = None) -> Problem | None:
@@ -92,14 +94,14 @@ def check_on_disk(survey: Survey, connections: Connections, source: Source | Non
         return None
     host, config = connections[members[0][0]], members[0][1]
     db_host = connections[store.host] if store.host else LocalConnection()
-    if config.cert and not _check(Credentials(cert=config.cert), host, config, db_host, store):
+    if config.cert and not _check_login(Credentials(cert=config.cert), host, config, db_host, store):
         return None
     if host.credentials is None:
         return Problem(kind="missing", text="authentication is enabled, and no credentials were given")
-    return _check(host.credentials, host, config, db_host, store)
+    return _check_login(host.credentials, host, config, db_host, store)
 
 
-def _check(
+def _check_login(
     login: Credentials, host: Connection, config: MemberConfig, db_host: Connection, store: UserStore
 ) -> Problem | None:
     subject = f"authentication is enabled, and {login.label}"
@@ -123,12 +125,12 @@ def _user_fault(user: users.User | None, name: str, password: str) -> str:
     """Return why a user has no root access, or an empty string. Raises ValueError for a hash that cannot be checked."""
     if user is None:
         return f"the user {name!r} does not exist"
-    if password and not (user.password_hash and _matches(password, user.password_hash)):
+    if password and not (user.password_hash and _password_matches(password, user.password_hash)):
         return "the password is wrong"
     return "" if user.has_root_role else f"the user {name!r} lacks the root role"
 
 
-def _matches(password: str, password_hash: bytes) -> bool:
+def _password_matches(password: str, password_hash: bytes) -> bool:
     import bcrypt
 
     cost = password_hash[4:6]

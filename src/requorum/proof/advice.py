@@ -10,16 +10,16 @@ from requorum.evidence.model import MemberEvidence, Survey
 from requorum.procedures import ahead, gates
 from requorum.procedures.replace import replace_plan
 from requorum.verdict import model
-from requorum.verdict.checks.members import not_seen
+from requorum.verdict.checks.members import is_inaccessible
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.wal_checks import majority
 from requorum.verdict.codes import FindingCode
-from requorum.verdict.explain.text import who_leads
+from requorum.verdict.explain.text import describe_serving
 from requorum.verdict.model import Finding, Verdict
-from requorum.verdict.recovery.start_as_is import why_not
+from requorum.verdict.recovery.start_as_is import disk_start_blocker_text
 
 
-def about_quorum(survey: Survey, verdict: Verdict, fault: str) -> tuple[Finding, ...]:
+def quorum_findings(survey: Survey, verdict: Verdict, fault: str) -> tuple[Finding, ...]:
     """Return findings on the cluster's quorum and on each member that is not serving.
 
     ``fault`` describes a mismatch among the serving members, or is empty.
@@ -34,28 +34,30 @@ def about_quorum(survey: Survey, verdict: Verdict, fault: str) -> tuple[Finding,
                 level="danger",
                 subject="cluster",
                 text=_summary(survey, verdict, serving, missing, fault)
-                + ("" if fault else _replacing(survey, verdict, missing)),
+                + ("" if fault else _replacement_hint(survey, verdict, missing)),
             )
         )
-    elif verdict.kind == model.START_AS_IS and not serving and (record := shutdown_record.in_force(survey.members)):
+    elif (
+        verdict.kind == model.START_AS_IS and not serving and (record := shutdown_record.active_record(survey.members))
+    ):
         text = (
-            f"no member is serving, and no startup has run since the shutdown of {shutdown_record.when(record)}; run "
+            f"no member is serving, and no startup has run since the shutdown of {shutdown_record.format_time(record)}; run "
             "`requorum startup` to start the cluster"
         )
         findings.append(Finding(code="shut-down", level="danger", subject="cluster", text=text))
     elif verdict.kind != model.HEALTHY:
-        leader_note = f" ({who_leads([member.name for member in serving])})" if serving else ""
+        leader_note = f" ({describe_serving([member.name for member in serving])})" if serving else ""
         prefix = "" if serving and verdict.rule != "F" else "quorum is lost: "
         code: FindingCode = "quorum-lost" if prefix else "quorum-in-doubt"
-        uninspected = [member for member in missing if member.reachable and not_seen(survey, member)]
+        uninspected = [member for member in missing if member.reachable and is_inaccessible(survey, member)]
         if prefix and len(serving) + len(uninspected) >= majority(len(survey.members)):
             code, prefix = "quorum-unknown", "cannot determine whether the cluster has quorum: "
         findings.append(
             Finding(code=code, level="danger", subject="cluster", text=f"{prefix}{verdict.summary}{leader_note}")
         )
     for member in missing:
-        if reason := ahead.why(survey, member) or of_another_cluster(survey, member):
-            code = "stopped-disk-ahead" if ahead.why(survey, member) else "other-cluster"
+        if reason := ahead.reason_to_keep_disk(survey, member) or other_cluster_warning(survey, member):
+            code = "stopped-disk-ahead" if ahead.reason_to_keep_disk(survey, member) else "other-cluster"
             findings.append(Finding(code=code, level="danger", subject=member.name, text=reason))
     newest = max((member.status.revision for member in serving if member.status), default=0)
     if serving and newest < survey.seen_revision:
@@ -67,24 +69,28 @@ def about_quorum(survey: Survey, verdict: Verdict, fault: str) -> tuple[Finding,
     return tuple(findings)
 
 
-def to_replace(survey: Survey, verdict: Verdict) -> list[str]:
+def members_to_replace(survey: Survey, verdict: Verdict) -> list[str]:
     """Return the members of a cluster with quorum that cannot start from their disks and hold no unique data."""
     return [
         member.name
         for member in (survey.members if verdict.kind == model.REPLACE_MEMBERS else ())
-        if why_not(member)
+        if disk_start_blocker_text(member)
         and not (member.status and member.status.leader)
-        and not (not_seen(survey, member) or ahead.why(survey, member) or of_another_cluster(survey, member))
+        and not (
+            is_inaccessible(survey, member)
+            or ahead.reason_to_keep_disk(survey, member)
+            or other_cluster_warning(survey, member)
+        )
     ]
 
 
-def way_back(survey: Survey, verdict: Verdict, name: str, tools: str = "") -> tuple[str, ...]:
+def repair_command(survey: Survey, verdict: Verdict, name: str, tools: str = "") -> tuple[str, ...]:
     """Return the requorum arguments to suggest for bringing a member back.
 
     A replacement is suggested only if it would pass its safety checks. ``tools`` is the operator's directory of etcd
     binaries, if any.
     """
-    if not gates.living(survey):
+    if not gates.members_with_leader(survey):
         recoverable = verdict.kind in (model.START_AS_IS, model.REBUILD)
         return ("recover",) if recoverable else ("survey", "--verify")
     try:
@@ -94,14 +100,14 @@ def way_back(survey: Survey, verdict: Verdict, name: str, tools: str = "") -> tu
     return "member", "replace", name
 
 
-def _replacing(survey: Survey, verdict: Verdict, missing: list[MemberEvidence]) -> str:
+def _replacement_hint(survey: Survey, verdict: Verdict, missing: list[MemberEvidence]) -> str:
     """Return advice to replace the first member in ``missing`` that can be replaced, or an empty string.
 
     Even a member with an intact disk may need replacing if its etcd keeps failing.
     """
     for member in missing:
-        arguments = way_back(survey, verdict, member.name)
-        if arguments[0] == "member" and not of_another_cluster(survey, member):
+        arguments = repair_command(survey, verdict, member.name)
+        if arguments[0] == "member" and not other_cluster_warning(survey, member):
             condition = f"if {member.name} does not stay up, run" if member.name in verdict.startable else "run"
             return f"; {condition} `{shellwords.requorum(*arguments)}`"
     return ""
@@ -111,7 +117,11 @@ def _summary(
     survey: Survey, verdict: Verdict, serving: list[MemberEvidence], missing: list[MemberEvidence], fault: str
 ) -> str:
     """Return the verdict's summary, or a more cautious one if replacing a member could lose data."""
-    to_keep = [member.name for member in missing if ahead.why(survey, member) or of_another_cluster(survey, member)]
+    to_keep = [
+        member.name
+        for member in missing
+        if ahead.reason_to_keep_disk(survey, member) or other_cluster_warning(survey, member)
+    ]
     if not fault and not to_keep:
         return verdict.summary
     names = ", ".join(member.name for member in missing)
@@ -121,7 +131,7 @@ def _summary(
     )
 
 
-def of_another_cluster(survey: Survey, member: MemberEvidence) -> str:
+def other_cluster_warning(survey: Survey, member: MemberEvidence) -> str:
     """Return a warning if a single-member cluster is serving and this member's disk is from another, larger cluster.
 
     Only the operator knows whether the live cluster was created deliberately. Return an empty string in all other

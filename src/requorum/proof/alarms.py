@@ -18,18 +18,18 @@ class Alarm:
     member_id: int
 
 
-def read(answer: Mapping[str, Any]) -> tuple[Alarm, ...]:
+def parse(response: Mapping[str, Any]) -> tuple[Alarm, ...]:
     """Parse the JSON output of ``etcdctl alarm list``."""
     return tuple(
         Alarm(
             kind=_KINDS.get(int(alarm.get("alarm", 0)), str(alarm.get("alarm"))),
             member_id=int(alarm.get("memberID", 0)),
         )
-        for alarm in answer.get("alarms") or ()
+        for alarm in response.get("alarms") or ()
     )
 
 
-def way_out(alarms: Sequence[Alarm], names: Mapping[int, str], etcdctl: str, revision: int) -> str:
+def explain(alarms: Sequence[Alarm], names: Mapping[int, str], etcdctl: str, revision: int) -> str:
     """Explain why the cluster rejects writes and how to fix it. Return an empty string if no alarm is active.
 
     - ``names``: the names of the current members, by ID.
@@ -39,14 +39,14 @@ def way_out(alarms: Sequence[Alarm], names: Mapping[int, str], etcdctl: str, rev
     corrupt = [alarm for alarm in alarms if alarm.kind != NOSPACE]
     if corrupt:
         return (
-            f"etcd rejects all writes: {_raised(corrupt, names)}. The serving members were compared and have "
+            f"etcd rejects all writes: {_describe(corrupt, names)}. The serving members were compared and have "
             "the same data. requorum never disarms this alarm. Check the data against a backup or another "
             f"disk, then run `{etcdctl} alarm disarm`"
         )
     if alarms:
         slow = f"{etcdctl} {LONG_TIMEOUT}"  # per member: defrag --cluster moves on to the next one after a timeout
         return (
-            f"etcd rejects all writes because a db reached its quota: {_raised(alarms, names)}. Run "
+            f"etcd rejects all writes because a db reached its quota: {_describe(alarms, names)}. Run "
             "`requorum maintain` to free space, or run these commands in order: "
             f"`{slow} compact --physical {revision}`, `{slow} defrag --cluster`, `{slow} alarm disarm`. If the "
             "alarm returns, raise quota-backend-bytes, restart the members one at a time, and disarm it again"
@@ -54,7 +54,7 @@ def way_out(alarms: Sequence[Alarm], names: Mapping[int, str], etcdctl: str, rev
     return ""
 
 
-def _raised(alarms: Sequence[Alarm], names: Mapping[int, str]) -> str:
+def _describe(alarms: Sequence[Alarm], names: Mapping[int, str]) -> str:
     """Describe the active alarms and the members that raised them."""
     labels = [
         f"{alarm.kind} (raised by {names.get(alarm.member_id) or f'former member {alarm.member_id:x}'})"

@@ -9,7 +9,7 @@ from requorum.evidence.model import MemberEvidence, Survey, Unknown
 from requorum.inventory.inventory import Accepted
 from requorum.procedures import shutdown
 from requorum.proof import advice, health, renewal
-from requorum.proof.prove import Proof, Row
+from requorum.proof.prove import EndpointStatus, Proof
 from requorum.reasons import reasons_of
 from requorum.verdict.checks.members import certificate_findings
 from requorum.verdict.codes import FindingCode
@@ -17,13 +17,16 @@ from requorum.verdict.model import Finding, Level, Verdict
 from requorum.warning_codes import WarningCode
 
 State = Literal["ok", "warning", "critical"]
-QUOTA_WARNING = 0.8
-COPIES = 3
+QUOTA_WARNING_RATIO = 0.8
+DB_COPIES = 3
 """The number of db copies that a recovery needs space for: the temporary etcd's, the snapshot and the restored db."""
-SET_CLOCK = " (run `chronyc tracking` to diagnose the clock, or `chronyc makestep` to set it)"
-_OF_PROOF: dict[WarningCode, FindingCode] = {"member-behind": "member-behind", "peer-url-changed": "peer-url-changed"}
+CLOCK_HINT = " (run `chronyc tracking` to diagnose the clock, or `chronyc makestep` to set it)"
+_FINDING_CODES: dict[WarningCode, FindingCode] = {
+    "member-behind": "member-behind",
+    "peer-url-changed": "peer-url-changed",
+}
 """The finding code for each warning code that comparing the running members can produce."""
-NEW = (
+STATE_NEW_WARNING = (
     "initial-cluster-state is 'new', so a member whose data dir is wiped or not mounted may bootstrap an empty "
     "cluster instead of refusing to start; run `requorum harden` to set it to 'existing'"
 )
@@ -42,7 +45,7 @@ class Check:
     cluster: str
     state: State
     summary: str
-    rows: tuple[Row, ...]
+    rows: tuple[EndpointStatus, ...]
     revision: int
     hash: str
     findings: tuple[Finding, ...]
@@ -51,14 +54,14 @@ class Check:
     ready_state: str = ""
 
 
-def judge(
+def evaluate(
     survey: Survey,
     verdict: Verdict,
     proof: Proof | None,
     fault: str,
     level: Level = "danger",
     accepted: Sequence[Accepted] = (),
-    more: Sequence[Finding] = (),
+    extra_findings: Sequence[Finding] = (),
     differ: bool = False,
 ) -> Check:
     """Combine the survey, the verdict and the comparison of the serving members into a report.
@@ -80,38 +83,42 @@ def judge(
     cluster_findings = [
         Finding(code=code, level=severity, subject="cluster", text=text) for code, severity, text in problems if text
     ]
-    findings = [*cluster_findings, *advice.about_quorum(survey, verdict, fault if level == "danger" else ""), *findings]
-    findings += health.not_serving(survey, proof)
+    findings = [
+        *cluster_findings,
+        *advice.quorum_findings(survey, verdict, fault if level == "danger" else ""),
+        *findings,
+    ]
+    findings += health.not_serving_findings(survey, proof)
     for warning in reasons_of(proof) if proof else ():
         if warning.code == "member-not-serving":
             continue  # already reported above, without the members that were never queried
         findings.append(
             Finding(
-                code=_OF_PROOF.get(warning.code, "members-not-compared"),
+                code=_FINDING_CODES.get(warning.code, "members-not-compared"),
                 level="warning",
                 subject="cluster",
                 text=warning.text,
             )
         )
     for member in survey.members:
-        findings += _member(member, survey)
-    findings += _lesser_faults(survey)
-    if bootstrapping := founding(survey):
+        findings += _member_findings(member, survey)
+    findings += _minor_bug_findings(survey)
+    if bootstrapping := bootstrapping_members(survey):
         findings.append(
             Finding(
                 code="initial-cluster-state-new",
                 level="warning",
                 subject=", ".join(member.name for member in bootstrapping),
-                text=NEW,
+                text=STATE_NEW_WARNING,
                 name="initial-cluster-state",
             )
         )
-    findings, silenced = without_accepted([*findings, *more, *health.findings(survey, verdict)], accepted)
+    findings, silenced = without_accepted([*findings, *extra_findings, *health.findings(survey, verdict)], accepted)
     state = state_of(findings)
     worst = next(
         (finding for finding in findings if finding.level == ("danger" if state == "critical" else "warning")), None
     )
-    summary = f"{worst.subject}: {worst.text}" if worst and state != "ok" else _well(survey, proof)
+    summary = f"{worst.subject}: {worst.text}" if worst and state != "ok" else _healthy_summary(survey, proof)
     return Check(
         cluster=verdict.cluster,
         state=state,
@@ -126,15 +133,15 @@ def judge(
 
 def _remedy(finding: Finding, survey: Survey) -> str:
     if finding.name == "clocks" or finding.code == "certificate-not-yet-valid":
-        return SET_CLOCK
+        return CLOCK_HINT
     for member in survey.members if finding.name == "certificates" else ():
         for certificate in member.certificates:
             if finding in certificate_findings(replace(member, certificates=(certificate,))):
-                return f" ({renewal.for_etcd(certificate.path, member)})"
+                return f" ({renewal.etcd_advice(certificate.path, member)})"
     return ""
 
 
-def _lesser_faults(survey: Survey) -> list[Finding]:
+def _minor_bug_findings(survey: Survey) -> list[Finding]:
     """Return info-level findings for the minor known bugs of each etcd version in use."""
     running = {member.status.version for member in survey.members if member.status}
     return [
@@ -142,11 +149,11 @@ def _lesser_faults(survey: Survey) -> list[Finding]:
             code="lesser-etcd-bug", level="info", subject="cluster", text=f"etcd {version}: {fault}; fixed in {fixed}"
         )
         for version in sorted({survey.etcd_version, *running})
-        for fault, fixed in versions.lesser_faults(version)
+        for fault, fixed in versions.minor_bugs(version)
     ]
 
 
-def founding(survey: Survey) -> list[MemberEvidence]:
+def bootstrapping_members(survey: Survey) -> list[MemberEvidence]:
     """Return the members that would bootstrap a new cluster if their data dir were empty."""
     return [member for member in survey.members if member.known_config and member.known_config.state == "new"]
 
@@ -167,7 +174,7 @@ def state_of(findings: Sequence[Finding]) -> State:
     return "critical" if "danger" in levels else "warning" if "warning" in levels else "ok"
 
 
-def _well(survey: Survey, proof: Proof | None) -> str:
+def _healthy_summary(survey: Survey, proof: Proof | None) -> str:
     count = len(survey.members)
     status = (
         f"{count} members are serving with the same revision and hash" if proof and count > 1 else "etcd is serving"
@@ -175,28 +182,28 @@ def _well(survey: Survey, proof: Proof | None) -> str:
     return f"{status}, and the cluster is recoverable"
 
 
-def _member(member: MemberEvidence, survey: Survey) -> list[Finding]:
+def _member_findings(member: MemberEvidence, survey: Survey) -> list[Finding]:
     findings = []
 
     def warn(code: FindingCode, name: str, text: str) -> None:
         findings.append(Finding(code=code, level="warning", subject=member.name, text=text, name=name))
 
-    if text := shutdown.restart_fails(member, survey):
+    if text := shutdown.restart_warning(member, survey):
         warn("restart-would-fail", "", text)
     config, layout, db = member.known_config, member.layout, member.readable_db
     if config and db:
-        if 0 < QUOTA_WARNING * config.quota < db.total_size:
+        if 0 < QUOTA_WARNING_RATIO * config.quota < db.total_size:
             warn(
                 "quota-nearly-full",
                 "quota",
                 f"the db uses {db.total_size >> 20} MiB of its {config.quota >> 20} MiB quota; run "
                 "`requorum maintain` to free space",
             )
-        if layout and layout.free < COPIES * db.file_size:
+        if layout and layout.free < DB_COPIES * db.file_size:
             warn(
                 "no-space",
                 "room",
-                f"the data disk has only {layout.free >> 20} MiB free, but a recovery needs {COPIES * db.file_size >> 20} "
+                f"the data disk has only {layout.free >> 20} MiB free, but a recovery needs {DB_COPIES * db.file_size >> 20} "
                 "MiB",
             )
     if isinstance(member.place, Unknown) and member.reachable:
@@ -214,11 +221,11 @@ def _member(member: MemberEvidence, survey: Survey) -> list[Finding]:
     if member.status:
         version = member.status.version
         # Bugs in the survey's own etcd version are reported once for the whole cluster.
-        if version != survey.etcd_version and (faults := versions.serious_faults(version)):
+        if version != survey.etcd_version and (faults := versions.serious_bugs(version)):
             warn(
                 "known-etcd-bugs",
                 "known-faults",
-                f"etcd {version}: {'; '.join(faults)}; upgrade to {versions.mended_in(version)} or later",
+                f"etcd {version}: {'; '.join(faults)}; upgrade to {versions.fixed_in(version)} or later",
             )
         if member.status.next_at and config:
             warn(

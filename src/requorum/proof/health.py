@@ -7,23 +7,23 @@ from dataclasses import replace
 from requorum import shellwords
 from requorum.evidence.model import MemberEvidence, Peer, Survey
 from requorum.procedures import names
-from requorum.procedures.replace import serves
+from requorum.procedures.replace import is_serving_voter
 from requorum.proof import advice
 from requorum.proof.prove import Proof
 from requorum.reasons import reasons_of
 from requorum.verdict.cluster import shutdown_record
-from requorum.verdict.cluster.wal_checks import majority, runs_now
+from requorum.verdict.cluster.wal_checks import is_running, majority
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.decide import decide
-from requorum.verdict.explain.summary import ago
+from requorum.verdict.explain.summary import format_ago
 from requorum.verdict.model import Finding, Level, Verdict
 
-OLD_BACKUP = datetime.timedelta(days=7)
+MAX_BACKUP_AGE = datetime.timedelta(days=7)
 
 
 def findings(survey: Survey, verdict: Verdict | None = None) -> Iterator[Finding]:
     """Yield the health findings for a live cluster, or nothing if no serving member returned a member list."""
-    if not (listed := _listed(survey)):
+    if not (listed := _member_list(survey)):
         return
     unchecked = _not_in_inventory(survey, listed)
     for peer in unchecked:
@@ -32,23 +32,23 @@ def findings(survey: Survey, verdict: Verdict | None = None) -> Iterator[Finding
             f"{', '.join(peer.peer_urls)})"
         )
         yield Finding(code="member-not-surveyed", level="warning", subject=peer.name, text=text)
-    yield _margin(listed, _serving(survey), {peer.id for peer in unchecked})
+    yield _tolerance_finding(listed, _serving_ids(survey), {peer.id for peer in unchecked})
     for peer in (peer for peer in listed if not peer.name):
         role = "a learner" if peer.learner else "a voter, so it counts toward the quorum size"
-        hint = _way_for_unstarted(survey, verdict or decide(survey), peer)
+        hint = _unstarted_hint(survey, verdict or decide(survey), peer)
         text = f"member {peer.id:x} ({', '.join(peer.peer_urls)}) was added but has never started; it is {role}; {hint}"
-        yield _of_cluster("member-unstarted", "warning", "unstarted", text)
+        yield _cluster_finding("member-unstarted", "warning", "unstarted", text)
     for member in survey.members:
-        if text := _stranger(member, listed):
+        if text := _membership_mismatch(member, listed):
             yield Finding(code="unlisted-member", level="warning", subject=member.name, text=text, name="strangers")
-    yield from _shutdown(survey)
-    yield _backup(survey, {peer.id for peer in listed})
+    yield from _shutdown_findings(survey)
+    yield _backup_finding(survey, {peer.id for peer in listed})
 
 
-def not_serving(survey: Survey, proof: Proof | None) -> Iterator[Finding]:
+def not_serving_findings(survey: Survey, proof: Proof | None) -> Iterator[Finding]:
     """Yield a finding for listed members that are not serving. Members outside the inventory are ignored."""
     warnings = [reason for reason in (reasons_of(proof) if proof else ()) if reason.code == "member-not-serving"]
-    listed = _listed(survey)
+    listed = _member_list(survey)
     if warnings and (unchecked := _not_in_inventory(survey, listed)):
         serving_ids = {member.status.member_id for member in survey.members if member.status and member.status.leader}
         down = sorted(
@@ -56,33 +56,33 @@ def not_serving(survey: Survey, proof: Proof | None) -> Iterator[Finding]:
         )
         warnings = [replace(warnings[0], text=f"members that are not serving: {', '.join(down)}")] if down else []
     for reason in warnings:
-        yield _of_cluster("member-not-serving", "warning", "", reason.text)
+        yield _cluster_finding("member-not-serving", "warning", "", reason.text)
 
 
-def _way_for_unstarted(survey: Survey, verdict: Verdict, peer: Peer) -> str:
+def _unstarted_hint(survey: Survey, verdict: Verdict, peer: Peer) -> str:
     """Return advice for a member that was added but never started.
 
     The advice matches that of ``requorum status``. A member without a host needs etcdctl instead.
     """
-    host = next((node.host for node in names.of_survey(survey).nodes if peer.id in node.ids), "")
+    host = next((node.host for node in names.from_survey(survey).nodes if peer.id in node.ids), "")
     member = next((member for member in survey.members if member.host == host), None)
-    if not host or (member is not None and serves(member)):
+    if not host or (member is not None and is_serving_voter(member)):
         return (
             "no host in the inventory is configured for this member; start it, or run "
             f"`etcdctl member remove {peer.id:x}` to remove it"
         )
     if member is None or not member.reachable:
         return f"when {host} is back, run `{shellwords.requorum('member', 'replace', host)}`"
-    return f"run `{shellwords.requorum(*advice.way_back(survey, verdict, member.name))}`"
+    return f"run `{shellwords.requorum(*advice.repair_command(survey, verdict, member.name))}`"
 
 
-def _listed(survey: Survey) -> tuple[Peer, ...]:
-    statuses = [member.status for member in survey.members if serves(member) and member.status]
+def _member_list(survey: Survey) -> tuple[Peer, ...]:
+    statuses = [member.status for member in survey.members if is_serving_voter(member) and member.status]
     return max((status.members for status in statuses), key=len, default=())
 
 
-def _serving(survey: Survey) -> set[int]:
-    return {member.status.member_id for member in survey.members if serves(member) and member.status}
+def _serving_ids(survey: Survey) -> set[int]:
+    return {member.status.member_id for member in survey.members if is_serving_voter(member) and member.status}
 
 
 def _not_in_inventory(survey: Survey, listed: Sequence[Peer]) -> list[Peer]:
@@ -90,7 +90,7 @@ def _not_in_inventory(survey: Survey, listed: Sequence[Peer]) -> list[Peer]:
 
     The result is empty if any etcd host has no known peer URL, because that host could belong to any member.
     """
-    nodes = names.of_survey(survey).nodes
+    nodes = names.from_survey(survey).nodes
     etcd_hosts = {*(member.host for member in survey.members), *(host.name for host in survey.powered_off)}
     if any(node.host in etcd_hosts and not node.peer_urls for node in nodes):
         return []
@@ -98,23 +98,23 @@ def _not_in_inventory(survey: Survey, listed: Sequence[Peer]) -> list[Peer]:
     return [peer for peer in listed if peer.name and peer.id not in hosted]
 
 
-def _of_cluster(code: FindingCode, level: Level, name: str, text: str) -> Finding:
+def _cluster_finding(code: FindingCode, level: Level, name: str, text: str) -> Finding:
     return Finding(code=code, level=level, subject="cluster", text=text, name=name)
 
 
-def _margin(listed: Sequence[Peer], serving: set[int], not_checked: set[int]) -> Finding:
+def _tolerance_finding(listed: Sequence[Peer], serving: set[int], not_checked: set[int]) -> Finding:
     voters = {peer.id for peer in listed if not peer.learner}
     margin = len(voters & serving) - majority(len(voters))
     tolerated = f"{margin if margin > 0 else 'no'} failure{'' if margin == 1 else 's'}"
     text = f"{len(voters & serving)} of {len(voters)} voters confirmed serving; can tolerate {tolerated}"
     if margin > 0 or len(voters) == 1:
-        return _of_cluster("quorum-margin", "info", "quorum-margin", text)
+        return _cluster_finding("quorum-margin", "info", "quorum-margin", text)
     if voters & not_checked:
         text = (
             f"{len(voters & serving)} of {len(voters)} voters confirmed serving; {len(voters & not_checked)} not "
             "checked"
         )
-        return _of_cluster("quorum-margin", "info", "quorum-margin", text)
+        return _cluster_finding("quorum-margin", "info", "quorum-margin", text)
     hint = (
         "run `requorum survey` to see how to bring the other members back"
         if voters - serving
@@ -122,10 +122,10 @@ def _margin(listed: Sequence[Peer], serving: set[int], not_checked: set[int]) ->
         if len(listed) > len(voters)
         else "run `requorum member replace NAME` to add a third member"
     )
-    return _of_cluster("quorum-margin", "warning", "quorum-margin", f"{text}; {hint}")
+    return _cluster_finding("quorum-margin", "warning", "quorum-margin", f"{text}; {hint}")
 
 
-def _stranger(member: MemberEvidence, listed: Sequence[Peer]) -> str:
+def _membership_mismatch(member: MemberEvidence, listed: Sequence[Peer]) -> str:
     """Describe a mismatch between the member's IDs and the cluster's member list, or return an empty string.
 
     This detects a different etcd at the member's endpoint, and removed members that still run or remain in its db.
@@ -137,7 +137,7 @@ def _stranger(member: MemberEvidence, listed: Sequence[Peer]) -> str:
             f"a different member ({status.member_id:x}) responds at this endpoint, while the disk belongs to "
             f"member {disk_id:x}; run `ss -tlnp` on the host to see which process is listening"
         )
-    if disk_id and disk_id not in ids and runs_now(member):
+    if disk_id and disk_id not in ids and is_running(member):
         return (
             f"etcd is running as member {disk_id:x}, which is not in the cluster's member list; run "
             "`requorum survey` to see whether to replace it"
@@ -151,33 +151,33 @@ def _stranger(member: MemberEvidence, listed: Sequence[Peer]) -> str:
     return ""
 
 
-def _shutdown(survey: Survey) -> Iterator[Finding]:
-    if text := shutdown_record.left_cordoned(survey):
-        yield _of_cluster("nodes-cordoned", "warning", "cordoned", text)
-    record = shutdown_record.newest(survey.members)
+def _shutdown_findings(survey: Survey) -> Iterator[Finding]:
+    if text := shutdown_record.uncordon_hint(survey):
+        yield _cluster_finding("nodes-cordoned", "warning", "cordoned", text)
+    record = shutdown_record.latest_record(survey.members)
     text = "no shutdown record; run `requorum shutdown` before a planned outage"
     if record:
         text = (
-            f"last shutdown record: {ago(record.at, survey.at) or shutdown_record.when(record)}, at revision "
+            f"last shutdown record: {format_ago(record.at, survey.at) or shutdown_record.format_time(record)}, at revision "
             f"{record.revision}"
         )
-    yield _of_cluster("last-shutdown", "info", "power-off", text)
+    yield _cluster_finding("last-shutdown", "info", "power-off", text)
 
 
-def _backup(survey: Survey, ids: set[int]) -> Finding:
+def _backup_finding(survey: Survey, ids: set[int]) -> Finding:
     dbs = [(snapshot.sound_db, snapshot.found) for snapshot in survey.snapshots if snapshot.sound_db]
     backups = [(db, discovered) for db, discovered in dbs if ids & {peer.id for peer in db.peers}]
     if not backups:
-        return _of_cluster(
+        return _cluster_finding(
             "last-backup",
             "info",
             "backup",
             "the inventory lists no backup of this cluster; run `etcdctl snapshot save FILE` to take one",
         )
     db, discovered = max(backups, key=lambda pair: pair[0].modified)
-    text = f"last backup: {ago(db.modified, survey.at) or db.modified}, at revision {db.revision} ({db.path})"
-    if discovered or db.modified[:10] >= str((datetime.datetime.fromisoformat(survey.at) - OLD_BACKUP).date()):
-        return _of_cluster("last-backup", "info", "backup", text)
-    return _of_cluster(
+    text = f"last backup: {format_ago(db.modified, survey.at) or db.modified}, at revision {db.revision} ({db.path})"
+    if discovered or db.modified[:10] >= str((datetime.datetime.fromisoformat(survey.at) - MAX_BACKUP_AGE).date()):
+        return _cluster_finding("last-backup", "info", "backup", text)
+    return _cluster_finding(
         "last-backup", "warning", "backup", f"{text}; run `etcdctl snapshot save FILE` to take a new one"
     )

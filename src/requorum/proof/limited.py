@@ -7,7 +7,7 @@ from requorum.evidence.model import DbEvidence, LiveEvidence, Unknown
 from requorum.hosts.parallel import parallel_map
 from requorum.polling import attempts
 from requorum.proof import prove, same_cluster
-from requorum.proof.prove import Proof, Row
+from requorum.proof.prove import EndpointStatus, Proof
 from requorum.reasons import Reason, add_warnings
 from requorum.survey import gather
 from requorum.survey.member import health
@@ -16,13 +16,13 @@ from requorum.survey.member.endpoint import Denied, Endpoint
 _State = tuple[LiveEvidence, DbEvidence | None]
 
 
-def verify(members: Sequence[Endpoint], least_revision: int, denied: Denied) -> Proof:
+def verify(members: Sequence[Endpoint], min_revision: int, denied: Denied) -> Proof:
     """Verify the cluster without comparing hashes.
 
     Raises RequorumError unless all members serve the same cluster at ``min_revision`` or later.
     """
-    states = _caught_up(members, least_revision)
-    same_cluster.different(
+    states = _wait_for_revision(members, min_revision)
+    same_cluster.check_ids(
         members, [{"header": {"cluster_id": status.cluster_id, "member_id": status.member_id}} for status, _ in states]
     )
     alarms = tuple(sorted({alarm for _, db in states if db for alarm in db.alarms}))
@@ -34,7 +34,7 @@ def verify(members: Sequence[Endpoint], least_revision: int, denied: Denied) -> 
         cluster_id=f"{states[0][0].cluster_id:x}",
         revision=min(status.revision for status, _ in states),
         hash="",
-        rows=tuple(_row(member, *state) for member, state in zip(members, states, strict=True)),
+        rows=tuple(_status_row(member, *state) for member, state in zip(members, states, strict=True)),
         alarms=alarms,
         warnings=(),
         refuses_writes=refusal if alarms else "",
@@ -46,7 +46,7 @@ def verify(members: Sequence[Endpoint], least_revision: int, denied: Denied) -> 
     return add_warnings(proof, Reason(code="members-not-compared", text=text))
 
 
-def _caught_up(members: Sequence[Endpoint], min_revision: int) -> list[_State]:
+def _wait_for_revision(members: Sequence[Endpoint], min_revision: int) -> list[_State]:
     """Wait until every member has a leader and has reached the highest revision from the first poll.
 
     The target is fixed, because clients may be writing. It is never below ``min_revision``.
@@ -54,7 +54,7 @@ def _caught_up(members: Sequence[Endpoint], min_revision: int) -> list[_State]:
     target = 0
     for _ in attempts(prove.SETTLE_SECONDS, 0.3):
         try:
-            states = parallel_map(_state, members)
+            states = parallel_map(_read_state, members)
             target = target or max(min_revision, *(status.revision for status, _ in states))
             for member, (status, _) in zip(members, states, strict=True):
                 if status.revision < target:
@@ -66,7 +66,7 @@ def _caught_up(members: Sequence[Endpoint], min_revision: int) -> list[_State]:
     raise failure
 
 
-def _state(member: Endpoint) -> _State:
+def _read_state(member: Endpoint) -> _State:
     config = member.config
     evidence = gather.read_dir(
         member.host,
@@ -75,7 +75,7 @@ def _state(member: Endpoint) -> _State:
         wal_dir=config.wal_dir,
         in_full=False,
         config=config,
-        binaries=member.tools,
+        binaries=member.binaries,
     )
     if isinstance(evidence.live, Unknown):
         raise RequorumError(f"{member.name}: {evidence.live.unknown}")
@@ -84,9 +84,9 @@ def _state(member: Endpoint) -> _State:
     return evidence.live, evidence.readable_db
 
 
-def _row(member: Endpoint, status: LiveEvidence, db: DbEvidence | None) -> Row:
-    leader = health.is_leader(member.host, member.config, lambda: member.tools)
-    return Row(
+def _status_row(member: Endpoint, status: LiveEvidence, db: DbEvidence | None) -> EndpointStatus:
+    leader = health.is_leader(member.host, member.config, lambda: member.binaries)
+    return EndpointStatus(
         member=member.name,
         endpoint=member.config.endpoint,
         id=f"{status.member_id:x}",

@@ -19,7 +19,7 @@ from requorum.etcd import output
 from requorum.evidence.model import Peer, Unknown
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, net
-from requorum.hosts.timeouts import seconds_for
+from requorum.hosts.timeouts import timeout_for_size
 from requorum.polling import attempts
 from requorum.proof import alarms, same_cluster
 from requorum.reasons import Reason, add_warnings, with_warnings
@@ -31,9 +31,9 @@ HEALTH_SECONDS = 180.0
 SETTLE_SECONDS = 30.0
 GRACE_SECONDS = 1.0
 CALL_SECONDS = endpoint.CALL_SECONDS
-LOOKS = 4
+MISMATCH_POLLS = 4
 """The number of polls that must show a mismatch before it is reported, because etcd's status is not atomic."""
-KEEP = "do not modify any disk or replace any member until you know which member has the correct data"
+KEEP_DISKS_HINT = "do not modify any disk or replace any member until you know which member has the correct data"
 
 
 Asked = Endpoint
@@ -41,7 +41,7 @@ Asked = Endpoint
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Row:
+class EndpointStatus:
     """One member's status, as reported by ``etcdctl endpoint status``. Sizes are in bytes."""
 
     member: str
@@ -74,7 +74,7 @@ class Proof:
     cluster_id: str
     revision: int
     hash: str
-    rows: tuple[Row, ...]
+    rows: tuple[EndpointStatus, ...]
     alarms: tuple[str, ...]
     warnings: tuple[str, ...]
     warning_reasons: tuple[Reason, ...] = ()
@@ -87,34 +87,34 @@ class NotHealthy(RequorumError):
     """A running member did not become healthy before the timeout."""
 
 
-class Different(RequorumError):
+class DataMismatch(RequorumError):
     """Members of the same cluster serve different data."""
 
 
-Dead = Callable[[MemberConfig], str]
+ExitReason = Callable[[MemberConfig], str]
 """A callback that returns why a member can no longer become healthy, or an empty string if it still can."""
 
 
-def prove(
+def verify_cluster(
     members: Sequence[Endpoint],
-    least_revision: int,
-    exit_reason: Dead,
+    min_revision: int,
+    exit_reason: ExitReason,
     *,
     quiet: bool = True,
-    later: Collection[int] = (),
+    joining_later: Collection[int] = (),
 ) -> Proof:
     """Wait until every member is healthy, then :func:`compare` them. Raises RequorumError at the first problem."""
     parallel_map(lambda member: wait_healthy(member, exit_reason), members)
-    return compare(members, least_revision, quiet=quiet, later=later)
+    return compare(members, min_revision, quiet=quiet, joining_later=joining_later)
 
 
 def compare(
     members: Sequence[Endpoint],
-    least_revision: int = 0,
+    min_revision: int = 0,
     *,
     quiet: bool = False,
-    later: Collection[int] = (),
-    as_newest: bool = False,
+    joining_later: Collection[int] = (),
+    try_latest: bool = False,
 ) -> Proof:
     """Check that serving members agree on cluster, revision and hash. Raises RequorumError at the first mismatch.
 
@@ -123,24 +123,27 @@ def compare(
     - ``joining_later``: the IDs of members that join after this check, and so are not reported as missing.
     - ``try_latest``: see :func:`hash_at`. It causes each db to be read twice if a client is writing.
     """
-    all_members, members = members, without_closed_learners(members)
+    all_members, members = members, queryable_members(members)
     skipped = [member.name for member in all_members if member not in members]
-    statuses = _settled(members, quiet=quiet)
-    member_lists = parallel_map(lambda pair: _listed(*pair), zip(members, statuses, strict=True))
-    same_cluster.one_cluster(members, statuses, member_lists)
-    later = [*later, *(peer.id for listed in member_lists for peer in listed or () if peer.name in skipped)]
+    statuses = _wait_for_agreement(members, quiet=quiet)
+    member_lists = parallel_map(lambda pair: _member_list(*pair), zip(members, statuses, strict=True))
+    same_cluster.check_membership(members, statuses, member_lists)
+    joining_later = [
+        *joining_later,
+        *(peer.id for listed in member_lists for peer in listed or () if peer.name in skipped),
+    ]
     lag_warnings: tuple[Reason, ...] = ()
     if not quiet:
-        statuses, lag_warnings = _come_to_one(members, statuses)
-    rows = tuple(_row(member, status) for member, status in zip(members, statuses, strict=True))
+        statuses, lag_warnings = _wait_for_revision(members, statuses)
+    rows = tuple(_parse_status(member, status) for member, status in zip(members, statuses, strict=True))
     revision = min(row.revision for row in rows)
-    if revision < least_revision:
+    if revision < min_revision:
         lowest = next(row for row in rows if row.revision == revision)
-        raise RequorumError(f"{lowest.member} is at revision {revision}, expected at least {least_revision}")
+        raise RequorumError(f"{lowest.member} is at revision {revision}, expected at least {min_revision}")
     # learners do not serve hashkv
     voting = [member for member, row in zip(members, rows, strict=True) if not row.learner]
-    digest, compacted = _equal_hash(voting, revision, max(row.db_size for row in rows), as_newest=as_newest)
-    active_alarms = alarms.read(ask(voting[0], ["alarm", "list"]))
+    digest, compacted = _common_hash(voting, revision, max(row.db_size for row in rows), try_latest=try_latest)
+    active_alarms = alarms.parse(etcdctl_json(voting[0], ["alarm", "list"]))
     names = {peer.id: peer.name for listed in member_lists for peer in listed or ()}
     etcdctl = shellwords.join(["etcdctl", *voting[0].flags])
     proof = Proof(
@@ -152,40 +155,40 @@ def compare(
         alarms=tuple(sorted({alarm.kind for alarm in active_alarms})),
         warnings=(),
         notes=tuple(f"{name} was not compared, because a learner does not accept password logins" for name in skipped),
-        refuses_writes=alarms.way_out(active_alarms, names, etcdctl, revision - 1),
+        refuses_writes=alarms.explain(active_alarms, names, etcdctl, revision - 1),
     )
     return with_warnings(
         proof,
         (
             *lag_warnings,
-            *same_cluster.absent(statuses, member_lists, later),
-            *same_cluster.elsewhere(members, statuses, member_lists),
+            *same_cluster.not_serving_warning(statuses, member_lists, joining_later),
+            *same_cluster.peer_url_warnings(members, statuses, member_lists),
         ),
     )
 
 
-def without_closed_learners(members: Sequence[Endpoint]) -> list[Endpoint]:
+def queryable_members(members: Sequence[Endpoint]) -> list[Endpoint]:
     """Return the members, except learners whose status requires a password. Learners do not accept password logins."""
     return [
         member
-        for member, inaccessible in zip(members, parallel_map(_is_closed_learner, members), strict=True)
+        for member, inaccessible in zip(members, parallel_map(_is_inaccessible_learner, members), strict=True)
         if not inaccessible
     ]
 
 
-def _is_closed_learner(member: Endpoint) -> bool:
+def _is_inaccessible_learner(member: Endpoint) -> bool:
     if member.host.credentials and member.host.credentials.password:
         try:
-            _status(member, log_in=False)
+            _query_status(member, log_in=False)
         except Denied:
             return output.NOT_FOR_LEARNER in health.read_fault(member)
     return False
 
 
-def unequal(members: Sequence[Endpoint], why: str) -> Proof:
+def mismatch_result(members: Sequence[Endpoint], reason: str) -> Proof:
     """Return a result without a hash that reports differing data as a warning, for runs that cannot be rolled back."""
-    statuses = parallel_map(_status, members)
-    rows = tuple(_row(member, status) for member, status in zip(members, statuses, strict=True))
+    statuses = parallel_map(_query_status, members)
+    rows = tuple(_parse_status(member, status) for member, status in zip(members, statuses, strict=True))
     cluster_id = f"{int(statuses[0]['header']['cluster_id']):x}"
     return add_warnings(
         Proof(
@@ -196,29 +199,31 @@ def unequal(members: Sequence[Endpoint], why: str) -> Proof:
             alarms=(),
             warnings=(),
         ),
-        Reason(code="members-differ", text=why),
+        Reason(code="members-differ", text=reason),
     )
 
 
-def ask(member: Endpoint, words: Sequence[str], seconds: float = CALL_SECONDS, *, log_in: bool = True) -> Any:
+def etcdctl_json(
+    member: Endpoint, arguments: Sequence[str], seconds: float = CALL_SECONDS, *, log_in: bool = True
+) -> Any:
     """Run etcdctl against a member and return its parsed JSON output. Raises RequorumError on failure."""
     try:
-        return member.json(words, seconds, log_in=log_in)
+        return member.json(arguments, seconds, log_in=log_in)
     except commands.ProgramError as err:
         raise RequorumError(f"the request to {member.name} failed: {commands.last_line(err.detail) or err}") from err
 
 
-def tell(member: Endpoint, *words: str, seconds: float = CALL_SECONDS, hint: str = "") -> str:
+def etcdctl_text(member: Endpoint, *arguments: str, seconds: float = CALL_SECONDS, hint: str = "") -> str:
     """Run etcdctl against a member and return its text output. Raises RequorumError on failure."""
     try:
-        return member.text(words, seconds)
+        return member.text(arguments, seconds)
     except commands.ProgramError as err:
         detail = commands.last_line(err.detail) or err
-        raise RequorumError(f"{member.name}: etcdctl {shellwords.join(words)}: {detail}", hint=hint) from err
+        raise RequorumError(f"{member.name}: etcdctl {shellwords.join(arguments)}: {detail}", hint=hint) from err
 
 
-def _status(member: Endpoint, *, log_in: bool = True) -> dict[str, Any]:
-    response = ask(member, ["endpoint", "status"], log_in=log_in)
+def _query_status(member: Endpoint, *, log_in: bool = True) -> dict[str, Any]:
+    response = etcdctl_json(member, ["endpoint", "status"], log_in=log_in)
     try:
         status: dict[str, Any] = response[0]["Status"]
         int(status["header"]["revision"])
@@ -227,7 +232,7 @@ def _status(member: Endpoint, *, log_in: bool = True) -> dict[str, Any]:
     return status
 
 
-def hash_at(member: Endpoint, revision: int, size: int, *, as_newest: bool = False) -> tuple[int, int]:
+def hash_at(member: Endpoint, revision: int, size: int, *, try_latest: bool = False) -> tuple[int, int]:
     """Return the member's hash at ``revision`` and its compact revision.
 
     etcd reads the whole db for this, so the db's ``size`` in bytes determines the timeout.
@@ -236,17 +241,19 @@ def hash_at(member: Endpoint, revision: int, size: int, *, as_newest: bool = Fal
     from before the compaction until they restart. A request for the latest revision works on both, and ``try_latest``
     sends that first.
     """
-    response = ask(member, ["endpoint", "hashkv", f"--rev={0 if as_newest else revision}"], seconds_for(size))
+    response = etcdctl_json(
+        member, ["endpoint", "hashkv", f"--rev={0 if try_latest else revision}"], timeout_for_size(size)
+    )
     try:
         body = response[0]["HashKV"]
-        if as_newest and int(body["header"]["revision"]) != revision:
+        if try_latest and int(body["header"]["revision"]) != revision:
             return hash_at(member, revision, size)
         return int(body["hash"]), int(body.get("compact_revision", 0))
     except (KeyError, IndexError, TypeError, ValueError) as err:
         raise RequorumError(f"{member.name}: cannot parse the hashkv response: {response!r}") from err
 
 
-def wait_healthy(member: Endpoint, exit_reason: Dead, seconds: float = HEALTH_SECONDS) -> None:
+def wait_healthy(member: Endpoint, exit_reason: ExitReason, seconds: float = HEALTH_SECONDS) -> None:
     """Wait until the member serves a linearizable read. A learner cannot serve one, so it only needs a leader.
 
     Raises NotHealthy after ``seconds``, or RequorumError as soon as the member's process has exited.
@@ -254,13 +261,13 @@ def wait_healthy(member: Endpoint, exit_reason: Dead, seconds: float = HEALTH_SE
     started = time.monotonic()
     config, host = member.config, member.host
     for _ in attempts(seconds, 0.1 if host.has_python else 0.3):
-        probe = health.check(host, config, lambda: member.tools)
+        probe = health.check(host, config, lambda: member.binaries)
         if not probe.serving and time.monotonic() > started + GRACE_SECONDS and (cause := exit_reason(config)):
             raise RequorumError(
                 f"{member.name} is not running: {cause}", hint="check the member's server log, then resume the run"
             )
         reason = probe.reason or health.read_fault(member)
-        if not reason or (host.call(net.answers, config.endpoint) and _serves_all_the_same(member)):
+        if not reason or (host.call(net.probe_port, config.endpoint) and _serves_despite_health(member)):
             return
     raise NotHealthy(
         f"{member.name} ({config.endpoint}) is not healthy after {seconds:.0f} s: {reason}",
@@ -268,7 +275,7 @@ def wait_healthy(member: Endpoint, exit_reason: Dead, seconds: float = HEALTH_SE
     )
 
 
-def _serves_all_the_same(member: Endpoint) -> bool:
+def _serves_despite_health(member: Endpoint) -> bool:
     """Return whether the member is serving even though its /health endpoint reports a failure.
 
     A learner always fails /health, which does a linearizable read. In tests, etcd 3.5.1 also fails it if two alarms of
@@ -276,23 +283,23 @@ def _serves_all_the_same(member: Endpoint) -> bool:
     """
     with contextlib.suppress(RequorumError):
         try:
-            status = _status(member, log_in=False)
+            status = _query_status(member, log_in=False)
         except Denied:
             fault = health.read_fault(member)
             if output.NOT_FOR_LEARNER not in fault:
                 return not fault
-            measured = health.measure(member.host, member.config)
+            measured = health.read_metrics(member.host, member.config)
             return isinstance(measured, Unknown) or measured.has_leader  # later reported as not compared
         learner, alarmed = bool(status.get("isLearner")), bool(status.get("errors"))
         return bool(status.get("leader")) and (learner or (alarmed and not health.read_fault(member)))
     return False
 
 
-def _settled(members: Sequence[Endpoint], *, quiet: bool) -> list[dict[str, Any]]:
+def _wait_for_agreement(members: Sequence[Endpoint], *, quiet: bool) -> list[dict[str, Any]]:
     """Wait until the members agree on a leader and, if ``quiet``, on the revision. Return their statuses."""
     for _ in attempts(SETTLE_SECONDS, 0.1):
-        statuses = parallel_map(_status, members)
-        same_cluster.different(members, statuses)
+        statuses = parallel_map(_query_status, members)
+        same_cluster.check_ids(members, statuses)
         revisions = {int(status["header"]["revision"]) for status in statuses}
         leaders = {int(status.get("leader", 0)) for status in statuses}
         if (len(revisions) == 1 or not quiet) and len(leaders) == 1 and 0 not in leaders:
@@ -303,14 +310,14 @@ def _settled(members: Sequence[Endpoint], *, quiet: bool) -> list[dict[str, Any]
     raise RequorumError(f"timed out waiting for the members to agree on a revision and a leader (revisions: {details})")
 
 
-def row_of(member: Endpoint) -> Row:
+def endpoint_status(member: Endpoint) -> EndpointStatus:
     """Query the member and return its current status."""
-    return _row(member, _status(member))
+    return _parse_status(member, _query_status(member))
 
 
-def _row(member: Endpoint, status: dict[str, Any]) -> Row:
+def _parse_status(member: Endpoint, status: dict[str, Any]) -> EndpointStatus:
     header = status["header"]
-    return Row(
+    return EndpointStatus(
         member=member.name,
         endpoint=member.config.endpoint,
         id=f"{int(header['member_id']):x}",
@@ -327,17 +334,17 @@ def _row(member: Endpoint, status: dict[str, Any]) -> Row:
     )
 
 
-def _listed(member: Endpoint, status: dict[str, Any]) -> tuple[Peer, ...] | None:
+def _member_list(member: Endpoint, status: dict[str, Any]) -> tuple[Peer, ...] | None:
     """Return the member list as this member sees it, or None for a learner, which does not serve that request."""
     if status.get("isLearner"):
         return None
     try:
-        return member_status.peers_of(ask(member, ["member", "list"]))
+        return member_status.peers_of(etcdctl_json(member, ["member", "list"]))
     except (AttributeError, KeyError, TypeError, ValueError) as err:
         raise RequorumError(f"{member.name}: cannot parse the member list: {err!r}") from err
 
 
-def _come_to_one(
+def _wait_for_revision(
     members: Sequence[Endpoint], initial: list[dict[str, Any]]
 ) -> tuple[list[dict[str, Any]], tuple[Reason, ...]]:
     """Wait until every member reaches the highest revision in the ``initial`` statuses, while clients keep writing.
@@ -349,7 +356,7 @@ def _come_to_one(
     target, entry = int(furthest["header"]["revision"]), int(furthest.get("raftAppliedIndex", 0))
     mismatches = {member.name: 0 for member in members}
     for poll, _ in enumerate(attempts(SETTLE_SECONDS, 0.3)):
-        statuses = parallel_map(_status, members) if poll else initial
+        statuses = parallel_map(_query_status, members) if poll else initial
         lagging = [
             (member, status)
             for member, status in zip(members, statuses, strict=True)
@@ -360,16 +367,16 @@ def _come_to_one(
         for member, status in lagging:
             applied = int(status.get("raftAppliedIndex", 0))
             mismatches[member.name] += entry > 0 and applied >= entry
-            if mismatches[member.name] >= LOOKS:
+            if mismatches[member.name] >= MISMATCH_POLLS:
                 details = ", ".join(
                     f"{other.name} {int(other_status['header']['revision'])}"
                     for other, other_status in zip(members, initial, strict=True)
                 )
-                raise Different(
+                raise DataMismatch(
                     f"the members have different data: {member.name} is at revision "
                     f"{int(status['header']['revision'])} after entry {applied}, but another member reached "
                     f"revision {target} by entry {entry} (revisions: {details})",
-                    hint=KEEP,
+                    hint=KEEP_DISKS_HINT,
                 )
     return statuses, tuple(
         Reason(
@@ -381,19 +388,19 @@ def _come_to_one(
     )
 
 
-def _equal_hash(members: Sequence[Endpoint], revision: int, size: int, *, as_newest: bool) -> tuple[str, int]:
+def _common_hash(members: Sequence[Endpoint], revision: int, size: int, *, try_latest: bool) -> tuple[str, int]:
     """Return the hash at ``revision`` and the compact revision that all members share.
 
     This waits for the compact revisions to converge. If the hashes then differ, it raises DataMismatch at once.
     """
     for _ in attempts(SETTLE_SECONDS, 0.2):
         try:
-            responses = parallel_map(partial(hash_at, revision=revision, size=size, as_newest=as_newest), members)
+            responses = parallel_map(partial(hash_at, revision=revision, size=size, try_latest=try_latest), members)
         except RequorumError as err:
-            if as_newest or output.COMPACTED not in err.message:
+            if try_latest or output.COMPACTED not in err.message:
                 raise
-            responses = parallel_map(partial(hash_at, revision=revision, size=size, as_newest=True), members)
-        as_newest = True
+            responses = parallel_map(partial(hash_at, revision=revision, size=size, try_latest=True), members)
+        try_latest = True
         hashes = {member.name: response for member, response in zip(members, responses, strict=True)}
         if len({compacted for _, compacted in hashes.values()}) == 1:
             break
@@ -403,8 +410,8 @@ def _equal_hash(members: Sequence[Endpoint], revision: int, size: int, *, as_new
     digests = {digest for digest, _ in hashes.values()}
     if len(digests) > 1:
         details = ", ".join(f"{name} {digest:x}" for name, (digest, _) in hashes.items())
-        raise Different(
+        raise DataMismatch(
             f"the members have different data at revision {revision} (hashes: {details})",
-            hint=f"{KEEP}; to undo a recovery, run `requorum rollback RUN`",
+            hint=f"{KEEP_DISKS_HINT}; to undo a recovery, run `requorum rollback RUN`",
         )
     return f"{digests.pop():x}", responses[0][1]

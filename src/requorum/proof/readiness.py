@@ -55,17 +55,17 @@ CODES: dict[CheckName, FindingCode] = {
     "backup": "backup-unusable",
 }
 """The finding code that each readiness check reports when it fails."""
-Tried = tuple[CheckName, Level, str]
+CheckResult = tuple[CheckName, Level, str]
 """The result of a readiness check, as (name, severity, problem). The problem is empty if the check passed."""
 
 
-def not_understood(member: MemberEvidence) -> str:
+def setup_problem(member: MemberEvidence) -> str:
     """Return why the member's configuration, deployment or layout is unknown, or an empty string if all are known."""
     unknown = [part for part in (member.config, member.deployment, member.place) if isinstance(part, Unknown)]
     return unknown[0].unknown or "cannot inspect the member's setup" if unknown else ""
 
 
-def of_host(survey: Survey, host: HostEvidence, *, brought: bool) -> Iterator[Tried]:
+def check_host(survey: Survey, host: HostEvidence, *, local_binaries: bool) -> Iterator[CheckResult]:
     """Yield the readiness results for a reachable host.
 
     ``local_binaries`` is whether the operator's machine has etcd binaries to supply.
@@ -74,28 +74,28 @@ def of_host(survey: Survey, host: HostEvidence, *, brought: bool) -> Iterator[Tr
     yield "python", "warning", "" if host.python else f"{host.why_bare or 'the host has no python3'}: {slower}"
     yield "settings", "danger", host.fault
     for member in (member for member in survey.members if member.host == host.name):
-        yield "settings", "danger", not_understood(member) or _joined(settings.refusal(survey, [member]))
+        yield "settings", "danger", setup_problem(member) or _join(settings.refusal(survey, [member]))
         if member.layout:
-            yield "data", "danger", _joined((member.layout.obstacle, member.layout.remedy))
+            yield "data", "danger", _join((member.layout.obstacle, member.layout.remedy))
         for part in (member.db, member.log):
-            if isinstance(part, Unknown) and not not_understood(member):
+            if isinstance(part, Unknown) and not setup_problem(member):
                 yield "data", "warning", f"cannot read the member's data: {part.unknown}"
-        yield from _programs(survey, member, brought=brought)
+        yield from _check_binaries(survey, member, local_binaries=local_binaries)
         if member.certificates:
             yield "certificates", "info", ""
         for level, text in certificate_faults(member):
             yield "certificates", "danger" if level == "danger" else "warning", text
 
 
-def _programs(survey: Survey, member: MemberEvidence, *, brought: bool) -> Iterator[Tried]:
+def _check_binaries(survey: Survey, member: MemberEvidence, *, local_binaries: bool) -> Iterator[CheckResult]:
     if member.known_deployment is None:
         return
     fault = ""
     if member.known_deployment.image:
         only_in_image = member.binaries is None or member.binaries.in_container
-        if only_in_image and member.known_deployment.sealed_by and not brought:
+        if only_in_image and member.known_deployment.sealed_by and not local_binaries:
             fault = "the etcd binaries cannot be extracted from the image with this container runtime"
-    elif isinstance(member.tools, Unknown) and not brought:
+    elif isinstance(member.tools, Unknown) and not local_binaries:
         fault = member.tools.unknown
     on_other_host = not member.known_deployment.image and any(other.binaries for other in survey.members)
     yield (
@@ -105,18 +105,18 @@ def _programs(survey: Survey, member: MemberEvidence, *, brought: bool) -> Itera
     )
 
 
-def _joined(parts: Sequence[str]) -> str:
+def _join(parts: Sequence[str]) -> str:
     return "; ".join(filter(None, parts))
 
 
-def of_credentials(problem: Problem) -> Finding:
+def credentials_finding(problem: Problem) -> Finding:
     """Return the finding for a problem with the etcd credentials. Only wrong credentials block a recovery."""
     level: Level = "danger" if problem.kind == "wrong" else "warning"
     text = problem.text if problem.kind == "unchecked" else f"{problem.text}; {CREDENTIALS_HINT}"
     return Finding(code=CODES["users"], level=level, subject="cluster", text=text, name="users")
 
 
-def holes(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> Iterator[Finding]:
+def cluster_findings(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> Iterator[Finding]:
     """Yield findings for gaps in the inventory, and for cluster-wide problems that would block a rebuild."""
     dbs = [member.readable_db for member in survey.members if member.readable_db]
     all_reachable = all(member.reachable for member in survey.members)
@@ -125,9 +125,9 @@ def holes(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> Itera
         member.known_deployment and member.known_deployment.supervised for member in survey.members
     )
     no_control_plane = kubernetes and not any("control-plane" in host.roles for host in survey.hosts)
-    results: list[Tried] = [
+    results: list[CheckResult] = [
         ("members", "danger", missing and f"voting members are missing from the inventory: {missing}; add their hosts"),
-        ("programs", "danger", _joined(versions.refusal(survey, survey.members, as_is=False)) if dbs else ""),
+        ("programs", "danger", _join(versions.refusal(survey, survey.members, as_is=False)) if dbs else ""),
         (
             "no-control-plane",
             "warning",
@@ -152,7 +152,7 @@ def holes(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> Itera
     )
 
 
-def losses(survey: Survey, verdict: Verdict) -> dict[str, str]:
+def loss_by_disaster(survey: Survey, verdict: Verdict) -> dict[str, str]:
     """Map each kind of disaster to the data that it would lose. The keys appear in JSON and must not change."""
     if verdict.kind not in (model.HEALTHY, model.REPLACE_MEMBERS):
         return {
@@ -164,11 +164,11 @@ def losses(survey: Survey, verdict: Verdict) -> dict[str, str]:
         "in a power cut": f"unknown, because unsafe-no-fsync is set on {', '.join(unsafe)}"
         if unsafe
         else power_cut_loss,
-        "with every disk gone": _since_backup(survey),
+        "with every disk gone": _loss_since_backup(survey),
     }
 
 
-def _since_backup(survey: Survey) -> str:
+def _loss_since_backup(survey: Survey) -> str:
     """Describe the loss if all disks fail. Only this cluster's backups that are not on a member's host count."""
     dbs = [member.readable_db for member in survey.members if member.readable_db]
     ids, hosts = {peer.id for db in dbs for peer in db.peers}, {member.host for member in survey.members}

@@ -25,14 +25,14 @@ _BY_NAME = {
 }
 
 
-def for_kubernetes(path: str) -> str:
+def kubernetes_advice(path: str) -> str:
     """Return renewal advice for a Kubernetes certificate, based on the file names that kubeadm and kubelet use."""
     name = PurePosixPath(path).name
     return next((advice for pattern, advice in _BY_NAME.items() if re.fullmatch(pattern, name)), OTHER)
 
 
-def for_etcd(path: str, member: MemberEvidence) -> str:
+def etcd_advice(path: str, member: MemberEvidence) -> str:
     """Return renewal advice for one of an etcd member's certificates."""
     config = member.known_config
     is_ca = config is not None and path in (config.ca, config.peer and config.peer.ca)
-    return AUTHORITY if is_ca or for_kubernetes(path) is AUTHORITY else ETCD
+    return AUTHORITY if is_ca or kubernetes_advice(path) is AUTHORITY else ETCD

@@ -14,11 +14,11 @@ from requorum.evidence.model import Peer
 from requorum.reasons import Reason
 from requorum.shellwords import quote
 
-Lists = Sequence[tuple[Peer, ...] | None]
+MemberLists = Sequence[tuple[Peer, ...] | None]
 """The member list that each member returned, in member order, with None for a member that could not be queried."""
 
 
-class Named(Protocol):
+class QueriedMember(Protocol):
     """The attributes of a queried member that these checks need."""
 
     @property
@@ -30,7 +30,7 @@ class Named(Protocol):
         """The member's etcd configuration."""
 
 
-def different(members: Sequence[Named], statuses: Sequence[Mapping[str, Any]]) -> None:
+def check_ids(members: Sequence[QueriedMember], statuses: Sequence[Mapping[str, Any]]) -> None:
     """Raise RequorumError unless the members report the same cluster ID and distinct member IDs."""
     clusters = {f"{int(status['header']['cluster_id']):x}" for status in statuses}
     if len(clusters) > 1:
@@ -48,19 +48,21 @@ def different(members: Sequence[Named], statuses: Sequence[Mapping[str, Any]]) -
         )
 
 
-def one_cluster(members: Sequence[Named], statuses: Sequence[Mapping[str, Any]], lists: Lists) -> None:
+def check_membership(
+    members: Sequence[QueriedMember], statuses: Sequence[Mapping[str, Any]], member_lists: MemberLists
+) -> None:
     """Raise RequorumError unless the members' IDs, member lists and leader show that they form one cluster."""
-    different(members, statuses)
+    check_ids(members, statuses)
     ids = [int(status["header"]["member_id"]) for status in statuses]
-    for member, listed in zip(members, lists, strict=True):
-        missing = [] if listed is None else _missing(members, ids, listed)
+    for member, listed in zip(members, member_lists, strict=True):
+        missing = [] if listed is None else _unlisted_names(members, ids, listed)
         if missing:
             raise RequorumError(
                 f"the members do not form one cluster: {member.name}'s member list lacks {', '.join(missing)}",
                 hint="writes are not replicated between these members; keep every disk",
             )
     leaders = {int(status.get("leader", 0)) for status in statuses}
-    listed_ids = {peer.id for listed in lists for peer in listed or ()}
+    listed_ids = {peer.id for listed in member_lists for peer in listed or ()}
     if len(leaders) > 1 or 0 in leaders or (listed_ids and not leaders <= listed_ids):
         raise RequorumError(
             "the members do not agree on a leader: "
@@ -71,16 +73,23 @@ def one_cluster(members: Sequence[Named], statuses: Sequence[Mapping[str, Any]],
         )
 
 
-def _missing(members: Sequence[Named], ids: Sequence[int], listed: Sequence[Peer]) -> list[str]:
+def _unlisted_names(members: Sequence[QueriedMember], ids: Sequence[int], listed: Sequence[Peer]) -> list[str]:
     listed_ids = {peer.id for peer in listed}
     return [member.name for member, member_id in zip(members, ids, strict=True) if member_id not in listed_ids]
 
 
-def absent(statuses: Sequence[Mapping[str, Any]], lists: Lists, later: Collection[int] = ()) -> tuple[Reason, ...]:
+def not_serving_warning(
+    statuses: Sequence[Mapping[str, Any]], member_lists: MemberLists, joining_later: Collection[int] = ()
+) -> tuple[Reason, ...]:
     """Return a warning about listed members that have no status, except those whose IDs are in ``joining_later``."""
     ids = {int(status["header"]["member_id"]) for status in statuses}
     missing = sorted(
-        {peer.name or f"{peer.id:x}" for listed in lists for peer in listed or () if peer.id not in ids | {*later}}
+        {
+            peer.name or f"{peer.id:x}"
+            for listed in member_lists
+            for peer in listed or ()
+            if peer.id not in ids | {*joining_later}
+        }
     )
     return (
         (Reason(code="member-not-serving", text=f"members that are not serving: {', '.join(missing)}"),)
@@ -89,19 +98,21 @@ def absent(statuses: Sequence[Mapping[str, Any]], lists: Lists, later: Collectio
     )
 
 
-def elsewhere(members: Sequence[Named], statuses: Sequence[Mapping[str, Any]], lists: Lists) -> tuple[Reason, ...]:
+def peer_url_warnings(
+    members: Sequence[QueriedMember], statuses: Sequence[Mapping[str, Any]], member_lists: MemberLists
+) -> tuple[Reason, ...]:
     """Return a warning for each member whose configured peer URLs differ from those in the member list.
 
     The other members keep dialing the listed URLs, so the member receives messages only on connections that it opens
     itself. A disk that is restored or started later also uses the old address.
     """
-    listed = next((peers for peers in lists if peers), ())
+    listed = next((peers for peers in member_lists if peers), ())
     peers = {peer.id: peer for peer in listed}
     warnings = []
     for member, status in zip(members, statuses, strict=True):
         member_id = int(status["header"]["member_id"])
         peer, configured = peers.get(member_id), member.config.peer_urls
-        if peer is None or not configured or _plain(peer.peer_urls) == _plain(configured):
+        if peer is None or not configured or _normalize(peer.peer_urls) == _normalize(configured):
             continue
         warnings.append(
             Reason(
@@ -116,5 +127,5 @@ def elsewhere(members: Sequence[Named], statuses: Sequence[Mapping[str, Any]], l
     return tuple(warnings)
 
 
-def _plain(urls: Sequence[str]) -> set[str]:
+def _normalize(urls: Sequence[str]) -> set[str]:
     return {url.rstrip("/").lower() for url in urls}

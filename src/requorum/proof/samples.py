@@ -14,10 +14,10 @@ from requorum.evidence.model import MemberEvidence
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files, net
-from requorum.state import key_of, state_folder
+from requorum.state import file_key, state_directory
 
-HOUR, KEPT_SECONDS = 3600, 14 * 86400
-LINES = 2000
+HOUR, RETENTION_SECONDS = 3600, 14 * 86400
+SERVER_LOG_LINES = 2000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,31 +49,31 @@ class History:
     """The reason why no sample could be taken, or an empty string."""
 
 
-def of(host: Connection, member: MemberEvidence, db_in_use: int) -> History:
+def take_sample(host: Connection, member: MemberEvidence, db_in_use: int) -> History:
     """Sample a running member, save the sample and return the history. Errors on the history file are ignored."""
     if member.status is None or member.known_deployment is None:
         return History()
     try:
-        wall, awake, asleep = host.call(net.clocks) if host.has_python else (0.0, 0.0, 0.0)
+        wall, awake, asleep = host.call(net.read_clocks) if host.has_python else (0.0, 0.0, 0.0)
         boot, server_logs = (
             machine.boot_id(host),
-            kinds.of(member.known_deployment).own_log(host, member.known_deployment, LINES),
+            kinds.driver_for(member.known_deployment).read_server_logs(host, member.known_deployment, SERVER_LOG_LINES),
         )
     except (RequorumError, OSError) as err:
         return History(fault=str(err))
     pids = member.known_process.pids if member.known_process else ()
     samples = [Sample(at=time.time(), boot=boot, pids=pids, wall=wall, awake=awake, asleep=asleep, db_in_use=db_in_use)]
     with contextlib.suppress(OSError, RuntimeError):
-        path = state_folder() / "history" / f"{key_of(f'{member.status.cluster_id:x}', member.name)}.json"
+        path = state_directory() / "history" / f"{file_key(f'{member.status.cluster_id:x}', member.name)}.json"
         with contextlib.suppress(OSError, ValueError, msgspec.DecodeError):
-            samples[:0] = _thinned(decoding.from_json(files.read_file(path), list[Sample]))
+            samples[:0] = _downsample(decoding.from_json(files.read_file(path), list[Sample]))
         files.make_dir(path.parent)
         files.write_durably(path, msgspec.json.encode(samples))
     return History(samples=tuple(samples), log=server_logs.get("etcd.log", ""))
 
 
-def _thinned(samples: Sequence[Sample]) -> list[Sample]:
+def _downsample(samples: Sequence[Sample]) -> list[Sample]:
     """Drop expired samples. Of the rest, keep the first per hour and etcd process, plus the latest."""
-    recent = [sample for sample in samples if 0 <= time.time() - sample.at < KEPT_SECONDS]
+    recent = [sample for sample in samples if 0 <= time.time() - sample.at < RETENTION_SECONDS]
     firsts = {(sample.at // HOUR, sample.pids): sample for sample in reversed(recent)}
     return sorted({*firsts.values(), *recent[-1:]}, key=lambda sample: sample.at)

@@ -9,22 +9,22 @@ from collections.abc import Iterator, Sequence
 
 from requorum.etcd import output
 from requorum.proof.samples import HOUR, History, Sample
-from requorum.verdict.explain.summary import duration
+from requorum.verdict.explain.summary import format_duration
 from requorum.verdict.model import Finding
 
 DAY = 86400
-SOON_DAYS = 14
-PAUSE_SECONDS = 10.0
+QUOTA_WARNING_DAYS = 14
+MIN_PAUSE_SECONDS = 10.0
 """The shortest pause to report, in seconds. Shorter ones are usually a slow disk or a clock adjustment."""
-MEANS = (
+SUSPEND_ADVICE = (
     "Suspending hosts can trigger elections and expire leases, which restarts controllers. A host that never "
     "resumes has in effect lost power. Next time, run `requorum shutdown --suspend` first"
 )
 _UNITS = {"h": 3600, "m": 60, "s": 1}
-_PLAIN = re.compile(r"^(\S+ \S+) W \| .*(?:heartbeat on time \(exceeded the \S+ timeout for ([\w.]+))")
+_PLAIN_LOG_LINE = re.compile(r"^(\S+ \S+) W \| .*(?:heartbeat on time \(exceeded the \S+ timeout for ([\w.]+))")
 
 
-def growth(member: str, samples: Sequence[Sample], quota: int) -> Iterator[Finding]:
+def growth_findings(member: str, samples: Sequence[Sample], quota: int) -> Iterator[Finding]:
     """Yield a finding if the db will reach its quota within a year at its current growth rate.
 
     Every db grows between compactions, so the rate compares the smallest size in each half of the sampled period.
@@ -40,16 +40,20 @@ def growth(member: str, samples: Sequence[Sample], quota: int) -> Iterator[Findi
     bytes_per_day = (late_low.db_in_use - early_low.db_in_use) / max(late_low.at - early_low.at, span / 2) * DAY
     if bytes_per_day > 0 and (days := max(quota - sized[-1].db_in_use, 0) / bytes_per_day) < 365:
         text = (
-            f"the db grew by {bytes_per_day / (1 << 20):.0f} MiB per day over the last {duration(span)}, and at that "
+            f"the db grew by {bytes_per_day / (1 << 20):.0f} MiB per day over the last {format_duration(span)}, and at that "
             f"rate will reach its quota in about {days:.0f} days; run `requorum maintain --dry-run` to see what "
             "uses the space"
         )
         yield Finding(
-            code="db-growth", level="warning" if days < SOON_DAYS else "info", subject=member, text=text, name="growth"
+            code="db-growth",
+            level="warning" if days < QUOTA_WARNING_DAYS else "info",
+            subject=member,
+            text=text,
+            name="growth",
         )
 
 
-def sleep(member: str, history: History) -> Iterator[Finding]:
+def suspension_findings(member: str, history: History) -> Iterator[Finding]:
     """Yield a finding if the member's host was suspended.
 
     The level is warning if this happened in the last day while etcd was running, and info otherwise.
@@ -61,49 +65,49 @@ def sleep(member: str, history: History) -> Iterator[Finding]:
         sign
         for before, after in itertools.pairwise(history.samples)
         if latest.at - after.at < DAY and (before.boot, before.pids) == (after.boot, after.pids)
-        if (sign := _between(before, after))
+        if (sign := _describe_pause(before, after))
     ][-1:]
-    if (pause := longest_pause(history.log, (latest.wall or latest.at) - DAY)) >= PAUSE_SECONDS:
-        signs.append(f"etcd logged a stall of {duration(pause)}, which suggests a paused machine or a hung disk")
+    if (pause := longest_pause(history.log, (latest.wall or latest.at) - DAY)) >= MIN_PAUSE_SECONDS:
+        signs.append(f"etcd logged a stall of {format_duration(pause)}, which suggests a paused machine or a hung disk")
     if signs:
         yield Finding(
             code="host-suspended",
             level="warning",
             subject=member,
-            text=f"{'; '.join(signs)}. {MEANS}",
+            text=f"{'; '.join(signs)}. {SUSPEND_ADVICE}",
             name="suspended",
         )
-    elif latest.asleep >= PAUSE_SECONDS:
-        text = f"the host has spent {duration(latest.asleep)} suspended since it booted. {MEANS}"
+    elif latest.asleep >= MIN_PAUSE_SECONDS:
+        text = f"the host has spent {format_duration(latest.asleep)} suspended since it booted. {SUSPEND_ADVICE}"
         yield Finding(code="host-suspended", level="info", subject=member, text=text, name="suspended")
 
 
-def _between(before: Sample, after: Sample) -> str:
+def _describe_pause(before: Sample, after: Sample) -> str:
     """Describe a suspension or clock jump between two samples, or return an empty string.
 
     The kernel counts the time that it spends suspended, but a pause by the hypervisor shows only as a clock jump.
     """
-    if (slept := after.asleep - before.asleep) >= PAUSE_SECONDS:
-        return f"the host was suspended for {duration(slept)} while etcd was running"
+    if (slept := after.asleep - before.asleep) >= MIN_PAUSE_SECONDS:
+        return f"the host was suspended for {format_duration(slept)} while etcd was running"
     jump = (after.wall - before.wall) - (after.awake - before.awake)
-    if abs(jump) < PAUSE_SECONDS:
+    if abs(jump) < MIN_PAUSE_SECONDS:
         return ""
     direction = "forward" if jump > 0 else "back"
     return (
-        f"the host's clock jumped {direction} by {duration(abs(jump))} while etcd was running, so either the machine "
+        f"the host's clock jumped {direction} by {format_duration(abs(jump))} while etcd was running, so either the machine "
         "was paused or the clock was set"
     )
 
 
-def longest_pause(log: str, since: float) -> float:
+def longest_pause(server_log: str, since: float) -> float:
     """Return the longest leader heartbeat delay, in seconds, that the server log shows after the Unix time ``since``.
 
     Timestamps in the plain-text format of etcd 3.4 are assumed to be UTC.
     """
     longest = 0.0
-    for line in (line for line in log.splitlines() if output.LATE_HEARTBEAT in line):
+    for line in (line for line in server_log.splitlines() if output.LATE_HEARTBEAT in line):
         with contextlib.suppress(ValueError, LookupError, TypeError, OverflowError, RecursionError):
-            plain = _PLAIN.match(line)
+            plain = _PLAIN_LOG_LINE.match(line)
             fields = (
                 {"ts": f"{plain[1]}Z", "exceeded-duration": plain[2]} if plain else json.loads(line[line.index("{") :])
             )

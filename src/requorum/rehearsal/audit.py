@@ -10,8 +10,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from requorum.rehearsal.gateway import Compacted, Gateway, Stored
-from requorum.rehearsal.load import DELETE, KEYS, PUT, Operation
+from requorum.rehearsal.gateway import Compacted, Gateway, KeyValue
+from requorum.rehearsal.load import DELETE, KEY_PREFIX, PUT, Operation
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,18 +36,22 @@ def audit(operations: Sequence[Operation], members: Mapping[str, str], context: 
     acknowledged = [operation for operation in operations if operation.acknowledged]
     lost: set[Operation] = set()
     violations: list[str] = []
-    states: dict[str, dict[str, Stored]] = {}
+    states: dict[str, dict[str, KeyValue]] = {}
     with_history, surfaced = True, 0
     for name, url in members.items():
         gateway = Gateway(url, timeout=30, context=context)
         try:
-            state = {kv.key: kv for kv in gateway.read_all() if kv.key.startswith(KEYS)}
+            state = {kv.key: kv for kv in gateway.read_all() if kv.key.startswith(KEY_PREFIX)}
             revision = gateway.revision()
-            missing, member_violations, surfaced = _final_state(operations, state)
+            missing, member_violations, surfaced = _check_final_state(operations, state)
             lost |= missing
             violations += [f"{name}: {text}" for text in member_violations]
             try:
-                lost |= _history(acknowledged, gateway.history(1, revision)) if revision > 1 else set(acknowledged)
+                lost |= (
+                    _missing_from_history(acknowledged, gateway.history(1, revision))
+                    if revision > 1
+                    else set(acknowledged)
+                )
             except Compacted:
                 with_history = False
         finally:
@@ -64,7 +68,9 @@ def audit(operations: Sequence[Operation], members: Mapping[str, str], context: 
     )
 
 
-def _final_state(operations: Sequence[Operation], state: Mapping[str, Stored]) -> tuple[set[Operation], list[str], int]:
+def _check_final_state(
+    operations: Sequence[Operation], state: Mapping[str, KeyValue]
+) -> tuple[set[Operation], list[str], int]:
     """Return the lost writes, the violations and the number of unacknowledged writes in a member's final state."""
     acknowledged: dict[str, list[Operation]] = defaultdict(list)
     unacknowledged: dict[str, list[Operation]] = defaultdict(list)
@@ -82,7 +88,7 @@ def _final_state(operations: Sequence[Operation], state: Mapping[str, Stored]) -
         stored = state.get(key)
         if stored is None:
             if not any(operation.kind == DELETE for operation in uncertain):
-                lost |= set(_after_last_delete(acked))
+                lost |= set(_puts_after_last_delete(acked))
             continue
         match = next(
             (operation for operation in acked if operation.kind == PUT and operation.revision == stored.mod_revision),
@@ -103,7 +109,7 @@ def _final_state(operations: Sequence[Operation], state: Mapping[str, Stored]) -
     return lost, violations, surfaced
 
 
-def _after_last_delete(acked: Sequence[Operation]) -> list[Operation]:
+def _puts_after_last_delete(acked: Sequence[Operation]) -> list[Operation]:
     """Return the acknowledged puts of one key that follow its last acknowledged delete."""
     puts: list[Operation] = []
     for operation in acked:
@@ -111,7 +117,7 @@ def _after_last_delete(acked: Sequence[Operation]) -> list[Operation]:
     return puts
 
 
-def _history(acknowledged: Iterable[Operation], events: Iterable[tuple[bool, Stored]]) -> set[Operation]:
+def _missing_from_history(acknowledged: Iterable[Operation], events: Iterable[tuple[bool, KeyValue]]) -> set[Operation]:
     """Return the acknowledged writes that are missing from a member's watch ``events``."""
     recorded = {(kv.mod_revision, kv.key): (deleted, kv) for deleted, kv in events}
     lost = set()

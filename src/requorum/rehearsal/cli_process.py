@@ -16,12 +16,12 @@ from requorum.polling import attempts
 COMMAND_SECONDS = 300.0
 
 
-class WrongEnd(Exception):
+class UnexpectedResult(Exception):
     """A requorum command ended with an unexpected exit code or result."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Driver:
+class CliProcess:
     """A runner for requorum commands that uses a private state directory and appends all output to ``requorum.log``."""
 
     root: Path
@@ -39,9 +39,9 @@ class Driver:
         path = os.pathsep.join(filter(None, sys.path))  # needed to import requorum from a .pyz
         return {**os.environ, "PYTHONPATH": path, "REQUORUM_STATE_DIR": str(self.state), "NO_COLOR": "1"}
 
-    def json(self, *words: str, codes: Sequence[int] = (0,)) -> dict[str, Any]:
+    def json(self, *arguments: str, codes: Sequence[int] = (0,)) -> dict[str, Any]:
         """Run a command and return its JSON output. Raises UnexpectedResult if its exit code is not in ``codes``."""
-        argv = self._argv([*words, "-o", "json"])
+        argv = self._argv([*arguments, "-o", "json"])
         process = subprocess.run(
             argv,
             stdin=subprocess.DEVNULL,
@@ -52,18 +52,20 @@ class Driver:
             check=False,
         )
         with (self.root / "requorum.log").open("a") as log:
-            log.write(f"$ requorum {' '.join(words)}\n{process.stderr}{process.stdout}\nexit {process.returncode}\n")
+            log.write(
+                f"$ requorum {' '.join(arguments)}\n{process.stderr}{process.stdout}\nexit {process.returncode}\n"
+            )
         if process.returncode not in codes:
-            raise WrongEnd(
-                f"requorum {words[0]} exited with code {process.returncode}: {process.stderr.strip()[-800:]}"
+            raise UnexpectedResult(
+                f"requorum {arguments[0]} exited with code {process.returncode}: {process.stderr.strip()[-800:]}"
             )
         report = json.loads(process.stdout)
         assert isinstance(report, dict)
         return report
 
-    def killed_at(self, kind: str, *words: str) -> str:
+    def kill_at_step(self, kind: str, *arguments: str) -> str:
         """Start a command, send it SIGKILL once its journal shows a step of this ``kind``, and return the run ID."""
-        argv = self._argv([*words, "-o", "json"])
+        argv = self._argv([*arguments, "-o", "json"])
         with (self.root / "requorum.log").open("ab") as log:
             child = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self._env())
         try:
@@ -72,8 +74,8 @@ class Driver:
                     if f"-{kind}/".encode() in journal.read_bytes():
                         return journal.parent.name
                 if child.poll() is not None:
-                    raise WrongEnd(f"requorum exited with code {child.returncode} before it could be killed")
-            raise WrongEnd(f"timed out waiting for requorum to reach step '{kind}'")
+                    raise UnexpectedResult(f"requorum exited with code {child.returncode} before it could be killed")
+            raise UnexpectedResult(f"timed out waiting for requorum to reach step '{kind}'")
         finally:
             with contextlib.suppress(ProcessLookupError):
                 child.send_signal(signal.SIGKILL)

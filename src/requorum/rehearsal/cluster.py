@@ -15,15 +15,15 @@ from pathlib import Path
 
 from requorum.etcd import output
 from requorum.polling import attempts
-from requorum.rehearsal.gateway import Gateway, NoAnswer
+from requorum.rehearsal.gateway import Gateway, RequestFailed
 
 START_SECONDS = 60.0
 PORTS = (10_000, 32_000)
 """The port range for members. It is below the ephemeral range, so a port is still free when its member restarts."""
-MOST_RESERVED = 400
+MAX_RESERVED_PORTS = 400
 """The maximum number of reserved ports, each of which costs a file descriptor. The oldest is released first."""
 _RESERVED: deque[socket.socket] = deque()
-END_SECONDS = 30.0
+KILL_SECONDS = 30.0
 """How long to wait for killed processes to exit. Only a hung disk should take longer."""
 
 
@@ -32,19 +32,19 @@ class Member:
     """A member of the temporary cluster."""
 
     name: str
-    folder: Path
+    directory: Path
     peer_url: str
     client_url: str
 
     @property
     def config(self) -> Path:
         """The path of the member's etcd configuration file."""
-        return self.folder / "etcd.yaml"
+        return self.directory / "etcd.yaml"
 
     @property
     def data_dir(self) -> Path:
         """The path of the member's data dir."""
-        return self.folder / "data"
+        return self.directory / "data"
 
 
 def free_ports(count: int) -> list[int]:
@@ -77,7 +77,7 @@ def _reserve(port: int) -> bool:
         reservation.close()
         return err.errno != errno.EADDRINUSE
     _RESERVED.append(reservation)
-    if len(_RESERVED) > MOST_RESERVED:
+    if len(_RESERVED) > MAX_RESERVED_PORTS:
         _RESERVED.popleft().close()
     return True
 
@@ -88,8 +88,8 @@ def _release_ports() -> None:
         _RESERVED.pop().close()
 
 
-def lay_out(
-    root: Path, members: int, etcd_dir: Path, name: str, *, later: int = 0, ports: Sequence[int] = ()
+def write_configs(
+    root: Path, members: int, etcd_dir: Path, name: str, *, joining_later: int = 0, ports: Sequence[int] = ()
 ) -> list[Member]:
     """Write each member's configuration file and the cluster's inventory, and return the members.
 
@@ -100,18 +100,18 @@ def lay_out(
     configured = [
         Member(
             name=f"m{n + 1}",
-            folder=root / f"m{n + 1}",
+            directory=root / f"m{n + 1}",
             peer_url=f"http://127.0.0.1:{ports[2 * n]}",
             client_url=f"http://127.0.0.1:{ports[2 * n + 1]}",
         )
         for n in range(members)
     ]
     for number, member in enumerate(configured):
-        joins = number >= members - later
+        joins = number >= members - joining_later
         initial_cluster = ",".join(
-            f"{other.name}={other.peer_url}" for other in configured[: number + 1 if joins else members - later]
+            f"{other.name}={other.peer_url}" for other in configured[: number + 1 if joins else members - joining_later]
         )
-        member.folder.mkdir(parents=True)
+        member.directory.mkdir(parents=True)
         member.config.write_text(
             f"# etcd {member.name}, as its operator wrote it\n"
             f"name: {member.name}\n"
@@ -139,7 +139,7 @@ def start(members: Sequence[Member], etcd_dir: Path) -> list["subprocess.Popen[b
     """Start the members, wait until each responds, and return their processes. Raises TimeoutError if one does not."""
     running = []
     for member in members:
-        with (member.folder / "etcd.log").open("ab") as log:
+        with (member.directory / "etcd.log").open("ab") as log:
             running.append(
                 subprocess.Popen(
                     [etcd_dir / "etcd", "--config-file", member.config],
@@ -162,7 +162,7 @@ def wait_ready(member: Member, deadline: float) -> None:
         gateway = Gateway(member.client_url)
         try:
             gateway.call("/v3/kv/range", {"key": "Lw=="})
-        except NoAnswer as err:
+        except RequestFailed as err:
             if output.NOT_FOR_LEARNER in str(err):
                 return
             failure = err
@@ -181,21 +181,21 @@ def kill_at_once(running: Sequence["subprocess.Popen[bytes]"]) -> None:
         process.wait(30)
 
 
-def end_all_below(root: Path) -> int:
+def kill_processes_under(root: Path) -> int:
     """Kill every process whose command line contains a path under ``root``, and return the number of signals sent.
 
     Members that requorum started are not children of the rehearsal, so they must be found by path. The scan repeats
     until none is left, because one may have just spawned another, and ports are freed only on exit.
     """
     signals_sent = 0
-    for _ in attempts(END_SECONDS, 0.02):
-        if not (count := _kill_all(os.fsencode(root) + b"/")):
+    for _ in attempts(KILL_SECONDS, 0.02):
+        if not (count := _kill_matching(os.fsencode(root) + b"/")):
             break
         signals_sent += count
     return signals_sent
 
 
-def _kill_all(path_prefix: bytes) -> int:
+def _kill_matching(path_prefix: bytes) -> int:
     killed = 0
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit() or int(entry.name) == os.getpid():

@@ -7,15 +7,15 @@ from pathlib import Path
 from random import Random
 
 from requorum.rehearsal import wreck
-from requorum.rehearsal.cli_process import Driver
+from requorum.rehearsal.cli_process import CliProcess
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.load import Load
 
-Show = Callable[[str, bool], None]
+ShowLine = Callable[[str, bool], None]
 
 
 @dataclass(slots=True, kw_only=True)
-class Stage:
+class RehearsalContext:
     """The cluster, load generator and CLI runner of one rehearsal.
 
     ``show`` receives each progress line and whether that line should stay on the screen.
@@ -27,15 +27,15 @@ class Stage:
     running: "list[subprocess.Popen[bytes]]"
     rng: Random
     load: Load
-    driver: Driver
-    show: Show
+    driver: CliProcess
+    show: ShowLine
     snapshot: Path | None = None
-    after_wreck: dict[str, wreck.Fingerprint] = field(default_factory=dict)
+    damaged_fingerprints: dict[str, wreck.Fingerprint] = field(default_factory=dict)
 
-    def tell(self, text: str) -> None:
+    def report(self, text: str) -> None:
         """Show a line that stays on the screen."""
         self.show(text, True)
 
-    def tell_live(self, text: str) -> None:
+    def report_progress(self, text: str) -> None:
         """Show a progress line that the next line overwrites."""
         self.show(text, False)

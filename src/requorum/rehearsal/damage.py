@@ -22,7 +22,7 @@ from requorum.etcdfiles.wal.scan import Record
 Damage = Callable[[Path, Random], object]
 
 
-class Missed(Exception):
+class NotApplicable(Exception):
     """The data dir lacks the file or record that this kind of damage targets."""
 
 
@@ -63,7 +63,7 @@ def _last_entries(data_dir: Path) -> list[Record]:
     """Return the entries of the last WAL file that contains any."""
     records = _entries(data_dir)
     if not records:
-        raise Missed("the WAL has no entries")
+        raise NotApplicable("the WAL has no entries")
     return [record for record in records if record.path == records[-1].path]
 
 
@@ -78,19 +78,19 @@ def none(data_dir: Path, rng: Random) -> None:
 
 def oldest_wal_gone(data_dir: Path, rng: Random) -> None:
     """Delete the oldest WAL file."""
-    _several(data_dir, 2)
+    _require_wal_files(data_dir, 2)
     os.remove(segments(data_dir)[0])
 
 
 def middle_wal_gone(data_dir: Path, rng: Random) -> None:
     """Delete the second of at least three WAL files."""
-    _several(data_dir, 3)
+    _require_wal_files(data_dir, 3)
     os.remove(segments(data_dir)[1])
 
 
 def last_wal_gone(data_dir: Path, rng: Random) -> None:
     """Delete the last WAL file."""
-    _several(data_dir, 2)
+    _require_wal_files(data_dir, 2)
     os.remove(segments(data_dir)[-1])
 
 
@@ -100,9 +100,9 @@ def wal_gone(data_dir: Path, rng: Random) -> None:
         os.remove(path)
 
 
-def _several(data_dir: Path, count: int) -> None:
+def _require_wal_files(data_dir: Path, count: int) -> None:
     if len(segments(data_dir)) < count:
-        raise Missed(f"fewer than {count} WAL files")
+        raise NotApplicable(f"fewer than {count} WAL files")
 
 
 def last_wal_cut_in_a_record(data_dir: Path, rng: Random) -> None:
@@ -115,7 +115,7 @@ def last_wal_cut_between_records(data_dir: Path, rng: Random) -> None:
     """Truncate the last WAL file at a record boundary, dropping a few entries."""
     records = _last_entries(data_dir)
     if len(records) < 3:
-        raise Missed("too few entries in the last WAL file")
+        raise NotApplicable("too few entries in the last WAL file")
     os.truncate(records[-1].path, records[-rng.randrange(2, min(20, len(records)))].offset)
 
 
@@ -127,7 +127,7 @@ def last_wal_halved(data_dir: Path, rng: Random) -> None:
 
 def middle_wal_cut(data_dir: Path, rng: Random) -> None:
     """Truncate the second-to-last WAL file in the middle of a record."""
-    _several(data_dir, 2)
+    _require_wal_files(data_dir, 2)
     path = segments(data_dir)[-2]
     last = [record for record in _entries(data_dir) if record.path == path][-1]
     os.truncate(path, last.offset + 12)
@@ -140,18 +140,18 @@ def last_wal_flipped(data_dir: Path, rng: Random) -> None:
 
 def middle_wal_flipped(data_dir: Path, rng: Random) -> None:
     """Flip a bit in an entry of the second-to-last WAL file."""
-    _several(data_dir, 2)
+    _require_wal_files(data_dir, 2)
     path = segments(data_dir)[-2]
     _flip(rng.choice([record for record in _entries(data_dir) if record.path == path]), rng)
 
 
-def tail_flipped(data_dir: Path, rng: Random, but: Collection[int] = ()) -> int:
+def tail_flipped(data_dir: Path, rng: Random, exclude: Collection[int] = ()) -> int:
     """Flip a bit in an entry that the db has not applied, and return its index. Indexes in ``exclude`` are skipped."""
     applied_index = consistent_index(data_dir)
     records = [record for record in _entries(data_dir) if waldir.entry_index(record.data) > applied_index]
-    records = [record for record in records[:-1] if waldir.entry_index(record.data) not in but]
+    records = [record for record in records[:-1] if waldir.entry_index(record.data) not in exclude]
     if not records:
-        raise Missed("the WAL has no suitable unapplied entry")
+        raise NotApplicable("the WAL has no suitable unapplied entry")
     target = rng.choice(records)
     _flip(target, rng)
     return waldir.entry_index(target.data)
@@ -164,16 +164,16 @@ def _flip(record: Record, rng: Random) -> None:
 
 def length_zeroed(data_dir: Path, rng: Random) -> None:
     """Zero the length field of a record in the last WAL file. etcd treats that as the end of the WAL."""
-    write_at(_middle(data_dir).path, _middle(data_dir).offset, bytes(8))
+    write_at(_middle_entry(data_dir).path, _middle_entry(data_dir).offset, bytes(8))
 
 
-def block_zeroed_in_the_log(data_dir: Path, rng: Random) -> None:
+def wal_block_zeroed(data_dir: Path, rng: Random) -> None:
     """Zero a 4 KiB block in the last WAL file."""
-    middle = _middle(data_dir)
+    middle = _middle_entry(data_dir)
     write_at(middle.path, (middle.offset + 4095) // 4096 * 4096, bytes(4096))
 
 
-def _middle(data_dir: Path) -> Record:
+def _middle_entry(data_dir: Path) -> Record:
     records = _last_entries(data_dir)
     return records[len(records) // 2]
 
@@ -185,7 +185,7 @@ def last_sector_zeroed(data_dir: Path, rng: Random) -> None:
         if sector < last.end:
             write_at(last.path, sector, bytes(os.path.getsize(last.path) - sector))
             return
-    raise Missed("no WAL record crosses a sector boundary")
+    raise NotApplicable("no WAL record crosses a sector boundary")
 
 
 def _snaps(data_dir: Path) -> list[str]:
@@ -195,14 +195,14 @@ def _snaps(data_dir: Path) -> list[str]:
 def newest_snap_gone(data_dir: Path, rng: Random) -> None:
     """Delete the newest .snap file."""
     if not _snaps(data_dir):
-        raise Missed("no .snap file")
+        raise NotApplicable("no .snap file")
     os.remove(_snaps(data_dir)[0])
 
 
 def newest_snap_flipped(data_dir: Path, rng: Random) -> None:
     """Flip a bit in the newest .snap file."""
     if not _snaps(data_dir):
-        raise Missed("no .snap file")
+        raise NotApplicable("no .snap file")
     path = _snaps(data_dir)[0]
     flip_bit(path, os.path.getsize(path) // 2, rng)
 
@@ -210,7 +210,7 @@ def newest_snap_flipped(data_dir: Path, rng: Random) -> None:
 def snaps_gone(data_dir: Path, rng: Random) -> None:
     """Delete all .snap files."""
     if not _snaps(data_dir):
-        raise Missed("no .snap file")
+        raise NotApplicable("no .snap file")
     for path in _snaps(data_dir):
         os.remove(path)
 
@@ -231,7 +231,7 @@ def db_gone(data_dir: Path, rng: Random) -> None:
     os.remove(_layout(data_dir).db)
 
 
-def db_gone_and_snaps(data_dir: Path, rng: Random) -> None:
+def db_and_snaps_gone(data_dir: Path, rng: Random) -> None:
     """Delete the db file and all .snap files, leaving only the WAL."""
     db_gone(data_dir, rng)
     for path in _snaps(data_dir):
@@ -252,13 +252,13 @@ def _leaves(bolt: Bolt) -> list[Page]:
     return sorted(pages, key=lambda page: bytes(bbolt.leaf_items(page)[0].key) if page.elements else b"")
 
 
-def _on_a_leaf(data_dir: Path, rng: Random, position: Literal["any", "old", "last"] = "any") -> tuple[str, int, Page]:
+def _choose_leaf(data_dir: Path, rng: Random, position: Literal["any", "old", "last"] = "any") -> tuple[str, int, Page]:
     """Choose a leaf page of the key bucket. Return the db's path, the page's byte offset and the page."""
     path = _layout(data_dir).db
     with Bolt(path) as bolt:
         leaves = [page for page in _leaves(bolt) if page.elements]
         if len(leaves) < 2:
-            raise Missed("the db has too few pages")
+            raise NotApplicable("the db has too few pages")
         page = (
             leaves[-1]
             if position == "last"
@@ -269,58 +269,58 @@ def _on_a_leaf(data_dir: Path, rng: Random, position: Literal["any", "old", "las
 
 def leaf_zeroed(data_dir: Path, rng: Random) -> None:
     """Zero a leaf page of the key bucket."""
-    path, offset, page = _on_a_leaf(data_dir, rng)
+    path, offset, page = _choose_leaf(data_dir, rng)
     write_at(path, offset, bytes(len(page.data)))
 
 
 def last_leaf_zeroed(data_dir: Path, rng: Random) -> None:
     """Zero the leaf page that contains the newest records."""
-    path, offset, page = _on_a_leaf(data_dir, rng, "last")
+    path, offset, page = _choose_leaf(data_dir, rng, "last")
     write_at(path, offset, bytes(len(page.data)))
 
 
 def leaf_misplaced(data_dir: Path, rng: Random) -> None:
     """Write a wrong page ID into the header of a leaf page."""
-    path, offset, page = _on_a_leaf(data_dir, rng)
+    path, offset, page = _choose_leaf(data_dir, rng)
     write_at(path, offset, (page.pgid + 1).to_bytes(8, "little"))
 
 
 def leaf_flags_wrong(data_dir: Path, rng: Random) -> None:
     """Write an invalid page type into the header of a leaf page."""
-    path, offset, _ = _on_a_leaf(data_dir, rng)
+    path, offset, _ = _choose_leaf(data_dir, rng)
     write_at(path, offset + 8, b"\xfd\xff")
 
 
 def leaf_position_wrong(data_dir: Path, rng: Random) -> None:
     """Make an element of a leaf page point outside the page."""
-    path, offset, _ = _on_a_leaf(data_dir, rng)
+    path, offset, _ = _choose_leaf(data_dir, rng)
     write_at(path, offset + bbolt.HEADER_SIZE + 4, b"\xf0\xff\xff\xff")
 
 
 def revision_flipped(data_dir: Path, rng: Random) -> None:
     """Change the revision of a db record so that it is out of order."""
-    path, offset, page = _on_a_leaf(data_dir, rng)
+    path, offset, page = _choose_leaf(data_dir, rng)
     item = offset + bbolt.HEADER_SIZE + int.from_bytes(page.data[20:24], "little")
     write_at(path, item, b"\x7f")
 
 
 def record_broken(data_dir: Path, rng: Random) -> None:
     """Corrupt a db record so that it cannot be decoded."""
-    path, offset, page = _on_a_leaf(data_dir, rng)
+    path, offset, page = _choose_leaf(data_dir, rng)
     element_fields = [int.from_bytes(page.data[16 + 4 * n : 20 + 4 * n], "little") for n in range(4)]
     write_at(path, offset + bbolt.HEADER_SIZE + element_fields[1] + element_fields[2], b"\xff\xff\xff")
 
 
 def value_flipped(data_dir: Path, rng: Random) -> None:
     """Change a byte in an old value that every member has. Only comparing the members can detect this."""
-    path, offset, page = _on_a_leaf(data_dir, rng, "old")
+    path, offset, page = _choose_leaf(data_dir, rng, "old")
     for item in bbolt.leaf_items(page):
         value_offset = bytes(item.value).find(b'"data":"')
         if value_offset > 0:
             page_offset = bytes(page.data).find(bytes(item.value)) + value_offset + 9
             write_at(path, offset + page_offset, b"X")
             return
-    raise Missed("the chosen page has no value to corrupt")
+    raise NotApplicable("the chosen page has no value to corrupt")
 
 
 def root_zeroed(data_dir: Path, rng: Random) -> None:
@@ -337,7 +337,7 @@ def key_root_zeroed(data_dir: Path, rng: Random) -> None:
     with Bolt(path) as bolt:
         bucket = bolt.bucket(b"key")
         if bucket is None or bucket.inline is not None:
-            raise Missed("the db has too few pages")
+            raise NotApplicable("the db has too few pages")
         offset, size = bucket.root * bolt.meta.page_size, bolt.meta.page_size
     write_at(path, offset, bytes(size))
 
@@ -372,7 +372,7 @@ def disk_gone(data_dir: Path, rng: Random) -> None:
     shutil.rmtree(data_dir)
 
 
-LOG: dict[str, Damage] = {
+WAL: dict[str, Damage] = {
     "oldest WAL gone": oldest_wal_gone,
     "middle WAL gone": middle_wal_gone,
     "last WAL gone": last_wal_gone,
@@ -385,7 +385,7 @@ LOG: dict[str, Damage] = {
     "middle WAL flipped": middle_wal_flipped,
     "tail flipped": tail_flipped,
     "length zeroed": length_zeroed,
-    "4 KiB of the log zeroed": block_zeroed_in_the_log,
+    "4 KiB of the log zeroed": wal_block_zeroed,
     "last sector zeroed": last_sector_zeroed,
     "newest .snap gone": newest_snap_gone,
     "newest .snap flipped": newest_snap_flipped,
@@ -395,7 +395,7 @@ LOG: dict[str, Damage] = {
 DB: dict[str, Damage] = {
     "db empty": db_empty,
     "db gone": db_gone,
-    "db and all .snap gone": db_gone_and_snaps,
+    "db and all .snap gone": db_and_snaps_gone,
     "leaf zeroed": leaf_zeroed,
     "last leaf zeroed": last_leaf_zeroed,
     "leaf misplaced": leaf_misplaced,
@@ -410,4 +410,4 @@ DB: dict[str, Damage] = {
     "both metas flipped": both_metas_flipped,
     "db cut": db_cut,
 }
-ALL: dict[str, Damage] = {"none": none, **LOG, **DB, "disk gone": disk_gone}
+ALL: dict[str, Damage] = {"none": none, **WAL, **DB, "disk gone": disk_gone}

@@ -7,7 +7,7 @@ from pathlib import Path
 from requorum.errors import RequorumError
 from requorum.hosts.system import commands
 
-SECONDS = 900.0
+TIMEOUT_SECONDS = 900.0
 SOURCES = ("sources.list.d/debian.sources", "sources.list", "sources.list.d/debian.list")
 """The files under /etc/apt that may contain the URL of the Debian archive."""
 
@@ -39,8 +39,8 @@ def unpack(work: Path, release: str, packages: Sequence[str], into: Path) -> Non
     apt = ["apt-get", "-qq", *(word for option in options for word in ("-o", option))]
     try:
         for words in (["update", "--error-on=any"], ["download", *packages]):
-            commands.run([*apt, *words], seconds=SECONDS, env=os.environ, cwd=str(state))
+            commands.run([*apt, *words], seconds=TIMEOUT_SECONDS, env=os.environ, cwd=str(state))
         for package in state.glob("*.deb"):
-            commands.run(["dpkg", "-x", package, into], seconds=SECONDS)
+            commands.run(["dpkg", "-x", package, into], seconds=TIMEOUT_SECONDS)
     except commands.ProgramError as err:
         raise RequorumError(f"cannot download {', '.join(packages)} from Debian {release}: {err}") from err

@@ -14,16 +14,16 @@ from typing import Any
 from urllib.parse import urlsplit
 
 
-class NoAnswer(Exception):
+class RequestFailed(Exception):
     """The request got no successful response, so its outcome is unknown."""
 
 
-class Compacted(NoAnswer):
+class Compacted(RequestFailed):
     """The requested revisions have been compacted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Stored:
+class KeyValue:
     """A key, its value and its metadata, as returned by etcd."""
 
     key: str
@@ -43,9 +43,9 @@ def _unb64(text: str) -> str:
     return base64.b64decode(text).decode(errors="surrogateescape")
 
 
-def stored(kv: dict[str, Any]) -> Stored:
+def decode_key_value(kv: dict[str, Any]) -> KeyValue:
     """Decode a key-value pair from a gateway response."""
-    return Stored(
+    return KeyValue(
         key=_unb64(kv.get("key", "")),
         value=_unb64(kv.get("value", "")),
         mod_revision=int(kv.get("mod_revision", 0)),
@@ -80,18 +80,18 @@ class Gateway:
             parsed = json.loads(raw)
         except (OSError, http.client.HTTPException, ValueError) as err:
             self._connection.close()
-            raise NoAnswer(str(err) or type(err).__name__) from err
+            raise RequestFailed(str(err) or type(err).__name__) from err
         if response.status != 200 or not isinstance(parsed, dict):
-            raise NoAnswer(raw.decode(errors="replace")[:200])
+            raise RequestFailed(raw.decode(errors="replace")[:200])
         return parsed
 
-    def read_all(self, prefix: str = "/", page_size: int = 1000) -> Iterator[Stored]:
+    def read_all(self, prefix: str = "/", page_size: int = 1000) -> Iterator[KeyValue]:
         """Yield every key from ``prefix`` to the end of the key space, using serializable reads of this member."""
         start = b64(prefix)
         while True:
             body = {"key": start, "range_end": b64("\0"), "limit": page_size, "serializable": True}
             response = self.call("/v3/kv/range", body)
-            records = [stored(kv) for kv in response.get("kvs", [])]
+            records = [decode_key_value(kv) for kv in response.get("kvs", [])]
             yield from records
             if not response.get("more") or not records:
                 return
@@ -102,7 +102,7 @@ class Gateway:
         response = self.call("/v3/kv/range", {"key": b64("/"), "serializable": True})
         return int(response["header"]["revision"])
 
-    def history(self, first: int, last: int) -> Iterator[tuple[bool, Stored]]:
+    def history(self, first: int, last: int) -> Iterator[tuple[bool, KeyValue]]:
         """Yield (is_delete, record) for each event from revision ``first`` to ``last`` in this member's store.
 
         Raises Compacted if those revisions were compacted, and RequestFailed if the watch fails.
@@ -116,16 +116,16 @@ class Gateway:
                 if int(result.get("compact_revision", 0)):
                     raise Compacted("the history was compacted")
                 if result.get("canceled"):
-                    raise NoAnswer(str(result.get("cancel_reason") or "the watch was refused"))
+                    raise RequestFailed(str(result.get("cancel_reason") or "the watch was refused"))
                 revision = 0
                 for event in result.get("events", []):
-                    record = stored(event["kv"])
+                    record = decode_key_value(event["kv"])
                     revision = record.mod_revision
                     if revision <= last:
                         yield event.get("type") == "DELETE", record
                 if revision >= last:
                     return
         except (OSError, http.client.HTTPException, ValueError) as err:
-            raise NoAnswer(str(err) or type(err).__name__) from err
+            raise RequestFailed(str(err) or type(err).__name__) from err
         finally:
             self._connection.close()

@@ -13,12 +13,12 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from requorum.polling import attempts
-from requorum.rehearsal.gateway import Gateway, NoAnswer, b64
+from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
 
 PUT, DELETE, REJECTED = "put", "delete", "rejected"
 
 
-KEYS = "/load/"
+KEY_PREFIX = "/load/"
 """The prefix of all generated keys. It separates them from the keys of a real API server on the same etcd."""
 
 
@@ -46,15 +46,15 @@ class Operation:
 
 
 @dataclass(slots=True)
-class _Owned:
+class _KeyState:
     """A writer's view of one of its keys.
 
     ``mod_revision`` is 0 if the key does not exist. ``confirmed`` is False if the last write got no response.
     """
 
     key: str
-    mod: int = 0
-    sure: bool = True
+    mod_revision: int = 0
+    confirmed: bool = True
 
 
 def _put_op(key: str, value: str, lease: int = 0) -> dict[str, Any]:
@@ -64,7 +64,7 @@ def _put_op(key: str, value: str, lease: int = 0) -> dict[str, Any]:
     return {"request_put": put}
 
 
-def _guard(key: str, mod_revision: int) -> dict[str, Any]:
+def _condition(key: str, mod_revision: int) -> dict[str, Any]:
     return {"key": b64(key), "target": "MOD", "result": "EQUAL", "mod_revision": str(mod_revision)}
 
 
@@ -82,7 +82,7 @@ class Load:
     seed: int
     value_bytes: int = 700
     prefix: str = ""
-    patience: int = 3
+    max_failures: int = 3
     pause: float = 0.0
     context: ssl.SSLContext | None = None
     operations: list[Operation] = field(default_factory=list)
@@ -105,15 +105,15 @@ class Load:
         """The number of writes acknowledged so far."""
         return sum(self._acknowledged)
 
-    def wait_for(self, count: int, seconds: float, tell: Callable[[str], object] = str) -> None:
+    def wait_for(self, count: int, seconds: float, progress: Callable[[str], object] = str) -> None:
         """Wait until ``count`` writes are acknowledged, reporting progress. Raises TimeoutError after ``seconds``."""
         for _ in attempts(seconds, 0.01):
             if self.acknowledged >= count:
                 return
-            tell(f"{self.writers} writers: {self.acknowledged} of {count} writes acknowledged")
+            progress(f"{self.writers} writers: {self.acknowledged} of {count} writes acknowledged")
         raise TimeoutError(f"only {self.acknowledged} of {count} writes were acknowledged in {seconds:.0f} s")
 
-    def wait_for_each(self, seconds: float, tell: Callable[[str], object] = str) -> None:
+    def wait_for_each(self, seconds: float, progress: Callable[[str], object] = str) -> None:
         """Wait until each active writer gets one more acknowledgment. Raises TimeoutError after ``seconds``.
 
         After a leader change, requests that were forwarded to the old leader hang for 7 seconds.
@@ -127,7 +127,7 @@ class Load:
             ]
             if not waiting:
                 return
-            tell(f"{len(waiting)} of {self.writers} writers are waiting for a response")
+            progress(f"{len(waiting)} of {self.writers} writers are waiting for a response")
         raise TimeoutError(f"{len(waiting)} writers got no response in {seconds:.0f} s")
 
     def stop(self) -> None:
@@ -139,7 +139,7 @@ class Load:
     def _write(self, number: int) -> None:
         rng = random.Random(f"{self.seed}/{number}")  # noqa: S311 - reproducible load, not a secret
         gateway = Gateway(self.endpoints[number % len(self.endpoints)], context=self.context)
-        writer = _Writer(number, rng, gateway, self.value_bytes, self.prefix, self.patience)
+        writer = _Writer(number, rng, gateway, self.value_bytes, self.prefix, self.max_failures)
         while not self._stop.is_set():
             self.in_flight[number] = 1
             started = time.monotonic()
@@ -149,7 +149,7 @@ class Load:
                 self.operations.append(operation)
                 gateway.close()
                 time.sleep(0.02)
-                if not writer.alive():
+                if not writer.tolerate_failure():
                     break
                 continue
             self.in_flight[number] = 0
@@ -165,92 +165,94 @@ class _Writer:
     """A simulated API server that sends conditional and unconditional puts and deletes, some with leases."""
 
     def __init__(
-        self, number: int, rng: random.Random, gateway: Gateway, value_bytes: int, prefix: str, patience: int
+        self, number: int, rng: random.Random, gateway: Gateway, value_bytes: int, prefix: str, max_failures: int
     ) -> None:
-        self.patience = patience
+        self.max_failures = max_failures
         self.number, self.rng, self.gateway, self.value_bytes = number, rng, gateway, value_bytes
         self.lease = 0
         self.count = 0
         self.failures = 0
         kinds = ("pods", "configmaps", "events", "leases", "masterleases")
-        self.keys = [_Owned(f"{KEYS}{kinds[n % 5]}/{prefix}ns-{number}/object-{n}") for n in range(40)]
+        self.keys = [_KeyState(f"{KEY_PREFIX}{kinds[n % 5]}/{prefix}ns-{number}/object-{n}") for n in range(40)]
 
-    def alive(self) -> bool:
+    def tolerate_failure(self) -> bool:
         """Count a failed request and return whether the writer should continue."""
         self.failures += 1
-        return self.failures < self.patience
+        return self.failures < self.max_failures
 
-    def value(self) -> str:
+    def next_value(self) -> str:
         self.count += 1
         filler = self.rng.getrandbits(4 * self.rng.randrange(16, self.value_bytes))
         return f'{{"writer":{self.number},"n":{self.count},"data":"{filler:x}"}}'
 
     def step(self) -> Operation:
-        owned = self.rng.choice([owned for owned in self.keys if owned.sure] or self.keys)
+        owned = self.rng.choice([owned for owned in self.keys if owned.confirmed] or self.keys)
         try:
             return self._step(owned)
-        except NoAnswer:
-            return self.unanswered
+        except RequestFailed:
+            return self.pending
 
-    def _step(self, owned: _Owned) -> Operation:
+    def _step(self, owned: _KeyState) -> Operation:
         key, roll = owned.key, self.rng.random()
         leased = "leases" in key or "events" in key
         if leased and not self.lease:
-            self.unanswered = self._operation(REJECTED, "", "", 0)
+            self.pending = self._operation(REJECTED, "", "", 0)
             granted = self.gateway.call("/v3/lease/grant", {"TTL": "3600"})
             self.lease = int(granted["ID"])
         lease = self.lease if leased else 0
-        confirmed = owned.sure  # after a write without a response, a condition's result is unpredictable
-        if confirmed and owned.mod and roll < 0.08:
-            return self._stale(owned)
-        if confirmed and owned.mod and roll < 0.22:
-            return self._delete(owned, guarded=roll < 0.16)
-        value = self.value()
-        self.unanswered = self._operation(PUT, key, value, lease)
+        confirmed = owned.confirmed  # after a write without a response, a condition's result is unpredictable
+        if confirmed and owned.mod_revision and roll < 0.08:
+            return self._stale_update(owned)
+        if confirmed and owned.mod_revision and roll < 0.22:
+            return self._delete(owned, conditional=roll < 0.16)
+        value = self.next_value()
+        self.pending = self._operation(PUT, key, value, lease)
         if leased or not confirmed or roll > 0.75:
-            owned.sure = False
+            owned.confirmed = False
             response = self.gateway.call("/v3/kv/put", _put_op(key, value, lease)["request_put"])
         else:
-            owned.sure = False
+            owned.confirmed = False
             body = {
-                "compare": [_guard(key, owned.mod)],
+                "compare": [_condition(key, owned.mod_revision)],
                 "success": [_put_op(key, value, lease)],
                 "failure": [{"request_range": {"key": b64(key)}}],
             }
             response = self.gateway.call("/v3/kv/txn", body)
             if not response.get("succeeded"):
                 raise AssertionError(f"a transaction condition on {key} failed, although only one writer uses that key")
-        return self._told(owned, PUT, value, lease, response)
+        return self._record_success(owned, PUT, value, lease, response)
 
-    def _delete(self, owned: _Owned, guarded: bool) -> Operation:
+    def _delete(self, owned: _KeyState, conditional: bool) -> Operation:
         key = owned.key
-        self.unanswered = self._operation(DELETE, key, "", 0)
-        owned.sure = False
-        if guarded:
+        self.pending = self._operation(DELETE, key, "", 0)
+        owned.confirmed = False
+        if conditional:
             body = {
-                "compare": [_guard(key, owned.mod)],
+                "compare": [_condition(key, owned.mod_revision)],
                 "success": [{"request_delete_range": {"key": b64(key)}}],
                 "failure": [{"request_range": {"key": b64(key)}}],
             }
             response = self.gateway.call("/v3/kv/txn", body)
         else:
             response = self.gateway.call("/v3/kv/deleterange", {"key": b64(key)})
-        return self._told(owned, DELETE, "", 0, response)
+        return self._record_success(owned, DELETE, "", 0, response)
 
-    def _stale(self, owned: _Owned) -> Operation:
+    def _stale_update(self, owned: _KeyState) -> Operation:
         """Send an update that is conditional on an outdated revision, and so must change nothing."""
-        self.unanswered = self._operation(REJECTED, owned.key, "", 0)
+        self.pending = self._operation(REJECTED, owned.key, "", 0)
         body = {
-            "compare": [_guard(owned.key, owned.mod - 1)],
+            "compare": [_condition(owned.key, owned.mod_revision - 1)],
             "success": [_put_op(owned.key, "must never be stored")],
             "failure": [{"request_range": {"key": b64(owned.key)}}],
         }
         response = self.gateway.call("/v3/kv/txn", body)
         return self._operation(REJECTED, owned.key, "", 0, int(response["header"]["revision"]))
 
-    def _told(self, owned: _Owned, kind: str, value: str, lease: int, response: dict[str, Any]) -> Operation:
+    def _record_success(
+        self, owned: _KeyState, kind: str, value: str, lease: int, response: dict[str, Any]
+    ) -> Operation:
         revision = int(response["header"]["revision"])
-        owned.mod, owned.sure = (0 if kind == DELETE else revision), True
+        owned.mod_revision, owned.confirmed = (0 if kind == DELETE else revision), True
         return self._operation(kind, owned.key, value, lease, revision)
 
     def _operation(self, kind: str, key: str, value: str, lease: int, revision: int = 0) -> Operation:

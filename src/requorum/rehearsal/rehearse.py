@@ -14,18 +14,18 @@ from typing import Any
 from requorum.etcd import binaries, versions
 from requorum.rehearsal import cluster, damage, wreck
 from requorum.rehearsal.audit import Audit, audit
-from requorum.rehearsal.cli_process import Driver, WrongEnd
-from requorum.rehearsal.context import Show, Stage
-from requorum.rehearsal.gateway import NoAnswer
+from requorum.rehearsal.cli_process import CliProcess, UnexpectedResult
+from requorum.rehearsal.context import RehearsalContext, ShowLine
+from requorum.rehearsal.gateway import RequestFailed
 from requorum.rehearsal.load import Load
-from requorum.rehearsal.scenarios import Scenario, Vacuous
+from requorum.rehearsal.scenarios import Inconclusive, Scenario
 
 WRITERS = 12
 WRITES = 2000
 LOAD_SECONDS = 180.0
-PATIENCE = 100
+MAX_WRITER_FAILURES = 100
 """The number of failed requests after which a writer gives up, in scenarios that change the leader."""
-ATTEMPTS = 3
+MAX_ATTEMPTS = 3
 """The maximum number of attempts to set up a scenario. Only an inconclusive setup is retried, never a failed recovery."""
 
 DONE, WITH_WARNINGS = 0, 3
@@ -55,36 +55,36 @@ class Result:
 
 
 @contextmanager
-def stage_root(keep: bool) -> Iterator[Path]:
+def temporary_root(keep: bool) -> Iterator[Path]:
     """Yield a temporary directory. On exit, kill the processes that use it, and delete it unless ``keep`` is set."""
     root = Path(tempfile.mkdtemp(prefix="requorum-rehearsal-"))
     try:
         yield root
     finally:
-        cluster.end_all_below(root)
+        cluster.kill_processes_under(root)
         if not keep:
             shutil.rmtree(root, ignore_errors=True)
 
 
-def rehearse(scenario: Scenario, *, members: int, seed: int, etcd_dir: Path, keep: bool, show: Show) -> Result:
+def rehearse(scenario: Scenario, *, members: int, seed: int, etcd_dir: Path, keep: bool, show: ShowLine) -> Result:
     """Run one scenario and return its result. A failed scenario is reported in the result instead of raising."""
     reason = ""
-    for attempt in range(ATTEMPTS):
-        with stage_root(keep) as root:
+    for attempt in range(MAX_ATTEMPTS):
+        with temporary_root(keep) as root:
             try:
                 context = _set_up(root, scenario, members, seed + attempt, etcd_dir, show)
-                return _play(context, scenario, seed + attempt)
-            except Vacuous as err:
+                return _recover_and_audit(context, scenario, seed + attempt)
+            except Inconclusive as err:
                 reason = f"inconclusive: {err}"
                 show(reason, True)
-            except (WrongEnd, NoAnswer, TimeoutError, OSError, subprocess.SubprocessError) as err:
-                return _failed(
+            except (UnexpectedResult, RequestFailed, TimeoutError, OSError, subprocess.SubprocessError) as err:
+                return _failure_result(
                     scenario, members, seed + attempt, str(err) + (f" (files kept in {root})" if keep else "")
                 )
-    return _failed(scenario, members, seed, reason)
+    return _failure_result(scenario, members, seed, reason)
 
 
-def _failed(scenario: Scenario, members: int, seed: int, why: str) -> Result:
+def _failure_result(scenario: Scenario, members: int, seed: int, reason: str) -> Result:
     return Result(
         name=scenario.name,
         verdict="",
@@ -95,7 +95,7 @@ def _failed(scenario: Scenario, members: int, seed: int, why: str) -> Result:
         predicted_why="",
         down_seconds=0.0,
         passed=False,
-        why=why,
+        why=reason,
         members=members,
         seed=seed,
         surfaced=0,
@@ -103,59 +103,64 @@ def _failed(scenario: Scenario, members: int, seed: int, why: str) -> Result:
     )
 
 
-def _set_up(root: Path, scenario: Scenario, count: int, seed: int, etcd_dir: Path, show: Show) -> Stage:
+def _set_up(root: Path, scenario: Scenario, count: int, seed: int, etcd_dir: Path, show: ShowLine) -> RehearsalContext:
     """Start a cluster, kill it under load, and damage its disks as the scenario requires."""
     rng = Random(seed)  # noqa: S311 - reproducible damage, not a secret
     show(f"starting {count} etcd member{'s' if count > 1 else ''}", False)
-    members = cluster.lay_out(root, count + scenario.later, etcd_dir, "rehearsal", later=scenario.later)
+    members = cluster.write_configs(
+        root, count + scenario.joining_later, etcd_dir, "rehearsal", joining_later=scenario.joining_later
+    )
     running = cluster.start(members[:count], etcd_dir)
     load = Load(
-        [member.client_url for member in members[:count]], WRITERS, seed, patience=PATIENCE if scenario.event else 3
+        [member.client_url for member in members[:count]],
+        WRITERS,
+        seed,
+        max_failures=MAX_WRITER_FAILURES if scenario.midway else 3,
     )
-    context = Stage(
+    context = RehearsalContext(
         root=root,
         etcd_dir=etcd_dir,
         members=members,
         running=running,
         rng=rng,
         load=load,
-        driver=Driver(root=root, inventory=root / "inventory.yaml"),
+        driver=CliProcess(root=root, inventory=root / "inventory.yaml"),
         show=show,
     )
     load.start()
     if scenario.snapshot:
-        load.wait_for(WRITES // 2, LOAD_SECONDS, context.tell_live)
+        load.wait_for(WRITES // 2, LOAD_SECONDS, context.report_progress)
         context.snapshot = _save_snapshot(context)
-    if scenario.event:
-        load.wait_for(WRITES // 2, LOAD_SECONDS, context.tell_live)
-        scenario.event(context)
-        load.wait_for_each(LOAD_SECONDS, context.tell_live)
-    load.wait_for(WRITES + rng.randrange(200), LOAD_SECONDS, context.tell_live)
-    if scenario.last:
-        scenario.last(context)
-        load.wait_for(load.acknowledged + 100, LOAD_SECONDS, context.tell_live)
+    if scenario.midway:
+        load.wait_for(WRITES // 2, LOAD_SECONDS, context.report_progress)
+        scenario.midway(context)
+        load.wait_for_each(LOAD_SECONDS, context.report_progress)
+    load.wait_for(WRITES + rng.randrange(200), LOAD_SECONDS, context.report_progress)
+    if scenario.before_kill:
+        scenario.before_kill(context)
+        load.wait_for(load.acknowledged + 100, LOAD_SECONDS, context.report_progress)
     in_flight = sum(load.in_flight)
     cluster.kill_at_once(running)
     load.stop()
-    context.tell(
+    context.report(
         f"killed the cluster under load: {load.acknowledged} writes acknowledged, {in_flight} requests in flight"
     )
     if not in_flight:
-        raise Vacuous("no request was in flight when the members were killed")
+        raise Inconclusive("no request was in flight when the members were killed")
     with_data = [member for member in members if member.data_dir.exists()]
-    lagging = [disk for member in with_data if (disk := wreck.look(member)).last_index > disk.consistent_index]
+    lagging = [disk for member in with_data if (disk := wreck.read_position(member)).last_index > disk.consistent_index]
     if not lagging:
-        raise Vacuous("no member had unapplied WAL entries when it was killed")
+        raise Inconclusive("no member had unapplied WAL entries when it was killed")
     try:
-        scenario.wreck(members, rng)
-    except damage.Missed as err:
-        raise Vacuous(str(err)) from err
-    context.after_wreck = {member.name: wreck.fingerprint(member.data_dir) for member in members}
-    context.tell(f"scenario prepared: {scenario.about}")
+        scenario.inflict(members, rng)
+    except damage.NotApplicable as err:
+        raise Inconclusive(str(err)) from err
+    context.damaged_fingerprints = {member.name: wreck.fingerprint(member.data_dir) for member in members}
+    context.report(f"scenario prepared: {scenario.description}")
     return context
 
 
-def _save_snapshot(context: Stage) -> Path:
+def _save_snapshot(context: RehearsalContext) -> Path:
     target = context.root / "backup.db"
     subprocess.run(
         [context.etcd_dir / "etcdctl", f"--endpoints={context.members[0].client_url}", "snapshot", "save", target],
@@ -167,7 +172,7 @@ def _save_snapshot(context: Stage) -> Path:
     return target
 
 
-def _play(context: Stage, scenario: Scenario, seed: int) -> Result:
+def _recover_and_audit(context: RehearsalContext, scenario: Scenario, seed: int) -> Result:
     start_time = time.monotonic()
     options = ["-i", str(context.driver.inventory)]
     if context.snapshot:
@@ -175,13 +180,17 @@ def _play(context: Stage, scenario: Scenario, seed: int) -> Result:
     plan = context.driver.json("plan", *options)
     report = _recover(context, scenario, options, plan["cluster"])
     downtime = time.monotonic() - start_time
-    context.tell("recovered; auditing every acknowledged write on every member")
+    context.report("recovered; auditing every acknowledged write on every member")
     started = {row["member"] for row in report["proof"]["rows"]}
     audited = audit(
         context.load.operations,
         {member.name: member.client_url for member in context.members if member.name in started},
     )
-    problems = [*audited.wrong, *_unchanged(context, report), *_as_expected(context, scenario, plan, report, audited)]
+    problems = [
+        *audited.wrong,
+        *_check_originals(context, report),
+        *_check_expectations(context, scenario, plan, report, audited),
+    ]
     predicted = report["predicted_lost_max"]
     return Result(
         name=scenario.name,
@@ -190,7 +199,7 @@ def _play(context: Stage, scenario: Scenario, seed: int) -> Result:
         acknowledged=audited.acknowledged,
         lost=len(audited.lost),
         predicted_lost_max=predicted,
-        predicted_why=f"no {'WAL' if scenario.blind else 'disk'} survived, so the loss cannot be counted"
+        predicted_why=f"no {'WAL' if scenario.loss_unprovable else 'disk'} survived, so the loss cannot be counted"
         if predicted is None
         else "",
         down_seconds=round(downtime, 1),
@@ -203,56 +212,58 @@ def _play(context: Stage, scenario: Scenario, seed: int) -> Result:
     )
 
 
-def _recover(context: Stage, scenario: Scenario, options: list[str], cluster_name: str) -> dict[str, Any]:
+def _recover(context: RehearsalContext, scenario: Scenario, options: list[str], cluster_name: str) -> dict[str, Any]:
     """Recover the cluster, killing or rolling back the run if the scenario requires it. Return the final report."""
     confirmation = ["--yes", "--confirm", cluster_name]
     codes = (DONE, WITH_WARNINGS)
-    if scenario.course == "killed":
+    if scenario.mode == "killed":
         step = context.rng.choice(["restore-beside", "set-aside", "move-in", "configure", "start"])
-        run = context.driver.killed_at(step, "recover", *options, *confirmation)
-        context.tell(f"killed requorum during step '{step}'; resuming run {run}")
+        run = context.driver.kill_at_step(step, "recover", *options, *confirmation)
+        context.report(f"killed requorum during step '{step}'; resuming run {run}")
         return context.driver.json("resume", run, *confirmation, codes=codes)
-    context.tell("recovering")
+    context.report("recovering")
     report = context.driver.json("recover", *options, *confirmation, codes=codes)
-    if scenario.course == "rolled back":
-        context.tell(f"rolling back run {report['run']}")
+    if scenario.mode == "rolled back":
+        context.report(f"rolling back run {report['run']}")
         context.driver.json("rollback", report["run"], *confirmation)
         changed = [
             member.name
             for member in context.members
-            if wreck.fingerprint(member.data_dir) != context.after_wreck[member.name]
+            if wreck.fingerprint(member.data_dir) != context.damaged_fingerprints[member.name]
         ]
         if changed:
-            raise WrongEnd(f"the rollback did not restore the original data of {', '.join(changed)}")
-        context.tell("the rollback restored the original data; recovering again")
+            raise UnexpectedResult(f"the rollback did not restore the original data of {', '.join(changed)}")
+        context.report("the rollback restored the original data; recovering again")
         report = context.driver.json("recover", *options, *confirmation, codes=codes)
     return report
 
 
-def _unchanged(context: Stage, report: dict[str, Any]) -> list[str]:
+def _check_originals(context: RehearsalContext, report: dict[str, Any]) -> list[str]:
     """Return a problem for each member whose original, damaged files were not preserved byte for byte."""
     problems = []
     for member in context.members:
         work = member.data_dir.with_name("data.requorum") / report["run"]
         kept = next((work / name for name in ("old", "copy") if (work / name).exists()), None)
-        if kept is None and not context.after_wreck[member.name]:
+        if kept is None and not context.damaged_fingerprints[member.name]:
             continue
         directory = kept or member.data_dir
-        if wreck.fingerprint(directory) != context.after_wreck[member.name]:
+        if wreck.fingerprint(directory) != context.damaged_fingerprints[member.name]:
             problems.append(f"the set-aside data of {member.name} was modified")
     return problems
 
 
-def _as_expected(
-    context: Stage, scenario: Scenario, plan: dict[str, Any], report: dict[str, Any], audited: Audit
+def _check_expectations(
+    context: RehearsalContext, scenario: Scenario, plan: dict[str, Any], report: dict[str, Any], audited: Audit
 ) -> list[str]:
     problems = []
     predicted = report["predicted_lost_max"]
-    if predicted is None and not (scenario.snapshot or scenario.blind):
+    if predicted is None and not (scenario.snapshot or scenario.loss_unprovable):
         problems.append("requorum did not predict the loss, although disks survived")
-    if scenario.blind and not any(reason["code"] == "loss-unproven" for reason in report.get("warning_reasons", ())):
+    if scenario.loss_unprovable and not any(
+        reason["code"] == "loss-unproven" for reason in report.get("warning_reasons", ())
+    ):
         problems.append("requorum did not warn that the loss is unproven")
-    if predicted is not None and len(audited.lost) > predicted and not scenario.blind:
+    if predicted is not None and len(audited.lost) > predicted and not scenario.loss_unprovable:
         problems.append(
             f"{len(audited.lost)} acknowledged writes were lost, but requorum predicted at most {predicted}"
         )

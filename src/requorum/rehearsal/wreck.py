@@ -16,7 +16,7 @@ from requorum.rehearsal.damage import flip_bit
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Disk:
+class DiskPosition:
     """The positions of a member's db and WAL, used to choose which entry to damage."""
 
     consistent_index: int
@@ -24,11 +24,13 @@ class Disk:
     last_index: int
 
 
-def look(member: Member) -> Disk:
+def read_position(member: Member) -> DiskPosition:
     """Read the db's consistent index and the WAL's last term and index."""
     layout = datadir.layout_of(str(member.data_dir))
     term, index = waldir.read_log(layout.wal_dir).last
-    return Disk(consistent_index=dbfile.read_facts(layout.db).consistent_index, last_term=term, last_index=index)
+    return DiskPosition(
+        consistent_index=dbfile.read_facts(layout.db).consistent_index, last_term=term, last_index=index
+    )
 
 
 def flip_entry(member: Member, index: int, rng: Random) -> bool:
@@ -52,7 +54,7 @@ _BLOCK = 1 << 16
 _ZEROES = bytes(_BLOCK)
 
 
-def content_of(path: Path) -> str:
+def content_hash(path: Path) -> str:
     """Return a hash of the file's content. Holes are skipped for speed, because a 64 MB WAL file is mostly zeros."""
     digest = hashlib.sha256()
     with path.open("rb", buffering=0) as file:
@@ -75,20 +77,20 @@ def content_of(path: Path) -> str:
 Fingerprint = dict[str, tuple[object, ...]]
 
 
-def fingerprint(folder: Path) -> Fingerprint:
+def fingerprint(directory: Path) -> Fingerprint:
     """Return the content hash, owner, mode and extended attributes of everything under ``directory``, by path."""
     entries: Fingerprint = {}
-    if not folder.exists():
+    if not directory.exists():
         return entries
-    for path in sorted(folder.rglob("*")):
+    for path in sorted(directory.rglob("*")):
         info = path.lstat()
         attributes = {
             name: os.getxattr(path, name, follow_symlinks=False) for name in os.listxattr(path, follow_symlinks=False)
         }
         content = ""
         if path.is_file() and not path.is_symlink():
-            content = content_of(path)
-        entries[str(path.relative_to(folder))] = (
+            content = content_hash(path)
+        entries[str(path.relative_to(directory))] = (
             content,
             info.st_uid,
             info.st_gid,

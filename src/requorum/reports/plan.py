@@ -8,7 +8,7 @@ from requorum.verdict.model import Verdict
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Planned:
+class PlanReport:
     """A plan, together with the survey and verdict that it is based on."""
 
     survey: Survey

@@ -3,11 +3,11 @@
 from dataclasses import dataclass
 
 from requorum.etcdfiles.mvcc.usage import Usage
-from requorum.evidence.shutdown_record import PowerOff
+from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.proof.prove import Proof
 from requorum.reasons import Reason
 from requorum.reports.hooks import HookResult
-from requorum.reports.runs import PartLeft, Recovery
+from requorum.reports.runs import IncompleteHost, Recovery
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,13 +25,13 @@ class Shutdown:
     schema: str = "requorum/Shutdown/v1"
     run: str
     cluster: str
-    certificate: PowerOff | None
+    certificate: ShutdownRecord | None
     already: bool = False
     suspend: bool = False
     safe: tuple[str, ...] = ()
     off: tuple[str, ...] = ()
     last: str = ""
-    left: tuple[PartLeft, ...] = ()
+    left: tuple[IncompleteHost, ...] = ()
     warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
@@ -52,7 +52,7 @@ class Startup:
     run: str
     cluster: str
     found: str
-    certificate: PowerOff | None
+    certificate: ShutdownRecord | None
     as_certified: bool
     proof: Proof | None
     recovery: Recovery | None = None
@@ -76,7 +76,7 @@ class DbSize:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Measured:
+class MaintenanceAction:
     """The result of one maintenance action.
 
     ``before`` and ``after`` are in bytes: the space in use for a compaction, or the file size for a defragmentation.
@@ -105,7 +105,7 @@ class Maintenance:
     usage: tuple[Usage, ...]
     alarms: tuple[str, ...]
     snapshot: str = ""
-    done: tuple[Measured, ...] = ()
+    done: tuple[MaintenanceAction, ...] = ()
     alarms_left: tuple[str, ...] = ()
     known_faults: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()

@@ -6,7 +6,7 @@ from requorum.reasons import Reason
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.verdict.model import Source
 from requorum.workbench.audit import Audit
-from requorum.workbench.build import Built
+from requorum.workbench.build import BuiltSnapshot
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -17,7 +17,7 @@ class Rebuild:
     """
 
     schema: str = "requorum/Rebuild/v1"
-    snapshot: Built
+    snapshot: BuiltSnapshot
     source: Source
     proof: tuple[str, ...]
     warnings: tuple[str, ...]
@@ -26,7 +26,7 @@ class Rebuild:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rebuilt:
+class RebuildResult:
     """A rebuild report, together with the survey and verdict (``judged``) that it is based on."""
 
     judged: SurveyAndVerdict

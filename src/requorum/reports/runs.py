@@ -67,7 +67,7 @@ class Recovery:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PartLeft:
+class IncompleteHost:
     """A host on which an operation could not be completed, and the reason."""
 
     host: str
@@ -95,7 +95,7 @@ class Rollback:
     run: str
     undone: int
     set_aside_writes: int
-    left: tuple[PartLeft, ...] = ()
+    left: tuple[IncompleteHost, ...] = ()
     removed: str = ""
     writes_exact: bool = True
     set_aside: tuple[Location, ...] = ()
@@ -146,7 +146,7 @@ class RollbackPreview:
     actions: tuple[Action, ...] = ()
     set_aside_writes: int | None = None
     writes_exact: bool = True
-    left: tuple[PartLeft, ...] = ()
+    left: tuple[IncompleteHost, ...] = ()
     removed: str = ""
     refusal: Refusal | None = None
 

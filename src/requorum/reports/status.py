@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.reports.runs import PartLeft
+from requorum.reports.runs import IncompleteHost
 
 ItemKind = Literal["unfinished-run", "fence", "lock", "hook", "image-pin", "set-aside", "snapshot", "run-files"]
 
@@ -39,4 +39,4 @@ class Status:
     schema: str = "requorum/Status/v1"
     cluster: str
     items: tuple[Item, ...]
-    unreachable: tuple[PartLeft, ...]
+    unreachable: tuple[IncompleteHost, ...]

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from requorum.deployments import kinds
 from requorum.deployments.systemd.manual_commands import systemctl
 from requorum.evidence.model import HostEvidence
-from requorum.procedures.model import PlanMember, parts_of, trees_of, work_of
+from requorum.procedures.model import PlanMember, dir_pairs, stored_trees, work_dir_of
 from requorum.run.support import manual_commands
 from requorum.shellwords import PIPE, Line, Syntax, chain, comment, line, matching
 
@@ -38,34 +38,36 @@ def runbook(
         return {member.host: tuple(lines(member)) for member in members}
 
     bump = all(member.tools.can_bump for member in members)  # all members must end up at the same revision
-    log_in = [manual_commands.LOG_IN] if auth_enabled else []
+    log_in = [manual_commands.LOGIN_COMMENT] if auth_enabled else []
     steps = {
-        "Stop the services that write to etcd": {host.name: _stop(host, run) for host in hosts},
+        "Stop the services that write to etcd": {host.name: _stop_commands(host, run) for host in hosts},
         "Stop etcd and prevent it from restarting": per_host(
-            lambda member: kinds.by_hand(member.deployment).fence(member.deployment, run)
+            lambda member: kinds.manual_commands_for(member.deployment).fence(member.deployment, run)
         ),
         "Choose the readable db with the highest revision, or use a backup": per_host(
-            lambda member: _look(member, run)
+            lambda member: _inspect_commands(member, run)
         ),
         "Copy the chosen file to every member and check that the checksums match": per_host(
             lambda member: [
-                line("sha256sum", f"{work_of(member, run)}/chosen.db", note="copy the file to this path first")
+                line("sha256sum", f"{work_dir_of(member, run)}/chosen.db", note="copy the file to this path first")
             ]
         ),
         "Restore the file next to the old data; continue only if this succeeds on every host": per_host(
-            lambda member: _restore(member, run, cluster, bump=bump)
+            lambda member: _restore_commands(member, run, cluster, bump=bump)
         ),
-        "Set the old data aside and move the new data into place": per_host(lambda member: _swap(member, run)),
+        "Set the old data aside and move the new data into place": per_host(lambda member: _swap_commands(member, run)),
         (
             "Run these lines one at a time, make the edits described in the comments, and remove any "
             "force-new-cluster setting"
-        ): per_host(lambda member: _configure(member, run, cluster)),
-        "Start etcd on all hosts": per_host(lambda member: kinds.by_hand(member.deployment).start(member.deployment)),
+        ): per_host(lambda member: _configure_commands(member, run, cluster)),
+        "Start etcd on all hosts": per_host(
+            lambda member: kinds.manual_commands_for(member.deployment).start(member.deployment)
+        ),
         "Check that all members are healthy and report the same hash": per_host(
-            lambda member: [*log_in, *_health(member)]
+            lambda member: [*log_in, *_health_commands(member)]
         ),
         "Start the stopped services, then restart kubelet on all other nodes": {
-            host.name: _back(host, run) for host in hosts
+            host.name: _restart_commands(host, run) for host in hosts
         },
     }
     return tuple(
@@ -75,7 +77,7 @@ def runbook(
     )
 
 
-def _stop(host: HostEvidence, run: str) -> tuple[Line, ...]:
+def _stop_commands(host: HostEvidence, run: str) -> tuple[Line, ...]:
     return (
         *(manual_commands.fence_pod(pod, run) for pod in host.pods),
         *(line(*systemctl("stop", service.unit)) for service in host.services),
@@ -83,25 +85,27 @@ def _stop(host: HostEvidence, run: str) -> tuple[Line, ...]:
     )
 
 
-def _back(host: HostEvidence, run: str) -> tuple[Line, ...]:
+def _restart_commands(host: HostEvidence, run: str) -> tuple[Line, ...]:
     return (
         *(line(*systemctl("start", service.unit)) for service in reversed(host.services) if service.wanted),
         *(manual_commands.restore_pod(pod, run) for pod in host.pods),
     )
 
 
-def _look(member: PlanMember, run: str) -> Iterable[Line]:
-    yield line("mkdir", "-p", "-m", "0700", work_of(member, run))
+def _inspect_commands(member: PlanMember, run: str) -> Iterable[Line]:
+    yield line("mkdir", "-p", "-m", "0700", work_dir_of(member, run))
     if member.bring_tools:
-        yield from kinds.by_hand(member.deployment).bring(member.deployment, member.tools.folder, member.tools.version)
+        yield from kinds.manual_commands_for(member.deployment).copy_binaries(
+            member.deployment, member.tools.folder, member.tools.version
+        )
     yield line(
-        member.tools.etcdutl, "snapshot", "status", "-w", "table", f"{parts_of(member, run, 'old')[1].folder}/db"
+        member.tools.etcdutl, "snapshot", "status", "-w", "table", f"{dir_pairs(member, run, 'old')[1].directory}/db"
     )
 
 
-def _restore(member: PlanMember, run: str, cluster: str, *, bump: bool) -> Iterable[Line]:
-    trees = trees_of(member, run, "new")
-    argv = [member.tools.etcdutl, "snapshot", "restore", f"{work_of(member, run)}/chosen.db", "--skip-hash-check"]
+def _restore_commands(member: PlanMember, run: str, cluster: str, *, bump: bool) -> Iterable[Line]:
+    trees = stored_trees(member, run, "new")
+    argv = [member.tools.etcdutl, "snapshot", "restore", f"{work_dir_of(member, run)}/chosen.db", "--skip-hash-check"]
     argv += [f"{flag}={tree}" for flag, (tree, _) in zip(("--data-dir", "--wal-dir"), trees, strict=False)]
     argv += [f"--name={member.config.name}", f"--initial-cluster={cluster}", f"--initial-cluster-token={run}"]
     argv += [f"--initial-advertise-peer-urls={','.join(member.config.peer_urls)}"]
@@ -115,23 +119,29 @@ def _restore(member: PlanMember, run: str, cluster: str, *, bump: bool) -> Itera
     yield from (line("chown", "-R", f"--reference={directory}", tree) for tree, directory in trees)
 
 
-def _swap(member: PlanMember, run: str) -> Iterable[Line]:
-    yield from manual_commands.moved(parts_of(member, run, "old"))
-    wal, snap, data = (*(part.folder for part in parts_of(member, run, "old")), member.place.data_dir)
+def _swap_commands(member: PlanMember, run: str) -> Iterable[Line]:
+    yield from manual_commands.move_commands(dir_pairs(member, run, "old"))
+    wal, snap, data = (*(part.directory for part in dir_pairs(member, run, "old")), member.place.data_dir)
     yield chain(
         line(Syntax("!"), "ls", f"{snap}/db", matching(wal, "*.wal"), Syntax("2>/dev/null"), PIPE, "grep", "."),
-        *manual_commands.moved(parts_of(member, run, "new"), back=True),
+        *manual_commands.move_commands(dir_pairs(member, run, "new"), back=True),
         line("chown", f"--reference={data}", f"{data}/member", snap, wal),
         line("echo", "swapped", note="stop here unless this prints: swapped"),
     )
 
 
-def _configure(member: PlanMember, run: str, cluster: str) -> Iterable[Line]:
-    manual = kinds.by_hand(member.deployment)
+def _configure_commands(member: PlanMember, run: str, cluster: str) -> Iterable[Line]:
+    manual = kinds.manual_commands_for(member.deployment)
     changes = {"initial-cluster": cluster, "initial-cluster-token": run, "initial-cluster-state": "existing"}
-    return manual.lift(member.deployment, run, changes, {}, member.config)
+    return manual.lift_fence(member.deployment, run, changes, {}, member.config)
 
 
-def _health(member: PlanMember) -> Iterable[Line]:
-    yield line(member.tools.etcdctl, *manual_commands.ctl((member,))[1:], "--command-timeout=90s", "endpoint", "health")
-    yield line(member.tools.etcdctl, *manual_commands.ctl((member,), slow=True)[1:], "endpoint", "hashkv")
+def _health_commands(member: PlanMember) -> Iterable[Line]:
+    yield line(
+        member.tools.etcdctl,
+        *manual_commands.etcdctl_argv((member,))[1:],
+        "--command-timeout=90s",
+        "endpoint",
+        "health",
+    )
+    yield line(member.tools.etcdctl, *manual_commands.etcdctl_argv((member,), slow=True)[1:], "endpoint", "hashkv")

@@ -20,7 +20,7 @@ from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.evidence import majority
-from requorum.evidence.codes import HOLDS_NOTHING
+from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.model import (
     Certificate,
     Comparison,
@@ -30,14 +30,14 @@ from requorum.evidence.model import (
     LiveEvidence,
     LogEvidence,
     MemberEvidence,
-    MergedLog,
+    MergedWal,
     Service,
     SnapshotEvidence,
     Survey,
     Unknown,
 )
 from requorum.hosts.connection import Connection, Connections, LocalConnection
-from requorum.hosts.location import location
+from requorum.hosts.location import parse_location
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import net, systemd
 from requorum.inventory.inventory import Host, Inventory
@@ -58,7 +58,7 @@ SERVICES = ("kube-apiserver.service", "kube-controller-manager.service", "kube-s
 """The units that are stopped before etcd, in this order. They are started in reverse order."""
 
 
-KEY = secrets.token_bytes(32)
+WAL_HASH_KEY = secrets.token_bytes(32)
 """The key for hashing WAL entries. It is random per process, so a client cannot craft values whose hashes collide."""
 
 
@@ -84,7 +84,7 @@ def survey_hosts(
         for host in hosts
         if "etcd" in host.roles
     ]
-    host_jobs = [partial(look_at_host, host, connections[host.name]) for host in hosts]
+    host_jobs = [partial(survey_host, host, connections[host.name]) for host in hosts]
     snapshot_jobs = [
         partial(read_snapshot, str(path), readers, in_full=in_full) for path in (*inventory.snapshots, *snapshots)
     ]
@@ -92,14 +92,14 @@ def survey_hosts(
     assumed = {host.name for host in hosts if host.assumed}
     etcd_optional = {host.name for host in host_evidence if host.name in assumed and _has_api_server(host)}
     members = [member for member in members if not (member.absent and member.host in etcd_optional)]
-    members = leftovers.without_each_other(members)
-    leftover_jobs = leftovers.snapshots(
+    members = leftovers.drop_member_dirs(members)
+    leftover_jobs = leftovers.snapshot_jobs(
         members, snapshot_evidence, lambda member: connections[member.host], lambda member: member.host, in_full=in_full
     )
     snapshot_evidence += _run_jobs(leftover_jobs)
-    members = status.hashed(members, lambda member: connections[member.host])
-    results = _together(members, snapshot_evidence, readers, in_full=in_full)
-    return _survey(
+    members = status.with_hashes(members, lambda member: connections[member.host])
+    results = _compare_members(members, snapshot_evidence, readers, in_full=in_full)
+    return _assemble_survey(
         inventory.cluster, results, snapshot_evidence, in_full=in_full, binaries=binaries, hosts=host_evidence
     )
 
@@ -143,12 +143,12 @@ def survey_dirs(
                 raise UsageError(str(err)) from err
         if kind in ("data dir", "member dir"):
             data_dirs.append(path)
-            inner[path] = datadir.inner_of(str(path))
+            inner[path] = datadir.member_dir_name(str(path))
         elif kind == "db":
             snapshot_paths.append(path)
         else:
             raise UsageError(f"{path} is a {kind}; expected a data dir or a snapshot file")
-    names = _names(data_dirs)
+    names = _short_names(data_dirs)
     member_jobs = [
         partial(
             read_dir,
@@ -165,30 +165,30 @@ def survey_dirs(
     snapshot_jobs = [partial(read_snapshot, str(path), None, in_full=in_full) for path in snapshot_paths]
     members, _, snapshot_evidence = _run_together(member_jobs, [], snapshot_jobs)
     snapshot_evidence += _run_jobs(
-        leftovers.snapshots(members, snapshot_evidence, lambda _: LocalConnection(), lambda _: "", in_full=in_full)
+        leftovers.snapshot_jobs(members, snapshot_evidence, lambda _: LocalConnection(), lambda _: "", in_full=in_full)
     )
-    results = _together(members, snapshot_evidence, None, in_full=in_full)
-    return _survey("", results, snapshot_evidence, in_full=in_full, binaries=binaries)
+    results = _compare_members(members, snapshot_evidence, None, in_full=in_full)
+    return _assemble_survey("", results, snapshot_evidence, in_full=in_full, binaries=binaries)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class _Together:
+class _ComparisonResults:
     """The results of comparing the members, and the members' evidence updated with those results."""
 
     members: Sequence[MemberEvidence]
     compared: tuple[Comparison, ...] = ()
-    merged: tuple[MergedLog, ...] = ()
+    merged: tuple[MergedWal, ...] = ()
     forks: tuple[Fork, ...] = ()
     disjoint: tuple[Comparison, ...] = ()
 
 
-def _together(
+def _compare_members(
     members: Sequence[MemberEvidence],
     snapshots: Sequence[SnapshotEvidence],
     connections: Connections | None,
     *,
     in_full: bool,
-) -> _Together:
+) -> _ComparisonResults:
     """Compare the members with each other.
 
     The WALs are always compared. If any member responds, stopped members with a disjoint WAL are compared with the live
@@ -198,22 +198,22 @@ def _together(
     def connection_of(evidence: MemberEvidence | SnapshotEvidence) -> Connection:
         return connections[evidence.host] if evidence.host and connections is not None else LocalConnection()
 
-    members = restores.told(members, connection_of)
-    forks = wals.forks(members, connection_of)
+    members = restores.add_writes_since_restore(members, connection_of)
+    forks = wals.find_forks(members, connection_of)
     if any(member.status for member in members):
         disjoint = disjoint_wals.compare_all(members, connection_of, forks, live=True)
-        return _Together(members=members, forks=forks, disjoint=disjoint)
-    members = db_ahead_of_wal.placed(members, connection_of, forks)
-    comparisons = dbs.compare(members, connection_of, snapshots, connection_of, in_full=in_full)
+        return _ComparisonResults(members=members, forks=forks, disjoint=disjoint)
+    members = db_ahead_of_wal.align_dbs_ahead_of_wal(members, connection_of, forks)
+    comparisons = dbs.compare_all(members, connection_of, snapshots, connection_of, in_full=in_full)
     if in_full:
         members = dbs.with_provenance(members, comparisons, connection_of, forks)
-    outvoted, _ = majority.outvoted(comparisons)
+    outvoted, _ = majority.find_outvoted(comparisons)
     merged = merge.merge(members, connection_of, in_full=in_full, without=tuple(outvoted), forks=forks)
     disjoint = disjoint_wals.compare_all(members, connection_of, forks, live=False) if in_full else ()
-    return _Together(members=members, compared=comparisons, merged=merged, forks=forks, disjoint=disjoint)
+    return _ComparisonResults(members=members, compared=comparisons, merged=merged, forks=forks, disjoint=disjoint)
 
 
-def _names(dirs: Sequence[Path]) -> list[str]:
+def _short_names(dirs: Sequence[Path]) -> list[str]:
     """Return a short name for each directory: the last path component that is different for all of them."""
     parts = [Path(os.path.realpath(path)).parts for path in dirs]
     for depth in range(1, max((len(part) for part in parts), default=1) + 1):
@@ -238,9 +238,9 @@ def _run_together(
     return [next(results) for _ in members], [next(results) for _ in hosts], [next(results) for _ in snapshots]
 
 
-def _survey(
+def _assemble_survey(
     cluster: str,
-    results: _Together,
+    results: _ComparisonResults,
     snapshots: Sequence[SnapshotEvidence],
     *,
     in_full: bool,
@@ -256,7 +256,7 @@ def _survey(
         verified=in_full,
         members=tuple(members),
         snapshots=tuple(snapshots),
-        etcd_version=max(etcd_versions, key=versions.numbers),
+        etcd_version=max(etcd_versions, key=versions.parse),
         etcdutl_can_bump=all(map(versions.can_bump, etcd_versions)),
         hosts=tuple(hosts),
         compared=results.compared,
@@ -267,15 +267,15 @@ def _survey(
     )
 
 
-def look_at_host(host: Host, connection: Connection) -> HostEvidence:
+def survey_host(host: Host, connection: Connection) -> HostEvidence:
     """Return a host's clock offset, Kubernetes units and control-plane pods."""
     evidence = HostEvidence(name=host.name, roles=host.roles, address=host.address)
     try:
         before = time.time()
-        clock = connection.call(net.clock)
+        clock = connection.call(net.read_clock)
         ahead = clock - (before + time.time()) / 2
         evidence = dataclasses.replace(
-            evidence, clock_ahead=round(ahead, 1), python=connection.has_python, why_bare=connection.why_bare
+            evidence, clock_ahead=round(ahead, 1), python=connection.has_python, why_bare=connection.python_rejection
         )
         services = services_of(connection) if host.etcd.supervised else ()
         pods = pods_of(connection) if host.etcd.supervised else ()
@@ -290,8 +290,8 @@ def services_of(connection: Connection) -> tuple[Service, ...]:
     """Return the Kubernetes systemd units that are installed on a host."""
     return tuple(
         Service(unit=unit.name, active=unit.active, wanted=unit.wanted, fenced_by=unit.fenced_by, fences=unit.fences)
-        for unit in connection.call(systemd.show, list(SERVICES))
-        if unit.there
+        for unit in connection.call(systemd.show_units, list(SERVICES))
+        if unit.installed
     )
 
 
@@ -307,8 +307,8 @@ def survey_member(
     try:
         deployment = kinds.find(connection, host.etcd)
         if deployment is None:
-            return _nothing_of(host, Unknown(code="not-installed", unknown=kinds.missing(host.etcd)))
-        config = kinds.of(deployment).read_config(connection, deployment)
+            return _unknown_member(host, Unknown(code="not-installed", unknown=kinds.not_found_message(host.etcd)))
+        config = kinds.driver_for(deployment).read_config(connection, deployment)
         local_process = not deployment.supervised and connection.local
         etcd_binaries = binaries if local_process and binaries else member_binaries.find(connection, deployment, config)
         member = read_dir(
@@ -324,26 +324,26 @@ def survey_member(
         )
         running = member.known_process is not None and member.known_process.running
         return dataclasses.replace(
-            shutdown_record.with_certificates(connection, member),
-            hindrance="" if running else kinds.of(deployment).hindrance(connection, deployment),
-            certificates=_certificates(connection, config),
-            clock=connection.call(net.clock),
-            unresolved=name_resolution.unresolved(connection, config),
-            still_at=name_resolution.still_at(connection, config, _known_urls(member)),
+            shutdown_record.with_records(connection, member),
+            hindrance="" if running else kinds.driver_for(deployment).supervisor_problem(connection, deployment),
+            certificates=_read_certificates(connection, config),
+            clock=connection.call(net.read_clock),
+            unresolved=name_resolution.unresolved_names(connection, config),
+            still_at=name_resolution.equivalent_peer_urls(connection, config, _recorded_peer_urls(member)),
         )
     except (RequorumError, OSError) as err:
         reachable = not isinstance(err, Unreachable)
         message = (
             (f"{err.message} ({err.hint})" if err.hint else err.message) if isinstance(err, RequorumError) else str(err)
         )
-        return _nothing_of(
+        return _unknown_member(
             host,
             Unknown(code=causes.code_of(err), unknown=message if reachable else f"unreachable: {message}"),
             reachable=reachable,
         )
 
 
-def _known_urls(member: MemberEvidence) -> tuple[str, ...]:
+def _recorded_peer_urls(member: MemberEvidence) -> tuple[str, ...]:
     """Return the member's own peer URLs, as recorded in its WAL and db."""
     if member.wal is None:
         return ()
@@ -351,7 +351,7 @@ def _known_urls(member: MemberEvidence) -> tuple[str, ...]:
     return tuple(dict.fromkeys(url for peer in peers if peer.id == member.wal.member_id for url in peer.peer_urls))
 
 
-def _certificates(connection: Connection, config: MemberConfig) -> tuple[Certificate, ...]:
+def _read_certificates(connection: Connection, config: MemberConfig) -> tuple[Certificate, ...]:
     paths = [path for path in (*config.certificates, config.ca, config.cert) if path]
     if not paths:
         return ()
@@ -360,16 +360,16 @@ def _certificates(connection: Connection, config: MemberConfig) -> tuple[Certifi
     return tls.read(connection, paths)
 
 
-def _nothing_of(host: Host, reason: Unknown, *, reachable: bool = True) -> MemberEvidence:
+def _unknown_member(host: Host, reason: Unknown, *, reachable: bool = True) -> MemberEvidence:
     # A missing configuration file does not prove that the member has no data.
-    unknown = dataclasses.replace(reason, code="failed") if reason.code in HOLDS_NOTHING else reason
+    unknown = dataclasses.replace(reason, code="failed") if reason.code in NO_DATA_CODES else reason
     return MemberEvidence(
         name=host.member or host.name,
         host=host.name,
         data_dir="",
         wal_dir="",
         config=reason,
-        deployment=host.etcd.unseen or unknown,
+        deployment=host.etcd.assumed_deployment or unknown,
         place=unknown,
         process=unknown,
         live=unknown,
@@ -406,11 +406,11 @@ def read_dir(
     if (
         config is not None
         and isinstance(binaries, Binaries)
-        and (process.running or status.answers(connection, config.endpoint))
+        and (process.running or status.is_listening(connection, config.endpoint))
     ):
         configured_endpoint = config.endpoint
-        config = dataclasses.replace(config, endpoint=status.where(connection, config, binaries, process.ports))
-        live = status.ask(connection, config, binaries)
+        config = dataclasses.replace(config, endpoint=status.find_endpoint(connection, config, binaries, process.ports))
+        live = status.query(connection, config, binaries)
         if isinstance(live, LiveEvidence) and config.endpoint != configured_endpoint:
             live = dataclasses.replace(live, next_at=configured_endpoint)
     db, wal, replay = (reader or connection).call(
@@ -419,13 +419,13 @@ def read_dir(
         layout.wal_dir,
         in_full=in_full and not process.running,
         inner=layout.inner,
-        key=KEY,
+        key=WAL_HASH_KEY,
         live=process.running,
     )
     if isinstance(live, Unknown) and live.code == "auth-denied" and process.running:
         assert config is not None
         assert isinstance(binaries, Binaries)
-        live = status.from_disk(Endpoint(host=connection, tools=binaries, config=config), live, db, wal)
+        live = status.from_disk(Endpoint(host=connection, binaries=binaries, config=config), live, db, wal)
     if isinstance(live, LiveEvidence) and isinstance(wal, LogEvidence) and live.member_id == wal.member_id:
         # With authentication enabled, the status may lack the cluster id.
         live = dataclasses.replace(live, cluster_id=live.cluster_id or wal.cluster_id)
@@ -438,15 +438,15 @@ def read_dir(
         or Unknown(code="skipped", unknown="the configuration is not available when only a data dir is surveyed"),
         deployment=deployment
         or Unknown(code="skipped", unknown="the deployment is not known when only a data dir is surveyed"),
-        place=connection.call(disk_layout.read_place, layout),
+        place=connection.call(disk_layout.read_layout, layout),
         process=process,
         live=live,
         db=db,
         log=wal,
         tail=replay,
         tools=binaries or Unknown(code="skipped", unknown="the survey did not search for etcd binaries"),
-        disk=connection.call(data_dir.disk_of, layout) if connection.has_python else (),
-        around=leftovers.look(connection, layout, wal, process, deployment, others),
+        disk=connection.call(data_dir.disk_identity, layout) if connection.has_python else (),
+        around=leftovers.scan(connection, layout, wal, process, deployment, others),
     )
 
 
@@ -457,12 +457,12 @@ def _port_of(url: str) -> int:
         return 0
 
 
-def read_snapshot(named: str, connections: Connections | None, *, in_full: bool) -> SnapshotEvidence:
+def read_snapshot(name: str, connections: Connections | None, *, in_full: bool) -> SnapshotEvidence:
     """Read a snapshot file, given as a local path or as ``HOST:PATH`` on a host of the inventory."""
-    source = location(named, connections.names() if connections is not None else ())
-    if connections is not None and source.host and source.whole:
+    source = parse_location(name, connections.names() if connections is not None else ())
+    if connections is not None and source.host and source.is_absolute:
         try:
             return connections[source.host].call(data_dir.read_snapshot, source.path, source.host, in_full=in_full)
         except Unreachable as err:
             return SnapshotEvidence(path=source.path, host=source.host, db=causes.unknown_of(err))
-    return data_dir.read_snapshot(named, "", in_full=in_full)
+    return data_dir.read_snapshot(name, "", in_full=in_full)

@@ -10,43 +10,45 @@ from requorum.evidence.model import (
 )
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers
-from requorum.verdict.checks.live_cluster import LiveState, in_its_place, living, startable
-from requorum.verdict.checks.members import member_findings, not_seen
-from requorum.verdict.checks.refusals import refusals
+from requorum.verdict.checks.live_cluster import LiveState, check_live_cluster, describe_down_members, startable_members
+from requorum.verdict.checks.members import is_inaccessible, member_findings
+from requorum.verdict.checks.refusals import find_refusals
 from requorum.verdict.cluster.view import ClusterView, cluster_views
 from requorum.verdict.codes import NoStartCode, Reason, text_of
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import (
     cluster_name,
+    describe_serving,
     describe_source,
+    explain_quorum_proof,
+    explain_source,
+    explain_start,
     loss_text,
-    read_proof,
-    source_proof,
-    start_proof,
     start_summary,
-    who_leads,
 )
-from requorum.verdict.loss.cross_check import audit_source, audit_start, missed
-from requorum.verdict.loss.quorum_proof import basis
-from requorum.verdict.loss.torn_tail import taken_off
+from requorum.verdict.loss.cross_check import count_missed_writes, cross_check_source, cross_check_start
+from requorum.verdict.loss.quorum_proof import build_quorum_proof
+from requorum.verdict.loss.torn_tail import drop_torn_tails
 from requorum.verdict.model import Finding, QuorumProof, Source, StartAsIs, Verdict
 from requorum.verdict.recovery.start_as_is import start_as_is
-from requorum.verdict.rules import Clusters, Facts, Histories, Read, Rule, rule_for
+from requorum.verdict.rules import Clusters, Facts, ReadState, Rule, TimelineState, rule_for
 from requorum.verdict.timeline_choice import (
-    Case,
+    TimelineCase,
     all_sources,
-    case_of,
-    chosen,
-    nothing_left,
-    open_question,
+    choose_timeline,
+    describe_missing_db,
+    evaluate_timeline,
+    manual_choice_reason,
     uncounted_sources,
 )
 
-_STRAYS = (
+_ONLY_UNCOUNTED_DISKS = (
     "none of the disks with data is counted as part of this cluster (see the findings); you must decide "
     "whether to rebuild from one of them"
 )
-_DIVERGE = "the WALs have diverged, and each timeline has writes that the others lack; you must choose which to keep"
+_TIMELINES_DIVERGE = (
+    "the WALs have diverged, and each timeline has writes that the others lack; you must choose which to keep"
+)
 _WITHOUT_PROOF = ("snapshot", "moved", "no db")
 """The values of ``Facts.histories`` for which the quorum proof is irrelevant and is not shown."""
 
@@ -56,22 +58,22 @@ class _Observed:
     """The inputs to the rule table, with an explanation for each one that can make the verdict undecided."""
 
     clusters: Reason[Clusters] | None
-    alive: LiveState
+    live: LiveState
     tie: str
-    histories: Reason[Histories]
+    histories: Reason[TimelineState]
     start: StartAsIs | None
     no_start: Reason[NoStartCode] | None
     sources: tuple[Source, ...]
     disagreement: str
-    unread: Reason[Read] | None
+    unread: Reason[ReadState] | None
 
     @property
     def facts(self) -> Facts:
         """The inputs to the rule table, without their explanations."""
         return Facts(
             clusters=self.clusters.code if self.clusters else "one",
-            alive=self.alive.alive,
-            conflict=self.alive.conflict,
+            alive=self.live.alive,
+            conflict=self.live.conflict,
             data="tie" if self.tie else "same",
             histories=self.histories.code,
             start="can" if self.start else "cannot",
@@ -86,20 +88,20 @@ def decide(survey: Survey) -> Verdict:
     views = cluster_views(survey)
     torn_tails: tuple[Finding, ...] = ()
     if len(views) == 1:
-        survey, torn_tails = taken_off(survey, views[0])
+        survey, torn_tails = drop_torn_tails(survey, views[0])
         views = cluster_views(survey) if torn_tails else views
-    cases = [case_of(survey, view) for view in views]
-    case, choice = chosen(survey, cases)
+    cases = [evaluate_timeline(survey, view) for view in views]
+    case, choice = choose_timeline(survey, cases)
     cluster = case.cluster
     observed = _observe(survey, case, cases, choice)
     rule = rule_for(observed.facts)
-    quorum_proof = basis(case.newest, cluster)
+    quorum_proof = build_quorum_proof(case.baseline, cluster)
     if quorum_proof is not None and not quorum_proof.unproven and (ahead := _ahead_of_disks(case)):
         quorum_proof = replace(quorum_proof, unproven=ahead.text, unproven_code=ahead.code)
     from_source = observed.sources and rule.outcome in (model.REBUILD, model.UNDECIDED)
-    set_aside = rolled_back.not_in(survey, observed.sources[0] if from_source else None)
-    summary, proof = _told(rule, observed, survey, cluster, quorum_proof, rolled_back.exception(set_aside))
-    refusal, rebuild_refusal = refusals(survey, cluster, rule.outcome)
+    set_aside = rolled_back.writes_missing_from(survey, observed.sources[0] if from_source else None)
+    summary, proof = _explain_rule(rule, observed, survey, cluster, quorum_proof, rolled_back.format_caveat(set_aside))
+    refusal, rebuild_refusal = find_refusals(survey, cluster, rule.outcome)
     cross_check_failed = observed.disagreement and rule.outcome == model.UNDECIDED
     return Verdict(
         kind=rule.outcome,
@@ -112,11 +114,11 @@ def decide(survey: Survey) -> Verdict:
             *cluster.findings,
             *torn_tails,
             *case.findings,
-            *observed.alive.findings,
+            *observed.live.findings,
             *member_findings(survey, cluster),
         ),
         start=observed.start if rule.outcome == model.START_AS_IS else None,
-        sources=_as_audited(survey, cluster, cases, observed) if cross_check_failed else observed.sources,
+        sources=_apply_cross_check(survey, cluster, cases, observed) if cross_check_failed else observed.sources,
         unsurveyed=cluster.unsurveyed,
         refusal=refusal.text,
         refusal_hint=refusal.hint,
@@ -130,51 +132,53 @@ def decide(survey: Survey) -> Verdict:
         rule=rule.letter,
         rule_code=rule.code,
         no_start_code=observed.no_start.code if observed.no_start and rule.outcome == model.REBUILD else "",
-        startable=startable(observed.alive, survey, cluster) if rule.outcome == model.REPLACE_MEMBERS else (),
+        startable=startable_members(observed.live, survey, cluster) if rule.outcome == model.REPLACE_MEMBERS else (),
         rolled_back_writes=set_aside,
     )
 
 
-def _observe(survey: Survey, case: Case, cases: Sequence[Case], choice: Histories) -> _Observed:
+def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], choice: TimelineState) -> _Observed:
     """Compute the inputs to the rule table for the chosen timeline."""
     cluster = case.cluster
-    live = living(survey, cluster, _snapshots_ahead(case))
-    start, no_start = start_as_is(survey, cluster, case.newest)
+    live = check_live_cluster(survey, cluster, _snapshots_ahead(case))
+    start, no_start = start_as_is(survey, cluster, case.baseline)
     if start is not None and (ahead := _ahead_of_disks(case)):
         start, no_start = None, ahead
-    question = open_question(survey, case, cases, can_start=start is not None)
+    question = manual_choice_reason(survey, case, cases, can_start=start is not None)
     if question is None and choice == "open":
-        question = Reason("open", _DIVERGE)
-    uncounted = () if live.led else uncounted_sources(survey, cases)
+        question = Reason("open", _TIMELINES_DIVERGE)
+    uncounted = () if live.serving else uncounted_sources(survey, cases)
     clusters = cluster.ambiguous
     if clusters is None and not cluster.tie and uncounted and not any(other.sources for other in cases):
-        clusters = Reason("uncounted", _STRAYS)
+        clusters = Reason("uncounted", _ONLY_UNCOUNTED_DISKS)
     tie = cluster.tie and f"the members' data differs, and no version has a majority: {cluster.tie}"
     ambiguous = text_of(cluster.ambiguous) or tie
     if ambiguous or ((clusters or question) and len(cases) > 1):
-        sources = all_sources(cases, ambiguous or nothing_left(case, cases))
+        sources = all_sources(cases, ambiguous or describe_missing_db(case, cases))
     else:
         sources = case.sources or uncounted
     if clusters or question:
-        sources = _with_strays(sources, uncounted)
+        sources = _append_uncounted(sources, uncounted)
     if start is not None:
-        disagreement = audit_start(survey, start)
+        disagreement = cross_check_start(survey, start)
     else:
-        disagreement = audit_source(survey, sources[0], cluster.cluster_id) if sources else ""
+        disagreement = cross_check_source(survey, sources[0], cluster.cluster_id) if sources else ""
     return _Observed(
         clusters=clusters,
-        alive=live,
+        live=live,
         tie=tie,
         histories=question or Reason(choice, ""),
         start=start,
         no_start=no_start,
         sources=sources,
         disagreement=disagreement,
-        unread=_unread(survey) or leftovers.hidden(survey),
+        unread=_unread_dbs(survey) or leftovers.unread_data_reason(survey),
     )
 
 
-def _ahead_of_disks(case: Case) -> Reason[Literal["snapshot-ahead", "revision-ahead", "snapshot-unconfirmed"]] | None:
+def _ahead_of_disks(
+    case: TimelineCase,
+) -> Reason[Literal["snapshot-ahead", "revision-ahead", "snapshot-unconfirmed"]] | None:
     """Return the first evidence, from a snapshot or a served revision, that the disks lack or may lack writes."""
     for finding in case.findings:
         if finding.code == "snapshot-ahead" or finding.code == "revision-ahead":
@@ -185,7 +189,7 @@ def _ahead_of_disks(case: Case) -> Reason[Literal["snapshot-ahead", "revision-ah
     return None
 
 
-def _snapshots_ahead(case: Case) -> list[Source]:
+def _snapshots_ahead(case: TimelineCase) -> list[Source]:
     """Return the snapshot sources whose path has a ``snapshot-ahead`` finding, excluding last-resort sources."""
     paths = {finding.subject for finding in case.findings if finding.code == "snapshot-ahead"}
     return [
@@ -195,15 +199,17 @@ def _snapshots_ahead(case: Case) -> list[Source]:
     ]
 
 
-def _with_strays(sources: tuple[Source, ...], uncounted: Sequence[Source]) -> tuple[Source, ...]:
+def _append_uncounted(sources: tuple[Source, ...], uncounted: Sequence[Source]) -> tuple[Source, ...]:
     """Append the sources from uncounted disks, skipping members whose db is already used by a source."""
     listed = {source.member for source in sources if source.db}
     return (*sources, *(source for source in uncounted if source.member not in listed))
 
 
-def _as_audited(survey: Survey, cluster: ClusterView, cases: Sequence[Case], observed: _Observed) -> tuple[Source, ...]:
+def _apply_cross_check(
+    survey: Survey, cluster: ClusterView, cases: Sequence[TimelineCase], observed: _Observed
+) -> tuple[Source, ...]:
     """Return the sources with each loss marked unproven and increased by the extra writes that the cross-check found."""
-    extra_writes = missed(survey, observed.sources[0], cluster.cluster_id) if observed.sources else 0
+    extra_writes = count_missed_writes(survey, observed.sources[0], cluster.cluster_id) if observed.sources else 0
     adjusted = []
     for source in observed.sources:
         loss = source.loss
@@ -213,21 +219,21 @@ def _as_audited(survey: Survey, cluster: ClusterView, cases: Sequence[Case], obs
             reason = f"the cross-check found {extra_writes} more lost writes on other disks"
             loss = replace(loss, at_most=loss.at_most + extra_writes, exact=False, why=(*loss.why, reason))
         adjusted.append(replace(source, loss=loss))
-    return _with_strays(tuple(adjusted), () if observed.alive.led else uncounted_sources(survey, cases))
+    return _append_uncounted(tuple(adjusted), () if observed.live.serving else uncounted_sources(survey, cases))
 
 
-def _unread(survey: Survey) -> Reason[Read] | None:
+def _unread_dbs(survey: Survey) -> Reason[ReadState] | None:
     """Return a reason listing the inaccessible dbs, or None if there are none. Such dbs may still contain data."""
     unread = [
         f"{member.name}'s db: {member.db.unknown}"
         for member in survey.members
-        if isinstance(member.db, Unknown) and not_seen(survey, member)
+        if isinstance(member.db, Unknown) and is_inaccessible(survey, member)
     ]
     text = f"no usable data was found, but some files could not be read: {'; '.join(unread)}"
     return Reason("not disks", text) if unread else None
 
 
-def _told(
+def _explain_rule(
     rule: Rule,
     observed: _Observed,
     survey: Survey,
@@ -240,42 +246,46 @@ def _told(
     ``loss_caveat`` is appended to each statement of the loss.
     """
     if rule.letter == "H":
-        return observed.histories.text, () if observed.histories.code in _WITHOUT_PROOF else read_proof(quorum_proof)
+        return observed.histories.text, () if observed.histories.code in _WITHOUT_PROOF else explain_quorum_proof(
+            quorum_proof
+        )
     if rule.outcome == model.START_AS_IS and (start := observed.start):
         renamed_dirs = [
-            name for member in survey.members if member.name in start.members and (name := leftovers.renamed(member))
+            name
+            for member in survey.members
+            if member.name in start.members and (name := leftovers.renamed_member_dir(member))
         ]
         rename_hint = f"; first rename {', '.join(renamed_dirs)} to 'member'" if renamed_dirs else ""
         return start_summary(start, quorum_proof, loss_caveat) + rename_hint, (
-            *read_proof(quorum_proof),
-            *start_proof(start, quorum_proof),
+            *explain_quorum_proof(quorum_proof),
+            *explain_start(start, quorum_proof),
         )
     if rule.outcome == model.REBUILD:
         best = observed.sources[0]
         proof = (
             f"cannot start as is: {observed.no_start}",
-            *read_proof(quorum_proof),
-            *source_proof(best, loss_caveat),
+            *explain_quorum_proof(quorum_proof),
+            *explain_source(best, loss_caveat),
         )
         return f"rebuild from {describe_source(best)}: {loss_text(best.loss)}{loss_caveat}", proof
     if rule.outcome == model.REPLACE_MEMBERS:
-        return in_its_place(observed.alive, survey, cluster), ()
-    live, serving = observed.alive, [member.name for member in observed.alive.led]
+        return describe_down_members(observed.live, survey, cluster), ()
+    live, serving = observed.live, [member.name for member in observed.live.serving]
     disagreement = (
         f"the two independent loss computations disagree: {observed.disagreement}; you must choose which data to keep"
     )
     trust = "may be missing data" if live.conflict == "disk may be ahead" else "cannot be trusted"
     return {
         "A": text_of(observed.clusters),
-        "B": f"the live cluster {trust}: {live.text}; {live.way}",
-        "C": f"not healthy: {live.text}; {live.way}",
+        "B": f"the live cluster {trust}: {live.text}; {live.advice}",
+        "C": f"not healthy: {live.text}; {live.advice}",
         "D": f"all {len(serving)} members are serving and have a leader"
         if len(serving) > 1
         else "the only member is serving and has a leader",
-        "F": f"{who_leads(serving)}, and requorum does not stop a running cluster on its own; if it must be stopped, run "
+        "F": f"{describe_serving(serving)}, and requorum does not stop a running cluster on its own; if it must be stopped, run "
         "`requorum fence`",
         "G": observed.tie,
-        "K": leftovers.NOTHING,
+        "K": leftovers.NO_USABLE_DATA,
         "L": text_of(observed.unread),
         "M": disagreement,
         "N": disagreement,

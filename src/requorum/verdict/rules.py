@@ -11,7 +11,7 @@ from requorum.verdict import model
 from requorum.verdict.codes import RuleCode
 
 ANY = ""
-Alive = Literal["none", "led", "quorum", "all"]
+Liveness = Literal["none", "led", "quorum", "all"]
 Clusters = Literal["one", "equal", "minority ahead", "lone member", "uncounted"]
 Conflict = Literal[
     "none",
@@ -26,7 +26,7 @@ Conflict = Literal[
     "different data",
     "two clusters",
 ]
-Histories = Literal[
+TimelineState = Literal[
     "one",
     "decided",
     "snapshot",
@@ -38,7 +38,7 @@ Histories = Literal[
     "no db",
     "open",
 ]
-Read = Literal["all", "not disks", "not set aside", "not leftovers"]
+ReadState = Literal["all", "not disks", "not set aside", "not leftovers"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,14 +57,14 @@ class Facts:
     """
 
     clusters: Clusters
-    alive: Alive
+    alive: Liveness
     conflict: Conflict
     data: Literal["same", "tie"]
-    histories: Histories
+    histories: TimelineState
     start: Literal["can", "cannot"]
     sources: Literal["some", "none"]
     audit: Literal["agrees", "disagrees"]
-    read: Read
+    read: ReadState
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,7 +88,7 @@ class Rule:
     audit: str = ANY
     read: str = ANY
 
-    def fits(self, facts: Facts) -> bool:
+    def matches(self, facts: Facts) -> bool:
         """Return whether this rule matches ``facts``."""
         return all(
             getattr(self, field.name) == ANY or getattr(facts, field.name) in getattr(self, field.name).split("|")
@@ -96,7 +96,7 @@ class Rule:
         )
 
 
-_LIVES = "led|quorum|all"
+_HAS_LEADER = "led|quorum|all"
 
 RULES = (
     Rule(
@@ -134,7 +134,7 @@ RULES = (
         outcome=model.UNDECIDED,
         why="the running members belong to a different cluster than most of the disks",
         clusters="one",
-        alive=_LIVES,
+        alive=_HAS_LEADER,
         conflict="other cluster",
     ),
     Rule(
@@ -143,7 +143,7 @@ RULES = (
         outcome=model.UNDECIDED,
         why="a member is running on another member's disk",
         clusters="one",
-        alive=_LIVES,
+        alive=_HAS_LEADER,
         conflict="shared disk",
     ),
     Rule(
@@ -153,7 +153,7 @@ RULES = (
         why="a stopped member has committed writes that the live cluster lacks, so replacing that member would "
         "lose them",
         clusters="one",
-        alive=_LIVES,
+        alive=_HAS_LEADER,
         conflict="disk ahead",
     ),
     Rule(
@@ -163,7 +163,7 @@ RULES = (
         why="a stopped member records a higher index or revision than the live cluster, but the evidence that "
         "it is ahead is inconclusive",
         clusters="one",
-        alive=_LIVES,
+        alive=_HAS_LEADER,
         conflict="disk may be ahead",
     ),
     Rule(
@@ -173,7 +173,7 @@ RULES = (
         why="the live cluster may have been split off with --force-new-cluster, and may lack writes that the "
         "other members have",
         clusters="one",
-        alive=_LIVES,
+        alive=_HAS_LEADER,
         conflict="forced",
     ),
     Rule(
@@ -182,7 +182,7 @@ RULES = (
         outcome=model.UNDECIDED,
         why="a snapshot is ahead of the live cluster",
         clusters="one",
-        alive=_LIVES,
+        alive=_HAS_LEADER,
         conflict="snapshot ahead",
     ),
     Rule(
@@ -191,7 +191,7 @@ RULES = (
         outcome=model.UNDECIDED,
         why="clients have seen a higher revision than the live cluster has",
         clusters="one",
-        alive=_LIVES,
+        alive=_HAS_LEADER,
         conflict="revision ahead",
     ),
     Rule(
@@ -200,7 +200,7 @@ RULES = (
         outcome=model.UNDECIDED,
         why="a running member's db contradicts its own WAL",
         clusters="one",
-        alive=_LIVES,
+        alive=_HAS_LEADER,
         conflict="db contradicts wal",
     ),
     Rule(
@@ -209,7 +209,7 @@ RULES = (
         outcome=model.UNDECIDED,
         why="members are serving different data, and any repair keeps only one version",
         clusters="one",
-        alive=_LIVES,
+        alive=_HAS_LEADER,
         conflict="different data",
     ),
     Rule(
@@ -218,7 +218,7 @@ RULES = (
         outcome=model.UNDECIDED,
         why="the members are running as two clusters, and clients may write to either",
         clusters="one",
-        alive=_LIVES,
+        alive=_HAS_LEADER,
         conflict="two clusters",
     ),
     Rule(
@@ -446,7 +446,7 @@ RULES = (
     ),
 )
 
-_IN_WORDS = {
+_FACT_DESCRIPTIONS = {
     "clusters": {
         "one": "the disks belong to one cluster",
         "equal": "several clusters have the same number of disks",
@@ -459,7 +459,7 @@ _IN_WORDS = {
         "led": "some members report a leader, but fewer than a quorum",
         "quorum": "a quorum reports a leader",
         "all": "every member reports a leader",
-        _LIVES: "at least one member reports a leader",
+        _HAS_LEADER: "at least one member reports a leader",
     },
     "conflict": {
         "none": "no evidence contradicts the live cluster",
@@ -498,13 +498,13 @@ _IN_WORDS = {
 }
 
 
-def facts_of(code: str) -> list[tuple[str, list[str]]]:
+def describe_facts(code: str) -> list[tuple[str, list[str]]]:
     """Describe each fact that the rule ``code`` requires.
 
     Each description is paired with the rule letters that are eliminated once that fact is known.
     """
-    rule, candidates, steps = _row(code), list(RULES), []
-    for fact, descriptions in _IN_WORDS.items():
+    rule, candidates, steps = _rule_by_code(code), list(RULES), []
+    for fact, descriptions in _FACT_DESCRIPTIONS.items():
         if value := getattr(rule, fact):
             before = {other.letter for other in candidates}
             candidates = [
@@ -514,16 +514,16 @@ def facts_of(code: str) -> list[tuple[str, list[str]]]:
     return steps
 
 
-def why_of(code: str) -> str:
+def rule_reason(code: str) -> str:
     """Return the reason text of the rule ``code``, or an empty string for a verdict that was saved without a code."""
-    return _row(code).why if code else ""
+    return _rule_by_code(code).why if code else ""
 
 
-def _row(code: str) -> Rule:
+def _rule_by_code(code: str) -> Rule:
     return next(rule for rule in RULES if rule.code == code)
 
 
 def rule_for(facts: Facts) -> Rule:
     """Return the only rule that matches ``facts``."""
-    (rule,) = (rule for rule in RULES if rule.fits(facts))
+    (rule,) = (rule for rule in RULES if rule.matches(facts))
     return rule

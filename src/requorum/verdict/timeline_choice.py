@@ -10,24 +10,24 @@ from requorum.evidence.model import (
 from requorum.verdict.checks import leftovers
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
-from requorum.verdict.loss.baseline import LossBaseline, newest_of
-from requorum.verdict.loss.incarnations import of_another_life
-from requorum.verdict.loss.proof_gaps import supported
+from requorum.verdict.loss.baseline import LossBaseline, compute_baseline
+from requorum.verdict.loss.incarnations import other_incarnation_dbs
+from requorum.verdict.loss.proof_gaps import has_pre_fork_majority
 from requorum.verdict.model import Finding, Loss, Source
-from requorum.verdict.recovery.sources import counting, last_resort, loss_order, ranked
-from requorum.verdict.rules import Histories
+from requorum.verdict.recovery.sources import last_resort_source, loss_order, rank_sources, usable_merged_wals
+from requorum.verdict.rules import TimelineState
 
-PARTED_EARLY = 32
+MAX_EARLY_FORK_INDEX = 32
 """The highest fork index at which two timelines are considered to share little more than their bootstrap entries."""
 _YOU_CHOOSE = "you must choose which data to keep"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Case:
+class TimelineCase:
     """One timeline of the cluster, with its loss baseline, ranked sources and findings."""
 
     cluster: ClusterView
-    newest: LossBaseline
+    baseline: LossBaseline
     sources: tuple[Source, ...]
     findings: tuple[Finding, ...]
 
@@ -37,16 +37,16 @@ class Case:
         return loss_order(self.sources[0].loss) if self.sources else (True, 1 << 62, True, True)
 
     @property
-    def nothing_aside(self) -> bool:
+    def contains_all_writes(self) -> bool:
         """Whether this timeline contains every write found on the other timelines."""
-        return not any(divergent.writes for divergent in self.newest.aside)
+        return not any(divergent.writes for divergent in self.baseline.other_timelines)
 
 
-def case_of(survey: Survey, cluster: ClusterView) -> Case:
+def evaluate_timeline(survey: Survey, cluster: ClusterView) -> TimelineCase:
     """Rank the sources of one timeline, and report the members that diverge from it."""
-    merged_wals = counting(survey, cluster)
-    baseline = newest_of(survey, cluster, merged_wals)
-    sources, findings = ranked(survey, cluster, merged_wals, baseline)
+    merged_wals = usable_merged_wals(survey, cluster)
+    baseline = compute_baseline(survey, cluster, merged_wals)
+    sources, findings = rank_sources(survey, cluster, merged_wals, baseline)
     divergent = tuple(
         Finding(
             code="divergent-timeline",
@@ -56,13 +56,15 @@ def case_of(survey: Survey, cluster: ClusterView) -> Case:
             f"{divergent.fork}, with at most {divergent.writes} writes since (possibly after --force-new-cluster "
             "or a re-bootstrap)",
         )
-        for divergent in baseline.aside
+        for divergent in baseline.other_timelines
         if set(divergent.names) & {rival.name for rival in cluster.rivals}
     )
-    return Case(cluster=cluster, newest=baseline, sources=sources, findings=(*findings, *divergent))
+    return TimelineCase(cluster=cluster, baseline=baseline, sources=sources, findings=(*findings, *divergent))
 
 
-def chosen(survey: Survey, cases: Sequence[Case]) -> tuple[Case, Literal["one", "decided", "open"]]:
+def choose_timeline(
+    survey: Survey, cases: Sequence[TimelineCase]
+) -> tuple[TimelineCase, Literal["one", "decided", "open"]]:
     """Return the timeline to recover, and how it was chosen.
 
     A timeline that contains the writes of all others wins. Otherwise a timeline needs a majority of the voters from
@@ -75,47 +77,49 @@ def chosen(survey: Survey, cases: Sequence[Case]) -> tuple[Case, Literal["one", 
     ids = {case.cluster.cluster_id for case in cases}
     if len(cases) == 1 or len(ids) > 1:
         return cases[0], "one"
-    best = min(cases, key=lambda case: (not case.nothing_aside, case.loss))
-    if best.nothing_aside:
+    best = min(cases, key=lambda case: (not case.contains_all_writes, case.loss))
+    if best.contains_all_writes:
         return best, "decided"
     smallest_loss = min(case.loss for case in cases)
     for case in cases:
-        if not supported(case.cluster, survey.forks):
+        if not has_pre_fork_majority(case.cluster, survey.forks):
             continue
-        forked_early = any(divergent.fork <= PARTED_EARLY for divergent in case.newest.aside)
-        if case.loss[:2] <= smallest_loss[:2] or (not forked_early and not case.newest.unproven):
+        forked_early = any(divergent.fork <= MAX_EARLY_FORK_INDEX for divergent in case.baseline.other_timelines)
+        if case.loss[:2] <= smallest_loss[:2] or (not forked_early and not case.baseline.unproven):
             return case, "decided"
     return best, "open"
 
 
-def open_question(survey: Survey, case: Case, cases: Sequence[Case], *, can_start: bool) -> Reason[Histories] | None:
+def manual_choice_reason(
+    survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], *, can_start: bool
+) -> Reason[TimelineState] | None:
     """Return the first reason, other than diverging WALs, why the operator must choose the data to keep."""
-    if snapshot := _another_life(survey, case):
+    if snapshot := _describe_untrusted_snapshot(survey, case):
         return Reason("snapshot", f"{snapshot}; {_YOU_CHOOSE}")
-    for name, reason in case.cluster.db_checks.alone.items():
+    for name, reason in case.cluster.db_checks.restored_alone.items():
         return Reason("restored alone", f"{name}: {reason}; {_YOU_CHOOSE}")
-    if names := case.cluster.alone or _two_lives(survey, case):
+    if names := case.cluster.with_unique_writes or _other_incarnation_members(survey, case):
         text = (
             f"{' and '.join(names)}: the db and the WALs are from different incarnations of the cluster, and "
             f"each may have writes that the other lacks; {_YOU_CHOOSE}"
         )
-        return Reason("lagging diverged" if case.cluster.alone else "other incarnation", text)
-    if not can_start and (altered := _altered_ahead(case)):
+        return Reason("lagging diverged" if case.cluster.with_unique_writes else "other incarnation", text)
+    if not can_start and (altered := _describe_altered_db(case)):
         return Reason("altered db", f"{altered}; {_YOU_CHOOSE}")
-    if moved := leftovers.moved_away(survey):
+    if moved := leftovers.describe_moved_data(survey):
         return Reason("moved", moved)
-    if missing_db := nothing_left(case, cases):
+    if missing_db := describe_missing_db(case, cases):
         return Reason("no db", f"{missing_db}; the other timelines may lack its writes; {_YOU_CHOOSE}")
     return None
 
 
-def _another_life(survey: Survey, case: Case) -> str:
+def _describe_untrusted_snapshot(survey: Survey, case: TimelineCase) -> str:
     """Describe a supplied snapshot that is ahead of the disks but cannot be trusted, or return an empty string.
 
     Such a snapshot may still be the right source, because the disks may have been re-bootstrapped by mistake.
     """
     supplied = {snapshot.name for snapshot in survey.snapshots if not snapshot.found}
-    reached = case.newest.point.revision
+    reached = case.baseline.state.revision
     ahead = [
         source for source in case.sources if source.last_resort and source.id in supplied and source.revision > reached
     ]
@@ -123,7 +127,7 @@ def _another_life(survey: Survey, case: Case) -> str:
     return f"{ahead[0].id}{comparison}: {ahead[0].loss.why[0]}" if ahead else ""
 
 
-def nothing_left(case: Case, cases: Sequence[Case]) -> str:
+def describe_missing_db(case: TimelineCase, cases: Sequence[TimelineCase]) -> str:
     """Return a message if the chosen timeline has no source but another timeline has one, or else an empty string."""
     if case.sources or not any(other.sources for other in cases):
         return ""
@@ -131,7 +135,7 @@ def nothing_left(case: Case, cases: Sequence[Case]) -> str:
     return f"the most up-to-date timeline{holder} has no db left to rebuild from"
 
 
-def all_sources(cases: Sequence[Case], why: str) -> tuple[Source, ...]:
+def all_sources(cases: Sequence[TimelineCase], ambiguity: str) -> tuple[Source, ...]:
     """Return the sources of all timelines and clusters, ranked and without duplicates.
 
     If ``ambiguity`` is not empty, every loss is marked as unknown for that reason.
@@ -140,19 +144,19 @@ def all_sources(cases: Sequence[Case], why: str) -> tuple[Source, ...]:
     for case in cases:
         for source in case.sources:
             loss = source.loss
-            if why:
-                loss = Loss.unknown(Reason("ambiguous", why))
+            if ambiguity:
+                loss = Loss.unknown(Reason("ambiguous", ambiguity))
             by_id.setdefault(source.id, replace(source, loss=loss))
     return tuple(sorted(by_id.values(), key=lambda source: (loss_order(source.loss), -source.revision, source.id)))
 
 
-def _two_lives(survey: Survey, case: Case) -> tuple[str, ...]:
+def _other_incarnation_members(survey: Survey, case: TimelineCase) -> tuple[str, ...]:
     """Return the members whose db is from another incarnation than the WALs, if no other source has a known loss.
 
     In that case the dbs and the WALs may each have writes that the other lacks. The result is always empty for a quick
     survey, which cannot distinguish another incarnation from a damaged record.
     """
-    other_incarnations = of_another_life(case.cluster, case.newest)
+    other_incarnations = other_incarnation_dbs(case.cluster, case.baseline)
     others = [
         source
         for source in case.sources
@@ -165,7 +169,7 @@ def _two_lives(survey: Survey, case: Case) -> tuple[str, ...]:
     )
 
 
-def _altered_ahead(case: Case) -> str:
+def _describe_altered_db(case: TimelineCase) -> str:
     """Describe a db that has an altered record but is ahead of the best trusted source, or return an empty string.
 
     The operator must then choose between keeping a wrong value and losing the newer writes.
@@ -181,7 +185,7 @@ def _altered_ahead(case: Case) -> str:
     return ""
 
 
-def uncounted_sources(survey: Survey, cases: Sequence[Case]) -> tuple[Source, ...]:
+def uncounted_sources(survey: Survey, cases: Sequence[TimelineCase]) -> tuple[Source, ...]:
     """Return last-resort sources for the intact dbs that are not counted as part of the cluster.
 
     Examples are the dbs of removed members, copied disks and accidental one-member clusters. If no timeline has a
@@ -190,6 +194,6 @@ def uncounted_sources(survey: Survey, cases: Sequence[Case]) -> tuple[Source, ..
     counted = {member.name for case in cases if case.sources for member in case.cluster.counted}
     doubt: Doubt = Reason("not-counted", "the disk is not counted as part of this cluster")
     sources = [
-        last_resort(member, doubt) for member in survey.members if member.sound_db and member.name not in counted
+        last_resort_source(member, doubt) for member in survey.members if member.sound_db and member.name not in counted
     ]
     return tuple(sorted(sources, key=lambda source: (-source.revision, source.id)))

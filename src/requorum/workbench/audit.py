@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from requorum.errors import RequorumError
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.mvcc.digests import Digests, marks_for
+from requorum.etcdfiles.mvcc.digests import Digests, choose_checkpoints
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands
@@ -47,7 +47,7 @@ class Audit:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ahead:
+class PrecomputedDigests:
     """Digests of the members' dbs, computed while the snapshot is still being built.
 
     - ``key``: the hash key.
@@ -57,10 +57,10 @@ class Ahead:
 
     key: str
     marks: tuple[int, ...]
-    read: Mapping[tuple[str, object], Digests]
+    digests: Mapping[tuple[str, object], Digests]
 
 
-def read_ahead(members: Sequence[Db], revision: int) -> Ahead | None:
+def read_ahead(members: Sequence[Db], revision: int) -> PrecomputedDigests | None:
     """Compute the digests of fenced members' dbs in advance, for the audit of a snapshot expected at ``revision``.
 
     Unreadable dbs are skipped. The audit retries them and reports the error.
@@ -68,38 +68,42 @@ def read_ahead(members: Sequence[Db], revision: int) -> Ahead | None:
     key = secrets.token_hex(32)
     try:
         readable = [db for db in members if db.host.has_python]
-        marks, stamped = _marks(readable, revision), parallel_map(_stamped, readable)
+        marks, stamped = _marks(readable, revision), parallel_map(_cache_key, readable)
         results = zip(stamped, parallel_map(_reader(key, marks), readable), strict=True)
     except (RequorumError, OSError):
         return None
-    return Ahead(key=key, marks=marks, read={db: digests for db, digests in results if isinstance(digests, Digests)})
+    return PrecomputedDigests(
+        key=key, marks=marks, digests={db: digests for db, digests in results if isinstance(digests, Digests)}
+    )
 
 
-def _stamped(db: Db) -> tuple[str, object]:
-    return db.name, db.host.call(commands.stamp_of, db.path)
+def _cache_key(db: Db) -> tuple[str, object]:
+    return db.name, db.host.call(commands.read_file_stamp, db.path)
 
 
-def audit(built: Db, members: Sequence[Db], inside: Sequence[Db] = (), ahead: Ahead | None = None) -> Audit:
+def audit(
+    built: Db, members: Sequence[Db], contained: Sequence[Db] = (), precomputed: PrecomputedDigests | None = None
+) -> Audit:
     """Compare the built snapshot with the members' dbs. Raises RequorumError if the snapshot cannot be read.
 
     The dbs in ``contained`` are already known to be in the snapshot and are not read. The ``precomputed`` digests are
     reused, unless the db has changed since or the snapshot has an unexpected revision or compact revision.
     """
-    others = [db for db in members if db not in inside]
+    others = [db for db in members if db not in contained]
     not_compared = [f"{db.name}: the host has no Python" for db in others if not db.host.has_python]
     readable = [db for db in others if db.host.has_python]
     if not readable:
-        return Audit(agree=tuple(db.name for db in inside), differ=(), untold=tuple(not_compared))
+        return Audit(agree=tuple(db.name for db in contained), differ=(), untold=tuple(not_compared))
     marks = _marks([built, *readable])
-    if ahead is None or ahead.marks != marks:
-        ahead = Ahead(key=secrets.token_hex(32), marks=marks, read={})
-    cached, read = ahead.read, _reader(ahead.key, marks)
+    if precomputed is None or precomputed.marks != marks:
+        precomputed = PrecomputedDigests(key=secrets.token_hex(32), marks=marks, digests={})
+    cached, read = precomputed.digests, _reader(precomputed.key, marks)
     built_digests, *member_digests = parallel_map(
-        lambda db: read(db) if db is built else cached.get(_stamped(db)) or read(db), [built, *readable]
+        lambda db: read(db) if db is built else cached.get(_cache_key(db)) or read(db), [built, *readable]
     )
     if isinstance(built_digests, str):
         raise RequorumError(f"the built snapshot cannot be read: {built_digests}")
-    agree, differ = [db.name for db in inside], []
+    agree, differ = [db.name for db in contained], []
     for db, digests in zip(readable, member_digests, strict=True):
         if isinstance(digests, str):
             not_compared.append(f"{db.name}: {digests}")
@@ -119,7 +123,7 @@ def _marks(dbs: Sequence[Db], *revisions: int) -> tuple[int, ...]:
     except EtcdFileError as err:
         raise RequorumError(f"a db can no longer be read: {err}") from err
     compacted = [max(fact.compact_revision, 0) for fact in facts]
-    return marks_for([*revisions, *(fact.revision for fact in facts)], [0, *compacted], BLOCKS)
+    return choose_checkpoints([*revisions, *(fact.revision for fact in facts)], [0, *compacted], BLOCKS)
 
 
 def _reader(key: str, marks: tuple[int, ...]) -> Callable[[Db], Digests | str]:
@@ -138,15 +142,17 @@ def difference(built: Digests, other: Digests) -> str:
     Both sets of digests must use the same marks and the same key.
     """
     low, high = max(built.compacted, other.compacted), min(built.revision, other.revision)
-    positions = {mark: position for position, mark in enumerate(built.marks)}
-    assert built.marks == other.marks
+    positions = {mark: position for position, mark in enumerate(built.checkpoints)}
+    assert built.checkpoints == other.checkpoints
     assert low in positions
     assert high in positions
     if built.live[positions[low]] != other.live[positions[low]]:
         return f"the keys or values at revision {low} differ from the built snapshot"
-    marks = [mark for mark in built.marks if low <= mark <= high]
+    marks = [mark for mark in built.checkpoints if low <= mark <= high]
     for before, after in itertools.pairwise(marks):
-        in_built, in_other = (_written(digests, positions[before], positions[after]) for digests in (built, other))
+        in_built, in_other = (
+            _written_between(digests, positions[before], positions[after]) for digests in (built, other)
+        )
         if in_built != in_other:
             return (
                 (
@@ -159,7 +165,7 @@ def difference(built: Digests, other: Digests) -> str:
     return ""
 
 
-def _written(digests: Digests, before: int, after: int) -> tuple[int, int]:
+def _written_between(digests: Digests, before: int, after: int) -> tuple[int, int]:
     """Return the digest and the number of the records that were written between two marks."""
     total = (int(digests.written[after], 16) - int(digests.written[before], 16)) % (1 << 128)
     return total, digests.count[after] - digests.count[before]

@@ -28,8 +28,8 @@ from requorum.etcd import client, output
 from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.bolt import bbolt
-from requorum.etcdfiles.faults import BadBlocks, EtcdFileError, read_past
-from requorum.etcdfiles.messages import Entry, HardState, SnapshotMark
+from requorum.etcdfiles.faults import BadBlocks, EtcdFileError, read_tolerant
+from requorum.etcdfiles.messages import Entry, HardState, SnapshotRecord
 from requorum.etcdfiles.mvcc import dbfile, emptydb, verify
 from requorum.etcdfiles.mvcc.digests import Digests, digests_of
 from requorum.etcdfiles.protowire import WireError
@@ -37,25 +37,25 @@ from requorum.etcdfiles.replay import requests
 from requorum.etcdfiles.wal import waldir, writing
 from requorum.hosts.parallel import in_background
 from requorum.hosts.system import commands, files
-from requorum.hosts.timeouts import seconds_for, time_limit
+from requorum.hosts.timeouts import time_limit, timeout_for_size
 from requorum.polling import attempts
 
 START_SECONDS = 120.0
 STOP_SECONDS = 30.0
-STARTS = 5
-LEAST_QUOTA = 8 << 30
+MAX_STARTS = 5
+MIN_QUOTA = 8 << 30
 _TERM = 1
 _BLOCK = 4 << 20
 CLIENT, _PEER = "localhost:1", "localhost:2"
 """The socket names, relative to the working directory of etcd and etcdctl. An absolute path could be too long for a
 socket.
 """
-BENCH = "requorum-workbench"
+MEMBER_NAME = "requorum-workbench"
 """The temporary member's name. It remains in the snapshot's member list, which every restore replaces."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Part:
+class WalPart:
     """The entries ``first`` to ``last``, inclusive, of the WAL in ``wal_dir``."""
 
     wal_dir: str
@@ -73,14 +73,14 @@ class Recipe:
     """
 
     db: str
-    parts: tuple[Part, ...]
+    parts: tuple[WalPart, ...]
     revision: int
     exact: bool
     saved_snapshot: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Built:
+class BuiltSnapshot:
     """The snapshot that a build produced.
 
     If it was not read in full, the file has no snapshot checksum, both hashes are empty and ``total_keys`` is 0.
@@ -95,19 +95,19 @@ class Built:
 
 
 @time_limit(3600.0)
-def build(recipe: Recipe, target: Path, build_dir: Path, binaries: Binaries, *, in_full: bool = True) -> Built:
+def build(recipe: Recipe, target: Path, build_dir: Path, binaries: Binaries, *, in_full: bool = True) -> BuiltSnapshot:
     """Build the snapshot ``target`` from a recipe. ``build_dir`` is created for the build and removed afterward.
 
     Raises RequorumError, without creating ``target``, if the source cannot be opened or does not match the prediction.
     Without ``in_full``, no snapshot checksum is appended, and the caller must call :func:`verify_snapshot`.
     """
-    files.remove_made(build_dir)
+    files.remove_created(build_dir)
     files.make_dir(build_dir)
     partial_file = target.with_name(f".{target.name}.part")
-    files.remove_made(partial_file)
+    files.remove_created(partial_file)
     try:
         data_dir = _restore(recipe, build_dir, binaries)
-        last = _append_log(recipe, data_dir)
+        last = _append_entries(recipe, data_dir)
         _apply(last, data_dir, build_dir, binaries)
         os.replace(data_dir / "member" / "snap" / "db", partial_file)
         built = _check(recipe, partial_file, target, in_full=in_full)
@@ -116,8 +116,8 @@ def build(recipe: Recipe, target: Path, build_dir: Path, binaries: Binaries, *, 
         _sync(target)
         return built
     finally:
-        files.remove_made(build_dir)
-        files.remove_made(partial_file)
+        files.remove_created(build_dir)
+        files.remove_created(partial_file)
 
 
 def _sync(path: Path) -> None:
@@ -130,14 +130,14 @@ def restore_command(recipe: Recipe, db: str | Path, build_dir: Path, binaries: B
     """Return the command that restores a db as a single-member cluster with a new, random identity."""
     peer = "http://127.0.0.1:1"
     return [
-        *(binaries.etcdutl, "snapshot", "restore", db, "--data-dir", build_dir / "data", "--name", BENCH),
-        *("--initial-cluster", f"{BENCH}={peer}", "--initial-advertise-peer-urls", peer),
+        *(binaries.etcdutl, "snapshot", "restore", db, "--data-dir", build_dir / "data", "--name", MEMBER_NAME),
+        *("--initial-cluster", f"{MEMBER_NAME}={peer}", "--initial-advertise-peer-urls", peer),
         *("--initial-cluster-token", f"requorum-bench-{secrets.token_hex(16)}"),
         *(() if recipe.saved_snapshot else ("--skip-hash-check",)),
     ]
 
 
-def not_restored(db: str, err: commands.ProgramError) -> RequorumError:
+def restore_error(db: str, err: commands.ProgramError) -> RequorumError:
     """Return the error for a db that etcdutl fails to restore."""
     return RequorumError(
         f"{db} cannot be restored: {err}", hint="run `requorum plan --source ID` to try another source"
@@ -150,23 +150,23 @@ def _restore(recipe: Recipe, build_dir: Path, binaries: Binaries) -> Path:
     if not db:
         db = str(build_dir / "empty.db")
         Path(db).write_bytes(emptydb.content())
-    copy, limit = build_dir / "copy.db", seconds_for(files.size_of(str(db)))
+    copy, limit = build_dir / "copy.db", timeout_for_size(files.read_size(str(db)))
     try:
         try:
             commands.run(restore_command(recipe, db, build_dir, binaries), seconds=limit, cwd=str(build_dir))
         except commands.ProgramError:
-            if recipe.saved_snapshot or not _copied_past_bad_sectors(db, copy):
+            if recipe.saved_snapshot or not _copy_past_bad_sectors(db, copy):
                 raise
-            files.remove_made(build_dir / "data")
+            files.remove_created(build_dir / "data")
             commands.run(restore_command(recipe, copy, build_dir, binaries), seconds=limit, cwd=str(build_dir))
     except commands.ProgramError as err:
-        raise not_restored(db, err) from err
+        raise restore_error(db, err) from err
     finally:
-        files.remove_made(copy)
+        files.remove_created(copy)
     return build_dir / "data"
 
 
-def _copied_past_bad_sectors(db: str, copy: Path) -> bool:
+def _copy_past_bad_sectors(db: str, copy: Path) -> bool:
     """Copy a db whose bad sectors are all in unused pages. etcdutl reads those pages too, and fails on them.
 
     Return False if the db has no bad sectors or has other damage.
@@ -177,7 +177,7 @@ def _copied_past_bad_sectors(db: str, copy: Path) -> bool:
             return False
         with open(db, "rb") as source, copy.open("wb") as target:
             offset, size = 0, os.fstat(source.fileno()).st_size
-            while offset < size and (block := read_past(source.fileno(), min(_BLOCK, size - offset), offset, bad)):
+            while offset < size and (block := read_tolerant(source.fileno(), min(_BLOCK, size - offset), offset, bad)):
                 target.write(block)
                 offset += len(block)
     except (OSError, EtcdFileError):
@@ -185,19 +185,19 @@ def _copied_past_bad_sectors(db: str, copy: Path) -> bool:
     return bool(bad.starts)
 
 
-def _append_log(recipe: Recipe, data_dir: Path) -> int:
+def _append_entries(recipe: Recipe, data_dir: Path) -> int:
     """Rewrite the restored WAL to include the entries to replay, and return its last index."""
     wal_dir = data_dir / "member" / "wal"
-    restored_wal = own_log(wal_dir)
+    restored_wal = read_restored_wal(wal_dir)
     if not recipe.parts:
         return restored_wal.last[1]
-    wal = extended(restored_wal, _wanted(recipe.parts))
-    files.remove_made(wal_dir)
+    wal = extend_wal(restored_wal, _read_entries(recipe.parts))
+    files.remove_created(wal_dir)
     writing.write_wal(str(wal_dir), **wal)
     return wal["entries"][-1].index
 
 
-def own_log(wal_dir: Path) -> waldir.Log:
+def read_restored_wal(wal_dir: Path) -> waldir.Log:
     """Read the WAL that the restore created. Raises RequorumError."""
     try:
         return waldir.read_log(str(wal_dir))
@@ -205,30 +205,30 @@ def own_log(wal_dir: Path) -> waldir.Log:
         raise RequorumError(f"the temporary etcd's WAL cannot be read: {err}") from err
 
 
-class NewLog(TypedDict):
+class NewWal(TypedDict):
     """The arguments for :func:`requorum.etcdfiles.wal.writing.write_wal`."""
 
     member_id: int
     cluster_id: int
-    marks: list[SnapshotMark]
+    marks: list[SnapshotRecord]
     entries: list[Entry]
     state: HardState
 
 
-def extended(fresh: waldir.Log, replayed: Iterable[Entry]) -> NewLog:
+def extend_wal(fresh: waldir.Log, replayed: Iterable[Entry]) -> NewWal:
     """Return the temporary etcd's WAL with the entries to replay appended and committed."""
     entries = [fresh.entries[index] for index in sorted(fresh.entries)]
-    entries += [_neutral(entry, index) for index, entry in enumerate(replayed, fresh.last[1] + 1)]
-    return NewLog(
+    entries += [_renumber(entry, index) for index, entry in enumerate(replayed, fresh.last[1] + 1)]
+    return NewWal(
         member_id=fresh.member_id,
         cluster_id=fresh.cluster_id,
-        marks=[SnapshotMark(0, 0, None), *(mark for mark in fresh.marks if mark.index)],
+        marks=[SnapshotRecord(0, 0, None), *(mark for mark in fresh.marks if mark.index)],
         entries=entries,
         state=HardState(_TERM, fresh.member_id, entries[-1].index),
     )
 
 
-def _wanted(parts: tuple[Part, ...]) -> Iterator[Entry]:
+def _read_entries(parts: tuple[WalPart, ...]) -> Iterator[Entry]:
     """Yield the entries of all parts in order, reading each WAL once. Raises RequorumError if an entry is unreadable."""
     wals: dict[str, waldir.Log] = {}
     for part in parts:
@@ -253,17 +253,17 @@ def decode(entries: Iterable[bytes]) -> list[Entry]:
         raise RequorumError(f"a WAL entry from another host cannot be decoded: {err}") from err
 
 
-def bring(folder: Path, entries: tuple[bytes, ...]) -> Part:
+def write_entries(folder: Path, entries: tuple[bytes, ...]) -> WalPart:
     """Write encoded entries from another host as a new WAL in ``directory``, replacing its contents."""
-    files.remove_made(folder)
+    files.remove_created(folder)
     decoded = decode(entries)
     writing.write_wal(
         str(folder), member_id=0, cluster_id=0, marks=[], entries=decoded, state=HardState(_TERM, 0, decoded[-1].index)
     )
-    return Part(wal_dir=str(folder), first=decoded[0].index, last=decoded[-1].index)
+    return WalPart(wal_dir=str(folder), first=decoded[0].index, last=decoded[-1].index)
 
 
-def _neutral(entry: Entry, index: int) -> Entry:
+def _renumber(entry: Entry, index: int) -> Entry:
     """Return the entry with a new index. A membership entry is replaced with an empty one."""
     try:
         request = requests.request_of(entry)
@@ -273,25 +273,25 @@ def _neutral(entry: Entry, index: int) -> Entry:
     return Entry(messages.ENTRY_NORMAL, _TERM, index, b"" if empty else entry.data)
 
 
-def _sockets() -> tempfile.TemporaryDirectory[str]:
+def _socket_dir() -> tempfile.TemporaryDirectory[str]:
     """Create a temporary directory for the sockets, because the db's file system may not support them."""
     return tempfile.TemporaryDirectory(prefix="requorum-")
 
 
 def etcd_command(data_dir: Path, db_bytes: int, binaries: Binaries) -> list[str]:
     """Return the command line of the temporary etcd, which creates its sockets in the current directory."""
-    quota = max(LEAST_QUOTA, 2 * db_bytes)
+    quota = max(MIN_QUOTA, 2 * db_bytes)
     return [
-        *(binaries.etcd, "--name", BENCH, "--data-dir", str(data_dir), "--quota-backend-bytes", str(quota)),
+        *(binaries.etcd, "--name", MEMBER_NAME, "--data-dir", str(data_dir), "--quota-backend-bytes", str(quota)),
         *("--listen-client-urls", f"unix://{CLIENT}", "--advertise-client-urls", f"unix://{CLIENT}"),
         *("--listen-peer-urls", f"unix://{_PEER}", "--initial-advertise-peer-urls", "http://127.0.0.1:1"),
-        *("--initial-cluster", f"{BENCH}=http://127.0.0.1:1", "--initial-cluster-state", "existing"),
+        *("--initial-cluster", f"{MEMBER_NAME}=http://127.0.0.1:1", "--initial-cluster-state", "existing"),
         *("--heartbeat-interval", "50", "--election-timeout", "250", "--unsafe-no-fsync"),
     ]
 
 
 @contextlib.contextmanager
-def _etcd(data_dir: Path, build_dir: Path, sockets: str, binaries: Binaries) -> Iterator[subprocess.Popen[bytes]]:
+def _run_etcd(data_dir: Path, build_dir: Path, sockets: str, binaries: Binaries) -> Iterator[subprocess.Popen[bytes]]:
     """Run the temporary etcd, logging to the build directory, and kill it on exit if it is still running."""
     argv = etcd_command(data_dir, (data_dir / "member" / "snap" / "db").stat().st_size, binaries)
     with (build_dir / "etcd.log").open("wb") as log:
@@ -318,18 +318,20 @@ def _apply(last: int, data_dir: Path, build_dir: Path, binaries: Binaries) -> No
     etcd starts responding shortly before it installs its SIGTERM handler. A signal in that window kills it before it
     commits the applied entries to the db. The WAL still has them, so etcd is then started again.
     """
-    for _ in range(STARTS):
-        with _sockets() as sockets, _etcd(data_dir, build_dir, sockets, binaries) as process:
+    for _ in range(MAX_STARTS):
+        with _socket_dir() as sockets, _run_etcd(data_dir, build_dir, sockets, binaries) as process:
             _wait_applied(last, binaries, build_dir, sockets)
-            _end(process)
+            _stop(process)
         if output.SHUTTING_DOWN in (build_dir / "etcd.log").read_text(errors="replace"):
             return
-    raise not_closed()
+    raise unclean_exit_error()
 
 
-def not_closed() -> RequorumError:
+def unclean_exit_error() -> RequorumError:
     """Return the error for a temporary etcd that did not shut down cleanly in any attempt."""
-    return RequorumError(f"the temporary etcd exited without closing its db in all {STARTS} attempts", hint="try again")
+    return RequorumError(
+        f"the temporary etcd exited without closing its db in all {MAX_STARTS} attempts", hint="try again"
+    )
 
 
 def _wait_applied(last: int, binaries: Binaries, build_dir: Path, sockets: str) -> None:
@@ -375,19 +377,19 @@ def fail_if_fatal(log: str) -> None:
     """Raise RequorumError if the temporary etcd's server log contains a panic or a fatal error."""
     if output.is_fatal(log):
         raise RequorumError(
-            f"the temporary etcd failed to start from this source: {_reason(log)}",
+            f"the temporary etcd failed to start from this source: {_fatal_line(log)}",
             hint="run `requorum plan --source ID` to try another source",
         )
 
 
-def _reason(log: str) -> str:
+def _fatal_line(log: str) -> str:
     for line in log.splitlines():
         if output.is_fatal(line):
             return line.strip()[:400]
     return commands.last_line(log)
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
+def _stop(process: subprocess.Popen[bytes]) -> None:
     """Stop etcd gracefully, so that it commits the applied entries to its db."""
     process.send_signal(signal.SIGTERM)
     try:
@@ -396,14 +398,14 @@ def _end(process: subprocess.Popen[bytes]) -> None:
         raise RequorumError(f"the temporary etcd did not exit within {STOP_SECONDS:.0f} s") from None
 
 
-def _cut(path: Path) -> None:
+def _truncate(path: Path) -> None:
     """Truncate a db file after its last page, removing the space that bbolt preallocated."""
     with bbolt.Bolt(str(path)) as bolt:
         size = bolt.meta.size
     os.truncate(path, size)
 
 
-def _sealed(path: Path) -> str:
+def _append_checksum(path: Path) -> str:
     """Append the SHA-256 checksum to a db, as ``etcdctl snapshot save`` does, and return the hash of the resulting
     file.
     """
@@ -419,7 +421,7 @@ def _sealed(path: Path) -> str:
 
 
 @time_limit(1800.0)
-def read(path: Path) -> tuple[str, int]:
+def verify_snapshot(path: Path) -> tuple[str, int]:
     """Read a built snapshot in full, and return its hash and the number of keys in all buckets.
 
     Raises RequorumError if it is unreadable or damaged.
@@ -455,20 +457,20 @@ def check_revision(recipe: Recipe, revision: int) -> None:
         )
 
 
-def _check(recipe: Recipe, partial_file: Path, target: Path, *, in_full: bool) -> Built:
+def _check(recipe: Recipe, partial_file: Path, target: Path, *, in_full: bool) -> BuiltSnapshot:
     """Check the db's revision against the prediction. With ``in_full``, also append the checksum and read the whole db."""
     sha256, digest, total_keys = "", "", 0
     try:
-        _cut(partial_file)
+        _truncate(partial_file)
         if in_full:
-            with in_background(lambda: _sealed(partial_file)) as checksum:
-                digest, total_keys = read(partial_file)
+            with in_background(lambda: _append_checksum(partial_file)) as checksum:
+                digest, total_keys = verify_snapshot(partial_file)
                 sha256 = checksum.result()
         revision = dbfile.read_facts(str(partial_file)).revision
     except EtcdFileError as err:
         raise RequorumError(f"the built snapshot cannot be read: {err}") from err
     check_revision(recipe, revision)
-    return Built(
+    return BuiltSnapshot(
         path=str(target),
         sha256=sha256,
         revision=revision,

@@ -1,13 +1,13 @@
 """Convert a recovery source to the recipe for building its snapshot."""
 
 from requorum.verdict.model import Source
-from requorum.workbench.build import Part, Recipe
+from requorum.workbench.build import Recipe, WalPart
 
 
-def recipe_of(source: Source, parts: tuple[Part, ...] = ()) -> Recipe:
+def recipe_of(source: Source, parts: tuple[WalPart, ...] = ()) -> Recipe:
     """Return the build recipe for a source. For a merged WAL, ``parts`` locates its entries on the build host."""
     if not parts and source.to_index > source.from_index:
-        parts = (Part(wal_dir=source.wal_dir, first=source.from_index + 1, last=source.to_index),)
+        parts = (WalPart(wal_dir=source.wal_dir, first=source.from_index + 1, last=source.to_index),)
     return Recipe(
         db=source.db,
         parts=parts,

@@ -17,10 +17,10 @@ from requorum.etcdfiles.mvcc import dbfile, emptydb
 from requorum.etcdfiles.wal import writing
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files
-from requorum.hosts.timeouts import seconds_for
+from requorum.hosts.timeouts import timeout_for_size
 from requorum.survey.member.copies import Mirror
 from requorum.workbench import build as workbench_build
-from requorum.workbench.build import Built, Recipe
+from requorum.workbench.build import BuiltSnapshot, Recipe
 
 _META_BYTES = 2 * 65536
 """The maximum size of the two meta pages at the start of a db."""
@@ -50,25 +50,25 @@ A linearizable read returns once every committed entry is applied. etcd checks c
 
 
 def build(
-    mirror: Mirror, recipe: Recipe, entries: Iterable[Entry], target: Path, folder: Path, binaries: Binaries
-) -> Built:
+    mirror: Mirror, recipe: Recipe, entries: Iterable[Entry], target: Path, build_dir: Path, binaries: Binaries
+) -> BuiltSnapshot:
     """Build the snapshot ``target`` on the mirror's host from the recipe's db and ``entries``, working in
     ``build_dir``.
 
     The caller must verify the result by reading it in full. Raises RequorumError or OSError.
     """
     host = mirror.host
-    db = folder / "data/member/snap/db"
-    host.call(files.remove_made, target)
-    host.call(files.remove_made, folder)
-    host.call(files.make_dir, folder)
+    db = build_dir / "data/member/snap/db"
+    host.call(files.remove_created, target)
+    host.call(files.remove_created, build_dir)
+    host.call(files.make_dir, build_dir)
     try:
-        _restore(host, recipe, folder, binaries)
-        _append_log(mirror, list(entries), folder / "data/member/wal")
-        _apply(host, db, folder, binaries)
-        size = _cut(mirror, db)
+        _restore(host, recipe, build_dir, binaries)
+        _append_entries(mirror, list(entries), build_dir / "data/member/wal")
+        _apply(host, db, build_dir, binaries)
+        size = _truncate(mirror, db)
         host.call(files.replace_durably, db, target)
-        host.call(commands.run, ["sync", "--", target], seconds=seconds_for(size))
+        host.call(commands.run, ["sync", "--", target], seconds=timeout_for_size(size))
         revision = dbfile.read_facts(str(mirror.copy_file(target))).revision
         workbench_build.check_revision(recipe, revision)
     except EtcdFileError as err:
@@ -76,15 +76,15 @@ def build(
     except commands.ProgramError as err:
         raise RequorumError(f"{host.name}: {err}", hint=f"the command was: {err.command}") from err
     finally:
-        host.call(files.remove_made, folder)
-    return Built(path=str(target), sha256="", revision=revision, hash="", size=size, total_keys=0)
+        host.call(files.remove_created, build_dir)
+    return BuiltSnapshot(path=str(target), sha256="", revision=revision, hash="", size=size, total_keys=0)
 
 
 def _restore(host: Connection, recipe: Recipe, build_dir: Path, binaries: Binaries) -> None:
     db = recipe.db or str(build_dir / "empty.db")
     if not recipe.db:
         host.call(files.write_durably, Path(db), emptydb.content())
-    limit = seconds_for(host.call(files.size_of, db))
+    limit = timeout_for_size(host.call(files.read_size, db))
     try:
         host.call(
             commands.run,
@@ -93,16 +93,16 @@ def _restore(host: Connection, recipe: Recipe, build_dir: Path, binaries: Binari
             cwd=str(build_dir),
         )
     except commands.ProgramError as err:
-        raise workbench_build.not_restored(db, err) from err
+        raise workbench_build.restore_error(db, err) from err
 
 
-def _append_log(mirror: Mirror, entries: list[Entry], wal_dir: Path) -> None:
+def _append_entries(mirror: Mirror, entries: list[Entry], wal_dir: Path) -> None:
     """Rewrite the restored WAL on the host to include the entries to replay, streaming them from memory."""
     if not entries:
         return
     mirror.copy_directory(str(wal_dir))
-    wal = workbench_build.extended(workbench_build.own_log(mirror.path(wal_dir)), entries)
-    mirror.host.call(files.remove_made, wal_dir)
+    wal = workbench_build.extend_wal(workbench_build.read_restored_wal(mirror.path(wal_dir)), entries)
+    mirror.host.call(files.remove_created, wal_dir)
     mirror.host.call(files.make_dir, wal_dir)
     with mirror.host.append_to(str(wal_dir / writing.FIRST_SEGMENT)) as stream:
         writing.write_segment(stream, **wal)
@@ -110,9 +110,9 @@ def _append_log(mirror: Mirror, entries: list[Entry], wal_dir: Path) -> None:
 
 def _apply(host: Connection, db: Path, build_dir: Path, binaries: Binaries) -> None:
     """Run etcd until it has applied every entry. Retry if SIGTERM killed it before it could close its db."""
-    etcd = workbench_build.etcd_command(build_dir / "data", host.call(files.size_of, str(db)), binaries)
+    etcd = workbench_build.etcd_command(build_dir / "data", host.call(files.read_size, str(db)), binaries)
     argv = ["sh", "-c", _APPLY, "sh", str(build_dir / "etcd.log"), binaries.etcdctl, *etcd]
-    for _ in range(workbench_build.STARTS):
+    for _ in range(workbench_build.MAX_STARTS):
         try:
             host.call(
                 commands.run,
@@ -121,27 +121,27 @@ def _apply(host: Connection, db: Path, build_dir: Path, binaries: Binaries) -> N
                 env={"ETCDCTL_API": "3"},
             )
         except commands.ProgramError as err:
-            log = _log(host, build_dir)
+            log = _read_server_log(host, build_dir)
             workbench_build.fail_if_fatal(log)
             raise RequorumError(
-                f"the temporary etcd on {host.name} {err.what}: {commands.last_line(log or err.detail)}"
+                f"the temporary etcd on {host.name} {err.outcome}: {commands.last_line(log or err.detail)}"
             ) from err
-        if output.SHUTTING_DOWN in _log(host, build_dir):
+        if output.SHUTTING_DOWN in _read_server_log(host, build_dir):
             return
-    raise workbench_build.not_closed()
+    raise workbench_build.unclean_exit_error()
 
 
-def _log(host: Connection, build_dir: Path) -> str:
-    if not host.call(files.there, build_dir / "etcd.log"):
+def _read_server_log(host: Connection, build_dir: Path) -> str:
+    if not host.call(files.check_exists, build_dir / "etcd.log"):
         return ""
-    return host.call(files.read_end, build_dir / "etcd.log", _LOG_BYTES).decode(errors="replace")
+    return host.call(files.read_tail, build_dir / "etcd.log", _LOG_BYTES).decode(errors="replace")
 
 
-def _cut(mirror: Mirror, db: Path) -> int:
+def _truncate(mirror: Mirror, db: Path) -> int:
     """Truncate a db file after its last page, and return its new size in bytes."""
     with mirror.unnamed_file() as (file, path):
-        file.write(mirror.host.call(files.read_begin, db, _META_BYTES))
-        file.truncate(mirror.host.call(files.size_of, str(db)))
+        file.write(mirror.host.call(files.read_head, db, _META_BYTES))
+        file.truncate(mirror.host.call(files.read_size, str(db)))
         file.flush()
         with bbolt.Bolt(path) as bolt:
             size = bolt.meta.size

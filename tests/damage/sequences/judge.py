@@ -25,7 +25,7 @@ class Fault:
 def faults(world: World, hosts: Sequence[str]) -> list[Fault]:
     """Whatever keeps these hosts from being fully in service."""
     if left := world.left_over(*hosts):
-        return [Fault(f"a fence or lock remains: {path.removeprefix(f'{world.lab.folder}/')}") for path in left]
+        return [Fault(f"a fence or lock remains: {path.removeprefix(f'{world.lab.directory}/')}") for path in left]
     with ThreadPoolExecutor(len(hosts)) as pool:
         found = [fault for some in pool.map(partial(_host_faults, world), hosts) for fault in some]
     if found:
@@ -51,7 +51,7 @@ def lasting_faults(world: World, hosts: Sequence[str], *, patient: bool = False)
 
 def write_faults(world: World) -> tuple[int, list[str]]:
     """How many acknowledged revisions some member lacks, and whatever else is wrong with the data."""
-    report = load.audited(world.lab, *world.operations)
+    report = load.run_audit(world.lab, *world.operations)
     return len({operation["revision"] for operation in report["lost"]}), report["wrong"]
 
 

@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from requorum.evidence.leftovers import FoundFolder, FoundRun, Leftovers, Unread
-from requorum.evidence.merge_plan import Route, routes
+from requorum.evidence.leftovers import LeftoverDir, LeftoverRun, Leftovers, UnreadPath
+from requorum.evidence.merge_plan import MergePlan, plan_merges
 from requorum.evidence.model import (
     Comparison,
     DbEvidence,
@@ -18,7 +18,7 @@ from requorum.evidence.model import (
     MemberConfig,
     MemberEvidence,
     MemberValue,
-    MergedLog,
+    MergedWal,
     Peer,
     ProcessDeployment,
     ProcessEvidence,
@@ -31,7 +31,7 @@ from requorum.evidence.model import (
     WalAlignment,
     WalSlice,
 )
-from requorum.evidence.timelines import of_one_log
+from requorum.evidence.timelines import wals_overlap
 
 from .past import CLUSTER, Disk, Entry, Life
 
@@ -44,7 +44,7 @@ def survey_of(life: Life) -> Survey:
     members = tuple(_surrounded(life, n) for n in sorted(life.disks))
     snapshots = saved(life)
     # While a member answers, a survey neither compares dbs nor merges WALs.
-    merged = () if life.running else tuple(_merged(life, route) for route in routes(members, forks=forks))
+    merged = () if life.running else tuple(_merged(life, route) for route in plan_merges(members, forks=forks))
     compared = () if life.running else (*_compared(life), *_with_snapshots(life, snapshots))
     return Survey(
         cluster="demo",
@@ -95,19 +95,21 @@ def _surrounded(life: Life, n: int) -> MemberEvidence:
         member = replace(member, db=owner.db, log=owner.log, tail=owner.tail, live=_live(life, life.shared[0]))
     elif n in life.running and n != life.shared[0]:
         member = replace(member, live=_live(life, n), process=replace(member.process, pids=(100 + n,)))
-    run = FoundRun(run="R-1", path="/var/lib/requorum/R-1", cluster="demo", state="stopped or running", holds=("old",))
+    run = LeftoverRun(
+        run="R-1", path="/var/lib/requorum/R-1", cluster="demo", state="stopped or running", holds=("old",)
+    )
     around = Leftovers(
         folders=(_folder(life, n),) if n in life.leftovers else (),
         runs=(run,) if life.hidden == "set aside" else (),
-        unread=(Unread(path="/var/lib/old", why="denied"),) if life.hidden == "leftovers denied" else (),
+        unread=(UnreadPath(path="/var/lib/old", why="denied"),) if life.hidden == "leftovers denied" else (),
     )
     return replace(member, around=around, disk=("shared",) if n in life.shared else ())
 
 
-def _folder(life: Life, n: int) -> FoundFolder:
+def _folder(life: Life, n: int) -> LeftoverDir:
     disk = life.leftovers[n]
     peers = _peers(life, disk)
-    return FoundFolder(
+    return LeftoverDir(
         path=f"/var/lib/m{n}.old",
         cluster_id=disk.cluster,
         member_id=disk.id or n,
@@ -171,7 +173,11 @@ def _untied(life: Life, members: Sequence[MemberEvidence], forks: Sequence[Fork]
         restored = (
             life.running and disk.restored and isinstance(evidence[n].log, LogEvidence) and not dbs[furthest].restored
         )
-        if n == furthest or n in life.running or (of_one_log(evidence[n], evidence[furthest], forks) and not restored):
+        if (
+            n == furthest
+            or n in life.running
+            or (wals_overlap(evidence[n], evidence[furthest], forks) and not restored)
+        ):
             continue
         logs = [evidence[number].log for number in (n, furthest)]
         if not life.running and len({log.cluster_id for log in logs if isinstance(log, LogEvidence)}) > 1:
@@ -419,15 +425,15 @@ def made_of(life: Life, base: str, from_index: int, pieces: Sequence[WalSlice]) 
     return out
 
 
-def _merged(life: Life, route: Route) -> MergedLog:
+def _merged(life: Life, route: MergePlan) -> MergedWal:
     base = route.base.name if route.base else ""
     writes = tuple(
         IndexRange(first=index, last=index)
-        for piece in route.pieces
+        for piece in route.slices
         for index in range(piece.first, piece.last + 1)
         if life.disks[int(piece.member[1:])].log[index - 1].writes
     )
-    revision = 1 + len(made_of(life, base, route.from_index, route.pieces))
+    revision = 1 + len(made_of(life, base, route.from_index, route.slices))
     tail = ReplayResult(
         from_index=route.from_index,
         to_index=route.to_index,
@@ -436,7 +442,7 @@ def _merged(life: Life, route: Route) -> MergedLog:
         writes=writes,
         doubts=(),
     )
-    return MergedLog(follows=route.follows, base=base, pieces=route.pieces, tail=tail)
+    return MergedWal(follows=route.follows, base=base, pieces=route.slices, tail=tail)
 
 
 def _compared(life: Life) -> Iterator[Comparison]:

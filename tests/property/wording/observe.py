@@ -14,7 +14,7 @@ from requorum.errors import RequorumError
 from requorum.evidence.model import Comparison, LogEvidence, Unknown
 from requorum.procedures import effective_plan, replace, shutdown
 from requorum.procedures.recover import make_plan
-from requorum.procedures.regressions import weaker
+from requorum.procedures.regressions import find_regressions
 from requorum.proof import check
 from requorum.verdict.decide import decide
 from tests.cli import in_process
@@ -86,9 +86,9 @@ def _of_survey(survey, plans):
             planned(make_plan, powered_off=verdict.unsurveyed, source_id=source.id) for source in verdict.sources[-1:]
         ],
         "replacement": [planned(replace.replace_plan, member.name) for member in survey.members[-1:]],
-        "check": _decided(check.judge(survey, verdict, None, "")),
-        "against a shutdown": _decided(tuple(shutdown.objections(survey, verdict, ()))),
-        "members to start": len(next_command.starts(survey, verdict)),
+        "check": _decided(check.evaluate(survey, verdict, None, "")),
+        "against a shutdown": _decided(tuple(shutdown.find_risks(survey, verdict, ()))),
+        "members to start": len(next_command.start_commands(survey, verdict)),
     }
 
 
@@ -112,8 +112,8 @@ def everything(clusters, *, reworded):
     cases = {name: _of_survey(_reworded(survey) if reworded else survey, plans) for name, survey in surveys.items()}
     for number, (agreed, now) in enumerate(itertools.pairwise(plans)):
         cases[f"plans {number}"] = {
-            "weaker": len(weaker(agreed, now)),
-            "in force": _decided(effective_plan.decision(agreed, now).warning_reasons),
+            "weaker": len(find_regressions(agreed, now)),
+            "in force": _decided(effective_plan.make_decision(agreed, now).warning_reasons),
         }
     for cluster in clusters:
         inventory = ("-i", cluster / "inventory.yaml")

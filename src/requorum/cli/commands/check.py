@@ -15,14 +15,14 @@ from requorum.errors import RequorumError, UsageError
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
 
-CODES = {"ok": errors.DONE, "warning": errors.DONE_WITH_WARNINGS, "critical": RequorumError.exit_code}
-NAGIOS = {"ok": 0, "warning": 1, "critical": 2}
-UNKNOWN = 3
-PAGES = ("md", "html")
+EXIT_CODES = {"ok": errors.DONE, "warning": errors.DONE_WITH_WARNINGS, "critical": RequorumError.exit_code}
+NAGIOS_CODES = {"ok": 0, "warning": 1, "critical": 2}
+NAGIOS_UNKNOWN = 3
+PAGE_FORMATS = ("md", "html")
 
 
 @click.command()
-@options.where
+@options.cluster_selection
 @options.powered_off
 @options.seen_revision
 @click.option(
@@ -42,7 +42,7 @@ PAGES = ("md", "html")
     type=click.Path(path_type=Path, dir_okay=False),
     help="Also write metrics to this file for the Prometheus node exporter, even if no host responds.",
 )
-@options.output(*PAGES)
+@options.output(*PAGE_FORMATS)
 def check(
     where: HostSelection,
     powered_off: tuple[str, ...],
@@ -72,61 +72,61 @@ def check(
     from requorum.operations import check as operation
     from requorum.operations import hosts
 
-    if readiness or output in PAGES:
+    if readiness or output in PAGE_FORMATS:
         if nagios or textfile or seen_revision:
             raise UsageError(
                 "--ready cannot be combined with --nagios, --textfile or --seen-revision",
                 hint="omit --ready; a regular check also reports the result of the last readiness check",
             )
-        return _ready(where, powered_off, output)
+        return _check_readiness(where, powered_off, output)
     cluster = where.cluster
     try:
-        with hosts.opened(where, powered_off) as access:
+        with hosts.open_cluster(where, powered_off) as access:
             cluster = access.inventory.cluster
             result = operation.check(access, powered_off=powered_off, seen_revision=seen_revision)
     except RequorumError as err:
         render_prometheus.write(textfile, cluster, None)
         if not nagios:
             raise
-        console.say(f"ETCD UNKNOWN - {_without_bar(err.message)}")
-        return UNKNOWN
+        console.print_lines(f"ETCD UNKNOWN - {_replace_pipes(err.message)}")
+        return NAGIOS_UNKNOWN
     report = result.report
-    next_command.remember(result.judged.survey, result.judged.verdict)
+    next_command.save_completions(result.judged.survey, result.judged.verdict)
     render_prometheus.write(textfile, cluster, result)
     if nagios:
         size = max((row.db_size for row in report.rows), default=0)
-        console.say(
-            f"ETCD {report.state.upper()} - {_without_bar(report.summary)} | db_size={size}B revision={report.revision}"
+        console.print_lines(
+            f"ETCD {report.state.upper()} - {_replace_pipes(report.summary)} | db_size={size}B revision={report.revision}"
         )
-        return NAGIOS[report.state]
-    if options.for_programs(output):
-        render.data(report, output)
+        return NAGIOS_CODES[report.state]
+    if options.is_machine_readable(output):
+        render.print_data(report, output)
     else:
-        render_check.checked(result, wide=output == "wide")
-    return CODES[report.state]
+        render_check.print_check(result, wide=output == "wide")
+    return EXIT_CODES[report.state]
 
 
-def _without_bar(text: str) -> str:
+def _replace_pipes(text: str) -> str:
     """Replace each ``|``, because monitoring systems read the text after it as performance data."""
     return text.replace("|", "¦")
 
 
-def _ready(where: HostSelection, powered_off: tuple[str, ...], output: str) -> int:
+def _check_readiness(where: HostSelection, powered_off: tuple[str, ...], output: str) -> int:
     from requorum.cli.render import check as render_check
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console as terminal_console
     from requorum.operations import hosts, ready
 
-    with hosts.opened(where, powered_off) as access:
+    with hosts.open_cluster(where, powered_off) as access:
         report = ready.check_ready(access, powered_off=powered_off)
-    if output in PAGES:
+    if output in PAGE_FORMATS:
         from requorum.cli.render import readiness_page as render_readiness_page
 
         explicit = where if where.hosts else replace(where, inventory_path=access.inventory.path, typed=True)
-        text = render_readiness_page.markdown(report, options.again(explicit))
-        terminal_console.document(text if output == "md" else render_readiness_page.html(text))
-    elif options.for_programs(output):
-        render.data(report, output)
+        text = render_readiness_page.markdown(report, options.selection_args(explicit))
+        terminal_console.print_document(text if output == "md" else render_readiness_page.html(text))
+    elif options.is_machine_readable(output):
+        render.print_data(report, output)
     else:
-        render_check.ready(report)
-    return CODES[report.state]
+        render_check.print_readiness(report)
+    return EXIT_CODES[report.state]

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @click.command()
 @options.run
-@options.where
+@options.cluster_selection
 @click.option(
     "--save",
     type=click.Path(path_type=Path, dir_okay=False),

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 @click.command()
-@options.where
+@options.cluster_selection
 @click.option(
     "--lift",
     is_flag=True,
@@ -54,17 +54,19 @@ def fence(
 
     if run and not lift:
         raise UsageError("--run requires --lift")
-    with hosts.opened(where, powered_off) as access:
+    with hosts.open_cluster(where, powered_off) as access:
         if lift:
-            report = operation.lift(access, powered_off=powered_off, run=run, options=options.again(where, powered_off))
+            report = operation.lift(
+                access, powered_off=powered_off, run=run, options=options.selection_args(where, powered_off)
+            )
         else:
-            report = operation.fence(access, cli_confirm.operator(yes, confirm, output), powered_off=powered_off)
-    if options.for_programs(output):
-        render.data(report, output)
+            report = operation.fence(access, cli_confirm.make_operator(yes, confirm, output), powered_off=powered_off)
+    if options.is_machine_readable(output):
+        render.print_data(report, output)
     else:
-        console.say(*(f"{row.host}: {_outcome(row)}: {row.what}" for row in report.hosts))
+        console.print_lines(*(f"{row.host}: {_outcome(row)}: {row.what}" for row in report.hosts))
         for row in (row for row in report.hosts if row.command):
-            console.say(f"to return etcd on {row.host} to service, run:", f"  {row.command}")
+            console.print_lines(f"to return etcd on {row.host} to service, run:", f"  {row.command}")
     if report.failed and len(report.failed) == len(report.hosts):
         if kept := [row for row in report.hosts if row.kept_by]:
             changes = [f"released {', '.join(row.released)} on {row.host}" for row in kept if row.released]

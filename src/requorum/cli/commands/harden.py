@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 @click.command()
-@options.where
+@options.cluster_selection
 @click.option(
     "--restart",
     is_flag=True,
@@ -36,10 +36,10 @@ def harden(where: HostSelection, restart: bool, yes: bool, confirm: str) -> int:
     from requorum.operations import hosts
 
     outcomes = []
-    with hosts.opened(where) as access:
-        for row in operation.harden(access, cli_confirm.operator(yes, confirm), restart=restart):
+    with hosts.open_cluster(where) as access:
+        for row in operation.harden(access, cli_confirm.make_operator(yes, confirm), restart=restart):
             console.console().print(f"{row.host}: {row.what}")
             outcomes.append(row.ok)
     if not outcomes:
-        console.say("nothing to do: initial-cluster-state is already 'existing' on every member")
+        console.print_lines("nothing to do: initial-cluster-state is already 'existing' on every member")
     return errors.DONE if all(outcomes) else errors.DONE_WITH_WARNINGS

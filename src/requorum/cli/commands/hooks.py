@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 @click.command()
 @options.run
-@options.where
+@options.cluster_selection
 @click.option("--all", "repeat", is_flag=True, help="Also run the hooks that have already succeeded.")
 @options.duration(
     "--ready-timeout", "30s", "How long to wait for a Kubernetes API server to become ready (default: 30s)."
@@ -33,15 +33,15 @@ def hooks(run: str, where: HostSelection, repeat: bool, ready_timeout: float, ou
     from requorum.cli.terminal import console
     from requorum.operations import hooks as operation
 
-    operator = confirm.operator(False, "", output)
+    operator = confirm.make_operator(False, "", output)
     report = operation.run_hooks(run, where, operator, repeat=repeat, ready_seconds=ready_timeout)
-    if options.for_programs(output):
-        render.data(report, output)
+    if options.is_machine_readable(output):
+        render.print_data(report, output)
     else:
-        table = render.table("hook", "host", "result")
+        table = render.new_table("hook", "host", "result")
         for hook in report.hooks:
             table.add_row(hook.name, hook.host, hook.state.replace("-", " "))
         console.console().print(table)
         for warning in report.warnings:
-            console.say(f"warning: {warning}")
+            console.print_lines(f"warning: {warning}")
     return errors.DONE_WITH_WARNINGS if report.warnings else errors.DONE

@@ -12,21 +12,21 @@ from requorum.cli import options
 from requorum.errors import RequorumError, UsageError
 
 if TYPE_CHECKING:
-    from requorum.deployments.values import Named
+    from requorum.deployments.values import AnySpec
     from requorum.evidence.model import HostEvidence, MemberEvidence
     from requorum.inventory.inventory import Host
     from requorum.operations.hosts import HostSelection
 
-DEFAULT = "requorum.yaml"
+DEFAULT_FILE = "requorum.yaml"
 
 
 @click.command()
-@options.hosts
+@options.host_selection
 @click.option("--cluster", default="", help="The cluster name to write (default: the name from the given inventory).")
 @click.option(
     "--save",
     type=click.Path(path_type=Path, dir_okay=False),
-    default=Path(DEFAULT),
+    default=Path(DEFAULT_FILE),
     show_default=True,
     help="Write the inventory to this file, which must not exist yet.",
 )
@@ -42,7 +42,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
     from requorum.hosts.system import files
     from requorum.inventory import hooks, own_yaml
     from requorum.inventory.inventory import SCHEMA, from_tree
-    from requorum.operations.hosts import opened
+    from requorum.operations.hosts import open_cluster
     from requorum.operations.survey import survey_hosts
 
     if save.exists():
@@ -51,20 +51,22 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
         raise UsageError(
             "no hosts were specified", hint="run `requorum init --hosts A,B,C` or `requorum init -i INVENTORY`"
         )
-    with opened(where) as access:
+    with open_cluster(where) as access:
         survey = survey_hosts(access, in_full=False)
         members = {member.host: member for member in survey.members}
         surveyed = {host.name: host for host in survey.hosts}
         hosts = {
-            host.name: _entry(host, surveyed[host.name], members.get(host.name)) for host in access.inventory.hosts
+            host.name: _host_entry(host, surveyed[host.name], members.get(host.name)) for host in access.inventory.hosts
         }
-        hosts |= {host.name: {"roles": [*host.roles], **_way(host)} for host in access.inventory.workers}
+        hosts |= {
+            host.name: {"roles": [*host.roles], **_connection_settings(host)} for host in access.inventory.workers
+        }
         name = cluster or access.inventory.cluster
-        others = {other: spec.as_written() | _settings(spec) for other, spec in access.inventory.others.items()}
+        others = {other: spec.to_inventory() | _settings(spec) for other, spec in access.inventory.others.items()}
         accepted = {
             warning.name: {"date": warning.date, "reason": warning.reason} for warning in access.inventory.accepted
         }
-        after_recovery = [hooks.as_written(hook) for hook in access.inventory.after_recovery.declared]
+        after_recovery = [hooks.to_entry(hook) for hook in access.inventory.after_recovery.declared]
     omitted = [host for host, entry in hosts.items() if not entry.get("roles")]
     data = {
         "schema": SCHEMA,
@@ -94,12 +96,12 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
     return errors.DONE_WITH_WARNINGS if omitted else errors.DONE
 
 
-def _settings(spec: Named) -> dict[str, str]:
+def _settings(spec: AnySpec) -> dict[str, str]:
     """Return the deployment settings that the operator specified, including a static pod's manifest."""
     return {key: getattr(spec, key) for key in spec.keys if getattr(spec, key)}
 
 
-def _entry(host: Host, surveyed: HostEvidence, member: MemberEvidence | None) -> dict[str, Any]:
+def _host_entry(host: Host, surveyed: HostEvidence, member: MemberEvidence | None) -> dict[str, Any]:
 
     roles = []
     runs_etcd = member is not None and member.known_deployment is not None and member.known_deployment.supervised
@@ -108,14 +110,14 @@ def _entry(host: Host, surveyed: HostEvidence, member: MemberEvidence | None) ->
     servers = {service.unit for service in surveyed.services} | {f"{pod.program}.service" for pod in surveyed.pods}
     if "kube-apiserver.service" in servers or ("control-plane" in host.roles and surveyed.services and not runs_etcd):
         roles.append("control-plane")
-    entry: dict[str, Any] = {"roles": roles, **_way(host)}
+    entry: dict[str, Any] = {"roles": roles, **_connection_settings(host)}
     if runs_etcd and member is not None and member.known_deployment:
-        spec = member.known_deployment.named.as_written()
+        spec = member.known_deployment.named.to_inventory()
         entry.update({"etcd": spec} if spec else {})
     return entry
 
 
-def _way(host: Host) -> dict[str, Any]:
+def _connection_settings(host: Host) -> dict[str, Any]:
     from requorum.hosts.ssh import client
 
     entry: dict[str, Any] = {}
@@ -132,7 +134,7 @@ def _way(host: Host) -> dict[str, Any]:
     ):
         if value:
             entry[key] = value
-    proxy_args = ["-o", f"ProxyCommand={client.through(address.via)}"] if address.via else []
+    proxy_args = ["-o", f"ProxyCommand={client.proxy_command(address.via)}"] if address.via else []
     if proxy_args or address.ssh_args:
         entry["ssh_args"] = [*proxy_args, *address.ssh_args]
     return entry

@@ -30,8 +30,8 @@ def inspect(path: Path, verify: bool, output: str) -> int:
     from requorum.operations import inspect as operation
 
     report = operation.inspect(path, verify=verify)
-    if options.for_programs(output):
-        render.data(report, output)
+    if options.is_machine_readable(output):
+        render.print_data(report, output)
     else:
-        render_inspect.inspection(report, verify=verify)
+        render_inspect.print_inspection(report, verify=verify)
     return errors.DONE_WITH_WARNINGS if report["damage"] else errors.DONE

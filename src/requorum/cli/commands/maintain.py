@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 @click.command()
-@options.where
+@options.cluster_selection
 @click.option(
     "--dry-run", is_flag=True, help="Show the db sizes and a breakdown of their contents without changing anything."
 )
@@ -37,14 +37,14 @@ def maintain(where: HostSelection, dry_run: bool, yes: bool, confirm: str, outpu
     from requorum.operations import hosts
     from requorum.operations import maintain as operation
 
-    operator = cli_confirm.operator(yes, confirm)
-    with hosts.opened(where) as access:
-        if options.for_programs(output):
+    operator = cli_confirm.make_operator(yes, confirm)
+    with hosts.open_cluster(where) as access:
+        if options.is_machine_readable(output):
             report = operation.maintain(access, operator, dry_run=dry_run)
-            render.data(report, output)
+            render.print_data(report, output)
         else:
             report = operation.maintain(
-                access, operator, dry_run=dry_run, show=render_power.dbs, tell=render_power.measured
+                access, operator, dry_run=dry_run, show=render_power.print_db_usage, tell=render_power.print_measurement
             )
-            render_power.maintained(report)
+            render_power.print_maintenance(report)
     return errors.DONE_WITH_WARNINGS if report.warnings or report.alarms_left else errors.DONE

@@ -21,7 +21,7 @@ def member() -> None:
 
 @member.command("replace")
 @click.argument("name", shell_complete=completion.members)
-@options.where
+@options.cluster_selection
 @click.option(
     "--with",
     "on",
@@ -62,15 +62,15 @@ def replace_member(
     from requorum.operations import hosts
     from requorum.operations import replace as operation
 
-    operator = cli_confirm.operator(yes, confirm, output)
-    with hosts.opened(where, powered_off) as access:
+    operator = cli_confirm.make_operator(yes, confirm, output)
+    with hosts.open_cluster(where, powered_off) as access:
         if not dry_run:
-            return render_recovery.recovery(
+            return render_recovery.report_recovery(
                 operation.replace(access, name, operator, on=on, powered_off=powered_off), output
             )
         planned = operation.plan_replacement(access, name, on=on, powered_off=powered_off)
-    if options.for_programs(output):
-        render.data(planned.plan, output, [planned.plan.run])
+    if options.is_machine_readable(output):
+        render.print_data(planned.plan, output, [planned.plan.run])
     else:
-        render_recovery.planned(planned, wide=output == "wide", commands=True)
+        render_recovery.print_plan(planned, wide=output == "wide", commands=True)
     return errors.DONE

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 @click.command("on-call")
-@options.where
+@options.cluster_selection
 def on_call(where: HostSelection) -> int:
     """Walk through a recovery, one question at a time. Requires a terminal.
 
@@ -30,4 +30,4 @@ def on_call(where: HostSelection) -> int:
             code="no-terminal",
             hint="run `requorum survey` to see the recommended command",
         )
-    return wizard.walk(where)
+    return wizard.run_wizard(where)

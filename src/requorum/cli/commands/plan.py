@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 @click.command()
-@options.where
+@options.cluster_selection
 @options.snapshots
 @options.source
 @options.powered_off
@@ -49,8 +49,8 @@ def plan(
     from requorum.operations import plan as operation
 
     if save is not None:
-        operation.gate_new(save)  # fail early, because the survey can take minutes
-    with hosts.opened(where, powered_off) as access:
+        operation.require_new_file(save)  # fail early, because the survey can take minutes
+    with hosts.open_cluster(where, powered_off) as access:
         planned = operation.plan_recovery(
             access,
             snapshots=snapshots,
@@ -59,17 +59,17 @@ def plan(
             without=without,
             seen_revision=seen_revision,
         )
-    next_command.remember(planned.survey, planned.verdict)
+    next_command.save_completions(planned.survey, planned.verdict)
     if save is not None:
         operation.save(planned.plan, save)
-    if options.for_programs(output):
-        render.data(planned.plan, output)
+    if options.is_machine_readable(output):
+        render.print_data(planned.plan, output)
     else:
-        render_recovery.planned(planned, wide=output == "wide", commands=True)
+        render_recovery.print_plan(planned, wide=output == "wide", commands=True)
         args = ["--plan", str(save)]
         if save is None:
-            args = options.again(where, powered_off)
-            args += options.sources_again(
+            args = options.selection_args(where, powered_off)
+            args += options.source_args(
                 snapshots=snapshots, source=source, without=without, seen_revision=seen_revision
             )
-        console.say("", f"run `{next_command.typed('recover', *args)}` to perform this recovery")
+        console.print_lines("", f"run `{next_command.format_command('recover', *args)}` to perform this recovery")

@@ -36,7 +36,7 @@ _take_over = click.option(
 
 
 @click.command()
-@options.where
+@options.cluster_selection
 @options.powered_off
 @click.option(
     "--back-by",
@@ -122,7 +122,7 @@ def shutdown(
     from requorum.cli.render import power as render_power
     from requorum.operations import hosts
     from requorum.operations import shutdown as operation
-    from requorum.procedures.model import Power
+    from requorum.procedures.model import PowerSettings
 
     day, limit = back_by.date() if back_by else None, math.inf if within is None else within
     if suspend and poweroff:
@@ -137,7 +137,7 @@ def shutdown(
         )
     if day and day < datetime.datetime.now().astimezone().date():
         raise UsageError(f"--back-by {day} is in the past", hint="specify the last day on which the cluster may be off")
-    settings = Power(
+    settings = PowerSettings(
         drain=max(drain_timeout, 1.0) * drain,
         hold=hold,
         poweroff=poweroff,
@@ -146,7 +146,7 @@ def shutdown(
         kubeconfig=kubeconfig or "",
     )
     if not dry_run:
-        operator = cli_confirm.operator(yes, confirm, output)
+        operator = cli_confirm.make_operator(yes, confirm, output)
         code = errors.DONE
         if within is not None:  # the outage may drop the operator's login first
             signal.signal(signal.SIGHUP, signal.SIG_IGN)
@@ -155,28 +155,28 @@ def shutdown(
             reports = operation.shut_down(
                 where, operator, settings, back_by=day, powered_off=powered_off, within=limit, take_over=take_over
             )
-            code = render_power.shutdown(reports, output, options.again(where))
+            code = render_power.report_shutdown(reports, output, options.selection_args(where))
         except errors.RequorumError as err:
             code = err.exit_code
             raise
         finally:
             if code and within is not None:
-                _leave_soon(code)
+                _schedule_exit(code)
         return code
-    with hosts.opened_each(where, powered_off) as clusters:
+    with hosts.open_clusters(where, powered_off) as clusters:
         plans = operation.plan_shutdown(
             where, clusters, settings, back_by=day, powered_off=powered_off, within=limit, take_over=take_over
         )
     for _, planned in plans:
-        if options.for_programs(output):
-            render.data(planned.plan, output, [planned.plan.cluster])
+        if options.is_machine_readable(output):
+            render.print_data(planned.plan, output, [planned.plan.cluster])
         else:
-            render_power.plan(planned.plan, commands=True)
+            render_power.print_plan(planned.plan, commands=True)
     return errors.DONE_WITH_WARNINGS if any(planned.plan.warnings for _, planned in plans) else errors.DONE
 
 
 @click.command()
-@options.where
+@options.cluster_selection
 @options.powered_off
 @click.option(
     "--wake",
@@ -223,27 +223,27 @@ def startup(
     from requorum.operations import hosts
 
     with contextlib.ExitStack() as stack:
-        clusters = [] if wake or where.wait else stack.enter_context(hosts.opened_each(where, powered_off))
+        clusters = [] if wake or where.wait else stack.enter_context(hosts.open_clusters(where, powered_off))
         for access in clusters[:1]:
-            access.connections.begin(but=powered_off)  # connect while the remaining modules load
+            access.connections.start_logins(exclude=powered_off)  # connect while the remaining modules load
         from requorum.cli.render import power as render_power
         from requorum.operations import startup as operation
-        from requorum.procedures.model import Power
+        from requorum.procedures.model import PowerSettings
 
-        settings = Power(force=force, kubeconfig=kubeconfig or "", ready_seconds=ready_timeout)
-        operator = cli_confirm.operator(yes, confirm, output)
+        settings = PowerSettings(force=force, kubeconfig=kubeconfig or "", ready_seconds=ready_timeout)
+        operator = cli_confirm.make_operator(yes, confirm, output)
         try:
             reports = operation.start_up(
                 where, operator, settings, wake=wake, powered_off=powered_off, take_over=take_over, opened=clusters
             )
-            return max([render_power.startup(report, output) for report in reports])
+            return max([render_power.report_startup(report, output) for report in reports])
         except operation.NotStarted as err:
-            host_args = options.again(replace(where, cluster=err.called), powered_off)
-            render_power.not_started(err.judged, output, host_args)
+            host_args = options.selection_args(replace(where, cluster=err.called), powered_off)
+            render_power.print_refused_startup(err.judged, output, host_args)
             raise
 
 
-def _leave_soon(code: int) -> None:
+def _schedule_exit(code: int) -> None:
     """Force the process to exit in 3 seconds. Python would otherwise wait for threads blocked on a hung host."""
     sys.stdout.flush()
     timer = threading.Timer(3, os._exit, [code])

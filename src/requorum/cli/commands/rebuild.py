@@ -11,7 +11,7 @@ from requorum import errors
 from requorum.cli import options
 
 if TYPE_CHECKING:
-    from requorum.reports.rebuild import Rebuilt
+    from requorum.reports.rebuild import RebuildResult
 
 
 @click.command()
@@ -73,13 +73,13 @@ def rebuild(
         seen_revision=seen_revision,
     )
     if how != "table":
-        render.data(rebuilt.report, how)
+        render.print_data(rebuilt.report, how)
     else:
-        _print(rebuilt)
+        _print_report(rebuilt)
     return errors.DONE_WITH_WARNINGS if rebuilt.report.warnings else errors.DONE
 
 
-def _print(rebuilt: Rebuilt) -> None:
+def _print_report(rebuilt: RebuildResult) -> None:
     """Print the survey, the details of the new snapshot, and its data loss."""
     from requorum.abridge import grouped_warnings
     from requorum.cli.render import common as render
@@ -90,11 +90,11 @@ def _print(rebuilt: Rebuilt) -> None:
 
     verdict = rebuilt.judged.verdict
     chosen = verdict.kind == "undecided" or rebuilt.report.source != verdict.source
-    render.survey_and_verdict(rebuilt.judged.survey, verdict, named=rebuilt.report.source if chosen else None)
+    render.print_verdict(rebuilt.judged.survey, verdict, named=rebuilt.report.source if chosen else None)
     screen, source, snapshot = console.console(), rebuilt.report.source, rebuilt.report.snapshot
     screen.print(
         "",
-        f"{snapshot.path}: {render.size(snapshot.size)}, revision {snapshot.revision}, "
+        f"{snapshot.path}: {render.format_size(snapshot.size)}, revision {snapshot.revision}, "
         f"hash {snapshot.hash}, sha256 {snapshot.sha256}",
         f"built from {source.id}: {full_loss_text(rebuilt.judged.survey, source)}",
         sep="\n",

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 @click.command()
-@options.where
+@options.cluster_selection
 @options.snapshots
 @click.option(
     "--plan",
@@ -71,22 +71,22 @@ def recover(
             "single cluster"
         )
     with contextlib.ExitStack() as stack:
-        clusters = [] if plan_path else stack.enter_context(hosts.opened_each(where, powered_off))
+        clusters = [] if plan_path else stack.enter_context(hosts.open_clusters(where, powered_off))
         for access in clusters[:1]:
-            access.connections.begin(but=powered_off)  # connect while the remaining modules load
+            access.connections.start_logins(exclude=powered_off)  # connect while the remaining modules load
         from requorum.cli.render import recovery as render_run
         from requorum.cli.terminal import console as terminal_console
         from requorum.operations import multi_cluster, plan, replace
         from requorum.operations import recover as operation
 
-        operator = cli_confirm.operator(yes, confirm, output, explain=explain)
+        operator = cli_confirm.make_operator(yes, confirm, output, explain=explain)
         if plan_path is not None:
-            return render_run.recovery(operation.recover_saved(plan.load(plan_path), where, operator), output)
+            return render_run.report_recovery(operation.recover_saved(plan.load(plan_path), where, operator), output)
         if where.cluster == hosts.ALL:
             reports = multi_cluster.recover_all(
                 clusters, operator, powered_off=powered_off, without=without, tell=where.tell
             )
-            return max([render_run.recovery(recovery, output) for recovery in reports])
+            return max([render_run.report_recovery(recovery, output) for recovery in reports])
         (access,) = clusters
         recovery = operation.recover(
             access,
@@ -97,18 +97,18 @@ def recover(
             without=without,
             seen_revision=seen_revision,
         )
-        code = render_run.recovery(recovery, output)
+        code = render_run.report_recovery(recovery, output)
         for fenced in recovery.left_fenced if not yes else ():
             if click.confirm(
                 "\n" + terminal_console.printable(f"Replace {fenced.member} now ({fenced.why})?"), err=True
             ):
-                code = render_run.recovery(replace.replace(access, fenced.member, operator), output) or code
+                code = render_run.report_recovery(replace.replace(access, fenced.member, operator), output) or code
     return code
 
 
 @click.command()
 @options.run
-@options.where
+@options.cluster_selection
 @options.without(
     "Finish the run without a host, whose member you can replace later. "
     "Its etcd ports must not respond, and a majority of the members must remain."
@@ -144,16 +144,16 @@ def resume(
     from requorum.operations import shutdown, startup
 
     if runbook:
-        console.say(*operation.remaining(run, where))
+        console.print_lines(*operation.remaining_runbook(run, where))
         return 0
-    operator = cli_confirm.operator(yes, confirm, output)
+    operator = cli_confirm.make_operator(yes, confirm, output)
     if run.endswith(SHUTDOWN):
         report = shutdown.resume(run, where, operator, take_over=take_over, without=without)
-        return render_power.shutdown([report], output, options.again(where))
+        return render_power.report_shutdown([report], output, options.selection_args(where))
     if run.endswith(STARTUP):
-        return render_power.startup(
-            startup.switch_on_after(run, where, operator, take_over=take_over, without=without), output
+        return render_power.report_startup(
+            startup.start_up_after(run, where, operator, take_over=take_over, without=without), output
         )
-    return render_recovery.recovery(
+    return render_recovery.report_recovery(
         operation.resume(run, where, operator, take_over=take_over, without=without), output
     )

@@ -78,23 +78,23 @@ def rehearse(
     from requorum.rehearsal.rehearse import rehearse as play
 
     if only_list:
-        table = render.table("scenario", "damage")
+        table = render.new_table("scenario", "damage")
         for scenario in scenarios.SCENARIOS:
-            table.add_row(scenario.name, scenario.about)
+            table.add_row(scenario.name, scenario.description)
         console.console().print(table)
         return
     capabilities.require_linux("a rehearsal")
     count = int(members)
-    selected = _wanted(names, every, count)
+    selected = _select_scenarios(names, every, count)
     seed = random.SystemRandom().randrange(1 << 31) if seed is None else seed
     signal.signal(signal.SIGTERM, _terminate)
     stderr = console.console(err=True)
-    directory = etcd_dir.absolute() if etcd_dir else local_etcd.find(download=download_etcd, say=stderr.print)
+    directory = etcd_dir.absolute() if etcd_dir else local_etcd.find(download=download_etcd, notify=stderr.print)
     version = binaries.find([directory]).version
     stderr.print(f"etcd {version}, {count} member{'s' if count > 1 else ''}, seed {seed}")
     results = []
     for number, scenario in enumerate(selected):
-        stderr.print(f"{number + 1}/{len(selected)} {scenario.name}: {scenario.about}", style="bold")
+        stderr.print(f"{number + 1}/{len(selected)} {scenario.name}: {scenario.description}", style="bold")
         with stderr.status("", spinner="dots") as status:
 
             def show(text: str, permanent: bool, status: Status = status) -> None:
@@ -109,7 +109,7 @@ def rehearse(
             style="green" if result.passed else "red",
         )
         results.append(result)
-    _report(version, results, output)
+    _print_results(version, results, output)
     failed = [result.name for result in results if not result.passed]
     if failed:
         raise RequorumError(
@@ -118,17 +118,17 @@ def rehearse(
         )
 
 
-def _wanted(names: tuple[str, ...], every: bool, members: int) -> list[scenarios.Scenario]:
+def _select_scenarios(names: tuple[str, ...], every: bool, members: int) -> list[scenarios.Scenario]:
     from requorum.rehearsal import scenarios
 
     if every:
-        return [scenario for scenario in scenarios.SCENARIOS if scenario.least_members <= members]
+        return [scenario for scenario in scenarios.SCENARIOS if scenario.min_members <= members]
     chosen: list[scenarios.Scenario] = []
     for name in names or (scenarios.DEFAULT,):
-        matches = scenarios.named(name)
+        matches = scenarios.find_scenarios(name)
         if not matches:
             raise UsageError(f"unknown scenario {name!r}", hint="run `requorum rehearse --list` to see the scenarios")
-        if any(scenario.least_members > members for scenario in matches):
+        if any(scenario.min_members > members for scenario in matches):
             raise UsageError(f"scenario {name} requires more than {members} member", hint="rerun with `--members 3`")
         chosen += matches
     return chosen
@@ -138,14 +138,14 @@ def _terminate(_signal: int, _frame: FrameType | None) -> None:
     raise KeyboardInterrupt
 
 
-def _report(version: str, results: list[Result], output: str) -> None:
+def _print_results(version: str, results: list[Result], output: str) -> None:
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console as terminal_console
 
-    if options.for_programs(output):
-        render.data({"schema": "requorum/Rehearsal/v1", "etcd": version, "scenarios": results}, output)
+    if options.is_machine_readable(output):
+        render.print_data({"schema": "requorum/Rehearsal/v1", "etcd": version, "scenarios": results}, output)
         return
-    table = render.table("scenario", "verdict", "source", ">acked", ">lost", ">predicted", ">down", "", gap=1)
+    table = render.new_table("scenario", "verdict", "source", ">acked", ">lost", ">predicted", ">down", "", gap=1)
     for result in results:
         predicted = "unknown" if result.predicted_lost_max is None else f"<= {result.predicted_lost_max}"
         table.add_row(

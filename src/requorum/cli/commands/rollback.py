@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @click.command()
 @options.run
-@options.where
+@options.cluster_selection
 @options.without("Skip a host without contacting it. Rerun the command later to roll that host back.")
 @cli_confirm.options
 @click.option(
@@ -88,24 +88,24 @@ def rollback(
     from requorum.operations import startup
     from requorum.operations.undo import undo_rollback
 
-    operator, host_args = cli_confirm.operator(yes, confirm, output), options.again(where)
+    operator, host_args = cli_confirm.make_operator(yes, confirm, output), options.selection_args(where)
     if undo:
-        return render_recovery.recovery(
+        return render_recovery.report_recovery(
             undo_rollback(run, where, operator, powered_off=powered_off, again=host_args), output
         )
     if dry_run:
         limit = discard_writes if yes else None
         preview = operation.dry_run(run, where, discard_writes=limit, take_over=take_over, without=without)
-        if options.for_programs(output):
-            render.data(preview, output)
+        if options.is_machine_readable(output):
+            render.print_data(preview, output)
         else:
-            render_rollback.preview(preview)
+            render_rollback.print_preview(preview)
         if preview.refusal is not None:
             raise preview.refusal.error()
         return errors.DONE
     if run.endswith(SHUTDOWN):
-        return render_power.startup(
-            startup.switch_on_after(run, where, operator, take_over=take_over, without=without), output
+        return render_power.report_startup(
+            startup.start_up_after(run, where, operator, take_over=take_over, without=without), output
         )
     report = operation.roll_back(
         run, where, operator, discard_writes=discard_writes, take_over=take_over, without=without
@@ -114,8 +114,8 @@ def rollback(
         report = replace(report, bring_back=f"{report.bring_back} {shellwords.join(host_args)}")
     if report.go_on and host_args:
         report = replace(report, go_on=f"{report.go_on} {shellwords.join(host_args)}")
-    if options.for_programs(output):
-        render.data(report, output)
+    if options.is_machine_readable(output):
+        render.print_data(report, output)
     else:
-        render_rollback.done(report, host_args)
+        render_rollback.print_rollback(report, host_args)
     return errors.DONE_WITH_WARNINGS if report.left else errors.DONE

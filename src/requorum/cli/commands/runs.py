@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @click.command()
 @click.argument("run", default="", shell_complete=completion.runs)
-@options.where
+@options.cluster_selection
 @options.output("name")
 def runs(run: str, where: HostSelection, output: str) -> None:
     """List the runs recorded on this machine, oldest first.
@@ -41,18 +41,18 @@ def runs(run: str, where: HostSelection, output: str) -> None:
         )
         if not report.runs and not report.on_hosts:
             raise UsageError(f"no record of run {run} was found", hint="run `requorum runs` to list the known runs")
-    if options.for_programs(output):
+    if options.is_machine_readable(output):
         names = [*(row.run for row in report.runs), *(row.run for row in report.on_hosts)]
-        render.data(report, output, [*dict.fromkeys(names)])
+        render.print_data(report, output, [*dict.fromkeys(names)])
         return
     if report.on_hosts and not where.hosts and not (where.inventory_path and where.typed):
         where = replace(where, inventory_path=where.inventory().path, typed=True)  # for the suggested commands
-    render_runs.runs(report, whole=bool(run) or output == "wide", again=options.again(where))
+    render_runs.print_runs(report, detailed=bool(run) or output == "wide", host_args=options.selection_args(where))
 
 
 @click.command()
 @click.argument("run", default="", shell_complete=completion.runs)
-@options.where
+@options.cluster_selection
 @options.without("Skip a host and leave its files in place. Rerun the command later to delete them.")
 @click.option(
     "--all",
@@ -107,15 +107,15 @@ def cleanup(
     from requorum.cli.render import runs as render_records
     from requorum.operations import cleanup as operation
 
-    operator, host_args = cli_confirm.operator(yes, confirm), options.again(where)
+    operator, host_args = cli_confirm.make_operator(yes, confirm), options.selection_args(where)
     if run:
         cleaned = operation.clean_up(
             run, where, operator, without=without, delete_newer_data=delete_newer_data, take_over=take_over
         )
-        if options.for_programs(output):
-            render.data(cleaned, output)
+        if options.is_machine_readable(output):
+            render.print_data(cleaned, output)
         else:
-            render_records.cleaned(cleaned, host_args)
+            render_records.print_cleanup(cleaned, host_args)
         return errors.DONE
     report = operation.clean_up_all(
         where,
@@ -125,8 +125,8 @@ def cleanup(
         delete_newer_data=delete_newer_data,
         take_over=take_over,
     )
-    if options.for_programs(output):
-        render.data(report, output)
+    if options.is_machine_readable(output):
+        render.print_data(report, output)
     else:
-        render_records.cleanup(report, host_args)
+        render_records.print_bulk_cleanup(report, host_args)
     return errors.DONE_WITH_WARNINGS if report.skipped else errors.DONE

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 @click.command()
-@options.where
+@options.cluster_selection
 @options.powered_off
 @options.output("name")
 def status(where: HostSelection, powered_off: tuple[str, ...], output: str) -> int:
@@ -35,14 +35,14 @@ def status(where: HostSelection, powered_off: tuple[str, ...], output: str) -> i
     from requorum.operations import status as operation
 
     incomplete = False
-    clusters = hosts.each_cluster(where)
+    clusters = hosts.select_clusters(where)
     for selection in clusters:
-        with hosts.opened(selection, powered_off) as access:
+        with hosts.open_cluster(selection, powered_off) as access:
             for_hints = selection if access.inventory.main or len(clusters) == 1 else replace(selection, cluster="")
-            report = operation.status(access, powered_off=powered_off, options=options.again(for_hints))
+            report = operation.status(access, powered_off=powered_off, options=options.selection_args(for_hints))
         incomplete = incomplete or bool(report.unreachable)
-        if options.for_programs(output):
-            render.data(report, output, [*dict.fromkeys(item.run for item in report.items if item.run)])
+        if options.is_machine_readable(output):
+            render.print_data(report, output, [*dict.fromkeys(item.run for item in report.items if item.run)])
         else:
-            render_status.status(report, wide=output == "wide")
+            render_status.print_status(report, wide=output == "wide")
     return errors.DONE_WITH_WARNINGS if incomplete else errors.DONE

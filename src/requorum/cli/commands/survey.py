@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @click.command()
 @click.argument("dirs", nargs=-1, type=click.Path(path_type=Path))
-@options.where
+@options.cluster_selection
 @options.snapshots
 @options.powered_off
 @options.seen_revision
@@ -57,47 +57,49 @@ def survey(
 
     command = obstacle = ""
     notices: list[str] = []
-    source_options = options.sources_again(snapshots=snapshots, seen_revision=seen_revision)
+    source_options = options.source_args(snapshots=snapshots, seen_revision=seen_revision)
     if saved:
-        report = operation.judged(operation.load(saved), seen_revision)
+        report = operation.assess(operation.load(saved), seen_revision)
     elif dirs:
         if where.hosts or (where.inventory_path and where.typed):
             raise UsageError("pass either data dirs or an inventory, not both")
-        report = operation.judged(operation.survey_dirs(dirs, snapshots, wal_dirs, in_full=verify), seen_revision)
+        report = operation.assess(operation.survey_dirs(dirs, snapshots, wal_dirs, in_full=verify), seen_revision)
         if report.verdict.kind == "rebuild":
             source_options += [word for path in wal_dirs for word in ("--wal-dir", str(path))]
-            command = next_command.typed(
-                "rebuild", *map(str, dirs), *options.again(where), *source_options, "-o", "rebuilt.db"
+            command = next_command.format_command(
+                "rebuild", *map(str, dirs), *options.selection_args(where), *source_options, "-o", "rebuilt.db"
             )
         elif report.verdict.start:
             command = "requorum recover --hosts A,B,C   # the hosts of these data dirs"
     else:
-        with hosts.opened(where, powered_off) as access:
-            report = operation.judged(
+        with hosts.open_cluster(where, powered_off) as access:
+            report = operation.assess(
                 operation.survey_hosts(access, snapshots, powered_off, in_full=verify), seen_revision
             )
             unfinished = [
-                item for item in Blockers(access, report, options.again(where)).items() if item.kind == "unfinished-run"
+                item
+                for item in Blockers(access, report, options.selection_args(where)).items()
+                if item.kind == "unfinished-run"
             ]
-        notices = [f"unfinished: {render_status.unfinished(item)}" for item in unfinished]
-        next_command.remember(report.survey, report.verdict)
-        if not options.for_programs(output):
+        notices = [f"unfinished: {render_status.describe_unfinished(item)}" for item in unfinished]
+        next_command.save_completions(report.survey, report.verdict)
+        if not options.is_machine_readable(output):
             from requorum.operations import plan
 
             if unfinished:
                 command = unfinished[-1].command
             else:
-                obstacle = plan.obstacle(access, report, powered_off)
+                obstacle = plan.recovery_obstacle(access, report, powered_off)
                 command = next_command.on_hosts(
-                    report.survey, report.verdict, options.again(where, powered_off), source_options
+                    report.survey, report.verdict, options.selection_args(where, powered_off), source_options
                 )
-    if options.for_programs(output):
+    if options.is_machine_readable(output):
         for notice in notices:
             console.console(err=True).print(notice)
-        render.data(report, output, [source.id for source in report.verdict.sources])
+        render.print_data(report, output, [source.id for source in report.verdict.sources])
     else:
         wide = output == "wide"
-        render.survey_and_verdict(
+        render.print_verdict(
             report.survey,
             report.verdict,
             wide=wide,

@@ -6,55 +6,57 @@ from requorum import labels
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
 from requorum.inventory.inventory import Accepted
-from requorum.operations.check import Checked
+from requorum.operations.check import CheckResult
 from requorum.reports.ready import Ready
-from requorum.verdict.explain.summary import ago, duration
+from requorum.verdict.explain.summary import format_ago, format_duration
 from requorum.verdict.model import Finding
 
-_COLOURS = {"ok": "green", "warning": "yellow", "critical": "bold red"}
+_COLORS = {"ok": "green", "warning": "yellow", "critical": "bold red"}
 _RESULTS = {
     "warning": "no critical problems were found; review the warnings above",
     "critical": "fix the problems marked 'danger' above",
 }
 """The closing line for each state whose summary would only repeat a finding that was already printed."""
-READY = {"ok": "ready", "warning": "ready, with warnings", "critical": "not ready"}
+READINESS_LABELS = {"ok": "ready", "warning": "ready, with warnings", "critical": "not ready"}
 
 
-def checked(found: Checked, *, wide: bool) -> None:
+def print_check(result: CheckResult, *, wide: bool) -> None:
     """Print the member table, the findings and a one-line result."""
-    screen, report = console.console(), found.report
-    if found.proof:
-        render.rows(found.proof, wide=wide)
+    screen, report = console.console(), result.report
+    if result.proof:
+        render.print_status_table(result.proof, wide=wide)
         screen.print(f"at revision {report.revision} every member has hash {report.hash}")
-    _findings(report.findings, report.accepted)
+    _print_findings(report.findings, report.accepted)
     if report.ready_at:
-        when = f"{report.ready_at[:10]}, {ago(report.ready_at, found.judged.survey.at)}"
-        screen.print(f"the last readiness check ran on {when}: {READY[report.ready_state]}")
+        when = f"{report.ready_at[:10]}, {format_ago(report.ready_at, result.judged.survey.at)}"
+        screen.print(f"the last readiness check ran on {when}: {READINESS_LABELS[report.ready_state]}")
     else:
         screen.print("recovery readiness has never been checked from this machine; add --ready to check it")
     screen.print(
-        console.styled((report.state, _COLOURS[report.state]), f": {_RESULTS.get(report.state, report.summary)}")
+        console.styled((report.state, _COLORS[report.state]), f": {_RESULTS.get(report.state, report.summary)}")
     )
 
 
-def ready(report: Ready) -> None:
+def print_readiness(report: Ready) -> None:
     """Print the readiness result, the checks that passed on each host, and the findings."""
     screen = console.console()
-    screen.print(console.styled(f"{report.cluster}: ", (READY[report.state], _COLOURS[report.state])))
+    screen.print(console.styled(f"{report.cluster}: ", (READINESS_LABELS[report.state], _COLORS[report.state])))
     if report.seconds:
-        screen.item("  time: ", f"about {duration(report.seconds)} for a recovery (estimated from the data size)")
+        screen.item(
+            "  time: ", f"about {format_duration(report.seconds)} for a recovery (estimated from the data size)"
+        )
     for disaster, loss in report.losses.items():
         screen.item("  loss: ", f"{labels.label(labels.LOSS_SCENARIOS, disaster)}: {loss}")
-    table = render.table("host", "checks passed")
+    table = render.new_table("host", "checks passed")
     for host in report.hosts:
         table.add_row(host.name, ", ".join(labels.label(labels.READINESS_CHECKS, name) for name in host.passed) or "-")
     screen.print("", table, "")
-    _findings(report.findings, report.accepted)
+    _print_findings(report.findings, report.accepted)
     screen.print("rerun with `-o html` to get a printable page")
 
 
-def _findings(findings: Sequence[Finding], accepted: Sequence[Accepted]) -> None:
-    render.findings(findings, named=True)
+def _print_findings(findings: Sequence[Finding], accepted: Sequence[Accepted]) -> None:
+    render.print_findings(findings, named=True)
     if any(finding.name and finding.level == "warning" for finding in findings):
         console.console().print(
             "to silence a warning, accept its [name] in the inventory; see `requorum help inventory`"

@@ -18,13 +18,13 @@ from ruamel.yaml.representer import RoundTripRepresenter
 from requorum.cli import options
 from requorum.cli.render import finding_groups, repeats, source_list
 from requorum.cli.terminal import console
-from requorum.evidence.model import SHORT, DbEvidence, MemberEvidence, Survey, Unknown
+from requorum.evidence.model import SHORT_END, DbEvidence, MemberEvidence, Survey, Unknown
 from requorum.proof.prove import Proof
 from requorum.verdict import model
-from requorum.verdict.checks.members import not_seen
-from requorum.verdict.explain.summary import Brief, brief
+from requorum.verdict.checks.members import is_inaccessible
+from requorum.verdict.explain.summary import Headline, summarize
 from requorum.verdict.model import Finding, Source, Verdict
-from requorum.verdict.rules import facts_of, why_of
+from requorum.verdict.rules import describe_facts, rule_reason
 
 MAX_SOURCES = 3
 """The number of sources listed by default when the verdict already recommends one."""
@@ -45,22 +45,24 @@ class _Representer(RoundTripRepresenter):
         return super().represent_scalar(tag, value, style, anchor)
 
 
-def data(value: Any, how: str, names: Sequence[str] = ()) -> None:
+def print_data(value: Any, output_format: str, names: Sequence[str] = ()) -> None:
     """Print ``value`` as JSON, as YAML or through a JSONPath template, or print ``names`` for the "name" format.
 
     IDs stay numeric, as in etcd's own JSON output.
     """
-    if how == "name":
-        console.document("".join(f"{console.printable(name)}\n" for name in names))
+    if output_format == "name":
+        console.print_document("".join(f"{console.printable(name)}\n" for name in names))
         return
-    if how.startswith(options.JSONPATH):
+    if output_format.startswith(options.JSONPATH):
         from requorum.cli import jsonpath
 
-        console.document(jsonpath.filled(how.removeprefix(options.JSONPATH), msgspec.to_builtins(value)))
+        console.print_document(
+            jsonpath.evaluate(output_format.removeprefix(options.JSONPATH), msgspec.to_builtins(value))
+        )
         return
     json = msgspec.json.format(msgspec.json.encode(value), indent=2).decode()
-    if how == "json":
-        console.document(console.escaped(json) + "\n")
+    if output_format == "json":
+        console.print_document(console.escape_json(json) + "\n")
         return
     buffer = io.StringIO()
     yaml = YAML()
@@ -68,10 +70,10 @@ def data(value: Any, how: str, names: Sequence[str] = ()) -> None:
     yaml.default_flow_style = False
     yaml.allow_unicode = all(line.isprintable() for line in json.split("\n"))
     yaml.dump(msgspec.to_builtins(value), buffer)
-    console.document(buffer.getvalue())
+    console.print_document(buffer.getvalue())
 
 
-def table(*columns: str, gap: int = 2) -> Table:
+def new_table(*columns: str, gap: int = 2) -> Table:
     """Return an empty borderless table. A column whose name starts with ``>`` is right-aligned."""
     result = Table(box=None, pad_edge=False, header_style="bold", padding=(0, gap, 0, 0))
     for name in columns:
@@ -79,7 +81,7 @@ def table(*columns: str, gap: int = 2) -> Table:
     return result
 
 
-def survey_and_verdict(
+def print_verdict(
     survey: Survey,
     verdict: Verdict,
     *,
@@ -105,7 +107,7 @@ def survey_and_verdict(
         screen=screen,
         survey=survey,
         verdict=verdict,
-        headline=brief(survey, verdict, named),
+        headline=summarize(survey, verdict, named),
         command=following,
         obstacle=needs,
         notices=notices,
@@ -115,7 +117,7 @@ def survey_and_verdict(
     page.print(page.choose_omissions() if one_screen and screen.is_terminal and not explain else _Detail(0))
 
 
-def findings(items: Sequence[Finding], *, named: bool = False) -> None:
+def print_findings(items: Sequence[Finding], *, named: bool = False) -> None:
     """Print findings, merging those that several members share.
 
     With ``named``, append the name under which an inventory can accept each warning.
@@ -154,7 +156,7 @@ class _VerdictPage:
     screen: console.Screen
     survey: Survey
     verdict: Verdict
-    headline: Brief
+    headline: Headline
     command: str
     obstacle: str
     notices: Sequence[str]
@@ -189,11 +191,11 @@ class _VerdictPage:
         omitted = [label for print_section in sections for label in print_section(omit)]
         if self.explain:
             self.screen.print()
-            for fact, letters in facts_of(verdict.rule_code):
+            for fact, letters in describe_facts(verdict.rule_code):
                 self.screen.item("- ", fact + (f" (excludes rule {', '.join(letters)})" if letters else ""))
-            for line in (f"rule {verdict.rule}: {why_of(verdict.rule_code)}", *verdict.proof):
+            for line in (f"rule {verdict.rule}: {rule_reason(verdict.rule_code)}", *verdict.proof):
                 self.screen.item("- ", line)
-        elif (omitted or verdict.proof) and repeats.is_news("footer"):
+        elif (omitted or verdict.proof) and repeats.should_print("footer"):
             self._separate(omit)
             self.screen.print(f"add --explain to see {', '.join(omitted) or 'the reasoning'}")
 
@@ -203,22 +205,24 @@ class _VerdictPage:
 
     def _print_headline(self, omit: _Detail) -> list[str]:
         screen, verdict, headline = self.screen, self.verdict, self.headline
-        reason, omitted = headline.because, []
-        if not repeats.is_news("verdict", (verdict.kind, headline.what, headline.loss, headline.sure, reason)):
+        reason, omitted = headline.reason, []
+        if not repeats.should_print(
+            "verdict", (verdict.kind, headline.description, headline.loss, headline.confidence, reason)
+        ):
             screen.print("The verdict is unchanged.")
             return []
         screen.print(console.styled("verdict: ", (verdict.kind, f"bold {_VERDICT_COLORS.get(verdict.kind, 'red')}")))
-        screen.print(f"  summary: {headline.what}")
+        screen.print(f"  summary: {headline.description}")
         if headline.loss:
             # An unknown loss usually ends with the reason that the next line gives.
             screen.print(console.styled("  loss: ", (headline.loss.removesuffix(f": {reason}"), "bold")))
-        if headline.sure not in ("seen", "undecided"):
-            screen.print(console.styled("  ", (headline.sure, "bold"), f": {reason}"))
-        elif reason not in headline.what:
+        if headline.confidence not in ("seen", "undecided"):
+            screen.print(console.styled("  ", (headline.confidence, "bold"), f": {reason}"))
+        elif reason not in headline.description:
             if _Detail.RULE in omit:
                 omitted.append("the rule")
             else:
-                screen.print(f"  {'reason' if headline.sure == 'seen' else 'undecided'}: {reason}")
+                screen.print(f"  {'reason' if headline.confidence == 'seen' else 'undecided'}: {reason}")
         # The age of a backup may be the only indication of how much is lost.
         from_backup = verdict.source is not None and verdict.source.kind == model.SNAPSHOT
         if headline.age and _Detail.AGE in omit and not from_backup:
@@ -238,7 +242,7 @@ class _VerdictPage:
     def _print_members(self, omit: _Detail) -> list[str]:
         survey, omitted = self.survey, []
         changed = [
-            repeats.is_news(("member", member.name), (member.status is not None, _file_state(survey, member)))
+            repeats.should_print(("member", member.name), (member.status is not None, _file_state(survey, member)))
             for member in survey.members
         ]
         if _Detail.MEMBER_TABLE in omit:
@@ -251,12 +255,12 @@ class _VerdictPage:
         for snapshot in survey.snapshots:
             state = snapshot.db.unknown if isinstance(snapshot.db, Unknown) else f"revision {snapshot.db.revision}"
             location = f"{snapshot.host}:{snapshot.path} (found)" if snapshot.found and snapshot.host else snapshot.path
-            if repeats.is_news(("snapshot", location), state):
+            if repeats.should_print(("snapshot", location), state):
                 self.screen.print(f"snapshot {location}: {state}")
         return omitted
 
     def _print_findings(self, omit: _Detail) -> list[str]:
-        complete = [finding for finding in self.verdict.findings if repeats.is_news(finding)]
+        complete = [finding for finding in self.verdict.findings if repeats.should_print(finding)]
         if not self.explain:
             complete = finding_groups.generalize_paths(self.survey, complete)
         shown = complete
@@ -274,7 +278,7 @@ class _VerdictPage:
         shown: Sequence[Source] = verdict.sources
         if verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS) or (verdict.start and not self.explain):
             return []
-        if not repeats.is_news("sources", [(source.id, source.revision, source.loss) for source in shown]):
+        if not repeats.should_print("sources", [(source.id, source.revision, source.loss) for source in shown]):
             return []
         if verdict.kind == model.UNDECIDED:
             shown = source_list.without_redundant(shown) if _Detail.EXTRA_SOURCES in omit else shown
@@ -292,13 +296,13 @@ class _VerdictPage:
 
 def _member_table(survey: Survey, *, wide: bool) -> Table:
     columns = ["member", "state", ">WAL term/index", ">db revision", ">after replay", "files"]
-    result = table(*columns, *(("data dir", "member ID") if wide else ()))
+    result = new_table(*columns, *(("data dir", "member ID") if wide else ()))
     for member in survey.members:
         wal, replay = member.wal, member.replay
         running = member.status or (member.known_process and member.known_process.running)
         result.add_row(
             member.name,
-            "running" if running else "unknown" if not_seen(survey, member) else "stopped",
+            "running" if running else "unknown" if is_inaccessible(survey, member) else "stopped",
             f"{wal.last_term}/{wal.last_index}" if wal else "-",
             str(member.readable_db.revision) if member.readable_db else "-",
             f"{'<= ' if replay.doubts else ''}{replay.revision}" if replay else "-",
@@ -309,7 +313,7 @@ def _member_table(survey: Survey, *, wide: bool) -> Table:
 
 
 def _file_state(survey: Survey, member: MemberEvidence) -> str:
-    if not_seen(survey, member):
+    if is_inaccessible(survey, member):
         return "not read" if member.reachable else "unreachable"
     problems = []
     for name, file in (("WAL", member.wal), ("db", member.readable_db)):
@@ -319,39 +323,39 @@ def _file_state(survey: Survey, member: MemberEvidence) -> str:
             problems.append(f"{name} damaged")
         elif isinstance(file, DbEvidence):
             problems += [] if file.sound else ["db lacks revisions"]
-        elif file.end == SHORT:
+        elif file.end == SHORT_END:
             problems.append("WAL truncated")
     return ", ".join(problems) or "intact"
 
 
-def rows(found: Proof, *, wide: bool = False) -> None:
+def print_status_table(verification: Proof, *, wide: bool = False) -> None:
     """Print the member status table, in the style of ``etcdctl endpoint status``."""
     wide_columns = ("endpoint", ">revision", "learner") if wide else ()
-    status_table = table(
+    status_table = new_table(
         "member", "id", "version", ">db size", "leader", ">term", ">index", ">applied", "errors", *wide_columns
     )
-    for row in found.rows:
-        cells = [row.member, row.id, row.version, size(row.db_size), str(row.leader).lower()]
+    for row in verification.rows:
+        cells = [row.member, row.id, row.version, format_size(row.db_size), str(row.leader).lower()]
         cells += [str(row.term), str(row.index), str(row.applied), "; ".join(row.errors)]
         status_table.add_row(*cells, *((row.endpoint, str(row.revision), str(row.learner).lower()) if wide else ()))
     console.console().print(status_table)
 
 
-def proof(found: Proof, *, wide: bool = False) -> None:
+def print_verification(verification: Proof, *, wide: bool = False) -> None:
     """Print the result of verifying a cluster: the status table, the common revision and hash, and any warnings."""
     screen = console.console()
-    rows(found, wide=wide)
-    if found.hash:
+    print_status_table(verification, wide=wide)
+    if verification.hash:
         screen.print(
-            f"every member is at revision {found.revision} with hash {found.hash}; cluster ID {found.cluster_id}"
+            f"every member is at revision {verification.revision} with hash {verification.hash}; cluster ID {verification.cluster_id}"
         )
-    for warning in found.warnings:
+    for warning in verification.warnings:
         screen.print(console.styled(("warning: ", "yellow"), warning))
-    for note in found.notes:
+    for note in verification.notes:
         screen.print(f"note: {note}", soft_wrap=True)
 
 
-def size(count: int) -> str:
+def format_size(count: int) -> str:
     """Format a byte count with a decimal unit, such as "135 kB"."""
     value = float(count)
     for unit in ("B", "kB", "MB", "GB"):

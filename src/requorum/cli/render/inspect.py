@@ -10,28 +10,29 @@ from requorum.cli.render import common as render
 from requorum.cli.terminal import console
 from requorum.evidence.model import DbEvidence, ReplayResult, Unknown
 
-SHOWN = 10
+MAX_SHOWN = 10
 """The maximum number of faults or term ranges to print. JSON output includes all of them."""
 
 
-def inspection(answer: dict[str, Any], *, verify: bool) -> None:
+def print_inspection(report: dict[str, Any], *, verify: bool) -> None:
     """Print the properties of the inspected file or directory, followed by any damage."""
     screen = console.console()
-    rows = render.table("", "")
+    rows = render.new_table("", "")
     rows.show_header = False
-    for name, value in _rows(answer):
+    for name, value in _rows(report):
         rows.add_row(name, value)
-    screen.print(f"{answer['path']}: {_title(answer)}", style="bold")
+    screen.print(f"{report['path']}: {_title(report)}", style="bold")
     screen.print(rows)
-    for fault in answer["damage"][:SHOWN]:
+    for fault in report["damage"][:MAX_SHOWN]:
         entry = f" (entry {fault.index})" if fault.index else ""
         screen.print(f"damage: {Path(fault.path).name} at byte {fault.offset}{entry}: {fault.detail}", style="yellow")
-    if len(answer["damage"]) > SHOWN:
+    if len(report["damage"]) > MAX_SHOWN:
         screen.print(
-            f"damage: {len(answer['damage']) - SHOWN} more locations; use `-o json` to list them all", style="yellow"
+            f"damage: {len(report['damage']) - MAX_SHOWN} more locations; use `-o json` to list them all",
+            style="yellow",
         )
-    if not answer["damage"]:
-        fully_read = verify or "db" not in answer
+    if not report["damage"]:
+        fully_read = verify or "db" not in report
         screen.print(
             "no damage found" + ("" if fully_read else " in the pages that were read; use --verify to read every page"),
             style="green",
@@ -56,7 +57,7 @@ def _rows(report: dict[str, Any]) -> list[tuple[str, str]]:
     if isinstance(wal, Unknown):
         rows.append(("WAL", wal.unknown))
     elif wal is not None:
-        rows += _log_rows(msgspec.to_builtins(wal))
+        rows += _wal_rows(msgspec.to_builtins(wal))
     if isinstance(replay, ReplayResult):
         qualifier = "exactly" if not replay.doubts else "at most"
         rows.append(
@@ -89,7 +90,7 @@ def _db_rows(db: DbEvidence) -> list[tuple[str, str]]:
     rows = [
         ("revision", f"{db.revision} (compacted up to {db.compact_revision})"),
         ("consistent index, term", f"{db.consistent_index}, {db.term}"),
-        ("size", f"{render.size(db.total_size)} (file size: {db.file_size} bytes)"),
+        ("size", f"{render.format_size(db.total_size)} (file size: {db.file_size} bytes)"),
         ("cluster version", db.cluster_version or "not set"),
         (
             "members",
@@ -109,13 +110,13 @@ def _db_rows(db: DbEvidence) -> list[tuple[str, str]]:
     return rows
 
 
-def _log_rows(wal: dict[str, Any]) -> list[tuple[str, str]]:
+def _wal_rows(wal: dict[str, Any]) -> list[tuple[str, str]]:
     rows = [
         ("member ID, cluster ID", f"{wal['member_id']:x}, {wal['cluster_id']:x}"),
         ("last term, index", f"{wal['last_term']}, {wal['last_index']} (commit index on disk: {wal['commit']})"),
         (
             "entries",
-            ", ".join(f"{span['first']}-{span['last']} (term {span['term']})" for span in wal["runs"][-SHOWN:])
+            ", ".join(f"{span['first']}-{span['last']} (term {span['term']})" for span in wal["runs"][-MAX_SHOWN:])
             or "none",
         ),
         ("end of WAL", labels.label(labels.WAL_ENDS, wal["end"])),

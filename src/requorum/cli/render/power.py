@@ -7,44 +7,44 @@ from requorum.abridge import abridged, abridged_warnings
 from requorum.cli import next_command, options
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
-from requorum.evidence.shutdown_record import PowerOff
+from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.procedures.model import Plan
-from requorum.procedures.shutdown import waves
+from requorum.procedures.shutdown import power_off_groups
 from requorum.reasons import reasons_of
-from requorum.reports.power import Maintenance, Measured, Shutdown, Startup
+from requorum.reports.power import Maintenance, MaintenanceAction, Shutdown, Startup
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import runbook
 from requorum.shellwords import quote
-from requorum.verdict.cluster.shutdown_record import when
+from requorum.verdict.cluster.shutdown_record import format_time
 
 
-def plan(planned: Plan, *, commands: bool = False) -> None:
+def print_plan(planned: Plan, *, commands: bool = False) -> None:
     """Print a shutdown or startup plan: its phases or, with ``commands``, its full runbook."""
     screen = console.console()
     screen.print(
         console.styled((planned.cluster, "bold"), f": {planned.summary if planned.phases else 'already shut down'}")
     )
     if commands:
-        console.say(*runbook.as_text(planned).splitlines())
+        console.print_lines(*runbook.as_text(planned).splitlines())
     for number, phase in enumerate(() if commands else planned.phases, 1):
         targets = ", ".join(step.who for step in phase.steps if step.who)
         screen.item(f"{number:2}. ", phase.title + (f" ({targets})" if targets else ""))
     if planned.kind == "shutdown" and planned.power.poweroff:
-        _power_off(planned, commands=commands)
+        _print_power_off(planned, commands=commands)
     for line in () if commands else runbook.hook_lines(planned):
-        console.say(line)
-    _remarks(abridged_warnings(reasons_of(planned)))
+        console.print_lines(line)
+    _print_remarks(abridged_warnings(reasons_of(planned)))
 
 
-def _power_off(planned: Plan, *, commands: bool) -> None:
+def _print_power_off(planned: Plan, *, commands: bool) -> None:
     """Print the groups of hosts that are powered off after the last phase, in order."""
-    for number, hosts in enumerate(waves(planned), len(planned.phases) + 1):
+    for number, hosts in enumerate(power_off_groups(planned), len(planned.phases) + 1):
         console.console().item(f"{number:2}. ", f"power off the machines ({abridged(hosts)})")
         if commands:
-            console.say(*(f"    [{quote(host)}] systemctl poweroff --ignore-inhibitors" for host in hosts))
+            console.print_lines(*(f"    [{quote(host)}] systemctl poweroff --ignore-inhibitors" for host in hosts))
 
 
-def shutdown(reports: Iterable[Shutdown], output: str, where: Sequence[str]) -> int:
+def report_shutdown(reports: Iterable[Shutdown], output: str, host_args: Sequence[str]) -> int:
     """Print each cluster's shutdown report, and return the exit code.
 
     Raise StoppedMidway if a service may still be running.
@@ -52,12 +52,12 @@ def shutdown(reports: Iterable[Shutdown], output: str, where: Sequence[str]) -> 
     printed = []
     for report in reports:
         printed.append(report)
-        if options.for_programs(output):
-            render.data(report, output, [report.run])
+        if options.is_machine_readable(output):
+            render.print_data(report, output, [report.run])
         else:
-            _shutdown(report)
-    if not options.for_programs(output):
-        console.say(f"run `{next_command.typed('startup', *where)}` to start the cluster again")
+            _print_shutdown(report)
+    if not options.is_machine_readable(output):
+        console.print_lines(f"run `{next_command.format_command('startup', *host_args)}` to start the cluster again")
     if failures := [f"{part.host}: {part.why}" for report in printed for part in report.left]:
         raise errors.StoppedMidway(
             "; ".join(dict.fromkeys(failures)),
@@ -70,15 +70,17 @@ def shutdown(reports: Iterable[Shutdown], output: str, where: Sequence[str]) -> 
     return errors.DONE_WITH_WARNINGS if any(report.warnings for report in printed) else errors.DONE
 
 
-def _shutdown(report: Shutdown) -> None:
+def _print_shutdown(report: Shutdown) -> None:
     record = report.certificate
     state = "is partly shut down" if report.left else "was already shut down" if report.already else "is shut down"
-    _headline(f"{report.cluster} {state}", report.warnings)
-    _facts(_certified(record, report.already) if record else {"disks": "not read, so no shutdown record was written"})
+    _print_headline(f"{report.cluster} {state}", report.warnings)
+    _print_facts(
+        _record_facts(record, report.already) if record else {"disks": "not read, so no shutdown record was written"}
+    )
     boot = (
         "the cluster is fenced and will not start" if record and record.held else "enabled services start automatically"
     )
-    _facts(
+    _print_facts(
         {
             "power off": f"{abridged(report.off)} (no longer responding)" if report.off else "",
             "last host": report.last and f"{report.last} (this machine) powers off in a few seconds",
@@ -86,7 +88,7 @@ def _shutdown(report: Shutdown) -> None:
             "next boot": boot if record and not report.suspend else "",
         }
     )
-    _remarks(abridged_warnings(reasons_of(report)), report.notes)
+    _print_remarks(abridged_warnings(reasons_of(report)), report.notes)
     if report.safe:
         names = (
             ", ".join(report.safe) if report.off else abridged(report.safe)
@@ -94,7 +96,7 @@ def _shutdown(report: Shutdown) -> None:
         console.console().print(f"safe to {'suspend' if report.suspend else 'power off'} now, in this order: {names}")
 
 
-def _certified(record: PowerOff, earlier: bool) -> dict[str, str]:
+def _record_facts(record: ShutdownRecord, earlier: bool) -> dict[str, str]:
     end = f"entry {record.index} (term {record.term})"
     hash_suffix = "" if record.hash_revision == record.revision else f" at revision {record.hash_revision}"
     paths: dict[str, list[str]] = {}
@@ -105,101 +107,107 @@ def _certified(record: PowerOff, earlier: bool) -> dict[str, str]:
         if record.doubts
         else f"every WAL ends at {end}, and every db is intact",
         "data": f"revision {record.revision}" + (f", hash {record.hash}{hash_suffix}" if record.hash else ""),
-        "recorded": f"{when(record)} by {record.by}",
+        "recorded": f"{format_time(record)} by {record.by}",
         "snapshot": "; ".join(f"{path} on {', '.join(hosts)}" for path, hosts in paths.items()),
         "cordoned": abridged(record.cordoned),
     }
 
 
-def not_started(judged: SurveyAndVerdict, output: str, where: Sequence[str]) -> None:
+def print_refused_startup(judged: SurveyAndVerdict, output: str, host_args: Sequence[str]) -> None:
     """Print the survey and verdict that explain why a startup was refused."""
-    if options.for_programs(output):
-        render.data(judged, output)
+    if options.is_machine_readable(output):
+        render.print_data(judged, output)
     else:
-        command = next_command.on_hosts(judged.survey, judged.verdict, where)
-        render.survey_and_verdict(judged.survey, judged.verdict, explain=False, following=command)
+        command = next_command.on_hosts(judged.survey, judged.verdict, host_args)
+        render.print_verdict(judged.survey, judged.verdict, explain=False, following=command)
 
 
-def startup(done: Startup, output: str) -> int:
+def report_startup(report: Startup, output: str) -> int:
     """Print a startup report, and return the exit code."""
-    if options.for_programs(output):
-        render.data(done, output, [done.run])
+    if options.is_machine_readable(output):
+        render.print_data(report, output, [report.run])
     else:
-        proof, record = done.proof, done.certificate
-        _headline(f"{done.cluster} is up", done.warnings)
+        proof, record = report.proof, report.certificate
+        _print_headline(f"{report.cluster} is up", report.warnings)
         hash_note = f"the hash at revision {record.hash_revision} matches the shutdown record" if record else ""
-        _facts(
+        _print_facts(
             {
-                "found": done.found,
+                "found": report.found,
                 "etcd": f"{', '.join(row.member for row in proof.rows)}: revision {proof.revision}, hash {proof.hash}"
                 if proof
                 else "",
-                "data": hash_note if done.as_certified else "",
-                "uncordoned": abridged(done.uncordoned),
-                "cordoned": f"{abridged(done.left_cordoned)} (unrelated to the shutdown)" if done.left_cordoned else "",
-                "kept": f"copies of the data; run `requorum cleanup {done.recovery.run}` to delete them"
-                if done.recovery
+                "data": hash_note if report.as_certified else "",
+                "uncordoned": abridged(report.uncordoned),
+                "cordoned": f"{abridged(report.left_cordoned)} (unrelated to the shutdown)"
+                if report.left_cordoned
+                else "",
+                "kept": f"copies of the data; run `requorum cleanup {report.recovery.run}` to delete them"
+                if report.recovery
                 else "",
             }
         )
-        _remarks(abridged_warnings(reasons_of(done)), done.notes)
-    return errors.DONE_WITH_WARNINGS if done.warnings else errors.DONE
+        _print_remarks(abridged_warnings(reasons_of(report)), report.notes)
+    return errors.DONE_WITH_WARNINGS if report.warnings else errors.DONE
 
 
-def dbs(found: Maintenance) -> None:
+def print_db_usage(report: Maintenance) -> None:
     """Print the db sizes, a breakdown of their contents, and any alarms or known etcd bugs."""
-    screen, sizes = console.console(), render.table("member", ">db size", ">in use", ">quota", "")
-    for db in found.dbs:
+    screen, sizes = console.console(), render.new_table("member", ">db size", ">in use", ">quota", "")
+    for db in report.dbs:
         sizes.add_row(
             db.member,
-            *map(render.size, (db.size, db.in_use)),
-            render.size(db.quota) if db.quota > 0 else "-",
+            *map(render.format_size, (db.size, db.in_use)),
+            render.format_size(db.quota) if db.quota > 0 else "-",
             "leader" * db.leader,
         )
     screen.print(sizes, "")
-    if found.usage:
-        kinds = render.table("contents (estimated)", ">keys", ">live", ">history")
-        for usage in found.usage:
-            kinds.add_row(usage.kind, str(usage.keys), render.size(usage.live), render.size(usage.history))
+    if report.usage:
+        kinds = render.new_table("contents (estimated)", ">keys", ">live", ">history")
+        for usage in report.usage:
+            kinds.add_row(
+                usage.kind, str(usage.keys), render.format_size(usage.live), render.format_size(usage.history)
+            )
         screen.print(kinds, "")
-    if found.alarms:
-        screen.print(console.styled((f"alarm {', '.join(found.alarms)}:", "bold red"), " etcd is rejecting all writes"))
-    _remarks(found.known_faults)
+    if report.alarms:
+        screen.print(
+            console.styled((f"alarm {', '.join(report.alarms)}:", "bold red"), " etcd is rejecting all writes")
+        )
+    _print_remarks(report.known_faults)
 
 
-def measured(measurement: Measured) -> None:
+def print_measurement(measurement: MaintenanceAction) -> None:
     """Print a completed maintenance action, with its duration and the db size before and after."""
-    console.say(
-        f"{measurement.action}: from {render.size(measurement.before)} to {render.size(measurement.after)} "
+    console.print_lines(
+        f"{measurement.action}: from {render.format_size(measurement.before)} to {render.format_size(measurement.after)} "
         f"in {measurement.seconds:.1f} s"
     )
 
 
-def maintained(done: Maintenance) -> None:
+def print_maintenance(report: Maintenance) -> None:
     """Print the outcome of the maintenance: the alarm state, the snapshot path and any warnings."""
-    if done.alarms and not done.alarms_left:
+    if report.alarms and not report.alarms_left:
         console.console().print(console.styled(("the alarm is disarmed, and etcd accepts writes again", "green")))
-    if done.snapshot:
-        console.say(f"snapshot taken before the maintenance: {done.snapshot}")
-    _remarks(abridged_warnings(reasons_of(done)))
+    if report.snapshot:
+        console.print_lines(f"snapshot taken before the maintenance: {report.snapshot}")
+    _print_remarks(abridged_warnings(reasons_of(report)))
 
 
-def _headline(text: str, warnings: Sequence[str]) -> None:
+def _print_headline(text: str, warnings: Sequence[str]) -> None:
     console.console().print()
     console.console().print(
         console.styled((f"{text}, with warnings", "bold yellow") if warnings else (text, "bold green"))
     )
 
 
-def _facts(facts: Mapping[str, str]) -> None:
+def _print_facts(facts: Mapping[str, str]) -> None:
     for name, text in facts.items():
         if text.startswith("/"):  # keep the path easy to copy
-            console.say(f"  {name + ':':12}{text}")
+            console.print_lines(f"  {name + ':':12}{text}")
         elif text:
             console.console().item(f"  {name + ':':12}", text)
 
 
-def _remarks(warnings: Sequence[str], notes: Sequence[str] = ()) -> None:
+def _print_remarks(warnings: Sequence[str], notes: Sequence[str] = ()) -> None:
     for note in notes:
         console.console().item("note: ", note)
     for warning in warnings:

@@ -17,7 +17,7 @@ from requorum.procedures.model import Step
 _MARKS = {"done": ("ok", "green"), "failed": ("failed", "bold red"), "undone": ("undone", "yellow")}
 
 
-class Shown:
+class TextProgress:
     """A progress display with live rows on a terminal, and plain lines elsewhere.
 
     The first Ctrl-C asks the run to stop and report its state. The second exits immediately.
@@ -42,7 +42,7 @@ class Shown:
         if self.asked_to_stop.is_set():
             raise KeyboardInterrupt
         self.asked_to_stop.set()
-        stream = log.Notes() if log.is_json() else sys.stderr
+        stream = log.NoteStream() if log.is_json() else sys.stderr
         print("stopping the running commands; press Ctrl-C again to exit immediately", file=stream)
 
     def interrupted(self) -> bool:
@@ -63,7 +63,7 @@ class Shown:
         """Update the byte count and rate shown for a transfer to ``host``."""
         started, _ = self.transfers.get(host, (time.monotonic(), ""))
         rate = done / max(time.monotonic() - started, 0.1)
-        text = f"{render.size(done)} of {render.size(of)}, {render.size(int(rate))}/s"
+        text = f"{render.format_size(done)} of {render.format_size(of)}, {render.format_size(int(rate))}/s"
         self.transfers[host] = (started, text)
         if done >= of:
             del self.transfers[host]
@@ -101,7 +101,7 @@ class Shown:
         return lines and lines + [f"  on {host}: {action}" for host, action in remaining.items()]
 
 
-class Logged(Shown):
+class JsonProgress(TextProgress):
     """A progress display that emits JSON events, for ``--log-json``."""
 
     def phase(self, number: int, of: int, title: str) -> None:

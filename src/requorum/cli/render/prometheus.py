@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from requorum.cli.terminal import console
-from requorum.operations.check import Checked
-from requorum.procedures.replace import serves
+from requorum.operations.check import CheckResult
+from requorum.procedures.replace import is_serving_voter
 
 STATES = {"ok": 0, "warning": 1, "critical": 2, "": 3}
 
 
-def write(path: Path | None, cluster: str, checked: Checked | None) -> None:
+def write(path: Path | None, cluster: str, checked: CheckResult | None) -> None:
     """Replace the metrics file at ``path`` atomically. Do nothing if ``path`` is None.
 
     ``checked`` is None if the check could not run. A write error prints a warning and does not affect the exit code.
@@ -31,10 +31,10 @@ def write(path: Path | None, cluster: str, checked: Checked | None) -> None:
     try:
         write_to_textfile(str(path), registry)
     except OSError as err:
-        console.say(f"warning: cannot write {path}: {err.strerror}", err=True)
+        console.print_lines(f"warning: cannot write {path}: {err.strerror}", err=True)
 
 
-def _gauges(checked: Checked | None) -> list[tuple[str, str, str, Mapping[str, float]]]:
+def _gauges(checked: CheckResult | None) -> list[tuple[str, str, str, Mapping[str, float]]]:
     """Return each gauge as (name, help text, extra label name, values by label value)."""
     state = STATES[checked.report.state if checked else ""]
     basic = [
@@ -66,7 +66,7 @@ def _gauges(checked: Checked | None) -> list[tuple[str, str, str, Mapping[str, f
             "member_serving",
             "1 if the member responds and has a leader, otherwise 0.",
             "member",
-            {member.name: serves(member) for member in members},
+            {member.name: is_serving_voter(member) for member in members},
         ),
         ("db_size_bytes", "Size of the member's db.", "member", sizes),
         ("db_quota_bytes", "The member's db quota, above which etcd rejects writes.", "member", quotas),

@@ -8,10 +8,10 @@ from markdown_it import MarkdownIt
 from requorum import __version__, labels
 from requorum.abridge import group_subjects
 from requorum.cli import next_command
-from requorum.cli.render.check import READY
+from requorum.cli.render.check import READINESS_LABELS
 from requorum.cli.terminal import console, wrapping
 from requorum.reports.ready import Ready, ReadyHost
-from requorum.verdict.explain.summary import duration
+from requorum.verdict.explain.summary import format_duration
 
 COLUMNS = 88
 """The number of characters of a command that fit on a line of A4 or Letter paper."""
@@ -35,18 +35,18 @@ h2, h3 { break-after: avoid }
 """
 
 
-def markdown(report: Ready, where: Sequence[str]) -> str:
+def markdown(report: Ready, host_args: Sequence[str]) -> str:
     """Return the printable page as Markdown. ``host_args`` are appended to each suggested command."""
-    return "\n\n".join(filter(None, _blocks(report, where))) + "\n"
+    return "\n\n".join(filter(None, _blocks(report, host_args))) + "\n"
 
 
 def html(text: str) -> str:
     """Convert the Markdown page to a self-contained HTML document."""
-    body = re.sub(r"<[^>]*>|[^<\s]+", _unbroken, MarkdownIt("js-default").render(text))
+    body = re.sub(r"<[^>]*>|[^<\s]+", _prevent_breaks, MarkdownIt("js-default").render(text))
     return f"{_HEAD}{body}</html>\n"
 
 
-def _unbroken(match: re.Match[str]) -> str:
+def _prevent_breaks(match: re.Match[str]) -> str:
     """Wrap a word in a span so that a browser does not break it at a hyphen.
 
     A word that is longer than a line can still break after a slash or a comma.
@@ -63,24 +63,24 @@ def _box(content: str) -> str:
 
 
 def _blocks(report: Ready, host_args: Sequence[str]) -> Iterator[str]:
-    yield f"# If etcd is down: {_plain(report.cluster)}"
-    yield f"Checked on {report.at[:10]} by {_plain(report.by)} with requorum {__version__}: **{READY[report.state]}**."
-    items = [f"A recovery takes about {duration(report.seconds)}."] if report.seconds else []
+    yield f"# If etcd is down: {_escape(report.cluster)}"
+    yield f"Checked on {report.at[:10]} by {_escape(report.by)} with requorum {__version__}: **{READINESS_LABELS[report.state]}**."
+    items = [f"A recovery takes about {format_duration(report.seconds)}."] if report.seconds else []
     items += [
         f"Data loss {labels.label(labels.LOSS_SCENARIOS, disaster)}: {loss}."
         for disaster, loss in report.losses.items()
     ]
     findings = group_subjects((finding.subject, (finding.level, finding.text)) for finding in report.findings)
     items += [f"{level}: {subjects}: {text}" for subjects, (level, text) in findings]
-    yield "\n".join(f"- {_plain(item)}" for item in items)
+    yield "\n".join(f"- {_escape(item)}" for item in items)
     yield "## What to run"
     yield "Do not delete anything, copy one data dir over another, or start etcd with `--force-new-cluster`."
-    yield _code(
-        f"{next_command.typed('on-call', *host_args)}  # guided recovery; or use the commands below",
-        f"{next_command.typed('survey', *host_args)}  # reads the disks and changes nothing",
-        f"{next_command.typed('recover', *host_args)}  # asks before it stops or moves anything",
-        f"{next_command.typed('runs', *host_args)}  # shows an interrupted run, which can be resumed or rolled back",
-        next_command.typed("check", *host_args),
+    yield _code_block(
+        f"{next_command.format_command('on-call', *host_args)}  # guided recovery; or use the commands below",
+        f"{next_command.format_command('survey', *host_args)}  # reads the disks and changes nothing",
+        f"{next_command.format_command('recover', *host_args)}  # asks before it stops or moves anything",
+        f"{next_command.format_command('runs', *host_args)}  # shows an interrupted run, which can be resumed or rolled back",
+        next_command.format_command("check", *host_args),
     )
     yield "## Hosts"
     yield "\n".join(["| property | hosts | value |", "|---|---|---|", *_host_rows(report.hosts)])
@@ -101,8 +101,8 @@ def _blocks(report: Ready, host_args: Sequence[str]) -> Iterator[str]:
         yield f"### {number}. {section.title}"
         for lines in dict.fromkeys(section.commands.values()):
             # Without a paragraph between them, Markdown would merge the commands of different hosts.
-            yield f"On {_plain(', '.join(host for host, commands in section.commands.items() if commands == lines))}:"
-            yield _code(*lines)
+            yield f"On {_escape(', '.join(host for host, commands in section.commands.items() if commands == lines))}:"
+            yield _code_block(*lines)
 
 
 def _host_rows(hosts: Sequence[ReadyHost]) -> Iterator[str]:
@@ -114,15 +114,15 @@ def _host_rows(hosts: Sequence[ReadyHost]) -> Iterator[str]:
                 by_value.setdefault(host.facts[fact], []).append(host.name)
         for number, (value, names) in enumerate(by_value.items()):
             host_list = "all" if len(names) == len(hosts) > 1 else ", ".join(names)
-            yield f"| {'' if number else labels.label(labels.HOST_FACTS, fact)} | {_plain(host_list)} | {_plain(value)} |"
+            yield f"| {'' if number else labels.label(labels.HOST_FACTS, fact)} | {_escape(host_list)} | {_escape(value)} |"
 
 
-def _plain(text: str) -> str:
+def _escape(text: str) -> str:
     """Escape untrusted text so that Markdown renders it literally."""
     return re.sub(r"[\\`*_\[\]<>|&~]", r"\\\g<0>", console.printable(text))
 
 
-def _code(*lines: str) -> str:
+def _code_block(*lines: str) -> str:
     """Return shell lines as a fenced code block.
 
     An indented block would add spaces inside continued words when they are copied from the Markdown source.
@@ -131,7 +131,7 @@ def _code(*lines: str) -> str:
     script = [indent + console.printable(line) for line in lines]
     rows = (
         (row.before + line[row.start : row.end] + row.after).removeprefix(indent)
-        for line, layout in zip(script, wrapping.script(script, COLUMNS), strict=True)
+        for line, layout in zip(script, wrapping.wrap_script(script, COLUMNS), strict=True)
         for row in layout
     )
     return "\n".join(["```", *rows, "```"])

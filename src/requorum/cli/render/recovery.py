@@ -6,36 +6,36 @@ from requorum.cli import next_command, options
 from requorum.cli.render import common as render
 from requorum.cli.render import power as render_power
 from requorum.cli.terminal import console
-from requorum.procedures.recover import FULL
+from requorum.procedures.recover import QUOTA_NOTE
 from requorum.reasons import reasons_of
-from requorum.reports.plan import Planned
+from requorum.reports.plan import PlanReport
 from requorum.reports.runs import Recovery
 from requorum.run.engine import runbook
 from requorum.run.support import mirrors
 from requorum.shellwords import operand
 
 
-def planned(found: Planned, *, wide: bool = False, explain: bool = False, commands: bool = False) -> None:
+def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = False, commands: bool = False) -> None:
     """Print the survey, the verdict and the plan. With ``commands``, print the plan as a full runbook."""
-    if found.plan.switches:
-        render_power.plan(found.plan, commands=commands)
+    if proposal.plan.switches:
+        render_power.print_plan(proposal.plan, commands=commands)
         return
-    chosen_source = found.plan.source if found.plan.named else None
-    render.survey_and_verdict(
-        found.survey, found.verdict, wide=wide, explain=explain or wide or commands, named=chosen_source
+    chosen_source = proposal.plan.source if proposal.plan.named else None
+    render.print_verdict(
+        proposal.survey, proposal.verdict, wide=wide, explain=explain or wide or commands, named=chosen_source
     )
-    screen, plan = console.console(), found.plan
+    screen, plan = console.console(), proposal.plan
     screen.print()
     if commands:
         screen.print(f"plan {plan.run} for {plan.cluster} (etcd {plan.etcd_version}):")
         screen.print(*runbook.as_text(plan).split("\n"), sep="\n", soft_wrap=True)
     else:
         preview_command = (
-            next_command.typed("member", "replace", plan.lost or plan.replaced.name, "--dry-run")
+            next_command.format_command("member", "replace", plan.lost or plan.replaced.name, "--dry-run")
             if plan.kind == "replace member"
-            else next_command.typed(
+            else next_command.format_command(
                 "plan",
-                *options.sources_again(
+                *options.source_args(
                     snapshots=plan.snapshots if plan.named else (),
                     source=plan.source.id if plan.named and plan.source else "",
                 ),
@@ -48,27 +48,27 @@ def planned(found: Planned, *, wide: bool = False, explain: bool = False, comman
             targets = ", ".join(step.who for step in phase.steps if step.who)
             screen.print(f"{number:2}. {phase.title}" + (f" ({targets})" if targets else ""))
         for line in runbook.hook_lines(plan):
-            console.say(line)
+            console.print_lines(line)
     if plan.full:
-        screen.print(f"note: {FULL}")
+        screen.print(f"note: {QUOTA_NOTE}")
     if plan.without_python:
         screen.print(f"note: {mirrors.note(plan)}", soft_wrap=True)
     for warning in grouped_warnings(reasons_of(plan)):
         screen.print(f"warning: {warning}")
 
 
-def recovery(done: Recovery, output: str) -> int:
+def report_recovery(report: Recovery, output: str) -> int:
     """Print a recovery report in the ``output`` format, and return the exit code."""
-    if options.for_programs(output):
-        render.data(done, output, [done.run])
+    if options.is_machine_readable(output):
+        render.print_data(report, output, [report.run])
     else:
-        _recovery(done, wide=output == "wide")
-    return errors.DONE_WITH_WARNINGS if done.warnings else errors.DONE
+        _print_recovery(report, wide=output == "wide")
+    return errors.DONE_WITH_WARNINGS if report.warnings else errors.DONE
 
 
-def _recovery(report: Recovery, *, wide: bool) -> None:
+def _print_recovery(report: Recovery, *, wide: bool) -> None:
     screen = console.console()
-    render.proof(report.proof, wide=wide)
+    render.print_verification(report.proof, wide=wide)
     shown = reasons_of(report.proof)
     for warning in grouped_warnings(reason for reason in reasons_of(report) if reason not in shown):
         screen.print(f"warning: {warning}")
@@ -77,7 +77,7 @@ def _recovery(report: Recovery, *, wide: bool) -> None:
         description = "from before the replacement" if replaced else "of the recovered cluster"
         snapshot = report.snapshot
         screen.print(
-            f"a snapshot {description} is on {snapshot.host}: {snapshot.path} ({render.size(snapshot.size)})",
+            f"a snapshot {description} is on {snapshot.host}: {snapshot.path} ({render.format_size(snapshot.size)})",
             soft_wrap=True,
         )
     lines = [f"run {report.run} is done; the {'snapshot' if report.removed else 'old data'} is kept:"]

@@ -17,7 +17,7 @@ def suppressed() -> Iterator[None]:
         _SHOWN.reset(token)
 
 
-def is_news(part: Hashable, content: object = None) -> bool:
+def should_print(part: Hashable, content: object = None) -> bool:
     """Record ``content`` for ``part``, and return whether it should be printed.
 
     Return False only if repeats are suppressed and the part was last printed with the same content.

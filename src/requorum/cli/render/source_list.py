@@ -43,7 +43,9 @@ def print_sources(
     footnotes: dict[str, list[str]] = {}
     for source in sources:
         rank, loss = str(verdict.sources.index(source) + 1), source.loss
-        complex_loss = rolled_back.not_in(survey, source) or (not loss.exact and may_include_bump(loss.at_most))
+        complex_loss = rolled_back.writes_missing_from(survey, source) or (
+            not loss.exact and may_include_bump(loss.at_most)
+        )
         if complex_loss or (reasons and needs_reason(verdict, source)):
             footnotes.setdefault(rolled_back.full_loss_text(survey, source), []).append(rank)
         label = _KIND_LABELS[source.kind] if source.db else "WAL only"

@@ -6,12 +6,12 @@ from requorum.abridge import group_subjects
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
 from requorum.reports.status import Item, Status
-from requorum.verdict.explain.summary import duration
+from requorum.verdict.explain.summary import format_duration
 
 _STYLES = {"unfinished-run": "bold red", "fence": "bold red", "lock": "yellow", "hook": "yellow"}
 
 
-def status(report: Status, *, wide: bool) -> None:
+def print_status(report: Status, *, wide: bool) -> None:
     """Print one line for each item. Unless ``wide``, items that differ only in their host share a line."""
     screen = console.console()
     groups: dict[object, list[Item]] = {}
@@ -21,26 +21,26 @@ def status(report: Status, *, wide: bool) -> None:
         scope = "the hosts that could be read" if report.unreachable else "the hosts"
         screen.print(f"{report.cluster}: requorum has left nothing on {scope}")
     for group in groups.values():
-        screen.print(console.styled((f"{group[0].kind}: ", _STYLES.get(group[0].kind, "bold")), _line(group)))
+        screen.print(console.styled((f"{group[0].kind}: ", _STYLES.get(group[0].kind, "bold")), _describe_group(group)))
         for path in group[0].paths if wide else ():
             screen.print(f"  {path}", soft_wrap=True)
     for hosts, reason in group_subjects((host.host, host.why) for host in report.unreachable):
         screen.print(console.styled(("warning: ", "yellow"), f"{hosts}: {reason}"))
 
 
-def unfinished(item: Item) -> str:
+def describe_unfinished(item: Item) -> str:
     """Return a sentence about an unfinished run, with the command that ends it."""
     return f"run {item.run} {item.what}; " + (
         f"run `{item.command}` to finish it" if item.command else "wait for it to finish"
     )
 
 
-def _line(group: Sequence[Item]) -> str:
+def _describe_group(group: Sequence[Item]) -> str:
     item, sizes = group[0], [other.size for other in group if other.size is not None]
     facts = [
         f"run {item.run}" if item.run else "no run",
-        "age unknown" if item.age_seconds is None else f"{duration(item.age_seconds)} old",
-        *([render.size(sum(sizes))] if sizes else []),
+        "age unknown" if item.age_seconds is None else f"{format_duration(item.age_seconds)} old",
+        *([render.format_size(sum(sizes))] if sizes else []),
     ]
     subject = f"{', '.join(other.host for other in group)}: " if item.host else "the run "
     if not item.command:

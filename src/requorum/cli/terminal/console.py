@@ -23,12 +23,12 @@ from requorum.cli.terminal.text import SPACES
 from requorum.cli.terminal.text import printable as printable  # re-exported
 
 
-def escaped(json: str) -> str:
+def escape_json(json: str) -> str:
     """Escape the non-printable characters in JSON text, so that it is safe on a terminal and keeps its value."""
-    return json if json.isascii() and "\x7f" not in json else re.sub(r"[^\x20-\x7e\n]", _number, json)
+    return json if json.isascii() and "\x7f" not in json else re.sub(r"[^\x20-\x7e\n]", _escape_char, json)
 
 
-def _number(match: re.Match[str]) -> str:
+def _escape_char(match: re.Match[str]) -> str:
     char = match.group()
     if char.isprintable() or char in SPACES:
         return char
@@ -43,27 +43,31 @@ class Screen(Console):
     search in redirected output finds the whole message.
     """
 
-    def print(self, *objects: Any, soft_wrap: bool | None = None, **how: Any) -> None:
+    def print(self, *objects: Any, soft_wrap: bool | None = None, **kwargs: Any) -> None:
         """Print sanitized text. With ``soft_wrap``, treat lines indented by four spaces as shell commands."""
         if not all(isinstance(part, str | Text) for part in objects):
-            super().print(*objects, soft_wrap=soft_wrap, **how)
+            super().print(*objects, soft_wrap=soft_wrap, **kwargs)
             return
         if soft_wrap and not self.encoding.startswith("utf"):
             objects = tuple(shellwords.in_ascii(part) if _is_script(part) else part for part in objects)
         if self.is_terminal and objects:
             lines = [part if isinstance(part, Text) else self.render_str(part) for part in objects]
-            separator = how.pop("sep", " ")
+            separator = kwargs.pop("sep", " ")
             lines = lines if separator == "\n" else [Text(separator).join(lines)]
             plain, columns = [line.plain for line in lines], self._columns()
-            layouts = wrapping.script(plain, columns) if soft_wrap else (wrapping.message(p, columns) for p in plain)
-            objects = (Text("\n").join(map(_broken, lines, layouts)),)
-        super().print(*objects, soft_wrap=True, **how)
+            layouts = (
+                wrapping.wrap_script(plain, columns)
+                if soft_wrap
+                else (wrapping.wrap_message(p, columns) for p in plain)
+            )
+            objects = (Text("\n").join(map(_apply_layout, lines, layouts)),)
+        super().print(*objects, soft_wrap=True, **kwargs)
 
     def item(self, mark: str, text: str | Text) -> None:
         """Print ``text`` after a label, with a hanging indent on a terminal."""
-        line = Text.assemble(mark, text if isinstance(text, Text) else _shown(text))
+        line = Text.assemble(mark, text if isinstance(text, Text) else _display_text(text))
         if self.is_terminal:
-            line = _broken(line, wrapping.message(line.plain, self._columns(), len(mark)))
+            line = _apply_layout(line, wrapping.wrap_message(line.plain, self._columns(), len(mark)))
         super().print(line, soft_wrap=True)
 
     def _columns(self) -> int:
@@ -73,8 +77,8 @@ class Screen(Console):
                 return int(os.environ.get("COLUMNS") or os.get_terminal_size(self.file.fileno()).columns) or self.width
         return self.width
 
-    def render_str(self, text: str, **how: Any) -> Text:
-        return super().render_str(_shown(text), **how)
+    def render_str(self, text: str, **kwargs: Any) -> Text:
+        return super().render_str(_display_text(text), **kwargs)
 
     def render(self, renderable: RenderableType, options: ConsoleOptions | None = None) -> Iterable[Segment]:
         for segment in super().render(renderable, options):
@@ -88,33 +92,35 @@ def _is_script(line: str | Text) -> bool:
     return isinstance(line, str) and line.startswith(wrapping.SCRIPT_INDENT)
 
 
-def _shown(text: str) -> str:
-    return printable(host_options.added_to(text))
+def _display_text(text: str) -> str:
+    return printable(host_options.add_to_commands(text))
 
 
-def _broken(line: Text, rows: Sequence[wrapping.Row]) -> Text:
+def _apply_layout(line: Text, rows: Sequence[wrapping.Row]) -> Text:
     return Text("\n").join(Text.assemble(row.before, line[row.start : row.end], row.after) for row in rows)
 
 
 def console(*, err: bool = False) -> Screen:
     """Return a console for standard output or, with ``err``, for standard error."""
-    stream = sys.stdout if not err else log.Notes() if log.is_json() else sys.stderr
+    stream = sys.stdout if not err else log.NoteStream() if log.is_json() else sys.stderr
     width = None if stream.isatty() else 200
     return Screen(file=stream, highlight=False, width=width, emoji=False, markup=False)
 
 
 def styled(*parts: str | tuple[str, str]) -> Text:
     """Join plain strings and (text, style) pairs into one sanitized line."""
-    return Text.assemble(*(_shown(part) if isinstance(part, str) else (_shown(part[0]), part[1]) for part in parts))
+    return Text.assemble(
+        *(_display_text(part) if isinstance(part, str) else (_display_text(part[0]), part[1]) for part in parts)
+    )
 
 
-def document(text: str) -> None:
+def print_document(text: str) -> None:
     """Print a JSON, YAML, Markdown or HTML document as UTF-8, regardless of the locale."""
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(encoding="utf-8", errors="backslashreplace")
     sys.stdout.write(text)
 
 
-def say(*lines: str, err: bool = False) -> None:
+def print_lines(*lines: str, err: bool = False) -> None:
     """Print messages, or the lines of a runbook."""
     console(err=err).print(*lines, sep="\n", soft_wrap=True)

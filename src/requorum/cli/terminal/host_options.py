@@ -16,37 +16,37 @@ _NEED_HOSTS = {
 }
 """The commands that need host options. Commands that take a run get the hosts from its plan instead."""
 _NEED_CREDENTIALS = {*_NEED_HOSTS, "cleanup", "resume", "rollback"}
-_typed: list[str] = []
+_current_args: list[str] = []
 
 
 def remember(options: Sequence[str]) -> None:
     """Store the current command's host and credential arguments, for use in suggested commands."""
-    _typed[:] = options
+    _current_args[:] = options
 
 
-def added_to(message: str) -> str:
+def add_to_commands(message: str) -> str:
     """Return a message line with the stored options added to each command that needs them."""
-    if not _typed or "requorum " not in message:
+    if not _current_args or "requorum " not in message:
         return message
     for suggestion in reversed(suggestions.find(message)):
         if suggestion.program != "requorum" or wrapping.is_quoted(message, suggestion.start):
             continue
         options = message[suggestion.start : suggestion.end].partition(" -- ")[0]
-        if missing := _missing(options.split()[1:]):
+        if missing := _missing_args(options.split()[1:]):
             end = suggestion.start + len(options)
             message = f"{message[:end]} {shellwords.join(missing)}{message[end:]}"
     return message
 
 
-def _missing(words: Sequence[str]) -> list[str]:
+def _missing_args(words: Sequence[str]) -> list[str]:
     reads_files = words[0] == "survey" and any(word == "--from" or "/" in word or "DIR" in word for word in words[1:3])
     if words[0] not in _NEED_CREDENTIALS or reads_files or "--help" in words:
         return []
     needs_hosts = words[0] in _NEED_HOSTS and not {"-i", "--hosts"} & {*words}
     needs_credentials = not {*auth_options.NAMES} & {*words}
-    missing, rest = [], iter(_typed)
+    missing, rest = [], iter(_current_args)
     for option in rest:
-        given = [option] if option in ("-K", auth_options.ASK) else [option, next(rest)]
+        given = [option] if option in ("-K", auth_options.PROMPT_FLAG) else [option, next(rest)]
         needed = needs_credentials if option in auth_options.NAMES else needs_hosts
         if needed and option not in words and given != ["--cluster", "all"]:
             missing += given

@@ -30,7 +30,7 @@ def width(text: str) -> int:
     )
 
 
-def cut(text: str, columns: int) -> str:
+def truncate(text: str, columns: int) -> str:
     """Truncate printable text with ``...`` if it is wider than ``columns``."""
     text = text.replace(_TAB, " ")
     if width(text) <= columns:

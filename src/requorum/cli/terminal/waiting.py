@@ -107,7 +107,7 @@ class Display:
         columns, height = self._size()
         spinner = _SPINNER[int(now / _TICK_SECONDS) % len(_SPINNER)]
         # A line that wraps, or scrolls out of sight, cannot be erased. Three columns stay free for an echoed ^C.
-        lines = [text.cut(f"  {spinner} {text.printable(line)}", columns - 3) for line in self._lines(silence)]
+        lines = [text.truncate(f"  {spinner} {text.printable(line)}", columns - 3) for line in self._lines(silence)]
         lines = lines[: max(height - 1, 1)]
         self._write(self._eraser() + "\n".join(lines))
         self._drawn = len(lines)

@@ -32,7 +32,7 @@ class Row:
     after: str = ""
 
 
-def message(line: str, columns: int, mark: int = 0) -> list[Row]:
+def wrap_message(line: str, columns: int, mark: int = 0) -> list[Row]:
     """Wrap prose that may contain commands. If ``mark`` is given, align continuation rows with that offset."""
     if text.width(line) <= columns:
         return [Row("", 0, len(line))]
@@ -41,7 +41,7 @@ def message(line: str, columns: int, mark: int = 0) -> list[Row]:
     indent = " " * min(text.width(line[:mark]) if mark else margin + (2 if label else 0), columns // 3)
     lead = mark or (label.end() if label else margin)
     if line[:lead].strip() in _SHELL_LABELS and (end := _end_of_code(line)):
-        return _shell_line(line, end, columns, indent + "  ", lead)
+        return _wrap_shell_line(line, end, columns, indent + "  ", lead)
     rows: list[Row] = []
     position = 0
     for command in suggestions.find(line):
@@ -49,28 +49,28 @@ def message(line: str, columns: int, mark: int = 0) -> list[Row]:
             continue
         start, end = _with_delimiters(line, command.start, command.end)
         if not rows and start == command.start <= lead:
-            rows += _command(line, (0, command.end), columns, "", indent + "  ", lead)
+            rows += _wrap_command(line, (0, command.end), columns, "", indent + "  ", lead)
         else:
             if line[position:start].strip().startswith("#"):
                 break  # the rest is a comment
-            rows += _prose(line, (position, start), columns, indent if rows else "", indent)
-            rows += _command(line, (command.start, command.end), columns, indent + "  ", indent + "    ")
+            rows += _wrap_prose(line, (position, start), columns, indent if rows else "", indent)
+            rows += _wrap_command(line, (command.start, command.end), columns, indent + "  ", indent + "    ")
         position = end
-    return rows + _prose(line, (position, len(line)), columns, indent if rows else "", indent)
+    return rows + _wrap_prose(line, (position, len(line)), columns, indent if rows else "", indent)
 
 
-def script(lines: Sequence[str], columns: int) -> Iterator[list[Row]]:
+def wrap_script(lines: Sequence[str], columns: int) -> Iterator[list[Row]]:
     """Wrap each line of a runbook. Treat indented lines as shell commands, and leave multi-line strings unchanged."""
     unclosed = ""
     for line in lines:
         if not unclosed and not line.startswith(SCRIPT_INDENT):
-            yield message(line, columns)
+            yield wrap_message(line, columns)
             continue
         end = _end_of_code(unclosed + line)
         if unclosed or end is None or text.width(line) <= columns:
             yield [Row("", 0, len(line))]
         else:
-            yield _shell_line(line, end, columns, SCRIPT_INDENT + "  ")
+            yield _wrap_shell_line(line, end, columns, SCRIPT_INDENT + "  ")
         unclosed = f"{unclosed}{line}\n" if end is None else ""
 
 
@@ -79,12 +79,12 @@ def is_quoted(line: str, position: int) -> bool:
     return line.startswith(SCRIPT_INDENT) and _end_of_code(line[:position]) is None and _end_of_code(line) is not None
 
 
-def _shell_line(line: str, end: int, columns: int, indent: str, lead: int = 0) -> list[Row]:
+def _wrap_shell_line(line: str, end: int, columns: int, indent: str, lead: int = 0) -> list[Row]:
     """Wrap the command in ``line[:end]``, and put its trailing comment on the rows below."""
-    rows = _command(line, (0, end), columns, "", indent, lead)
+    rows = _wrap_command(line, (0, end), columns, "", indent, lead)
     if not rows:
-        return _prose(line, (0, len(line)), columns, "", line[: len(line) - len(line.lstrip())])
-    return rows + _prose(line, (end, len(line)), columns, indent, indent)
+        return _wrap_prose(line, (0, len(line)), columns, "", line[: len(line) - len(line.lstrip())])
+    return rows + _wrap_prose(line, (end, len(line)), columns, indent, indent)
 
 
 def _end_of_code(line: str) -> int | None:
@@ -108,7 +108,7 @@ def _with_delimiters(line: str, start: int, end: int) -> Span:
     return start, end + (line[end : end + 1] in (",", ";", ".", ":"))
 
 
-def _prose(line: str, span: Span, columns: int, first: str, indent: str) -> list[Row]:
+def _wrap_prose(line: str, span: Span, columns: int, first: str, indent: str) -> list[Row]:
     words = _with_values(line, re.compile(r"\S+").finditer(line, *span), columns - len(indent) - 2)
     if not words:
         return []
@@ -119,7 +119,7 @@ def _prose(line: str, span: Span, columns: int, first: str, indent: str) -> list
     return _fill(line, words, columns, first, indent, "")
 
 
-def _command(line: str, span: Span, columns: int, first: str, indent: str, lead: int = 0) -> list[Row]:
+def _wrap_command(line: str, span: Span, columns: int, first: str, indent: str, lead: int = 0) -> list[Row]:
     """Wrap a command with backslash continuations. The first ``lead`` characters of the line are its label."""
     words = _with_values(line, _SHELL_WORD.finditer(line, max(span[0], lead), span[1]), columns - len(indent) - 2)
     if words:

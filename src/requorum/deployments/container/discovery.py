@@ -17,18 +17,18 @@ from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import envlist, options, restarts
 from requorum.deployments.container.values import ContainerDeployment, RunCommand
 from requorum.deployments.systemd import exec_line, unitfile, unitsettings
-from requorum.deployments.systemd.unitsettings import Started
+from requorum.deployments.systemd.unitsettings import Invocation
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands
 
 ENGINE_SECONDS = 30.0
-_AWAY = ("DOCKER_HOST", "DOCKER_CONTEXT", "CONTAINER_HOST", "CONTAINER_CONNECTION")
-_CLIENT = ("ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY")
+_REMOTE_ENGINE_VARIABLES = ("DOCKER_HOST", "DOCKER_CONTEXT", "CONTAINER_HOST", "CONTAINER_CONNECTION")
+_CLIENT_TLS_VARIABLES = ("ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY")
 
 
-def inside(host: Connection, unit: SystemdDeployment) -> SystemdDeployment | ContainerDeployment:
+def find_container(host: Connection, unit: SystemdDeployment) -> SystemdDeployment | ContainerDeployment:
     """Return the container deployment that ``unit`` starts, or the unit itself if it does not start a container.
 
     If the container setup is not supported, return the unit with the reason in its ``odd`` field.
@@ -37,48 +37,50 @@ def inside(host: Connection, unit: SystemdDeployment) -> SystemdDeployment | Con
         return unit
     try:
         variables = unitsettings.environment(host, unit).variables
-        words, location = _engine_line(host, unit, variables)
-        return _found(host, unit, options.read(words, location), location, variables) if words else unit
+        words, location = _engine_command(host, unit, variables)
+        return _build_deployment(host, unit, options.parse(words, location), location, variables) if words else unit
     except RequorumError as err:
         return replace(unit, odd=f"{err.message}\n{err.hint}")
 
 
-def _engine_line(host: Connection, unit: SystemdDeployment, variables: Mapping[str, str]) -> tuple[list[str], str]:
+def _engine_command(host: Connection, unit: SystemdDeployment, variables: Mapping[str, str]) -> tuple[list[str], str]:
     """Return the container engine's command line and its location. The command is empty for an unsupported engine."""
-    words = exec_line.expanded(unit.argv, variables) if unit.expands else list(unit.argv)
+    words = exec_line.expand(unit.argv, variables) if unit.expands else list(unit.argv)
     location = unit.exec_at
     if os.path.basename(words[0]) in command.SHELLS:
-        words = command.plain(words[2], words[0], location) if len(words) == 3 else []
+        words = command.split_simple_command(words[2], words[0], location) if len(words) == 3 else []
     elif os.path.basename(words[0]) not in command.ENGINES:
         location = words[0]
-        words = _of_script(hostfile.read(host, location).decode(errors="replace"), words, location)
+        words = _script_command(hostfile.read(host, location).decode(errors="replace"), words, location)
     words = words[1:] if words[:1] == ["exec"] else words
     return (words, location) if words and os.path.basename(words[0]) in options.ENGINES else ([], location)
 
 
-def _of_script(text: str, words: Sequence[str], location: str) -> list[str]:
+def _script_command(text: str, words: Sequence[str], location: str) -> list[str]:
     """Return the only command of a wrapper script, with a trailing ``"$@"`` replaced by the unit's arguments."""
     lines = [
         line for line in text.replace("\\\n", " ").splitlines() if line.strip() and not line.lstrip().startswith("#")
     ]
     script = "\n".join(line for line in lines if not re.fullmatch(r"\s*set\s+-\S+(\s+pipefail)?\s*", line)).strip()
     forwarded = re.search(r"\s(\"\$@\"|\$@|\$\*)$", script)
-    script_words = command.plain(script[: forwarded.start()] if forwarded else script, location, location)
+    script_words = command.split_simple_command(
+        script[: forwarded.start()] if forwarded else script, location, location
+    )
     return [*script_words, *(words[1:] if forwarded else ())]
 
 
-def _found(
+def _build_deployment(
     host: Connection, unit: SystemdDeployment, run: RunCommand, location: str, variables: Mapping[str, str]
 ) -> ContainerDeployment:
     engine = os.path.basename(run.engine[0])
-    if unit.user != "root" or any(variables.get(name) for name in _AWAY):
+    if unit.user != "root" or any(variables.get(name) for name in _REMOTE_ENGINE_VARIABLES):
         raise RequorumError(
             f"{location}: {unit.unit} runs {engine} as a non-root user or with a non-default engine, so the "
             "container's paths and users cannot be mapped to the host",
             hint=command.DATA_DIRS_HINT,
         )
-    restarts.refuse_to_wake(host, engine, location)
-    image = _asked(host, run, location, "image", run.image).get("Config") or {}
+    restarts.refuse_socket_activation(host, engine, location)
+    image = _inspect(host, run, location, "image", run.image).get("Config") or {}
     user = (run.last("user") or str(image.get("User") or "")).partition(":")[0] or "root"
     if user != "root" and not user.isdigit():
         raise RequorumError(
@@ -87,7 +89,9 @@ def _found(
         )
     entrypoint = [run.last("entrypoint")] if run.all("entrypoint") else list(image.get("Entrypoint") or ())
     arguments = run.words or (() if run.all("entrypoint") else tuple(image.get("Cmd") or ()))
-    mounts = tuple((target, _source(host, run, source, location)) for target, source in options.mounts(run, location))
+    mounts = tuple(
+        (target, _resolve_mount_source(host, run, source, location)) for target, source in options.mounts(run, location)
+    )
     deployment = ContainerDeployment(
         service=unit,
         run=run,
@@ -102,7 +106,7 @@ def _found(
         mounts=mounts,
         user=user,
     )
-    env_files = [unitfile.within(unit.working_dir, path) for path in run.all("env-file")]
+    env_files = [unitfile.resolve_path(unit.working_dir, path) for path in run.all("env-file")]
     unit = replace(
         unit,
         odd="",
@@ -110,14 +114,14 @@ def _found(
         exec_at=location,
         env_files=tuple(dict.fromkeys((*unit.env_files, *env_files))),
     )
-    invocation = started(host, replace(deployment, service=unit))
+    invocation = read_invocation(host, replace(deployment, service=unit))
     config = settings.from_flags(invocation.command.argv).get("config-file") or invocation.variables.get(
         "ETCD_CONFIG_FILE", ""
     )
-    return replace(deployment, service=replace(unit, config=_on_host(deployment, config) if config else ""))
+    return replace(deployment, service=replace(unit, config=_host_path(deployment, config) if config else ""))
 
 
-def _asked(host: Connection, run: RunCommand, location: str, kind: str, name: str) -> dict[str, Any]:
+def _inspect(host: Connection, run: RunCommand, location: str, kind: str, name: str) -> dict[str, Any]:
     """Inspect an image or volume. Raise RequorumError if it does not exist or the container engine does not respond."""
     engine = run.engine[0]
     try:
@@ -139,11 +143,11 @@ def _asked(host: Connection, run: RunCommand, location: str, kind: str, name: st
     return details if isinstance(details, dict) else {}
 
 
-def _source(host: Connection, run: RunCommand, source: str, location: str) -> str:
+def _resolve_mount_source(host: Connection, run: RunCommand, source: str, location: str) -> str:
     """Return the host path of a mount source, which is either an absolute path or the name of a local volume."""
     if source.startswith("/"):
         return source
-    volume = _asked(host, run, location, "volume", source)
+    volume = _inspect(host, run, location, "volume", source)
     path = str(volume.get("Mountpoint") or "")
     if volume.get("Driver", "local") != "local" or volume.get("Options") or not path.startswith("/"):
         raise RequorumError(
@@ -153,7 +157,7 @@ def _source(host: Connection, run: RunCommand, source: str, location: str) -> st
     return path
 
 
-def started(host: Connection, deployment: ContainerDeployment) -> Started:
+def read_invocation(host: Connection, deployment: ContainerDeployment) -> Invocation:
     """Return etcd's command and environment in the container, combining the image, env files and ``--env`` options."""
     values = dict(deployment.variables)
     locations = dict.fromkeys(values, f"image {deployment.image}")
@@ -171,16 +175,18 @@ def started(host: Connection, deployment: ContainerDeployment) -> Started:
         assigned = envlist.resolve(line, engine, inherited)
         values.update(assigned)
         locations.update(dict.fromkeys(assigned, location))
-    for name in _CLIENT:  # these may be host paths, meant for an etcdctl on the host that shares the env file
+    for (
+        name
+    ) in _CLIENT_TLS_VARIABLES:  # these may be host paths, meant for an etcdctl on the host that shares the env file
         if values.get(name) and not any(values[name].startswith(f"{target}/") for target, _ in deployment.mounts):
             del values[name]
-    etcd_command = command.understood(deployment.command, deployment.run_at)
-    return Started(command=etcd_command, variables={**values, **etcd_command.environment}, places=locations)
+    etcd_command = command.parse(deployment.command, deployment.run_at)
+    return Invocation(command=etcd_command, variables={**values, **etcd_command.environment}, locations=locations)
 
 
 def env_files(deployment: ContainerDeployment) -> list[str]:
     """Return the container's env files, from lowest to highest precedence."""
-    return [unitfile.within(deployment.service.working_dir, path) for path in deployment.run.all("env-file")]
+    return [unitfile.resolve_path(deployment.service.working_dir, path) for path in deployment.run.all("env-file")]
 
 
 def read_config(host: Connection, deployment: ContainerDeployment) -> MemberConfig:
@@ -192,10 +198,12 @@ def read_config(host: Connection, deployment: ContainerDeployment) -> MemberConf
     paths: dict[str, str] = {}
 
     def on_host(path: str) -> str:
-        paths[path] = _on_host(deployment, path)
+        paths[path] = _host_path(deployment, path)
         return paths[path]
 
-    config = unitsettings.config_of(host, started(host, deployment), unit, lambda _: deployment.run_at, on_host)
+    config = unitsettings.build_config(
+        host, read_invocation(host, deployment), unit, lambda _: deployment.run_at, on_host
+    )
     data_dir = posixpath.normpath(next(path for path, host_path in paths.items() if host_path == config.data_dir))
     for target, source in deployment.mounts:
         if target.startswith(f"{data_dir}/") and source != config.wal_dir:
@@ -206,5 +214,5 @@ def read_config(host: Connection, deployment: ContainerDeployment) -> MemberConf
     return config
 
 
-def _on_host(deployment: ContainerDeployment, path: str) -> str:
-    return options.on_host(posixpath.join(deployment.folder, path), deployment.mounts, deployment.run_at)
+def _host_path(deployment: ContainerDeployment, path: str) -> str:
+    return options.host_path(posixpath.join(deployment.folder, path), deployment.mounts, deployment.run_at)

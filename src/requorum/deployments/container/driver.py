@@ -23,7 +23,7 @@ from requorum.hosts.system import commands, cri, files, processes
 from requorum.hosts.system import systemd as system_systemd
 
 COPY_SECONDS = 300.0
-STARTS_AT_ONCE = False
+STARTS_WHEN_UNFENCED = False
 
 
 def read_config(host: Connection, deployment: ContainerDeployment) -> MemberConfig:
@@ -36,51 +36,53 @@ def fenced_by(host: Connection, deployment: ContainerDeployment) -> str:
     return systemd.fenced_by(host, deployment.service)
 
 
-def prepare(host: Connection, deployment: ContainerDeployment) -> None:
+def prepare_fence(host: Connection, deployment: ContainerDeployment) -> None:
     """Prepare the fence of the container's systemd unit."""
-    systemd.prepare(host, deployment.service)
+    systemd.prepare_fence(host, deployment.service)
 
 
 def fence(host: Connection, deployment: ContainerDeployment, run: str) -> None:
     """Fence and stop the unit, then remove its container so that the engine cannot restart it."""
     systemd.fence(host, deployment.service, run)
-    restarts.remove(host, deployment.run)
+    restarts.remove_container(host, deployment.run)
 
 
-def prove_fence(host: Connection, deployment: ContainerDeployment, etcd: Path, folders: Sequence[Path]) -> str:
+def verify_fence(host: Connection, deployment: ContainerDeployment, etcd: Path, directories: Sequence[Path]) -> str:
     """Verify the unit's fence, and check that the engine cannot restart a container that writes to ``directories``."""
-    restarts.refuse_others(host, deployment.run, folders)
-    return systemd.prove_fence(host, deployment.service, etcd, folders)
+    restarts.refuse_restartable_containers(host, deployment.run, directories)
+    return systemd.verify_fence(host, deployment.service, etcd, directories)
 
 
-def lift(
+def lift_fence(
     host: Connection, deployment: ContainerDeployment, run: str, changes: Mapping[str, str], _: Mapping[str, str]
 ) -> None:
     """Apply ``changes`` to the configuration and lift the unit's fence."""
-    amend(host, deployment, run, changes)
+    change_settings(host, deployment, run, changes)
     host.call(system_systemd.release, [deployment.service.unit], "")
 
 
-def amend(host: Connection, deployment: ContainerDeployment, run: str, changes: Mapping[str, str]) -> None:
+def change_settings(host: Connection, deployment: ContainerDeployment, run: str, changes: Mapping[str, str]) -> None:
     """Change settings for the next start, keeping the original files for a rollback."""
     service = deployment.service
     if changes and service.config:
-        hostfile.rewrite(host, service.config, run, lambda raw: configfile.edited(raw, changes, service.config))
+        hostfile.rewrite(host, service.config, run, lambda raw: configfile.edit(raw, changes, service.config))
     elif changes:
-        _change(host, deployment, run, changes)
+        _change_flags_and_variables(host, deployment, run, changes)
 
 
-def _change(host: Connection, deployment: ContainerDeployment, run: str, changes: Mapping[str, str]) -> None:
+def _change_flags_and_variables(
+    host: Connection, deployment: ContainerDeployment, run: str, changes: Mapping[str, str]
+) -> None:
     """Apply ``changes`` to the container's command line or env file.
 
     Settings that are already on the command line are overridden in requorum's drop-in. The others go into the
     container's last env file, or into the drop-in if there is no env file.
     """
     service, run_command = deployment.service, deployment.run
-    etcd_command = discovery.started(host, deployment).command
+    etcd_command = discovery.read_invocation(host, deployment).command
     flags = settings.from_flags(etcd_command.argv)
     by_flag = {name: value for name, value in changes.items() if name in flags}
-    variables = {settings.variable_of(name): value for name, value in changes.items() if name not in flags}
+    variables = {settings.variable_name(name): value for name, value in changes.items() if name not in flags}
     inline = {name: value for name, value in variables.items() if name in etcd_command.environment}
     if by_flag or inline:
         run_command = run_command.with_command(
@@ -93,65 +95,71 @@ def _change(host: Connection, deployment: ContainerDeployment, run: str, changes
     in_file = {name: value for name, value in variables.items() if env_files and name not in inline.keys() | by_option}
     if in_file:
         path, engine = env_files[-1], Path(run_command.engine[0]).name
-        hostfile.rewrite(host, path, run, lambda raw: envlist.edited(raw, in_file, engine, path))
+        hostfile.rewrite(host, path, run, lambda raw: envlist.edit(raw, in_file, engine, path))
     run_command = run_command.with_variables(
         {name: value for name, value in variables.items() if name not in inline | in_file}
     )
     if run_command != deployment.run:
-        host.call(files.keep_aside, systemd.settings_path(service), run)
-        line = f"{service.prefix}{exec_line.joined(run_command.argv)}"
+        host.call(files.keep_original, systemd.settings_path(service), run)
+        line = f"{service.prefix}{exec_line.join(run_command.argv)}"
         host.call(
-            system_systemd.settle, service.unit, f"# requorum run {run}\n[Service]\nExecStart=\nExecStart={line}\n"
+            system_systemd.write_settings,
+            service.unit,
+            f"# requorum run {run}\n[Service]\nExecStart=\nExecStart={line}\n",
         )
 
 
-def forget(host: Connection, deployment: ContainerDeployment) -> None:
+def clear_temporary_settings(host: Connection, deployment: ContainerDeployment) -> None:
     """Remove the temporary files that requorum added to the container's systemd unit."""
-    systemd.forget(host, deployment.service)
+    systemd.clear_temporary_settings(host, deployment.service)
 
 
-def put_back(host: Connection, deployment: ContainerDeployment, run: str, holder: str = "") -> None:
+def restore_config(host: Connection, deployment: ContainerDeployment, run: str, holder: str = "") -> None:
     """Restore the original configuration, then lift the fence or transfer it to ``holder``. Do not start the unit."""
-    systemd.put_back(host, deployment.service, run, holder)
+    systemd.restore_config(host, deployment.service, run, holder)
 
 
-def stop(host: Connection, deployment: ContainerDeployment, folders: Sequence[Path]) -> tuple[int, ...]:
+def stop(host: Connection, deployment: ContainerDeployment, directories: Sequence[Path]) -> tuple[int, ...]:
     """Stop the unit and its container, then stop any other etcd that uses ``directories`` and return those PIDs."""
     host.call(system_systemd.stop, deployment.service.unit)
-    restarts.remove(host, deployment.run)
-    return host.call(processes.stop_holders, list(folders))
+    restarts.remove_container(host, deployment.run)
+    return host.call(processes.stop_holders, list(directories))
 
 
 def start(host: Connection, deployment: ContainerDeployment, etcd: Path) -> None:
     """Start the unit. First remove any container left by a power failure, because its name would conflict."""
-    restarts.remove(host, deployment.run)
+    restarts.remove_container(host, deployment.run)
     systemd.start(host, deployment.service, etcd)
 
 
-def fault_of_start(host: Connection, deployment: ContainerDeployment) -> str:
+def start_blocker(host: Connection, deployment: ContainerDeployment) -> str:
     """Return a permission or DNS problem that would prevent the member from starting, or an empty string."""
     config = read_config(host, deployment)
-    if not host.call(files.may_write, Path(config.data_dir), deployment.user):
+    if not host.call(files.check_writable, Path(config.data_dir), deployment.user):
         return f"the container runs as user {deployment.user}, which cannot write to {config.data_dir}"
-    return name_resolution.fault(host, config)
+    return name_resolution.resolution_problem(host, config)
 
 
-def dead(host: Connection, deployment: ContainerDeployment, folders: Sequence[Path]) -> str:
+def failure_reason(host: Connection, deployment: ContainerDeployment, directories: Sequence[Path]) -> str:
     """Return why the member stopped after being started, or an empty string if it is running.
 
     A detached container counts as running even if its unit has exited.
     """
-    return "" if host.call(processes.holders_of, list(folders)) else systemd.dead(host, deployment.service, folders)
+    return (
+        ""
+        if host.call(processes.find_holders, list(directories))
+        else systemd.failure_reason(host, deployment.service, directories)
+    )
 
 
-def hindrance(_: Connection, __: ContainerDeployment) -> str:
+def supervisor_problem(_: Connection, __: ContainerDeployment) -> str:
     """Return an empty string, because systemd reports a unit's problems in its own journal."""
     return ""
 
 
-def own_log(host: Connection, deployment: ContainerDeployment, lines: int) -> dict[str, str]:
+def read_server_logs(host: Connection, deployment: ContainerDeployment, lines: int) -> dict[str, str]:
     """Return the last lines of the unit's systemd journal."""
-    return systemd.own_log(host, deployment.service, lines)
+    return systemd.read_server_logs(host, deployment.service, lines)
 
 
 def remove_set_aside(host: Connection, deployment: ContainerDeployment, run: str) -> None:
@@ -159,7 +167,9 @@ def remove_set_aside(host: Connection, deployment: ContainerDeployment, run: str
     systemd.remove_set_aside(host, deployment.service, run)
 
 
-def copy_out(host: Connection, deployment: ContainerDeployment, names: Sequence[str], folder: Path) -> Collection[str]:
+def extract_binaries(
+    host: Connection, deployment: ContainerDeployment, names: Sequence[str], directory: Path
+) -> Collection[str]:
     """Copy binaries from the image to a host directory, and return the names of those that were found.
 
     This creates a temporary container but does not start it.
@@ -169,9 +179,9 @@ def copy_out(host: Connection, deployment: ContainerDeployment, names: Sequence[
         create = [*engine, "create", deployment.image, "none"]
         container = host.call(commands.run, create, seconds=COPY_SECONDS).out.split()[-1]
         for name in names:
-            for image_dir in cri.IN_IMAGE:
+            for image_dir in cri.IMAGE_BIN_DIRS:
                 with contextlib.suppress(commands.ExitedNonZero):
-                    copy = [*engine, "cp", f"{container}:{image_dir}/{name}", str(folder / name)]
+                    copy = [*engine, "cp", f"{container}:{image_dir}/{name}", str(directory / name)]
                     host.call(commands.run, copy, seconds=COPY_SECONDS)
                     copied.append(name)
                     break

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from requorum.deployments import hostfile
 from requorum.errors import RequorumError
 
-_MAX_LINE = 1 << 16
+_MAX_LINE_BYTES = 1 << 16
 """The maximum line length of Go's ``bufio.Scanner``, in bytes."""
 
 
@@ -20,7 +20,7 @@ def assignments(raw: bytes, engine: str, path: str) -> list[tuple[int, str]]:
     for number, raw_line in enumerate((text.removeprefix("\ufeff") if engine == "docker" else text).split("\n"), 1):
         line = raw_line.removesuffix("\r").lstrip(" \t" if engine == "podman" else None)
         line = "" if line.startswith("#") else line.rstrip() if engine == "nerdctl" else line
-        if problem := _problem(raw_line, line, engine):
+        if problem := _line_problem(raw_line, line, engine):
             raise RequorumError(
                 f"{path}:{number}: {engine} rejects this file: {problem}", hint="fix that line and rerun the command"
             )
@@ -29,8 +29,8 @@ def assignments(raw: bytes, engine: str, path: str) -> list[tuple[int, str]]:
     return entries
 
 
-def _problem(raw_line: str, line: str, engine: str) -> str:
-    if len(hostfile.encode(raw_line)) >= _MAX_LINE:
+def _line_problem(raw_line: str, line: str, engine: str) -> str:
+    if len(hostfile.encode(raw_line)) >= _MAX_LINE_BYTES:
         return "the line is 64 KiB or longer"
     if engine == "docker" and re.search("[\udc80-\udcff]", raw_line):
         return "the line is not valid UTF-8"
@@ -51,7 +51,7 @@ def resolve(line: str, engine: str, inherited: Mapping[str, str]) -> dict[str, s
     return {name: inherited[name]} if name in inherited else {}
 
 
-def edited(raw: bytes, changes: Mapping[str, str], engine: str, path: str) -> bytes:
+def edit(raw: bytes, changes: Mapping[str, str], engine: str, path: str) -> bytes:
     """Return the file with ``changes`` applied, preserving all other bytes.
 
     An existing variable is changed at its last assignment. A new variable is appended.

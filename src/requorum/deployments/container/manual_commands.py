@@ -9,22 +9,22 @@ from requorum.deployments.systemd import manual_commands as systemd
 from requorum.shellwords import THEN, Line, line, operands
 
 
-def fence_at(deployment: ContainerDeployment) -> str:
+def fence_location(deployment: ContainerDeployment) -> str:
     """Return the path of the drop-in that prevents the container's unit from starting."""
-    return systemd.fence_at(deployment.service)
+    return systemd.fence_location(deployment.service)
 
 
 def fence(deployment: ContainerDeployment, run: str) -> tuple[Line, ...]:
-    return (*systemd.fence(deployment.service, run), *_remove(deployment))
+    return (*systemd.fence(deployment.service, run), *_remove_container(deployment))
 
 
-def _remove(deployment: ContainerDeployment) -> tuple[Line, ...]:
+def _remove_container(deployment: ContainerDeployment) -> tuple[Line, ...]:
     name = deployment.run.last("name")
     note = "otherwise the engine may restart the container"
-    return (line(*_engine(deployment), "rm", "--force", *operands(name), note=note),) if name else ()
+    return (line(*_engine_argv(deployment), "rm", "--force", *operands(name), note=note),) if name else ()
 
 
-def lift(
+def lift_fence(
     deployment: ContainerDeployment,
     run: str,
     changes: Mapping[str, str],
@@ -32,25 +32,27 @@ def lift(
     config: MemberConfig,
 ) -> tuple[Line, ...]:
     """Return the commands that change the settings and lift the fence of the container's unit."""
-    return systemd.lift(deployment.service, run, changes, temporary, config)
+    return systemd.lift_fence(deployment.service, run, changes, temporary, config)
 
 
 def start(deployment: ContainerDeployment) -> tuple[Line, ...]:
-    return (*_remove(deployment), *systemd.start(deployment.service))
+    return (*_remove_container(deployment), *systemd.start(deployment.service))
 
 
-def bring(deployment: ContainerDeployment, folder: str, _: str) -> tuple[Line, ...]:
-    engine = _engine(deployment)
+def copy_binaries(deployment: ContainerDeployment, directory: str, _: str) -> tuple[Line, ...]:
+    engine = _engine_argv(deployment)
     return (
-        line("mkdir", folder, THEN, *engine, "create", "--name", "requorum-copy", *operands(deployment.image, "none")),
+        line(
+            "mkdir", directory, THEN, *engine, "create", "--name", "requorum-copy", *operands(deployment.image, "none")
+        ),
         *(
-            line(*engine, "cp", f"requorum-copy:/usr/local/bin/{name}", f"{folder}/")
+            line(*engine, "cp", f"requorum-copy:/usr/local/bin/{name}", f"{directory}/")
             for name in ("etcd", "etcdctl", "etcdutl")
         ),
         line(*engine, "rm", "requorum-copy"),
     )
 
 
-def _engine(deployment: ContainerDeployment) -> list[str]:
+def _engine_argv(deployment: ContainerDeployment) -> list[str]:
     first, *rest = deployment.run.engine
     return [os.path.basename(first), *rest]

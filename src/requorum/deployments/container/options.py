@@ -13,7 +13,7 @@ from requorum.deployments.container.values import RunCommand
 from requorum.errors import RequorumError
 
 ENGINES = ("docker", "podman", "nerdctl")
-SHORT = {
+SHORT_OPTIONS = {
     "a": "attach",
     "c": "cpu-shares",
     "d": "detach",
@@ -28,7 +28,7 @@ SHORT = {
     "v": "volume",
     "w": "workdir",
 }
-_ALONE = (
+_WITHOUT_VALUE = (
     "detach init interactive no-healthcheck no-hosts oom-kill-disable privileged quiet read-only replace rm sig-proxy "
     "tls-verify tty"
 )
@@ -39,53 +39,53 @@ _WITH_VALUE = (
     "memory-swap memory-swappiness mount name network oom-score-adj pid pidfile pids-limit pull restart sdnotify "
     "security-opt shm-size stop-signal stop-timeout sysctl systemd tz ulimit user userns volume workdir"
 )
-_MOUNT = (
+_SAFE_MOUNT_OPTIONS = (
     "ro rw readonly z Z bind rbind private rprivate shared rshared slave rslave delegated cached consistent exec noexec "
     "suid nosuid dev nodev"
 )
-ALONE = frozenset(_ALONE.split())
+WITHOUT_VALUE = frozenset(_WITHOUT_VALUE.split())
 """Options that never consume the next argument as their value."""
 WITH_VALUE = frozenset(_WITH_VALUE.split())
-PLAIN_MOUNT = frozenset(_MOUNT.split())
+SAFE_MOUNT_OPTIONS = frozenset(_SAFE_MOUNT_OPTIONS.split())
 """Mount options that affect neither path mapping nor file ownership."""
-ELSEWHERE = ("-H", "--host", "-c", "--context", "--connection", "-r", "--remote", "--url")
+REMOTE_ENGINE_OPTIONS = ("-H", "--host", "-c", "--context", "--connection", "-r", "--remote", "--url")
 """Global options that can select a remote container engine."""
 
 
-def read(words: Sequence[str], where: str) -> RunCommand:
+def parse(words: Sequence[str], location: str) -> RunCommand:
     """Parse a container engine's ``run`` command. Raise RequorumError if it is not supported."""
     engine = os.path.basename(words[0])
     run_index = next((number for number, word in enumerate(words) if word == "run"), 0)
     if not run_index:
         raise RequorumError(
-            f"{where}: expected `{engine} run`, but {engine} is called with {' '.join(words[1:3]) or 'no arguments'}",
+            f"{location}: expected `{engine} run`, but {engine} is called with {' '.join(words[1:3]) or 'no arguments'}",
             hint=f"change the unit to create its container with `{engine} run --rm …`",
         )
     engine_argv = [word for word in words[:run_index] if word != "container"]
-    if remote_option := next((word for word in engine_argv[1:] if word.startswith(ELSEWHERE)), ""):
+    if remote_option := next((word for word in engine_argv[1:] if word.startswith(REMOTE_ENGINE_OPTIONS)), ""):
         raise RequorumError(
-            f"{where}: `{engine} {remote_option}` may connect to a container engine on another host",
+            f"{location}: `{engine} {remote_option}` may connect to a container engine on another host",
             hint=DATA_DIRS_HINT,
         )
     options: list[tuple[str, str]] = []
     position = run_index + 1
     while position < len(words) and words[position].startswith("-") and words[position] not in ("-", "--"):
-        parsed, position = _option(words, position)
-        if unknown := next((name for name, _ in parsed if name not in ALONE | WITH_VALUE), ""):
-            raise RequorumError(f"{where}: `{engine} run --{unknown}` is not supported", hint=DATA_DIRS_HINT)
+        parsed, position = _parse_option(words, position)
+        if unknown := next((name for name, _ in parsed if name not in WITHOUT_VALUE | WITH_VALUE), ""):
+            raise RequorumError(f"{location}: `{engine} run --{unknown}` is not supported", hint=DATA_DIRS_HINT)
         options += parsed
     position += words[position : position + 1] == ["--"]
     if position >= len(words):
-        raise RequorumError(f"{where}: `{engine} run` does not specify an image", hint=DATA_DIRS_HINT)
-    return _checked(
+        raise RequorumError(f"{location}: `{engine} run` does not specify an image", hint=DATA_DIRS_HINT)
+    return _validate(
         RunCommand(
             engine=tuple(engine_argv), options=tuple(options), image=words[position], words=tuple(words[position + 1 :])
         ),
-        where,
+        location,
     )
 
 
-def _option(words: Sequence[str], position: int) -> tuple[list[tuple[str, str]], int]:
+def _parse_option(words: Sequence[str], position: int) -> tuple[list[tuple[str, str]], int]:
     """Return the options in the argument at ``position``, and the position of the next unread argument.
 
     One argument can combine several short options, as in ``-itv /a:/b``.
@@ -94,20 +94,20 @@ def _option(words: Sequence[str], position: int) -> tuple[list[tuple[str, str]],
     name, equals, value = words[position].removeprefix("--").partition("=")
     if not words[position].startswith("--"):
         letters = words[position][1:]
-        while SHORT.get(letters[0]) in ALONE and letters[1:2] not in ("", "="):
-            pairs.append((SHORT[letters[0]], "true"))
+        while SHORT_OPTIONS.get(letters[0]) in WITHOUT_VALUE and letters[1:2] not in ("", "="):
+            pairs.append((SHORT_OPTIONS[letters[0]], "true"))
             letters = letters[1:]
-        name, value = SHORT.get(letters[0], letters[0]), letters[1:].removeprefix("=")
+        name, value = SHORT_OPTIONS.get(letters[0], letters[0]), letters[1:].removeprefix("=")
         equals = value
     name = {"net": "network"}.get(name, name)
     if equals:
         return [*pairs, (name, value)], position + 1
-    if name in ALONE:
+    if name in WITHOUT_VALUE:
         return [*pairs, (name, "true")], position + 1
     return [*pairs, (name, "".join(words[position + 1 : position + 2]))], position + 2
 
 
-def _checked(run: RunCommand, location: str) -> RunCommand:
+def _validate(run: RunCommand, location: str) -> RunCommand:
     """Return ``run`` if its network, user namespace and restart policy are supported. Otherwise raise RequorumError."""
     engine = os.path.basename(run.engine[0])
     if run.last("network") != "host":
@@ -130,7 +130,7 @@ def _checked(run: RunCommand, location: str) -> RunCommand:
     return run
 
 
-def mounts(run: RunCommand, where: str) -> list[tuple[str, str]]:
+def mounts(run: RunCommand, location: str) -> list[tuple[str, str]]:
     """Return each mount as a pair of its container path and its source, which is a host path or a volume name.
 
     Raise RequorumError for a mount that does not expose the host's files unchanged.
@@ -139,7 +139,9 @@ def mounts(run: RunCommand, where: str) -> list[tuple[str, str]]:
     for value in run.all("volume"):
         source, _, rest = value.partition(":")
         target, _, mount_options = rest.partition(":")
-        pairs.append(_mount(source, target, mount_options.split(",") if mount_options else [], value, where))
+        pairs.append(
+            _validate_mount(source, target, mount_options.split(",") if mount_options else [], value, location)
+        )
     for value in run.all("mount"):
         keys = dict(word.partition("=")[::2] for word in value.split(","))
         source = keys.pop("source", "") or keys.pop("src", "")
@@ -147,25 +149,27 @@ def mounts(run: RunCommand, where: str) -> list[tuple[str, str]]:
         if keys.pop("type", "volume") not in ("bind", "volume"):
             target = ""
         propagation = keys.pop("bind-propagation", "private")
-        pairs.append(_mount(source, target, [propagation, *keys], value, where))
+        pairs.append(_validate_mount(source, target, [propagation, *keys], value, location))
     return pairs
 
 
-def _mount(source: str, target: str, mount_options: Sequence[str], value: str, location: str) -> tuple[str, str]:
-    unknown = [word for word in mount_options if word not in PLAIN_MOUNT]
+def _validate_mount(
+    source: str, target: str, mount_options: Sequence[str], value: str, location: str
+) -> tuple[str, str]:
+    unknown = [word for word in mount_options if word not in SAFE_MOUNT_OPTIONS]
     if unknown or not source or not target.startswith("/") or ("/" in source and not source.startswith("/")):
         detail = f" (option {unknown[0]})" if unknown else ""
         raise RequorumError(f"{location}: mount {value!r} is not supported{detail}", hint=DATA_DIRS_HINT)
     return posixpath.normpath(target), source
 
 
-def on_host(path: str, mounted: Sequence[tuple[str, str]], where: str) -> str:
+def host_path(path: str, mounted: Sequence[tuple[str, str]], location: str) -> str:
     """Translate a container path to a host path. Raise RequorumError if no mount contains it."""
     path = posixpath.normpath(path)
     matching = [mount for mount in mounted if f"{path}/".startswith(f"{mount[0].rstrip('/')}/")]
     if not matching:
         raise RequorumError(
-            f"{where}: {path} is not mounted from the host, so it is lost when the container is removed",
+            f"{location}: {path} is not mounted from the host, so it is lost when the container is removed",
             hint="mount a host directory at that path",
         )
     target, source = max(matching, key=lambda mount: len(mount[0]))

@@ -17,37 +17,37 @@ from requorum.hosts.system import commands
 from requorum.shellwords import quote
 
 REMOVE_SECONDS = 120.0
-ASK_SECONDS = 30.0
-_TRIES = 3
-_STARTED = {"docker": ("always", "unless-stopped", "on-failure"), "podman": ("always", "unless-stopped")}
+QUERY_SECONDS = 30.0
+_MAX_ATTEMPTS = 3
+_BOOT_POLICIES = {"docker": ("always", "unless-stopped", "on-failure"), "podman": ("always", "unless-stopped")}
 """The restart policies that make each engine start a container at boot. nerdctl does not report its policies."""
-_TOLD = "{{.HostConfig.RestartPolicy.Name}}\t{{.Name}}{{range .Mounts}}{{if .RW}}\t{{.Source}}{{end}}{{end}}"
+_INSPECT_FORMAT = "{{.HostConfig.RestartPolicy.Name}}\t{{.Name}}{{range .Mounts}}{{if .RW}}\t{{.Source}}{{end}}{{end}}"
 
 
-def refuse_to_wake(host: Connection, engine: str, where: str) -> None:
+def refuse_socket_activation(host: Connection, engine: str, location: str) -> None:
     """Raise RequorumError if docker is stopped and a query would start it, and its containers, by socket activation."""
     if engine != "docker":
         return
     argv = ["systemctl", "show", "--property=SubState", "--property=Job", "docker.socket", "docker.service"]
     try:
-        states = host.call(commands.run, argv, seconds=ASK_SECONDS).out
+        states = host.call(commands.run, argv, seconds=QUERY_SECONDS).out
     except commands.ProgramError as err:
         if isinstance(err, commands.NotFound) or "not been booted with systemd" in err.detail:
             return  # there is no socket activation without systemd
         raise RequorumError(
-            f"{where}: cannot determine whether docker is stopped: {err}",
+            f"{location}: cannot determine whether docker is stopped: {err}",
             hint="check `systemctl status docker` on the host",
         ) from err
-    if would_wake(states):
+    if would_socket_activate(states):
         raise RequorumError(
-            f"{where}: docker is stopped; inspecting the etcd container would start docker, which could then "
+            f"{location}: docker is stopped; inspecting the etcd container would start docker, which could then "
             "start etcd",
             hint="if it is safe for etcd to start, run `systemctl start docker`; otherwise run "
             "`requorum survey DIR DIR DIR` to read only the data dirs",
         )
 
 
-def would_wake(states: str) -> bool:
+def would_socket_activate(states: str) -> bool:
     """Return whether docker.socket is listening while docker.service is stopped and has no pending job.
 
     A job is pending while the host boots, for example. In that case docker is about to start anyway.
@@ -57,7 +57,7 @@ def would_wake(states: str) -> bool:
     return "SubState=listening" in socket and bool(stopped) and not re.search(r"^Job=[1-9]", service, re.MULTILINE)
 
 
-def remove(host: Connection, run: RunCommand) -> None:
+def remove_container(host: Connection, run: RunCommand) -> None:
     """Stop and remove the unit's container. Do nothing if the container has no name."""
     name, engine = run.last("name"), run.engine
     if not name:
@@ -75,18 +75,18 @@ def remove(host: Connection, run: RunCommand) -> None:
             ) from err
 
 
-def refuse_others(host: Connection, run: RunCommand, folders: Sequence[Path]) -> None:
+def refuse_restartable_containers(host: Connection, run: RunCommand, directories: Sequence[Path]) -> None:
     """Raise RequorumError if the engine may automatically restart a container that can write to ``directories``.
 
     A manually created container has no process between restart attempts, so a process check would miss it.
     """
     engine = os.path.basename(run.engine[0])
-    for line in _containers(host, run) if engine in _STARTED else ():
+    for line in _list_containers(host, run) if engine in _BOOT_POLICIES else ():
         policy, name, *sources = line.split("\t")
         writable = [
-            source for source in sources if any(Path(source).is_relative_to(directory) for directory in folders)
+            source for source in sources if any(Path(source).is_relative_to(directory) for directory in directories)
         ]
-        if policy in _STARTED[engine] and writable:
+        if policy in _BOOT_POLICIES[engine] and writable:
             name = name.lstrip("/")
             raise RequorumError(
                 f"the fence is not effective: {engine} may restart container {name}, which can write to {writable[0]}",
@@ -95,16 +95,16 @@ def refuse_others(host: Connection, run: RunCommand, folders: Sequence[Path]) ->
             )
 
 
-def _containers(host: Connection, run: RunCommand) -> list[str]:
+def _list_containers(host: Connection, run: RunCommand) -> list[str]:
     """Return one line per container, running or not, with its restart policy, name and writable mounts.
 
     Retry if a container disappears between ``ps`` and ``inspect``.
     """
-    for tries_left in reversed(range(_TRIES)):
+    for tries_left in reversed(range(_MAX_ATTEMPTS)):
         try:
-            ids = host.call(commands.run, [*run.engine, "ps", "--all", "--quiet"], seconds=ASK_SECONDS).out.split()
-            argv = [*run.engine, "container", "inspect", f"--format={_TOLD}", *ids]
-            return host.call(commands.run, argv, seconds=ASK_SECONDS).out.splitlines() if ids else []
+            ids = host.call(commands.run, [*run.engine, "ps", "--all", "--quiet"], seconds=QUERY_SECONDS).out.split()
+            argv = [*run.engine, "container", "inspect", f"--format={_INSPECT_FORMAT}", *ids]
+            return host.call(commands.run, argv, seconds=QUERY_SECONDS).out.splitlines() if ids else []
         except commands.ProgramError as err:
             if not tries_left or "no such container" not in err.detail.lower():
                 raise RequorumError(

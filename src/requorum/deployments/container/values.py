@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import ClassVar, Literal
 
-from requorum.deployments.systemd.values import NamedUnit, SystemdDeployment
-from requorum.etcd.versions import of_image
+from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
+from requorum.etcd.versions import from_image
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,7 +79,7 @@ class ContainerDeployment:
     takes_variables: ClassVar[bool] = False
 
     @property
-    def named(self) -> NamedUnit:
+    def named(self) -> UnitSpec:
         return self.service.named
 
     @property
@@ -108,7 +108,7 @@ class ContainerDeployment:
 
     @property
     def version(self) -> str:
-        return of_image(self.image)
+        return from_image(self.image)
 
     def upgrade(self, version: str, host: str) -> str:
         return f"change the image in {self.run_at} on {host} to etcd {version}"

@@ -108,7 +108,7 @@ def _parse(text: str, path: str, bom: bytes, is_json: bool) -> Document:
         root = builder.root(syntax.json_events(text) if is_json else syntax.yaml_events(text))
         json.dumps(root.plain(), allow_nan=False)
     except RecursionError as err:
-        raise _too_deep(path) from err
+        raise _depth_error(path) from err
     except json.JSONDecodeError as err:
         raise RequorumError(f"{path}:{err.lineno}: invalid JSON: {err.msg}", hint=hint) from err
     except yaml.reader.ReaderError as err:
@@ -130,7 +130,7 @@ def _parse(text: str, path: str, bom: bytes, is_json: bool) -> Document:
     )
 
 
-def _too_deep(location: str) -> hostfile.OverLimit:
+def _depth_error(location: str) -> hostfile.OverLimit:
     return hostfile.OverLimit(location, f"nested too deeply: the limit is {MAX_DEPTH} levels")
 
 
@@ -158,10 +158,10 @@ class _Builder:
                 return node
         return Node(value=None, start=len(self._text), end=len(self._text), line=1)
 
-    def _charge(self, values: int, depth: int) -> None:
+    def _count_values(self, values: int, depth: int) -> None:
         self._count += values
         if depth > MAX_DEPTH:
-            raise _too_deep(f"{self._path}:{self.line}")
+            raise _depth_error(f"{self._path}:{self.line}")
         if self._count > MAX_VALUES:
             raise hostfile.OverLimit(
                 self._path, f"the file exceeds the limit of {MAX_VALUES} values after expanding aliases"
@@ -174,12 +174,12 @@ class _Builder:
             anchor = self._anchors.get(str(event.anchor))
             if anchor is None:
                 raise ValueError("an alias refers to an unknown anchor, or to the value that contains it")
-            self._charge(anchor.size, depth + anchor.height)
+            self._count_values(anchor.size, depth + anchor.height)
             self.aliases.append(replace(anchor, start=start, end=end, line=self.line, anchor=anchor, indent=None))
             return self.aliases[-1]
         self._anchors.pop(event.anchor, None)
         if isinstance(event, yaml.ScalarEvent):
-            self._charge(1, depth)
+            self._count_values(1, depth)
             node = Node(value=self._scalar(event), start=start, end=end, line=self.line)
         else:
             node = self._collection(event, events, depth + 1)
@@ -189,14 +189,14 @@ class _Builder:
 
     def _scalar(self, event: Any) -> scalars.Scalar:
         if event.tag:
-            return scalars.tagged(event.value, event.tag)
-        value = event.value if event.style else scalars.unquoted(event.value)
+            return scalars.parse_tagged(event.value, event.tag)
+        value = event.value if event.style else scalars.parse_unquoted(event.value)
         if isinstance(value, float) and not math.isfinite(value):
             self.nonfinite_line = self.line
         return value
 
     def _collection(self, opening: Any, events: Iterator[Any], depth: int) -> Node:
-        self._charge(1, depth)
+        self._count_values(1, depth)
         line, children = self.line, []
         while not isinstance(event := next(events), yaml.CollectionEndEvent):
             children.append(self._node(event, events, depth))

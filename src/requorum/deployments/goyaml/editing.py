@@ -22,7 +22,7 @@ class _Splice(NamedTuple):
     text: str
 
 
-def edited(document: Document, wanted: Any) -> bytes:
+def edit(document: Document, wanted: Any) -> bytes:
     """Return the file's bytes, edited so that the document's value equals ``wanted``.
 
     The result is verified by parsing it again. If an unusual layout prevents a minimal edit, the whole value is written
@@ -31,12 +31,12 @@ def edited(document: Document, wanted: Any) -> bytes:
     with contextlib.suppress(RequorumError):
         detached = _detach_aliases(document, wanted)
         result = _apply(detached, _splices(detached, detached.root, wanted, in_flow=False))
-        if _same(result.root, wanted):
+        if _has_value(result.root, wanted):
             return result.encoded()
-    return hostfile.encode(_json(wanted, indent=2) + "\n")
+    return hostfile.encode(_format_json(wanted, indent=2) + "\n")
 
 
-def _same(node: Node, wanted: Any) -> bool:
+def _has_value(node: Node, wanted: Any) -> bool:
     return json.dumps(node.plain(), sort_keys=True) == json.dumps(wanted, sort_keys=True)  # == treats 1 as True
 
 
@@ -48,7 +48,7 @@ def _detach_aliases(document: Document, wanted: Any) -> Document:
         anchor = alias.anchor or alias
         end = _end_of_line(document.text, anchor.end)
         if any(splice.start <= end and anchor.start <= splice.end for splice in splices):
-            copies.append(_Splice(alias.start, alias.end, _json(alias.plain())))
+            copies.append(_Splice(alias.start, alias.end, _format_json(alias.plain())))
     return _apply(document, copies)
 
 
@@ -61,7 +61,7 @@ def _apply(document: Document, splices: Iterable[_Splice]) -> Document:
 
 
 def _splices(document: Document, node: Node, wanted: Any, *, in_flow: bool) -> Iterator[_Splice]:
-    if _same(node, wanted):
+    if _has_value(node, wanted):
         return
     old, flow = node.value, node.indent is None
     editable = node.anchor is None and type(old) is type(wanted)
@@ -70,21 +70,21 @@ def _splices(document: Document, node: Node, wanted: Any, *, in_flow: bool) -> I
         for key, value in wanted.items():
             if key in old and not old[key].merged:
                 yield from _splices(document, old[key], value, in_flow=flow)
-            elif key not in old or not _same(old[key], value):
-                added.append(f"{_written(key, flow)}: {_written(value, flow)}")
+            elif key not in old or not _has_value(old[key], value):
+                added.append(f"{_format_value(key, flow)}: {_format_value(value, flow)}")
         yield from _append(document.text, node, added)
     elif editable and isinstance(old, list) and len(old) <= len(wanted):
         for child, value in zip(old, wanted, strict=False):
             yield from _splices(document, child, value, in_flow=flow)
         dash = "" if flow else "- "
-        yield from _append(document.text, node, [dash + _written(value, flow) for value in wanted[len(old) :]])
+        yield from _append(document.text, node, [dash + _format_value(value, flow) for value in wanted[len(old) :]])
     else:
         yield _replace(document.text, node, wanted, in_flow)
 
 
 def _replace(text: str, node: Node, wanted: Any, in_flow: bool) -> _Splice:
     old = text[node.start : node.end].rstrip()  # a block scalar includes its line ends
-    new = _written(wanted, in_flow or old.startswith('"'))
+    new = _format_value(wanted, in_flow or old.startswith('"'))
     if old.startswith("'") and isinstance(wanted, str) and wanted.isprintable():
         new = "'" + wanted.replace("'", "''") + "'"
     space = " " if not old or node.indent is not None else ""
@@ -110,12 +110,17 @@ def _end_of_line(text: str, position: int) -> int:
     return next(_LINE_END.finditer(text, position)).start()
 
 
-def _written(value: Any, quote: bool) -> str:
-    if not quote and isinstance(value, str) and _NEEDS_NO_QUOTES.fullmatch(value) and scalars.unquoted(value) == value:
+def _format_value(value: Any, quote: bool) -> str:
+    if (
+        not quote
+        and isinstance(value, str)
+        and _NEEDS_NO_QUOTES.fullmatch(value)
+        and scalars.parse_unquoted(value) == value
+    ):
         return value
-    return _json(value)
+    return _format_json(value)
 
 
-def _json(value: Any, indent: int | None = None) -> str:
+def _format_json(value: Any, indent: int | None = None) -> str:
     text = json.dumps(value, ensure_ascii=False, indent=indent)
     return _NEEDS_ESCAPE.sub(lambda match: f"\\u{ord(match[0]):04x}", text)

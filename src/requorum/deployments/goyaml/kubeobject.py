@@ -7,7 +7,7 @@ from requorum.deployments.goyaml.document import Document, Node
 from requorum.errors import RequorumError
 
 ANY_KEY = "*"
-_NAMES = {
+_TYPE_NAMES = {
     str: "a string (put it in quotes)",
     int: "an integer",
     bool: "true or false",
@@ -31,7 +31,7 @@ def check(document: Document, api_version: str, kind: str, shape: Mapping[str, A
     data = document.root.plain() or {}
     for name, expected in (("apiVersion", api_version), ("kind", kind)):
         if expected and type_field(data, name) != expected:
-            raise rejected(document.path, f"{name} must be {expected}")
+            raise rejection_error(document.path, f"{name} must be {expected}")
 
 
 def _check(node: Node, shape: Any, name: str, path: str) -> None:
@@ -40,7 +40,7 @@ def _check(node: Node, shape: Any, name: str, path: str) -> None:
     expected = shape if isinstance(shape, type) else type(shape)
     actual = type(node.value)
     if actual is not expected:
-        raise rejected(f"{path}:{node.line}", f"{name} must be {_NAMES[expected]}")
+        raise rejection_error(f"{path}:{node.line}", f"{name} must be {_TYPE_NAMES[expected]}")
     if isinstance(shape, list):
         for item in node.value:
             _check(item, shape[0], f"each item of {name}", path)
@@ -49,6 +49,6 @@ def _check(node: Node, shape: Any, name: str, path: str) -> None:
             _check(child, shape.get(key, shape.get(ANY_KEY)), key if key in shape else f"each value of {name}", path)
 
 
-def rejected(where: str, problem: str) -> RequorumError:
+def rejection_error(location: str, problem: str) -> RequorumError:
     """Return the error for a file that kubelet refuses to load."""
-    return RequorumError(f"{where}: kubelet rejects this file: {problem}", hint="fix the file and rerun the command")
+    return RequorumError(f"{location}: kubelet rejects this file: {problem}", hint="fix the file and rerun the command")

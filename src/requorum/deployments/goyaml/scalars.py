@@ -21,12 +21,12 @@ _FLOAT = re.compile(r"[-+]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][-+]?[0-9]+)?"
 _TYPES: dict[str, tuple[type, ...]] = {"bool": (bool,), "int": (int,), "float": (int, float), "null": (type(None),)}
 
 
-def unquoted(text: str) -> Scalar:
+def parse_unquoted(text: str) -> Scalar:
     """Return the value of an unquoted, untagged scalar. A float such as 1.0 becomes an integer, as in Go's JSON output."""
     if text in _WORDS:
         return _WORDS[text]
     digits = text if text.startswith("_") else text.replace("_", "")
-    integer = gosyntax.integer(digits)
+    integer = gosyntax.parse_int(digits)
     if integer is not None and -(1 << 63) <= integer < 1 << 64:
         return integer
     if _FLOAT.fullmatch(digits) and math.isfinite(number := float(digits)):
@@ -34,14 +34,14 @@ def unquoted(text: str) -> Scalar:
     return text
 
 
-def tagged(text: str, tag: str) -> Scalar:
+def parse_tagged(text: str, tag: str) -> Scalar:
     """Return the value of a tagged scalar, or its text if the tag is unknown. Raise ValueError on a type mismatch."""
     name = tag.removeprefix(TAG)
     if name == "binary":
         return base64.b64decode(text.replace("\n", ""), validate=True).decode(errors="replace")
     if name not in _TYPES:
         return text
-    value = unquoted(text)
+    value = parse_unquoted(text)
     if type(value) not in _TYPES[name]:
         raise ValueError(f"the value is not valid for the tag !!{name}")
     return value

@@ -13,31 +13,31 @@ from pathlib import Path
 
 from requorum.deployments import configfile, hazards, hostfile, name_resolution, settings
 from requorum.deployments.config import MemberConfig
-from requorum.deployments.process.values import NamedProcess, ProcessDeployment
+from requorum.deployments.process.values import ProcessDeployment, ProcessSpec
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files, processes
 
 FENCE_MARK = "# fenced by requorum run "
 ORIGINAL_MARK = "# the member's own file: "
-FENCE_TRIAL_SECONDS = 10.0
-LOG_BYTES = 65536
-OWN_LOG_BYTES = 1 << 20
-STARTS_AT_ONCE = False
+FENCE_CHECK_SECONDS = 10.0
+FAILURE_LOG_BYTES = 65536
+SERVER_LOG_BYTES = 1 << 20
+STARTS_WHEN_UNFENCED = False
 
 
-def find(host: Connection, named: NamedProcess) -> ProcessDeployment:
+def find(host: Connection, spec: ProcessSpec) -> ProcessDeployment:
     """Return the deployment that the inventory specifies, with its current fence."""
-    process = named.unseen
+    process = spec.assumed_deployment
     return replace(process, fenced_by=fenced_by(host, process))
 
 
 def fenced_by(host: Connection, deployment: ProcessDeployment) -> str:
     """Return the run that has fenced the member, or an empty string."""
-    return _fence_lines(host, deployment.config_file)[0]
+    return _read_fence(host, deployment.config_file)[0]
 
 
-def _fence_lines(host: Connection, config: Path) -> tuple[str, str]:
+def _read_fence(host: Connection, config: Path) -> tuple[str, str]:
     try:
         lines = hostfile.decode(hostfile.read(host, config)).splitlines()
     except (OSError, hostfile.OverLimit):
@@ -49,33 +49,33 @@ def _fence_lines(host: Connection, config: Path) -> tuple[str, str]:
 
 def set_aside_path(deployment: ProcessDeployment, run: str) -> Path:
     """Return the path at which ``run`` keeps the member's original config file."""
-    return files.aside(deployment.config_file, run)
+    return files.aside_path(deployment.config_file, run)
 
 
-def own_config(host: Connection, deployment: ProcessDeployment) -> Path:
+def real_config_path(host: Connection, deployment: ProcessDeployment) -> Path:
     """Return the path of the member's real config file, which is the set-aside file while the member is fenced."""
-    run, original = _fence_lines(host, deployment.config_file)
+    run, original = _read_fence(host, deployment.config_file)
     if run:
         return Path(original)
     # A run may have been killed between setting the file aside and putting the fence in its place.
-    return host.call(files.newest_aside, deployment.config_file)
+    return host.call(files.locate_config, deployment.config_file)
 
 
 def read_config(host: Connection, deployment: ProcessDeployment) -> MemberConfig:
     """Read the member's configuration. Raise RequorumError if the file is unreadable or incomplete."""
-    path = own_config(host, deployment)
+    path = real_config_path(host, deployment)
     try:
         raw = hostfile.read(host, path)
     except OSError as err:
         raise RequorumError(f"{path}: {err.strerror}") from err
     values = settings.from_yaml(raw, str(path))
     if values.get("data-dir"):  # reject relative paths, because the working directory is unknown
-        values = settings.in_folder(values, "", str(path))
+        values = settings.resolve_directories(values, "", str(path))
     config = settings.member_config(values, str(path))
-    return hazards.inspected(config, hazards.of_config_file(hostfile.decode(raw), str(path)))
+    return hazards.with_hazards(config, hazards.from_config_file(hostfile.decode(raw), str(path)))
 
 
-def prepare(_: Connection, __: ProcessDeployment) -> None:
+def prepare_fence(_: Connection, __: ProcessDeployment) -> None:
     """Do nothing, because fencing a plain process needs no preparation."""
 
 
@@ -84,13 +84,13 @@ def fence(host: Connection, deployment: ProcessDeployment, run: str) -> None:
 
     If another run has fenced the member, take over its fence and the config file that it set aside.
     """
-    holder, original = _fence_lines(host, deployment.config_file)
+    holder, original = _read_fence(host, deployment.config_file)
     if holder == run:
         return
     aside = set_aside_path(deployment, run)
     if holder:
         host.call(files.rename_durably, Path(original), aside)
-    elif not host.call(files.there, aside):
+    elif not host.call(files.check_exists, aside):
         host.call(files.rename_durably, deployment.config_file, aside)
     text = (
         f"{FENCE_MARK}{run}: etcd must not start here now\n"
@@ -101,20 +101,20 @@ def fence(host: Connection, deployment: ProcessDeployment, run: str) -> None:
     host.call(files.write_durably, deployment.config_file, text.encode(), 0o644)
 
 
-def prove_fence(host: Connection, deployment: ProcessDeployment, etcd: Path, folders: Sequence[Path]) -> str:
+def verify_fence(host: Connection, deployment: ProcessDeployment, etcd: Path, directories: Sequence[Path]) -> str:
     """Try to start etcd with the fenced config file, and return its error message.
 
     Raise RequorumError if etcd does not fail or a process is using ``directories``.
     """
     try:
-        host.call(commands.run, [etcd, "--config-file", deployment.config_file], seconds=FENCE_TRIAL_SECONDS, cwd="/")
+        host.call(commands.run, [etcd, "--config-file", deployment.config_file], seconds=FENCE_CHECK_SECONDS, cwd="/")
     except commands.ExitedNonZero as err:
         reason = commands.last_line(err.detail)
     except commands.ProgramError as err:
         raise RequorumError(f"cannot verify the fence in {deployment.config_file}: {err}") from err
     else:
         raise RequorumError(f"the fence in {deployment.config_file} is not effective: etcd exited without an error")
-    running = host.call(processes.holders_of, list(folders))
+    running = host.call(processes.find_holders, list(directories))
     if running:
         raise RequorumError(
             f"the fence is not effective: {running[0].command!r} (pid {running[0].pid}) is using the member's files",
@@ -123,7 +123,7 @@ def prove_fence(host: Connection, deployment: ProcessDeployment, etcd: Path, fol
     return reason
 
 
-def lift(
+def lift_fence(
     host: Connection, deployment: ProcessDeployment, run: str, changes: Mapping[str, str], _: Mapping[str, str]
 ) -> None:
     """Replace the fence with a copy of the original config file that has ``changes`` applied.
@@ -131,86 +131,86 @@ def lift(
     Comments are preserved, and the original stays set aside for a rollback.
     """
     aside = set_aside_path(deployment, run)
-    raw = configfile.edited(hostfile.read(host, aside), changes, str(aside))
-    _mark_log(host, deployment)
-    host.call(files.write_like, deployment.config_file, raw, aside)
+    raw = configfile.edit(hostfile.read(host, aside), changes, str(aside))
+    _save_log_offset(host, deployment)
+    host.call(files.write_with_metadata, deployment.config_file, raw, aside)
 
 
-def amend(host: Connection, deployment: ProcessDeployment, run: str, changes: Mapping[str, str]) -> None:
+def change_settings(host: Connection, deployment: ProcessDeployment, run: str, changes: Mapping[str, str]) -> None:
     """Change settings for the next start, keeping the original config file for a rollback."""
-    host.call(files.keep_aside, deployment.config_file, run)
-    lift(host, deployment, run, changes, {})
+    host.call(files.keep_original, deployment.config_file, run)
+    lift_fence(host, deployment, run, changes, {})
 
 
-def forget(_: Connection, __: ProcessDeployment) -> None:
+def clear_temporary_settings(_: Connection, __: ProcessDeployment) -> None:
     """Do nothing, because a plain process has no temporary settings."""
 
 
-def put_back(host: Connection, deployment: ProcessDeployment, run: str, holder: str = "") -> None:
+def restore_config(host: Connection, deployment: ProcessDeployment, run: str, holder: str = "") -> None:
     """Move the original config file back into place. If ``holder`` is given, fence the member again under that name."""
-    host.call(files.remove_made, files.part_of(deployment.config_file))
-    host.call(files.put_back, deployment.config_file, run)
-    _unmark_log(host, deployment)
+    host.call(files.remove_created, files.partial_path(deployment.config_file))
+    host.call(files.restore_original, deployment.config_file, run)
+    _remove_log_offset(host, deployment)
     if holder:
         fence(host, deployment, holder)
 
 
-def stop(host: Connection, _: ProcessDeployment, folders: Sequence[Path]) -> tuple[int, ...]:
+def stop(host: Connection, _: ProcessDeployment, directories: Sequence[Path]) -> tuple[int, ...]:
     """Stop every etcd process that uses ``directories``, wait for them to exit, and return their PIDs."""
-    return host.call(processes.stop_holders, list(folders))
+    return host.call(processes.stop_holders, list(directories))
 
 
 def start(host: Connection, deployment: ProcessDeployment, etcd: Path) -> None:
     """Start etcd as a detached process that appends its output to the log file."""
     argv = [str(etcd), "--config-file", deployment.config]
-    _mark_log(host, deployment)
+    _save_log_offset(host, deployment)
     host.call(processes.start_detached, argv, deployment.log_file)
 
 
-def fault_of_start(host: Connection, deployment: ProcessDeployment) -> str:
+def start_blocker(host: Connection, deployment: ProcessDeployment) -> str:
     """Return a DNS problem that would prevent the member from starting, or an empty string."""
-    return name_resolution.fault(host, read_config(host, deployment))
+    return name_resolution.resolution_problem(host, read_config(host, deployment))
 
 
-def _mark_of(deployment: ProcessDeployment) -> Path:
+def _log_offset_path(deployment: ProcessDeployment) -> Path:
     return deployment.config_file.with_name(f".{deployment.config_file.name}.requorum-log")
 
 
-def _mark_log(host: Connection, deployment: ProcessDeployment) -> None:
+def _save_log_offset(host: Connection, deployment: ProcessDeployment) -> None:
     """Record the size of the server log before a start, so that output from earlier starts can be skipped."""
-    size = host.call(files.size_if_there, deployment.log_file)
-    host.call(files.write_durably, _mark_of(deployment), f"{size}\n".encode(), 0o644)
+    size = host.call(files.read_size_or_zero, deployment.log_file)
+    host.call(files.write_durably, _log_offset_path(deployment), f"{size}\n".encode(), 0o644)
 
 
-def _unmark_log(host: Connection, deployment: ProcessDeployment) -> None:
+def _remove_log_offset(host: Connection, deployment: ProcessDeployment) -> None:
     """Delete the file that records the server log's size, and any partial copy left by a killed process."""
-    offset_file = _mark_of(deployment)
-    for path in (offset_file, files.part_of(offset_file)):
-        host.call(files.remove_made, path)
+    offset_file = _log_offset_path(deployment)
+    for path in (offset_file, files.partial_path(offset_file)):
+        host.call(files.remove_created, path)
 
 
-def _since_start(host: Connection, deployment: ProcessDeployment) -> int:
+def _log_bytes_since_start(host: Connection, deployment: ProcessDeployment) -> int:
     """Return the number of bytes written to the server log since the last start.
 
     Return the full size if no offset was recorded or the log has been truncated.
     """
-    size = host.call(files.size_if_there, deployment.log_file)
+    size = host.call(files.read_size_or_zero, deployment.log_file)
     try:
-        offset = int(host.call(files.read_file, _mark_of(deployment)))
+        offset = int(host.call(files.read_file, _log_offset_path(deployment)))
     except (OSError, ValueError):
         return size
     return size - offset if size >= offset else size
 
 
-def dead(host: Connection, deployment: ProcessDeployment, folders: Sequence[Path]) -> str:
+def failure_reason(host: Connection, deployment: ProcessDeployment, directories: Sequence[Path]) -> str:
     """Return why the member stopped, based on its server log since the last start, or an empty string if it is running."""
-    if host.call(processes.holders_of, list(folders)):
+    if host.call(processes.find_holders, list(directories)):
         return ""
     try:
-        tail = host.call(files.read_end, deployment.log_file, LOG_BYTES)
+        tail = host.call(files.read_tail, deployment.log_file, FAILURE_LOG_BYTES)
     except OSError as err:
         return f"cannot read the server log {deployment.log}: {err.strerror}"
-    new_bytes = _since_start(host, deployment)
+    new_bytes = _log_bytes_since_start(host, deployment)
     output = tail[-new_bytes:].decode(errors="replace") if new_bytes else ""
     if not output.strip():
         return f"etcd has written nothing to {deployment.log} since it was started"
@@ -220,22 +220,22 @@ def dead(host: Connection, deployment: ProcessDeployment, folders: Sequence[Path
 
 def remove_set_aside(host: Connection, deployment: ProcessDeployment, run: str) -> None:
     """Delete the config file that ``run`` set aside, and the recorded server log offset."""
-    host.call(files.remove_made, set_aside_path(deployment, run))
-    _unmark_log(host, deployment)
+    host.call(files.remove_created, set_aside_path(deployment, run))
+    _remove_log_offset(host, deployment)
 
 
-def hindrance(_: Connection, __: ProcessDeployment) -> str:
+def supervisor_problem(_: Connection, __: ProcessDeployment) -> str:
     """Return an empty string, because a plain process has no known supervisor to check."""
     return ""
 
 
-def own_log(host: Connection, deployment: ProcessDeployment, _: int) -> dict[str, str]:
+def read_server_logs(host: Connection, deployment: ProcessDeployment, _: int) -> dict[str, str]:
     """Return the end of the server log, keyed by file name."""
-    if not host.call(files.there, deployment.log_file):
+    if not host.call(files.check_exists, deployment.log_file):
         return {}
-    return {"etcd.log": host.call(files.read_end, deployment.log_file, OWN_LOG_BYTES).decode(errors="replace")}
+    return {"etcd.log": host.call(files.read_tail, deployment.log_file, SERVER_LOG_BYTES).decode(errors="replace")}
 
 
-def copy_out(_: Connection, __: ProcessDeployment, ___: Sequence[str], ____: Path) -> tuple[str, ...]:
+def extract_binaries(_: Connection, __: ProcessDeployment, ___: Sequence[str], ____: Path) -> tuple[str, ...]:
     """Return no binaries, because a plain process has no container image."""
     return ()

@@ -8,7 +8,7 @@ from requorum.hosts.system import files
 from requorum.shellwords import BACKGROUND, INTO, Line, Syntax, comment, line, literal_pattern
 
 
-def fence_at(deployment: ProcessDeployment) -> str:
+def fence_location(deployment: ProcessDeployment) -> str:
     """Return the path of the config file, which the fence replaces."""
     return deployment.config
 
@@ -18,19 +18,19 @@ def fence(deployment: ProcessDeployment, run: str) -> tuple[Line, ...]:
     # In the C locale, pkill sees non-ASCII characters as "?".
     locale = () if config.isascii() else ("env", "LC_ALL=C.UTF-8")
     return (
-        line("mv", "-n", config, files.aside(deployment.config_file, run)),
+        line("mv", "-n", config, files.aside_path(deployment.config_file, run)),
         line("echo", "fenced-by-requorum", INTO, config),
         line(*locale, "pkill", "-TERM", "-f", "--", f"-config-file[ =]{literal_pattern(config)}( |$)"),
         line("etcd", "--config-file", config, note="must fail"),
     )
 
 
-def lift(
+def lift_fence(
     deployment: ProcessDeployment, run: str, changes: Mapping[str, str], _: Mapping[str, str], __: MemberConfig
 ) -> tuple[Line, ...]:
     config = deployment.config
     return (
-        line("cp", files.aside(deployment.config_file, run), config),
+        line("cp", files.aside_path(deployment.config_file, run), config),
         *(comment(f"in {config}, set {key}: {value}") for key, value in changes.items()),
     )
 
@@ -39,5 +39,8 @@ def start(deployment: ProcessDeployment) -> tuple[Line, ...]:
     return (line("etcd", "--config-file", deployment.config, Syntax(">>"), deployment.log, Syntax("2>&1"), BACKGROUND),)
 
 
-def bring(_: ProcessDeployment, folder: str, version: str) -> tuple[Line, ...]:
-    return (line("mkdir", folder), line("cp", "etcd", "etcdctl", "etcdutl", f"{folder}/", note=f"version {version}"))
+def copy_binaries(_: ProcessDeployment, directory: str, version: str) -> tuple[Line, ...]:
+    return (
+        line("mkdir", directory),
+        line("cp", "etcd", "etcdctl", "etcdutl", f"{directory}/", note=f"version {version}"),
+    )

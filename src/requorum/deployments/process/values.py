@@ -9,7 +9,7 @@ from typing import ClassVar, Literal
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NamedProcess:
+class ProcessSpec:
     """The inventory spec of a process that runs ``etcd --config-file CONFIG`` and writes its output to ``log``."""
 
     config: str
@@ -19,16 +19,16 @@ class NamedProcess:
     supervised: ClassVar[bool] = False
 
     @classmethod
-    def read(cls, written: Mapping[str, object], folder: Path) -> NamedProcess:
-        config = _path(written.get("config"), folder, "config")
-        log = _path(written["log"], folder, "log") if written.get("log") else config.with_suffix(".log")
+    def from_inventory(cls, fields: Mapping[str, object], directory: Path) -> ProcessSpec:
+        config = _resolve_path(fields.get("config"), directory, "config")
+        log = _resolve_path(fields["log"], directory, "log") if fields.get("log") else config.with_suffix(".log")
         return cls(config=str(config), log=str(log))
 
     @property
-    def unseen(self) -> ProcessDeployment:
+    def assumed_deployment(self) -> ProcessDeployment:
         return ProcessDeployment(config=self.config, log=self.log)
 
-    def as_written(self) -> dict[str, str]:
+    def to_inventory(self) -> dict[str, str]:
         return {"deployment": "process", "config": self.config, "log": self.log}
 
 
@@ -67,8 +67,8 @@ class ProcessDeployment:
         return ""  # --etcd-dir selects the binary
 
     @property
-    def named(self) -> NamedProcess:
-        return NamedProcess(config=self.config, log=self.log)
+    def named(self) -> ProcessSpec:
+        return ProcessSpec(config=self.config, log=self.log)
 
     @property
     def config_file(self) -> Path:
@@ -81,7 +81,7 @@ class ProcessDeployment:
         return Path(self.log)
 
 
-def _path(value: object, directory: Path, key: str) -> Path:
+def _resolve_path(value: object, directory: Path, key: str) -> Path:
     if not isinstance(value, str) or not value or "\0" in value:
         raise ValueError(f"{key} must be a path")
     return directory / Path(value).expanduser()

@@ -16,50 +16,50 @@ from pathlib import Path
 from requorum.deployments import hazards, hostfile, kubelet, manifest, name_resolution, parked_manifests, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.podvariables import Node
-from requorum.deployments.staticpod.values import NamedPod, StaticPodDeployment
+from requorum.deployments.staticpod.values import StaticPodDeployment, StaticPodSpec
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import cri, files, net, pod_logs, processes, systemd
 from requorum.polling import attempts, wait_until
 
-USUAL = "etcd.yaml"
+DEFAULT_MANIFEST = "etcd.yaml"
 KUBELET_MAX_BYTES = 10 << 20
 """The size above which kubelet ignores a manifest."""
-GONE_SECONDS = 60.0
+POD_STOP_SECONDS = 60.0
 """How long to wait for kubelet to terminate a pod after its manifest is removed. The pod's grace period is 30 s."""
-RUNTIMES = {"crio": "crio.service", "cri-dockerd": "cri-docker.service"}
+RUNTIME_UNITS = {"crio": "crio.service", "cri-dockerd": "cri-docker.service"}
 """The systemd units of runtimes other than containerd, keyed by a substring of the socket path."""
-RECENTLY_SECONDS = 600.0
+RECENT_LOG_SECONDS = 600.0
 STEADY_SECONDS = 60.0
 """The uptime after which etcd is assumed not to be in a restart loop."""
-PROBED_SECONDS = 15.0
+PROBE_CHECK_DELAY_SECONDS = 15.0
 """How long to wait after a start before checking whether kubelet killed the container for a failed probe."""
-LATE_SECONDS = 90.0
+POD_START_SECONDS = 90.0
 """How long a pod may take to start before the delay counts as a problem. 50 s was measured after a power failure."""
-NO_RUNTIME = "validate service connection"
+RUNTIME_DOWN_MESSAGE = "validate service connection"
 """Part of kubelet's exit message when the container runtime is not up yet, as on a busy host just after boot."""
-STARTS_AT_ONCE = True
+STARTS_WHEN_UNFENCED = True
 
 
-def find(host: Connection, named: NamedPod) -> StaticPodDeployment | None:
+def find(host: Connection, spec: StaticPodSpec) -> StaticPodDeployment | None:
     """Discover etcd's static pod, whether or not it is fenced. Return None if there is none."""
     node_kubelet = kubelet.read(host)
     node = Node(name=node_kubelet.node, ip=node_kubelet.node_ip)
-    directory = Path(named.manifest).parent if named.manifest else node_kubelet.folder
+    directory = Path(spec.manifest).parent if spec.manifest else node_kubelet.manifest_dir
     pods, unsupported = {}, {}
-    for name in parked_manifests.names(host, directory):
+    for name in parked_manifests.list_names(host, directory):
         path, raw = directory / name, None
         try:
             raw = parked_manifests.read(host, path)
             pod = manifest.read(raw, str(path), node)
         except (OSError, hostfile.OverLimit) as err:
-            if name == USUAL or (isinstance(err, hostfile.OverLimit) and _may_be_manifest(host, path)):
+            if name == DEFAULT_MANIFEST or (isinstance(err, hostfile.OverLimit) and _may_be_manifest(host, path)):
                 raise
             continue
         except RequorumError as err:
-            if name == USUAL or raw is None:
+            if name == DEFAULT_MANIFEST or raw is None:
                 raise
-            if summary := manifest.sight(raw, str(path)):
+            if summary := manifest.detect_etcd(raw, str(path)):
                 unsupported[path] = (summary, err)
             continue
         if pod is not None:
@@ -67,18 +67,18 @@ def find(host: Connection, named: NamedPod) -> StaticPodDeployment | None:
     if not pods:
         if unsupported:
             raise unsupported[min(unsupported)][1]
-        if node_kubelet.fault:
-            raise RequorumError(node_kubelet.fault, hint="fix the file and rerun the command")
+        if node_kubelet.error:
+            raise RequorumError(node_kubelet.error, hint="fix the file and rerun the command")
         return None
-    if not node_kubelet.unit.there:
+    if not node_kubelet.unit.installed:
         raise RequorumError(f"{host.name}: found the manifest {min(pods)}, but {kubelet.UNIT} is not installed")
-    preferred = Path(named.manifest) if Path(named.manifest) in pods else directory / USUAL
+    preferred = Path(spec.manifest) if Path(spec.manifest) in pods else directory / DEFAULT_MANIFEST
     primary = preferred if preferred in pods else min(pods)
-    copies = [str(path) for path in sorted(pods) if path != primary and _same_data(pods[path], pods[primary])]
+    copies = [str(path) for path in sorted(pods) if path != primary and _same_data_dir(pods[path], pods[primary])]
     copies += [
         str(path)
         for path in sorted(unsupported)
-        if _may_be(unsupported[path][0], pods[primary].name, pods[primary].settings.get("data-dir", ""))
+        if _may_be_member(unsupported[path][0], pods[primary].name, pods[primary].settings.get("data-dir", ""))
     ]
     return StaticPodDeployment(
         manifests=(str(primary), *copies),
@@ -101,21 +101,21 @@ def _may_be_manifest(host: Connection, path: Path) -> bool:
 
     Binary files, such as a stray snapshot or archive, are ruled out.
     """
-    if host.call(files.size_if_there, path) > KUBELET_MAX_BYTES:
+    if host.call(files.read_size_or_zero, path) > KUBELET_MAX_BYTES:
         return False
-    head = host.call(files.read_begin, path, 512)
+    head = host.call(files.read_head, path, 512)
     return b"\0" not in head or head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
 
 
-def _same_data(pod: manifest.EtcdPod, other: manifest.EtcdPod) -> bool:
+def _same_data_dir(pod: manifest.EtcdPod, other: manifest.EtcdPod) -> bool:
     return pod.settings.get("data-dir") == other.settings.get("data-dir")
 
 
-def _may_be(summary: manifest.Sight, name: str, data_dir: str) -> bool:
+def _may_be_member(summary: manifest.PodSummary, name: str, data_dir: str) -> bool:
     """Return whether a pod with an unsupported manifest may be this member, because it shares its name or data dir."""
     return summary.name == name or any(
         data_dir == directory.rstrip("/") or data_dir.startswith(directory.rstrip("/") + "/")
-        for directory in summary.folders
+        for directory in summary.host_paths
     )
 
 
@@ -136,10 +136,12 @@ def read_config(host: Connection, deployment: StaticPodDeployment) -> MemberConf
         raise RequorumError(
             f"{path}: etcd reads its settings from a config file, which requorum cannot edit for a static pod"
         )
-    return hazards.inspected(settings.member_config(pod.settings, str(path), _client(host, pod.settings)), pod.made)
+    return hazards.with_hazards(
+        settings.member_config(pod.settings, str(path), _client_tls(host, pod.settings)), pod.entries
+    )
 
 
-def _client(host: Connection, values: Mapping[str, str]) -> dict[str, str] | None:
+def _client_tls(host: Connection, values: Mapping[str, str]) -> dict[str, str] | None:
     """Return kubeadm's healthcheck-client TLS files if they are next to etcd's CA file.
 
     Otherwise return None, in which case requorum connects with etcd's server certificate.
@@ -148,7 +150,7 @@ def _client(host: Connection, values: Mapping[str, str]) -> dict[str, str] | Non
     if not ca:
         return None
     cert, key = (Path(ca).with_name(f"healthcheck-client.{suffix}") for suffix in ("crt", "key"))
-    if not all(host.call(files.there, path) for path in (cert, key)):
+    if not all(host.call(files.check_exists, path) for path in (cert, key)):
         return None
     return {"ca": ca, "cert": str(cert), "key": str(key)}
 
@@ -159,7 +161,7 @@ def fenced_by(host: Connection, deployment: StaticPodDeployment) -> str:
     return holders.pop() if len(holders) == 1 else ""
 
 
-def prepare(_: Connection, __: StaticPodDeployment) -> None:
+def prepare_fence(_: Connection, __: StaticPodDeployment) -> None:
     """Do nothing, because fencing a static pod needs no preparation."""
 
 
@@ -169,23 +171,27 @@ def fence(host: Connection, deployment: StaticPodDeployment, run: str) -> None:
         parked_manifests.fence(host, Path(path), run)
 
 
-def stop(host: Connection, deployment: StaticPodDeployment, folders: Sequence[Path]) -> tuple[int, ...]:
+def stop(host: Connection, deployment: StaticPodDeployment, directories: Sequence[Path]) -> tuple[int, ...]:
     """Stop the fenced pod, and return the PIDs of any processes that had to be signaled.
 
     A running kubelet is first given time to terminate the pod, because it would restart a container that was stopped
     externally. kubelet needs the container runtime for that, so the runtime is started if it is down.
     """
-    if kubelet.runs(host):
-        wake_runtime(host, deployment.socket)
-    wait_until(lambda: not (kubelet.runs(host) and host.call(processes.holders_of, list(folders))), GONE_SECONDS, 0.2)
-    stopped = host.call(processes.stop_holders, list(folders))
-    if kubelet.runs(host):  # kubelet may have been about to restart the container
+    if kubelet.is_running(host):
+        ensure_runtime(host, deployment.socket)
+    wait_until(
+        lambda: not (kubelet.is_running(host) and host.call(processes.find_holders, list(directories))),
+        POD_STOP_SECONDS,
+        0.2,
+    )
+    stopped = host.call(processes.stop_holders, list(directories))
+    if kubelet.is_running(host):  # kubelet may have been about to restart the container
         _wait_until_gone(host, deployment, sandbox=True)
-        stopped += host.call(processes.stop_holders, list(folders))
+        stopped += host.call(processes.stop_holders, list(directories))
     return stopped
 
 
-def prove_fence(host: Connection, deployment: StaticPodDeployment, _: Path, folders: Sequence[Path]) -> str:
+def verify_fence(host: Connection, deployment: StaticPodDeployment, _: Path, directories: Sequence[Path]) -> str:
     """Raise RequorumError if the member still has a manifest, container, process or open port.
 
     A fenced kubelet must refuse to start, and a running kubelet must have terminated the pod and its sandbox. Return a
@@ -193,23 +199,23 @@ def prove_fence(host: Connection, deployment: StaticPodDeployment, _: Path, fold
     """
     directory = Path(deployment.manifest).parent
     config = read_config(host, deployment)
-    for name in host.call(files.names_in, directory):
-        if not name.startswith(".") and _runs(host, directory / name, deployment, config.data_dir):
+    for name in host.call(files.list_dir, directory):
+        if not name.startswith(".") and _may_start_member(host, directory / name, deployment, config.data_dir):
             raise RequorumError(
                 f"the fence is not effective: the manifest {directory / name} runs etcd",
                 hint="move the file out of kubelet's manifest directory",
             )
-    (unit,) = host.call(systemd.show, [kubelet.UNIT])
-    state = host.call(systemd.prove_fence, kubelet.UNIT) if unit.fenced_by else f"{deployment.pod} is gone"
+    (unit,) = host.call(systemd.show_units, [kubelet.UNIT])
+    state = host.call(systemd.verify_fence, kubelet.UNIT) if unit.fenced_by else f"{deployment.pod} is gone"
     _wait_until_gone(host, deployment, sandbox=unit.main_pid != 0)
-    running = host.call(processes.holders_of, list(folders))
+    running = host.call(processes.find_holders, list(directories))
     if running:
         raise RequorumError(
             f"the fence is not effective: {running[0].command!r} (pid {running[0].pid}) is using the member's files",
             hint="find and stop whatever starts etcd outside kubelet",
         )
     for url in (config.endpoint, *config.peer_urls):
-        if host.call(net.answers, url):
+        if host.call(net.probe_port, url):
             raise RequorumError(
                 f"the fence is not effective: a process is listening at {url}",
                 hint="find the process that is listening on that port and stop it",
@@ -217,11 +223,11 @@ def prove_fence(host: Connection, deployment: StaticPodDeployment, _: Path, fold
     return state
 
 
-def _runs(host: Connection, path: Path, deployment: StaticPodDeployment, data_dir: str) -> bool:
+def _may_start_member(host: Connection, path: Path, deployment: StaticPodDeployment, data_dir: str) -> bool:
     """Return whether kubelet might start this member from the file at ``path``, even if requorum cannot fully parse it."""
     try:
         raw = hostfile.read(host, path)
-        summary = manifest.sight(raw, str(path))
+        summary = manifest.detect_etcd(raw, str(path))
     except hostfile.OverLimit:
         return _may_be_manifest(host, path)
     except OSError:
@@ -233,7 +239,7 @@ def _runs(host: Connection, path: Path, deployment: StaticPodDeployment, data_di
     try:
         pod = manifest.read(raw, str(path), _node(deployment))
     except RequorumError:
-        return _may_be(summary, "", data_dir)
+        return _may_be_member(summary, "", data_dir)
     return pod is not None and pod.settings.get("data-dir") == data_dir
 
 
@@ -243,10 +249,10 @@ def _wait_until_gone(host: Connection, deployment: StaticPodDeployment, *, sandb
     With ``sandbox``, also wait for the pod's sandbox. Without it, an unresponsive runtime is tolerated: it cannot start
     anything, and the checks for open files and ports detect an etcd that is still running.
     """
-    for _ in attempts(GONE_SECONDS, 0.2):
+    for _ in attempts(POD_STOP_SECONDS, 0.2):
         try:
             containers = host.call(
-                cri.running, deployment.socket, deployment.namespace, deployment.pod, sandbox=sandbox
+                cri.list_running_containers, deployment.socket, deployment.namespace, deployment.pod, sandbox=sandbox
             )
         except RequorumError:
             if sandbox:
@@ -261,7 +267,7 @@ def _wait_until_gone(host: Connection, deployment: StaticPodDeployment, *, sandb
     )
 
 
-def lift(
+def lift_fence(
     host: Connection, deployment: StaticPodDeployment, run: str, changes: Mapping[str, str], _: Mapping[str, str]
 ) -> None:
     """Put the member's manifest back with ``changes`` applied.
@@ -269,34 +275,40 @@ def lift(
     The original and any duplicate manifests stay set aside for a rollback.
     """
     primary, *copies = (Path(path) for path in deployment.manifests)
-    original = parked_manifests.kept_path(primary, run)
-    raw = hostfile.read(host, original) if host.call(files.there, original) else parked_manifests.read(host, primary)
+    original = parked_manifests.original_path(primary, run)
+    raw = (
+        hostfile.read(host, original)
+        if host.call(files.check_exists, original)
+        else parked_manifests.read(host, primary)
+    )
     for path in copies:
-        parked_manifests.keep(host, path, run)
-    parked_manifests.replace(host, primary, run, manifest.edited(raw, changes, str(primary), _node(deployment)))
+        parked_manifests.set_aside(host, path, run)
+    parked_manifests.replace(host, primary, run, manifest.edit(raw, changes, str(primary), _node(deployment)))
 
 
-def amend(host: Connection, deployment: StaticPodDeployment, run: str, changes: Mapping[str, str]) -> None:
+def change_settings(host: Connection, deployment: StaticPodDeployment, run: str, changes: Mapping[str, str]) -> None:
     """Edit the manifest in place, which makes kubelet restart the pod. Keep the original for a rollback."""
     primary = Path(deployment.manifest)
-    raw = manifest.edited(parked_manifests.read(host, primary), changes, str(primary), _node(deployment))
-    original = parked_manifests.kept_path(primary, run)
+    raw = manifest.edit(parked_manifests.read(host, primary), changes, str(primary), _node(deployment))
+    original = parked_manifests.original_path(primary, run)
     host.call(files.make_dir, original.parent)
     host.call(files.link_durably, primary, original)
     parked_manifests.replace(host, primary, run, raw)
 
 
-def forget(_: Connection, __: StaticPodDeployment) -> None:
+def clear_temporary_settings(_: Connection, __: StaticPodDeployment) -> None:
     """Do nothing. Static pods get no temporary settings, because removing them would restart the pod."""
 
 
-def put_back(host: Connection, deployment: StaticPodDeployment, run: str, holder: str = "") -> None:
+def restore_config(host: Connection, deployment: StaticPodDeployment, run: str, holder: str = "") -> None:
     """Restore the original manifests and lift this run's fence on kubelet.
 
     If ``holder`` is given, transfer the manifests to its fence instead, and leave kubelet's fence in place.
     """
     for path in (Path(name) for name in deployment.manifests):
-        parked_manifests.hold(host, path, run, holder) if holder else parked_manifests.release(host, path, run)
+        parked_manifests.transfer_fence(host, path, run, holder) if holder else parked_manifests.release(
+            host, path, run
+        )
     if not holder:
         host.call(systemd.unfence, [kubelet.UNIT], [run])
 
@@ -307,47 +319,50 @@ def start(host: Connection, deployment: StaticPodDeployment, _: Path) -> None:
     If kubelet is running but etcd is not, restart kubelet to reset its back-off. Without an API server, kubelet also
     does not pick up a changed manifest for a pod that has failed (observed with 1.34).
     """
-    wake_runtime(host, deployment.socket)
+    ensure_runtime(host, deployment.socket)
     kubelet.unfence(host, Path(deployment.manifest), deployment.fenced_by)
     directories = [Path(read_config(host, deployment).data_dir)]
-    if kubelet.runs(host) and not host.call(processes.holders_of, directories):
+    if kubelet.is_running(host) and not host.call(processes.find_holders, directories):
         host.call(systemd.stop, kubelet.UNIT)
     host.call(systemd.start, [kubelet.UNIT], wait=False)
 
 
-def wake_runtime(host: Connection, socket: str) -> None:
+def ensure_runtime(host: Connection, socket: str) -> None:
     """Start the container runtime if it does not respond. Raise RequorumError if it still does not respond."""
-    if not host.call(cri.fault_of, socket):
+    if not host.call(cri.diagnose_runtime, socket):
         return
-    unit = next((unit for part, unit in RUNTIMES.items() if part in socket), "containerd.service")
-    (state,) = host.call(systemd.show, [unit])
-    if state.there and not state.main_pid:
+    unit = next((unit for part, unit in RUNTIME_UNITS.items() if part in socket), "containerd.service")
+    (state,) = host.call(systemd.show_units, [unit])
+    if state.installed and not state.main_pid:
         host.call(systemd.start, [unit], wait=True)
-    problem = host.call(cri.fault_of, socket)
+    problem = host.call(cri.diagnose_runtime, socket)
     if problem:
-        reason = host.call(systemd.last_words, unit) if state.there else "not installed"
+        reason = host.call(systemd.read_failure_reason, unit) if state.installed else "not installed"
         raise RequorumError(
             f"{host.name}: {problem}; {unit}: {reason}",
             hint=f"fix {unit} first, because kubelet cannot start pods without it",
         )
 
 
-def fault_of_start(host: Connection, deployment: StaticPodDeployment) -> str:
+def start_blocker(host: Connection, deployment: StaticPodDeployment) -> str:
     """Return a kubelet, permission, image or DNS problem that would prevent the pod from starting, or an empty string."""
-    if problem := kubelet.held(host, Path(deployment.manifest), deployment.fenced_by) or kubelet.read(host).fault:
+    if (
+        problem := kubelet.foreign_fence_problem(host, Path(deployment.manifest), deployment.fenced_by)
+        or kubelet.read(host).error
+    ):
         return problem
-    wake_runtime(host, deployment.socket)
+    ensure_runtime(host, deployment.socket)
     config = read_config(host, deployment)
     data_dir = Path(config.data_dir)
-    if host.call(files.there, data_dir) and not host.call(files.may_write, data_dir, deployment.user):
+    if host.call(files.check_exists, data_dir) and not host.call(files.check_writable, data_dir, deployment.user):
         return (
             f"the pod runs as user {deployment.user}, which cannot write to {data_dir} (fix the ownership with "
             "`chown -R`)"
         )
-    return kubelet.lacks_image(host, deployment.image) or name_resolution.fault(host, config)
+    return kubelet.missing_image_problem(host, deployment.image) or name_resolution.resolution_problem(host, config)
 
 
-def dead(host: Connection, deployment: StaticPodDeployment, folders: Sequence[Path]) -> str:
+def failure_reason(host: Connection, deployment: StaticPodDeployment, directories: Sequence[Path]) -> str:
     """Return why a started member has failed, such as an etcd crash or a pod that kubelet cannot run.
 
     Return an empty string if the member is running, may still start, or cannot be checked because the host has no
@@ -355,39 +370,45 @@ def dead(host: Connection, deployment: StaticPodDeployment, folders: Sequence[Pa
     """
     if not host.has_python:
         return ""
-    (unit,) = host.call(systemd.show, [kubelet.UNIT])
-    age = min(host.call(pod_logs.age_of, deployment.manifest), host.call(processes.age_of, unit.main_pid))
+    (unit,) = host.call(systemd.show_units, [kubelet.UNIT])
+    age = min(
+        host.call(pod_logs.read_file_age, deployment.manifest), host.call(processes.read_process_age, unit.main_pid)
+    )
     names = (deployment.namespace, deployment.pod, deployment.container)
-    running = host.call(processes.holders_of, list(folders))
-    steady = any(host.call(processes.age_of, holder.pid) > STEADY_SECONDS for holder in running)
-    if age > PROBED_SECONDS and not steady and (reason := host.call(pod_logs.killed, *names, age, deployment.logs)):
+    running = host.call(processes.find_holders, list(directories))
+    steady = any(host.call(processes.read_process_age, holder.pid) > STEADY_SECONDS for holder in running)
+    if (
+        age > PROBE_CHECK_DELAY_SECONDS
+        and not steady
+        and (reason := host.call(pod_logs.diagnose_restarts, *names, age, deployment.logs))
+    ):
         return reason
     if running:
         return ""
     if not unit.main_pid:
-        last_message = host.call(systemd.last_words, kubelet.UNIT)
-        restarting = unit.active == "activating" and NO_RUNTIME in last_message
-        if restarting and min(age, host.call(processes.age_of, 1)) < LATE_SECONDS:
+        last_message = host.call(systemd.read_failure_reason, kubelet.UNIT)
+        restarting = unit.active == "activating" and RUNTIME_DOWN_MESSAGE in last_message
+        if restarting and min(age, host.call(processes.read_process_age, 1)) < POD_START_SECONDS:
             return ""
         return f"{kubelet.UNIT} is {unit.active} ({unit.sub}): {last_message}"
-    reason = host.call(pod_logs.last_words, *names, age, deployment.logs)
-    if reason or age < LATE_SECONDS:
+    reason = host.call(pod_logs.read_fatal_error, *names, age, deployment.logs)
+    if reason or age < POD_START_SECONDS:
         return reason
-    return host.call(pod_logs.complaint, kubelet.UNIT, deployment.pod, age)
+    return host.call(pod_logs.read_kubelet_error, kubelet.UNIT, deployment.pod, age)
 
 
-def hindrance(host: Connection, deployment: StaticPodDeployment) -> str:
+def supervisor_problem(host: Connection, deployment: StaticPodDeployment) -> str:
     """Return why kubelet is not running the pod, or an empty string if the pod is fenced or no cause is known."""
     if not host.has_python or deployment.fenced_by:
         return ""
-    (unit,) = host.call(systemd.show, [kubelet.UNIT])
+    (unit,) = host.call(systemd.show_units, [kubelet.UNIT])
     if not unit.main_pid:
-        problem = kubelet.of_unit(host, unit).fault
+        problem = kubelet.from_unit(host, unit).error
         return f"the pod needs {kubelet.UNIT}, which is {unit.active} ({unit.sub})" + (
             f"; {problem}" if problem else ""
         )
-    age = host.call(processes.age_of, unit.main_pid)
-    return host.call(pod_logs.complaint, kubelet.UNIT, deployment.pod, min(age, RECENTLY_SECONDS))
+    age = host.call(processes.read_process_age, unit.main_pid)
+    return host.call(pod_logs.read_kubelet_error, kubelet.UNIT, deployment.pod, min(age, RECENT_LOG_SECONDS))
 
 
 def remove_set_aside(host: Connection, deployment: StaticPodDeployment, run: str) -> None:
@@ -395,19 +416,21 @@ def remove_set_aside(host: Connection, deployment: StaticPodDeployment, run: str
 
     Duplicate manifests that the run moved out of the manifest directory are kept, because they exist nowhere else.
     """
-    parked_manifests.forget(host, Path(deployment.manifest), run)
+    parked_manifests.remove_original(host, Path(deployment.manifest), run)
 
 
-def own_log(host: Connection, deployment: StaticPodDeployment, lines: int) -> dict[str, str]:
+def read_server_logs(host: Connection, deployment: StaticPodDeployment, lines: int) -> dict[str, str]:
     """Return the end of the etcd and kubelet logs, keyed by file name."""
-    logs = {"kubelet.log": host.call(systemd.log, kubelet.UNIT, lines)}
+    logs = {"kubelet.log": host.call(systemd.read_log_or_error, kubelet.UNIT, lines)}
     names = (deployment.namespace, deployment.pod, deployment.container)
-    if host.has_python and (path := host.call(pod_logs.newest, *names, deployment.logs)) is not None:
-        logs["etcd.log"] = host.call(pod_logs.end_of, path)
+    if host.has_python and (path := host.call(pod_logs.find_newest_log, *names, deployment.logs)) is not None:
+        logs["etcd.log"] = host.call(pod_logs.read_log_tail, path)
     return logs
 
 
-def copy_out(host: Connection, deployment: StaticPodDeployment, names: Sequence[str], folder: Path) -> Collection[str]:
+def extract_binaries(
+    host: Connection, deployment: StaticPodDeployment, names: Sequence[str], directory: Path
+) -> Collection[str]:
     """Copy binaries from the pod's image to a host directory, and return the names of those that were found."""
-    wake_runtime(host, deployment.socket)
-    return host.call(cri.copy_out, deployment.socket, deployment.image, names, folder)
+    ensure_runtime(host, deployment.socket)
+    return host.call(cri.extract_binaries, deployment.socket, deployment.image, names, directory)

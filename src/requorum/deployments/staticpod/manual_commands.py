@@ -11,14 +11,14 @@ from requorum.shellwords import THEN, Line, comment, line, matching, operands
 CTR = ("ctr", "-n", "k8s.io")
 
 
-def fence_at(deployment: StaticPodDeployment) -> str:
+def fence_location(deployment: StaticPodDeployment) -> str:
     """Describe the manifest whose removal fences the pod."""
     return f"the manifest {deployment.manifest}"
 
 
 def fence(deployment: StaticPodDeployment, run: str) -> tuple[Line, ...]:
     return (
-        line("mkdir", "-p", "-m", "0700", parked_manifests.folder_of(_folder(deployment))),
+        line("mkdir", "-p", "-m", "0700", parked_manifests.parking_dir(_manifest_dir(deployment))),
         *(line("mv", "-n", path, parked_manifests.fenced_path(Path(path), run)) for path in deployment.manifests),
         line(
             "pkill",
@@ -34,13 +34,13 @@ def fence(deployment: StaticPodDeployment, run: str) -> tuple[Line, ...]:
     )
 
 
-def lift(
+def lift_fence(
     deployment: StaticPodDeployment, run: str, changes: Mapping[str, str], _: Mapping[str, str], __: MemberConfig
 ) -> tuple[Line, ...]:
     """Return the commands that edit a copy of the fenced manifest and move it into the manifest directory."""
     manifest = Path(deployment.manifest)
-    original = parked_manifests.kept_path(manifest, run)
-    changed = parked_manifests.folder_of(manifest.parent) / manifest.name
+    original = parked_manifests.original_path(manifest, run)
+    changed = parked_manifests.parking_dir(manifest.parent) / manifest.name
     return (
         line("mv", parked_manifests.fenced_path(manifest, run), original),
         line("cp", "-a", original, changed),
@@ -63,13 +63,13 @@ def start(_: StaticPodDeployment) -> tuple[Line, ...]:
     )
 
 
-def bring(deployment: StaticPodDeployment, folder: str, _: str) -> tuple[Line, ...]:
-    mount = f"{folder}/image"
+def copy_binaries(deployment: StaticPodDeployment, directory: str, _: str) -> tuple[Line, ...]:
+    mount = f"{directory}/image"
     return (
         line("mkdir", "-p", mount, THEN, *CTR, "images", "mount", *operands(deployment.image, mount)),
-        line("cp", matching(mount, "usr/local/bin/etcd*"), f"{folder}/", THEN, *CTR, "images", "unmount", mount),
+        line("cp", matching(mount, "usr/local/bin/etcd*"), f"{directory}/", THEN, *CTR, "images", "unmount", mount),
     )
 
 
-def _folder(deployment: StaticPodDeployment) -> Path:
+def _manifest_dir(deployment: StaticPodDeployment) -> Path:
     return Path(deployment.manifest).parent

@@ -7,27 +7,27 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import ClassVar, Literal
 
-from requorum.etcd.versions import of_image
+from requorum.etcd.versions import from_image
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NamedPod:
+class StaticPodSpec:
     """The inventory spec of a static pod. If ``manifest`` is empty, kubelet's manifest directory is searched."""
 
     manifest: str = ""
 
     keys: ClassVar[tuple[str, ...]] = ("manifest",)
     supervised: ClassVar[bool] = True
-    unseen: ClassVar[None] = None
+    assumed_deployment: ClassVar[None] = None
 
     @classmethod
-    def read(cls, written: Mapping[str, object], _: Path) -> NamedPod:
-        manifest = str(written.get("manifest") or "")
+    def from_inventory(cls, fields: Mapping[str, object], _: Path) -> StaticPodSpec:
+        manifest = str(fields.get("manifest") or "")
         if manifest and not manifest.startswith("/"):
             raise ValueError("manifest must be an absolute path")
         return cls(manifest=manifest)
 
-    def as_written(self) -> dict[str, str]:
+    def to_inventory(self) -> dict[str, str]:
         return {"deployment": "static-pod"}
 
 
@@ -79,8 +79,8 @@ class StaticPodDeployment:
         return f"change the image in {self.manifest} on {host} to etcd {version}"
 
     @property
-    def named(self) -> NamedPod:
-        return NamedPod(manifest=self.manifest)
+    def named(self) -> StaticPodSpec:
+        return StaticPodSpec(manifest=self.manifest)
 
     @property
     def manifest(self) -> str:
@@ -90,7 +90,7 @@ class StaticPodDeployment:
     @property
     def version(self) -> str:
         """The etcd version according to the image tag, or an empty string if the tag has none."""
-        return of_image(self.image)
+        return from_image(self.image)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -34,11 +34,11 @@ def split(text: str, *, escapes: bool, keep_unknown: bool = False) -> list[str]:
             position += 1
         if position >= len(text):
             return words
-        word, position = _word(text, position, escapes, keep_unknown)
+        word, position = _read_word(text, position, escapes, keep_unknown)
         words.append(hostfile.decode(hostfile.encode(word)))  # escaped bytes may form a character
 
 
-def _word(text: str, position: int, escapes: bool, keep_unknown: bool) -> tuple[str, int]:
+def _read_word(text: str, position: int, escapes: bool, keep_unknown: bool) -> tuple[str, int]:
     word, quote = "", ""
     while position < len(text):
         char = text[position]
@@ -48,7 +48,7 @@ def _word(text: str, position: int, escapes: bool, keep_unknown: bool) -> tuple[
                     raise ValueError("trailing backslash")
                 return word, position + 1
             try:
-                piece, position = _escaped(text, position + 1) if escapes else (text[position + 1], position + 2)
+                piece, position = _read_escape(text, position + 1) if escapes else (text[position + 1], position + 2)
             except ValueError:
                 if not keep_unknown:
                     raise
@@ -69,7 +69,7 @@ def _word(text: str, position: int, escapes: bool, keep_unknown: bool) -> tuple[
     return word, position
 
 
-def _escaped(text: str, position: int) -> tuple[str, int]:
+def _read_escape(text: str, position: int) -> tuple[str, int]:
     """Decode the escape sequence at ``position`` and return it with its end offset. Raise ValueError if it is invalid."""
     char = text[position]
     if char in _ESCAPES:
@@ -85,29 +85,29 @@ def _escaped(text: str, position: int) -> tuple[str, int]:
     return chr(code) if char in "uU" else hostfile.decode(bytes([code])), start + count
 
 
-def filled(word: str, environment: Mapping[str, str]) -> str:
+def expand_word(word: str, environment: Mapping[str, str]) -> str:
     """Expand ``${NAME}`` and ``$$`` in a word. An undefined variable expands to an empty string."""
     return _BRACED.sub(lambda match: environment.get(match.group(1), "") if match.group(1) else "$", word)
 
 
-def is_alone(word: str) -> bool:
+def is_bare_variable(word: str) -> bool:
     """Return whether a word has the form ``$NAME``, which systemd expands to zero or more words."""
     return word.startswith("$") and word[1:2] not in ("{", "$")
 
 
-def expanded(words: Sequence[str], environment: Mapping[str, str]) -> list[str]:
+def expand(words: Sequence[str], environment: Mapping[str, str]) -> list[str]:
     """Expand the variables in a command line, and return the arguments that the program receives."""
     argv: list[str] = []
     for word in words:
-        if is_alone(word):
+        if is_bare_variable(word):
             name = word[1:]
             argv += split(environment.get(name, "") if _NAME.fullmatch(name) else "", escapes=False)
         else:
-            argv.append(filled(word, environment))
+            argv.append(expand_word(word, environment))
     return argv
 
 
-def quoted(word: str, *, literal: bool = True) -> str:
+def quote_word(word: str, *, literal: bool = True) -> str:
     """Quote a word for a unit file. With ``literal``, also escape dollar signs to prevent expansion."""
     text = word.replace("$", "$$") if literal else word
     if _PLAIN.fullmatch(text.replace("$", "")) or (text and not text.strip("$")):
@@ -118,12 +118,12 @@ def quoted(word: str, *, literal: bool = True) -> str:
     return f'"{escaped}"'
 
 
-def joined(words: Sequence[str], *, literal: bool = True) -> str:
+def join(words: Sequence[str], *, literal: bool = True) -> str:
     """Quote and join words into a command line for a unit file."""
-    return " ".join(quoted(word, literal=literal) for word in words)
+    return " ".join(quote_word(word, literal=literal) for word in words)
 
 
-def joined_value(words: Sequence[str]) -> str:
+def join_value(words: Sequence[str]) -> str:
     """Join words into a variable value that systemd splits back into the same words."""
     return " ".join(
         word if _PLAIN.fullmatch(word) else '"' + word.replace("\\", "\\\\").replace('"', '\\"') + '"' for word in words

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from requorum.deployments.config import MemberConfig
-from requorum.deployments.settings import variable_of
+from requorum.deployments.settings import variable_name
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.hosts.system import files
 from requorum.shellwords import INTO, THEN, Line, comment, line, operands
@@ -17,18 +17,18 @@ def systemctl(verb: str, *units: str) -> list[str]:
     return ["systemctl", verb, *operands(*units)]
 
 
-def fence_at(deployment: SystemdDeployment) -> str:
+def fence_location(deployment: SystemdDeployment) -> str:
     """Return the path of the drop-in that prevents the member's unit from starting."""
-    return drop_in(deployment.unit)
+    return fence_drop_in(deployment.unit)
 
 
-def drop_in(unit: str, run: str = "") -> str:
+def fence_drop_in(unit: str, run: str = "") -> str:
     """Return the path of a unit's fence drop-in. Pass ``run`` for a unit that several clusters on the host share."""
     return f"/etc/systemd/system/{unit}.d/90-requorum-fence{f'-{run}' if run else ''}.conf"
 
 
 def fence(deployment: SystemdDeployment, _: str) -> tuple[Line, ...]:
-    path, unit = fence_at(deployment), deployment.unit
+    path, unit = fence_location(deployment), deployment.unit
     return (
         line("mkdir", "-p", Path(path).parent),
         line("printf", r"[Unit]\nConditionPathExists=!%s\n", path, INTO, path),
@@ -37,7 +37,7 @@ def fence(deployment: SystemdDeployment, _: str) -> tuple[Line, ...]:
     )
 
 
-def lift(
+def lift_fence(
     deployment: SystemdDeployment,
     run: str,
     changes: Mapping[str, str],
@@ -47,21 +47,23 @@ def lift(
     """Return the commands that change the settings in the config file, env file or unit, and then lift the fence."""
     if deployment.config:
         file = deployment.config
-        lines = [line("cp", "-a", file, files.aside(Path(file), run))]
+        lines = [line("cp", "-a", file, files.aside_path(Path(file), run))]
         lines += [comment(f"in {file}, set {key}: {value}") for key, value in changes.items()]
     else:
         location = deployment.env_files[-1] if deployment.env_files else f"a drop-in for {deployment.unit}"
         flags = {setting.name: setting.where for setting in config.settings if setting.by == "flag"}
         by_variable = {key: value for key, value in changes.items() if key not in flags}
         lines = (
-            [line("cp", "-a", location, files.aside(Path(location), run))]
+            [line("cp", "-a", location, files.aside_path(Path(location), run))]
             if by_variable and deployment.env_files
             else []
         )
-        lines += [comment(f"in {location}, set {variable_of(key)}={value}") for key, value in by_variable.items()]
+        lines += [comment(f"in {location}, set {variable_name(key)}={value}") for key, value in by_variable.items()]
         lines += [comment(f"in {flags[key]}, set --{key}={value}") for key, value in changes.items() if key in flags]
-    lines += [comment(f"for the first start only, set {variable_of(key)}={value}") for key, value in temporary.items()]
-    return (*lines, line("rm", fence_at(deployment), THEN, *RELOAD))
+    lines += [
+        comment(f"for the first start only, set {variable_name(key)}={value}") for key, value in temporary.items()
+    ]
+    return (*lines, line("rm", fence_location(deployment), THEN, *RELOAD))
 
 
 def start(deployment: SystemdDeployment) -> tuple[Line, ...]:
@@ -69,5 +71,8 @@ def start(deployment: SystemdDeployment) -> tuple[Line, ...]:
     return (line(*systemctl("reset-failed", unit), THEN, "systemctl", "start", "--no-block", *operands(unit)),)
 
 
-def bring(_: SystemdDeployment, folder: str, version: str) -> tuple[Line, ...]:
-    return (line("mkdir", folder), line("cp", "etcd", "etcdctl", "etcdutl", f"{folder}/", note=f"version {version}"))
+def copy_binaries(_: SystemdDeployment, directory: str, version: str) -> tuple[Line, ...]:
+    return (
+        line("mkdir", directory),
+        line("cp", "etcd", "etcdctl", "etcdutl", f"{directory}/", note=f"version {version}"),
+    )

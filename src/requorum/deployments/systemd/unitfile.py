@@ -25,16 +25,16 @@ _SPECIFIER = re.compile(r"%([%A-Za-z0-9])")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Line:
+class Assignment:
     """One assignment in the [Service] section, with continuation lines joined. ``location`` is ``FILE:LINE``."""
 
     key: str
     value: str
-    where: str
+    location: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Command:
+class ExecStart:
     """A unit's parsed ExecStart line.
 
     - ``words``: the program's absolute path and its arguments, before variable expansion
@@ -43,33 +43,33 @@ class Command:
     """
 
     words: tuple[str, ...]
-    where: str
+    location: str
     prefix: str = ""
     expands: bool = True
 
 
-def lines_of(host: Connection, unit: Unit) -> tuple[Line, ...]:
+def read_assignments(host: Connection, unit: Unit) -> tuple[Assignment, ...]:
     """Return the [Service] assignments of a unit and its drop-ins in systemd's order, skipping unreadable files."""
-    lines: list[Line] = []
+    lines: list[Assignment] = []
     for path in (unit.fragment, *unit.drop_ins):
         try:
             text = hostfile.decode(hostfile.read(host, path)) if path else ""
         except OSError:
             continue
-        lines += assignments(text, path)
+        lines += parse_assignments(text, path)
     return tuple(lines)
 
 
-def assignments(text: str, path: str) -> list[Line]:
+def parse_assignments(text: str, path: str) -> list[Assignment]:
     """Return the assignments in the [Service] section of one file."""
-    lines: list[Line] = []
+    lines: list[Assignment] = []
     section = ""
     for number, line in _logical_lines(text):
         if match := _SECTION.fullmatch(line):
             section = match.group(1)
         elif section == "Service" and "=" in line:
             key, _, value = line.partition("=")
-            lines.append(Line(key=key.strip(_BLANK), value=value.strip(_BLANK), where=f"{path}:{number}"))
+            lines.append(Assignment(key=key.strip(_BLANK), value=value.strip(_BLANK), location=f"{path}:{number}"))
     return lines
 
 
@@ -95,7 +95,7 @@ def without_unset(variables: Mapping[str, str], unset: Sequence[str]) -> dict[st
     return {name: value for name, value in variables.items() if name not in unset and f"{name}={value}" not in unset}
 
 
-def where_set(lines: Sequence[Line], variable: str) -> str:
+def variable_location(lines: Sequence[Assignment], variable: str) -> str:
     """Return the location of the last ``Environment=`` line that sets ``variable``, or an empty string."""
     location = ""
     for line in lines:
@@ -108,11 +108,11 @@ def where_set(lines: Sequence[Line], variable: str) -> str:
         except ValueError:
             continue
         if any(word.partition("=")[0] == variable for word in words):
-            location = line.where
+            location = line.location
     return location
 
 
-def command(unit: Unit, lines: Sequence[Line]) -> Command:
+def parse_exec_start(unit: Unit, lines: Sequence[Assignment]) -> ExecStart:
     """Parse the unit's ExecStart. Raise RequorumError if the argument boundaries cannot be determined."""
     exec_lines = [line for line in lines if line.key == "ExecStart"]
     exec_lines = exec_lines[max((number + 1 for number, line in enumerate(exec_lines) if not line.value), default=0) :]
@@ -120,33 +120,33 @@ def command(unit: Unit, lines: Sequence[Line]) -> Command:
     if reported and unit.program:
         reported[0] = unit.program
     if not exec_lines or not reported:
-        words = _with_script(reported)
-        return Command(words=tuple(words), where=f"ExecStart of {unit.name}", expands=unit.expands)
+        words = _rejoin_script(reported)
+        return ExecStart(words=tuple(words), location=f"ExecStart of {unit.name}", expands=unit.expands)
     raw = exec_lines[-1].value
     line = raw.lstrip(_PREFIXES)
     prefixes = raw[: len(raw) - len(line)]
-    parsed = Command(
+    parsed = ExecStart(
         words=tuple(reported),
-        where=exec_lines[-1].where,
+        location=exec_lines[-1].location,
         prefix="".join(char for char in prefixes if char not in "@:"),
         expands=unit.expands and ":" not in prefixes,
     )
-    words = _words(line, unit)
+    words = _split_command(line, unit)
     file_argv = words[1:] if "@" in prefixes else words
-    if file_argv and (arguments := _confirmed(file_argv[1:], unit.argv[1:])) is not None:
-        return Command(
-            words=(reported[0], *arguments), where=parsed.where, prefix=parsed.prefix, expands=parsed.expands
+    if file_argv and (arguments := _match_reported(file_argv[1:], unit.argv[1:])) is not None:
+        return ExecStart(
+            words=(reported[0], *arguments), location=parsed.location, prefix=parsed.prefix, expands=parsed.expands
         )
     if not set(line) & set("'\"\\"):
         return parsed  # without quotes or escapes, splitting at whitespace is exact
     raise RequorumError(
-        f"{parsed.where}: cannot determine how systemd splits {raw!r} into arguments",
+        f"{parsed.location}: cannot determine how systemd splits {raw!r} into arguments",
         hint="run `systemctl daemon-reload` if the unit file has changed, or rewrite ExecStart without quotes "
         "and specifiers",
     )
 
 
-def _confirmed(words: Sequence[str], reported: Sequence[str]) -> list[str] | None:
+def _match_reported(words: Sequence[str], reported: Sequence[str]) -> list[str] | None:
     """Resolve the specifiers in ``words`` using the output of ``systemctl show``. Return None if the two disagree."""
     pieces = " ".join(words).split()
     if len(pieces) != len(reported):
@@ -161,7 +161,7 @@ def _confirmed(words: Sequence[str], reported: Sequence[str]) -> list[str] | Non
     return [re.sub(r"\S+", lambda _: next(remaining), word) for word in words]
 
 
-def _with_script(reported: list[str]) -> list[str]:
+def _rejoin_script(reported: list[str]) -> list[str]:
     """Rejoin the arguments after a shell's ``-c`` into one script, because ``systemctl show`` omits the quotes.
 
     This is the fallback for a unit file that cannot be read.
@@ -172,7 +172,7 @@ def _with_script(reported: list[str]) -> list[str]:
     return [*reported[: position + 1], " ".join(reported[position + 1 :])] if position else reported
 
 
-def _words(line: str, unit: Unit) -> list[str]:
+def _split_command(line: str, unit: Unit) -> list[str]:
     """Split a command line into words and expand its specifiers. Return an empty list if it cannot be parsed."""
     stem = unit.name.rpartition(".")[0]
     prefix, _, instance = stem.partition("@")
@@ -195,6 +195,6 @@ def _words(line: str, unit: Unit) -> list[str]:
         return []
 
 
-def within(folder: str, path: str) -> str:
+def resolve_path(working_dir: str, path: str) -> str:
     """Resolve ``path`` against a unit's working directory, which defaults to ``/``."""
-    return os.path.normpath(os.path.join(folder or "/", path))
+    return os.path.normpath(os.path.join(working_dir or "/", path))

@@ -22,9 +22,9 @@ from requorum.hosts.system.systemd import Unit
 _SCRIPT_BYTES = 1 << 16
 
 
-def as_found(host: Connection, unit: Unit) -> SystemdDeployment:
+def build_deployment(host: Connection, unit: Unit) -> SystemdDeployment:
     """Build the deployment for a systemd unit. If its setup is not supported, record the reason in ``odd``."""
-    lines = unitfile.lines_of(host, unit)
+    lines = unitfile.read_assignments(host, unit)
     deployment = SystemdDeployment(
         unit=unit.name,
         argv=unit.argv,
@@ -35,23 +35,23 @@ def as_found(host: Connection, unit: Unit) -> SystemdDeployment:
         fenced_by=unit.fenced_by,
         exec_at=f"ExecStart of {unit.name}",
         variables_at=tuple(
-            (name, location) for name, _ in unit.environment if (location := unitfile.where_set(lines, name))
+            (name, location) for name, _ in unit.environment if (location := unitfile.variable_location(lines, name))
         ),
         working_dir=unit.working_dir.lstrip("!"),
         unset=unit.unset,
         optional=unit.optional,
-        odd=_odd(unit),
+        odd=_unsupported_reason(unit),
     )
     try:
-        exec_start = unitfile.command(unit, lines)
+        exec_start = unitfile.parse_exec_start(unit, lines)
         deployment = replace(
             deployment,
             argv=exec_start.words,
-            exec_at=exec_start.where,
+            exec_at=exec_start.location,
             prefix=exec_start.prefix,
             expands=exec_start.expands,
         )
-        invocation = understood(host, deployment)
+        invocation = read_invocation(host, deployment)
     except RequorumError as err:
         in_container = not deployment.odd and isinstance(err, command.InContainer)
         return replace(deployment, odd=deployment.odd or f"{err.message}\n{err.hint}", starts_container=in_container)
@@ -61,11 +61,11 @@ def as_found(host: Connection, unit: Unit) -> SystemdDeployment:
     return replace(
         deployment,
         etcd=invocation.command.argv[0],
-        config=unitfile.within(deployment.working_dir, config) if config else "",
+        config=unitfile.resolve_path(deployment.working_dir, config) if config else "",
     )
 
 
-def _odd(unit: Unit) -> str:
+def _unsupported_reason(unit: Unit) -> str:
     """Return an error message if the unit changes its root or inherits ETCD_* variables, or an empty string."""
     if unit.root:
         return f"{unit.name} uses {unit.root} as its root directory, so the paths in its settings are not host paths"
@@ -76,12 +76,12 @@ def _odd(unit: Unit) -> str:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Started:
+class Invocation:
     """The command line and environment that etcd is started with, and the location of each variable's definition."""
 
     command: Command
     variables: Mapping[str, str]
-    places: Mapping[str, str]
+    locations: Mapping[str, str]
     skipped: tuple[envfile.Rejected, ...] = ()
 
 
@@ -89,36 +89,36 @@ class Environment(NamedTuple):
     """A unit's environment variables, their locations, and the errors for optional env files that systemd skips."""
 
     variables: dict[str, str]
-    places: dict[str, str]
+    locations: dict[str, str]
     skipped: tuple[envfile.Rejected, ...]
 
 
-def understood(host: Connection, deployment: SystemdDeployment) -> Started:
+def read_invocation(host: Connection, deployment: SystemdDeployment) -> Invocation:
     """Return the command line and environment of the unit's etcd. Raise RequorumError if they cannot be determined."""
     if deployment.odd:
         message, _, hint = deployment.odd.partition("\n")
         raise RequorumError(message, hint=hint or "configure etcd directly in its unit or env file")
     command.refuse_container(deployment.argv, deployment.exec_at)
     variables, locations, skipped = environment(host, deployment)
-    words = exec_line.expanded(deployment.argv, variables) if deployment.expands else list(deployment.argv)
-    _must_be_program(host, words[0] if words else "", deployment)
-    etcd_command = command.understood(words, deployment.exec_at)
+    words = exec_line.expand(deployment.argv, variables) if deployment.expands else list(deployment.argv)
+    _reject_script(host, words[0] if words else "", deployment)
+    etcd_command = command.parse(words, deployment.exec_at)
     if etcd_command.wrapped:
-        _must_be_program(host, etcd_command.argv[0], deployment)
+        _reject_script(host, etcd_command.argv[0], deployment)
     locations.update(dict.fromkeys(etcd_command.environment, deployment.exec_at))
-    return Started(
-        command=etcd_command, variables={**variables, **etcd_command.environment}, places=locations, skipped=skipped
+    return Invocation(
+        command=etcd_command, variables={**variables, **etcd_command.environment}, locations=locations, skipped=skipped
     )
 
 
-def _must_be_program(host: Connection, path: str, deployment: SystemdDeployment) -> None:
+def _reject_script(host: Connection, path: str, deployment: SystemdDeployment) -> None:
     """Raise RequorumError if ``path`` is a script, because a script's effect cannot be determined by reading it."""
     if not path.startswith("/"):
         return
     try:
-        if host.call(files.read_begin, Path(path), 2) != b"#!":
+        if host.call(files.read_head, Path(path), 2) != b"#!":
             return
-        script = host.call(files.read_begin, Path(path), _SCRIPT_BYTES).decode(errors="replace")
+        script = host.call(files.read_head, Path(path), _SCRIPT_BYTES).decode(errors="replace")
     except OSError:
         return
     engine = next((name for name in command.ENGINES if re.search(rf"(?<![\w-]){name}(?![\w-])", script)), "")
@@ -141,7 +141,7 @@ def environment(host: Connection, deployment: SystemdDeployment) -> Environment:
     skipped = []
     for entry in deployment.env_files:
         path = entry.lstrip("-")
-        optional = path != entry or path in deployment.optional or systemd.is_for_now(Path(path))
+        optional = path != entry or path in deployment.optional or systemd.is_temporary_env_file(Path(path))
         if set(path) & set("*?["):
             raise RequorumError(
                 f"{deployment.unit}: wildcards in EnvironmentFile={path} are not supported",
@@ -159,80 +159,84 @@ def environment(host: Connection, deployment: SystemdDeployment) -> Environment:
                 continue
             raise RequorumError(f"{path}: {err.strerror}", hint=f"{deployment.unit} needs this env file") from err
         variables.update(envfile.parse(text))
-        locations.update({name: f"{path}:{number}" for name, number in envfile.lines(text).items()})
+        locations.update({name: f"{path}:{number}" for name, number in envfile.line_numbers(text).items()})
     return Environment(unitfile.without_unset(variables, deployment.unset), locations, tuple(skipped))
 
 
 def read_config(host: Connection, deployment: SystemdDeployment) -> MemberConfig:
     """Read the member's configuration. Raise RequorumError if it is unreadable, unsupported or incomplete."""
-    invocation = understood(host, deployment)
-    return config_of(host, invocation, deployment, lambda flag: _place_of(deployment, invocation, flag))
+    invocation = read_invocation(host, deployment)
+    return build_config(host, invocation, deployment, lambda flag: _flag_location(deployment, invocation, flag))
 
 
-def config_of(
+def build_config(
     host: Connection,
-    started: Started,
+    invocation: Invocation,
     deployment: SystemdDeployment,
     locate_flag: Callable[[str], str],
-    on_host: Callable[[str], str] = str,
+    to_host_path: Callable[[str], str] = str,
 ) -> MemberConfig:
     """Build a member's configuration from the command line and environment that etcd is started with.
 
     ``locate_flag`` returns the location of a flag. ``to_host_path`` translates a path in etcd's settings to a host
     path.
     """
-    argv, environment = started.command.argv, started.variables
-    if stray := settings.stray_word(argv):
+    argv, environment = invocation.command.argv, invocation.variables
+    if stray := settings.stray_argument(argv):
         raise RequorumError(
             f"{deployment.exec_at}: etcd rejects the argument {stray!r}, which is neither a flag nor a flag's value",
             hint="boolean flags do not take a separate value; write `--flag` or `--flag=true`",
         )
-    flags = [hazards.by_flag(flag, locate_flag(flag.name)) for flag in settings.flags_of(argv)]
-    by_variables = hazards.of_environment(environment, started.places, deployment.unit)
+    flags = [hazards.from_flag(flag, locate_flag(flag.name)) for flag in settings.parse_flags(argv)]
+    by_variables = hazards.from_environment(environment, invocation.locations, deployment.unit)
     config = settings.from_flags(argv).get("config-file") or environment.get("ETCD_CONFIG_FILE", "")
     if config:
-        config = on_host(unitfile.within(deployment.working_dir, config))
+        config = to_host_path(unitfile.resolve_path(deployment.working_dir, config))
         try:
             raw = hostfile.read(host, config)
         except OSError as err:
             raise RequorumError(f"{config}: {err.strerror}") from err
         values, path = settings.from_yaml(raw, config), config
-        entries = [replace(entry, counts=False) for entry in (*by_variables, *flags)]
-        entries += hazards.of_config_file(hostfile.decode(raw), config)
+        entries = [replace(entry, effective=False) for entry in (*by_variables, *flags)]
+        entries += hazards.from_config_file(hostfile.decode(raw), config)
     else:
         values = {**settings.from_variables(environment), **settings.from_flags(argv)}
         path = deployment.env_files[-1] if deployment.env_files else deployment.unit
         entries = [*by_variables, *flags]
-    if started.skipped and not values.get("data-dir"):
-        raise started.skipped[0]  # etcd's default directory is unlikely to hold this member's data
+    if invocation.skipped and not values.get("data-dir"):
+        raise invocation.skipped[0]  # etcd's default directory is unlikely to hold this member's data
     tls_variables = {"ca": "ETCDCTL_CACERT", "cert": "ETCDCTL_CERT", "key": "ETCDCTL_KEY"}
-    client = {key: on_host(environment[name]) for key, name in tls_variables.items() if environment.get(name)}
-    values = settings.in_folder(values, deployment.working_dir or "/", path)
+    client = {key: to_host_path(environment[name]) for key, name in tls_variables.items() if environment.get(name)}
+    values = settings.resolve_directories(values, deployment.working_dir or "/", path)
     values.update(
-        {name: on_host(value) for name in settings.PATHS if isinstance(value := values.get(name), str) and value}
+        {
+            name: to_host_path(value)
+            for name in settings.PATH_SETTINGS
+            if isinstance(value := values.get(name), str) and value
+        }
     )
-    member = hazards.inspected(
+    member = hazards.with_hazards(
         settings.member_config(values, path, client if len(client) == len(tls_variables) else None), entries
     )
-    return replace(member, hazards=(*member.hazards, *map(_skipped_file, started.skipped)))
+    return replace(member, hazards=(*member.hazards, *map(_skipped_file_hazard, invocation.skipped)))
 
 
-def _skipped_file(err: envfile.Rejected) -> Hazard:
+def _skipped_file_hazard(err: envfile.Rejected) -> Hazard:
     return Hazard(
         kind="skipped-env-file",
         setting=err.problem,
-        where=err.where,
+        where=err.location,
         effect="systemd skips the whole file, so none of its settings reach etcd",
         remedy=err.hint,
         level="warning",
     )
 
 
-def _place_of(deployment: SystemdDeployment, invocation: Started, flag: str) -> str:
+def _flag_location(deployment: SystemdDeployment, invocation: Invocation, flag: str) -> str:
     """Return the location of a flag, which is either in ExecStart or in a variable that ExecStart expands."""
     for word in reversed(deployment.argv):
-        if deployment.expands and exec_line.is_alone(word):
+        if deployment.expands and exec_line.is_bare_variable(word):
             name = word[1:]
-            if flag in settings.from_flags(["", *exec_line.expanded([word], invocation.variables)]):
-                return f"{invocation.places.get(name) or deployment.unit} ({name})"
+            if flag in settings.from_flags(["", *exec_line.expand([word], invocation.variables)]):
+                return f"{invocation.locations.get(name) or deployment.unit} ({name})"
     return deployment.exec_at

@@ -7,26 +7,26 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar, Literal
 
-USUAL = "etcd.service"
+DEFAULT_UNIT = "etcd.service"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NamedUnit:
+class UnitSpec:
     """The inventory spec of a systemd unit."""
 
-    unit: str = USUAL
+    unit: str = DEFAULT_UNIT
 
     keys: ClassVar[tuple[str, ...]] = ("unit",)
     supervised: ClassVar[bool] = True
-    unseen: ClassVar[None] = None
+    assumed_deployment: ClassVar[None] = None
 
     @classmethod
-    def read(cls, written: Mapping[str, object], _: Path) -> NamedUnit:
-        unit = str(written.get("unit") or USUAL)
+    def from_inventory(cls, fields: Mapping[str, object], _: Path) -> UnitSpec:
+        unit = str(fields.get("unit") or DEFAULT_UNIT)
         return cls(unit=unit if unit.endswith(".service") else f"{unit}.service")
 
-    def as_written(self) -> dict[str, str]:
-        return {"deployment": "systemd", "unit": self.unit} if self.unit != USUAL else {}
+    def to_inventory(self) -> dict[str, str]:
+        return {"deployment": "systemd", "unit": self.unit} if self.unit != DEFAULT_UNIT else {}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,7 +46,7 @@ class SystemdDeployment:
     - ``starts_container``: whether ``odd`` is set because the unit runs a container engine
     """
 
-    unit: str = USUAL
+    unit: str = DEFAULT_UNIT
     argv: tuple[str, ...] = ()
     env_files: tuple[str, ...] = ()
     environment: tuple[tuple[str, str], ...] = ()
@@ -99,8 +99,8 @@ class SystemdDeployment:
         )
 
     @property
-    def named(self) -> NamedUnit:
-        return NamedUnit(unit=self.unit)
+    def named(self) -> UnitSpec:
+        return UnitSpec(unit=self.unit)
 
     @property
     def program(self) -> str:

@@ -26,9 +26,9 @@ HEADER_SIZE = HEADER.size
 ELEMENT_SIZE = LEAF_ELEMENT.size
 """The size of an element header, which is the same in branch and leaf pages."""
 MAX_DEPTH = 64
-MOST_BYTES = 1 << 40
+MAX_FILE_BYTES = 1 << 40
 """The maximum size of a db file. A sparse file can exceed it without using any disk space."""
-MOST_AT_ONCE = 16
+MAX_READAHEAD_PAGES = 16
 """The maximum number of pages to read in one call before a page's overflow count is known."""
 
 
@@ -91,8 +91,8 @@ class Bolt:
 
     def __init__(self, path: str) -> None:
         self.path = path
-        self.bad = BadBlocks()
-        self._likely = 1  # pages per read; the next page probably has the size of the previous one
+        self.bad_blocks = BadBlocks()
+        self._readahead_pages = 1  # pages per read; the next page probably has the size of the previous one
         try:
             self.fd = os.open(path, os.O_RDONLY | getattr(os, "O_CLOEXEC", 0) | os.O_NONBLOCK)
         except OSError as err:
@@ -119,11 +119,13 @@ class Bolt:
             self.file_size = os.fstat(self.fd).st_size
         except OSError as err:
             raise EtcdFileError(self.path, err.strerror or str(err)) from err
-        if self.file_size > MOST_BYTES:
+        if self.file_size > MAX_FILE_BYTES:
             raise EtcdFileError(self.path, "the file is larger than any db that etcd could serve")
         if not self.metas:
             header = self.read(0, 6)
-            raise EtcdFileError(self.path, _why_no_meta(header, self.meta_faults), "invalid" if header else "empty")
+            raise EtcdFileError(
+                self.path, _explain_missing_meta(header, self.meta_faults), "invalid" if header else "empty"
+            )
         self.meta = max(self.metas, key=lambda meta: meta.txid)
 
     def read(self, offset: int, size: int) -> bytes:
@@ -134,13 +136,13 @@ class Bolt:
             kind = Unreadable if err.errno in BAD_SECTOR else EtcdFileError
             raise kind(self.path, f"cannot be read at byte {offset}: {err.strerror or err}") from err
 
-    def _read_of_page(self, pgid: int, offset: int, size: int) -> bytes:
+    def _read_page_bytes(self, pgid: int, offset: int, size: int) -> bytes:
         started = time.monotonic()
         try:
             return os.pread(self.fd, size, offset)
         except OSError as err:
-            if err.errno in BAD_SECTOR and not self.bad.too_many:
-                self.bad.add(offset, started)
+            if err.errno in BAD_SECTOR and not self.bad_blocks.too_many:
+                self.bad_blocks.add(offset, started)
                 raise BadPage(pgid, "the page cannot be read from the disk", "unreadable") from err
             raise EtcdFileError(self.path, f"cannot be read at byte {offset}: {err.strerror or err}") from err
 
@@ -152,7 +154,7 @@ class Bolt:
         size = meta.page_size
         if (pgid + 1) * size > self.file_size:
             raise BadPage(pgid, "the page is past the end of the file")
-        raw = self._read_of_page(pgid, pgid * size, self._likely * size)
+        raw = self._read_page_bytes(pgid, pgid * size, self._readahead_pages * size)
         if len(raw) < size:
             raise BadPage(pgid, "the page is past the end of the file")
         header_pgid, flags, count, overflow = HEADER.unpack_from(raw)
@@ -167,12 +169,12 @@ class Bolt:
             if (pgid + pages) * size > self.file_size:
                 raise BadPage(pgid, "the file ends in the middle of the page")
             while len(raw) < pages * size:  # a read stops short of a bad sector, and only the next read fails
-                more = self._read_of_page(pgid, pgid * size + len(raw), pages * size - len(raw))
+                more = self._read_page_bytes(pgid, pgid * size + len(raw), pages * size - len(raw))
                 if not more:
                     raise BadPage(pgid, "the file ends in the middle of the page")
                 raw += more
             raw = raw[: pages * size]
-            self._likely = min(pages, MOST_AT_ONCE)
+            self._readahead_pages = min(pages, MAX_READAHEAD_PAGES)
         if HEADER_SIZE + count * ELEMENT_SIZE > len(raw):
             raise BadPage(pgid, f"the page is too small for its element count of {count}")
         if flags == BRANCH and count == 0:
@@ -280,25 +282,25 @@ def leaf_items(page: Page) -> List[LeafItem]:
     return items
 
 
-def bucket_of(item: LeafItem, holder: int) -> Bucket:
+def bucket_of(item: LeafItem, pgid: int) -> Bucket:
     """Parse the value of ``item`` as a bucket header. ``pgid`` is the page to name in errors."""
-    return bucket_at(item.value, holder)
+    return parse_bucket(item.value, pgid)
 
 
-def bucket_at(value: checksum.Buffer, holder: int) -> Bucket:
+def parse_bucket(value: checksum.Buffer, pgid: int) -> Bucket:
     """Parse ``value`` as a bucket header. Raises BadPage for the containing page, ``pgid``, if it is invalid."""
     if len(value) < _BUCKET.size:
-        raise BadPage(holder, "a bucket header is too short")
+        raise BadPage(pgid, "a bucket header is too short")
     root, _ = _BUCKET.unpack_from(value)
     if root:
         return Bucket(root)
     data = bytes(value[_BUCKET.size :])
     if len(data) < HEADER_SIZE:
-        raise BadPage(holder, "an inline bucket is too short")
+        raise BadPage(pgid, "an inline bucket is too short")
     _, flags, count, overflow = HEADER.unpack_from(data)
     if flags != LEAF or overflow or HEADER_SIZE + count * ELEMENT_SIZE > len(data):
-        raise BadPage(holder, "an inline bucket is not a valid leaf page")
-    return Bucket(0, Page(holder, flags, count, 0, data))
+        raise BadPage(pgid, "an inline bucket is not a valid leaf page")
+    return Bucket(0, Page(pgid, flags, count, 0, data))
 
 
 def _parse_meta(raw: bytes, slot: int) -> Meta:
@@ -357,7 +359,7 @@ def _read_metas(fd: int, file_size: int) -> Tuple[List[Meta], List[str]]:
     return metas, faults
 
 
-def _why_no_meta(header: bytes, faults: List[str]) -> str:
+def _explain_missing_meta(header: bytes, faults: List[str]) -> str:
     if not header:
         return "the file is empty"
     for program, magic in _COMPRESSED.items():

@@ -34,7 +34,7 @@ class Leaves(NamedTuple):
         return next(pgid for pgid, begin, end in self.spans if begin <= offset <= end)
 
 
-def sound_siblings(
+def read_valid_siblings(
     bolt: Bolt, visited: bytearray, pgids: Sequence[int], bounds: Sequence[Optional[bytes]]
 ) -> Generator[Leaves, None, int]:
     """Yield the children of a branch until one is not a valid leaf, and return the number of leaves yielded.

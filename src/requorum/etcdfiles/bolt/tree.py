@@ -9,12 +9,12 @@ from typing import Iterator, List, NamedTuple, Optional, Sequence, Tuple
 
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt, Bucket, Page
-from requorum.etcdfiles.bolt.leaves import Items, Leaves, Spans, sound_siblings
+from requorum.etcdfiles.bolt.leaves import Items, Leaves, Spans, read_valid_siblings
 from requorum.etcdfiles.faults import Damage
 
 MAX_DAMAGE = 200
 """The maximum number of damaged locations to report for one file."""
-SUBTREES_A_PART = 16
+SUBTREES_PER_PART = 16
 """The target minimum number of subtrees in each part of a split tree. Using many evens out the sizes of the parts."""
 
 
@@ -27,7 +27,7 @@ class Subtree(NamedTuple):
     depth: int
 
 
-def in_order(keys: List[bytes]) -> bool:
+def is_ascending(keys: List[bytes]) -> bool:
     """Return whether the keys are in strictly ascending order."""
     return all(map(operator.lt, keys, keys[1:]))
 
@@ -42,71 +42,71 @@ class Tree:
     def __init__(self, bolt: Bolt) -> None:
         self.bolt = bolt
         self.damage: List[Damage] = []
-        self.seen = bytearray(min(bolt.meta.hwm, bolt.file_size // bolt.meta.page_size + 1))
+        self.visited = bytearray(min(bolt.meta.hwm, bolt.file_size // bolt.meta.page_size + 1))
 
-    def note(self, pgid: int, kind: str, why: str) -> None:
+    def report(self, pgid: int, kind: str, detail: str) -> None:
         """Record damage to page ``pgid``."""
-        self.note_at(pgid * self.bolt.meta.page_size, kind, why)
+        self.report_at(pgid * self.bolt.meta.page_size, kind, detail)
 
-    def note_at(self, offset: int, kind: str, why: str) -> None:
+    def report_at(self, offset: int, kind: str, detail: str) -> None:
         """Record damage at a byte offset in the file."""
         if len(self.damage) < MAX_DAMAGE:
-            self.damage.append(Damage(self.bolt.path, offset, kind, why))
+            self.damage.append(Damage(self.bolt.path, offset, kind, detail))
 
     def leaves(self, bucket: Bucket) -> Iterator[Leaves]:
         """Yield a bucket's validated leaves in key order. Damaged subtrees are recorded and skipped."""
         if bucket.inline is not None:
-            leaf = self.leaf(bucket.inline, None, None)
+            leaf = self.validate_leaf(bucket.inline, None, None)
             if leaf is not None:
                 yield leaf
             return
-        yield from self.below([Subtree(bucket.root, None, None, 0)])
+        yield from self.subtree_leaves([Subtree(bucket.root, None, None, 0)])
 
-    def below(self, subtrees: Sequence[Subtree]) -> Iterator[Leaves]:
+    def subtree_leaves(self, subtrees: Sequence[Subtree]) -> Iterator[Leaves]:
         """Yield the validated leaves of consecutive subtrees in key order. Damaged subtrees are recorded and skipped."""
         todo = list(reversed(subtrees))
         while todo:
             subtree = todo.pop()
             try:
-                page = self.page(subtree.pgid)
+                page = self.visit(subtree.pgid)
                 if page.flags == bbolt.LEAF:
-                    leaf = self.leaf(page, subtree.low, subtree.high)
+                    leaf = self.validate_leaf(page, subtree.low, subtree.high)
                     if leaf is not None:
                         yield leaf
                     continue
                 pgids, bounds = self._branch(page, subtree)
             except BadPage as err:
-                self.note(err.pgid, err.kind, err.why)
+                self.report(err.pgid, err.kind, err.why)
                 continue
             done = 0
             if not self.damage:  # on a failing disk, each further attempt at a bad sector can take many seconds
-                done = yield from sound_siblings(self.bolt, self.seen, pgids, bounds)
+                done = yield from read_valid_siblings(self.bolt, self.visited, pgids, bounds)
             todo += reversed(_subtrees(pgids[done:], bounds[done:], subtree.depth + 1))
 
-    def children(self, page: Page, at: Subtree) -> List[Subtree]:
+    def children(self, page: Page, subtree: Subtree) -> List[Subtree]:
         """Return the child subtrees of a branch page. Raises BadPage."""
-        return _subtrees(*self._branch(page, at), at.depth + 1)
+        return _subtrees(*self._branch(page, subtree), subtree.depth + 1)
 
     def _branch(self, page: Page, subtree: Subtree) -> Tuple[List[int], List[Optional[bytes]]]:
         """Return the page ids of a branch's children, and the keys that bound their ranges. Raises BadPage."""
         if subtree.depth == bbolt.MAX_DEPTH:
             raise BadPage(subtree.pgid, f"the page tree is more than {bbolt.MAX_DEPTH} levels deep")
         first_keys, pgids = bbolt.branch_columns(page)
-        if not in_order(first_keys) or (subtree.high is not None and first_keys[-1] >= subtree.high):
-            self.note(subtree.pgid, "page", "the page's keys are out of order")
+        if not is_ascending(first_keys) or (subtree.high is not None and first_keys[-1] >= subtree.high):
+            self.report(subtree.pgid, "page", "the page's keys are out of order")
         low = None if subtree.low is None else first_keys[0]  # the leftmost child also holds any smaller keys
         return pgids, [low, *first_keys[1:], subtree.high]
 
-    def cut(self, bucket: Bucket, parts: int) -> List[List[Subtree]]:
+    def split(self, bucket: Bucket, parts: int) -> List[List[Subtree]]:
         """Split a bucket into ``parts`` lists of subtrees, in key order and of roughly equal size.
 
         Only the branches above the subtrees are marked as visited. Raises BadPage if the tree is damaged or too small.
         """
         level = [Subtree(bucket.root, None, None, 0)]
-        while bucket.inline is None and len(level) < parts * SUBTREES_A_PART:
+        while bucket.inline is None and len(level) < parts * SUBTREES_PER_PART:
             if self.bolt.page(level[0].pgid).flags == bbolt.LEAF:
                 break
-            pages = [(self.page(subtree.pgid), subtree) for subtree in level]
+            pages = [(self.visit(subtree.pgid), subtree) for subtree in level]
             if any(page.flags == bbolt.LEAF for page, _ in pages):
                 raise BadPage(bucket.root, "the leaf pages are not all at the same depth")
             level = [child for page, subtree in pages for child in self.children(page, subtree)]
@@ -117,22 +117,22 @@ class Tree:
 
     def join(self, visited: bytes) -> bool:
         """Merge in the pages visited by another walk of the same file. Return False if both walks visited the same page."""
-        union = int.from_bytes(self.seen, "big") | int.from_bytes(visited, "big")
-        joined = union.to_bytes(len(self.seen), "big")
-        disjoint = self.seen.count(1) + visited.count(1) == joined.count(1)
-        self.seen[:] = joined
+        union = int.from_bytes(self.visited, "big") | int.from_bytes(visited, "big")
+        joined = union.to_bytes(len(self.visited), "big")
+        disjoint = self.visited.count(1) + visited.count(1) == joined.count(1)
+        self.visited[:] = joined
         return disjoint
 
-    def page(self, pgid: int) -> Page:
+    def visit(self, pgid: int) -> Page:
         """Read a page and mark it as visited. Raises BadPage if it was already visited."""
         page = self.bolt.page(pgid)
         end = pgid + page.overflow + 1
-        if self.seen.find(1, pgid, end) >= 0:
+        if self.visited.find(1, pgid, end) >= 0:
             raise BadPage(pgid, "the page is referenced more than once")
-        self.seen[pgid:end] = b"\1" * (end - pgid)
+        self.visited[pgid:end] = b"\1" * (end - pgid)
         return page
 
-    def leaf(self, page: Page, low: Optional[bytes], high: Optional[bytes]) -> Optional[Leaves]:
+    def validate_leaf(self, page: Page, low: Optional[bytes], high: Optional[bytes]) -> Optional[Leaves]:
         """Return a leaf's items if they fit in the page and are sorted within [low, high). Otherwise record the damage."""
         raw, offset = page.data, bbolt.HEADER_SIZE
         limit, last = len(raw), b""
@@ -145,11 +145,11 @@ class Tree:
             middle = start + ksize
             end = middle + vsize
             if end > limit:
-                self.note(page.pgid, "page", "a key or value extends past the end of the page")
+                self.report(page.pgid, "page", "a key or value extends past the end of the page")
                 return None
             key = raw[start:middle]
             if key <= last and items:
-                self.note(page.pgid, "page", "the page's keys are out of order")
+                self.report(page.pgid, "page", "the page's keys are out of order")
                 return None
             if flags & 1:
                 buckets.append(len(items))
@@ -159,6 +159,6 @@ class Tree:
             last = key
             offset += bbolt.ELEMENT_SIZE
         if items and ((low is not None and items[0][0] < low) or (high is not None and last >= high)):
-            self.note(page.pgid, "page", "the page has keys outside the range that its parent assigns to it")
+            self.report(page.pgid, "page", "the page has keys outside the range that its parent assigns to it")
             return None
         return Leaves(raw, items, spans, buckets)

@@ -13,11 +13,11 @@ from typing import Optional, Tuple
 from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
 from requorum.etcdfiles.faults import EtcdFileError
 
-Content = Tuple[object, ...]
+Fingerprint = Tuple[object, ...]
 _SCHEDULED, _FINISHED = b"scheduledCompactRev", b"finishedCompactRev"
 
 
-def content_of(path: str) -> Optional[Content]:
+def fingerprint_of(path: str) -> Optional[Fingerprint]:
     """Return a fingerprint that stays the same while the db's data is unchanged, or None if none can be computed."""
     try:
         with Bolt(path) as bolt:

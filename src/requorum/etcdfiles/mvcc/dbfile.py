@@ -116,7 +116,7 @@ def read_facts(path: str) -> DbFacts:
         for _ in range(MAX_LIVE_READS):
             start_txid = bolt.meta.txid
             try:
-                facts: Optional[DbFacts] = _facts(bolt)
+                facts: Optional[DbFacts] = _read_facts_once(bolt)
             except EtcdFileError:
                 facts = None
             bolt.reload()
@@ -125,11 +125,11 @@ def read_facts(path: str) -> DbFacts:
                     break
                 return facts
         if facts is None:
-            return _facts(bolt)
+            return _read_facts_once(bolt)
         raise EtcdFileError(path, "a running etcd is changing the db faster than it can be read", "changed")
 
 
-def _facts(bolt: Bolt) -> DbFacts:
+def _read_facts_once(bolt: Bolt) -> DbFacts:
     meta = bolt.meta
     damage = [Damage(bolt.path, 0, "meta page", fault) for fault in bolt.meta_faults]
     if meta.size > bolt.file_size:
@@ -142,7 +142,7 @@ def _facts(bolt: Bolt) -> DbFacts:
             )
         )
     values = _Values()
-    for page, kind, fault in _values(bolt, values):
+    for page, kind, fault in _read_buckets(bolt, values):
         damage.append(Damage(bolt.path, page * meta.page_size, kind, fault))
     return DbFacts(
         path=bolt.path,
@@ -185,7 +185,7 @@ class _Values:
     auth_enabled: bool = False
 
 
-def _values(bolt: Bolt, values: _Values) -> List[Tuple[int, str, str]]:
+def _read_buckets(bolt: Bolt, values: _Values) -> List[Tuple[int, str, str]]:
     """Fill in ``values`` from each readable bucket. Return (page id, damage kind, message) for each failure."""
     faults: List[Tuple[int, str, str]] = []
     names = []
@@ -195,7 +195,7 @@ def _values(bolt: Bolt, values: _Values) -> List[Tuple[int, str, str]]:
                 continue
             names.append(bytes(item.key))
             try:
-                _bucket_values(bolt, bytes(item.key), bbolt.bucket_of(item, bolt.meta.root), values)
+                _read_bucket(bolt, bytes(item.key), bbolt.bucket_of(item, bolt.meta.root), values)
             except BadPage as err:
                 faults.append((err.pgid, err.kind, str(err)))
             except WireError as err:
@@ -210,7 +210,7 @@ def _values(bolt: Bolt, values: _Values) -> List[Tuple[int, str, str]]:
     return faults
 
 
-def _bucket_values(bolt: Bolt, name: bytes, bucket: bbolt.Bucket, values: _Values) -> None:
+def _read_bucket(bolt: Bolt, name: bytes, bucket: bbolt.Bucket, values: _Values) -> None:
     if name == b"key":
         last = bolt.last(bucket)
         values.last_revision = parse_revision(last.key)[0] if last else 0
@@ -219,22 +219,22 @@ def _bucket_values(bolt: Bolt, name: bytes, bucket: bbolt.Bucket, values: _Value
             values.bumped = values.last_revision - (parse_revision(previous.key)[0] if previous else 0)
     elif name == b"meta":
         for entry in bolt.items(bucket):
-            _meta_value(values, bytes(entry.key), bytes(entry.value))
+            _set_meta_value(values, bytes(entry.key), bytes(entry.value))
     elif name == b"members":
-        values.members = tuple(_member(bytes(entry.value)) for entry in bolt.items(bucket))
+        values.members = tuple(_decode_member(bytes(entry.value)) for entry in bolt.items(bucket))
     elif name == b"members_removed":
         values.removed = tuple(_hex_id(bytes(entry.key)) for entry in bolt.items(bucket))
     elif name == b"cluster":
         version = bolt.get(bucket, b"clusterVersion")
         values.cluster_version = bytes(version.value).decode("ascii", "replace") if version else ""
     elif name == b"alarm":
-        values.alarms = tuple(_alarm(bytes(entry.key)) for entry in bolt.items(bucket))
+        values.alarms = tuple(_decode_alarm(bytes(entry.key)) for entry in bolt.items(bucket))
     elif name == b"auth":
         enabled = bolt.get(bucket, b"authEnabled")
         values.auth_enabled = enabled is not None and bytes(enabled.value) == b"\x01"
 
 
-def _meta_value(values: _Values, key: bytes, value: bytes) -> None:
+def _set_meta_value(values: _Values, key: bytes, value: bytes) -> None:
     if key == b"consistent_index" and len(value) == 8:
         values.consistent_index = int.from_bytes(value, "big")
     elif key == b"term" and len(value) == 8:
@@ -248,12 +248,12 @@ def _meta_value(values: _Values, key: bytes, value: bytes) -> None:
     elif key == b"confState":
         state = messages.decode_json(value)
         if isinstance(state, dict):
-            voters, learners = _ids(state.get("voters")), _ids(state.get("learners"))
+            voters, learners = _parse_ids(state.get("voters")), _parse_ids(state.get("learners"))
             if voters is not None and learners is not None:
                 values.conf_state = ConfState(voters, learners)
 
 
-def _ids(value: object) -> Optional[Tuple[int, ...]]:
+def _parse_ids(value: object) -> Optional[Tuple[int, ...]]:
     """Convert a JSON list of member ids to a tuple, treating null as empty. Return None if the value is invalid."""
     if value is None:
         return ()
@@ -273,7 +273,7 @@ def _strings(value: object) -> Tuple[str, ...]:
     return tuple(str(item) for item in value) if isinstance(value, list) else ()
 
 
-def _member(value: bytes) -> MemberRecord:
+def _decode_member(value: bytes) -> MemberRecord:
     data = messages.decode_json(value)
     if not isinstance(data, dict) or not isinstance(data.get("id"), int):
         raise WireError("a member record has no id")
@@ -286,7 +286,7 @@ def _member(value: bytes) -> MemberRecord:
     )
 
 
-def _alarm(key: bytes) -> Alarm:
+def _decode_alarm(key: bytes) -> Alarm:
     member = kind = 0
     for number, _, value in fields(key):
         if number == 1:

@@ -16,12 +16,12 @@ from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.protowire import WireError
 
 _MASK = (1 << 128) - 1
-_SIZE = 16
+_DIGEST_BYTES = 16
 _BLOCK = 64
 """The SHA-256 block size in bytes. The hash key is padded to one block, so that it is hashed only once."""
 _KEY_FIELD, _LONG = 0x0A, 0x80
 """The protobuf tag of ``KeyValue.key``, and the smallest length that needs a multi-byte varint."""
-_FEW_BITS = (1 << 56) - 1
+_KEY_ID_MASK = (1 << 56) - 1
 """The mask that limits a key's id to 56 bits. A db can have millions of keys, and a larger int takes over 32 bytes."""
 
 
@@ -37,20 +37,20 @@ class Digests:
 
     revision: int
     compacted: int
-    marks: Tuple[int, ...]
+    checkpoints: Tuple[int, ...]
     live: Tuple[str, ...]
     written: Tuple[str, ...]
     count: Tuple[int, ...]
 
 
-def digests_of(path: str, key: str, marks: Sequence[int]) -> Digests:
+def digests_of(path: str, key: str, checkpoints: Sequence[int]) -> Digests:
     """Compute a db's digests in one pass over its ``key`` bucket. Raises EtcdFileError if the db cannot be read.
 
     ``key`` is a hex-encoded hash key of at most 64 bytes. Hashing takes half the time, so this uses SHA-256, which
     unlike BLAKE2b has hardware support.
     """
     keyed = hashlib.sha256(bytes.fromhex(key).ljust(_BLOCK, b"\0"))
-    revisions = sorted(set(marks))
+    revisions = sorted(set(checkpoints))
     live: Dict[int, int] = {}
     live_sum = written = count = position = 0
     rows: List[Tuple[str, str, int]] = []
@@ -67,11 +67,11 @@ def digests_of(path: str, key: str, marks: Sequence[int]) -> Digests:
                     continue  # the empty marker record from --bump-revision
                 hasher = keyed.copy()
                 hasher.update(memoryview(data)[start:end])
-                digest = int.from_bytes(hasher.digest()[:_SIZE], "little")
+                digest = int.from_bytes(hasher.digest()[:_DIGEST_BYTES], "little")
                 written += digest
                 count += 1
                 # The built-in hash is safe here: clients do not know its seed, and it never leaves this process.
-                key_id = hash(_key_of(data, middle, end)) & _FEW_BITS
+                key_id = hash(_key_of(data, middle, end)) & _KEY_ID_MASK
                 live_sum -= live.pop(key_id, 0)
                 if not tombstone:
                     live[key_id] = digest
@@ -84,7 +84,7 @@ def digests_of(path: str, key: str, marks: Sequence[int]) -> Digests:
     return Digests(
         revision=facts.revision,
         compacted=max(facts.compact_revision, 0),
-        marks=tuple(revisions),
+        checkpoints=tuple(revisions),
         live=tuple(row[0] for row in rows),
         written=tuple(row[1] for row in rows),
         count=tuple(row[2] for row in rows),
@@ -113,7 +113,7 @@ def _items(bolt: Bolt, bucket: Bucket) -> Iterator[Tuple[bytes, int, int, int]]:
             offset += bbolt.ELEMENT_SIZE
 
 
-def marks_for(revisions: Sequence[int], compacted: Sequence[int], blocks: int) -> Tuple[int, ...]:
+def choose_checkpoints(revisions: Sequence[int], compacted: Sequence[int], blocks: int) -> Tuple[int, ...]:
     """Choose the revisions at which to compare several dbs.
 
     The result has each db's current and compact revisions, plus points that divide the range into about ``blocks``

@@ -6,9 +6,9 @@ Updates arrive in batches. Only the shard that is being updated is expanded into
 from array import array
 from typing import Collection, Dict, Iterator, List, Set, Tuple
 
-PARTS = 256
+SHARDS = 256
 
-Part = Tuple["array[int]", "array[int]"]
+Shard = Tuple["array[int]", "array[int]"]
 
 
 class KeyTable:
@@ -16,20 +16,20 @@ class KeyTable:
 
     def __init__(self, typecode: str, numbers: Dict[int, int]) -> None:
         self.typecode = typecode
-        self.parts: List[Part] = [(array("Q"), array(typecode)) for _ in range(PARTS)]
+        self.shards: List[Shard] = [(array("Q"), array(typecode)) for _ in range(SHARDS)]
         for key, value in numbers.items():
-            keys, values = self.parts[key % PARTS]
+            keys, values = self.shards[key % SHARDS]
             keys.append(key)
             values.append(value)
 
     def __len__(self) -> int:
-        return sum(len(keys) for keys, _ in self.parts)
+        return sum(len(keys) for keys, _ in self.shards)
 
-    def among(self, wanted: Collection[int]) -> Set[int]:
+    def intersection(self, wanted: Collection[int]) -> Set[int]:
         """Return the key ids in ``wanted`` that are in the table."""
         present: Set[int] = set()
-        for index in {key % PARTS for key in wanted}:
-            present |= set(wanted).intersection(self.parts[index][0])
+        for index in {key % SHARDS for key in wanted}:
+            present |= set(wanted).intersection(self.shards[index][0])
         return present
 
     def add_new(self, other: "KeyTable") -> None:
@@ -38,7 +38,7 @@ class KeyTable:
             self._copy(other)
             return
         for index, shard in enumerate(self._dicts()):
-            for key, value in zip(*other.parts[index]):
+            for key, value in zip(*other.shards[index]):
                 shard.setdefault(key, value)
             self._set(index, shard)
 
@@ -51,17 +51,17 @@ class KeyTable:
             self._copy(current)
             return
         for index, shard in enumerate(self._dicts()):
-            for key, value in zip(*touched.parts[index]):
+            for key, value in zip(*touched.shards[index]):
                 if key in shard:
                     yield value, shard.pop(key)
-            shard.update(zip(*current.parts[index]))
+            shard.update(zip(*current.shards[index]))
             self._set(index, shard)
 
     def _copy(self, other: "KeyTable") -> None:
-        self.parts = [(keys[:], values[:]) for keys, values in other.parts]
+        self.shards = [(keys[:], values[:]) for keys, values in other.shards]
 
     def _dicts(self) -> Iterator[Dict[int, int]]:
-        return (dict(zip(*part)) for part in self.parts)
+        return (dict(zip(*part)) for part in self.shards)
 
     def _set(self, index: int, shard: Dict[int, int]) -> None:
-        self.parts[index] = array("Q", shard.keys()), array(self.typecode, shard.values())
+        self.shards[index] = array("Q", shard.keys()), array(self.typecode, shard.values())

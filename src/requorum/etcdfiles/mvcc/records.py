@@ -17,9 +17,9 @@ from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.mvcc.keytable import KeyTable
 from requorum.etcdfiles.protowire import WireError
 
-STATES_KEPT = 100_000
+DIGESTS_KEPT = 100_000
 """The number of recent revisions whose digests are kept. Members that were killed together differ by fewer revisions."""
-CHUNK = 200_000
+BATCH_KEYS = 200_000
 """The minimum number of keys per flush. In a large db, the batch grows to an eighth of the live keys."""
 _SPREAD = 0x9E3779B97F4A7C15
 """A multiplier that spreads a checksum over all 64 bits. It is odd, so the multiplication loses no information."""
@@ -32,7 +32,7 @@ def key_id(key: bytes) -> int:
 
 
 @dataclass(frozen=True)
-class KeysWanted:
+class KeyFilter:
     """A filter that selects keys by name, by [start, end) range, or by lease."""
 
     keys: Set[bytes] = field(default_factory=set)
@@ -42,25 +42,25 @@ class KeysWanted:
     def __bool__(self) -> bool:
         return bool(self.keys or self.ranges or self.leases)
 
-    def wants(self, key: bytes, lease: int) -> bool:
+    def matches(self, key: bytes, lease: int) -> bool:
         """Return whether the filter selects a key. As in etcd, a range that ends at ``\\0`` has no upper bound."""
         if key in self.keys or lease in self.leases:
             return True
         return bool(self.ranges) and any(start <= key and (end == b"\0" or key < end) for start, end in self.ranges)
 
-    def covers(self, other: "KeysWanted") -> bool:
+    def covers(self, other: "KeyFilter") -> bool:
         """Return whether this filter includes every key, range and lease of ``other``."""
         return other.keys <= self.keys and set(other.ranges) <= set(self.ranges) and other.leases <= self.leases
 
-    def union(self, other: "KeysWanted") -> "KeysWanted":
+    def union(self, other: "KeyFilter") -> "KeyFilter":
         """Return a filter that selects the keys of both filters."""
-        return KeysWanted(
+        return KeyFilter(
             self.keys | other.keys, tuple(sorted({*self.ranges, *other.ranges})), self.leases | other.leases
         )
 
 
 @dataclass(frozen=True)
-class States:
+class RevisionDigests:
     """The digests of a db at each of its recent revisions, used to compare members.
 
     - ``live``: the sum over the records that are live at each revision. Compaction does not change it.
@@ -68,14 +68,14 @@ class States:
       between the revisions, on any member that has not compacted them.
     """
 
-    mains: "array[int]"
+    revisions: "array[int]"
     live: "array[int]"
-    alls: "array[int]"
+    totals: "array[int]"
 
     def at(self, revision: int) -> Optional[Tuple[int, int]]:
         """Return the (live, total) sums at ``revision``, or None if they are no longer kept."""
-        position = bisect_right(self.mains, revision) - 1
-        return (self.live[position], self.alls[position]) if position >= 0 else None
+        position = bisect_right(self.revisions, revision) - 1
+        return (self.live[position], self.totals[position]) if position >= 0 else None
 
 
 class Records:
@@ -90,34 +90,34 @@ class Records:
       position of the first digest that the key affects. From there on, the sums do not account for its earlier value.
     """
 
-    def __init__(self, wanted: KeysWanted, compact: int, *, rest: bool = False) -> None:
+    def __init__(self, wanted: KeyFilter, compact: int, *, continuation: bool = False) -> None:
         self.wanted = wanted
         self.compact = compact
-        self.living = KeyTable("I", {})
+        self.live_checksums = KeyTable("I", {})
         self.live: Dict[bytes, KeyValue] = {}
         self.gaps: List[Tuple[int, int]] = []
         self.last_main = 0
-        self.touched = KeyTable("Q", {}) if rest else None
-        self.opening: Optional[Tuple[int, int, bool]] = None
+        self.touched = KeyTable("Q", {}) if continuation else None
+        self.first_record: Optional[Tuple[int, int, bool]] = None
         """The first record of a scan that starts mid-bucket: (main revision, sub revision, is a revision bump marker)."""
-        self._new: Dict[int, int] = {}
-        self._first: Dict[int, int] = {}
+        self._batch_live: Dict[int, int] = {}
+        self._batch_touched: Dict[int, int] = {}
         """For each key in the unflushed batch, the position of the first digest that the key affects."""
-        self._sum = self._all = 0
-        self._mains, self._sums, self._alls = array("q"), array("Q"), array("Q")
-        self._change = 0
+        self._sum = self._total = 0
+        self._revisions, self._sums, self._totals = array("q"), array("Q"), array("Q")
+        self._next_sub = 0
         """The next expected sub revision. Sub revisions start at 0 in each main revision (etcd, kvstore_txn.go)."""
-        self._forgotten = 0
+        self._dropped = 0
         """The number of old digests that were dropped from the front of the arrays."""
 
-    def read(self, leaves: Leaves, note: Callable[[int, str, str], None]) -> None:
+    def read(self, leaves: Leaves, report: Callable[[int, str, str], None]) -> None:
         """Scan the next leaves, and call ``report(pgid, kind, detail)`` for each damaged record."""
         raw = leaves.data
         data = memoryview(raw)
-        if len(self._first) >= CHUNK and 8 * len(self._first) >= len(self.living):
-            self.settle()
-        live, first_at, wanted = self._new, self._first, self.wanted or None
-        next_sub = self._change
+        if len(self._batch_touched) >= BATCH_KEYS and 8 * len(self._batch_touched) >= len(self.live_checksums):
+            self.flush()
+        live, first_at, wanted = self._batch_live, self._batch_touched, self.wanted or None
+        next_sub = self._next_sub
         for revision_key, start, end in leaves.items:
             try:
                 main, sub, tombstone = dbfile.parse_revision(revision_key)
@@ -129,13 +129,13 @@ class Records:
                     key_start, key_end, mod, lease = scanned
                     key = raw[key_start:key_end]
             except WireError as err:
-                note(leaves.pgid_at(start), "record", f"{revision_key.hex()}: {err}")
+                report(leaves.pgid_at(start), "record", f"{revision_key.hex()}: {err}")
                 continue
             if main > self.last_main:
-                next_sub = sub if self.touched is not None and self.opening is None else 0
-                self._next(main, sub, mark=start == end)
+                next_sub = sub if self.touched is not None and self.first_record is None else 0
+                self._start_revision(main, sub, is_marker=start == end)
             if sub != next_sub and main > self.compact and start < end:
-                note(
+                report(
                     leaves.pgid_at(start),
                     "record",
                     f"revision {main} has sub revision {sub} where {next_sub} was expected",
@@ -147,9 +147,9 @@ class Records:
                     first_at.setdefault(key_id(b""), 0)
                 continue
             checksum = crc32c(data[start - len(revision_key) : end])
-            self._all += checksum * _SPREAD
+            self._total += checksum * _SPREAD
             if not tombstone and mod != main:
-                note(
+                report(
                     leaves.pgid_at(start),
                     "record",
                     f"the record stored at revision {main} has a mismatched mod_revision of {mod}",
@@ -160,7 +160,7 @@ class Records:
             if old_checksum is None:
                 old_checksum = 0
                 if key_hash not in first_at:
-                    first_at[key_hash] = self._forgotten + len(self._mains)
+                    first_at[key_hash] = self._dropped + len(self._revisions)
             if tombstone:
                 self._sum -= old_checksum * _SPREAD
                 live.pop(key_hash, None)
@@ -170,108 +170,108 @@ class Records:
             live[key_hash] = checksum
             if wanted is None:
                 continue
-            if wanted.wants(key, lease):
+            if wanted.matches(key, lease):
                 self.live[key] = decode_key_value(raw[start:end])
             elif self.live:
                 self.live.pop(key, None)
-        self._change = next_sub
+        self._next_sub = next_sub
 
-    def states(self) -> States:
+    def finish(self) -> RevisionDigests:
         """Finish the scan and return the digests of the most recent revisions."""
-        self.settle()
-        self._state()
-        return States(self._mains, self._sums, self._alls)
+        self.flush()
+        self._append_digests()
+        return RevisionDigests(self._revisions, self._sums, self._totals)
 
-    def settle(self) -> None:
+    def flush(self) -> None:
         """Merge the current batch into the key table, and correct the sums for the older records that it replaced."""
-        if not self._first:
+        if not self._batch_touched:
             return
-        is_first_batch = self.touched is None and not len(self.living)
-        first_at, new = KeyTable("Q", {} if is_first_batch else self._first), KeyTable("I", self._new)
-        self._first.clear()
-        self._new.clear()
-        total, changes = self._changes(first_at, new, self._forgotten)
+        is_first_batch = self.touched is None and not len(self.live_checksums)
+        first_at, new = KeyTable("Q", {} if is_first_batch else self._batch_touched), KeyTable("I", self._batch_live)
+        self._batch_touched.clear()
+        self._batch_live.clear()
+        total, changes = self._replace_keys(first_at, new, self._dropped)
         if self.touched is not None:
             self.touched.add_new(first_at)
         self._sum += total + sum(changes.values())
         for position in range(len(self._sums)) if total or changes else ():
-            total += changes.get(self._forgotten + position, 0)
+            total += changes.get(self._dropped + position, 0)
             self._sums[position] = (self._sums[position] + total) & _MASK
 
-    def _changes(self, touched: KeyTable, current: KeyTable, begin: int) -> Tuple[int, Dict[int, int]]:
+    def _replace_keys(self, touched: KeyTable, current: KeyTable, begin: int) -> Tuple[int, Dict[int, int]]:
         """Update the live keys, and return the corrections that remove their old checksums from the sums.
 
         The result is the correction that applies from digest position ``begin``, and further ones by start position.
         """
         total = 0
         changes: Dict[int, int] = {}
-        for position, old_checksum in self.living.replace(touched, current):
+        for position, old_checksum in self.live_checksums.replace(touched, current):
             if position <= begin:
                 total -= old_checksum * _SPREAD
             else:
                 changes[position] = changes.get(position, 0) - old_checksum * _SPREAD
         return total, changes
 
-    def join(self, rest: "Records") -> bool:
+    def join(self, other: "Records") -> bool:
         """Append the scan of the next range of records. Return False if its revisions cannot follow this range."""
-        assert rest.touched is not None
-        self.settle()
-        rest.settle()
-        if rest.opening is None:
-            return not rest.touched
-        main, sub, is_marker = rest.opening
+        assert other.touched is not None
+        self.flush()
+        other.flush()
+        if other.first_record is None:
+            return not other.touched
+        main, sub, is_marker = other.first_record
         if main < self.last_main:
             return False
-        if sub != (0 if main > self.last_main else self._change) and main > self.compact and not is_marker:
+        if sub != (0 if main > self.last_main else self._next_sub) and main > self.compact and not is_marker:
             return False
         if main > self.last_main:
-            self._next(main, sub, mark=is_marker)
-        self._change = rest._change
+            self._start_revision(main, sub, is_marker=is_marker)
+        self._next_sub = other._next_sub
         # Skip the continuation's first digest: it describes the state before that range, which this scan has.
-        begin = max(rest._forgotten, 1)
+        begin = max(other._dropped, 1)
         if self.live:
             ids = {key_id(key): key for key in self.live}
-            for key_hash in rest.touched.among(ids):
+            for key_hash in other.touched.intersection(ids):
                 del self.live[ids[key_hash]]
-        total, changes = self._changes(rest.touched, rest.living, begin)
-        self.live.update(rest.live)
-        self.gaps += rest.gaps
-        if rest._forgotten:
-            for column in (self._mains, self._sums, self._alls):
+        total, changes = self._replace_keys(other.touched, other.live_checksums, begin)
+        self.live.update(other.live)
+        self.gaps += other.gaps
+        if other._dropped:
+            for column in (self._revisions, self._sums, self._totals):
                 del column[:]
         base_sum = self._sum
-        self._sum += total + sum(changes.values()) + rest._sum
-        for position in range(begin, rest._forgotten + len(rest._mains)):
+        self._sum += total + sum(changes.values()) + other._sum
+        for position in range(begin, other._dropped + len(other._revisions)):
             total += changes.get(position, 0)
-            offset = position - rest._forgotten
-            self._mains.append(rest._mains[offset])
-            self._sums.append((base_sum + total + rest._sums[offset]) & _MASK)
-            self._alls.append((self._all + rest._alls[offset]) & _MASK)
-        self._all += rest._all
-        self.last_main = rest.last_main
-        self._forget()
+            offset = position - other._dropped
+            self._revisions.append(other._revisions[offset])
+            self._sums.append((base_sum + total + other._sums[offset]) & _MASK)
+            self._totals.append((self._total + other._totals[offset]) & _MASK)
+        self._total += other._total
+        self.last_main = other.last_main
+        self._drop_old_digests()
         return True
 
-    def _next(self, main: int, sub: int, *, mark: bool) -> None:
+    def _start_revision(self, main: int, sub: int, *, is_marker: bool) -> None:
         """Start a new main revision and record any gap before it. A jump to a ``--bump-revision`` marker is not a gap."""
-        if self.touched is not None and self.opening is None:
-            self.opening = (main, sub, mark)
-        elif main > self.last_main + 1 and main > self.compact + 1 and not mark:
+        if self.touched is not None and self.first_record is None:
+            self.first_record = (main, sub, is_marker)
+        elif main > self.last_main + 1 and main > self.compact + 1 and not is_marker:
             missing = max(self.last_main, self.compact) + 1
             if missing > 2 or main > 2:
                 self.gaps.append((max(missing, 2), main - 1))
-        self._state()
+        self._append_digests()
         self.last_main = main
 
-    def _state(self) -> None:
+    def _append_digests(self) -> None:
         """Append the digests for the last revision read."""
-        self._mains.append(self.last_main)
+        self._revisions.append(self.last_main)
         self._sums.append(self._sum & _MASK)
-        self._alls.append(self._all & _MASK)
-        self._forget()
+        self._totals.append(self._total & _MASK)
+        self._drop_old_digests()
 
-    def _forget(self) -> None:
-        while len(self._mains) > 2 * STATES_KEPT:
-            self._forgotten += STATES_KEPT
-            for column in (self._mains, self._sums, self._alls):
-                del column[:STATES_KEPT]
+    def _drop_old_digests(self) -> None:
+        while len(self._revisions) > 2 * DIGESTS_KEPT:
+            self._dropped += DIGESTS_KEPT
+            for column in (self._revisions, self._sums, self._totals):
+                del column[:DIGESTS_KEPT]

@@ -31,7 +31,7 @@ Leaf = Tuple[int, int, Optional[bytes], Optional[bytes]]
 """A leaf's page id, its overflow count, and the key range [low, high) that its parent pages assign to it."""
 
 
-class _Changed:
+class _ChangedPages:
     """The pages that differ between two files. A page that exists in only one file counts as different."""
 
     def __init__(self, new: Bolt, old: Bolt) -> None:
@@ -41,7 +41,10 @@ class _Changed:
         new_block, old_block = bytearray(_BLOCK), bytearray(_BLOCK)
         for offset in range(0, self.common * size, _BLOCK):
             length = min(_BLOCK, self.common * size - offset)
-            if _into(new, offset, new_block, length) < length or _into(old, offset, old_block, length) < length:
+            if (
+                _read_into(new, offset, new_block, length) < length
+                or _read_into(old, offset, old_block, length) < length
+            ):
                 raise EtcdFileError(new.path, "the db or its snapshot shrank while it was being read", "changed")
             if new_block == old_block:  # equal buffers imply equal blocks, even with stale bytes at the end
                 continue
@@ -56,7 +59,7 @@ class _Changed:
         return overflow > 0 and any(page in self.pages for page in range(pgid + 1, pgid + overflow + 1))
 
 
-def fault_of(path: str, snapshot: str, *, bump: int) -> str:
+def describe_mismatch(path: str, snapshot: str, *, bump: int) -> str:
     """Describe how a restored db differs from its undamaged snapshot, or return an empty string if they match.
 
     ``bump`` is the ``--bump-revision`` amount. If it is nonzero, the db must end with an empty record at exactly the
@@ -67,11 +70,11 @@ def fault_of(path: str, snapshot: str, *, bump: int) -> str:
             return f"the db's page size is {new.meta.page_size} bytes, but the snapshot's is {old.meta.page_size}"
         if new.meta.size > new.file_size:
             return f"the file is truncated to {new.file_size} of {new.meta.size} bytes"
-        changed = _Changed(new, old)
+        changed = _ChangedPages(new, old)
         try:
             new_buckets, old_buckets = _buckets(new), _buckets(old)
             for name in sorted(new_buckets.keys() | old_buckets.keys()):
-                fault = _fault_of_bucket(name, new, new_buckets.get(name), old, old_buckets.get(name), changed, bump)
+                fault = _bucket_mismatch(name, new, new_buckets.get(name), old, old_buckets.get(name), changed, bump)
                 if fault:
                     return f"bucket {name.decode(errors='replace')!r}: {fault}"
         except BadPage as err:
@@ -79,16 +82,16 @@ def fault_of(path: str, snapshot: str, *, bump: int) -> str:
     return ""
 
 
-def grown_from(path: str, before: str) -> bool:
+def is_extension_of(path: str, base: str) -> bool:
     """Return whether a db is undamaged and has all records of the undamaged db ``base``, plus only the next revisions.
 
     Also return False if this quick check cannot decide, such as after a compaction. Raises EtcdFileError if either file
     cannot be read.
     """
-    with Bolt(path) as new, Bolt(before) as old:
+    with Bolt(path) as new, Bolt(base) as old:
         if new.meta.page_size != old.meta.page_size or new.meta.size > new.file_size or new.meta_faults:
             return False
-        changed, tree = _Changed(new, old), Tree(new)
+        changed, tree = _ChangedPages(new, old), Tree(new)
         try:
             new_buckets, old_buckets = _buckets(new), _buckets(old)
             for name in new_buckets.keys() - {b"key"}:
@@ -96,13 +99,13 @@ def grown_from(path: str, before: str) -> bool:
                     pass
             if tree.damage or b"key" not in new_buckets or b"key" not in old_buckets:
                 return False
-            return _only_added(new, new_buckets[b"key"], old, old_buckets[b"key"], changed)
+            return _is_append_only(new, new_buckets[b"key"], old, old_buckets[b"key"], changed)
         except (BadPage, WireError):
             return False
 
 
-def _only_added(new: Bolt, new_bucket: Bucket, old: Bolt, old_bucket: Bucket, changed: _Changed) -> bool:
-    new_items, old_items = _apart(new, new_bucket, old, old_bucket, changed)
+def _is_append_only(new: Bolt, new_bucket: Bucket, old: Bolt, old_bucket: Bucket, changed: _ChangedPages) -> bool:
+    new_items, old_items = _items_in_changed_leaves(new, new_bucket, old, old_bucket, changed)
     last = old.last(old_bucket)
     if last is None:
         return False
@@ -122,8 +125,8 @@ def _only_added(new: Bolt, new_bucket: Bucket, old: Bolt, old_bucket: Bucket, ch
     return next(old_items, None) is None
 
 
-def _apart(
-    new: Bolt, new_bucket: Bucket, old: Bolt, old_bucket: Bucket, changed: _Changed
+def _items_in_changed_leaves(
+    new: Bolt, new_bucket: Bucket, old: Bolt, old_bucket: Bucket, changed: _ChangedPages
 ) -> Tuple[Iterator[LeafItem], Iterator[LeafItem]]:
     """Return iterators over the items of the new and old buckets, in key order, skipping the leaves that are identical."""
     new_leaves, old_leaves = list(_leaves(new, new_bucket)), list(_leaves(old, old_bucket))
@@ -132,7 +135,7 @@ def _apart(
     return new_items, _items(old, old_bucket, (leaf for leaf in old_leaves if leaf not in unchanged))
 
 
-def _into(bolt: Bolt, offset: int, buffer: bytearray, size: int) -> int:
+def _read_into(bolt: Bolt, offset: int, buffer: bytearray, size: int) -> int:
     try:
         return os.preadv(bolt.fd, [memoryview(buffer)[:size]], offset)
     except OSError as err:
@@ -148,13 +151,13 @@ def _buckets(bolt: Bolt) -> Dict[bytes, Bucket]:
     return buckets
 
 
-def _fault_of_bucket(
+def _bucket_mismatch(
     name: bytes,
     new: Bolt,
     new_bucket: Optional[Bucket],
     old: Bolt,
     old_bucket: Optional[Bucket],
-    changed: _Changed,
+    changed: _ChangedPages,
     bump: int,
 ) -> str:
     if new_bucket is None:
@@ -167,10 +170,10 @@ def _fault_of_bucket(
         new_bucket.root == old_bucket.root
         and new_bucket.root
         and not bump
-        and _untouched(new, new_bucket.root, changed)
+        and _is_unchanged(new, new_bucket.root, changed)
     ):
         return ""
-    return _difference(*_apart(new, new_bucket, old, old_bucket, changed), bump)
+    return _difference(*_items_in_changed_leaves(new, new_bucket, old, old_bucket, changed), bump)
 
 
 def _difference(new_items: Iterator[LeafItem], old_items: Iterator[LeafItem], bump: int) -> str:
@@ -183,7 +186,7 @@ def _difference(new_items: Iterator[LeafItem], old_items: Iterator[LeafItem], bu
             return f"key {key.hex()} is out of order"
         last = key
         if other is None:
-            if bump and key == _raised(last_old_key, bump) and not item.value:
+            if bump and key == _bump_marker_key(last_old_key, bump) and not item.value:
                 bump = 0
                 continue
             return f"key {key.hex()} is in the restored db, but not in the snapshot"
@@ -193,7 +196,7 @@ def _difference(new_items: Iterator[LeafItem], old_items: Iterator[LeafItem], bu
     return f"the revision was not bumped by {bump}" if bump else ""
 
 
-def _raised(last: bytes, bump: int) -> bytes:
+def _bump_marker_key(last: bytes, bump: int) -> bytes:
     """Return the key that etcdutl appends after ``last`` to bump the revision (unsafeBumpBucketsRevision)."""
     main, separator, _ = _REVISION.unpack(last[: _REVISION.size]) if len(last) >= _REVISION.size else (0, b"_", 0)
     return _REVISION.pack(main + bump, separator, 0)
@@ -212,7 +215,7 @@ def _items(bolt: Bolt, bucket: Bucket, leaves: Iterator[Leaf]) -> Iterator[LeafI
             yield item
 
 
-def _untouched(bolt: Bolt, root: int, changed: _Changed) -> bool:
+def _is_unchanged(bolt: Bolt, root: int, changed: _ChangedPages) -> bool:
     """Return whether all pages of a tree are unchanged, parsing only its branch pages.
 
     bbolt's trees are balanced, so every page at the depth of the first leaf is a leaf. A leaf's overflow count matters

@@ -18,12 +18,12 @@ from requorum.etcdfiles.messages import KeyValue, decode_key_value
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.protowire import WireError
 
-_SIZE = 8
+_HASH_BYTES = 8
 """The size of each hash in bytes."""
 
 
 @dataclass(frozen=True)
-class Matched:
+class SurvivorMatch:
     """The result of looking up a newer db's surviving keys in an older db.
 
     - ``live``: the number of live keys in the older db.
@@ -38,26 +38,26 @@ class Matched:
     kept: int
     missing: int
     revision: int
-    alone: int = 0
+    only_in_older: int = 0
 
     @property
-    def one_history(self) -> bool:
+    def same_timeline(self) -> bool:
         """Whether the comparison found no evidence that the dbs are on different timelines.
 
         A single differing record is attributed to damage in either db. A key that the newer db never had is not.
         """
         # Each key has two hashes: one for its creation, and one for its last modification.
-        mismatches = max((self.missing + 1) // 2, self.alone)
+        mismatches = max((self.missing + 1) // 2, self.only_in_older)
         return not mismatches or (mismatches == 1 and self.missing > 0)
 
 
-def remnants_of(path: str, revision: int, key: str) -> bytes:
+def hash_survivors(path: str, revision: int, key: str) -> bytes:
     """Hash the records and key creations up to ``revision`` that survive in a db.
 
     Returns concatenated 8-byte hashes in revision order. ``key`` is a hex-encoded hash key of at most 64 bytes. Raises
     EtcdFileError if the db cannot be read or changes during the read.
     """
-    hasher = hashlib.blake2b(key=bytes.fromhex(key), digest_size=_SIZE)
+    hasher = hashlib.blake2b(key=bytes.fromhex(key), digest_size=_HASH_BYTES)
     live: Dict[bytes, Tuple[int, bytes]] = {}
     created: Dict[bytes, Tuple[int, bytes]] = {}
     for main, name, value, kv, tombstone in _records(path):
@@ -73,27 +73,27 @@ def remnants_of(path: str, revision: int, key: str) -> bytes:
     return b"".join(digest for _, digest in sorted((*live.values(), *created.values())))
 
 
-def of_keys(keys: Iterable[Tuple[int, int, bytes]], revision: int, key: str) -> bytes:
+def hash_live_keys(keys: Iterable[Tuple[int, int, bytes]], revision: int, key: str) -> bytes:
     """Hash the creation of each live key, and its last modification if that is at or before ``revision``.
 
     Use this when values are unavailable. Each item of ``keys`` is (create revision, mod revision, name).
     """
-    hasher = hashlib.blake2b(key=bytes.fromhex(key), digest_size=_SIZE)
+    hasher = hashlib.blake2b(key=bytes.fromhex(key), digest_size=_HASH_BYTES)
     hashes = []
     for created, changed, name in keys:
-        hashes.append((created, _hash(hasher, b"created", _number(created), name)))
+        hashes.append((created, _hash(hasher, b"created", _encode_revision(created), name)))
         if changed <= revision:
             hashes.append((changed, _hash_change(hasher, changed, name)))
     return b"".join(digest for _, digest in sorted(hashes))
 
 
-def matched(path: str, revision: int, key: str, hashes: bytes, *, whole: bool = False) -> Matched:
+def match_survivors(path: str, revision: int, key: str, hashes: bytes, *, complete: bool = False) -> SurvivorMatch:
     """Look up hashes from a newer db among the keys that are live in the db at ``path`` at ``revision``.
 
     ``key`` is the hash key passed to :func:`hash_survivors`. ``complete`` means that the hashes cover every key that
     was live in the newer db at that revision. Raises EtcdFileError if the db cannot be read or changes during the read.
     """
-    hasher = hashlib.blake2b(key=bytes.fromhex(key), digest_size=_SIZE)
+    hasher = hashlib.blake2b(key=bytes.fromhex(key), digest_size=_HASH_BYTES)
     live: Dict[bytes, Tuple[bytes, int, bytes, int, bytes]] = {}
     for main, name, value, kv, tombstone in _records(path):
         if main > revision:
@@ -106,18 +106,18 @@ def matched(path: str, revision: int, key: str, hashes: bytes, *, whole: bool = 
     revisions: Dict[bytes, int] = {}
     for record, main, creation, created, change in live.values():
         revisions[record], revisions[creation], revisions[change] = main, created, main
-    digests = [hashes[offset : offset + _SIZE] for offset in range(0, len(hashes), _SIZE)]
+    digests = [hashes[offset : offset + _HASH_BYTES] for offset in range(0, len(hashes), _HASH_BYTES)]
     matches, digest_set = [revisions.get(digest, 0) for digest in digests], {*digests}
     kept = sum(
         not digest_set.isdisjoint((record, creation, change)) for record, _, creation, _, change in live.values()
     )
     only_in_older = [
-        main for record, main, _, _, change in live.values() if whole and digest_set.isdisjoint((record, change))
+        main for record, main, _, _, change in live.values() if complete and digest_set.isdisjoint((record, change))
     ]
     missing, first_mismatch = matches.count(0), min(only_in_older, default=revision + 1)
     common = [match for match in (matches[: matches.index(0)] if missing else matches) if match < first_mismatch]
-    return Matched(
-        live=len(live), kept=kept, missing=missing, revision=max(common, default=0), alone=len(only_in_older)
+    return SurvivorMatch(
+        live=len(live), kept=kept, missing=missing, revision=max(common, default=0), only_in_older=len(only_in_older)
     )
 
 
@@ -139,14 +139,14 @@ def _records(path: str) -> Iterator[Tuple[int, bytes, bytes, KeyValue, bool]]:
 
 
 def _hash_creation(hasher: "hashlib.blake2b", kv: KeyValue) -> bytes:
-    return _hash(hasher, b"created", _number(kv.create_revision), kv.key)
+    return _hash(hasher, b"created", _encode_revision(kv.create_revision), kv.key)
 
 
 def _hash_change(hasher: "hashlib.blake2b", revision: int, name: bytes) -> bytes:
-    return _hash(hasher, b"changed", _number(revision), name)
+    return _hash(hasher, b"changed", _encode_revision(revision), name)
 
 
-def _number(revision: int) -> bytes:
+def _encode_revision(revision: int) -> bytes:
     return revision.to_bytes(8, "big", signed=True)
 
 

@@ -10,8 +10,8 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import decode_key_value
 from requorum.etcdfiles.protowire import WireError
 
-LARGEST = 10
-_CALLED = {"minions": "nodes", "controllers": "replicationcontrollers"}
+MAX_KINDS = 10
+_KUBECTL_NAMES = {"minions": "nodes", "controllers": "replicationcontrollers"}
 
 
 @dataclass(frozen=True)
@@ -32,7 +32,7 @@ def kind_of(key: bytes) -> str:
     """Return a key's resource name as kubectl shows it, such as ``pods``. For other keys, return the first path segment."""
     parts = key[:200].decode(errors="replace").split("/")
     if parts[:2] == ["", "registry"] and len(parts) > 3:
-        return f"{parts[3]}.{parts[2]}" if "." in parts[2] else _CALLED.get(parts[2], parts[2])
+        return f"{parts[3]}.{parts[2]}" if "." in parts[2] else _KUBECTL_NAMES.get(parts[2], parts[2])
     depth = 1 if parts[0] else 2
     return "/".join(parts[:depth]) + "/" if len(parts) > depth else "(other keys)"
 
@@ -58,5 +58,5 @@ def usage_of(path: str) -> Tuple[Usage, ...]:
                     live[kind][hash(record.key)] = end - start
                 else:  # a tombstone
                     live[kind].pop(hash(record.key), None)
-    sizes = {kind: sum(live[kind].values()) for kind in sorted(total, key=total.__getitem__, reverse=True)[:LARGEST]}
+    sizes = {kind: sum(live[kind].values()) for kind in sorted(total, key=total.__getitem__, reverse=True)[:MAX_KINDS]}
     return tuple(Usage(kind, len(live[kind]), size, total[kind] - size) for kind, size in sizes.items())

@@ -18,18 +18,18 @@ from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt, Bucket
 from requorum.etcdfiles.bolt.leaves import Leaves
 from requorum.etcdfiles.bolt.tree import Subtree, Tree
-from requorum.etcdfiles.checksum import crc32c, crc32c_joined
+from requorum.etcdfiles.checksum import crc32c, crc32c_combine
 from requorum.etcdfiles.faults import Damage, Unreadable, advise
 from requorum.etcdfiles.messages import KeyValue
 from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.mvcc.records import KeysWanted, Records, States
+from requorum.etcdfiles.mvcc.records import KeyFilter, Records, RevisionDigests
 
-SHARED_FROM = 64 << 20
+MIN_PARALLEL_BYTES = 64 << 20
 """The minimum file size, in bytes, for reading a db with several processes."""
 
 
 @dataclass(frozen=True)
-class Verified:
+class DbScan:
     """The result of reading a whole db.
 
     - ``hash``, ``total_size``: as in ``snapshot status``. The hash is a CRC-32C over all buckets.
@@ -51,7 +51,7 @@ class Verified:
     damage: Tuple[Damage, ...]
     live: Dict[bytes, KeyValue]
     leases: Set[int]
-    states: States
+    digests: RevisionDigests
 
     @property
     def sound(self) -> bool:
@@ -59,23 +59,23 @@ class Verified:
         return not self.damage and not self.gaps
 
 
-NOTHING = KeysWanted()
+NO_KEYS = KeyFilter()
 
 
-def verify_db(path: str, wanted: KeysWanted = NOTHING, *, trailer: bool = True) -> Verified:
+def verify_db(path: str, wanted: KeyFilter = NO_KEYS, *, trailer: bool = True) -> DbScan:
     """Read and check a whole db or snapshot. Raises EtcdFileError only if the page tree cannot be read at all.
 
     Pass ``trailer=False`` to skip the SHA-256 check of a snapshot that was just written.
     """
     with Bolt(path) as bolt:
-        return Walk.over(bolt, wanted, trailer=trailer)
+        return Walk.verify(bolt, wanted, trailer=trailer)
 
 
-class NotShared(Exception):
+class ParallelReadError(Exception):
     """The db cannot be read in parallel because it is too small, it is damaged, or a child process failed."""
 
 
-class Content:
+class StatusHash:
     """The running hash and item count of consecutive leaves, computed as in ``snapshot status``."""
 
     def __init__(self) -> None:
@@ -95,79 +95,79 @@ class Content:
         self.crc, self.size = crc, size
         self.items += len(leaves.items)
 
-    def join(self, rest: "Content") -> None:
+    def join(self, other: "StatusHash") -> None:
         """Append the hash and counts of the leaves that directly follow."""
-        self.crc = crc32c_joined(self.crc, rest.crc, rest.size)
-        self.size += rest.size
-        self.items += rest.items
+        self.crc = crc32c_combine(self.crc, other.crc, other.size)
+        self.size += other.size
+        self.items += other.items
 
 
 class Walk:
     """One pass over a db's page tree. With several ``processes``, :meth:`run` can raise ParallelReadError."""
 
-    def __init__(self, bolt: Bolt, wanted: KeysWanted, *, trailer: bool, processes: int) -> None:
+    def __init__(self, bolt: Bolt, wanted: KeyFilter, *, trailer: bool, processes: int) -> None:
         self.check_trailer = trailer
         self.bolt = bolt
         self.wanted = wanted
         self.processes = processes
         self.tree = Tree(bolt)
-        self.content = Content()
+        self.content = StatusHash()
         self.records = Records(wanted, 0)
         self.leases: Set[int] = set()
 
     @classmethod
-    def over(cls, bolt: Bolt, wanted: KeysWanted, *, trailer: bool) -> Verified:
+    def verify(cls, bolt: Bolt, wanted: KeyFilter, *, trailer: bool) -> DbScan:
         """Check a db, in parallel if it is large. Fall back to one process if the parallel read fails."""
-        processes = forks.processors() if bolt.file_size >= SHARED_FROM else 1
+        processes = forks.process_count() if bolt.file_size >= MIN_PARALLEL_BYTES else 1
         if processes > 1:
-            with contextlib.suppress(NotShared):
+            with contextlib.suppress(ParallelReadError):
                 return cls(bolt, wanted, trailer=trailer, processes=processes).run()
         return cls(bolt, wanted, trailer=trailer, processes=1).run()
 
-    def run(self) -> Verified:
+    def run(self) -> DbScan:
         bolt, meta, tree = self.bolt, self.bolt.meta, self.tree
         for fault in bolt.meta_faults:
-            tree.note(0, "meta page", fault)
+            tree.report(0, "meta page", fault)
         if meta.size > bolt.file_size:
-            tree.note(meta.hwm, "truncated", f"the file is truncated to {bolt.file_size} of {meta.size} bytes")
+            tree.report(meta.hwm, "truncated", f"the file is truncated to {bolt.file_size} of {meta.size} bytes")
         advise(bolt.fd, "WILLNEED")
         self.records.compact = dbfile.read_facts(bolt.path).compact_revision
         for leaves in tree.leaves(bolt.root_bucket()):
             for position, (name, start, end) in enumerate(leaves.items):
                 pgid = leaves.pgid_at(start)
                 if position not in leaves.buckets:
-                    tree.note(pgid, "page", f"top-level key {name!r} is not a bucket")
+                    tree.report(pgid, "page", f"top-level key {name!r} is not a bucket")
                     continue
                 try:
-                    bucket = bbolt.bucket_at(leaves.data[start:end], pgid)
+                    bucket = bbolt.parse_bucket(leaves.data[start:end], pgid)
                 except BadPage as err:
-                    tree.note(pgid, err.kind, err.why)
+                    tree.report(pgid, err.kind, err.why)
                     continue
                 self.content.add(name)
-                self.bucket(name, bucket)
-        digests = self.records.states()
-        return Verified(
+                self.read_bucket(name, bucket)
+        digests = self.records.finish()
+        return DbScan(
             path=bolt.path,
             hash=self.content.crc,
             revision=self.records.last_main,
             total_keys=self.content.items,
-            live_keys=len(self.records.living),
+            live_keys=len(self.records.live_checksums),
             total_size=meta.size,
-            sha256=self.trailer(),
+            sha256=self.verify_trailer(),
             gaps=tuple(self.records.gaps),
             damage=tuple(tree.damage),
             live=self.records.live,
             leases=self.leases,
-            states=digests,
+            digests=digests,
         )
 
-    def bucket(self, name: bytes, bucket: Bucket) -> None:
+    def read_bucket(self, name: bytes, bucket: Bucket) -> None:
         if name == b"key":
             if self.processes > 1:
-                self.key_bucket_shared(bucket)
+                self.read_keys_in_parallel(bucket)
                 return
             for leaves in self.tree.leaves(bucket):
-                self.key_leaves(leaves)
+                self.read_key_leaves(leaves)
             return
         for leaves in self.tree.leaves(bucket):
             self.content.add_leaves(leaves)
@@ -175,49 +175,49 @@ class Walk:
                 for key, _, _ in leaves.items:
                     self.leases.add(int.from_bytes(key, "big", signed=True))
 
-    def key_leaves(self, leaves: Leaves) -> None:
+    def read_key_leaves(self, leaves: Leaves) -> None:
         self.content.add_leaves(leaves)
-        self.records.read(leaves, self.tree.note)
+        self.records.read(leaves, self.tree.report)
 
-    def key_bucket_shared(self, bucket: Bucket) -> None:
+    def read_keys_in_parallel(self, bucket: Bucket) -> None:
         """Read the first part of the ``key`` bucket in this process, and the other parts in child processes."""
         if self.tree.damage:
-            raise NotShared
+            raise ParallelReadError
         upper_tree = Tree(self.bolt)
         try:
-            first_part, *other_parts = upper_tree.cut(bucket, self.processes)
-            with forks.beside([self._part(part) for part in other_parts], keep=(self.bolt.fd,)) as results:
-                self._read_whole(first_part)
-                if not self.tree.join(bytes(upper_tree.seen)):
-                    raise NotShared
+            first_part, *other_parts = upper_tree.split(bucket, self.processes)
+            with forks.run_forked([self._child_task(part) for part in other_parts], keep=(self.bolt.fd,)) as results:
+                self._read_part(first_part)
+                if not self.tree.join(bytes(upper_tree.visited)):
+                    raise ParallelReadError
                 for content, records, visited in results():
                     self.content.join(content)
                     if not (self.tree.join(visited) and self.records.join(records)):
-                        raise NotShared
-        except (BadPage, forks.Failed) as err:
-            raise NotShared from err
+                        raise ParallelReadError
+        except (BadPage, forks.ForkError) as err:
+            raise ParallelReadError from err
 
-    def _read_whole(self, subtrees: Sequence[Subtree]) -> None:
+    def _read_part(self, subtrees: Sequence[Subtree]) -> None:
         """Read part of the ``key`` bucket. Raises ParallelReadError at the first sign of damage."""
-        for leaves in self.tree.below(subtrees):
-            self.key_leaves(leaves)
+        for leaves in self.tree.subtree_leaves(subtrees):
+            self.read_key_leaves(leaves)
             if self.tree.damage:
                 break
         if self.tree.damage:
-            raise NotShared
+            raise ParallelReadError
 
-    def _part(self, subtrees: Sequence[Subtree]) -> Callable[[], object]:
+    def _child_task(self, subtrees: Sequence[Subtree]) -> Callable[[], object]:
         """Return a task for a child process, which resets its copy of this object and reads ``subtrees``."""
 
-        def read() -> Tuple[Content, Records, bytes]:
-            self.tree, self.content = Tree(self.bolt), Content()
-            self.records = Records(self.wanted, self.records.compact, rest=True)
-            self._read_whole(subtrees)
-            return self.content, self.records, bytes(self.tree.seen)
+        def read() -> Tuple[StatusHash, Records, bytes]:
+            self.tree, self.content = Tree(self.bolt), StatusHash()
+            self.records = Records(self.wanted, self.records.compact, continuation=True)
+            self._read_part(subtrees)
+            return self.content, self.records, bytes(self.tree.visited)
 
         return read
 
-    def trailer(self) -> Optional[str]:
+    def verify_trailer(self) -> Optional[str]:
         """Check and return the SHA-256 at the end of a snapshot. Return None if it is absent, skipped or invalid."""
         size = self.bolt.file_size
         if not self.check_trailer or not dbfile.has_trailer(size):
@@ -233,9 +233,9 @@ class Walk:
                 offset += len(block)
             stored = self.bolt.read(end, dbfile.TRAILER)
         except Unreadable as err:
-            self.tree.note_at(offset, "unreadable", err.why)
+            self.tree.report_at(offset, "unreadable", err.why)
             return None
         if stored != digest.digest():
-            self.tree.note_at(end, "trailer", "the snapshot's SHA-256 checksum does not match its contents")
+            self.tree.report_at(end, "trailer", "the snapshot's SHA-256 checksum does not match its contents")
             return None
         return digest.hexdigest()

@@ -4,15 +4,15 @@ import hashlib
 from typing import Iterable, Sequence
 
 
-def _first8(data: bytes) -> int:
+def _sha1_prefix(data: bytes) -> int:
     return int.from_bytes(hashlib.sha1(data).digest()[:8], "big")  # noqa: S324 - etcd's choice, not a secret
 
 
 def member_id(peer_urls: Sequence[str], token: str) -> int:
     """Compute a member's id at bootstrap. The same peer URLs and cluster token always give the same id."""
-    return _first8(("".join(sorted(peer_urls)) + token).encode())
+    return _sha1_prefix(("".join(sorted(peer_urls)) + token).encode())
 
 
 def cluster_id(member_ids: Iterable[int]) -> int:
     """Compute a cluster's id from the ids of its initial members."""
-    return _first8(b"".join(member_id.to_bytes(8, "big") for member_id in sorted(member_ids)))
+    return _sha1_prefix(b"".join(member_id.to_bytes(8, "big") for member_id in sorted(member_ids)))

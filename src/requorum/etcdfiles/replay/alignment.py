@@ -24,15 +24,15 @@ from requorum.etcdfiles.wal import waldir
 from requorum.etcdfiles.wal.waldir import Log
 
 RECORDS, START, BEYOND, MOVED, UNCLEAR, REFUTED = "records", "start", "beyond", "moved", "unclear", "refuted"
-FIRST = 2
+FIRST_REVISION = 2
 """The revision of the first write to an empty store."""
-ENOUGH = 16
+CONCLUSIVE_MATCHES = 16
 """The number of revisions that must match WAL entries, in order, to establish that the WAL produced the db."""
-FEW = 3
+MIN_MATCHES = 3
 """The minimum number of revisions for a meaningful match between a db and a WAL. Fewer could match by chance."""
-DEEPEST = 4096
+MAX_REVISIONS = 4096
 """The maximum number of revisions to examine if the WAL ends before the db's consistent index."""
-CANDIDATES = 16
+MAX_CANDIDATES = 16
 """The maximum number of WAL positions at which to try matching the db's latest revisions."""
 
 Write = FrozenSet[Tuple[bool, bytes, bytes]]
@@ -82,11 +82,11 @@ class _Entries:
     near: Dict[int, Entry]
     begin: int
     begins_empty: bool
-    each: Callable[[], Iterator[Entry]]
-    around: Callable[[int], Dict[int, Entry]]
+    read_all: Callable[[], Iterator[Entry]]
+    read_near: Callable[[int], Dict[int, Entry]]
 
 
-def footing_of(facts: DbFacts, log: Log) -> Optional[WalAlignment]:
+def align_with_wal(facts: DbFacts, wal: Log) -> Optional[WalAlignment]:
     """Align a db with the same member's WAL. Return None if there is nothing to compare.
 
     ``wal`` must include the payloads of the entries just below the db's consistent index. The whole WAL is searched
@@ -94,17 +94,24 @@ def footing_of(facts: DbFacts, log: Log) -> Optional[WalAlignment]:
     """
 
     def around(index: int) -> Dict[int, Entry]:
-        first = index - 4 * ENOUGH
-        return waldir.read_log(log.wal_dir, from_index=max(first, 1), keep_after=max(first, 0)).entries
+        first = index - 4 * CONCLUSIVE_MATCHES
+        return waldir.read_log(wal.wal_dir, from_index=max(first, 1), keep_after=max(first, 0)).entries
 
-    begins_empty = waldir.restored_at(log) == 0
-    return _tie(
+    begins_empty = waldir.restored_at(wal) == 0
+    return _align(
         facts,
-        _Entries(log.last[1], log.entries, _begins_at(log), begins_empty, partial(waldir.entries_of, log), around),
+        _Entries(
+            wal.last[1],
+            wal.entries,
+            _initial_snapshot_index(wal),
+            begins_empty,
+            partial(waldir.entries_of, wal),
+            around,
+        ),
     )
 
 
-def footing_on(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> Optional[WalAlignment]:
+def align_with_entries(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> Optional[WalAlignment]:
     """Align a db with the last consecutive entries of another WAL on the same timeline.
 
     ``begins_empty`` means that the store was empty before that WAL's first entry, which need not be in ``entries``. The
@@ -113,10 +120,10 @@ def footing_on(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) 
     by_index = {entry.index: entry for entry in entries}
     if not by_index:
         return None
-    return _tie(facts, _Entries(max(by_index), by_index, 0, begins_empty, lambda: iter(entries), lambda _: by_index))
+    return _align(facts, _Entries(max(by_index), by_index, 0, begins_empty, lambda: iter(entries), lambda _: by_index))
 
 
-def _tie(facts: DbFacts, wal: _Entries) -> Optional[WalAlignment]:
+def _align(facts: DbFacts, wal: _Entries) -> Optional[WalAlignment]:
     index, last = facts.consistent_index, wal.last
     if facts.damage or facts.last_revision < 2 or facts.revision != facts.last_revision:
         return None
@@ -124,16 +131,16 @@ def _tie(facts: DbFacts, wal: _Entries) -> Optional[WalAlignment]:
         return WalAlignment(START, index)
     missing = max(index - last, 0)
     try:
-        records = _records(facts, min(ENOUGH + missing, DEEPEST))
+        records = _latest_revisions(facts, min(CONCLUSIVE_MATCHES + missing, MAX_REVISIONS))
     except (BadPage, WireError, EtcdFileError):
         return None
     if not records or any(record.write is not None and (False, b"", b"") in record.write for record in records[:1]):
         return None  # no entry wrote the marker record from --bump-revision
-    match = _Walk(records, wal.near, wal.begin).down(min(index, last), missing)
-    if not missing and not match.contradiction and _impossible(wal, facts.revision, index):
-        match = _Found(contradiction=f"{index} WAL entries are too few to reach revision {facts.revision}")
-    elif match.contradiction and _may_refuse(facts, wal):
-        match = _Walk(records, wal.near, wal.begin, refuses=True).down(min(index, last), missing)
+    match = _Matcher(records, wal.near, wal.begin).match_from(min(index, last), missing)
+    if not missing and not match.contradiction and _too_few_entries(wal, facts.revision, index):
+        match = _Match(contradiction=f"{index} WAL entries are too few to reach revision {facts.revision}")
+    elif match.contradiction and _may_reject_writes(facts, wal):
+        match = _Matcher(records, wal.near, wal.begin, may_reject=True).match_from(min(index, last), missing)
     if match.contradiction:
         indexes = _search(wal, records)
         if not indexes:
@@ -147,7 +154,7 @@ def _tie(facts: DbFacts, wal: _Entries) -> Optional[WalAlignment]:
             return None
         why = f"the db's latest revisions come from within the WAL, which ends at entry {last}"
         return WalAlignment(MOVED if len(indexes) == 1 else UNCLEAR, indexes[0], why=why)
-    if not missing and match.matched < FEW:
+    if not missing and match.matched < MIN_MATCHES:
         # A short match is weak: conditions and leases make writes uncertain, and all deletes of a key look alike.
         indexes = _search(wal, records)
         if indexes and match.anchor not in indexes:
@@ -156,7 +163,7 @@ def _tie(facts: DbFacts, wal: _Entries) -> Optional[WalAlignment]:
     if missing and not match.skipped:
         why = f"the WAL ends at entry {last}, and the db contains no later writes"
         indexes = _search(wal, records) or [match.anchor]
-        if _impossible(wal, facts.revision, indexes[-1]):
+        if _too_few_entries(wal, facts.revision, indexes[-1]):
             return None  # too few entries to reach that revision
         return WalAlignment(MOVED if len(indexes) == 1 else UNCLEAR, indexes[0], why=why)
     if missing:
@@ -164,23 +171,23 @@ def _tie(facts: DbFacts, wal: _Entries) -> Optional[WalAlignment]:
     return WalAlignment(RECORDS, match.anchor)
 
 
-def _impossible(wal: _Entries, revision: int, index: int) -> bool:
+def _too_few_entries(wal: _Entries, revision: int, index: int) -> bool:
     """Return whether the store started empty and ``index`` entries, at one revision each, cannot reach ``revision``."""
     return revision > 1 + index and wal.begins_empty
 
 
-def _may_refuse(facts: DbFacts, wal: _Entries) -> bool:
+def _may_reject_writes(facts: DbFacts, wal: _Entries) -> bool:
     """Return whether an alarm or authentication may have made etcd reject writes in the WAL."""
     if facts.alarms or facts.auth_enabled:
         return True
     for entry in wal.near.values():
         with contextlib.suppress(WireError):
-            if simulate.may_refuse(requests.request_of(entry)):
+            if simulate.may_reject_writes(requests.request_of(entry)):
                 return True
     return False
 
 
-def _begins_at(wal: Log) -> int:
+def _initial_snapshot_index(wal: Log) -> int:
     """Return the index of the snapshot that supplied a WAL's initial state, or 0 if the store started empty.
 
     The snapshot was either sent by the leader or created by a restore, in which case only membership entries precede
@@ -196,7 +203,7 @@ def _begins_at(wal: Log) -> int:
     return snapshots[0] if all(index in changes for index in range(1, snapshots[0] + 1)) else 0
 
 
-def _records(facts: DbFacts, count: int) -> List[_Record]:
+def _latest_revisions(facts: DbFacts, count: int) -> List[_Record]:
     """Return up to ``count`` of the db's latest revisions, newest first, with placeholders for compacted ones."""
     records: List[_Record] = []
     current: List[Tuple[bool, bytes, bytes]] = []
@@ -215,24 +222,24 @@ def _records(facts: DbFacts, count: int) -> List[_Record]:
                     records.append(_Record(compacted, None))
                 current = []
                 if len(records) >= count:
-                    return _unless_changed(bolt, facts, records[:count])
+                    return _discard_if_stale(bolt, facts, records[:count])
             main = revision
             kv = messages.decode_key_value(item.value)
             current.append((tombstone, kv.key, b"" if tombstone else kv.value))
         if current:
             # Compaction may have removed some of the oldest revision's records.
             records.append(_Record(main, frozenset(current) if main > facts.compact_revision else None))
-        return _unless_changed(bolt, facts, records[:count])
+        return _discard_if_stale(bolt, facts, records[:count])
 
 
-def _unless_changed(bolt: bbolt.Bolt, facts: DbFacts, records: List[_Record]) -> List[_Record]:
+def _discard_if_stale(bolt: bbolt.Bolt, facts: DbFacts, records: List[_Record]) -> List[_Record]:
     """Return ``records``, or an empty list if two transactions committed during the read and may have reused pages."""
     bolt.reload()
     return records if bolt.meta.txid < facts.txid + 2 else []
 
 
 @dataclass
-class _Found:
+class _Match:
     """The result of matching a db's revisions with WAL entries.
 
     ``anchor`` is the entry that wrote the newest of the ``matched`` revisions. ``skipped`` counts the revisions that
@@ -245,28 +252,30 @@ class _Found:
     contradiction: str = ""
 
 
-class _Walk:
+class _Matcher:
     """A matcher that pairs revisions with WAL entries, newest first.
 
     A conditional transaction or a range delete may or may not have written, so all candidate pairings are tracked at
     once. With ``may_reject``, any other entry may also have written nothing.
     """
 
-    def __init__(self, records: List[_Record], entries: Dict[int, Entry], begin: int, *, refuses: bool = False) -> None:
+    def __init__(
+        self, records: List[_Record], entries: Dict[int, Entry], begin: int, *, may_reject: bool = False
+    ) -> None:
         self.records, self.entries, self.begin = records, entries, begin
-        self.refuses = refuses
+        self.may_reject = may_reject
         self.exact = False
 
-    def down(self, top: int, behind: int) -> _Found:
+    def match_from(self, top: int, missing: int) -> _Match:
         """Match backward from entry ``top``, allowing up to ``missing`` revisions to be newer than that entry.
 
         If ``missing`` is nonzero, some of the many candidates fit by chance. A match then counts only if the entry
         alone determines the write.
         """
         total = len(self.records)
-        self.exact = behind > 0
+        self.exact = missing > 0
         # Revisions consumed -> (entry of the first match, revisions matched, revisions newer than the WAL).
-        candidates: Dict[int, Tuple[int, int, int]] = {used: (0, 0, used) for used in range(min(behind, total) + 1)}
+        candidates: Dict[int, Tuple[int, int, int]] = {used: (0, 0, used) for used in range(min(missing, total) + 1)}
         index = top
         while index > self.begin:
             entry = self.entries.get(index)
@@ -274,47 +283,51 @@ class _Walk:
                 break
             remaining = self.step(entry, candidates)
             if not remaining:
-                return _Found(contradiction=self.told(index, candidates))
+                return _Match(contradiction=self.describe_mismatch(index, candidates))
             candidates = remaining
             done = [
                 candidate
                 for used, candidate in candidates.items()
-                if candidate[1] >= ENOUGH or (used == total and not candidate[2])
+                if candidate[1] >= CONCLUSIVE_MATCHES or (used == total and not candidate[2])
             ]
             if done:
-                return self.found(done)
+                return self.best_match(done)
             index -= 1
         if index == 0 and not any(used == total for used in candidates):
             # The db has more revisions than the WAL and the missing entries after it could have written.
             revision = self.records[0].revision
-            return _Found(contradiction=f"the WAL entries up to {top} cannot have produced revision {revision}")
-        return self.found(
-            [candidate for candidate in candidates.values() if candidate[1] and (not behind or candidate[1] >= ENOUGH)]
+            return _Match(contradiction=f"the WAL entries up to {top} cannot have produced revision {revision}")
+        return self.best_match(
+            [
+                candidate
+                for candidate in candidates.values()
+                if candidate[1] and (not missing or candidate[1] >= CONCLUSIVE_MATCHES)
+            ]
         )
 
-    def found(self, ways: Iterable[Tuple[int, int, int]]) -> _Found:
+    def best_match(self, candidates: Iterable[Tuple[int, int, int]]) -> _Match:
         """Return the candidate with the most matched revisions, breaking ties by the fewest skipped revisions."""
-        best = max(ways, key=lambda candidate: (candidate[1], -candidate[2]), default=(0, 0, 0))
-        return _Found(anchor=best[0], matched=best[1], skipped=best[2])
+        best = max(candidates, key=lambda candidate: (candidate[1], -candidate[2]), default=(0, 0, 0))
+        return _Match(anchor=best[0], matched=best[1], skipped=best[2])
 
-    def step(self, entry: Entry, ways: Dict[int, Tuple[int, int, int]]) -> Dict[int, Tuple[int, int, int]]:
+    def step(self, entry: Entry, candidates: Dict[int, Tuple[int, int, int]]) -> Dict[int, Tuple[int, int, int]]:
         """Advance each candidate pairing past ``entry``, and return those that are still possible."""
         try:
             request = requests.request_of(entry)
         except WireError:
-            return ways
-        if not simulate.count_at_most([entry]):
-            return ways
-        writes = {frozenset(outcome) for outcome in simulate.written_by(request)}
-        must_write = not self.refuses and simulate.puts_only([entry])
+            return candidates
+        if not simulate.possible_writes([entry]):
+            return candidates
+        writes = {frozenset(outcome) for outcome in simulate.possible_changes(request)}
+        must_write = not self.may_reject and simulate.has_only_plain_puts([entry])
         remaining: Dict[int, Tuple[int, int, int]] = {}
-        for used, candidate in ways.items():
+        for used, candidate in candidates.items():
             if used >= len(self.records):
-                if not (must_write and self.records[-1].revision == FIRST):
+                if not (must_write and self.records[-1].revision == FIRST_REVISION):
                     remaining.setdefault(used, candidate)
                 continue
             record = self.records[used]
-            if _may_be(request, writes, record.write):
+            if _could_write(request, writes, record.write):
                 counts = record.write in writes if self.exact else record.write is not None
                 extended = (candidate[0] or entry.index, candidate[1] + counts, candidate[2])
                 if used + 1 not in remaining or remaining[used + 1][1] < extended[1]:
@@ -323,28 +336,28 @@ class _Walk:
                 remaining.setdefault(used, candidate)
         return remaining
 
-    def told(self, index: int, ways: Dict[int, Tuple[int, int, int]]) -> str:
-        used = min(min(ways), len(self.records) - 1)
+    def describe_mismatch(self, index: int, candidates: Dict[int, Tuple[int, int, int]]) -> str:
+        used = min(min(candidates), len(self.records) - 1)
         return (
             f"the db lacks the write in WAL entry {index}; its revision {self.records[used].revision} is a "
             "different write"
         )
 
 
-def _may_be(request: requests.Request, writes: "set[Write]", write: Optional[Write]) -> bool:
+def _could_write(request: requests.Request, writes: "set[Write]", write: Optional[Write]) -> bool:
     """Return whether ``request`` could have produced the changes in ``write``."""
     if write is None or write in writes:
         return True
     if isinstance(request, (requests.Put, requests.DeleteRange)):
-        return _branch_may_be((request,), write)
+        return _branch_could_write((request,), write)
     if isinstance(request, requests.Revoke):
         return all(deleted for deleted, _, _ in write)
     if isinstance(request, requests.Txn):
-        return _branch_may_be(request.success, write) or _branch_may_be(request.failure, write)
+        return _branch_could_write(request.success, write) or _branch_could_write(request.failure, write)
     return False
 
 
-def _branch_may_be(branch: Sequence[requests.Op], write: Write) -> bool:
+def _branch_could_write(branch: Sequence[requests.Op], write: Write) -> bool:
     """Return whether the operations of a transaction branch could have produced the changes in ``write``.
 
     Every put must appear, with its value unless it sets ``ignore_value``. A delete need not, as the key may not exist.
@@ -367,27 +380,27 @@ def _search(wal: _Entries, records: List[_Record]) -> List[int]:
     if newest is None:
         return []
     indexes = []
-    for entry in wal.each():
+    for entry in wal.read_all():
         try:
             request = requests.request_of(entry)
         except WireError:
             continue
-        if newest in {frozenset(outcome) for outcome in simulate.written_by(request)}:
+        if newest in {frozenset(outcome) for outcome in simulate.possible_changes(request)}:
             indexes.append(entry.index)
-    if indexes and _impossible(wal, records[0].revision, min(indexes)):
+    if indexes and _too_few_entries(wal, records[0].revision, min(indexes)):
         indexes = [candidate for candidate in indexes if records[0].revision <= 1 + candidate]
     best = 0
     best_indexes: List[int] = []
-    for candidate in sorted(set(indexes), reverse=True)[:CANDIDATES]:
+    for candidate in sorted(set(indexes), reverse=True)[:MAX_CANDIDATES]:
         try:
-            near = wal.around(candidate)
+            near = wal.read_near(candidate)
         except EtcdFileError:
             return []
         below = {index: entry for index, entry in near.items() if index <= candidate}
-        match = _Walk(records[:ENOUGH], below, wal.begin).down(candidate, 0)
+        match = _Matcher(records[:CONCLUSIVE_MATCHES], below, wal.begin).match_from(candidate, 0)
         if match.contradiction or match.anchor != candidate or match.matched < best:
             continue
         best_indexes = [candidate] if match.matched > best else [candidate, *best_indexes]
         best = match.matched
-    min_matches = min(len([record for record in records[:ENOUGH] if record.write is not None]), FEW)
+    min_matches = min(len([record for record in records[:CONCLUSIVE_MATCHES] if record.write is not None]), MIN_MATCHES)
     return best_indexes if best >= min_matches and best else []

@@ -56,7 +56,7 @@ class Policy:
 
     def permits(self, entry: Entry, request: Request, keys_of: KeysOfLease) -> Optional[bool]:
         """Return whether etcd applies a request, or None if that is uncertain. Raises WireError."""
-        needs = list(_needs(request, keys_of))
+        needs = list(_required_permissions(request, keys_of))
         user, revision = sender(entry)
         if needs and revision not in (0, self.revision):
             return None  # etcd denies an old auth revision, but early releases did not always persist the current one
@@ -68,11 +68,13 @@ class Policy:
         return None if all(any(permission.covers(_WRITE, key) for permission in granted) for key in written) else False
 
 
-def _needs(request: Union[Request, Op, Compare], keys_of: KeysOfLease) -> Iterator[Tuple[int, bytes, bytes]]:
+def _required_permissions(
+    request: Union[Request, Op, Compare], keys_of: KeysOfLease
+) -> Iterator[Tuple[int, bytes, bytes]]:
     """Yield every permission that the strictest release may require. A write may ask for the previous value."""
     if isinstance(request, Txn):
         for part in (*request.compares, *request.success, *request.failure):
-            yield from _needs(part, keys_of)
+            yield from _required_permissions(part, keys_of)
     elif isinstance(request, (Compare, Range)):
         yield _READ, request.key, request.end
     elif isinstance(request, (Put, DeleteRange)):

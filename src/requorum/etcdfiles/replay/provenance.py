@@ -20,19 +20,19 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
-from requorum.etcdfiles.mvcc.records import KeysWanted
+from requorum.etcdfiles.mvcc.records import KeyFilter
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.wal import waldir
 from requorum.etcdfiles.wal.waldir import Log
 
-MOST_BYTES = 1 << 29
+MAX_WAL_BYTES = 1 << 29
 """The maximum size of a WAL, in bytes, to check a db's records against."""
-ANCHORS = 5
+MIN_MATCHES = 5
 """The number of revisions that must match WAL entries, in order, to rule out a chance match."""
-MOST_MISSED = 1000
+MAX_MISSES = 1000
 """The number of consecutive unmatched records after which all older records are assumed to predate the WAL."""
-LOOK_BACK = 20_000
+MAX_LOOKBACK = 20_000
 """The maximum number of older records to search for a key's previous version when checking only recent records."""
 
 
@@ -48,22 +48,22 @@ class Provenance:
     """
 
     records: int = 0
-    foreign: int = 0
+    unmatched: int = 0
     why: str = ""
-    whole: bool = False
-    beyond: int = 0
+    complete: bool = False
+    extra_revisions: int = 0
 
 
-UNTOLD = Provenance()
+NOT_CHECKED = Provenance()
 
 
-def provenance(
+def check_provenance(
     facts: DbFacts,
-    log: Optional[Log],
+    wal: Optional[Log],
     begins_empty: bool,
     index_known: bool = True,
-    brought: Sequence[Entry] = (),
-    brought_to: int = 0,
+    peer_entries: Sequence[Entry] = (),
+    peer_applied_to: int = 0,
 ) -> Provenance:
     """Check a db's records against WAL entries. Return an empty result if the check is not possible.
 
@@ -77,40 +77,45 @@ def provenance(
     """
     index = facts.consistent_index
     if facts.damage:
-        return UNTOLD
+        return NOT_CHECKED
     try:
-        if log is not None and sum(os.path.getsize(segment.path) for segment in log.segments) > MOST_BYTES:
-            return UNTOLD
+        if wal is not None and sum(os.path.getsize(segment.path) for segment in wal.segments) > MAX_WAL_BYTES:
+            return NOT_CHECKED
         prefix_end, suffix_start = 0, index + 1
-        if log is not None and log.runs:
-            prefix_end = log.readable_to(log.runs[0].first) if begins_empty else 0
-            suffix_start = _whole_from(log, index)
-        prefix_end = min(max(prefix_end, brought_to), index)
+        if wal is not None and wal.runs:
+            prefix_end = wal.readable_to(wal.runs[0].first) if begins_empty else 0
+            suffix_start = _suffix_start(wal, index)
+        prefix_end = min(max(prefix_end, peer_applied_to), index)
         has_gap = 0 < prefix_end < suffix_start - 1
-        written = _written(
-            facts, log, brought, prefix_end, suffix_start, _replayed(log, brought, prefix_end) if has_gap else None
+        written = _summarize_writes(
+            facts,
+            wal,
+            peer_entries,
+            prefix_end,
+            suffix_start,
+            _count_revisions(wal, peer_entries, prefix_end) if has_gap else None,
         )
-        gap_start, gap_end = 0, facts.revision - written.last_sure
+        gap_start, gap_end = 0, facts.revision - written.suffix_min
         if prefix_end and not has_gap:
             gap_start = facts.revision
         elif has_gap:
             missing = suffix_start - 1 - prefix_end  # each missing entry wrote at most one revision
-            gap_start = 1 + written.first_sure
+            gap_start = 1 + written.prefix_min
             if index_known:
-                gap_start = max(gap_start, facts.revision - written.last_most - missing)
-            gap_end = min(gap_end, 1 + written.first_most + missing)
+                gap_start = max(gap_start, facts.revision - written.suffix_max - missing)
+            gap_end = min(gap_end, 1 + written.prefix_max + missing)
         if gap_start < facts.revision:
-            gap_end = min(gap_end, _surely_above(facts, written))
+            gap_end = min(gap_end, _suffix_base_revision(facts, written))
         max_revision = facts.revision
-        if log is not None and gap_start == max_revision == facts.last_revision and not (index_known or brought):
-            replayed = _replayed(log, (), log.last[1])
+        if wal is not None and gap_start == max_revision == facts.last_revision and not (index_known or peer_entries):
+            replayed = _count_revisions(wal, (), wal.last[1])
             max_revision = min(max_revision, replayed + 1) if replayed is not None else max_revision
-        return _held_against(facts, written, gap_start, max(gap_start, gap_end), max_revision)
+        return _check_records(facts, written, gap_start, max(gap_start, gap_end), max_revision)
     except (BadPage, WireError, EtcdFileError, OSError):
-        return UNTOLD
+        return NOT_CHECKED
 
 
-def written_since(facts: DbFacts, log: Log, revision: int) -> bool:
+def matches_wal_since(facts: DbFacts, wal: Log, revision: int) -> bool:
     """Return whether each record after ``revision`` matches a loaded WAL entry and follows its key's previous version.
 
     If not, use :func:`check_provenance` to get the reason, or to learn that the check is not possible.
@@ -119,7 +124,7 @@ def written_since(facts: DbFacts, log: Log, revision: int) -> bool:
         puts: Set[int] = set()
         partial_puts: Set[bytes] = set()
         later_puts: Set[bytes] = set()
-        for entry in log.entries.values():
+        for entry in wal.entries.values():
             for put, is_first in puts_of(requests.request_of(entry)) if entry.index <= facts.consistent_index else ():
                 if put.ignore_value or put.ignore_lease:
                     partial_puts.add(put.key)
@@ -127,8 +132,8 @@ def written_since(facts: DbFacts, log: Log, revision: int) -> bool:
                     later_puts.add(put.key)
                 puts.add(hash((put.key, put.value, put.lease)))
         newer: Dict[bytes, _Version] = {}
-        remaining = LOOK_BACK
-        for main, sub, tombstone, kv in _newest_first(facts):
+        remaining = MAX_LOOKBACK
+        for main, sub, tombstone, kv in _records_newest_first(facts):
             remaining -= main <= revision
             if not remaining or (main <= revision and not newer):
                 return True
@@ -151,7 +156,7 @@ def written_since(facts: DbFacts, log: Log, revision: int) -> bool:
     return all(version.revision <= facts.compact_revision for version in newer.values())
 
 
-def _whole_from(wal: Log, index: int) -> int:
+def _suffix_start(wal: Log, index: int) -> int:
     """Return the start of the gapless range of entries that ends at ``index``, or ``index + 1`` if that entry is missing."""
     first = index + 1
     for term_range in reversed(wal.runs):
@@ -161,7 +166,7 @@ def _whole_from(wal: Log, index: int) -> int:
 
 
 @dataclass
-class _Written:
+class _WalWrites:
     """A summary of the writes in a WAL, which may have a gap between its first entries (prefix) and its last (suffix).
 
     - ``puts``: maps each hash of (key, value, lease) to its entry if that is unique and in the suffix, or else to 0.
@@ -172,18 +177,18 @@ class _Written:
     """
 
     puts: Dict[int, int]
-    deleted: KeysWanted
+    deleted: KeyFilter
     deletes: List[Tuple[int, Union[requests.DeleteRange, requests.Revoke]]]
     delete_indexes: List[int]
-    kept: Set[bytes]
-    later: Set[bytes]
-    first_sure: int
-    last_sure: int
-    first_most: int
-    last_most: int
+    partial_puts: Set[bytes]
+    later_puts: Set[bytes]
+    prefix_min: int
+    suffix_min: int
+    prefix_max: int
+    suffix_max: int
 
 
-def _replayed(wal: Optional[Log], peer_entries: Sequence[Entry], prefix_end: int) -> Optional[int]:
+def _count_revisions(wal: Optional[Log], peer_entries: Sequence[Entry], prefix_end: int) -> Optional[int]:
     """Return the number of revisions that entries 1 to ``prefix_end`` add to an empty store.
 
     Return None if an entry is missing or may have been rejected.
@@ -196,14 +201,14 @@ def _replayed(wal: Optional[Log], peer_entries: Sequence[Entry], prefix_end: int
     return None if store.doubts or applied < prefix_end else store.revision - 1
 
 
-def _written(
+def _summarize_writes(
     facts: DbFacts,
     wal: Optional[Log],
     peer_entries: Sequence[Entry],
     prefix_end: int,
     suffix_start: int,
     replayed: Optional[int],
-) -> _Written:
+) -> _WalWrites:
     puts: Dict[int, int] = {}
     partial_puts: Set[bytes] = set()
     later_puts: Set[bytes] = set()
@@ -212,7 +217,7 @@ def _written(
     may_reject = bool(facts.alarms) or facts.auth_enabled
     for entry in chain(peer_entries, waldir.entries_of(wal) if wal is not None else ()):
         request = requests.request_of(entry)
-        may_reject = may_reject or simulate.may_refuse(request)
+        may_reject = may_reject or simulate.may_reject_writes(request)
         deletes += [(entry.index, delete) for delete in _deletes(request)]
         for put, is_first in puts_of(request):
             if put.ignore_value or put.ignore_lease:
@@ -222,28 +227,28 @@ def _written(
             put_hash = hash((put.key, put.value, put.lease))
             recent = suffix_start <= entry.index <= facts.consistent_index
             puts[put_hash] = entry.index if recent and puts.get(put_hash, entry.index) == entry.index else 0
-        if entry.index <= facts.consistent_index and simulate.count_at_most([entry]):
-            writes[entry.index] = simulate.puts_only([entry])
+        if entry.index <= facts.consistent_index and simulate.possible_writes([entry]):
+            writes[entry.index] = simulate.has_only_plain_puts([entry])
     deletes.sort(key=itemgetter(0))
     prefix = [must_write for index, must_write in writes.items() if index <= prefix_end]
     suffix = [must_write for index, must_write in writes.items() if index >= suffix_start]
-    return _Written(
+    return _WalWrites(
         puts=puts,
-        deleted=_wanted(delete for _, delete in deletes),
+        deleted=_deleted_keys(delete for _, delete in deletes),
         deletes=deletes,
         delete_indexes=[index for index, _ in deletes],
-        kept=partial_puts,
-        later=later_puts,
-        first_sure=replayed if replayed is not None else 0 if may_reject else sum(prefix),
-        last_sure=0 if may_reject else sum(suffix),
-        first_most=replayed if replayed is not None else len(prefix),
-        last_most=len(suffix),
+        partial_puts=partial_puts,
+        later_puts=later_puts,
+        prefix_min=replayed if replayed is not None else 0 if may_reject else sum(prefix),
+        suffix_min=0 if may_reject else sum(suffix),
+        prefix_max=replayed if replayed is not None else len(prefix),
+        suffix_max=len(suffix),
     )
 
 
-def _wanted(deletes: Iterable[Union[requests.DeleteRange, requests.Revoke]]) -> KeysWanted:
+def _deleted_keys(deletes: Iterable[Union[requests.DeleteRange, requests.Revoke]]) -> KeyFilter:
     """Return a filter for the keys that the given deletes and lease revocations target."""
-    wanted = KeysWanted()
+    wanted = KeyFilter()
     ranges = set()
     for delete in deletes:
         if isinstance(delete, requests.Revoke):
@@ -252,7 +257,7 @@ def _wanted(deletes: Iterable[Union[requests.DeleteRange, requests.Revoke]]) -> 
             ranges.add((delete.key, delete.end))
         else:
             wanted.keys.add(delete.key)
-    return KeysWanted(wanted.keys, tuple(ranges), wanted.leases)
+    return KeyFilter(wanted.keys, tuple(ranges), wanted.leases)
 
 
 def puts_of(request: Union[requests.Request, requests.Op]) -> Iterator[Tuple[requests.Put, bool]]:
@@ -279,7 +284,7 @@ def _deletes(
             yield from _deletes(operation)
 
 
-def _newest_first(facts: DbFacts) -> Iterator[Tuple[int, int, bool, KeyValue]]:
+def _records_newest_first(facts: DbFacts) -> Iterator[Tuple[int, int, bool, KeyValue]]:
     """Yield (main revision, sub revision, is tombstone, record) for each change in a db, newest first.
 
     Raises EtcdFileError if the db has changed since ``facts`` was read.
@@ -294,7 +299,7 @@ def _newest_first(facts: DbFacts) -> Iterator[Tuple[int, int, bool, KeyValue]]:
                 yield main, sub, tombstone, messages.decode_key_value(item.value)
 
 
-def _held_against(facts: DbFacts, written: _Written, gap_start: int, gap_end: int, max_revision: int) -> Provenance:
+def _check_records(facts: DbFacts, written: _WalWrites, gap_start: int, gap_end: int, max_revision: int) -> Provenance:
     """Check each record against the previous version of its key, and against the WAL's writes.
 
     The WAL check skips revisions in the range (``gap_start``, ``gap_end``] and those after ``max_revision``.
@@ -305,7 +310,7 @@ def _held_against(facts: DbFacts, written: _Written, gap_start: int, gap_end: in
     by_lease: Dict[bytes, int] = {}  # deleted keys that no entry names, so a lease must have ended
     pending_deletes: List[Tuple[int, bytes]] = []  # deletes not yet matched with an entry at or before `until`
     until = sys.maxsize
-    for main, sub, tombstone, kv in _newest_first(facts):
+    for main, sub, tombstone, kv in _records_newest_first(facts):
         if main <= gap_end and not gap_start:
             return Provenance(records, unmatched, why)
         after = newer.pop(kv.key, None)
@@ -322,13 +327,13 @@ def _held_against(facts: DbFacts, written: _Written, gap_start: int, gap_end: in
             continue
         if tombstone:
             pending_deletes.append((main, kv.key))
-            if not written.deleted.wants(kv.key, 0):
+            if not written.deleted.matches(kv.key, 0):
                 by_lease[kv.key] = main
             continue
         # A put with ignore_value repeats the previous value, so such a key cannot be traced to one entry.
-        entry_index = 0 if kv.key in written.kept else written.puts.get(hash((kv.key, kv.value, kv.lease)), 0)
+        entry_index = 0 if kv.key in written.partial_puts else written.puts.get(hash((kv.key, kv.value, kv.lease)), 0)
         if 0 < entry_index <= until:
-            bad_revision = _not_deleted(written, entry_index, until, pending_deletes)
+            bad_revision = _first_unmatched_delete(written, entry_index, until, pending_deletes)
             why = why or (
                 f"revision {bad_revision} in the db is a delete that matches no WAL entry at that position"
                 if bad_revision
@@ -336,10 +341,10 @@ def _held_against(facts: DbFacts, written: _Written, gap_start: int, gap_end: in
             )
             pending_deletes, until = [], entry_index
         records += 1
-        if kv.key not in written.kept and hash((kv.key, kv.value, kv.lease)) not in written.puts:
+        if kv.key not in written.partial_puts and hash((kv.key, kv.value, kv.lease)) not in written.puts:
             unmatched += 1
             why = why or f"revision {main} in the db is a write that matches no WAL entry"
-        elif sub and kv.key not in written.later:
+        elif sub and kv.key not in written.later_puts:
             why = why or f"a write at revision {main} has sub revision {sub} in the db, but 0 according to the WAL"
     for version in newer.values():
         if version.revision > facts.compact_revision and not _follows(version, None):
@@ -347,16 +352,16 @@ def _held_against(facts: DbFacts, written: _Written, gap_start: int, gap_end: in
     return Provenance(records, unmatched, why, gap_start >= facts.revision, facts.revision - max_revision)
 
 
-def _not_deleted(written: _Written, first: int, last: int, deletes: Sequence[Tuple[int, bytes]]) -> int:
+def _first_unmatched_delete(written: _WalWrites, first: int, last: int, deletes: Sequence[Tuple[int, bytes]]) -> int:
     """Return the revision of the first delete that no entry from ``first`` to ``last`` could have performed, or 0."""
     if not deletes:
         return 0
     window = slice(bisect_left(written.delete_indexes, first), bisect_right(written.delete_indexes, last))
-    wanted = _wanted(delete for _, delete in written.deletes[window])
-    return next((main for main, key in deletes if not wanted.leases and not wanted.wants(key, 0)), 0)
+    wanted = _deleted_keys(delete for _, delete in written.deletes[window])
+    return next((main for main, key in deletes if not wanted.leases and not wanted.matches(key, 0)), 0)
 
 
-def _surely_above(facts: DbFacts, written: _Written) -> int:
+def _suffix_base_revision(facts: DbFacts, written: _WalWrites) -> int:
     """Return a revision after which every record must have been written by the WAL's last entries.
 
     The WAL alone does not show whether a conditional write succeeded, but the db's records do. The result is a revision
@@ -364,17 +369,17 @@ def _surely_above(facts: DbFacts, written: _Written) -> int:
     """
     hits: List[int] = []
     low, missed = facts.consistent_index, 0
-    for main, _, tombstone, kv in _newest_first(facts):
+    for main, _, tombstone, kv in _records_newest_first(facts):
         if tombstone:
             continue
         index = written.puts.get(hash((kv.key, kv.value, kv.lease)), 0)
         missed = missed + 1 if not index else 0
-        if missed > MOST_MISSED or index > low:
+        if missed > MAX_MISSES or index > low:
             break
         if index and main not in hits[-1:]:
             low = index
             hits.append(main)
-    return hits[-ANCHORS] if len(hits) >= ANCHORS else facts.revision
+    return hits[-MIN_MATCHES] if len(hits) >= MIN_MATCHES else facts.revision
 
 
 class _Version(NamedTuple):
@@ -383,13 +388,13 @@ class _Version(NamedTuple):
     revision: int
     created: int
     version: int
-    deletes: bool
+    is_tombstone: bool
 
 
 def _follows(after: _Version, before: Optional[_Version]) -> bool:
     """Return whether ``after`` is a valid next version of ``before``, which is None if the key did not exist."""
-    existed = before is not None and not before.deletes
-    if after.deletes:
+    existed = before is not None and not before.is_tombstone
+    if after.is_tombstone:
         return existed
     if before is None or not existed:
         return after.created == after.revision and after.version == 1

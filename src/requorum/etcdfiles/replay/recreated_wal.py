@@ -17,28 +17,28 @@ from requorum.etcdfiles.replay import provenance, requests
 from requorum.etcdfiles.wal import waldir
 from requorum.etcdfiles.wal.waldir import Log
 
-FEW = 10_000
+QUICK_CHECK_RECORDS = 10_000
 """The number of records to check, oldest first, when the db is not read in full."""
 
 
-def begun_anew(facts: DbFacts, log: Log, *, in_full: bool) -> bool:
+def is_recreated_wal(facts: DbFacts, wal: Log, *, in_full: bool) -> bool:
     """Return whether a WAL starts at index 1, ends before the db's consistent index, and has no write that is in the db.
 
     A WAL that merely lost its tail does not qualify, because its first writes match the db's oldest records.
     """
-    end = max([log.last[1], *(last for _, last in log.unreadable.runs)])
-    if facts.damage or not log.runs or log.runs[0].first != 1 or end >= facts.consistent_index:
+    end = max([wal.last[1], *(last for _, last in wal.unreadable.ranges)])
+    if facts.damage or not wal.runs or wal.runs[0].first != 1 or end >= facts.consistent_index:
         return False
     try:
         puts: Set[int] = set()
-        for entry in waldir.entries_of(log):
+        for entry in waldir.entries_of(wal):
             puts.update(
                 hash((put.key, put.value, put.lease)) for put, _ in provenance.puts_of(requests.request_of(entry))
             )
         with Bolt(facts.path) as bolt:
             bucket = bolt.bucket(b"key")
             for count, item in enumerate(bolt.items(bucket) if bucket is not None and puts else ()):
-                if count == FEW and not in_full:
+                if count == QUICK_CHECK_RECORDS and not in_full:
                     break
                 kv = messages.decode_key_value(item.value)
                 if hash((kv.key, kv.value, kv.lease)) in puts:

@@ -104,7 +104,7 @@ class AlarmChange:
 class Other:
     """A request that changes no key. ``membership`` marks requests about members, which do not apply to another cluster."""
 
-    what: str
+    kind: str
     membership: bool
 
 
@@ -135,27 +135,27 @@ def request_of(entry: Entry) -> Request:
             continue
         fields.append((number, value))
     for number, body in fields:
-        parsed = _request(number, body)
+        parsed = _decode_request(number, body)
         if parsed is not None:
             return parsed
     return Other("nothing", False)
 
 
-def _request(number: int, body: bytes) -> Optional[Request]:
+def _decode_request(number: int, body: bytes) -> Optional[Request]:
     if number == 4:
-        return _put(body)
+        return _decode_put(body)
     if number == 5:
-        return _delete(body)
+        return _decode_delete(body)
     if number == 6:
-        return _txn(body, MAX_NESTING)
+        return _decode_txn(body, MAX_NESTING)
     if number == 7:
-        return Compaction(_number(body, 1))
+        return Compaction(_int_field(body, 1))
     if number == 8:
-        return Grant(_number(body, 2), _number(body, 1))
+        return Grant(_int_field(body, 2), _int_field(body, 1))
     if number == 9:
-        return Revoke(_number(body, 1))
+        return Revoke(_int_field(body, 1))
     if number == 10:
-        action = _number(body, 1)
+        action = _int_field(body, 1)
         return AlarmChange(action == 1) if action else Other("alarm list", False)
     if number in _OTHERS:
         return Other(*_OTHERS[number])
@@ -164,7 +164,7 @@ def _request(number: int, body: bytes) -> Optional[Request]:
     return None
 
 
-def _number(body: bytes, field_number: int) -> int:
+def _int_field(body: bytes, field_number: int) -> int:
     result = 0
     for number, _, value in protowire.fields(body):
         if number == field_number:
@@ -172,12 +172,12 @@ def _number(body: bytes, field_number: int) -> int:
     return result
 
 
-def _range(body: bytes) -> Range:
-    keys = _delete(body)  # both messages begin with the key and the end
-    return Range(_number(body, 4), keys.key, keys.end)
+def _decode_range(body: bytes) -> Range:
+    keys = _decode_delete(body)  # both messages begin with the key and the end
+    return Range(_int_field(body, 4), keys.key, keys.end)
 
 
-def _put(body: bytes) -> Put:
+def _decode_put(body: bytes) -> Put:
     key = value = b""
     lease, flags = 0, {5: False, 6: False}
     for number, _, content in protowire.fields(body):
@@ -192,7 +192,7 @@ def _put(body: bytes) -> Put:
     return Put(key, value, lease, flags[5], flags[6])
 
 
-def _delete(body: bytes) -> DeleteRange:
+def _decode_delete(body: bytes) -> DeleteRange:
     key = end = b""
     for number, _, value in protowire.fields(body):
         if number == 1:
@@ -202,35 +202,35 @@ def _delete(body: bytes) -> DeleteRange:
     return DeleteRange(key, end)
 
 
-def _txn(body: bytes, depth: int) -> Txn:
+def _decode_txn(body: bytes, depth: int) -> Txn:
     if depth == 0:
         raise WireError("transactions are nested too deeply")
     compares: List[Compare] = []
     branches: Tuple[List[Op], List[Op]] = ([], [])
     for number, _, value in protowire.fields(body):
         if number == 1:
-            compares.append(_compare(as_bytes(value)))
+            compares.append(_decode_compare(as_bytes(value)))
         elif number in (2, 3):
-            operation = _op(as_bytes(value), depth)
+            operation = _decode_op(as_bytes(value), depth)
             if operation is not None:
                 branches[number - 2].append(operation)
     return Txn(tuple(compares), tuple(branches[0]), tuple(branches[1]))
 
 
-def _op(body: bytes, depth: int) -> Optional[Op]:
+def _decode_op(body: bytes, depth: int) -> Optional[Op]:
     for number, _, value in protowire.fields(body):
         if number == 1:
-            return _range(as_bytes(value))
+            return _decode_range(as_bytes(value))
         if number == 2:
-            return _put(as_bytes(value))
+            return _decode_put(as_bytes(value))
         if number == 3:
-            return _delete(as_bytes(value))
+            return _decode_delete(as_bytes(value))
         if number == 4:
-            return _txn(as_bytes(value), depth - 1)
+            return _decode_txn(as_bytes(value), depth - 1)
     return None
 
 
-def _compare(body: bytes) -> Compare:
+def _decode_compare(body: bytes) -> Compare:
     result = target = number_value = 0
     key = end = value = b""
     for number, _, content in protowire.fields(body):

@@ -18,12 +18,12 @@ Change = Tuple[bytes, Optional[bytes]]
 """A key and its new value, or None if it was deleted."""
 
 
-def at_least(db: str, revision: int, applied: Sequence[Entry]) -> int:
+def min_restore_revision(db: str, revision: int, applied: Sequence[Entry]) -> int:
     """Return a lower bound on the db's revision before it applied the entries in ``applied`` and reached ``revision``.
 
     The db may have advanced since. Returns 0 if etcd reused its pages during the read.
     """
-    writes = set(simulate.count_at_most(applied))
+    writes = set(simulate.possible_writes(applied))
     with Bolt(db) as bolt:
         records = _records(bolt)
         current, change = next(records, (0, None))
@@ -50,15 +50,15 @@ def _records(bolt: Bolt) -> Iterator[Tuple[int, Optional[Change]]]:
 
 def _may_have_written(entry: Entry, change: Change) -> bool:
     try:
-        return _may_make(requests.request_of(entry), change)
+        return _could_produce(requests.request_of(entry), change)
     except WireError:
         return True
 
 
-def _may_make(request: object, change: Change) -> bool:
+def _could_produce(request: object, change: Change) -> bool:
     key, value = change
     if isinstance(request, requests.Txn):
-        return any(_may_make(operation, change) for operation in (*request.success, *request.failure))
+        return any(_could_produce(operation, change) for operation in (*request.success, *request.failure))
     if isinstance(request, requests.Put):
         return request.key == key and value is not None and (request.ignore_value or request.value == value)
     if isinstance(request, requests.DeleteRange):

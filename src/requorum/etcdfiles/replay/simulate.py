@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Dict, Iterable, List, Optional, Sequence, Set, Tuple, Union
 
 from requorum.etcdfiles.messages import Entry, KeyValue
-from requorum.etcdfiles.mvcc.records import KeysWanted
+from requorum.etcdfiles.mvcc.records import KeyFilter
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import permissions, requests
 from requorum.etcdfiles.replay.requests import (
@@ -57,20 +57,20 @@ class Outcome:
         return not self.doubts
 
 
-def keys_wanted(entries: Iterable[Entry]) -> KeysWanted:
+def required_keys(entries: Iterable[Entry]) -> KeyFilter:
     """Return a filter for the live keys needed to simulate ``entries``. Malformed entries are skipped."""
-    wanted = KeysWanted()
+    wanted = KeyFilter()
     ranges: List[Tuple[bytes, bytes]] = []
     for entry in entries:
         try:
             request = requests.request_of(entry)
-            _collect(request, wanted, ranges)
+            _collect_keys(request, wanted, ranges)
             leases = set(_leases_of_puts(request))
             if leases and permissions.sender(entry)[1] > 1:  # users exist, so a lease's other keys may forbid the put
                 wanted.leases.update(leases)
         except WireError:
             continue
-    return KeysWanted(wanted.keys, tuple(sorted(set(ranges))), wanted.leases)
+    return KeyFilter(wanted.keys, tuple(sorted(set(ranges))), wanted.leases)
 
 
 def _leases_of_puts(request: Union[Request, Op]) -> List[int]:
@@ -79,7 +79,7 @@ def _leases_of_puts(request: Union[Request, Op]) -> List[int]:
     return [request.lease] if isinstance(request, Put) and request.lease else []
 
 
-def _collect(request: Union[Request, Op], wanted: KeysWanted, ranges: List[Tuple[bytes, bytes]]) -> None:
+def _collect_keys(request: Union[Request, Op], wanted: KeyFilter, ranges: List[Tuple[bytes, bytes]]) -> None:
     if isinstance(request, Put):
         wanted.keys.add(request.key)
     elif isinstance(request, (DeleteRange, Compare)):
@@ -96,10 +96,10 @@ def _collect(request: Union[Request, Op], wanted: KeysWanted, ranges: List[Tuple
             else:
                 wanted.keys.add(compare.key)
         for operation in (*request.success, *request.failure):
-            _collect(operation, wanted, ranges)
+            _collect_keys(operation, wanted, ranges)
 
 
-def count_at_most(entries: Sequence[Entry]) -> Tuple[int, ...]:
+def possible_writes(entries: Sequence[Entry]) -> Tuple[int, ...]:
     """Return the indexes of all entries that could add a revision. This gives an upper bound without reading the db."""
     indexes = []
     for entry in entries:
@@ -113,7 +113,7 @@ def count_at_most(entries: Sequence[Entry]) -> Tuple[int, ...]:
     return tuple(indexes)
 
 
-def puts_only(entries: Sequence[Entry]) -> bool:
+def has_only_plain_puts(entries: Sequence[Entry]) -> bool:
     """Return whether every write is a plain put without a lease, and no entry concerns alarms or authentication.
 
     If so, :func:`possible_writes` is exact.
@@ -127,12 +127,12 @@ def puts_only(entries: Sequence[Entry]) -> bool:
             return False
         if isinstance(request, Put) and (request.lease or request.ignore_value or request.ignore_lease):
             return False
-        if may_refuse(request):
+        if may_reject_writes(request):
             return False
     return True
 
 
-def may_refuse(request: Request) -> bool:
+def may_reject_writes(request: Request) -> bool:
     """Return whether a request concerns alarms or authentication, so that etcd may reject writes before or after it."""
     return isinstance(request, AlarmChange) or request == requests.Other("auth", False)
 
@@ -166,35 +166,35 @@ class Store:
         for entry in entries:
             before = self.revision
             try:
-                self.entry(entry)
+                self.apply_entry(entry)
             except WireError as err:
                 self.revision += 1
-                self.doubt(f"WAL entry {entry.index} cannot be decoded ({err})")
+                self.add_doubt(f"WAL entry {entry.index} cannot be decoded ({err})")
             if self.revision > before:
                 writes.append(entry.index)
         return Outcome(self.revision, tuple(writes), tuple(self.doubts))
 
-    def entry(self, entry: Entry) -> None:
+    def apply_entry(self, entry: Entry) -> None:
         request = requests.request_of(entry)
         if self.policy and not self.doubts:
-            permitted = self.policy.permits(entry, request, self.attached)
+            permitted = self.policy.permits(entry, request, self.keys_of_lease)
             if permitted is None:
-                self.doubt(AUTH_DOUBT)
+                self.add_doubt(AUTH_DOUBT)
             elif not permitted or permissions.is_query(entry):
                 return
-        if self.doubts and count_at_most([entry]):
+        if self.doubts and possible_writes([entry]):
             self.revision += 1
         else:
-            self.request(request)
+            self.apply_request(request)
 
-    def attached(self, lease: int) -> List[bytes]:
+    def keys_of_lease(self, lease: int) -> List[bytes]:
         return [key for key, kv in self.keys.items() if kv.lease == lease]
 
-    def doubt(self, why: str) -> None:
-        if why not in self.doubts:
-            self.doubts.append(why)
+    def add_doubt(self, reason: str) -> None:
+        if reason not in self.doubts:
+            self.doubts.append(reason)
 
-    def request(self, request: Request) -> None:
+    def apply_request(self, request: Request) -> None:
         if isinstance(request, Put):
             if self.put_fails(request):
                 return
@@ -213,9 +213,9 @@ class Store:
             if request.revision <= self.revision:
                 self.compact_revision = max(self.compact_revision, request.revision)
         elif isinstance(request, AlarmChange):
-            self.doubt("the WAL raises or disarms an alarm, so etcd may have rejected some writes")
-        elif isinstance(request, requests.Other) and request.what == "auth":
-            self.doubt(AUTH_DOUBT)
+            self.add_doubt("the WAL raises or disarms an alarm, so etcd may have rejected some writes")
+        elif isinstance(request, requests.Other) and request.kind == "auth":
+            self.add_doubt(AUTH_DOUBT)
 
     def put_fails(self, put: Put) -> bool:
         if put.lease and put.lease not in self.leases:
@@ -236,7 +236,7 @@ class Store:
         return False
 
     def branch(self, txn: Txn) -> Tuple[Op, ...]:
-        return txn.success if all(self.holds(compare) for compare in txn.compares) else txn.failure
+        return txn.success if all(self.evaluate(compare) for compare in txn.compares) else txn.failure
 
     def write(self, operations: Sequence[Op]) -> None:
         """Apply operations as one revision. Conditions of nested transactions see the state before any operation."""
@@ -257,7 +257,7 @@ class Store:
                 )
                 changed = True
             else:
-                for key in self.matching(request.key, request.end):
+                for key in self.keys_in_range(request.key, request.end):
                     del self.keys[key]
                     changed = True
         if changed:
@@ -273,24 +273,24 @@ class Store:
     def revoke(self, lease: int) -> None:
         if lease not in self.leases:
             return
-        attached = self.attached(lease)
+        attached = self.keys_of_lease(lease)
         self.leases.discard(lease)
         for key in attached:
             del self.keys[key]
         if attached:
             self.revision += 1
 
-    def matching(self, key: bytes, end: bytes) -> List[bytes]:
+    def keys_in_range(self, key: bytes, end: bytes) -> List[bytes]:
         if not end:
             return [key] if key in self.keys else []
         return [name for name in self.keys if key <= name and (end == NO_END or name < end)]
 
-    def holds(self, compare: Compare) -> bool:
+    def evaluate(self, compare: Compare) -> bool:
         """Evaluate a transaction condition as etcd does (apply.go, applyCompare).
 
         Every key in a range must satisfy the condition. A comparison of values fails if no key exists.
         """
-        pairs = [self.keys[key] for key in self.matching(compare.key, compare.end)]
+        pairs = [self.keys[key] for key in self.keys_in_range(compare.key, compare.end)]
         if not pairs:
             if compare.target == requests.BY_VALUE:
                 return False
@@ -320,7 +320,7 @@ def _compare(compare: Compare, kv: Optional[KeyValue]) -> bool:
     return left < right  # type: ignore[operator]
 
 
-def written_by(request: Request) -> List[Tuple[Tuple[bool, bytes, bytes], ...]]:
+def possible_changes(request: Request) -> List[Tuple[Tuple[bool, bytes, bytes], ...]]:
     """Return the changes that a request could make, as one group of (is delete, key, value) per transaction branch.
 
     Outcomes that the request alone does not determine, such as range deletes and lease revocations, are omitted.
@@ -339,7 +339,7 @@ def _branch_writes(branch: Sequence[Op]) -> List[Tuple[Tuple[bool, bytes, bytes]
     for request in branch:
         if isinstance(request, Range):
             continue
-        sets = written_by(request) if isinstance(request, (Put, DeleteRange)) else []
+        sets = possible_changes(request) if isinstance(request, (Put, DeleteRange)) else []
         if not sets:
             return []
         changes += sets[0]

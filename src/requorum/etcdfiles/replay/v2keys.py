@@ -30,8 +30,8 @@ class V2Keys:
     """The number of v2 keys found, and the first few of them. ``read_error`` is set if the search was incomplete."""
 
     count: int
-    some: Tuple[str, ...]
-    unread: str = ""
+    examples: Tuple[str, ...]
+    read_error: str = ""
 
 
 def read(snap_dir: str, wal_dir: str) -> V2Keys:
@@ -45,11 +45,11 @@ def read(snap_dir: str, wal_dir: str) -> V2Keys:
     if snaps:
         after = snaps[0].index
         try:
-            keys = _in_store(_store(snaps[0].path))
+            keys = _keys_in_store(_read_store(snaps[0].path))
         except (EtcdFileError, WireError, ValueError, RecursionError) as err:
             read_error = str(err)
     try:
-        if os.path.isdir(wal_dir) and _mentioned(wal_dir, after):
+        if os.path.isdir(wal_dir) and _may_have_v2_writes(wal_dir, after):
             wal = waldir.read_log(wal_dir, from_index=after, keep_after=after)
             for index in sorted(wal.entries):
                 _apply(wal.entries[index], keys)
@@ -58,7 +58,7 @@ def read(snap_dir: str, wal_dir: str) -> V2Keys:
     return V2Keys(len(keys), tuple(sorted(keys)[:3]), read_error)
 
 
-def _store(path: str) -> bytes:
+def _read_store(path: str) -> bytes:
     """Return the v2 store from a .snap file whose checksum has already been verified."""
     with open(path, "rb", opener=open_regular) as file:
         raw = file.read(snapfile.MAX_SIZE + 1)
@@ -70,7 +70,7 @@ def _store(path: str) -> bytes:
     return b""
 
 
-def _in_store(raw: bytes) -> Set[str]:
+def _keys_in_store(raw: bytes) -> Set[str]:
     """Return the paths of all user keys in a JSON-encoded v2 store, excluding directories."""
     store: Any = json.loads(raw or b"{}")
     keys: Set[str] = set()
@@ -87,14 +87,14 @@ def _in_store(raw: bytes) -> Set[str]:
     return keys
 
 
-def _mentioned(wal_dir: str, after: int) -> bool:
+def _may_have_v2_writes(wal_dir: str, after: int) -> bool:
     """Return whether any segment with entries after index ``after`` contains bytes that resemble a v2 write."""
     segments = waldir.segments_of(wal_dir)
     following = [segment.first_index for segment in segments[1:]] + [1 << 62]
-    return any(_names_key(segment.path) for segment, end in zip(segments, following) if end > after)
+    return any(_segment_may_have_v2_writes(segment.path) for segment, end in zip(segments, following) if end > after)
 
 
-def _names_key(path: str) -> bool:
+def _segment_may_have_v2_writes(path: str) -> bool:
     with open(path, "rb", buffering=0, opener=open_regular) as file:
         overlap, offset, end = b"", 0, end_of_data(file.fileno())
         while offset < end:
@@ -122,7 +122,7 @@ def _apply(entry: Entry, keys: Set[str]) -> None:
     """Apply a v2 request to the set of keys, ignoring conditions and TTLs."""
     try:
         request = requests.request_of(entry)
-        if not (isinstance(request, requests.Other) and request.what == "v2 request"):
+        if not (isinstance(request, requests.Other) and request.kind == "v2 request"):
             return
         method = path = ""
         is_directory = False

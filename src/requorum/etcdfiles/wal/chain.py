@@ -17,26 +17,26 @@ from bisect import bisect_left
 from typing import Dict, List, Optional, Tuple
 
 from requorum.etcdfiles import protowire
-from requorum.etcdfiles.checksum import crc32c, crc32c_joined
-from requorum.etcdfiles.faults import BadBlocks, next_data, read_past
+from requorum.etcdfiles.checksum import crc32c, crc32c_combine
+from requorum.etcdfiles.faults import BadBlocks, next_data, read_tolerant
 from requorum.etcdfiles.protowire import WireError
 
 METADATA, ENTRY, STATE, CRC, SNAPSHOT = 1, 2, 3, 4, 5
-LEAST_ENTRY = 24
+MIN_ENTRY_BYTES = 24
 """The minimum size of an entry record in bytes, including its length field."""
-LONGEST_REQUEST = 10 << 20
+MAX_REQUEST_BYTES = 10 << 20
 """The assumed maximum request size. etcd warns if ``--max-request-bytes`` is larger (embed/config.go)."""
-MOST_CANDIDATES = 2 << 20
+MAX_CANDIDATES = 2 << 20
 """The number of candidate records at which the search gives up. A standard-size segment cannot have more records."""
 _CHUNK = 4 << 20
-_HEAD = 40
+_HEADER_BYTES = 40
 _ORDER = (1 << 31) - 1
 """The order of x modulo the polynomial of CRC-32C, which has the factor x + 1."""
-_MANY = 4
-_TOO_MUCH = "the data after the damage has too many possible WAL records to identify the real ones"
+_CACHE_SEED_AFTER = 4
+_TOO_MANY_CANDIDATES = "the data after the damage has too many possible WAL records to identify the real ones"
 
 
-def effort(size: int) -> int:
+def read_budget(size: int) -> int:
     """Return the maximum number of bytes to reread when analyzing damage in ``size`` bytes.
 
     Without a limit, data crafted to look like records could cause unbounded work.
@@ -44,11 +44,11 @@ def effort(size: int) -> int:
     return 4 * size + (16 << 20)
 
 
-Found = Tuple[int, int, int, int, bytes]
+FoundRecord = Tuple[int, int, int, int, bytes]
 """A record found after damage, as (start offset, end offset, type, stored CRC, data)."""
 
 
-def entry_head(data: bytes) -> Optional[Tuple[int, int, int, int]]:
+def parse_entry_header(data: bytes) -> Optional[Tuple[int, int, int, int]]:
     """Return (type, index, term, payload offset) of an entry in etcd's own encoding, or None for any other data.
 
     The CRC does not cover a record's type, so this strict parse is what distinguishes an entry from a hard state. etcd
@@ -86,9 +86,16 @@ class Chains:
     """The candidate records between a damaged offset and the end of a segment, and the CRC links between them."""
 
     def __init__(
-        self, fd: int, size: int, begin: int, following: Optional[int], bad: BadBlocks, *, most: int = MOST_CANDIDATES
+        self,
+        fd: int,
+        size: int,
+        begin: int,
+        following: Optional[int],
+        bad: BadBlocks,
+        *,
+        max_candidates: int = MAX_CANDIDATES,
     ) -> None:
-        self.fd, self.size, self.following, self.bad = fd, size, following, bad
+        self.fd, self.size, self.next_seed, self.bad_blocks = fd, size, following, bad
         self.why = ""
         """The reason why the search for records failed. Empty if there was simply nothing to find."""
         self.data_end = begin
@@ -98,26 +105,26 @@ class Chains:
         self.crcs = array("I")
         self.kinds = bytearray()
         self.sizes = array("I")
-        self._look(begin, most)
-        if len(self.offsets) >= most:
-            self.why = _TOO_MUCH
+        self._find_candidates(begin, max_candidates)
+        if len(self.offsets) >= max_candidates:
+            self.why = _TOO_MANY_CANDIDATES
             self.offsets = array("Q")
-        self.left = effort(self.data_end - begin)
-        self.known = bytearray(len(self.offsets))
+        self.budget = read_budget(self.data_end - begin)
+        self.status = bytearray(len(self.offsets))
         """The status of each candidate: 1 if its chain reaches the end of the segment, 2 if a CRC also confirms it."""
-        self._needs: Dict[int, int] = {}
-        self._asked: Dict[int, int] = {}
+        self._required_seeds: Dict[int, int] = {}
+        self._check_counts: Dict[int, int] = {}
         self._link()
 
-    def next_from(self, offset: int, before: int) -> Optional[Found]:
+    def next_from(self, offset: int, previous_index: int) -> Optional[FoundRecord]:
         """Return the first confirmed record at or after ``offset``. ``previous_index`` is the last entry read, or 0."""
         number = bisect_left(self.offsets, offset)
-        self.left -= len(self.known) >> 4  # the cost of the searches below
-        confirmed = self.known.find(2, number)
-        isolated = self._island(number, confirmed, offset, before)
+        self.budget -= len(self.status) >> 4  # the cost of the searches below
+        confirmed = self.status.find(2, number)
+        isolated = self._find_isolated_chain(number, confirmed, offset, previous_index)
         chosen = confirmed if isolated is None else isolated
-        if self.left < 0:
-            self.why = _TOO_MUCH
+        if self.budget < 0:
+            self.why = _TOO_MANY_CANDIDATES
             return None
         if chosen < 0:
             if not self.why and number < len(self.offsets):
@@ -126,7 +133,7 @@ class Chains:
         data = self._data(chosen)
         return self.offsets[chosen], self.ends[chosen], self.kinds[chosen], self.crcs[chosen], data
 
-    def _look(self, begin: int, max_candidates: int) -> None:
+    def _find_candidates(self, begin: int, max_candidates: int) -> None:
         """Collect every candidate record whose frame length agrees with the length encoded in the record."""
         base = (begin + 7) // 8 * 8
         while base < self.size and len(self.offsets) < max_candidates:
@@ -134,16 +141,16 @@ class Chains:
             if data is None:
                 return
             base = data // 8 * 8
-            chunk = read_past(self.fd, min(_CHUNK + _HEAD, self.size - base), base, self.bad)
+            chunk = read_tolerant(self.fd, min(_CHUNK + _HEADER_BYTES, self.size - base), base, self.bad_blocks)
             if not chunk:
                 return
             content = len(chunk.rstrip(b"\0"))
             if content:
                 self.data_end = max(self.data_end, base + content)
-                self._look_through(chunk, base)
+                self._scan_chunk(chunk, base)
             base += _CHUNK
 
-    def _look_through(self, chunk: bytes, base: int) -> None:
+    def _scan_chunk(self, chunk: bytes, base: int) -> None:
         types, fields, kinds, high_bytes = chunk[8::8], chunk[10::8], chunk[9::8], chunk[7::8]
         last = min(len(fields), _CHUNK // 8)
         word = types.find(b"\x08", 0, last)
@@ -153,14 +160,14 @@ class Chains:
                 and METADATA <= kinds[word] <= SNAPSHOT
                 and (high_bytes[word] > 0x80 or not high_bytes[word])
             ):
-                self._note(chunk, base, word * 8)
+                self._add_candidate(chunk, base, word * 8)
             word = types.find(b"\x08", word + 1, last)
 
-    def _note(self, chunk: bytes, base: int, start: int) -> None:
+    def _add_candidate(self, chunk: bytes, base: int, start: int) -> None:
         length = int.from_bytes(chunk[start : start + 7], "little")
         if not 0 < length <= self.size - base - start - 8:
             return
-        header = chunk[start + 8 : start + _HEAD]
+        header = chunk[start + 8 : start + _HEADER_BYTES]
         try:
             crc, pos = protowire.read_varint(header, 3)
             kind, size = header[1], 0
@@ -184,81 +191,81 @@ class Chains:
         size = self.sizes[number]
         if not size:
             return b""
-        start = self.offsets[number] + 8 + self._head_size(number)
-        return read_past(self.fd, size, start, self.bad)
+        start = self.offsets[number] + 8 + self._header_size(number)
+        return read_tolerant(self.fd, size, start, self.bad_blocks)
 
-    def _head_size(self, number: int) -> int:
+    def _header_size(self, number: int) -> int:
         return 3 + len(protowire.varint(self.crcs[number])) + 1 + len(protowire.varint(self.sizes[number]))
 
     def _link(self) -> None:
         """Mark the candidates whose CRC chain reaches the end of the segment, working backward."""
         following = -1
         for number in range(len(self.offsets) - 1, -1, -1):
-            if self.left < 0:
-                self.known, self.why = bytearray(len(self.offsets)), _TOO_MUCH
+            if self.budget < 0:
+                self.status, self.why = bytearray(len(self.offsets)), _TOO_MANY_CANDIDATES
                 return
             end = self.ends[number]
             if end >= self.data_end:
-                if self.following is None:
-                    self.known[number] = 1
-                elif self.following == self.crcs[number]:
-                    self.known[number] = 2
+                if self.next_seed is None:
+                    self.status[number] = 1
+                elif self.next_seed == self.crcs[number]:
+                    self.status[number] = 2
                 continue
-            following = self._at(end)
+            following = self._candidate_at(end)
             if following < 0:
-                if self._cut(end):
-                    self.known[number] = 1
-            elif self.known[following] and self._goes_on(number, following):
-                self.known[number] = 2
-            elif self.ends[following] >= self.data_end and self._half_written(following):
-                self.known[number] = 1
+                if self._is_truncated(end):
+                    self.status[number] = 1
+            elif self.status[following] and self._crc_continues(number, following):
+                self.status[number] = 2
+            elif self.ends[following] >= self.data_end and self._is_torn(following):
+                self.status[number] = 1
 
-    def _at(self, offset: int) -> int:
+    def _candidate_at(self, offset: int) -> int:
         number = bisect_left(self.offsets, offset)
         return number if number < len(self.offsets) and self.offsets[number] == offset else -1
 
-    def _goes_on(self, number: int, following: int) -> bool:
+    def _crc_continues(self, number: int, following: int) -> bool:
         """Return whether the CRC of candidate ``following`` continues from the CRC of candidate ``number``."""
         crc = self.crcs[number]
         if self.kinds[following] == CRC:
             return self.crcs[following] == crc
-        if following not in self._needs:
-            self.left -= self.sizes[following]
-            if self.left < 0:
+        if following not in self._required_seeds:
+            self.budget -= self.sizes[following]
+            if self.budget < 0:
                 return False
-            self._asked[following] = self._asked.get(following, 0) + 1
-            if self._asked[following] < _MANY:
+            self._check_counts[following] = self._check_counts.get(following, 0) + 1
+            if self._check_counts[following] < _CACHE_SEED_AFTER:
                 return crc32c(self._data(following), crc) == self.crcs[following]
             # Many candidates lead here, so compute the required seed once. CRC shifts are cyclic, so a long forward
             # shift acts as a backward shift.
             size = self.sizes[following]
             difference = self.crcs[following] ^ crc32c(self._data(following))
-            self._needs[following] = crc32c_joined(difference, 0, -size % _ORDER)
-        return self._needs[following] == crc
+            self._required_seeds[following] = crc32c_combine(difference, 0, -size % _ORDER)
+        return self._required_seeds[following] == crc
 
-    def _cut(self, offset: int) -> bool:
+    def _is_truncated(self, offset: int) -> bool:
         """Return whether the file ends in the middle of the record that starts at ``offset``."""
-        header = read_past(self.fd, min(_HEAD, self.size - offset), offset, self.bad)
+        header = read_tolerant(self.fd, min(_HEADER_BYTES, self.size - offset), offset, self.bad_blocks)
         length = int.from_bytes(header[:7], "little")
         return len(header) < 16 or (length > self.size - offset - 8 and header[8] == 0x08 and header[10] == 0x10)
 
-    def _half_written(self, number: int) -> bool:
+    def _is_torn(self, number: int) -> bool:
         """Return whether a candidate record has an all-zero sector, which indicates a torn write (decoder.go, isTornEntry)."""
         start, end = self.offsets[number], min(self.ends[number], self.size)
-        self.left -= end - start
-        raw = read_past(self.fd, end - start, start, self.bad)
+        self.budget -= end - start
+        raw = read_tolerant(self.fd, end - start, start, self.bad_blocks)
         for sector in range(start // 512 * 512, end, 512):
             chunk = raw[max(sector - start, 0) : sector + 512 - start]
             if chunk and not chunk.strip(b"\0"):
                 return True
         return False
 
-    def _island(self, first: int, confirmed: int, offset: int, previous_index: int) -> Optional[int]:
+    def _find_isolated_chain(self, first: int, confirmed: int, offset: int, previous_index: int) -> Optional[int]:
         """Return the first candidate of a chain that ends at further damage but cannot be inside one record, or None."""
         stop = confirmed if confirmed >= 0 else len(self.offsets)
         until = self.offsets[confirmed] if confirmed >= 0 else self.data_end
         next_index = self._first_index(confirmed) if confirmed >= 0 and previous_index else 0
-        if until - offset <= LONGEST_REQUEST and next_index - previous_index <= 2:
+        if until - offset <= MAX_REQUEST_BYTES and next_index - previous_index <= 2:
             return None
         visited = bytearray(stop)
         for begin in range(first, stop):
@@ -267,22 +274,22 @@ class Chains:
             while 0 <= number < stop and not visited[number]:
                 visited[number] = 1
                 chain.append(number)
-                following = self._at(self.ends[number])
+                following = self._candidate_at(self.ends[number])
                 if following < 0 or following >= stop:
                     break
-                if not self._goes_on(number, following):
+                if not self._crc_continues(number, following):
                     break
                 number = following
             if len(chain) < 2:
                 continue
             size = self.ends[chain[-1]] - self.offsets[begin]
-            if size > LONGEST_REQUEST:
+            if size > MAX_REQUEST_BYTES:
                 return begin
-            max_hidden = (until - offset - size) // LEAST_ENTRY
+            max_hidden = (until - offset - size) // MIN_ENTRY_BYTES
             if (
                 next_index
                 and next_index - previous_index - 2 > max_hidden
-                and self._within(chain, previous_index, next_index)
+                and self._fits_between(chain, previous_index, next_index)
             ):
                 return begin
         return None
@@ -291,17 +298,17 @@ class Chains:
         """Return the raft index of the first entry in the confirmed chain that starts at candidate ``number``, or 0."""
         while number >= 0:
             if self.kinds[number] == ENTRY:
-                header = entry_head(self._data(number))
+                header = parse_entry_header(self._data(number))
                 return header[1] if header else 0
-            number = self._at(self.ends[number])
+            number = self._candidate_at(self.ends[number])
         return 0
 
-    def _within(self, chain: List[int], previous_index: int, next_index: int) -> bool:
+    def _fits_between(self, chain: List[int], previous_index: int, next_index: int) -> bool:
         """Return whether a chain's entries are consecutive and strictly between ``previous_index`` and ``next_index``."""
         last = previous_index
         for number in chain:
             if self.kinds[number] == ENTRY:
-                header = entry_head(self._data(number))
+                header = parse_entry_header(self._data(number))
                 if (
                     header is None
                     or header[1] >= next_index

@@ -19,7 +19,7 @@ class EntryHashes:
         self._key = key
         self._blocks: List[Tuple[int, "array[int]"]] = []
 
-    def take(self, index: int, data: bytes, payload: int) -> None:
+    def add(self, index: int, data: bytes, payload: int) -> None:
         """Hash the encoded entry ``data``, whose payload starts at offset ``payload``. Indexes must be ascending."""
         if data[1] == 0 and data[0] == 0x08:
             data = data[2:] if payload < len(data) or data[-2:] != b"\x22\x00" else data[2:-2]

@@ -12,11 +12,11 @@ from typing import Dict, List, Optional, Tuple
 
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.faults import Damage
-from requorum.etcdfiles.messages import Entry, HardState, SnapshotMark
+from requorum.etcdfiles.messages import Entry, HardState, SnapshotRecord
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.wal.chain import LEAST_ENTRY, LONGEST_REQUEST, entry_head
+from requorum.etcdfiles.wal.chain import MAX_REQUEST_BYTES, MIN_ENTRY_BYTES, parse_entry_header
 from requorum.etcdfiles.wal.hashes import EntryHashes
-from requorum.etcdfiles.wal.indexes import NONE, Indexes
+from requorum.etcdfiles.wal.indexes import NO_INDEXES, Indexes
 from requorum.etcdfiles.wal.scan import (
     BROKEN,
     CLEAN,
@@ -34,7 +34,7 @@ from requorum.etcdfiles.wal.scan import (
 
 _UNKNOWN = 1 << 63
 """A sentinel for an unknown number of entries, such as those in a missing segment."""
-RESERVED = 64_000_000
+SEGMENT_BYTES = 64_000_000
 """The bytes that etcd preallocates per segment (wal.go, SegmentSizeBytes). It trims a segment only after exceeding them."""
 MAX_JUMP = 1 << 20
 """The largest plausible jump in entry indexes, unless a snapshot record or damage explains the jump."""
@@ -83,7 +83,7 @@ class Log:
     member_id: int
     cluster_id: int
     hard_state: Optional[HardState]
-    marks: Tuple[SnapshotMark, ...]
+    marks: Tuple[SnapshotRecord, ...]
     runs: Tuple[TermRange, ...]
     entries: Dict[int, Entry]
     conf_changes: Tuple[Entry, ...]
@@ -91,9 +91,9 @@ class Log:
     damage: Tuple[Damage, ...]
     end: str
     hashes: Optional[EntryHashes] = None
-    found: Indexes = NONE
-    unchecked: Indexes = NONE
-    superseded: Indexes = NONE
+    found: Indexes = NO_INDEXES
+    unchecked: Indexes = NO_INDEXES
+    superseded: Indexes = NO_INDEXES
     growing: bool = False
     behind: Optional[int] = None
     brimful: bool = False
@@ -125,7 +125,7 @@ class Log:
 
 
 @dataclass
-class Reading:
+class WalReader:
     """The state of one pass over a WAL's segments."""
 
     wal_dir: str
@@ -133,132 +133,134 @@ class Reading:
     hashes: Optional[EntryHashes] = None
     start: int = 0
     """The index up to which entries are skipped."""
-    previous: Optional[int] = None
+    previous_crc: Optional[int] = None
     """The CRC stored in the previous record, or None if unknown."""
     first_index: int = 1
     position: int = 0
     """The index of the last entry (even if damaged) or of the snapshot that the log continues from, or 0 if unknown."""
-    entry_at: int = 0
+    last_entry_index: int = 0
     """The index of the last entry read, even if it is damaged."""
-    jumps: List[int] = field(default_factory=list)
+    leader_snapshots: List[int] = field(default_factory=list)
     """The indexes of the snapshots received from the leader. The log can continue after any of them."""
-    hidden: int = 0
+    max_hidden: int = 0
     """The maximum number of entries in the damaged data since the last intact entry."""
     committed: int = 0
     """The commit index that was known before the current damaged region."""
     known_commit: int = 0
     """The highest index known to be committed, from any hard state or any snapshot that this member took itself."""
-    apart: bool = False
+    chain_broken: bool = False
     """Whether damage has broken the CRC chain, and the records after the damage are still unconfirmed."""
-    foreign: bool = False
+    segment_mismatch: bool = False
     """Whether any segment's initial CRC failed to match the end of the previous segment."""
     ids: Tuple[int, int] = (0, 0)
     hard_state: Optional[HardState] = None
-    marks: List[SnapshotMark] = field(default_factory=list)
-    runs: List[List[int]] = field(default_factory=list)
+    snapshots: List[SnapshotRecord] = field(default_factory=list)
+    ranges: List[List[int]] = field(default_factory=list)
     entries: Dict[int, Entry] = field(default_factory=dict)
     conf_changes: List[Entry] = field(default_factory=list)
     lost: List[List[int]] = field(default_factory=list)
     """The index ranges between intact entries that must have existed but cannot be read."""
     damaged: List[int] = field(default_factory=list)
     """The indexes of the damaged entries after the last intact entry."""
-    found: List[List[int]] = field(default_factory=list)
+    salvaged: List[List[int]] = field(default_factory=list)
     unchecked: List[int] = field(default_factory=list)
-    overtaken: List[Tuple[int, int]] = field(default_factory=list)
+    conflicts: List[Tuple[int, int]] = field(default_factory=list)
     """A (snapshot index, last entry index) pair for each snapshot from the leader that conflicted with this log."""
     damage: List[Damage] = field(default_factory=list)
     end: str = CLEAN
     growing: bool = False
-    behind: Optional[int] = None
+    max_tail_entries: Optional[int] = None
     """The maximum number of entries in the damaged tail of the WAL, or None if unknown."""
-    brimful: bool = False
+    lacks_preallocation: bool = False
 
-    def fault(self, path: str, offset: int, kind: str, detail: str, index: Optional[int] = None) -> None:
+    def report(self, path: str, offset: int, kind: str, detail: str, index: Optional[int] = None) -> None:
         self.damage.append(Damage(path, offset, kind, detail, index))
 
-    def missing(self, segment: Segment, seq: int) -> None:
+    def report_missing_segment(self, segment: Segment, seq: int) -> None:
         """Record that the segment with sequence number ``seq``, which precedes ``segment``, is missing."""
-        self.fault(
+        self.report(
             segment.path, 0, "missing segment", f"an earlier WAL segment is missing (sequence number {seq:016x})"
         )
-        self.previous, self.hidden = None, _UNKNOWN
+        self.previous_crc, self.max_hidden = None, _UNKNOWN
 
-    def segment(self, segment: Segment, seed: Optional[int], *, last: bool, live: bool) -> None:
+    def read_segment(self, segment: Segment, seed: Optional[int], *, last: bool, live: bool) -> None:
         """Process the records of one segment. ``seed`` is the next segment's initial CRC, if known."""
-        scan = Scan(segment.path, self.previous, seed, live=live)
+        scan = Scan(segment.path, self.previous_crc, seed, live=live)
         self.first_index = max(segment.first_index, 1)
-        damage_before, empty, offset, resync_offset, found_before = len(self.damage), True, 0, 0, len(self.found)
+        damage_before, empty, offset, resync_offset, found_before = len(self.damage), True, 0, 0, len(self.salvaged)
         for record in scan.records():
             if record.offset > offset:
-                self.hidden += (record.offset - offset) // LEAST_ENTRY + 1
+                self.max_hidden += (record.offset - offset) // MIN_ENTRY_BYTES + 1
             offset = record.end
             if empty and record.type != CRC:
-                self.fault(record.path, record.offset, "chain", "the WAL segment does not start with a CRC record")
+                self.report(record.path, record.offset, "chain", "the WAL segment does not start with a CRC record")
             empty = False
             if not record.checked:
-                self.apart, resync_offset = True, record.offset
+                self.chain_broken, resync_offset = True, record.offset
             if not record.sound:
-                self.unsound(record)
+                self.add_damaged_record(record)
             elif record.type == CRC:
-                if record.offset == 0 and self.previous not in (None, 0, record.crc):
-                    self.fault(
+                if record.offset == 0 and self.previous_crc not in (None, 0, record.crc):
+                    self.report(
                         record.path,
                         record.offset,
                         "chain",
                         "the segment's initial CRC does not match the previous WAL segment",
                     )
-                    self.hidden, self.foreign = _UNKNOWN, True
+                    self.max_hidden, self.segment_mismatch = _UNKNOWN, True
             else:
-                self.take(record)
+                self.add_record(record)
         if empty and not scan.damage:
-            self.fault(segment.path, 0, "empty", "the WAL segment contains no records")
+            self.report(segment.path, 0, "empty", "the WAL segment contains no records")
             scan.end = BROKEN
         self.damage += scan.damage
-        self.previous = scan.previous
-        confirmed = scan.at - resync_offset > LONGEST_REQUEST if last else seed is not None and seed == scan.previous
-        if resync_offset and confirmed and not self.foreign:  # such a chain cannot be forged inside a client's value
-            del self.found[found_before:]
-            self.apart = False
+        self.previous_crc = scan.previous
+        confirmed = scan.at - resync_offset > MAX_REQUEST_BYTES if last else seed is not None and seed == scan.previous
+        if (
+            resync_offset and confirmed and not self.segment_mismatch
+        ):  # such a chain cannot be forged inside a client's value
+            del self.salvaged[found_before:]
+            self.chain_broken = False
         if last:
             self.end, self.growing = scan.end, scan.growing
-            self.brimful = scan.end == CLEAN and scan.at == scan.size < RESERVED
-            if scan.behind is not None and self.hidden < _UNKNOWN:
-                self.behind = self.hidden + scan.behind // LEAST_ENTRY + 1
+            self.lacks_preallocation = scan.end == CLEAN and scan.at == scan.size < SEGMENT_BYTES
+            if scan.behind is not None and self.max_hidden < _UNKNOWN:
+                self.max_tail_entries = self.max_hidden + scan.behind // MIN_ENTRY_BYTES + 1
         elif scan.end != CLEAN:
-            self.hidden = _UNKNOWN
+            self.max_hidden = _UNKNOWN
         if not last and scan.end in (TORN, CUT) and len(self.damage) == damage_before:
-            self.fault(segment.path, scan.at, "cut", "the file ends in the middle of a record")
+            self.report(segment.path, scan.at, "cut", "the file ends in the middle of a record")
 
-    def unsound(self, record: Record) -> None:
+    def add_damaged_record(self, record: Record) -> None:
         index = None
-        self.hidden += 1
+        self.max_hidden += 1
         if record.type == ENTRY:
             index = self.next_index(record)
-            self.position = self.entry_at = index
+            self.position = self.last_entry_index = index
             self.damaged.append(index)
         kind = KINDS.get(record.type, f"type {record.type}")
-        self.fault(record.path, record.offset, "checksum", f"the {kind} record has an invalid checksum", index)
+        self.report(record.path, record.offset, "checksum", f"the {kind} record has an invalid checksum", index)
 
     def next_index(self, record: Record) -> int:
         """Infer the index of a damaged entry from the previous entry, or else from its own header or the segment name."""
         if self.position:
             return self.position + 1
-        header = entry_head(record.data)
+        header = parse_entry_header(record.data)
         return header[1] if header and header[1] <= self.first_index + MAX_JUMP else self.first_index
 
-    def take(self, record: Record) -> None:
+    def add_record(self, record: Record) -> None:
         try:
-            kind = record.type or (ENTRY if entry_head(record.data) else STATE)
+            kind = record.type or (ENTRY if parse_entry_header(record.data) else STATE)
             if kind == ENTRY:
-                self.entry(record)
+                self.add_entry(record)
             elif kind == STATE:
-                self.state(record.data)
+                self.add_hard_state(record.data)
             elif kind == METADATA:
                 ids = messages.decode_wal_metadata(record.data)
                 if messages.encode_wal_metadata(*ids) != record.data:
                     raise WireError("invalid WAL metadata")
                 if self.ids not in ((0, 0), ids):
-                    self.fault(
+                    self.report(
                         record.path,
                         record.offset,
                         "identity",
@@ -267,41 +269,41 @@ class Reading:
                 else:
                     self.ids = ids
             elif kind == SNAPSHOT:
-                self.mark(messages.decode_snapshot_mark(record.data))
+                self.add_snapshot(messages.decode_snapshot_record(record.data))
         except WireError as err:
-            self.fault(record.path, record.offset, "record", f"the record cannot be decoded: {err}")
+            self.report(record.path, record.offset, "record", f"the record cannot be decoded: {err}")
 
-    def state(self, data: bytes) -> None:
+    def add_hard_state(self, data: bytes) -> None:
         state = messages.decode_hard_state(data)
         self.hard_state = state
         self.known_commit = max(self.known_commit, state.commit)
-        self.committed = self.committed if self.hidden else state.commit
+        self.committed = self.committed if self.max_hidden else state.commit
 
-    def mark(self, mark: SnapshotMark) -> None:
+    def add_snapshot(self, snapshot_index: SnapshotRecord) -> None:
         """Process a snapshot record. If the snapshot came from the leader, the log continues from its index."""
-        self.marks.append(mark)
-        local_term = self.term_before(mark.index)
-        overtaken = any(first < mark.index <= last for first, last in self.overtaken)
-        if local_term == mark.term and not self.start and not overtaken:
-            self.known_commit = max(self.known_commit, mark.index)
-        ahead = mark.index - self.entry_at
-        if ahead > 0 and not (self.hidden and ahead <= self.hidden):
+        self.snapshots.append(snapshot_index)
+        local_term = self.term_at(snapshot_index.index)
+        overtaken = any(first < snapshot_index.index <= last for first, last in self.conflicts)
+        if local_term == snapshot_index.term and not self.start and not overtaken:
+            self.known_commit = max(self.known_commit, snapshot_index.index)
+        ahead = snapshot_index.index - self.last_entry_index
+        if ahead > 0 and not (self.max_hidden and ahead <= self.max_hidden):
             self.damaged = []
-        elif local_term is None or local_term == mark.term:
+        elif local_term is None or local_term == snapshot_index.term:
             return
-        elif self.runs[-1][1] > mark.index:
-            self.overtaken.append((mark.index, self.runs[-1][1]))
-        self.position = mark.index
-        self.jumps.append(mark.index)
+        elif self.ranges[-1][1] > snapshot_index.index:
+            self.conflicts.append((snapshot_index.index, self.ranges[-1][1]))
+        self.position = snapshot_index.index
+        self.leader_snapshots.append(snapshot_index.index)
 
-    def term_before(self, index: int) -> Optional[int]:
+    def term_at(self, index: int) -> Optional[int]:
         """Return the term of the entry read at ``index``, or None if there is none."""
-        position = bisect_right(self.runs, [index, _UNKNOWN]) - 1
-        return self.runs[position][2] if position >= 0 and index <= self.runs[position][1] else None
+        position = bisect_right(self.ranges, [index, _UNKNOWN]) - 1
+        return self.ranges[position][2] if position >= 0 and index <= self.ranges[position][1] else None
 
-    def entry(self, record: Record) -> None:
+    def add_entry(self, record: Record) -> None:
         data = record.data
-        header = entry_head(data)
+        header = parse_entry_header(data)
         if header is None:
             raise WireError("invalid raft entry")
         kind, index, term, payload = header
@@ -310,25 +312,25 @@ class Reading:
         if kind and payload == len(data):
             raise WireError("the configuration change entry has no data")
         if index <= self.start:
-            self.position = self.entry_at = index
+            self.position = self.last_entry_index = index
             return
-        ranges = self.runs
-        if not (ranges and ranges[-1][1] == index - 1 and ranges[-1][2] == term and not self.hidden):
-            self.place(index, term)
+        ranges = self.ranges
+        if not (ranges and ranges[-1][1] == index - 1 and ranges[-1][2] == term and not self.max_hidden):
+            self.insert_entry(index, term)
         elif index <= self.known_commit:
-            raise WireError(_committed(index, self.known_commit))
+            raise WireError(_overwrite_message(index, self.known_commit))
         else:
             ranges[-1][1] = index
-        self.position = self.entry_at = index
-        if self.apart or self.foreign:
-            if self.found and self.found[-1][1] == index - 1:
-                self.found[-1][1] = index
+        self.position = self.last_entry_index = index
+        if self.chain_broken or self.segment_mismatch:
+            if self.salvaged and self.salvaged[-1][1] == index - 1:
+                self.salvaged[-1][1] = index
             else:
-                self.found.append([index, index])
+                self.salvaged.append([index, index])
             if not record.checked:
                 self.unchecked.append(index)
         if self.hashes is not None:
-            self.hashes.take(index, data, payload)
+            self.hashes.add(index, data, payload)
         if index > self.keep_after or kind:
             entry = Entry(kind, term, index, data[payload:] if payload < len(data) else b"")
             if index > self.keep_after:
@@ -336,61 +338,65 @@ class Reading:
             if kind:
                 self.conf_changes.append(entry)
 
-    def place(self, index: int, term: int) -> None:
+    def insert_entry(self, index: int, term: int) -> None:
         """Insert an entry that follows a gap, damage or a term change, or that overwrites earlier entries.
 
         Raises WireError if its index or term is impossible at this position.
         """
-        ranges = self.runs
+        ranges = self.ranges
         if index <= self.known_commit:
-            raise WireError(_committed(index, self.known_commit))
-        if not self.hidden and self.position and index > max(self.position, ranges[-1][1] if ranges else 0) + MAX_JUMP:
+            raise WireError(_overwrite_message(index, self.known_commit))
+        if (
+            not self.max_hidden
+            and self.position
+            and index > max(self.position, ranges[-1][1] if ranges else 0) + MAX_JUMP
+        ):
             raise WireError(f"entry {index} (term {term}) is too far ahead of the previous entry")
-        if self.hidden and (self.term_before(self.committed) or 0) > term:
+        if self.max_hidden and (self.term_at(self.committed) or 0) > term:
             raise WireError(f"entry {index} has term {term}, which is older than the term of a committed entry")
         if ranges and index <= ranges[-1][1]:
             self.truncate(index)
-        if self.hidden and ranges and ranges[-1][2] != term:
+        if self.max_hidden and ranges and ranges[-1][2] != term:
             # The damaged region may hide a new leader's first entries, which may have replaced entries already read.
             # Treat those as unreadable, except for committed entries, which are never replaced.
-            first_uncertain = max(index - self.hidden, self.committed + 1)
+            first_uncertain = max(index - self.max_hidden, self.committed + 1)
             for first, _, local_term in reversed(ranges):
                 if local_term <= term:
                     break
                 first_uncertain = min(first_uncertain, max(first, self.committed + 1))
             self.truncate(first_uncertain)
-        self.note_lost(index)
-        self.hidden, self.committed = 0, self.hard_state.commit if self.hard_state else 0
+        self.record_gap(index)
+        self.max_hidden, self.committed = 0, self.hard_state.commit if self.hard_state else 0
         if ranges and ranges[-1][1] == index - 1 and ranges[-1][2] == term:
             ranges[-1][1] = index
         else:
             ranges.append([index, index, term])
 
-    def note_lost(self, index: int) -> None:
+    def record_gap(self, index: int) -> None:
         """Record the entries that are missing before ``index``, except those skipped by a snapshot from the leader."""
-        if self.runs:
-            first = self.runs[-1][1] + 1
+        if self.ranges:
+            first = self.ranges[-1][1] + 1
         elif self.damaged:
             first = self.damaged[0]
         else:
             return
-        first = max([first, *(jump + 1 for jump in self.jumps if jump < index)])
-        if self.hidden:
-            first = max(first, index - self.hidden)
+        first = max([first, *(jump + 1 for jump in self.leader_snapshots if jump < index)])
+        if self.max_hidden:
+            first = max(first, index - self.max_hidden)
         if first < index:
             self.lost.append([first, index - 1])
         self.damaged = []
 
     def truncate(self, index: int) -> None:
         """Discard everything at and after ``index``, as raft does when a new leader overwrites entries."""
-        for ranges in (self.runs, self.lost, self.found):
+        for ranges in (self.ranges, self.lost, self.salvaged):
             while ranges and ranges[-1][0] >= index:
                 ranges.pop()
             if ranges:
                 ranges[-1][1] = min(ranges[-1][1], index - 1)
-        self.overtaken = [
+        self.conflicts = [
             (snapshot_index, min(last, index - 1))
-            for snapshot_index, last in self.overtaken
+            for snapshot_index, last in self.conflicts
             if snapshot_index + 1 < index
         ]
         for indexes in (self.damaged, self.unchecked):
@@ -407,13 +413,13 @@ class Reading:
         """Return the entries that remain after the index of a conflicting snapshot from the leader."""
         commit = self.hard_state.commit if self.hard_state else 0
         ranges: List[Tuple[int, int]] = []
-        for snapshot_index, last in self.overtaken:
+        for snapshot_index, last in self.conflicts:
             if snapshot_index <= commit and not (ranges and ranges[-1][1] >= last):
                 ranges.append((max(snapshot_index, ranges[-1][1] if ranges else 0) + 1, last))
         return Indexes(ranges)
 
-    def log(self, segments: Tuple[Segment, ...], read_from: int) -> Log:
-        last = self.runs[-1][1] if self.runs else 0
+    def result(self, segments: Tuple[Segment, ...], read_from: int) -> Log:
+        last = self.ranges[-1][1] if self.ranges else 0
         lost = [(first, end) for first, end in self.lost]
         for index in self.damaged:
             if index > last and lost and lost[-1][1] == index - 1:
@@ -427,22 +433,22 @@ class Reading:
             member_id=self.ids[0],
             cluster_id=self.ids[1],
             hard_state=self.hard_state,
-            marks=tuple(self.marks),
-            runs=tuple(TermRange(*term_range) for term_range in self.runs),
+            marks=tuple(self.snapshots),
+            runs=tuple(TermRange(*term_range) for term_range in self.ranges),
             entries=self.entries,
             conf_changes=tuple(self.conf_changes),
             unreadable=Indexes(lost),
             damage=tuple(self.damage),
             end=self.end,
             hashes=self.hashes,
-            found=Indexes((first, end) for first, end in self.found),
+            found=Indexes((first, end) for first, end in self.salvaged),
             unchecked=Indexes((index, index) for index in self.unchecked),
             superseded=self.superseded(),
             growing=self.growing,
-            behind=self.behind,
-            brimful=self.brimful,
+            behind=self.max_tail_entries,
+            brimful=self.lacks_preallocation,
         )
 
 
-def _committed(index: int, commit: int) -> str:
+def _overwrite_message(index: int, commit: int) -> str:
     return f"entry {index} appears after the commit index had already reached {commit}"

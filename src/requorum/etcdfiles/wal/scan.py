@@ -13,9 +13,9 @@ from typing import Iterator, List, NamedTuple, Optional, Tuple
 
 from requorum.etcdfiles import protowire
 from requorum.etcdfiles.checksum import crc32c
-from requorum.etcdfiles.faults import BLOCK, BadBlocks, Damage, EtcdFileError, end_of_data, next_data, read_past
+from requorum.etcdfiles.faults import BLOCK, BadBlocks, Damage, EtcdFileError, end_of_data, next_data, read_tolerant
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.wal.chain import CRC, ENTRY, METADATA, SNAPSHOT, STATE, Chains, effort, entry_head
+from requorum.etcdfiles.wal.chain import CRC, ENTRY, METADATA, SNAPSHOT, STATE, Chains, parse_entry_header, read_budget
 
 __all__ = [
     "BROKEN",
@@ -37,15 +37,17 @@ SECTOR = 512
 """The disk sector size. A torn write leaves whole sectors of zeros (decoder.go, isTornEntry)."""
 _CHUNK = 1 << 20
 _ZEROES = bytes(_CHUNK)
-_LENGTH = (1 << 56) - 1
-_WAIT, _WAITS, _SAME = 0.02, 50, 5
+_LENGTH_MASK = (1 << 56) - 1
+_POLL_SECONDS, _MAX_POLLS, _MAX_UNCHANGED = 0.02, 50, 5
 """Polling limits for a record that etcd is writing: seconds between reads, total reads, and reads without a change."""
 
-_JUST_NOW = 10.0
+_MAX_WRITE_SECONDS = 10.0
 """The maximum time, in seconds, that etcd is assumed to need to finish writing a record."""
 
 CLEAN, TORN, CUT, BROKEN = "clean", "torn", "cut", "broken"
-OF_ETCD_2 = "the WAL was written by etcd 2 (its records are not 8-byte aligned); requorum supports etcd 3.4 and later"
+ETCD_2_MESSAGE = (
+    "the WAL was written by etcd 2 (its records are not 8-byte aligned); requorum supports etcd 3.4 and later"
+)
 
 
 class Record(NamedTuple):
@@ -98,11 +100,11 @@ class Scan:
         except OSError as err:
             raise EtcdFileError(self.path, err.strerror or str(err)) from err
         try:
-            self.fd, self.stamp = fd, _stamp(fd)
+            self.fd, self.stamp = fd, _size_and_mtime(fd)
             self.size = self.stamp[0]
             self.filled = end_of_data(fd)
             self.base, self.chunk = 0, b""
-            self.left = effort(self.size)
+            self.left = read_budget(self.size)
             yield from self._records()
             self.tell_unreadable()
         except OSError as err:
@@ -129,13 +131,13 @@ class Scan:
         if start < 0 or start + size > len(self.chunk):
             self.base, start = offset, 0
             wanted = min(max(size, _CHUNK), self.size - offset)
-            self.chunk = read_past(self.fd, wanted, offset, self.bad)
+            self.chunk = read_tolerant(self.fd, wanted, offset, self.bad)
         return self.chunk[start : start + size]
 
     def stated(self, offset: int) -> Tuple[int, int]:
         """Decode the length field at ``offset`` into (record size, padding), like decodeFrameSize in wal/decoder.go."""
         value = int.from_bytes(self.bytes_at(offset, 8), "little")
-        return value & _LENGTH, (value >> 56) & 7 if value >> 63 else 0
+        return value & _LENGTH_MASK, (value >> 56) & 7 if value >> 63 else 0
 
     def _records(self) -> Iterator[Record]:
         if self.size == 0:
@@ -143,7 +145,7 @@ class Scan:
             self.fault(0, "empty", "the file is empty")
             return
         if self.bytes_at(0, 12) == b"\x04\0\0\0\0\0\0\0\x08\x04\x10\0":
-            raise EtcdFileError(self.path, OF_ETCD_2)
+            raise EtcdFileError(self.path, ETCD_2_MESSAGE)
         while self.at + 8 <= self.size:
             if self.left < 0:
                 self.end_here(BROKEN, self.at, "frames", "the segment has too many damaged WAL records to analyze")
@@ -185,28 +187,28 @@ class Scan:
 
     def being_written(self) -> bool:
         """Return whether etcd is running and modified the file so recently that a write may still be in progress."""
-        return self.live and time.time() - os.fstat(self.fd).st_mtime < _JUST_NOW
+        return self.live and time.time() - os.fstat(self.fd).st_mtime < _MAX_WRITE_SECONDS
 
     def settle(self) -> bool:
         """Wait for etcd to finish writing the current record, and return whether to read it again.
 
         The wait ends when the record is complete or stops changing. It happens only once per offset.
         """
-        if not self.live and _stamp(self.fd) == self.stamp:
+        if not self.live and _size_and_mtime(self.fd) == self.stamp:
             return False
         self.live = True
         if self.settled == self.at:
             return False
         unchanged, previous_chunk = 0, b""
-        for _ in range(_WAITS):
-            self.base, self.chunk, self.size = 0, b"", _stamp(self.fd)[0]
+        for _ in range(_MAX_POLLS):
+            self.base, self.chunk, self.size = 0, b"", _size_and_mtime(self.fd)[0]
             if self.at + 8 > self.size or self.quick() is not None or self.only_zeroes(self.at):
                 return True
             unchanged = unchanged + 1 if previous_chunk == self.chunk else 0
-            if unchanged == _SAME:
+            if unchanged == _MAX_UNCHANGED:
                 break
             previous_chunk = self.chunk
-            time.sleep(_WAIT)
+            time.sleep(_POLL_SECONDS)
         self.settled, self.chains = self.at, None
         return True
 
@@ -339,17 +341,17 @@ class Scan:
 
     def resync(self, offset: int) -> Optional[Record]:
         """Return the first record at or after ``offset`` that the CRC chain confirms, or None."""
-        header = entry_head(self.last_entry)
+        header = parse_entry_header(self.last_entry)
         record = None
-        for _ in range(_SAME if self.live else 1):
+        for _ in range(_MAX_UNCHANGED if self.live else 1):
             if self.chains is None:
                 self.chains = Chains(self.fd, self.size, offset, self.following, self.bad)
             record = self.chains.next_from(offset, header[1] if header else 0)
             if record is not None:
                 break
             if self.live:  # etcd may have been in the middle of writing the last record
-                time.sleep(_WAIT)
-                self.chains, self.size = None, _stamp(self.fd)[0]
+                time.sleep(_POLL_SECONDS)
+                self.chains, self.size = None, _size_and_mtime(self.fd)[0]
         if record is None:
             return None
         start, end, kind, crc, data = record
@@ -368,7 +370,7 @@ class Scan:
 
     def only_zeroes(self, offset: int) -> bool:
         """Return whether the file has only zeros from ``offset`` on, without reading holes or preallocated space."""
-        end = self.size if self.live or _stamp(self.fd) != self.stamp else min(self.size, self.filled)
+        end = self.size if self.live or _size_and_mtime(self.fd) != self.stamp else min(self.size, self.filled)
         while offset < end:
             data = next_data(self.fd, offset)
             if data is None:
@@ -417,7 +419,7 @@ _PADDED = [b"\0\0\0\0"] + [bytes((0, 0, 0, 0x80 | pad)) for pad in range(1, 8)]
 """The upper four bytes of the length field for a record under 4 GiB, indexed by the amount of padding."""
 
 
-def _stamp(fd: int) -> Tuple[int, int]:
+def _size_and_mtime(fd: int) -> Tuple[int, int]:
     """Return the size and modification time of an open file."""
     info = os.fstat(fd)
     return info.st_size, info.st_mtime_ns

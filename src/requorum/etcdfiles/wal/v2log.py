@@ -7,12 +7,14 @@ from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.protowire import WireError
 
 METHODS = (b"POST", b"PUT", b"DELETE", b"GET", b"QGET", b"SYNC")
-OWN = b"/0/"
+CLUSTER_PREFIX = b"/0/"
 """The v2 store path under which etcd 3.4 and 3.5 keep the membership and the cluster version."""
-WHAT = "the WAL is from etcd 2 (it has only v2 API requests, and no db exists); requorum recovers only v3 data"
+UNSUPPORTED_MESSAGE = (
+    "the WAL is from etcd 2 (it has only v2 API requests, and no db exists); requorum recovers only v3 data"
+)
 
 
-def is_all_there_is(entries: Iterable[Entry]) -> bool:
+def is_v2_only(entries: Iterable[Entry]) -> bool:
     """Return whether all normal entries are v2 requests (etcdserverpb.Request), and at least one is not cluster metadata."""
     has_v2_data = False
     for entry in entries:
@@ -29,5 +31,5 @@ def is_all_there_is(entries: Iterable[Entry]) -> bool:
             return False
         if method not in METHODS:
             return False
-        has_v2_data = has_v2_data or not path.startswith(OWN)
+        has_v2_data = has_v2_data or not path.startswith(CLUSTER_PREFIX)
     return has_v2_data

@@ -17,9 +17,9 @@ from typing import Iterator, List, Optional
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.wal.chain import ENTRY, SNAPSHOT, entry_head
+from requorum.etcdfiles.wal.chain import ENTRY, SNAPSHOT, parse_entry_header
 from requorum.etcdfiles.wal.hashes import EntryHashes
-from requorum.etcdfiles.wal.reading import Log, Reading, Segment, TermRange
+from requorum.etcdfiles.wal.reading import Log, Segment, TermRange, WalReader
 from requorum.etcdfiles.wal.scan import Record, Scan
 
 __all__ = [
@@ -38,10 +38,10 @@ __all__ = [
 ]
 
 SEGMENT_NAME = re.compile(r"^([0-9a-f]{16})-([0-9a-f]{16})\.wal$")
-BEGINNING = 512
+MAX_INITIAL_RECORDS = 512
 """The number of records at the start of a WAL to search for its first hard state and its bootstrap entries."""
 _BROKEN_NAME = re.compile(r"^([0-9a-f]{16})-([0-9a-f]{16})\.wal\.broken")
-_TRIES = 3
+_MAX_ATTEMPTS = 3
 
 
 def segments_of(wal_dir: str) -> List[Segment]:
@@ -50,7 +50,7 @@ def segments_of(wal_dir: str) -> List[Segment]:
     If ``wal_dir`` is the path of a ``.wal.broken`` file, return the segments as they were before etcd's repair.
     """
     if is_broken_copy(wal_dir):
-        return _before_the_cut(segments_of(os.path.dirname(wal_dir)), wal_dir)
+        return _segments_before_repair(segments_of(os.path.dirname(wal_dir)), wal_dir)
     try:
         names = os.listdir(wal_dir)
     except OSError as err:
@@ -98,21 +98,21 @@ def read_log(
 
     Raises EtcdFileError if the directory cannot be listed or has no segments, or if a segment cannot be read.
     """
-    for attempt in range(_TRIES if live else 1):
-        segments = _before_the_cut(segments_of(wal_dir), with_broken)
+    for attempt in range(_MAX_ATTEMPTS if live else 1):
+        segments = _segments_before_repair(segments_of(wal_dir), with_broken)
         if not segments:
             raise EtcdFileError(wal_dir, "the directory contains no WAL files", "absent")
         try:
-            reader = Reading(wal_dir, max(keep_after, start), EntryHashes(key) if key else None, start)
+            reader = WalReader(wal_dir, max(keep_after, start), EntryHashes(key) if key else None, start)
             return _read(wal_dir, segments, reader, from_index, live)
         except EtcdFileError:
             # A running etcd purges old segments, so retry if one has disappeared.
-            if attempt + 1 == _TRIES or not live or all(os.path.exists(segment.path) for segment in segments):
+            if attempt + 1 == _MAX_ATTEMPTS or not live or all(os.path.exists(segment.path) for segment in segments):
                 raise
     raise AssertionError
 
 
-def _before_the_cut(segments: List[Segment], broken: str) -> List[Segment]:
+def _segments_before_repair(segments: List[Segment], broken: str) -> List[Segment]:
     match = _BROKEN_NAME.match(os.path.basename(broken))
     if not broken:
         return segments
@@ -122,7 +122,7 @@ def _before_the_cut(segments: List[Segment], broken: str) -> List[Segment]:
     return [*(segment for segment in segments if segment.seq < copy.seq), copy]
 
 
-def _read(wal_dir: str, segments: List[Segment], reader: Reading, from_index: int, live: bool) -> Log:
+def _read(wal_dir: str, segments: List[Segment], reader: WalReader, from_index: int, live: bool) -> Log:
     first = 0
     for number, segment in enumerate(segments):
         if segment.first_index <= from_index:
@@ -130,11 +130,11 @@ def _read(wal_dir: str, segments: List[Segment], reader: Reading, from_index: in
     for number, segment in enumerate(segments[first:], first):
         previous = segments[number - 1] if number > first else None
         if previous is not None and segment.seq != previous.seq + 1:
-            reader.missing(segment, previous.seq + 1)
+            reader.report_missing_segment(segment, previous.seq + 1)
         following = segments[number + 1] if number + 1 < len(segments) else None
         seed = _seed_of(following) if following else None
-        reader.segment(segment, seed, last=following is None, live=live and following is None)
-    return reader.log(tuple(segments), segments[first].first_index)
+        reader.read_segment(segment, seed, last=following is None, live=live and following is None)
+    return reader.result(tuple(segments), segments[first].first_index)
 
 
 def restored_at(log: Log) -> Optional[int]:
@@ -147,7 +147,7 @@ def restored_at(log: Log) -> Optional[int]:
         return None
     last = 0
     try:
-        for record in itertools.islice(records_of(log.wal_dir), BEGINNING):
+        for record in itertools.islice(records_of(log.wal_dir), MAX_INITIAL_RECORDS):
             if not record.sound:
                 return None
             if record.type == ENTRY:
@@ -158,7 +158,7 @@ def restored_at(log: Log) -> Optional[int]:
                 if entry.type == messages.ENTRY_NORMAL:
                     return 0
             elif record.type == SNAPSHOT:
-                snapshot_index = messages.decode_snapshot_mark(record.data).index
+                snapshot_index = messages.decode_snapshot_record(record.data).index
                 if snapshot_index:
                     return snapshot_index if snapshot_index == last else None
     except (EtcdFileError, WireError):
@@ -187,7 +187,7 @@ def entries_of(log: Log) -> Iterator[messages.Entry]:
 
 def entry_index(data: bytes) -> int:
     """Return the raft index of an encoded entry, or 0 if the data is not an entry."""
-    header = entry_head(data)
+    header = parse_entry_header(data)
     return header[1] if header else 0
 
 
@@ -195,9 +195,9 @@ def read_segment(path: str) -> Log:
     """Read a single WAL segment or ``.wal.broken`` copy. Raises EtcdFileError if it cannot be read."""
     match = SEGMENT_NAME.match(os.path.basename(path)) or _BROKEN_NAME.match(os.path.basename(path))
     segment = Segment(path, int(match.group(1), 16), int(match.group(2), 16)) if match else Segment(path, 0, 0)
-    reader = Reading(os.path.dirname(path), keep_after=1 << 62)
-    reader.segment(segment, None, last=True, live=False)
-    return reader.log((segment,), segment.first_index)
+    reader = WalReader(os.path.dirname(path), keep_after=1 << 62)
+    reader.read_segment(segment, None, last=True, live=False)
+    return reader.result((segment,), segment.first_index)
 
 
 def _seed_of(segment: Segment) -> Optional[int]:

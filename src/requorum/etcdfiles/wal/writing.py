@@ -6,7 +6,7 @@ from typing import IO, Iterable
 
 from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.checksum import crc32c
-from requorum.etcdfiles.messages import Entry, HardState, SnapshotMark
+from requorum.etcdfiles.messages import Entry, HardState, SnapshotRecord
 from requorum.etcdfiles.wal.scan import CRC, ENTRY, METADATA, SNAPSHOT, STATE
 
 FIRST_SEGMENT = f"{0:016x}-{0:016x}.wal"
@@ -17,7 +17,7 @@ class _Writer:
         self.file = file
         self.crc = 0
 
-    def record(self, kind: int, data: bytes) -> None:
+    def write_record(self, kind: int, data: bytes) -> None:
         """Write one frame, padded to a multiple of 8 bytes, and update the running CRC (wal/encoder.go)."""
         body = protowire.int_field(1, kind)
         if kind == CRC:
@@ -35,7 +35,7 @@ def write_wal(
     *,
     member_id: int,
     cluster_id: int,
-    marks: Iterable[SnapshotMark],
+    marks: Iterable[SnapshotRecord],
     entries: Iterable[Entry],
     state: HardState,
 ) -> str:
@@ -60,7 +60,7 @@ def write_segment(
     *,
     member_id: int,
     cluster_id: int,
-    marks: Iterable[SnapshotMark],
+    marks: Iterable[SnapshotRecord],
     entries: Iterable[Entry],
     state: HardState,
 ) -> None:
@@ -70,11 +70,11 @@ def write_segment(
     entries. Zeros follow, as in a preallocated segment.
     """
     writer = _Writer(file)
-    writer.record(CRC, b"")
-    writer.record(METADATA, messages.encode_wal_metadata(member_id, cluster_id))
+    writer.write_record(CRC, b"")
+    writer.write_record(METADATA, messages.encode_wal_metadata(member_id, cluster_id))
     for snapshot in marks:
-        writer.record(SNAPSHOT, messages.encode_snapshot_mark(snapshot))
+        writer.write_record(SNAPSHOT, messages.encode_snapshot_record(snapshot))
     for entry in entries:
-        writer.record(ENTRY, messages.encode_entry(entry))
-    writer.record(STATE, messages.encode_hard_state(state))
+        writer.write_record(ENTRY, messages.encode_entry(entry))
+    writer.write_record(STATE, messages.encode_hard_state(state))
     file.write(bytes(1 << 20))

@@ -39,13 +39,13 @@ def main() -> None:
     serve(sys.stdin.buffer, responses, write_lock)
 
 
-def serve(requests: BinaryIO, answers: Any, write_lock: threading.Lock) -> None:
+def serve(requests: BinaryIO, responses: Any, write_lock: threading.Lock) -> None:
     """Handle each request in its own thread. After the input closes, the process exits when the last thread finishes."""
-    _answer(answers, write_lock, {"hello": list(sys.version_info[:3]), "pid": os.getpid()})
+    _respond(responses, write_lock, {"hello": list(sys.version_info[:3]), "pid": os.getpid()})
     _preload(requests)
     for line in requests:
-        threading.Thread(target=_one, args=(line, answers, write_lock)).start()
-    peer_transfer.withdraw_all()
+        threading.Thread(target=_handle_request, args=(line, responses, write_lock)).start()
+    peer_transfer.stop_all_servers()
 
 
 def _preload(requests: BinaryIO) -> None:
@@ -57,20 +57,20 @@ def _preload(requests: BinaryIO) -> None:
             importlib.import_module(f"requorum.{name}")
 
 
-def _one(line: bytes, responses: Any, write_lock: threading.Lock) -> None:
+def _handle_request(line: bytes, responses: Any, write_lock: threading.Lock) -> None:
     request_id: Any = None
     try:
         request = json.loads(line)
         request_id = request["id"]
         function = codec.resolve(request["call"])
-        result = function(*codec.decode(request["args"]), **codec.decode(request["kwargs"]))
+        result = function(*codec.decode_arguments(request["args"]), **codec.decode_arguments(request["kwargs"]))
         response = {"id": request_id, "ok": codec.encode_result(result)}
     except BaseException as err:
         response = {"id": request_id, "error": codec.encode_error(err)}
-    _answer(responses, write_lock, response)
+    _respond(responses, write_lock, response)
 
 
-def _answer(responses: Any, write_lock: threading.Lock, response: Any) -> None:
+def _respond(responses: Any, write_lock: threading.Lock, response: Any) -> None:
     raw = json.dumps(response).encode() + b"\n"
     with write_lock, contextlib.suppress(OSError):  # if the connection dropped, the next one finds the result on disk
         view = memoryview(raw)

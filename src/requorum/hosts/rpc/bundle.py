@@ -59,17 +59,17 @@ SUFFIX = "requorum/libcrc32c.suffix"
 """The archive path of a file with the extension's ABI suffix. A Python with the same suffix can import the extension."""
 
 
-_MAKING = threading.Lock()
+_BUILD_LOCK = threading.Lock()
 
 
-def made() -> bytes:
+def archive_bytes() -> bytes:
     """Return the archive. It is built only once, even if several threads request it at the same time."""
-    with _MAKING:
-        return _zipped()
+    with _BUILD_LOCK:
+        return _build_archive()
 
 
 @functools.cache
-def _zipped() -> bytes:
+def _build_archive() -> bytes:
     root = Path(requorum.__file__).parent
     buffer = io.BytesIO()
     with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
@@ -81,7 +81,7 @@ def _zipped() -> bytes:
                 name = f"requorum/{path.relative_to(root)}"
                 source = path.read_bytes()
                 archive.writestr(name, source)
-                if compiled := _compiled(path, source):
+                if compiled := _cached_bytecode(path, source):
                     archive.writestr(f"{name}c", compiled)
         for package in sorted({Path(pattern).parent for pattern in SENT}):
             for path in sorted(root.glob(f"{package}/scripts/*.sh")):
@@ -93,7 +93,7 @@ def _zipped() -> bytes:
     return buffer.getvalue()
 
 
-def _compiled(path: Path, source: bytes) -> bytes:
+def _cached_bytecode(path: Path, source: bytes) -> bytes:
     """Return a module's cached bytecode, or empty bytes if the cache is missing or stale.
 
     The result is an unchecked hash-based pyc (PEP 552). A host with the same Python version can then skip compilation,

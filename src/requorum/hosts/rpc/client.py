@@ -12,12 +12,12 @@ from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.rpc import codec, validation
 from requorum.hosts.ssh import client
 from requorum.hosts.ssh.client import Session
-from requorum.hosts.timeouts import seconds_of
+from requorum.hosts.timeouts import call_timeout
 
 SEND_SECONDS = 60.0
 
 
-class Lost(Unreachable):
+class ConnectionLost(Unreachable):
     """The connection to a host dropped or timed out, so the outcome of the current operation is unknown."""
 
 
@@ -31,10 +31,10 @@ class Channel:
         self.name = name
         self.session = session
         self.alive = True
-        self._gate = threading.Lock()
+        self._lock = threading.Lock()
         self._pending: dict[int, Future[Any]] = {}
-        self._number = 0
-        threading.Thread(target=self._read, daemon=True).start()
+        self._last_id = 0
+        threading.Thread(target=self._read_responses, daemon=True).start()
 
     def call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Run a function on the host and return its result. Raises the function's error, or ConnectionLost.
@@ -42,23 +42,23 @@ class Channel:
         A call that exceeds its time limit closes the channel. The next call must then reconnect and wait for the
         unfinished work, so two copies of it never run at once (see :mod:`requorum.hosts.system.flock`).
         """
-        seconds = seconds_of(function, kwargs.get("seconds"))
+        seconds = call_timeout(function, kwargs.get("seconds"))
         request_id, pending_call = self._send(function, args, kwargs)
         try:
             response = pending_call.result(timeout=seconds)
         except FutureTimeout:
             self._pending.pop(request_id, None)
             self.session.process.kill()
-            with self._gate:
+            with self._lock:
                 self.alive = False
-            raise Lost(
+            raise ConnectionLost(
                 f"{self.name}: {function.__name__} timed out after {seconds:.0f} s", hosts=(self.name,)
             ) from None
         try:
             if "error" in response:
                 codec.raise_error(response["error"])
             return validation.decode_result(function, response.get("ok"))
-        except codec.WireFault as err:
+        except codec.ProtocolError as err:
             raise RequorumError(f"{self.name}: {function.__name__}: {err}") from err
 
     def _send(
@@ -66,24 +66,24 @@ class Channel:
     ) -> tuple[int, "Future[Any]"]:
         pending_call: Future[Any] = Future()
         name = f"{function.__module__}:{function.__qualname__}"
-        request = {"call": name, "args": codec.encode(tuple(args)), "kwargs": codec.encode(kwargs)}
-        with self._gate:
+        request = {"call": name, "args": codec.encode_arguments(tuple(args)), "kwargs": codec.encode_arguments(kwargs)}
+        with self._lock:
             if not self.alive:
-                raise Lost(f"{self.name}: the connection dropped", hosts=(self.name,))
-            self._number += 1
-            self._pending[self._number] = pending_call
-            raw = json.dumps({"id": self._number, **request}).encode() + b"\n"
-            timer = client.killer(self.session, SEND_SECONDS)  # in case the host has stopped reading
+                raise ConnectionLost(f"{self.name}: the connection dropped", hosts=(self.name,))
+            self._last_id += 1
+            self._pending[self._last_id] = pending_call
+            raw = json.dumps({"id": self._last_id, **request}).encode() + b"\n"
+            timer = client.kill_after(self.session, SEND_SECONDS)  # in case the host has stopped reading
             try:
                 self.session.stdin.write(raw)
                 self.session.stdin.flush()
             except OSError:
-                raise Lost(f"{self.name}: the connection dropped", hosts=(self.name,)) from None
+                raise ConnectionLost(f"{self.name}: the connection dropped", hosts=(self.name,)) from None
             finally:
                 timer.cancel()
-            return self._number, pending_call
+            return self._last_id, pending_call
 
-    def _read(self) -> None:
+    def _read_responses(self) -> None:
         fault = ""
         try:
             while line := validation.read_line(self.session.stdout):
@@ -96,17 +96,17 @@ class Channel:
                     pending_call.set_result(response)
         except (OSError, ValueError, RecursionError, TypeError, MemoryError) as err:
             fault = "" if isinstance(err, OSError) else "the host sent a malformed response"
-        except codec.WireFault as err:
+        except codec.ProtocolError as err:
             fault = str(err)
         with contextlib.suppress(OSError):
             self.session.process.kill()
-        with self._gate:
+        with self._lock:
             self.alive = False
             pending, self._pending = self._pending, {}
-        stderr = self.session.said()[-200:]
+        stderr = self.session.stderr_tail()[-200:]
         dropped = f"{self.name}: the connection dropped" + (f": {stderr}" if stderr else "")
         for future in pending.values():
             if fault:
                 future.set_exception(RequorumError(f"{self.name}: {fault}"))
             else:
-                future.set_exception(Lost(dropped, hosts=(self.name,)))
+                future.set_exception(ConnectionLost(dropped, hosts=(self.name,)))

@@ -10,7 +10,7 @@ import json
 import re
 from typing import IO, Any
 
-_USUAL = ("python3", "/usr/bin/python3", "/usr/libexec/platform-python", "/opt/bin/python")
+_DEFAULT_CANDIDATES = ("python3", "/usr/bin/python3", "/usr/libexec/platform-python", "/opt/bin/python")
 _EXITED = re.compile(r"(.+) exited with status \d{1,3}")
 _UNSUITABLE = "requorum: "
 _MAX_BANNER_LINES = 50
@@ -20,10 +20,10 @@ class Interpreters:
     """The remaining Python candidates on one host. ``rejection`` is the reason for the first rejection, if any."""
 
     def __init__(self, configured: str) -> None:
-        self.candidates = [*dict.fromkeys(filter(None, (configured, *_USUAL)))]
+        self.candidates = [*dict.fromkeys(filter(None, (configured, *_DEFAULT_CANDIDATES)))]
         self.rejection = ""
 
-    def note(self, line: str) -> None:
+    def record_rejection(self, line: str) -> None:
         """Record the rejection reason if this line of standard error comes from an unsuitable interpreter."""
         if line.startswith(_UNSUITABLE):
             self.rejection = self.rejection or line.removeprefix(_UNSUITABLE)

@@ -10,7 +10,7 @@ import dataclasses
 import sys
 from typing import Any
 
-_plain = dataclasses.dataclass
+_original_dataclass = dataclasses.dataclass
 
 
 def _dataclass(cls: Any = None, *, slots: bool = False, kw_only: bool = False, **options: Any) -> Any:
@@ -19,7 +19,7 @@ def _dataclass(cls: Any = None, *, slots: bool = False, kw_only: bool = False, *
             for name in vars(cls).get("__annotations__", {}):
                 if name not in vars(cls):
                     setattr(cls, name, None)
-        return _plain(cls, **options)
+        return _original_dataclass(cls, **options)
 
     return decorate if cls is None else decorate(cls)
 

@@ -9,28 +9,28 @@ import typing
 from collections.abc import Callable
 from typing import IO, Any
 
-from requorum.hosts.rpc.codec import WireFault
+from requorum.hosts.rpc.codec import ProtocolError
 
-MOST_BYTES = 64 << 20
+MAX_BYTES = 64 << 20
 """The maximum size of a response. The largest valid one is a db's key hashes: six million keys fit, at 11 bytes each."""
-MOST_VALUES = 4_000_000
+MAX_VALUES = 4_000_000
 """The maximum number of JSON values in a response. A small value can take hundreds of times more memory once parsed."""
-TOO_MUCH = "the response exceeds the size limit"
+TOO_LARGE = "the response exceeds the size limit"
 
 
 def read_line(stream: IO[bytes]) -> bytes:
     """Read the next response, or empty bytes at the end of the stream. Raises ProtocolError if it is too large."""
-    line = stream.readline(MOST_BYTES + 1)
-    if len(line) > MOST_BYTES or sum(map(line.count, (b",", b"[", b"{"))) > MOST_VALUES:
-        raise WireFault(TOO_MUCH)
+    line = stream.readline(MAX_BYTES + 1)
+    if len(line) > MAX_BYTES or sum(map(line.count, (b",", b"[", b"{"))) > MAX_VALUES:
+        raise ProtocolError(TOO_LARGE)
     return line
 
 
 def read_all(stream: IO[bytes]) -> bytes:
     """Read a script's entire output. Raises ProtocolError if it is too large."""
-    raw = stream.read(MOST_BYTES + 1)
-    if len(raw) > MOST_BYTES:
-        raise WireFault(TOO_MUCH)
+    raw = stream.read(MAX_BYTES + 1)
+    if len(raw) > MAX_BYTES:
+        raise ProtocolError(TOO_LARGE)
     return raw
 
 
@@ -42,7 +42,7 @@ def decode_result(function: Callable[..., Any], data: Any) -> Any:
     try:
         return decoding.build(data, shape)
     except decoding.ERRORS as err:
-        raise WireFault(f"invalid response: {str(err)[:200]}") from err
+        raise ProtocolError(f"invalid response: {str(err)[:200]}") from err
 
 
 @functools.cache

@@ -22,8 +22,8 @@ from requorum.etcdfiles import ownfiles
 from requorum.hosts import timeouts
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.rpc import codec, validation
-from requorum.hosts.rpc.client import Lost
-from requorum.hosts.shell.root_shells import Overran, RootShells
+from requorum.hosts.rpc.client import ConnectionLost
+from requorum.hosts.shell.root_shells import RootShells, ScriptTimedOut
 from requorum.hosts.ssh import client
 from requorum.hosts.ssh.client import Opener
 from requorum.hosts.system import (
@@ -39,7 +39,7 @@ from requorum.hosts.system import (
     processes,
 )
 from requorum.hosts.system.commands import Completed
-from requorum.hosts.system.flock import Worker
+from requorum.hosts.system.flock import LockHolder
 from requorum.hosts.system.processes import Holder
 
 P = ParamSpec("P")
@@ -47,17 +47,17 @@ T = TypeVar("T")
 
 MISSING, EXISTS, DENIED = 44, 45, 49
 """The exit statuses with which a script reports ENOENT, EEXIST and EACCES."""
-_NOTE = {MISSING: errno.ENOENT, EXISTS: errno.EEXIST, DENIED: errno.EACCES}
+_ERRNO_BY_STATUS = {MISSING: errno.ENOENT, EXISTS: errno.EEXIST, DENIED: errno.EACCES}
 MUST_BE_READABLE = shell_scripts.load("hosts/shell/scripts/require_readable.sh")
 """A script prefix that exits with MISSING or DENIED unless the file or directory ``$1`` is readable."""
 
 
-def tag_of(connection: str, held: Collection[str] = ()) -> str:
+def session_tag(connection: str, locked_paths: Collection[str] = ()) -> str:
     """Return the tag for a connection's processes: the connection id, a colon, and a digest of each locked path.
 
     Without an agent, no process can keep a file locked. Connections read each other's tags instead.
     """
-    return f"{connection}:{','.join(_digests(held))}"
+    return f"{connection}:{','.join(_digests(locked_paths))}"
 
 
 def _digests(paths: Collection[str]) -> list[str]:
@@ -73,14 +73,14 @@ class Shell:
 
     local = False
     has_python = False
-    why_bare = ""
+    python_rejection = ""
     credentials: Credentials | None = None
 
     def __init__(self, name: str, opener: Opener, shells: RootShells | None = None) -> None:
         self.name = name
         self._opener = opener
         self._shells = shells
-        self.overran = False
+        self.timed_out = False
 
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a function through the shell fallbacks. Raises RequorumError if the function needs Python on the host."""
@@ -94,72 +94,80 @@ class Shell:
                 "has no usable Python",
                 hint="install python3 on the host, or use a different host",
             )
-        with timeouts.on(self):
+        with timeouts.forward_to(self):
             return function(*args, **kwargs)
 
-    def sh(self, script: str, *words: object, data: bytes = b"", seconds: float = 120.0) -> tuple[int, bytes, str]:
+    def sh(self, script: str, *args: object, data: bytes = b"", seconds: float = 120.0) -> tuple[int, bytes, str]:
         """Run a script, and return its exit status, its output and the end of its standard error."""
-        texts = [os.fspath(word) if isinstance(word, Path) else str(word) for word in words]
+        texts = [os.fspath(word) if isinstance(word, Path) else str(word) for word in args]
         try:
             return (self._shells.run if self._shells else self._run_once)(script, texts, data, seconds)
-        except Overran:
-            self.overran = True
+        except ScriptTimedOut:
+            self.timed_out = True
             raise
-        except codec.WireFault as err:
+        except codec.ProtocolError as err:
             raise RequorumError(f"{self.name}: {err}") from err
 
-    def _run_once(self, script: str, words: Sequence[str], data: bytes, seconds: float) -> tuple[int, bytes, str]:
-        session = self._opener(script, words)
-        timer = client.killer(session, seconds)
+    def _run_once(self, script: str, args: Sequence[str], data: bytes, seconds: float) -> tuple[int, bytes, str]:
+        session = self._opener(script, args)
+        timer = client.kill_after(session, seconds)
         try:
             with contextlib.suppress(OSError):
                 session.stdin.write(data)
                 session.stdin.close()
             stdout = validation.read_all(session.stdout)
             status = session.end(5)
-        except codec.WireFault:
+        except codec.ProtocolError:
             session.process.kill()
             session.end()
             raise
         finally:
             timer.cancel()
         if status in (255, -signal.SIGKILL):
-            kind = Lost if status == 255 else Overran
-            raise kind(f"{self.name}: the connection dropped: {session.said()[-200:]}", hosts=(self.name,))
-        return status, stdout, session.said()
+            kind = ConnectionLost if status == 255 else ScriptTimedOut
+            raise kind(f"{self.name}: the connection dropped: {session.stderr_tail()[-200:]}", hosts=(self.name,))
+        return status, stdout, session.stderr_tail()
 
-    def do(self, script: str, *words: object, data: bytes = b"", seconds: float = 120.0) -> str:
+    def check_output(self, script: str, *args: object, data: bytes = b"", seconds: float = 120.0) -> str:
         """Run a script and return its output. Raises OSError with the script's error message if it fails."""
-        status, stdout, err = self.sh(script, *words, data=data, seconds=seconds)
+        status, stdout, err = self.sh(script, *args, data=data, seconds=seconds)
         if status:
-            number = _NOTE.get(status, errno.EIO)
-            text = os.strerror(number) if status in _NOTE else err.splitlines()[-1] if err else f"status {status}"
-            raise OSError(number, text, str(words[0]) if words else None)
+            number = _ERRNO_BY_STATUS.get(status, errno.EIO)
+            text = (
+                os.strerror(number)
+                if status in _ERRNO_BY_STATUS
+                else err.splitlines()[-1]
+                if err
+                else f"status {status}"
+            )
+            raise OSError(number, text, str(args[0]) if args else None)
         return stdout.decode(errors="replace")
 
     def hold(self, path: str) -> None:
         """Do nothing, because the ssh connection that owns this shell handles locking."""
 
-    def wait_for_others(self, tag: str, tell: Callable[[str], object] = str, paths: Collection[str] = ()) -> None:
+    def wait_for_others(self, tag: str, notify: Callable[[str], object] = str, paths: Collection[str] = ()) -> None:
         """Wait until no process of another connection holds any of ``paths``. ``tag`` identifies this connection.
 
         Tags set by requorum 0.2.0 do not list their paths, so those processes are always waited for.
         """
-        flock.wait(self.name, lambda: self._other(tag, paths), tell)
+        flock.wait(self.name, lambda: self._find_lock_holder(tag, paths), notify)
 
-    def show_tag_while(self, pid: int) -> None:
+    def keep_tag_visible(self, pid: int) -> None:
         """Keep a tagged process running as long as ``pid`` runs, so that the locks stay visible between scripts."""
-        self.do('sh -c "$1" requorum-hold "$2" </dev/null >/dev/null 2>&1 &', _script("keep_tag_visible"), pid)
+        self.check_output(
+            'sh -c "$1" requorum-hold "$2" </dev/null >/dev/null 2>&1 &', _script("keep_tag_visible"), pid
+        )
 
-    def _other(self, tag: str, paths: Collection[str]) -> Worker | None:
+    def _find_lock_holder(self, tag: str, paths: Collection[str]) -> LockHolder | None:
         """Return a process of another connection that still holds one of ``paths`` after a short wait, or None."""
-        output = self.do(
+        output = self.check_output(
             _script("find_lock_holder"), tag.partition(":")[0], int(flock.TRY_SECONDS), " ".join(_digests(paths))
         ).strip()
         if not output:
             return None
         pid, seconds, command = f"{output} ".split(" ", 2)  # an exiting process has no command line
-        return Worker(pid=int(pid), doing=command.strip(), seconds=float(seconds))
+        return LockHolder(pid=int(pid), command=command.strip(), seconds=float(seconds))
 
     def read_from(self, path: str, offset: int) -> "contextlib.AbstractContextManager[IO[bytes]]":
         """Open a file on the host for reading, starting at byte ``offset``."""
@@ -201,42 +209,44 @@ def _run(
     return Completed(out=stdout.decode(errors="replace"), err=err)
 
 
-def _which(host: Shell, name: str, directories: Sequence[Any]) -> Path | None:
-    path = host.do(_script("find_executable"), name, *directories).strip()
+def _find_executable(host: Shell, name: str, directories: Sequence[Any]) -> Path | None:
+    path = host.check_output(_script("find_executable"), name, *directories).strip()
     return Path(path) if path else None
 
 
 def _read_file(host: Shell, path: Path) -> bytes:
-    data = _read_begin(host, path, files.MOST_READ + 1)
-    if len(data) > files.MOST_READ:
+    data = _read_head(host, path, files.MAX_READ_BYTES + 1)
+    if len(data) > files.MAX_READ_BYTES:
         raise OSError(errno.EFBIG, os.strerror(errno.EFBIG), str(path))
     return data
 
 
-def _read_begin(host: Shell, path: Path, size: int) -> bytes:
+def _read_head(host: Shell, path: Path, size: int) -> bytes:
     status, stdout, err = host.sh(_script("read_head"), path, size)
     if status:
-        number = _NOTE.get(status, errno.EINVAL)
-        raise OSError(number, os.strerror(number) if status in _NOTE else err or "not a regular file", str(path))
+        number = _ERRNO_BY_STATUS.get(status, errno.EINVAL)
+        raise OSError(
+            number, os.strerror(number) if status in _ERRNO_BY_STATUS else err or "not a regular file", str(path)
+        )
     return stdout
 
 
-def _names_in(host: Shell, path: Path) -> list[str]:
-    return host.do('[ -d "$1" ] || exit 0; ls -A1 -- "$1"', path).splitlines()
+def _list_dir(host: Shell, path: Path) -> list[str]:
+    return host.check_output('[ -d "$1" ] || exit 0; ls -A1 -- "$1"', path).splitlines()
 
 
-def _unresolved(host: Shell, names: Sequence[str]) -> tuple[str, ...]:
-    unresolvable = host.do(_script("find_unresolvable"), int(net.RESOLVE_SECONDS), *names).split()
+def _find_unresolvable(host: Shell, names: Sequence[str]) -> tuple[str, ...]:
+    unresolvable = host.check_output(_script("find_unresolvable"), int(net.RESOLVE_SECONDS), *names).split()
     return tuple(name for name in names if name in unresolvable)
 
 
-def _local(host: Shell, names: Sequence[str]) -> tuple[str, ...]:
-    addresses = host.do(_script("find_local_names"), int(net.RESOLVE_SECONDS), *names).split()
+def _find_local_names(host: Shell, names: Sequence[str]) -> tuple[str, ...]:
+    addresses = host.check_output(_script("find_local_names"), int(net.RESOLVE_SECONDS), *names).split()
     return tuple(name for name in names if name in addresses)
 
 
 def _append(host: Shell, path: Path, raw: bytes) -> bool:
-    return host.do(_script("append_durably"), path, data=raw).strip() == "yes"
+    return host.check_output(_script("append_durably"), path, data=raw).strip() == "yes"
 
 
 def _reserve(host: Shell, path: Path, size: int) -> None:
@@ -246,20 +256,22 @@ def _reserve(host: Shell, path: Path, size: int) -> None:
         raise OSError(number, err or commands.last_line(stdout.decode(errors="replace")), str(path))
 
 
-def _holders(host: Shell, directories: list[Path]) -> tuple[Holder, ...]:
-    lines = [line.partition(" ") for line in host.do(_script("find_holders"), *directories).splitlines()]
+def _find_holders(host: Shell, directories: list[Path]) -> tuple[Holder, ...]:
+    lines = [line.partition(" ") for line in host.check_output(_script("find_holders"), *directories).splitlines()]
     return tuple(Holder(pid=int(pid), command=command.strip(), locks=False, ports=()) for pid, _, command in lines)
 
 
-def _threads(host: Shell, pid: int) -> tuple[processes.Thread, ...]:
-    rows = [line.split() for line in host.do(_script("list_threads"), pid).splitlines()]
+def _list_threads(host: Shell, pid: int) -> tuple[processes.Thread, ...]:
+    rows = [line.split() for line in host.check_output(_script("list_threads"), pid).splitlines()]
     return tuple(
         processes.Thread(pid=pid, id=int(number), state=state, waits=int(waits)) for number, state, waits in rows
     )
 
 
-def _commands(host: Shell) -> tuple[processes.Command, ...]:
-    lines = [line.split(" ", 2) for line in host.do(_script("list_processes")).split("\n") if line[:1].isdigit()]
+def _list_processes(host: Shell) -> tuple[processes.Command, ...]:
+    lines = [
+        line.split(" ", 2) for line in host.check_output(_script("list_processes")).split("\n") if line[:1].isdigit()
+    ]
     return tuple(
         processes.Command(
             pid=int(pid), words=tuple(args.replace("\x1e", "\n").rstrip("\x1f").split("\x1f")), on_host=on_host == "1"
@@ -269,8 +281,10 @@ def _commands(host: Shell) -> tuple[processes.Command, ...]:
 
 
 def _remove_run(host: Shell, directory: Path, data_dir: Path, wal_dir: Path) -> tuple[str, ...]:
-    names = (" ".join(cleanup.TREES), ownfiles.FILES, ownfiles.FOLDERS, ownfiles.WAL)
-    return tuple(sorted(host.do(_script("remove_run"), directory, data_dir, wal_dir, *names, seconds=600).splitlines()))
+    names = (" ".join(cleanup.TREES), ownfiles.FILES, ownfiles.DIRECTORIES, ownfiles.WAL)
+    return tuple(
+        sorted(host.check_output(_script("remove_run"), directory, data_dir, wal_dir, *names, seconds=600).splitlines())
+    )
 
 
 def _name_regex(wal: bool, others: bool = False) -> str:
@@ -278,114 +292,124 @@ def _name_regex(wal: bool, others: bool = False) -> str:
     return "[^/]*" if others else ownfiles.WAL if wal else ownfiles.SNAP
 
 
-def _list_sizes(host: Shell, directory: Path, *, log: bool) -> tuple[str, ...]:
-    return tuple(host.do(_script("list_sizes"), directory, _name_regex(log)).splitlines())
+def _list_sizes(host: Shell, directory: Path, *, wal: bool) -> tuple[str, ...]:
+    return tuple(host.check_output(_script("list_sizes"), directory, _name_regex(wal)).splitlines())
 
 
-def _break_hard_links(host: Shell, directory: Path, work: Path, *, log: bool) -> int:
-    return int(host.do(_script("break_hard_links"), directory, work, _name_regex(log), seconds=3600))
+def _break_hard_links(host: Shell, directory: Path, work: Path, *, wal: bool) -> int:
+    return int(host.check_output(_script("break_hard_links"), directory, work, _name_regex(wal), seconds=3600))
 
 
-def _move(host: Shell, source: Path, target: Path, work: Path, *, log: bool, others: bool = False) -> int:
-    return int(host.do(_script("move"), source, target, work, _name_regex(log, others), seconds=600))
+def _move(host: Shell, source: Path, target: Path, work: Path, *, wal: bool, others: bool = False) -> int:
+    return int(host.check_output(_script("move"), source, target, work, _name_regex(wal, others), seconds=600))
 
 
-def _copy(host: Shell, source: Path, target: Path, work: Path, *, log: bool) -> int:
-    return int(host.do(_script("copy"), source, target, work, _name_regex(log), seconds=3600))
+def _copy(host: Shell, source: Path, target: Path, work: Path, *, wal: bool) -> int:
+    return int(host.check_output(_script("copy"), source, target, work, _name_regex(wal), seconds=3600))
 
 
-def _difference(host: Shell, source: Path, copied: Path, *, log: bool) -> str:
-    return host.do(_script("find_difference"), source, copied, _name_regex(log), seconds=3600).strip()
+def _find_difference(host: Shell, source: Path, copied: Path, *, wal: bool) -> str:
+    return host.check_output(_script("find_difference"), source, copied, _name_regex(wal), seconds=3600).strip()
 
 
-def _put_in(host: Shell, tree: Path, directory: Path, displaced: Path | None = None) -> None:
-    host.do(_script("install_tree"), tree, directory, displaced or "", seconds=600)
+def _install_tree(host: Shell, tree: Path, directory: Path, displaced: Path | None = None) -> None:
+    host.check_output(_script("install_tree"), tree, directory, displaced or "", seconds=600)
 
 
-def _size_if_there(host: Shell, path: Path) -> int:
-    return int(host.do('[ -f "$1" ] && stat -c %s -- "$1" || echo 0', path))
+def _read_size_or_zero(host: Shell, path: Path) -> int:
+    return int(host.check_output('[ -f "$1" ] && stat -c %s -- "$1" || echo 0', path))
 
 
-def _newest_aside(host: Shell, path: Path) -> Path:
-    output = host.do(_script("locate_config"), path)
+def _locate_config(host: Shell, path: Path) -> Path:
+    output = host.check_output(_script("locate_config"), path)
     return Path(output.strip()) if output.strip() else path
 
 
-def _answers(host: Shell, url: str, seconds: float = net.ANSWER_SECONDS) -> bool:
+def _probe_port(host: Shell, url: str, seconds: float = net.RESPONSE_SECONDS) -> bool:
     parts = urlsplit(url)
     status, _, _ = host.sh(_script("probe_port"), parts.hostname or "localhost", parts.port or 2379, seconds)
     return status == 0
 
 
-def _no_http(url: str) -> NoReturn:
+def _raise_no_http(url: str) -> NoReturn:
     raise net.probe_error(url, "the host has no Python")
 
 
 SHELL_FALLBACKS: dict[Callable[..., Any], Callable[..., Any]] = {
     commands.run: _run,
-    commands.which: _which,
-    net.clock: lambda host: float(host.do("date +%s.%N")),
-    net.metrics: lambda host, url, ca, cert, key: _no_http(f"{url}/metrics"),
-    net.healthy: lambda host, url, ca, cert, key: _no_http(f"{url}/health"),
-    net.ready: lambda host, url: "" if _answers(host, url) else f"nothing is listening at {url}",
-    net.answers: _answers,
-    net.unresolved: _unresolved,
-    net.local: _local,
+    commands.find_executable: _find_executable,
+    net.read_clock: lambda host: float(host.check_output("date +%s.%N")),
+    net.fetch_metrics: lambda host, url, ca, cert, key: _raise_no_http(f"{url}/metrics"),
+    net.probe_health: lambda host, url, ca, cert, key: _raise_no_http(f"{url}/health"),
+    net.diagnose_apiserver: lambda host, url: "" if _probe_port(host, url) else f"nothing is listening at {url}",
+    net.probe_port: _probe_port,
+    net.find_unresolvable: _find_unresolvable,
+    net.find_local_names: _find_local_names,
     files.read_file: _read_file,
-    files.read_begin: _read_begin,
-    files.read_end: lambda host, path, size: files.whole_lines(
-        host.do('tail -c "$2" -- "$1"', path, size + 1).encode(), size
+    files.read_head: _read_head,
+    files.read_tail: lambda host, path, size: files.trim_to_line_start(
+        host.check_output('tail -c "$2" -- "$1"', path, size + 1).encode(), size
     ),
-    files.there: lambda host, path: host.do('if [ -e "$1" ] || [ -L "$1" ]; then echo yes; fi', path) != "",
-    files.names_in: _names_in,
-    files.newest_aside: _newest_aside,
-    files.make_dir: lambda host, path, mode=0o700: host.do(_script("make_dir"), path, f"{mode:o}"),
-    files.write_durably: lambda host, path, data, mode=0o600: host.do(
+    files.check_exists: lambda host, path: (
+        host.check_output('if [ -e "$1" ] || [ -L "$1" ]; then echo yes; fi', path) != ""
+    ),
+    files.list_dir: _list_dir,
+    files.locate_config: _locate_config,
+    files.make_dir: lambda host, path, mode=0o700: host.check_output(_script("make_dir"), path, f"{mode:o}"),
+    files.write_durably: lambda host, path, data, mode=0o600: host.check_output(
         _script("write_durably"), path, f"{mode:o}", data=data
     ),
-    files.write_like: lambda host, path, data, reference: host.do(
+    files.write_with_metadata: lambda host, path, data, reference: host.check_output(
         _script("write_with_metadata"), path, reference, data=data
     ),
     files.create_exclusively: lambda host, path, data: (
-        host.do(_script("create_exclusively"), path, data=data).strip() == "yes"
+        host.check_output(_script("create_exclusively"), path, data=data).strip() == "yes"
     ),
-    files.rename_durably: lambda host, source, target: host.do(_script("rename_durably"), source, target),
-    files.replace_durably: lambda host, source, target: host.do(_script("replace_durably"), source, target),
-    files.link_durably: lambda host, source, target: host.do('ln -P -- "$1" "$2" && sync "${2%/*}"', source, target),
-    files.keep_aside: lambda host, path, run: host.do(_script("keep_original"), path, run),
-    files.put_back: lambda host, path, run: host.do(_script("restore_original"), path, run),
-    files.remove_made: lambda host, path: host.do(_script("remove_created"), path, seconds=600),
-    files.remove_if_empty: lambda host, directory: host.do('rmdir -- "$1" 2>/dev/null; exit 0', directory),
+    files.rename_durably: lambda host, source, target: host.check_output(_script("rename_durably"), source, target),
+    files.replace_durably: lambda host, source, target: host.check_output(_script("replace_durably"), source, target),
+    files.link_durably: lambda host, source, target: host.check_output(
+        'ln -P -- "$1" "$2" && sync "${2%/*}"', source, target
+    ),
+    files.keep_original: lambda host, path, run: host.check_output(_script("keep_original"), path, run),
+    files.restore_original: lambda host, path, run: host.check_output(_script("restore_original"), path, run),
+    files.remove_created: lambda host, path: host.check_output(_script("remove_created"), path, seconds=600),
+    files.remove_if_empty: lambda host, directory: host.check_output('rmdir -- "$1" 2>/dev/null; exit 0', directory),
     cleanup.remove_run: _remove_run,
     member_files.move: _move,
     member_files.copy: _copy,
-    member_files.difference: _difference,
-    member_files.put_in: _put_in,
-    member_files.sizes_of: _list_sizes,
-    member_files.part_from_others: _break_hard_links,
-    member_files.locked: lambda host, paths: host.do(_script("find_immutable"), *paths),
-    member_files.trial: lambda host, directory, aside_dir, size: host.do(
+    member_files.find_difference: _find_difference,
+    member_files.install_tree: _install_tree,
+    member_files.list_sizes: _list_sizes,
+    member_files.break_hard_links: _break_hard_links,
+    member_files.find_immutable: lambda host, paths: host.check_output(_script("find_immutable"), *paths),
+    member_files.probe_set_aside: lambda host, directory, aside_dir, size: host.check_output(
         _script("probe_set_aside"), directory, aside_dir, size, seconds=600
     ).strip(),
-    mounts.own_tree_like: lambda host, path, reference: host.do(_script("copy_ownership"), path, reference),
-    mounts.sync_tree: lambda host, path: host.do('exec sync -f -- "$1"', path, seconds=600),
-    files.sha256_of: lambda host, path: host.do('sha256sum -- "$1" | cut -d" " -f1', path, seconds=1800).strip(),
-    files.size_of: lambda host, path: int(host.do(_script("read_size"), path)),
-    files.size_if_there: _size_if_there,
-    files.finish_part: lambda host, part, target, sha256, known_sha256="": (
-        host.do(_script("finish_transfer"), part, target, sha256, seconds=1800).strip() == "yes"
+    mounts.copy_ownership: lambda host, path, reference: host.check_output(_script("copy_ownership"), path, reference),
+    mounts.sync_tree: lambda host, path: host.check_output('exec sync -f -- "$1"', path, seconds=600),
+    files.compute_sha256: lambda host, path: host.check_output(
+        'sha256sum -- "$1" | cut -d" " -f1', path, seconds=1800
+    ).strip(),
+    files.read_size: lambda host, path: int(host.check_output(_script("read_size"), path)),
+    files.read_size_or_zero: _read_size_or_zero,
+    files.finish_transfer: lambda host, part, target, sha256, known_sha256="": (
+        host.check_output(_script("finish_transfer"), part, target, sha256, seconds=1800).strip() == "yes"
     ),
-    files.free_bytes: lambda host, path: int(host.do(_script("measure_free_space"), path)),
-    files.may_write: lambda host, directory, user: host.do(_script("check_writable"), directory, user).strip() == "yes",
+    files.measure_free_space: lambda host, path: int(host.check_output(_script("measure_free_space"), path)),
+    files.check_writable: lambda host, directory, user: (
+        host.check_output(_script("check_writable"), directory, user).strip() == "yes"
+    ),
     append_only.append_durably: _append,
-    append_only.append_if_there: _append,
+    append_only.append_if_dir_exists: _append,
     append_only.reserve: _reserve,
-    files.make_executable: lambda host, path: host.do('exec chmod 700 -- "$1"', path),
-    processes.holders_of: _holders,
-    processes.threads_of: _threads,
-    processes.commands: _commands,
-    processes.serving: lambda host, port: (),
-    cri.refuses: lambda host, socket: host.do('[ -S "$1" ] || echo no', socket) != "",
-    processes.signal_to: lambda host, pid, number: host.do('kill -"$2" "$1" 2>/dev/null; exit 0', pid, int(number)),
+    files.make_executable: lambda host, path: host.check_output('exec chmod 700 -- "$1"', path),
+    processes.find_holders: _find_holders,
+    processes.list_threads: _list_threads,
+    processes.list_processes: _list_processes,
+    processes.find_listening_etcds: lambda host, port: (),
+    cri.is_socket_closed: lambda host, socket: host.check_output('[ -S "$1" ] || echo no', socket) != "",
+    processes.send_signal: lambda host, pid, number: host.check_output(
+        'kill -"$2" "$1" 2>/dev/null; exit 0', pid, int(number)
+    ),
 }
 """The shell implementation of each host function. It takes a :class:`Shell`, followed by the function's own arguments."""

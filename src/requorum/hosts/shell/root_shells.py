@@ -18,18 +18,18 @@ from requorum import shell_scripts
 from requorum.errors import RequorumError
 from requorum.hosts import activity
 from requorum.hosts.rpc import codec, validation
-from requorum.hosts.rpc.client import Lost
+from requorum.hosts.rpc.client import ConnectionLost
 from requorum.hosts.ssh import client
 from requorum.hosts.ssh.client import Opener, Session
 
 OPEN_SECONDS = 120.0
-LEAST_PATIENCE_SECONDS = 0.05
+MIN_WAIT_SECONDS = 0.05
 _END_SECONDS = 60.0
 _ERROR_BYTES = 1 << 16
 _ERROR_LINES = 50
 
 
-class Overran(Lost):
+class ScriptTimedOut(ConnectionLost):
     """A script timed out and may still be running on the host."""
 
 
@@ -49,20 +49,20 @@ class RootShells:
         self._idle: list[Session] = []
         self._busy: set[Session] = set()
         self._opening = False
-        self._patience = LEAST_PATIENCE_SECONDS
+        self._wait_seconds = MIN_WAIT_SECONDS
 
-    def run(self, script: str, words: Sequence[str], data: bytes, seconds: float) -> tuple[int, bytes, str]:
+    def run(self, script: str, args: Sequence[str], data: bytes, seconds: float) -> tuple[int, bytes, str]:
         """Run a script, and return its exit status, its output and the end of its standard error.
 
         Raises ScriptTimedOut after ``seconds``, ConnectionLost if the connection drops, and ProtocolError if the output
         is too large.
         """
-        session = self._take()
+        session = self._acquire()
         deadline = time.monotonic() + seconds
-        timer = client.killer(session, seconds)
+        timer = client.kill_after(session, seconds)
         response = None
         try:
-            response = self._send(session, script, words, data).rest()
+            response = self._send(session, script, args, data).finish()
         finally:
             timer.cancel()
             timed_out = time.monotonic() >= deadline
@@ -70,33 +70,33 @@ class RootShells:
         if response is not None:
             return response
         if timed_out:
-            raise Overran(f"{self._name}: a command timed out after {seconds:.0f} s", hosts=(self._name,))
-        raise self._dropped(session)
+            raise ScriptTimedOut(f"{self._name}: a command timed out after {seconds:.0f} s", hosts=(self._name,))
+        raise self._connection_error(session)
 
     @contextlib.contextmanager
     def read_from(self, path: str, offset: int) -> Iterator[IO[bytes]]:
         """Stream a file, starting at byte ``offset``. Raises RequorumError if the transfer fails."""
-        session = self._take()
+        session = self._acquire()
         response = None
         try:
             output = self._send(session, client.READ_FROM, [path, str(offset + 1)], b"")
             with io.BufferedReader(output) as stream:
                 yield stream
-            timer = client.killer(session, _END_SECONDS)
+            timer = client.kill_after(session, _END_SECONDS)
             try:
-                with contextlib.suppress(codec.WireFault):
-                    response = output.rest()
+                with contextlib.suppress(codec.ProtocolError):
+                    response = output.finish()
             finally:
                 timer.cancel()
         finally:
             self._release(session, reusable=response is not None)
-        status, _, errors = response or (255, b"", session.said())
+        status, _, errors = response or (255, b"", session.stderr_tail())
         if status:
             raise RequorumError(f"{self._name}: the transfer failed with status {status}: {errors[-300:]}")
 
     def prepare(self) -> None:
         """Ensure that an idle shell is available. Raises ConnectionLost if none can be opened."""
-        self._release(self._take(), reusable=True)
+        self._release(self._acquire(), reusable=True)
 
     def close(self) -> None:
         """Close the idle shells now, and each busy shell when its script finishes. Later calls open new shells."""
@@ -107,15 +107,15 @@ class RootShells:
         for session in idle:
             session.end()
 
-    def _send(self, session: Session, script: str, args: Sequence[str], data: bytes) -> "_Answer":
+    def _send(self, session: Session, script: str, args: Sequence[str], data: bytes) -> "_Response":
         mark = secrets.token_hex(16)
         command = shlex.join(["env", f"{client.TAG}={self._tag()}", "sh", "-c", script, "sh", *args])
         with contextlib.suppress(OSError):
             session.stdin.write(f"{mark}\n{len(data)}\n{client.as_line(command)}\n".encode() + data)
             session.stdin.flush()
-        return _Answer(session.stdout, mark.encode())
+        return _Response(session.stdout, mark.encode())
 
-    def _take(self) -> Session:
+    def _acquire(self) -> Session:
         began = time.monotonic()
         with self._changed:
             while True:
@@ -125,7 +125,7 @@ class RootShells:
                         self._busy.add(session)
                         return session
                     session.end()
-                remaining = began + self._patience - time.monotonic()
+                remaining = began + self._wait_seconds - time.monotonic()
                 if not self._opening and (remaining <= 0 or not self._busy):
                     break
                 self._changed.wait(None if self._opening else remaining)
@@ -140,7 +140,7 @@ class RootShells:
     def _open(self) -> Session:
         began = time.monotonic()
         session = self._opener(shell_scripts.load("hosts/shell/scripts/serve.sh"), [str(_ERROR_BYTES)])
-        timer = client.killer(session, OPEN_SECONDS)
+        timer = client.kill_after(session, OPEN_SECONDS)
         ready = False
         try:
             with activity.waiting(self._name, lambda: "sudo"):
@@ -150,9 +150,9 @@ class RootShells:
             if not ready:
                 _discard(session)
         if not ready:
-            raise self._dropped(session)
+            raise self._connection_error(session)
         with self._changed:
-            self._patience = max(time.monotonic() - began, LEAST_PATIENCE_SECONDS)
+            self._wait_seconds = max(time.monotonic() - began, MIN_WAIT_SECONDS)
             self._busy.add(session)
         return session
 
@@ -166,8 +166,10 @@ class RootShells:
         if not keep:
             _discard(session)
 
-    def _dropped(self, session: Session) -> Lost:
-        return Lost(f"{self._name}: the connection dropped: {session.said()[-200:]}", hosts=(self._name,))
+    def _connection_error(self, session: Session) -> ConnectionLost:
+        return ConnectionLost(
+            f"{self._name}: the connection dropped: {session.stderr_tail()[-200:]}", hosts=(self._name,)
+        )
 
 
 def _discard(session: Session) -> None:
@@ -175,7 +177,7 @@ def _discard(session: Session) -> None:
     session.end()
 
 
-class _Answer(io.RawIOBase):
+class _Response(io.RawIOBase):
     """A stream of a script's output, which ends at the first mark or when the connection drops."""
 
     def __init__(self, stream: Any, mark: bytes) -> None:
@@ -201,16 +203,16 @@ class _Answer(io.RawIOBase):
         del self._received[:count]
         return count
 
-    def rest(self) -> tuple[int, bytes, str] | None:
+    def finish(self) -> tuple[int, bytes, str] | None:
         """Return the exit status, the unread output and standard error, or None if the response is incomplete."""
         received, size = self._received, len(self._mark)
         while not (received.endswith(self._mark) and (end := received.find(self._mark)) < len(received) - size):
-            if len(received) > validation.MOST_BYTES + 2 * _ERROR_BYTES:
-                raise codec.WireFault(validation.TOO_MUCH)
+            if len(received) > validation.MAX_BYTES + 2 * _ERROR_BYTES:
+                raise codec.ProtocolError(validation.TOO_LARGE)
             if not self._receive():
                 return None
-        if end > validation.MOST_BYTES:
-            raise codec.WireFault(validation.TOO_MUCH)
+        if end > validation.MAX_BYTES:
+            raise codec.ProtocolError(validation.TOO_LARGE)
         status, _, errors = bytes(received[end + size : -size]).partition(b"\n")
         if not (status.isdigit() and len(status) <= 3):
             return None  # the script's parent was killed, so the outcome is unknown

@@ -26,7 +26,7 @@ MARK = "#requorum"
 
 Anything before it is skipped, such as a password that sudo did not ask for or the output of shell startup files.
 """
-MOST_NOISE = 1 << 20
+MAX_BANNER_BYTES = 1 << 20
 """The maximum number of bytes to skip before a command's output starts."""
 TAG = "REQUORUM_SESSION"
 _ANY_SHELL = """sh -c 'IFS= read -r c; eval "exec $(printf %b "$c")"'"""
@@ -35,7 +35,7 @@ _ANY_SHELL = """sh -c 'IFS= read -r c; eval "exec $(printf %b "$c")"'"""
 POSIX shells, fish and csh all parse it the same way.
 """
 _AS_ROOT = 'if [ "$(id -u)" = 0 ]; then exec "$@"; else exec env LC_ALL=C sudo {} -- "$@"; fi'
-_SKIP = f'while IFS= read -r line; do [ "$line" = "{MARK}" ] && break; done; echo "{MARK}"\n'
+_SKIP_TO_MARK = f'while IFS= read -r line; do [ "$line" = "{MARK}" ] && break; done; echo "{MARK}"\n'
 
 READ_FROM = 'exec tail -c "+$2" -- "$1"'
 UNRESOLVED = "sudo: unable to resolve host"
@@ -79,7 +79,7 @@ HINTS = (
 )
 """Pairs of a pattern for the lowercased error output and its hint. The first match wins."""
 _CLOSED = re.compile(r"(kex|ssh)_exchange_identification: |Connection (closed|reset) by \S+ port ")
-_NO_ANSWER = re.compile(r"connect to host |timed out|stdio forwarding failed")
+_NO_RESPONSE = re.compile(r"connect to host |timed out|stdio forwarding failed")
 _PERMANENT = re.compile(r"not found|no such file|authentication failures|unable to negotiate|prohibited")
 DROP_SECONDS = 2.5
 """The time within which a closed connection counts as dropped by the server.
@@ -88,23 +88,23 @@ A server drops a login immediately. A proxy that closes later was waiting for a 
 """
 
 
-class Dropped(Unreachable):
+class LoginDropped(Unreachable):
     """A server closed the connection before the login, as sshd does when MaxStartups is exceeded."""
 
 
-class NoAnswer(Unreachable):
+class NoResponse(Unreachable):
     """The host's ssh port refused the connection or did not respond."""
 
 
-class CannotConnect(NoAnswer):
+class CannotConnect(NoResponse):
     """ssh could not reach any sshd, including that of a bastion."""
 
 
-def client_args(address: Address, control: Path, *, master: bool, first: Sequence[str] = ()) -> list[str]:
+def client_args(address: Address, control: Path, *, master: bool, overrides: Sequence[str] = ()) -> list[str]:
     """Return the ``ssh`` command line for a host. The options in ``overrides`` take precedence over all others."""
     argv = ["ssh", "-T"]
     for option in (
-        *first,
+        *overrides,
         "BatchMode=yes",
         f"ConnectTimeout={CONNECT_SECONDS}",
         "ServerAliveInterval=5",
@@ -118,11 +118,11 @@ def client_args(address: Address, control: Path, *, master: bool, first: Sequenc
     ):
         argv += ["-o", option]
     if address.via:
-        argv += ["-o", f"ProxyCommand={through(address.via)}"]
-    return [*argv, *_to(address), "-S", str(control), address.host]  # last, to override the operator's own -S
+        argv += ["-o", f"ProxyCommand={proxy_command(address.via)}"]
+    return [*argv, *_host_options(address), "-S", str(control), address.host]  # last, to override the operator's own -S
 
 
-def _to(address: Address) -> list[str]:
+def _host_options(address: Address) -> list[str]:
     """Return the ssh arguments for a host's port, user, key and extra options."""
     port = ["-p", str(address.port)] if address.port else []
     user = ["-l", address.user] if address.user else []
@@ -130,22 +130,22 @@ def _to(address: Address) -> list[str]:
     return [*port, *user, *key, *address.ssh_args]
 
 
-def through(bastion: Address) -> str:
+def proxy_command(bastion: Address) -> str:
     """Return the ProxyCommand that connects through ``bastion``. Literal ``%`` signs are doubled, because ssh expands
     them.
     """
     options = ["-o", "BatchMode=yes", "-o", f"ConnectTimeout={CONNECT_SECONDS}", "-o", "LogLevel=ERROR"]
-    args = shlex.join([*options, *_to(bastion)]).replace("%", "%%")
+    args = shlex.join([*options, *_host_options(bastion)]).replace("%", "%%")
     return f"ssh {args} -W '[%h]:%p' {shlex.quote(bastion.host)}"
 
 
-def as_root(script: str, words: Sequence[str], *, password: bool, tag: str = "") -> str:
+def as_root(script: str, args: Sequence[str], *, password: bool, tag: str = "") -> str:
     """Return a POSIX shell command that runs ``script`` as root. Its input and output start after :data:`MARK`.
 
     Every process of the script inherits ``tag`` in its environment, so it can be found if the connection drops.
     """
     sudo = "-k -S -p ''" if password else "-n"
-    inner = ["env", "LC_ALL=C", f"{TAG}={tag}", "sh", "-c", _SKIP + script, "sh", *words]
+    inner = ["env", "LC_ALL=C", f"{TAG}={tag}", "sh", "-c", _SKIP_TO_MARK + script, "sh", *args]
     return shlex.join(["sh", "-c", _AS_ROOT.format(sudo), "sh", *inner])
 
 
@@ -181,9 +181,9 @@ class Session:
         self.started = False
         """Whether the command is known to have started on the host."""
         self._launched = self._last_error = time.monotonic()
-        self._said: list[bytes] = []
+        self._stderr_lines: list[bytes] = []
         self._on_error_line = on_error_line
-        self._begun = False
+        self._banner_skipped = False
         self._listener = Task(self._listen, daemon=True)
         # After a wrong password, sudo reads two more lines. Supply both so that it fails instead of hanging.
         attempts = [password, "#"] if password else []
@@ -202,18 +202,18 @@ class Session:
         """The command's standard output. The first access blocks until the command starts or the session ends."""
         assert self.process.stdout is not None
         noise = 0
-        while not self._begun and noise < MOST_NOISE:
-            line = self.process.stdout.readline(MOST_NOISE)
+        while not self._banner_skipped and noise < MAX_BANNER_BYTES:
+            line = self.process.stdout.readline(MAX_BANNER_BYTES)
             self.started = line.endswith(f"{MARK}\n".encode())
-            self._begun = self.started or not line
+            self._banner_skipped = self.started or not line
             noise += len(line)
-        if not self._begun:
+        if not self._banner_skipped:
             self.process.kill()
         return self.process.stdout
 
     def wait_for_start(self, seconds: float) -> bool:
         """Wait for the login and sudo, and return whether the command has started. Kills ssh after ``seconds``."""
-        timer = killer(self, seconds)
+        timer = kill_after(self, seconds)
         try:
             return self.stdout.readable() and self.started
         finally:
@@ -223,9 +223,9 @@ class Session:
         """Return the error for a session that ended prematurely. ``output`` is used as the reason if standard error is
         empty.
         """
-        errors = self.said() or output
+        errors = self.stderr_tail() or output
         if self.started:
-            return Unreachable(_message(name, errors), hint=hint_of(address, errors), hosts=(name,))
+            return Unreachable(_message(name, errors), hint=error_hint(address, errors), hosts=(name,))
         return login_error(name, address, errors, self._last_error - self._launched)
 
     def _listen(self) -> None:
@@ -233,14 +233,14 @@ class Session:
         with self.process.stderr as lines:
             while line := lines.readline(4096):
                 self._last_error = time.monotonic()
-                self._said.append(line)
-                del self._said[:-50]
+                self._stderr_lines.append(line)
+                del self._stderr_lines[:-50]
                 self._on_error_line(line.decode(errors="replace").strip())
 
-    def said(self) -> str:
+    def stderr_tail(self) -> str:
         """Return the last lines of standard error."""
         self._listener.wait(timeout=1)
-        return b"".join(self._said).decode(errors="replace").strip()
+        return b"".join(self._stderr_lines).decode(errors="replace").strip()
 
     def end(self, seconds: float = 5.0) -> int:
         """Close standard input, wait for ssh to exit, and return its status. ssh is killed after ``seconds``."""
@@ -257,7 +257,7 @@ class Session:
             self._listener.wait(timeout=1)
 
 
-def killer(session: Session, seconds: float) -> threading.Timer:
+def kill_after(session: Session, seconds: float) -> threading.Timer:
     """Start a timer that kills the session after ``seconds``. The caller must cancel it if the work finishes first."""
     timer = threading.Timer(seconds, session.process.kill)
     timer.start()
@@ -268,11 +268,11 @@ def login_error(name: str, address: Address, errors: str, seconds: float) -> Unr
     """Return the exception for a failed login, classified by its error output and by how long it took."""
     lowered = errors.lower()
     kind = Unreachable
-    if _NO_ANSWER.search(lowered) and not _PERMANENT.search(lowered):
-        kind = CannotConnect if "connect to host " in lowered else NoAnswer
+    if _NO_RESPONSE.search(lowered) and not _PERMANENT.search(lowered):
+        kind = CannotConnect if "connect to host " in lowered else NoResponse
     elif _CLOSED.search(errors) and not (_PERMANENT.search(lowered) or _known_hint(errors)):
-        kind = Dropped if seconds < DROP_SECONDS else NoAnswer
-    return kind(_message(name, errors), hint=hint_of(address, errors), hosts=(name,))
+        kind = LoginDropped if seconds < DROP_SECONDS else NoResponse
+    return kind(_message(name, errors), hint=error_hint(address, errors), hosts=(name,))
 
 
 def _message(name: str, errors: str) -> str:
@@ -286,19 +286,19 @@ def _known_hint(errors: str) -> str:
     return next((hint for pattern, hint in HINTS if re.search(pattern, errors.lower())), "")
 
 
-def login(address: Address) -> str:
+def login_command(address: Address) -> str:
     """Return the ssh command that an operator can run to log in to a host."""
-    proxy = f"ProxyCommand={through(address.via)}" if address.via else ""
+    proxy = f"ProxyCommand={proxy_command(address.via)}" if address.via else ""
     pairs = (("-p", str(address.port or "")), ("-i", address.key), ("-o", proxy), ("-l", address.user))
     return shlex.join(["ssh", *(word for pair in pairs if pair[1] for word in pair), *address.ssh_args, address.host])
 
 
-def hint_of(address: Address, said: str) -> str:
+def error_hint(address: Address, errors: str) -> str:
     """Return a hint for an ssh or sudo error. It uses the host's address, because ssh may not know the inventory name."""
     port = ["-p", str(address.port)] if address.port else []
     command = shlex.join(["ssh", *port, f"{address.user}@{address.host}" if address.user else address.host])
     known_hosts_name = shlex.quote(f"[{address.host}]:{address.port}" if address.port not in (0, 22) else address.host)
-    return _known_hint(said).replace("HOST", known_hosts_name) or f"run `{command}` to test the connection"
+    return _known_hint(errors).replace("HOST", known_hosts_name) or f"run `{command}` to test the connection"
 
 
 class Opener(Protocol):
@@ -310,7 +310,7 @@ class Opener(Protocol):
 @contextlib.contextmanager
 def read_from(opener: Opener, name: str, path: str, offset: int) -> Iterator[IO[bytes]]:
     """Open a remote file for reading, starting at byte ``offset``."""
-    with stream(opener(READ_FROM, [path, str(offset + 1)]), name) as session:
+    with transfer_session(opener(READ_FROM, [path, str(offset + 1)]), name) as session:
         session.stdin.close()
         yield session.stdout
 
@@ -318,12 +318,12 @@ def read_from(opener: Opener, name: str, path: str, offset: int) -> Iterator[IO[
 @contextlib.contextmanager
 def append_to(opener: Opener, name: str, path: str) -> Iterator[IO[bytes]]:
     """Open a remote file for appending. A new file gets mode 0600."""
-    with stream(opener('umask 077; exec cat >> "$1"', [path]), name) as session:
+    with transfer_session(opener('umask 077; exec cat >> "$1"', [path]), name) as session:
         yield session.stdin
 
 
 @contextlib.contextmanager
-def stream(session: Session, name: str) -> Iterator[Session]:
+def transfer_session(session: Session, name: str) -> Iterator[Session]:
     """Yield a file transfer's session and close it afterward. Raises RequorumError if the remote command fails."""
     try:
         yield session
@@ -333,4 +333,4 @@ def stream(session: Session, name: str) -> Iterator[Session]:
         raise
     status = session.end(seconds=60)
     if status:
-        raise RequorumError(f"{name}: the transfer failed with status {status}: {session.said()[-300:]}")
+        raise RequorumError(f"{name}: the transfer failed with status {status}: {session.stderr_tail()[-300:]}")

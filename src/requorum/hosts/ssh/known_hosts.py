@@ -19,15 +19,15 @@ from requorum.hosts.parallel import parallel_map, process_limit
 from requorum.hosts.ssh import client, logins
 from requorum.hosts.ssh.address import Address
 
-SECONDS = 20.0
-LOOKUPS = 8
+COMMAND_SECONDS = 20.0
+MAX_LOOKUPS = 8
 """The number of concurrent lookups in known_hosts files."""
 UNCHECKED = ("no", "off", "false", "accept-new")
 _ENTRY = re.compile(r"\d+ (?P<print>\S+) .* \((?P<kind>[A-Z0-9-]+)\)")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _New:
+class _UnknownHost:
     """A host whose key is not in any known_hosts file.
 
     - ``file``: the known_hosts file to add the key to.
@@ -42,7 +42,7 @@ class _New:
     fingerprint: str = ""
 
 
-def record(addresses: Mapping[str, Address], accept: Callable[[str], bool]) -> None:
+def confirm_new_keys(addresses: Mapping[str, Address], accept: Callable[[str], bool]) -> None:
     """Pass the fingerprints of unknown hosts to ``accept``, and add their keys to known_hosts if it returns True.
 
     Bastions are handled first, because the other hosts are reached through them.
@@ -51,15 +51,17 @@ def record(addresses: Mapping[str, Address], accept: Callable[[str], bool]) -> N
     bastions = {address.via.host: address.via for address in remote.values() if address.via is not None}
     for group in (bastions, remote):
         unknown = [
-            host for host in parallel_map(_unrecorded, group.items(), limit=process_limit(LOOKUPS)) if host is not None
+            host
+            for host in parallel_map(_find_unknown, group.items(), limit=process_limit(MAX_LOOKUPS))
+            if host is not None
         ]
         fetched = [host for host in parallel_map(_with_key, unknown, limit=process_limit()) if host.lines]
-        if fetched and accept(_question(fetched)):
+        if fetched and accept(_prompt_text(fetched)):
             for host in fetched:
-                _write(host)
+                _append_key(host)
 
 
-def _question(fetched: Sequence[_New]) -> str:
+def _prompt_text(fetched: Sequence[_UnknownHost]) -> str:
     """Return the prompt text, with one short line per host."""
     subject = "this host" if len(fetched) == 1 else f"these {len(fetched)} hosts"
     return "\n".join(
@@ -67,7 +69,7 @@ def _question(fetched: Sequence[_New]) -> str:
     )
 
 
-def _unrecorded(named_address: tuple[str, Address]) -> _New | None:
+def _find_unknown(named_address: tuple[str, Address]) -> _UnknownHost | None:
     """Return the host if its key is missing from known_hosts.
 
     Return None if the key is known, if ssh does not require a known_hosts entry, or if ssh's settings cannot be read.
@@ -86,22 +88,22 @@ def _unrecorded(named_address: tuple[str, Address]) -> _New | None:
     all_files = [*files, *(Path(word) for word in settings.get("globalknownhostsfile", "").split())]
     if any(_run(["ssh-keygen", "-F", entry, "-f", str(path)]) for path in all_files if path.is_file()):
         return None
-    return _New(name=name, address=address, file=files[0])
+    return _UnknownHost(name=name, address=address, file=files[0])
 
 
-def _with_key(host: _New) -> _New:
+def _with_key(host: _UnknownHost) -> _UnknownHost:
     """Return a copy of ``host`` with the key that the server presents. This does not log in."""
     with tempfile.TemporaryDirectory(prefix="rq-") as directory, activity.waiting(host.name, lambda: "ssh host key"):
         path = Path(directory, "keys")
         # ssh reveals a key only by accepting it, so accept it into a temporary file that no real connection uses.
         options = [f"UserKnownHostsFile={path}", "GlobalKnownHostsFile=/dev/null", "StrictHostKeyChecking=accept-new"]
         options += ["UpdateHostKeys=no", "PreferredAuthentications=none"]
-        argv = [*client.client_args(host.address, Path("none"), master=False, first=options), "true"]
-        with contextlib.suppress(client.Dropped, OSError, subprocess.SubprocessError):  # the login will report it
-            logins.retrying(lambda: _fetch_key(host, argv, path))
+        argv = [*client.client_args(host.address, Path("none"), master=False, overrides=options), "true"]
+        with contextlib.suppress(client.LoginDropped, OSError, subprocess.SubprocessError):  # the login will report it
+            logins.retry_dropped(lambda: _fetch_key(host, argv, path))
         lines = path.read_text() if path.is_file() else ""
         fingerprints = _ENTRY.findall(_run(["ssh-keygen", "-l", "-f", str(path)])) if lines else []
-    return _New(
+    return _UnknownHost(
         name=host.name,
         address=host.address,
         file=host.file,
@@ -110,20 +112,22 @@ def _with_key(host: _New) -> _New:
     )
 
 
-def _fetch_key(host: _New, argv: Sequence[str], path: Path) -> None:
+def _fetch_key(host: _UnknownHost, argv: Sequence[str], path: Path) -> None:
     """Run ssh to save a host's key in ``path``. Raises LoginDropped if the server drops the connection."""
     with logins.LIMITER.slot():
         began = time.monotonic()
-        result = subprocess.run(argv, capture_output=True, timeout=SECONDS, check=False, stdin=subprocess.DEVNULL)
+        result = subprocess.run(
+            argv, capture_output=True, timeout=COMMAND_SECONDS, check=False, stdin=subprocess.DEVNULL
+        )
     seconds = time.monotonic() - began
     error = client.login_error(host.name, host.address, result.stderr.decode(errors="replace"), seconds)
     if path.is_file():
-        logins.LIMITER.succeeded(seconds)
-    elif isinstance(error, client.Dropped):
+        logins.LIMITER.record_success(seconds)
+    elif isinstance(error, client.LoginDropped):
         raise error
 
 
-def _write(host: _New) -> None:
+def _append_key(host: _UnknownHost) -> None:
     host.file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with host.file.open("a+b") as file:
         if file.tell():
@@ -137,7 +141,7 @@ def _run(args: Sequence[str]) -> str:
     """Return a program's output, or an empty string if it fails or times out."""
     try:
         result = subprocess.run(
-            args, capture_output=True, text=True, timeout=SECONDS, check=False, stdin=subprocess.DEVNULL
+            args, capture_output=True, text=True, timeout=COMMAND_SECONDS, check=False, stdin=subprocess.DEVNULL
         )
     except (OSError, subprocess.SubprocessError):
         return ""

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from requorum.hosts.ssh import client
-from requorum.hosts.ssh.client import Dropped, Session
+from requorum.hosts.ssh.client import LoginDropped, Session
 
 T = TypeVar("T")
 SLOTS = 8
@@ -71,13 +71,13 @@ class Limiter:
                 del self._started[turn]
                 self._changed.notify()
 
-    def succeeded(self, seconds: float) -> None:
+    def record_success(self, seconds: float) -> None:
         """Record the duration of a successful login, and gradually raise the limit if it was lowered."""
         with self._changed:
             self._usual_seconds += (seconds - self._usual_seconds) / 4
             self._slots = min(self._slots + 1 / SLOTS, SLOTS)
 
-    def found_nothing(self) -> None:
+    def record_unreachable(self) -> None:
         """Lower the estimated login time after a login that reached no sshd.
 
         This frees slots sooner while all hosts are off and no real login can be timed.
@@ -85,7 +85,7 @@ class Limiter:
         with self._changed:
             self._usual_seconds *= 0.95
 
-    def overloaded(self) -> None:
+    def record_overload(self) -> None:
         """Halve the number of slots, because the server has a lower limit or is busy with other clients."""
         with self._changed:
             self._slots = max(self._slots / 2, 1)
@@ -114,10 +114,10 @@ def _await_login(session: Session, control: Path, slot: contextlib.ExitStack) ->
             if session.process.poll() is not None:
                 return
             time.sleep(max(_POLL_SECONDS, (time.monotonic() - began) / 10))
-        LIMITER.succeeded(time.monotonic() - began)
+        LIMITER.record_success(time.monotonic() - began)
 
 
-def retrying(log_in: Callable[[], T], deadline: float = math.inf) -> T:
+def retry_dropped(log_in: Callable[[], T], deadline: float = math.inf) -> T:
     """Call ``log_in``, and retry with backoff if it raises LoginDropped. This is safe because no command has run yet."""
     pauses = iter(RETRY_PAUSES)
     dropped = False
@@ -125,9 +125,9 @@ def retrying(log_in: Callable[[], T], deadline: float = math.inf) -> T:
         try:
             result = log_in()
         except client.CannotConnect:
-            LIMITER.found_nothing()
+            LIMITER.record_unreachable()
             raise
-        except Dropped:
+        except LoginDropped:
             pause = next(pauses, 0) * random.SystemRandom().uniform(0.5, 1.5)
             if not pause or time.monotonic() + pause >= deadline:
                 raise
@@ -136,5 +136,5 @@ def retrying(log_in: Callable[[], T], deadline: float = math.inf) -> T:
         else:
             # Only a later success proves overload: through a silent proxy, a dead host also looks like a dropped login.
             if dropped:
-                LIMITER.overloaded()
+                LIMITER.record_overload()
             return result

@@ -39,7 +39,7 @@ def dataclass(cls: Any = None, *, frozen: bool = False, slots: bool = False, kw_
             "__repr__": _repr,
             "__eq__": _equal,
             "__hash__": _hash if frozen else None,
-            **({"__setattr__": _refuse, "__delattr__": _refuse} if frozen else {}),
+            **({"__setattr__": _raise_frozen, "__delattr__": _raise_frozen} if frozen else {}),
         }
         for name, method in methods.items():
             if vars(cls).get(name) is None:
@@ -98,7 +98,7 @@ def _hash(instance: Any) -> int:
     return hash(_values(instance))
 
 
-def _refuse(instance: Any, name: str, *_: Any) -> None:
+def _raise_frozen(instance: Any, name: str, *_: Any) -> None:
     raise AttributeError(f"cannot modify field {name} of frozen dataclass {type(instance).__name__}")
 
 

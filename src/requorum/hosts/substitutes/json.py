@@ -46,13 +46,13 @@ def _escape(match: re.Match[str]) -> str:
 def loads(document: str | bytes | bytearray) -> Any:
     """Parse JSON from text or UTF-8 bytes. Raises ValueError if it is invalid."""
     text = document if isinstance(document, str) else document.decode("utf-8-sig", "surrogatepass")
-    value, end = _value(text, _skip(text, 0))
+    value, end = _parse_value(text, _skip(text, 0))
     if _skip(text, end) != len(text):
-        raise _invalid(end)
+        raise _syntax_error(end)
     return value
 
 
-def _invalid(position: int) -> ValueError:
+def _syntax_error(position: int) -> ValueError:
     return ValueError(f"invalid JSON at character {position}")
 
 
@@ -65,25 +65,25 @@ def _skip(text: str, position: int, pattern: re.Pattern[str] = _SPACE) -> int:
 def _expect(text: str, position: int, char: str) -> int:
     """Return the position of the token after ``char``."""
     if not text.startswith(char, position):
-        raise _invalid(position)
+        raise _syntax_error(position)
     return _skip(text, position + 1)
 
 
-def _value(text: str, position: int) -> tuple[Any, int]:
+def _parse_value(text: str, position: int) -> tuple[Any, int]:
     """Parse the value at ``position``, and return it with the position where it ends."""
     if text.startswith('"', position):
-        return _string(text, position)
+        return _parse_string(text, position)
     if text.startswith(("[", "{"), position):
-        return _container(text, position)
+        return _parse_container(text, position)
     if number := _NUMBER.match(text, position):
         return (float if any(number.groups()) else int)(number.group()), number.end()
     for word, constant in _CONSTANTS.items():
         if text.startswith(word, position):
             return constant, position + len(word)
-    raise _invalid(position)
+    raise _syntax_error(position)
 
 
-def _container(text: str, position: int) -> tuple[Any, int]:
+def _parse_container(text: str, position: int) -> tuple[Any, int]:
     is_object = text[position] == "{"
     items: list[Any] = []
     position = _skip(text, position + 1)
@@ -91,17 +91,17 @@ def _container(text: str, position: int) -> tuple[Any, int]:
         if items:
             position = _expect(text, position, ",")
         if is_object:
-            key, position = _string(text, position)
+            key, position = _parse_string(text, position)
             position = _expect(text, _skip(text, position), ":")
-        value, position = _value(text, position)
+        value, position = _parse_value(text, position)
         items.append((key, value) if is_object else value)
         position = _skip(text, position)
     return dict(items) if is_object else items, position + 1
 
 
-def _string(text: str, position: int) -> tuple[str, int]:
+def _parse_string(text: str, position: int) -> tuple[str, int]:
     if not text.startswith('"', position):
-        raise _invalid(position)
+        raise _syntax_error(position)
     parts, position = [], position + 1
     while True:
         end = _skip(text, position, _PLAIN)
@@ -110,7 +110,7 @@ def _string(text: str, position: int) -> tuple[str, int]:
             return "".join(parts), end + 1
         escape = _ESCAPE.match(text, end)
         if escape is None:
-            raise _invalid(end)
+            raise _syntax_error(end)
         letter, high, low, unit = escape.groups()
         if letter:
             parts.append(_LETTERS.get(letter, letter))

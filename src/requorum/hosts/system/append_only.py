@@ -12,7 +12,7 @@ from requorum.hosts.system import commands
 
 _KEEP_SIZE = 1
 """``FALLOC_FL_KEEP_SIZE``, which allocates blocks past the end of a file without changing its size."""
-_CANNOT = (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
+_UNSUPPORTED = (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
 
 
 def append_durably(path: Path, raw: bytes) -> None:
@@ -20,9 +20,9 @@ def append_durably(path: Path, raw: bytes) -> None:
 
     A partial last line, such as one left by a power failure, is removed first.
     """
-    fd = _opened(path)
+    fd = _open_for_append(path)
     try:
-        complete_size = _cut(fd)
+        complete_size = _drop_partial_line(fd)
         try:
             view = memoryview(raw)
             while view:
@@ -36,7 +36,7 @@ def append_durably(path: Path, raw: bytes) -> None:
         os.close(fd)
 
 
-def append_if_there(path: Path, raw: bytes) -> bool:
+def append_if_dir_exists(path: Path, raw: bytes) -> bool:
     """Append lines durably if the file's parent directory exists. Return False if it does not."""
     if not path.parent.is_dir():
         return False
@@ -49,23 +49,23 @@ def reserve(path: Path, size: int) -> None:
 
     No space is reserved on a file system that does not support preallocation, such as NFS.
     """
-    fd = _opened(path)
+    fd = _open_for_append(path)
     try:
-        _cut(fd)  # truncating later would release the reserved space
+        _drop_partial_line(fd)  # truncating later would release the reserved space
         libc = ctypes.CDLL(None, use_errno=True)
         allocate = getattr(libc, "fallocate64", None) or getattr(libc, "fallocate", None)
         if allocate is None:
-            _reserve_by_program(path, size)
+            _run_fallocate(path, size)
             return
         allocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
-        if allocate(fd, _KEEP_SIZE, 0, size) and ctypes.get_errno() not in _CANNOT:
+        if allocate(fd, _KEEP_SIZE, 0, size) and ctypes.get_errno() not in _UNSUPPORTED:
             code = ctypes.get_errno()
             raise OSError(code, os.strerror(code), os.fspath(path))
     finally:
         os.close(fd)
 
 
-def _reserve_by_program(path: Path, size: int) -> None:
+def _run_fallocate(path: Path, size: int) -> None:
     """Reserve the space with util-linux's ``fallocate``, for a Python without ctypes."""
     try:
         commands.run(["fallocate", "-n", "-l", str(size), "--", path], seconds=30, tied=False)
@@ -75,11 +75,11 @@ def _reserve_by_program(path: Path, size: int) -> None:
                 raise OSError(code, os.strerror(code), os.fspath(path)) from err
 
 
-def _opened(path: Path) -> int:
+def _open_for_append(path: Path) -> int:
     return os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
 
 
-def _cut(fd: int) -> int:
+def _drop_partial_line(fd: int) -> int:
     """Remove an incomplete last line, and return the resulting file size.
 
     A file that ends with a newline is not truncated, because that would release its reserved space.

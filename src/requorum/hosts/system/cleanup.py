@@ -11,7 +11,7 @@ import os
 from pathlib import Path
 
 from requorum.etcdfiles import ownfiles
-from requorum.hosts.system.files import fsync_dir, remove_made, same_content
+from requorum.hosts.system.files import fsync_dir, remove_created, same_content
 from requorum.hosts.timeouts import time_limit
 
 TREES = ("old", "copy", "new", "rolled-back")
@@ -19,31 +19,31 @@ TREES = ("old", "copy", "new", "rolled-back")
 
 
 @time_limit(3600.0)
-def remove_run(folder: Path, data_dir: Path, wal_dir: Path) -> tuple[str, ...]:
+def remove_run(directory: Path, data_dir: Path, wal_dir: Path) -> tuple[str, ...]:
     """Remove a run's directory, except for files that belong to neither etcd nor the run. Return the paths of those
     files.
 
     Such a file is removed too if the member's current directories contain an identical copy. Symlinks are never
     followed. The function is idempotent.
     """
-    if not folder.is_dir() or folder.is_symlink():
-        remove_made(folder)
+    if not directory.is_dir() or directory.is_symlink():
+        remove_created(directory)
         return ()
     kept: list[str] = []
-    for name in sorted(os.listdir(folder)):
-        path, tree = folder / name, name[:-4] if name.endswith("-wal") else name
+    for name in sorted(os.listdir(directory)):
+        path, tree = directory / name, name[:-4] if name.endswith("-wal") else name
         if tree not in TREES or path.is_symlink() or not path.is_dir():
-            remove_made(path)
+            remove_created(path)
             continue
-        kept += _empty(path, wal_dir if tree != name else data_dir, in_wal_dir=tree != name)
+        kept += _prune_tree(path, wal_dir if tree != name else data_dir, in_wal_dir=tree != name)
     with contextlib.suppress(OSError):  # not empty if files were kept
-        folder.rmdir()
-    if folder.parent.is_dir():
-        fsync_dir(folder.parent)
+        directory.rmdir()
+    if directory.parent.is_dir():
+        fsync_dir(directory.parent)
     return tuple(sorted(kept))
 
 
-def _empty(tree: Path, current_dir: Path, *, in_wal_dir: bool) -> list[str]:
+def _prune_tree(tree: Path, current_dir: Path, *, in_wal_dir: bool) -> list[str]:
     """Remove etcd's files, duplicates and empty directories from a set-aside tree. Return the files that remain."""
     kept = []
     for directory, subdirectories, names in os.walk(tree, topdown=False):
@@ -51,11 +51,11 @@ def _empty(tree: Path, current_dir: Path, *, in_wal_dir: bool) -> list[str]:
         for name in (*names, *links):
             path = os.path.join(directory, name)
             relative = os.path.relpath(path, tree)
-            belongs_to_etcd = ownfiles.is_own(relative, in_wal_dir=in_wal_dir)
+            belongs_to_etcd = ownfiles.is_etcd_file(relative, in_wal_dir=in_wal_dir)
             belongs_to_etcd = belongs_to_etcd or (
-                os.path.islink(path) and not in_wal_dir and ownfiles.is_own_folder(relative)
+                os.path.islink(path) and not in_wal_dir and ownfiles.is_etcd_directory(relative)
             )
-            if belongs_to_etcd or _same(Path(path), current_dir / relative):
+            if belongs_to_etcd or _is_duplicate(Path(path), current_dir / relative):
                 os.unlink(path)
             else:
                 kept.append(path)
@@ -64,7 +64,7 @@ def _empty(tree: Path, current_dir: Path, *, in_wal_dir: bool) -> list[str]:
     return kept
 
 
-def _same(path: Path, other: Path) -> bool:
+def _is_duplicate(path: Path, other: Path) -> bool:
     """Return whether two paths are distinct regular files with identical contents."""
     if any(entry.is_symlink() or not entry.is_file() for entry in (path, other)) or path.samefile(other):
         return False

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from requorum.hosts import timeouts
 from requorum.hosts.system import capabilities
-from requorum.hosts.timeouts import part, time_limit
+from requorum.hosts.timeouts import primitive, time_limit
 
 _PRCTL = getattr(ctypes.CDLL(None), "prctl", None)
 """The C library's ``prctl`` function, or None on macOS and on a Python without ctypes."""
@@ -43,12 +43,12 @@ class ProgramError(Exception):
     - ``detail``: the program's error output.
     """
 
-    def __init__(self, argv: Sequence[str], what: str, detail: str = "") -> None:
+    def __init__(self, argv: Sequence[str], outcome: str, detail: str = "") -> None:
         self.argv = list(argv)
         self.command = shlex.join(argv)
-        self.what = what
+        self.outcome = outcome
         self.detail = detail.strip()
-        super().__init__(f"{argv[0]} {what}" + (f": {last_line(self.detail)}" if self.detail else ""))
+        super().__init__(f"{argv[0]} {outcome}" + (f": {last_line(self.detail)}" if self.detail else ""))
 
 
 class NotFound(ProgramError):
@@ -85,7 +85,7 @@ def last_line(text: str) -> str:
 
 
 @time_limit(7200.0)
-@part
+@primitive
 def run(
     argv: Sequence[str | os.PathLike[str]],
     *,
@@ -168,7 +168,7 @@ def _kill_session(child: subprocess.Popen[bytes]) -> None:
         child.communicate(timeout=5)
 
 
-def end_all() -> int:
+def kill_all() -> int:
     """Kill all programs that this process is waiting for, including their descendants. Return the number of programs."""
     running = [*_RUNNING]
     for pid in running:
@@ -207,14 +207,14 @@ def tied_command(argv: list[str]) -> list[str]:
     """Return ``argv``, wrapped in util-linux's ``setpriv`` if that is needed to make the program die with this process."""
     if _PRCTL is not None:
         return argv
-    setpriv, program = (which(name, PATH.split(":")) for name in ("setpriv", argv[0]))
+    setpriv, program = (find_executable(name, PATH.split(":")) for name in ("setpriv", argv[0]))
     # Leave a missing program unwrapped, so that it raises NotFound instead of making setpriv fail.
     return [str(setpriv), "--pdeathsig", "KILL", "--", *argv] if setpriv and program else argv
 
 
-def stamp_of(path: str | os.PathLike[str]) -> tuple[int, int, int] | None:
+def read_file_stamp(path: str | os.PathLike[str]) -> tuple[int, int, int] | None:
     """Return a file's inode, size and modification time, or None if this process cannot access the file directly."""
-    if timeouts.elsewhere():
+    if timeouts.is_forwarding():
         return None
     try:
         info = os.stat(path)
@@ -223,10 +223,10 @@ def stamp_of(path: str | os.PathLike[str]) -> tuple[int, int, int] | None:
     return info.st_ino, info.st_size, info.st_mtime_ns
 
 
-@part
-def which(name: str, folders: Sequence[str | Path]) -> Path | None:
+@primitive
+def find_executable(name: str, directories: Sequence[str | Path]) -> Path | None:
     """Return the first executable file called ``name`` in ``directories``, or None."""
-    for directory in folders:
+    for directory in directories:
         path = Path(directory) / name
         if path.is_file() and os.access(path, os.X_OK):
             return path

@@ -14,43 +14,43 @@ from pathlib import Path
 
 from requorum.errors import RequorumError
 from requorum.hosts.system import commands, files
-from requorum.hosts.timeouts import composite, part, time_limit
+from requorum.hosts.timeouts import composite, primitive, time_limit
 
-FOLDERS = (*commands.PATH.split(":"), "/opt/bin", "/var/lib/rancher/rke2/bin")
-SECONDS = 20.0
-IN_IMAGE = ("/usr/local/bin", "/usr/bin", "/bin")
+SEARCH_DIRS = (*commands.PATH.split(":"), "/opt/bin", "/var/lib/rancher/rke2/bin")
+COMMAND_SECONDS = 20.0
+IMAGE_BIN_DIRS = ("/usr/local/bin", "/usr/bin", "/bin")
 """The directories in which etcd images keep their binaries."""
-_BRING = "supply etcd binaries of this version with `--etcd-dir DIR`"
+_SUPPLY_HINT = "supply etcd binaries of this version with `--etcd-dir DIR`"
 _POD = "io.kubernetes.pod.name"
 _NAMESPACE = "io.kubernetes.pod.namespace"
 _KIND = "io.cri-containerd.kind"
 
 
-def ctr(socket: str, namespace: str = "k8s.io") -> list[str]:
+def ctr_argv(socket: str, namespace: str = "k8s.io") -> list[str]:
     """Return the ctr command prefix for a socket, or an empty list if ctr is missing or the runtime is not containerd."""
-    path = commands.which("ctr", FOLDERS) if "containerd" in socket else None
+    path = commands.find_executable("ctr", SEARCH_DIRS) if "containerd" in socket else None
     return [str(path), f"--address={socket}", f"--namespace={namespace}"] if path else []
 
 
-def _client(socket: str) -> tuple[str, list[str]]:
+def _find_client(socket: str) -> tuple[str, list[str]]:
     """Return the name and command prefix of crictl or, failing that, ctr. Both are empty if neither is available."""
-    if path := commands.which("crictl", FOLDERS):
+    if path := commands.find_executable("crictl", SEARCH_DIRS):
         return "crictl", [str(path), f"--runtime-endpoint=unix://{socket}", f"--image-endpoint=unix://{socket}"]
-    argv = ctr(socket)
+    argv = ctr_argv(socket)
     return "ctr" if argv else "", argv
 
 
 @composite
 def has_client(socket: str) -> bool:
     """Return whether the host has a program that can query this runtime."""
-    return bool(_client(socket)[0])
+    return bool(_find_client(socket)[0])
 
 
-@part
-def refuses(socket: str) -> bool:
+@primitive
+def is_socket_closed(socket: str) -> bool:
     """Return whether nothing is listening on a Unix socket. crictl and ctr take 10 to 20 seconds to report this."""
     with contextlib.closing(_sockets.socket(_sockets.AF_UNIX)) as probe:
-        probe.settimeout(SECONDS / 2)
+        probe.settimeout(COMMAND_SECONDS / 2)
         try:
             probe.connect(socket)
         except (ConnectionRefusedError, FileNotFoundError):
@@ -60,58 +60,58 @@ def refuses(socket: str) -> bool:
     return False
 
 
-def ask(socket: str, argv: Sequence[str]) -> str:
+def query(socket: str, argv: Sequence[str]) -> str:
     """Run a crictl or ctr command and return its output. Raises RequorumError if it fails."""
-    if refuses(socket):
+    if is_socket_closed(socket):
         raise RequorumError(f"the container runtime is not responding: nothing is listening at {socket}")
     try:
-        return commands.run(argv, seconds=SECONDS).out
+        return commands.run(argv, seconds=COMMAND_SECONDS).out
     except commands.ProgramError as err:
         raise RequorumError(f"the container runtime is not responding: {err}") from err
 
 
 @composite
-def fault_of(socket: str) -> str:
+def diagnose_runtime(socket: str) -> str:
     """Return why the container runtime is not responding, or an empty string if it responds.
 
     If the host has neither crictl nor ctr, only the socket is checked.
     """
-    name, argv = _client(socket)
+    name, argv = _find_client(socket)
     if not name:
-        return f"nothing is listening at {socket}" if refuses(socket) else ""
+        return f"nothing is listening at {socket}" if is_socket_closed(socket) else ""
     try:
-        ask(socket, [*argv, "version"])
+        query(socket, [*argv, "version"])
     except RequorumError as err:
         return err.message
     return ""
 
 
 @composite
-def running(socket: str, namespace: str, pod: str, *, sandbox: bool) -> tuple[str, ...]:
+def list_running_containers(socket: str, namespace: str, pod: str, *, sandbox: bool) -> tuple[str, ...]:
     """Return the ids of a pod's running containers, including its sandbox if ``sandbox`` is set.
 
     The result is empty if the host has neither crictl nor ctr. Raises RequorumError if the runtime does not respond.
     """
-    name, argv = _client(socket)
+    name, argv = _find_client(socket)
     if not name:
         return ()
     if name == "crictl":
-        containers = _of_crictl(ask(socket, [*argv, "ps", "--output=json"]), "containers", namespace, pod)
+        containers = _parse_crictl_ids(query(socket, [*argv, "ps", "--output=json"]), "containers", namespace, pod)
         if sandbox:
-            containers += _of_crictl(
-                ask(socket, [*argv, "pods", "--state=ready", "--output=json"]), "items", namespace, pod
+            containers += _parse_crictl_ids(
+                query(socket, [*argv, "pods", "--state=ready", "--output=json"]), "items", namespace, pod
             )
         return tuple(containers)
     labels = {_POD: pod, _NAMESPACE: namespace, **({} if sandbox else {_KIND: "container"})}
     selector = ",".join(f'labels."{key}"=={value}' for key, value in labels.items())
-    ids = set(ask(socket, [*argv, "containers", "list", "--quiet", selector]).split())
+    ids = set(query(socket, [*argv, "containers", "list", "--quiet", selector]).split())
     if not ids:
         return ()
-    rows = [line.split() for line in ask(socket, [*argv, "tasks", "list"]).splitlines()[1:]]
+    rows = [line.split() for line in query(socket, [*argv, "tasks", "list"]).splitlines()[1:]]
     return tuple(row[0] for row in rows if len(row) == 3 and row[0] in ids and row[2] not in ("STOPPED", "UNKNOWN"))
 
 
-def _of_crictl(output: str, key: str, namespace: str, pod: str) -> list[str]:
+def _parse_crictl_ids(output: str, key: str, namespace: str, pod: str) -> list[str]:
     try:
         rows = json.loads(output).get(key) or []
         return [
@@ -129,16 +129,16 @@ def has_image(socket: str, image: str) -> bool:
 
     Raises RequorumError if the runtime does not respond.
     """
-    name, argv = _client(socket)
+    name, argv = _find_client(socket)
     if not name:
         return True
     if name == "ctr":
-        image = reference(image)
-        return bool(ask(socket, [*argv, "images", "list", "--quiet", f"name=={image}"]).strip())
-    if refuses(socket):
+        image = canonical_name(image)
+        return bool(query(socket, [*argv, "images", "list", "--quiet", f"name=={image}"]).strip())
+    if is_socket_closed(socket):
         raise RequorumError(f"the container runtime is not responding: nothing is listening at {socket}")
     try:
-        commands.run([*argv, "inspecti", image], seconds=SECONDS)
+        commands.run([*argv, "inspecti", image], seconds=COMMAND_SECONDS)
     except commands.ExitedNonZero as err:
         if "no such image" in err.detail.lower() or "code = NotFound" in err.detail:
             return False
@@ -148,7 +148,7 @@ def has_image(socket: str, image: str) -> bool:
     return True
 
 
-def reference(image: str) -> str:
+def canonical_name(image: str) -> str:
     """Return an image name in containerd's canonical form, which has a registry and either a tag or a digest."""
     name, at, digest = image.partition("@")
     first, slash, _ = name.partition("/")
@@ -161,22 +161,24 @@ def reference(image: str) -> str:
 
 @composite
 @time_limit(300.0)
-def copy_out(socket: str, image: str, names: Sequence[str], folder: Path) -> tuple[str, ...]:
+def extract_binaries(socket: str, image: str, names: Sequence[str], directory: Path) -> tuple[str, ...]:
     """Copy binaries from an image into a directory, and return the names of those that the image contains.
 
     This requires containerd and ctr. Raises RequorumError if the image cannot be mounted.
     """
-    argv = ctr(socket)
+    argv = ctr_argv(socket)
     if not argv:
-        raise RequorumError(f"cannot open image {image}: containerd's ctr is not available on the host", hint=_BRING)
-    mount_point = folder / "image"
+        raise RequorumError(
+            f"cannot open image {image}: containerd's ctr is not available on the host", hint=_SUPPLY_HINT
+        )
+    mount_point = directory / "image"
     files.make_dir(mount_point)
     try:
-        _mount(socket, argv, reference(image), mount_point)
-        return tuple(name for name in names if _copied(mount_point, name, folder))
+        _mount(socket, argv, canonical_name(image), mount_point)
+        return tuple(name for name in names if _copy_binary(mount_point, name, directory))
     finally:
         with contextlib.suppress(commands.ProgramError):
-            commands.run([*argv, "images", "unmount", "--rm", str(mount_point)], seconds=SECONDS)
+            commands.run([*argv, "images", "unmount", "--rm", str(mount_point)], seconds=COMMAND_SECONDS)
         files.remove_if_empty(mount_point)
 
 
@@ -184,24 +186,27 @@ def _mount(socket: str, argv: Sequence[str], image: str, mount_point: Path) -> N
     """Mount an image, trying each snapshotter in turn, because the runtime may not use the default one."""
     reason = ""
     try:
-        rows = [line.split() for line in ask(socket, [*argv, "plugins", "list"]).splitlines()]
+        rows = [line.split() for line in query(socket, [*argv, "plugins", "list"]).splitlines()]
     except RequorumError as err:
-        raise RequorumError(err.message, hint=_BRING) from err
+        raise RequorumError(err.message, hint=_SUPPLY_HINT) from err
     usable = [row[1] for row in rows if row and row[0] == "io.containerd.snapshotter.v1" and row[-1] == "ok"]
     for snapshotter in sorted(usable, key=lambda name: name != "overlayfs"):
         try:
             commands.run(
-                [*argv, "images", "mount", f"--snapshotter={snapshotter}", image, str(mount_point)], seconds=SECONDS
+                [*argv, "images", "mount", f"--snapshotter={snapshotter}", image, str(mount_point)],
+                seconds=COMMAND_SECONDS,
             )
         except commands.ProgramError as err:
             reason = str(err)
             continue
         return
-    raise RequorumError(f"cannot open image {image}: {reason or 'containerd has no working snapshotter'}", hint=_BRING)
+    raise RequorumError(
+        f"cannot open image {image}: {reason or 'containerd has no working snapshotter'}", hint=_SUPPLY_HINT
+    )
 
 
-def _copied(mount_point: Path, name: str, directory: Path) -> bool:
-    path = commands.which(name, [f"{mount_point}{bin_dir}" for bin_dir in IN_IMAGE])
+def _copy_binary(mount_point: Path, name: str, directory: Path) -> bool:
+    path = commands.find_executable(name, [f"{mount_point}{bin_dir}" for bin_dir in IMAGE_BIN_DIRS])
     if path is None:
         return False
     target = directory / name

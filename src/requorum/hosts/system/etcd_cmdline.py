@@ -11,16 +11,16 @@ _QUOTED = r""""(?:[^"\\]|\\.)*"|'(?:[^']|'')*'"""
 _KEY = r"""["']?(data-dir|name)["']?[ \t]*:"""
 _BLOCK_ENTRY = _KEY + r"(?:[ \t]+[&!>|]\S*)*(?:[ \t]*\n{indent})?[ \t]+(" + _QUOTED + r"|[^\s#].*)"
 _FLOW_ENTRY = r"[{,]\s*" + _KEY + r"\s*(" + _QUOTED + r"|[^,}\n]+)"
-MOST_OF_CONFIG = 1 << 20
+MAX_CONFIG_BYTES = 1 << 20
 
 
 def is_etcd(pid: int) -> bool:
     """Return whether a process is an etcd server, judging by its program name."""
-    program = os.path.basename(_words(pid)[0])
+    program = os.path.basename(_read_argv(pid)[0])
     return "etcd" in program and not program.startswith(("etcdctl", "etcdutl"))
 
 
-def _words(pid: int) -> list[str]:
+def _read_argv(pid: int) -> list[str]:
     try:
         raw = Path(f"/proc/{pid}/cmdline").read_bytes()
     except OSError:
@@ -36,7 +36,7 @@ def _environment(pid: int) -> dict[str, str]:
     return dict(pair.split("=", 1) for pair in raw.split("\0") if "=" in pair)
 
 
-def _flag(argv: Sequence[str], name: str) -> str:
+def _flag_value(argv: Sequence[str], name: str) -> str:
     last_value = ""
     for position, word in enumerate(argv):
         key, equals, value = word.partition("=")
@@ -45,18 +45,18 @@ def _flag(argv: Sequence[str], name: str) -> str:
     return last_value
 
 
-def data_dir_of(pid: int) -> str:
+def find_data_dir(pid: int) -> str:
     """Return the absolute path of an etcd process's data dir as the process sees it, or an empty string if unknown.
 
     etcd ignores flags and environment variables if it is given a configuration file (embed.ConfigFromFile).
     """
-    argv, environment = _words(pid), _environment(pid)
-    config = _flag(argv, "config-file") or environment.get("ETCD_CONFIG_FILE", "")
+    argv, environment = _read_argv(pid), _environment(pid)
+    config = _flag_value(argv, "config-file") or environment.get("ETCD_CONFIG_FILE", "")
     if config:
-        data_dir = _of_config(_as_seen(pid, config))
+        data_dir = _data_dir_from_file(_path_through_proc(pid, config))
     else:
-        name = _flag(argv, "name") or environment.get("ETCD_NAME", "") or "default"
-        data_dir = _flag(argv, "data-dir") or environment.get("ETCD_DATA_DIR", "") or f"{name}.etcd"
+        name = _flag_value(argv, "name") or environment.get("ETCD_NAME", "") or "default"
+        data_dir = _flag_value(argv, "data-dir") or environment.get("ETCD_DATA_DIR", "") or f"{name}.etcd"
     if not data_dir or data_dir.startswith("/"):
         return data_dir
     try:
@@ -65,22 +65,22 @@ def data_dir_of(pid: int) -> str:
         return ""
 
 
-def _as_seen(pid: int, path: str) -> str:
+def _path_through_proc(pid: int, path: str) -> str:
     """Translate a path used by another process, which may have a different root, into a path that this process can
     open.
     """
     return f"/proc/{pid}/root{path}" if path.startswith("/") else f"/proc/{pid}/cwd/{path}"
 
 
-def _of_config(path: str) -> str:
+def _data_dir_from_file(path: str) -> str:
     try:
         with open(path, "rb") as file:
-            return data_dir_in(file.read(MOST_OF_CONFIG))
+            return parse_data_dir(file.read(MAX_CONFIG_BYTES))
     except OSError:
         return ""
 
 
-def data_dir_in(raw: bytes) -> str:
+def parse_data_dir(raw: bytes) -> str:
     """Return the data dir set by an etcd configuration file, or an empty string if none is found.
 
     Hosts have no YAML parser, so aliases and merge keys are not resolved. That is acceptable because etcd processes are
@@ -92,11 +92,11 @@ def data_dir_in(raw: bytes) -> str:
     indent = " " * (len(text) - len(text.lstrip(" ")))
     pattern = _FLOW_ENTRY if text.lstrip().startswith("{") else "^" + indent + _BLOCK_ENTRY.format(indent=indent)
     entries = dict(re.findall(pattern, text, re.IGNORECASE | re.MULTILINE))
-    values = {key.lower(): _scalar(value) for key, value in sorted(entries.items()) if _scalar(value)}
+    values = {key.lower(): _parse_scalar(value) for key, value in sorted(entries.items()) if _parse_scalar(value)}
     return values.get("data-dir") or (values["name"] + ".etcd" if "name" in values else "")
 
 
-def _scalar(source: str) -> str:
+def _parse_scalar(source: str) -> str:
     if source.startswith("'"):
         return source[1:-1].replace("''", "'")
     if source.startswith('"'):
@@ -105,7 +105,7 @@ def _scalar(source: str) -> str:
     return "" if value in ("~", "null", "Null", "NULL") else value
 
 
-def same_paths(pid: int) -> bool:
+def shares_mount_namespace(pid: int) -> bool:
     """Return whether another process shares this process's mount namespace."""
     try:
         return os.readlink(f"/proc/{pid}/ns/mnt") == os.readlink("/proc/self/ns/mnt")
@@ -113,23 +113,23 @@ def same_paths(pid: int) -> bool:
         return False
 
 
-def runs_on(pid: int, folders: Sequence[Path]) -> bool:
+def uses_data_dir(pid: int, directories: Sequence[Path]) -> bool:
     """Return whether an etcd process is configured with one of ``directories`` as its data dir, regardless of its open
     files.
     """
-    data_dir = data_dir_of(pid)
+    data_dir = find_data_dir(pid)
     if not data_dir:
         return False
-    if same_paths(pid):
-        return os.path.realpath(data_dir) in {os.path.realpath(path) for path in folders}
+    if shares_mount_namespace(pid):
+        return os.path.realpath(data_dir) in {os.path.realpath(path) for path in directories}
     try:
-        status = os.stat(_as_seen(pid, data_dir))
+        status = os.stat(_path_through_proc(pid, data_dir))
     except OSError:
         return False
-    return any(_same(status, path) for path in folders)
+    return any(_is_same_directory(status, path) for path in directories)
 
 
-def _same(info: os.stat_result, directory: Path) -> bool:
+def _is_same_directory(info: os.stat_result, directory: Path) -> bool:
     try:
         return os.path.samestat(info, os.stat(directory))
     except OSError:

@@ -18,11 +18,11 @@ import stat
 from pathlib import Path
 
 from requorum.etcdfiles.faults import open_regular
-from requorum.hosts.timeouts import part, time_limit
+from requorum.hosts.timeouts import primitive, time_limit
 
 _FICLONE = 0x40049409
 _BLOCK = 4 << 20
-MOST_READ = 8 << 20
+MAX_READ_BYTES = 8 << 20
 """The maximum size of a file that is read in full. No configuration file, journal or plan is larger."""
 _RENAME_NOREPLACE = 1
 _AT_FDCWD = -100
@@ -37,7 +37,7 @@ def fsync_dir(path: Path) -> None:
         os.close(fd)
 
 
-@part
+@primitive
 def make_dir(path: Path, mode: int = 0o700) -> None:
     """Durably create a directory and its parents. An existing directory is left unchanged."""
     if path.is_dir():
@@ -53,42 +53,42 @@ def make_dir(path: Path, mode: int = 0o700) -> None:
     fsync_dir(path.parent)
 
 
-@part
+@primitive
 def read_file(path: Path) -> bytes:
     """Return a file's contents. Raises OSError, without blocking, for a pipe, a device or an oversized file."""
     with open(path, "rb", opener=open_regular) as file:
-        if os.fstat(file.fileno()).st_size > MOST_READ:
+        if os.fstat(file.fileno()).st_size > MAX_READ_BYTES:
             raise OSError(errno.EFBIG, os.strerror(errno.EFBIG), str(path))
         return file.read()  # no size argument, because the kernel rejects large reads in /proc/sys
 
 
-@part
-def read_begin(path: Path, size: int) -> bytes:
+@primitive
+def read_head(path: Path, size: int) -> bytes:
     """Return the first ``size`` bytes of a file."""
     with open(path, "rb", opener=open_regular) as file:
         return file.read(size)
 
 
-def read_end(path: Path, size: int) -> bytes:
+def read_tail(path: Path, size: int) -> bytes:
     """Return at most ``size`` bytes from the end of a file, starting at a line boundary."""
     with open(path, "rb", opener=open_regular) as file:
         file.seek(max(file.seek(0, 2) - size - 1, 0))
-        return whole_lines(file.read(size + 1), size)
+        return trim_to_line_start(file.read(size + 1), size)
 
 
-def whole_lines(end: bytes, size: int) -> bytes:
+def trim_to_line_start(tail: bytes, size: int) -> bytes:
     """Drop the incomplete first line from ``tail``, which holds up to ``size + 1`` bytes from the end of a file."""
-    return end.partition(b"\n")[2] if len(end) > size else end
+    return tail.partition(b"\n")[2] if len(tail) > size else tail
 
 
-@part
-def there(path: Path) -> bool:
+@primitive
+def check_exists(path: Path) -> bool:
     """Return whether a path exists. A dangling symlink counts as existing."""
     return os.path.lexists(path)
 
 
-@part
-def names_in(path: Path) -> list[str]:
+@primitive
+def list_dir(path: Path) -> list[str]:
     """Return the sorted names in a directory, or an empty list if the directory does not exist."""
     try:
         return sorted(os.listdir(path))
@@ -96,12 +96,12 @@ def names_in(path: Path) -> list[str]:
         return []
 
 
-def aside(path: Path, run: str) -> Path:
+def aside_path(path: Path, run: str) -> Path:
     """Return the path at which a run keeps the original of a configuration file that it changes."""
     return path.with_name(f"{path.name}.requorum-{run}")
 
 
-def newest_aside(path: Path) -> Path:
+def locate_config(path: Path) -> Path:
     """Return the path of a configuration file or, if the file is missing, of its newest set-aside copy."""
     if not path.exists():
         originals = list(path.parent.glob(f"{path.name}.requorum-*"))
@@ -110,32 +110,32 @@ def newest_aside(path: Path) -> Path:
     return path
 
 
-def keep_aside(path: Path, run: str) -> None:
+def keep_original(path: Path, run: str) -> None:
     """Preserve a file before a run replaces it. A hard link is used, so the original path never disappears."""
-    original = aside(path, run)
+    original = aside_path(path, run)
     if os.path.lexists(path) and not os.path.lexists(original):
         os.link(path, original, follow_symlinks=False)
         fsync_dir(path.parent)
 
 
-def put_back(path: Path, run: str) -> None:
+def restore_original(path: Path, run: str) -> None:
     """Restore a configuration file that a run set aside. Do nothing if the run did not change the file."""
-    original = aside(path, run)
+    original = aside_path(path, run)
     if os.path.lexists(original):
         os.replace(original, path)
         fsync_dir(path.parent)
 
 
-def part_of(path: Path) -> Path:
+def partial_path(path: Path) -> Path:
     """Return the temporary path at which a file is written before it is renamed to ``path``."""
     return path.with_name(f".{path.name}.part")
 
 
 @time_limit(120.0)
-@part
+@primitive
 def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
     """Write a file atomically and sync it to disk."""
-    part = part_of(path)
+    part = partial_path(path)
     _write(part, data, mode)
     os.replace(part, path)
     fsync_dir(path.parent)
@@ -150,13 +150,13 @@ def _write(path: Path, data: bytes, mode: int) -> None:
         os.fsync(fd)
 
 
-def write_like(path: Path, data: bytes, reference: Path) -> None:
+def write_with_metadata(path: Path, data: bytes, reference: Path) -> None:
     """Write a file atomically, with the owner, mode and extended attributes of ``reference``."""
-    part = part_of(path)
-    remove_made(part)
+    part = partial_path(path)
+    remove_created(part)
     _write(part, data, 0o600)
     copy_xattrs(reference, part)
-    own_like(part, reference.stat())
+    set_owner_and_mode(part, reference.stat())
     os.replace(part, path)
     fsync_dir(path.parent)
 
@@ -242,7 +242,7 @@ def copy_xattrs(source: Path, target: Path) -> None:
             os.setxattr(target, name, os.getxattr(source, name, follow_symlinks=False), follow_symlinks=False)
 
 
-def own_like(path: Path, info: os.stat_result) -> None:
+def set_owner_and_mode(path: Path, info: os.stat_result) -> None:
     """Set a file's owner, group and mode to those in ``info``."""
     if (path.lstat().st_uid, path.lstat().st_gid) != (info.st_uid, info.st_gid):
         os.chown(path, info.st_uid, info.st_gid)
@@ -250,8 +250,8 @@ def own_like(path: Path, info: os.stat_result) -> None:
 
 
 @time_limit(600.0)
-@part
-def remove_made(path: Path) -> None:
+@primitive
+def remove_created(path: Path) -> None:
     """Remove a file or directory tree if it exists. Use this only for paths that a run created."""
     if path.is_dir() and not path.is_symlink():
         shutil.rmtree(path)
@@ -263,7 +263,7 @@ def remove_made(path: Path) -> None:
 
 
 @time_limit(1800.0)
-def sha256_of(path: Path) -> str:
+def compute_sha256(path: Path) -> str:
     """Return the SHA-256 hex digest of a file."""
     digest = hashlib.sha256()
     with path.open("rb", buffering=0) as file:
@@ -283,12 +283,12 @@ def same_content(path: Path, other: Path) -> bool:
     return True
 
 
-def size_of(path: str) -> int:
+def read_size(path: str) -> int:
     """Return the size of a file in bytes."""
     return os.stat(path).st_size
 
 
-def free_bytes(path: Path) -> int:
+def measure_free_space(path: Path) -> int:
     """Return the bytes available on the file system that contains ``path`` or its nearest existing parent."""
     while not path.exists():
         path = path.parent
@@ -296,15 +296,15 @@ def free_bytes(path: Path) -> int:
     return stats.f_bavail * stats.f_frsize
 
 
-@part
-def remove_if_empty(folder: Path) -> None:
+@primitive
+def remove_if_empty(directory: Path) -> None:
     """Remove a directory if it is empty."""
     with contextlib.suppress(OSError):
-        folder.rmdir()
-        fsync_dir(folder.parent)
+        directory.rmdir()
+        fsync_dir(directory.parent)
 
 
-def may_write(folder: Path, user: str) -> bool:
+def check_writable(directory: Path, user: str) -> bool:
     """Return whether a directory's owner and mode let ``user``, a name or uid, create and remove entries in it."""
     groups: list[int] = []
     try:
@@ -315,7 +315,7 @@ def may_write(folder: Path, user: str) -> bool:
             uid, groups = account.pw_uid, os.getgrouplist(user, account.pw_gid)
     except KeyError:
         return False
-    info = folder.stat()
+    info = directory.stat()
     if uid == 0:
         return True
     if info.st_uid == uid:
@@ -325,7 +325,7 @@ def may_write(folder: Path, user: str) -> bool:
     return info.st_mode & 0o003 == 0o003
 
 
-def size_if_there(path: Path) -> int:
+def read_size_or_zero(path: Path) -> int:
     """Return the size of a file in bytes, or 0 if it does not exist."""
     try:
         return path.stat().st_size
@@ -334,13 +334,13 @@ def size_if_there(path: Path) -> int:
 
 
 @time_limit(1800.0)
-def finish_part(part: Path, target: Path, sha256: str, found: str = "") -> bool:
+def finish_transfer(part: Path, target: Path, sha256: str, known_sha256: str = "") -> bool:
     """Verify a received file and durably rename it to ``target``. If its checksum is wrong, delete it and return False.
 
     Pass ``known_sha256`` if the checksum was already computed during the transfer.
     """
-    if (found or sha256_of(part)) != sha256:
-        remove_made(part)
+    if (known_sha256 or compute_sha256(part)) != sha256:
+        remove_created(part)
         return False
     os.chmod(part, 0o600)
     with part.open("rb") as file:

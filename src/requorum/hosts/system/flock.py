@@ -19,29 +19,29 @@ from requorum.errors import RequorumError
 from requorum.hosts.system import processes
 from requorum.polling import attempts
 
-HOLD_SECONDS = 900.0
+WAIT_SECONDS = 900.0
 TRY_SECONDS = 1.0
-_HELD: dict[str, int] = {}
+_LOCK_FDS: dict[str, int] = {}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Worker:
+class LockHolder:
     """A process that keeps a host's lock busy. ``pid`` is 0 if unknown, and ``seconds`` is the age of the process."""
 
     pid: int
-    doing: str
+    command: str
     seconds: float
 
     def __str__(self) -> str:
-        return f"{self.doing[:200]!r} (pid {self.pid or 'unknown'}, running for {self.seconds:.0f} s)"
+        return f"{self.command[:200]!r} (pid {self.pid or 'unknown'}, running for {self.seconds:.0f} s)"
 
 
-def hold(path: str, seconds: float = TRY_SECONDS) -> Worker | None:
+def acquire(path: str, seconds: float = TRY_SECONDS) -> LockHolder | None:
     """Lock a file until it is released or this process exits.
 
     Return None on success, or the current holder if the lock is still taken after ``seconds``.
     """
-    if path in _HELD:
+    if path in _LOCK_FDS:
         return None
     try:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -57,25 +57,25 @@ def hold(path: str, seconds: float = TRY_SECONDS) -> Worker | None:
         with contextlib.suppress(OSError):  # the disk may be full
             os.ftruncate(fd, 0)
             os.pwrite(fd, str(os.getpid()).encode(), 0)
-        _HELD[path] = fd
+        _LOCK_FDS[path] = fd
         return None
-    holder = _worker(fd)
+    holder = _describe_holder(fd)
     os.close(fd)
     return holder
 
 
-def let_go(path: str) -> None:
+def release(path: str) -> None:
     """Release the lock on ``path`` if this process holds it."""
-    fd = _HELD.pop(path, None)
+    fd = _LOCK_FDS.pop(path, None)
     if fd is not None:
         os.close(fd)
 
 
-def wait(host: str, hold: Callable[[], Worker | None], tell: Callable[[str], object]) -> None:
+def wait(host: str, try_acquire: Callable[[], LockHolder | None], notify: Callable[[str], object]) -> None:
     """Call ``try_acquire`` until it obtains the lock. Raises RequorumError after :data:`WAIT_SECONDS`."""
-    deadline = time.monotonic() + HOLD_SECONDS
+    deadline = time.monotonic() + WAIT_SECONDS
     notified = False
-    while (holder := hold()) is not None:
+    while (holder := try_acquire()) is not None:
         kill_hint = f"run `kill {holder.pid or 'PID'}` on {host} to stop the process"
         if time.monotonic() > deadline:
             raise RequorumError(
@@ -83,12 +83,12 @@ def wait(host: str, hold: Callable[[], Worker | None], tell: Callable[[str], obj
                 hint=f"{kill_hint}, then rerun the command",
             )
         if not notified:
-            until = time.strftime("%H:%M", time.localtime(time.time() + HOLD_SECONDS))
-            tell(f"{host}: waiting until {until} for a process from an earlier connection: {holder}; {kill_hint}")
+            until = time.strftime("%H:%M", time.localtime(time.time() + WAIT_SECONDS))
+            notify(f"{host}: waiting until {until} for a process from an earlier connection: {holder}; {kill_hint}")
         notified = True
 
 
-def _worker(fd: int) -> Worker:
+def _describe_holder(fd: int) -> LockHolder:
     """Describe the process that holds the lock. If it has a child, describe that instead, since it shows the actual
     work.
     """
@@ -96,11 +96,15 @@ def _worker(fd: int) -> Worker:
         pid = int(os.pread(fd, 20, 0) or 0)
     except ValueError:
         pid = 0
-    child = _child_of(pid) or pid
-    return Worker(pid=child, doing=processes.command_of(child) if child else "unknown", seconds=processes.age_of(child))
+    child = _first_child(pid) or pid
+    return LockHolder(
+        pid=child,
+        command=processes.read_command_line(child) if child else "unknown",
+        seconds=processes.read_process_age(child),
+    )
 
 
-def _child_of(pid: int) -> int:
+def _first_child(pid: int) -> int:
     try:
         tasks = [path.read_text().split() for path in Path(f"/proc/{pid}/task").glob("*/children")]
     except OSError:

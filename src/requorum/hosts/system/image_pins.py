@@ -19,17 +19,17 @@ from requorum.hosts.system import commands, cri
 from requorum.hosts.timeouts import composite, time_limit
 
 PIN = "io.cri-containerd.pinned"
-_OURS = "requorum/pinned-by-"
+_RUN_LABEL = "requorum/pinned-by-"
 """The prefix of the label that records which run holds a pin. The run's name follows it."""
 _COPY_SECONDS = 120.0
 
 
 @composite
-def setting(name: str) -> str:
+def read_containerd_setting(name: str) -> str:
     """Return the containerd setting whose key matches the regular expression ``name``, or an empty string if unknown."""
-    program = commands.which("containerd", cri.FOLDERS)
+    program = commands.find_executable("containerd", cri.SEARCH_DIRS)
     with contextlib.suppress(commands.ProgramError):
-        dump = commands.run([program, "config", "dump"], seconds=cri.SECONDS).out if program else ""
+        dump = commands.run([program, "config", "dump"], seconds=cri.COMMAND_SECONDS).out if program else ""
         if match := re.search(rf"""^\s*{name} = ["']([^"']+)["']""", dump, re.MULTILINE):
             return match[1]
     return ""
@@ -37,42 +37,42 @@ def setting(name: str) -> str:
 
 @composite
 @time_limit(900.0)
-def missing(socket: str, image: str) -> str:
+def find_missing_image(socket: str, image: str) -> str:
     """Return the name of a missing image that a pod needs: either ``image`` or the sandbox image.
 
     Deleted images are first restored from the spares of any run. The result is empty if neither image is known to be
     missing.
     """
-    ctr = cri.ctr(socket)
-    for namespace in cri.ask(socket, [*ctr, "namespaces", "list", "--quiet"]).split() if ctr else ():
+    ctr = cri.ctr_argv(socket)
+    for namespace in cri.query(socket, [*ctr, "namespaces", "list", "--quiet"]).split() if ctr else ():
         if namespace.startswith("requorum"):
-            _restore_spares(socket, cri.ctr(socket, namespace))
+            _restore_spares(socket, cri.ctr_argv(socket, namespace))
     if not cri.has_image(socket, image):
         return image
     if not ctr or _pause_images(_labels(socket)):
         return ""
-    return setting("sandbox(?:_image)?")
+    return read_containerd_setting("sandbox(?:_image)?")
 
 
 @composite
 @time_limit(900.0)
-def pin(socket: str, wanted: Sequence[str], run: str, *, spares: bool) -> tuple[str, ...]:
+def pin(socket: str, images: Sequence[str], run: str, *, spares: bool) -> tuple[str, ...]:
     """Pin the given images and the sandbox image, and return those that are present.
 
     With ``spares``, also keep a spare copy of each image, and restore deleted images from their spares.
     """
-    ctr = cri.ctr(socket)
+    ctr = cri.ctr_argv(socket)
     if not ctr:
         return ()
-    spare_names = _restore_spares(socket, _spares(socket, run)) if spares else []
+    spare_names = _restore_spares(socket, _spares_ctr(socket, run)) if spares else []
     labels = _labels(socket)
-    names = [name for name in map(cri.reference, wanted) if name in labels] + _pause_images(labels)
+    names = [name for name in map(cri.canonical_name, images) if name in labels] + _pause_images(labels)
     for name in names:
-        pinned_by_another = PIN in labels[name] and not _holders(labels[name])
-        if not pinned_by_another and _OURS + run not in labels[name]:
-            cri.ask(socket, [*ctr, "images", "label", name, f"{PIN}=pinned", f"{_OURS}{run}=true"])
+        pinned_by_another = PIN in labels[name] and not _count_pinning_runs(labels[name])
+        if not pinned_by_another and _RUN_LABEL + run not in labels[name]:
+            cri.query(socket, [*ctr, "images", "label", name, f"{PIN}=pinned", f"{_RUN_LABEL}{run}=true"])
         if spares and name not in spare_names:
-            _copy(name, ctr, _spares(socket, run))
+            _copy(name, ctr, _spares_ctr(socket, run))
     return tuple(names)
 
 
@@ -80,36 +80,36 @@ def pin(socket: str, wanted: Sequence[str], run: str, *, spares: bool) -> tuple[
 @time_limit(900.0)
 def unpin(socket: str, run: str) -> None:
     """Remove a run's pins and spare images. An image stays pinned while another run has a pin on it."""
-    ctr = cri.ctr(socket)
+    ctr = cri.ctr_argv(socket)
     if not ctr:
         return
-    spare_names = _restore_spares(socket, _spares(socket, run))
+    spare_names = _restore_spares(socket, _spares_ctr(socket, run))
     for name, labels in _labels(socket).items():
-        if _OURS + run in labels:
-            clear_pin = [f"{PIN}="] if _holders(labels) == 1 else []
-            cri.ask(socket, [*ctr, "images", "label", name, f"{_OURS}{run}=", *clear_pin])
+        if _RUN_LABEL + run in labels:
+            clear_pin = [f"{PIN}="] if _count_pinning_runs(labels) == 1 else []
+            cri.query(socket, [*ctr, "images", "label", name, f"{_RUN_LABEL}{run}=", *clear_pin])
     if spare_names:
-        cri.ask(socket, [*_spares(socket, run), "images", "remove", "--sync", *spare_names])
-        cri.ask(socket, [*ctr, "namespaces", "remove", f"requorum-{run}"])
+        cri.query(socket, [*_spares_ctr(socket, run), "images", "remove", "--sync", *spare_names])
+        cri.query(socket, [*ctr, "namespaces", "remove", f"requorum-{run}"])
 
 
 @composite
-def pins(socket: str) -> tuple[tuple[str, str], ...]:
+def list_pins(socket: str) -> tuple[tuple[str, str], ...]:
     """Return a (run, image) pair for each pin that requorum has set."""
-    if not cri.ctr(socket):
+    if not cri.ctr_argv(socket):
         return ()
     labeled = [(label, name) for name, labels in _labels(socket).items() for label in labels]
-    return tuple((label[len(_OURS) :], name) for label, name in labeled if label.startswith(_OURS))
+    return tuple((label[len(_RUN_LABEL) :], name) for label, name in labeled if label.startswith(_RUN_LABEL))
 
 
 def _labels(socket: str) -> dict[str, list[str]]:
     """Return a mapping from each image name to the names of its labels."""
-    rows = cri.ask(socket, [*cri.ctr(socket), "images", "list"]).splitlines()[1:]
+    rows = cri.query(socket, [*cri.ctr_argv(socket), "images", "list"]).splitlines()[1:]
     return {row.split()[0]: re.findall(r"[\s,]([^\s,=]+)=", row) for row in rows if row.strip()}
 
 
-def _holders(labels: Sequence[str]) -> int:
-    return sum(label.startswith(_OURS) for label in labels)
+def _count_pinning_runs(labels: Sequence[str]) -> int:
+    return sum(label.startswith(_RUN_LABEL) for label in labels)
 
 
 def _pause_images(present: dict[str, list[str]]) -> list[str]:
@@ -119,20 +119,22 @@ def _pause_images(present: dict[str, list[str]]) -> list[str]:
     prints.
     """
     by_name = [name for name in present if re.search(r"pause[^/@]*:[^/@]*$", name)]
-    return by_name or [name for name in [cri.reference(setting("sandbox(?:_image)?"))] if name in present]
+    return by_name or [
+        name for name in [cri.canonical_name(read_containerd_setting("sandbox(?:_image)?"))] if name in present
+    ]
 
 
-def _spares(socket: str, run: str) -> list[str]:
-    return cri.ctr(socket, f"requorum-{run}")
+def _spares_ctr(socket: str, run: str) -> list[str]:
+    return cri.ctr_argv(socket, f"requorum-{run}")
 
 
 def _restore_spares(socket: str, spares: Sequence[str]) -> list[str]:
     """Restore deleted images from a namespace of spare copies, and return the names of all images in that namespace."""
-    spare_names = cri.ask(socket, [*spares, "images", "list", "--quiet"]).split()
+    spare_names = cri.query(socket, [*spares, "images", "list", "--quiet"]).split()
     present = _labels(socket) if spare_names else {}
     for name in spare_names:
         if name not in present:
-            _copy(name, spares, cri.ctr(socket))
+            _copy(name, spares, cri.ctr_argv(socket))
     return spare_names
 
 

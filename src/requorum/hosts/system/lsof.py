@@ -13,7 +13,7 @@ _RUN = 'lsof -w -n -P -F pcfa -- "$@"; [ $? -le 1 ]'
 """The lsof command. Status 1 means either an error or that a file is not open, so callers must check standard error."""
 
 
-def writers(paths: Sequence[str]) -> dict[int, str]:
+def find_writers(paths: Sequence[str]) -> dict[int, str]:
     """Return the name, by pid, of every other process that has one of ``paths`` open for writing. Raises RequorumError."""
     if not paths:
         return {}

@@ -18,42 +18,50 @@ from pathlib import Path
 from requorum.etcdfiles import ownfiles
 from requorum.etcdfiles.faults import advise
 from requorum.hosts.system import files
-from requorum.hosts.system.files import copy_durably, copy_xattrs, fsync_dir, make_dir, own_like, part_of, remove_made
+from requorum.hosts.system.files import (
+    copy_durably,
+    copy_xattrs,
+    fsync_dir,
+    make_dir,
+    partial_path,
+    remove_created,
+    set_owner_and_mode,
+)
 from requorum.hosts.timeouts import time_limit
 
-STAYS = ("lost+found", ".requorum")
+NEVER_MOVED = ("lost+found", ".requorum")
 """The entries at the root of a mounted file system that are never moved."""
 _GET_FLAGS = 0x80086601
 """The ``FS_IOC_GETFLAGS`` ioctl from linux/fs.h."""
 _IMMUTABLE, _APPEND_ONLY = 0x10, 0x20
 
 
-def names_in(folder: Path, *, log: bool, others: bool = False) -> list[str]:
+def list_names(directory: Path, *, wal: bool, others: bool = False) -> list[str]:
     """Return the names of etcd's files in a WAL or snap directory. With ``others``, include unrelated files too."""
     try:
-        names = sorted(os.listdir(folder))
+        names = sorted(os.listdir(directory))
     except (FileNotFoundError, NotADirectoryError):
         return []
     if others:
-        return [name for name in names if name not in STAYS]
-    return [name for name in names if is_own(name, log=log)]
+        return [name for name in names if name not in NEVER_MOVED]
+    return [name for name in names if is_etcd_file(name, wal=wal)]
 
 
-def sizes_of(folder: Path, *, log: bool) -> tuple[str, ...]:
+def list_sizes(directory: Path, *, wal: bool) -> tuple[str, ...]:
     """Return "NAME BYTES" for each of etcd's files in a directory.
 
     Inode numbers are omitted, so that the listing still matches after the data is copied to a new disk.
     """
-    return tuple(f"{name} {os.lstat(folder / name).st_size}" for name in names_in(folder, log=log))
+    return tuple(f"{name} {os.lstat(directory / name).st_size}" for name in list_names(directory, wal=wal))
 
 
-def is_own(name: str, *, log: bool) -> bool:
+def is_etcd_file(name: str, *, wal: bool) -> bool:
     """Return whether etcd creates a file with this name in its WAL directory (with ``wal``) or its snap directory."""
-    return ownfiles.is_own(name, in_wal_dir=True) if log else ownfiles.is_own(f"member/snap/{name}")
+    return ownfiles.is_etcd_file(name, in_wal_dir=True) if wal else ownfiles.is_etcd_file(f"member/snap/{name}")
 
 
 @time_limit(600.0)
-def move(source: Path, target: Path, work: Path, *, log: bool, others: bool = False) -> int:
+def move(source: Path, target: Path, work: Path, *, wal: bool, others: bool = False) -> int:
     """Durably move etcd's files to another directory on the same file system, and return how many were moved.
 
     ``target`` and its new parents get the owners, modes and labels of ``source`` and its parents, which stay in place.
@@ -63,8 +71,8 @@ def move(source: Path, target: Path, work: Path, *, log: bool, others: bool = Fa
     if not source.is_dir():
         return 0
     make_dir(work)
-    _make_like(target, source, work)
-    names = names_in(source, log=log, others=others)
+    _make_matching_dir(target, source, work)
+    names = list_names(source, wal=wal, others=others)
     for name in names:
         files.rename(source / name, target / name)
     for directory in (target, source) if names else ():
@@ -73,14 +81,14 @@ def move(source: Path, target: Path, work: Path, *, log: bool, others: bool = Fa
 
 
 @time_limit(3600.0)
-def copy(source: Path, target: Path, work: Path, *, log: bool) -> int:
+def copy(source: Path, target: Path, work: Path, *, wal: bool) -> int:
     """Atomically copy etcd's files to a new directory, and return how many were copied. Do nothing if ``target``
     exists.
     """
     if target.is_dir() or not source.is_dir():
         return 0
-    names = names_in(source, log=log)
-    needed, free = sum(os.stat(source / name).st_blocks * 512 for name in names), files.free_bytes(target)
+    names = list_names(source, wal=wal)
+    needed, free = sum(os.stat(source / name).st_blocks * 512 for name in names), files.measure_free_space(target)
     if needed > free:
         raise OSError(
             errno.ENOSPC,
@@ -88,59 +96,59 @@ def copy(source: Path, target: Path, work: Path, *, log: bool) -> int:
             os.fspath(target),
         )
     make_dir(work)
-    _make_like(target, source, work, names)
+    _make_matching_dir(target, source, work, names)
     return len(names)
 
 
 @time_limit(3600.0)
-def part_from_others(folder: Path, work: Path, *, log: bool) -> int:
+def break_hard_links(directory: Path, work: Path, *, wal: bool) -> int:
     """Replace each hard-linked etcd file with an independent copy, and return how many were replaced.
 
     etcd writes in place, so it would otherwise also modify a backup made with ``cp -al``. The copies are staged in
     ``work``, which must be on the same file system.
     """
-    shared = [name for name in names_in(folder, log=log) if os.stat(folder / name).st_nlink > 1]
+    shared = [name for name in list_names(directory, wal=wal) if os.stat(directory / name).st_nlink > 1]
     for name in shared:
-        part = part_of(work / name)
-        remove_made(part)
-        _copy_file(folder / name, part)
-        files.replace_durably(part, folder / name)
+        part = partial_path(work / name)
+        remove_created(part)
+        _copy_file(directory / name, part)
+        files.replace_durably(part, directory / name)
     return len(shared)
 
 
 def _copy_file(path: Path, target: Path) -> None:
     copy_durably(path, target)
     copy_xattrs(path, target)
-    own_like(target, path.stat())
+    set_owner_and_mode(target, path.stat())
 
 
-def _make_like(directory: Path, reference: Path, work: Path, names: Sequence[str] = ()) -> None:
+def _make_matching_dir(directory: Path, reference: Path, work: Path, names: Sequence[str] = ()) -> None:
     """Create a directory and its missing parents, with the metadata of ``reference`` and its parents.
 
     The directory appears atomically, already containing copies of the files in ``names``.
     """
     if directory.is_dir():
         return
-    _make_like(directory.parent, reference.parent, work)
-    part = part_of(work / directory.name)
-    remove_made(part)
+    _make_matching_dir(directory.parent, reference.parent, work)
+    part = partial_path(work / directory.name)
+    remove_created(part)
     part.mkdir(0o700)
     for name in names:
         _copy_file(reference / name, part / name)
     copy_xattrs(reference, part)
-    own_like(part, reference.stat())
+    set_owner_and_mode(part, reference.stat())
     fsync_dir(part)
     files.rename(part, directory)
     fsync_dir(directory.parent)
 
 
 @time_limit(3600.0)
-def difference(source: Path, copied: Path, *, log: bool) -> str:
+def find_difference(source: Path, copied: Path, *, wal: bool) -> str:
     """Return the name of the first etcd file that is missing, extra or different in a copy, or an empty string.
 
     The copy is read from disk rather than from the page cache.
     """
-    names, copied_names = names_in(source, log=log), names_in(copied, log=log)
+    names, copied_names = list_names(source, wal=wal), list_names(copied, wal=wal)
     if names != copied_names:
         return min(set(names) ^ set(copied_names))
     for name in names:
@@ -152,7 +160,7 @@ def difference(source: Path, copied: Path, *, log: bool) -> str:
 
 
 @time_limit(600.0)
-def put_in(tree: Path, folder: Path, displaced: Path | None = None) -> None:
+def install_tree(tree: Path, directory: Path, displaced: Path | None = None) -> None:
     """Durably move the contents of ``tree`` into a member's directory, and remove the emptied tree.
 
     Existing directories, and symlinks to directories, are merged into. A file that is in the way is moved to
@@ -161,33 +169,33 @@ def put_in(tree: Path, folder: Path, displaced: Path | None = None) -> None:
     """
     if not tree.is_dir():
         return
-    if not folder.is_dir():
-        make_dir(folder.parent)
-        files.rename(tree, folder)
-        fsync_dir(folder.parent)
+    if not directory.is_dir():
+        make_dir(directory.parent)
+        files.rename(tree, directory)
+        fsync_dir(directory.parent)
         return
     for name in sorted(os.listdir(tree)):
-        path, target = tree / name, folder / name
+        path, target = tree / name, directory / name
         if path.is_dir() and not path.is_symlink() and target.is_dir():
-            put_in(path, target, displaced / name if displaced else None)
+            install_tree(path, target, displaced / name if displaced else None)
             continue
         if displaced and os.path.lexists(target):
             make_dir(displaced)
-            files.rename(target, _free(displaced / name))
+            files.rename(target, _unused_path(displaced / name))
             fsync_dir(displaced)
         files.rename(path, target)
-    fsync_dir(folder)
+    fsync_dir(directory)
     tree.rmdir()
     fsync_dir(tree.parent)
 
 
-def _free(path: Path) -> Path:
+def _unused_path(path: Path) -> Path:
     """Return ``path``, with a numeric suffix if that is needed to make it unique."""
     names = (path, *(path.with_name(f"{path.name}.{number}") for number in range(1, 100)))
     return next((name for name in names if not os.path.lexists(name)), path)
 
 
-def locked(paths: Sequence[Path]) -> str:
+def find_immutable(paths: Sequence[Path]) -> str:
     """Return the first path with the immutable or append-only flag, either of which prevents a rename.
 
     Return an empty string if there is none, or if the file system does not support these flags.
@@ -209,33 +217,33 @@ def locked(paths: Sequence[Path]) -> str:
 
 
 @time_limit(600.0)
-def trial(folder: Path, kept: Path, size: int) -> str:
+def probe_set_aside(directory: Path, aside_dir: Path, size: int) -> str:
     """Test that a file can be moved from ``directory`` to ``aside_dir``, and that ``size`` bytes fit there.
 
     Return the reason for a failure, or an empty string on success. The test file is removed afterward. It has no name
     in ``directory`` (``O_TMPFILE``), so a running etcd cannot see it and a crash cannot leave it there.
     """
-    while not folder.is_dir():
-        folder = folder.parent
-    probe = kept / ".trial"
+    while not directory.is_dir():
+        directory = directory.parent
+    probe = aside_dir / ".trial"
     try:
-        for path in (kept.parent, kept):
+        for path in (aside_dir.parent, aside_dir):
             path.mkdir(0o700, exist_ok=True)
         with contextlib.suppress(FileNotFoundError):
             probe.unlink()
-        _bring(folder, probe)
+        _link_probe(directory, probe)
         _reserve(probe, size)
     except OSError as err:
-        return _why(err, folder, kept, size)
+        return _explain_probe_error(err, directory, aside_dir, size)
     finally:
         with contextlib.suppress(OSError):
             probe.unlink()
         with contextlib.suppress(OSError):
-            kept.rmdir()  # only if empty; the parent stays, because another run may share it
+            aside_dir.rmdir()  # only if empty; the parent stays, because another run may share it
     return ""
 
 
-def _bring(directory: Path, probe: Path) -> None:
+def _link_probe(directory: Path, probe: Path) -> None:
     """Create an unnamed file in ``directory`` and link it at ``probe``. This fails whenever a rename would."""
     try:
         # Without the flag, opening a directory for writing fails with EISDIR.
@@ -244,7 +252,7 @@ def _bring(directory: Path, probe: Path) -> None:
         if err.errno not in (errno.EOPNOTSUPP, errno.EISDIR, errno.EINVAL):
             raise
         named_file = directory / ".requorum-trial"  # some file systems, such as NFS, do not support unnamed files
-        remove_made(named_file)
+        remove_created(named_file)
         named_file.touch(0o600)
         files.rename(named_file, probe)
         return
@@ -263,7 +271,7 @@ def _reserve(path: Path, size: int) -> None:
         os.close(fd)
 
 
-def _why(err: OSError, directory: Path, aside_dir: Path, size: int) -> str:
+def _explain_probe_error(err: OSError, directory: Path, aside_dir: Path, size: int) -> str:
     if err.errno == errno.EXDEV:
         return (
             f"{aside_dir} and {directory} are on different file systems, so files cannot be set aside by renaming them"

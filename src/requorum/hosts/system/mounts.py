@@ -14,7 +14,7 @@ _LABEL = "security.selinux"
 _OCTAL = re.compile(rb"\\([0-7]{3})")
 
 
-def own_tree_like(path: Path, reference: Path) -> None:
+def copy_ownership(path: Path, reference: Path) -> None:
     """Apply the owner and any SELinux label of ``reference`` to a directory tree. File modes are not changed."""
     info = reference.stat()
     label = os.getxattr(reference, _LABEL) if _LABEL in xattr_names(reference.resolve()) else b""
@@ -40,7 +40,7 @@ def sync_tree(path: Path) -> None:
         fsync_dir(Path(directory))
 
 
-def mounts() -> list[Path]:
+def list_mounts() -> list[Path]:
     """Return this host's mount points. The list is empty on macOS, where requorum never changes a member. Raises
     OSError.
     """
@@ -48,26 +48,26 @@ def mounts() -> list[Path]:
         lines = Path("/proc/self/mounts").read_bytes().splitlines()
     except FileNotFoundError:
         return []
-    return [Path(os.fsdecode(_OCTAL.sub(_byte, line.split()[1]))) for line in lines]
+    return [Path(os.fsdecode(_OCTAL.sub(_unescape_octal, line.split()[1]))) for line in lines]
 
 
-def wanted_mounts() -> list[str]:
+def list_fstab_mounts() -> list[str]:
     """Return the mount points that /etc/fstab mounts at boot."""
     try:
-        return mount_points(Path("/etc/fstab").read_text(errors="surrogateescape"))
+        return parse_fstab(Path("/etc/fstab").read_text(errors="surrogateescape"))
     except FileNotFoundError:
         return []
 
 
-def mount_points(fstab: str) -> list[str]:
+def parse_fstab(fstab: str) -> list[str]:
     """Return the mount points in the text of an fstab file, except those marked ``noauto``."""
     lines = [line.split() for line in fstab.splitlines() if not line.lstrip().startswith("#")]
     return [
-        os.fsdecode(_OCTAL.sub(_byte, os.fsencode(fields[1])))
+        os.fsdecode(_OCTAL.sub(_unescape_octal, os.fsencode(fields[1])))
         for fields in lines
         if len(fields) > 2 and fields[1].startswith("/") and "noauto" not in (*fields[3:4], "")[0].split(",")
     ]
 
 
-def _byte(escaped: re.Match[bytes]) -> bytes:
+def _unescape_octal(escaped: re.Match[bytes]) -> bytes:
     return bytes([int(escaped[1], 8)])

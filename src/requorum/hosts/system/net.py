@@ -16,12 +16,12 @@ from urllib.parse import urlsplit
 
 from requorum.hosts.parallel import Task
 
-ANSWER_SECONDS = 3.0
+RESPONSE_SECONDS = 3.0
 RESOLVE_SECONDS = 8.0
 """The timeout for name lookups. It allows for one dead name server, which causes a 5 s delay (resolv.conf(5))."""
 
 
-def answers(url: str, seconds: float = ANSWER_SECONDS) -> bool:
+def probe_port(url: str, seconds: float = RESPONSE_SECONDS) -> bool:
     """Return whether a client or peer URL accepts TCP connections."""
     try:
         parts = urlsplit(url)
@@ -31,7 +31,7 @@ def answers(url: str, seconds: float = ANSWER_SECONDS) -> bool:
         return False
 
 
-def unresolved(names: Sequence[str]) -> tuple[str, ...]:
+def find_unresolvable(names: Sequence[str]) -> tuple[str, ...]:
     """Look up names in parallel, and return those that this host cannot resolve within the timeout."""
     resolved: set[str] = set()
 
@@ -47,7 +47,7 @@ def unresolved(names: Sequence[str]) -> tuple[str, ...]:
     return tuple(name for name in names if name not in resolved)
 
 
-def local(names: Sequence[str]) -> tuple[str, ...]:
+def find_local_names(names: Sequence[str]) -> tuple[str, ...]:
     """Return the names and addresses that refer to this host.
 
     An address is local if it is a loopback address, or if the kernel picks it as the source for packets sent to it.
@@ -61,7 +61,7 @@ def local(names: Sequence[str]) -> tuple[str, ...]:
             return str(probe.getsockname()[0]) == str(address[0])
         return False
 
-    unresolvable = set(unresolved([name for name in names if not _is_address(name)]))
+    unresolvable = set(find_unresolvable([name for name in names if not _is_address(name)]))
     local_names = []
     for name in names:
         with contextlib.suppress(OSError, UnicodeError):
@@ -71,7 +71,7 @@ def local(names: Sequence[str]) -> tuple[str, ...]:
     return tuple(local_names)
 
 
-def names_of(urls: Sequence[str]) -> tuple[str, ...]:
+def host_names(urls: Sequence[str]) -> tuple[str, ...]:
     """Return the distinct host names in ``urls``, excluding IP addresses."""
     names: dict[str, None] = {}
     for url in urls:
@@ -92,13 +92,13 @@ def _is_address(name: str) -> bool:
     return False
 
 
-MOST_BYTES = 16 << 20
+MAX_RESPONSE_BYTES = 16 << 20
 """The maximum number of bytes read from an HTTP response. A member's metrics take a few hundred kB."""
 ALARMS = ("NOSPACE", "CORRUPT")
 """The alarms that make etcd reject writes."""
 
 
-def healthy(url: str, ca: str, cert: str, key: str) -> bool:
+def probe_health(url: str, ca: str, cert: str, key: str) -> bool:
     """Return whether a member's ``/health`` endpoint reports it as healthy, or False if the connection is refused.
 
     Raises OSError if the probe fails in any other way. Alarms are excluded, because an active alarm causes status 503
@@ -114,7 +114,7 @@ def healthy(url: str, ca: str, cert: str, key: str) -> bool:
         raise probe_error(f"{url}/health", f"{type(err).__name__}: {err}") from err
 
 
-def metrics(url: str, ca: str, cert: str, key: str) -> str:
+def fetch_metrics(url: str, ca: str, cert: str, key: str) -> str:
     """Return the text of a member's ``/metrics``. Raises OSError if the probe fails."""
     try:
         return _get(url, "/metrics", ca, cert, key)
@@ -127,16 +127,16 @@ def probe_error(url: str, reason: str) -> OSError:
     return OSError(errno.EPROTO, f"GET {url} failed: {''.join(filter(str.isprintable, reason[:300]))}")
 
 
-class _Local(http.client.HTTPConnection):
+class _UnixConnection(http.client.HTTPConnection):
     """An HTTP connection over a Unix socket."""
 
     def __init__(self, path: str) -> None:
-        super().__init__("localhost", timeout=ANSWER_SECONDS)
+        super().__init__("localhost", timeout=RESPONSE_SECONDS)
         self._path = path
 
     def connect(self) -> None:
         self.sock = socket.socket(socket.AF_UNIX)
-        self.sock.settimeout(ANSWER_SECONDS)
+        self.sock.settimeout(RESPONSE_SECONDS)
         self.sock.connect(self._path)
 
 
@@ -145,7 +145,7 @@ def _get(url: str, path: str, ca: str, cert: str, key: str) -> str:
     parts = urlsplit(url)
     connection: http.client.HTTPConnection
     if parts.scheme == "unix":
-        connection = _Local(parts.path)
+        connection = _UnixConnection(parts.path)
     elif parts.scheme == "https":
         context = ssl.create_default_context(cafile=ca or None)
         # Python 3.13 sets this flag, which rejects a CA without key usage. Kubespray creates such a CA, and etcd accepts it.
@@ -153,19 +153,19 @@ def _get(url: str, path: str, ca: str, cert: str, key: str) -> str:
         if cert and key:
             context.load_cert_chain(cert, key)
         connection = http.client.HTTPSConnection(
-            parts.hostname or "", parts.port or 2379, timeout=ANSWER_SECONDS, context=context
+            parts.hostname or "", parts.port or 2379, timeout=RESPONSE_SECONDS, context=context
         )
     else:
-        connection = http.client.HTTPConnection(parts.hostname or "", parts.port or 2379, timeout=ANSWER_SECONDS)
+        connection = http.client.HTTPConnection(parts.hostname or "", parts.port or 2379, timeout=RESPONSE_SECONDS)
     with contextlib.closing(connection):
         connection.request("GET", path, headers={"Host": parts.netloc or "localhost"})
         response = connection.getresponse()
         if response.status not in (200, 503):  # an unhealthy member responds with 503
             raise http.client.HTTPException(f"status {response.status}")
-        return response.read(MOST_BYTES).decode(errors="replace")
+        return response.read(MAX_RESPONSE_BYTES).decode(errors="replace")
 
 
-def ready(url: str) -> str:
+def diagnose_apiserver(url: str) -> str:
     """Return why an API server's ``/readyz`` check fails.
 
     The result is empty if the server is ready, or if it is serving but rejects anonymous requests.
@@ -176,12 +176,12 @@ def ready(url: str) -> str:
     context.verify_mode = ssl.CERT_NONE  # this probe sends no secrets and only checks availability
     try:
         connection = http.client.HTTPSConnection(
-            parts.hostname or "", parts.port or 6443, timeout=ANSWER_SECONDS, context=context
+            parts.hostname or "", parts.port or 6443, timeout=RESPONSE_SECONDS, context=context
         )
         with contextlib.closing(connection):
             connection.request("GET", parts.path)
             response = connection.getresponse()
-            text = response.read(MOST_BYTES).decode(errors="replace")
+            text = response.read(MAX_RESPONSE_BYTES).decode(errors="replace")
     except (OSError, ValueError, http.client.HTTPException) as err:
         return str(err)
     if response.status in (200, 401, 403):
@@ -190,12 +190,12 @@ def ready(url: str) -> str:
     return f"status {response.status}: {'; '.join(failed)[:300]}"
 
 
-def clock() -> float:
+def read_clock() -> float:
     """Return the host's current Unix time."""
     return time.time()
 
 
-def clocks() -> tuple[float, float, float]:
+def read_clocks() -> tuple[float, float, float]:
     """Return the Unix time, the time spent awake since boot and the time spent suspended, all in seconds."""
     awake = time.monotonic()
     return time.time(), awake, time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)) - awake

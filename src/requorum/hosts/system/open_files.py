@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 _DELETED = " (deleted)"
-_OF_ETCD = re.compile(r"db|[0-9a-f]{16}-[0-9a-f]{16}\.wal")
+_ETCD_FILE = re.compile(r"db|[0-9a-f]{16}-[0-9a-f]{16}\.wal")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,7 +22,7 @@ class OpenFile:
     inode: tuple[int, int]
 
 
-def of(pid: int) -> list[OpenFile]:
+def list_open_files(pid: int) -> list[OpenFile]:
     """Return a process's open regular files, with paths as the process sees them. The list is empty if access is
     denied.
     """
@@ -43,13 +43,13 @@ def of(pid: int) -> list[OpenFile]:
     return files
 
 
-def out_of_place(pid: int, inodes: set[tuple[int, int]]) -> Sequence[OpenFile]:
+def find_displaced(pid: int, inodes: set[tuple[int, int]]) -> Sequence[OpenFile]:
     """Return the db and WAL files that an etcd process has open but that are no longer in its data dir.
 
     ``inodes`` identifies the files in the data dir. After etcd receives a snapshot from the leader, it keeps the old db
     open for a while. A db is therefore reported only if the process has no db open in its data dir.
     """
-    files = [file for file in of(pid) if _OF_ETCD.fullmatch(os.path.basename(file.path))]
+    files = [file for file in list_open_files(pid) if _ETCD_FILE.fullmatch(os.path.basename(file.path))]
     in_place = {os.path.basename(file.path) == "db" for file in files if file.inode in inodes}
     return [
         file

@@ -28,7 +28,7 @@ from requorum.hosts.timeouts import time_limit
 _BLOCK = 1 << 20
 CONNECT_SECONDS = 5.0
 WAIT_SECONDS = 60.0
-_OPEN: dict[int, socket.socket] = {}
+_LISTENERS: dict[int, socket.socket] = {}
 STALL_SECONDS = 60.0
 TOKEN_BYTES = 32
 _OFFSET = struct.Struct(">Q")
@@ -52,7 +52,7 @@ class PeerTls:
         return context
 
 
-def offer(path: str, address: str, port: int, tls: PeerTls, token: bytes, receivers: int) -> int:
+def serve_file(path: str, address: str, port: int, tls: PeerTls, token: bytes, receivers: int) -> int:
     """Serve a file in the background to up to ``receivers`` clients, and return the listening port.
 
     The server stops after a minute without a new connection. Raises RequorumError if it cannot listen or load the
@@ -69,24 +69,24 @@ def offer(path: str, address: str, port: int, tls: PeerTls, token: bytes, receiv
         raise RequorumError(f"cannot serve the file at {address}: {err}") from err
     listener.settimeout(WAIT_SECONDS)
     bound_port = int(listener.getsockname()[1])
-    _OPEN[bound_port] = listener
+    _LISTENERS[bound_port] = listener
     threading.Thread(target=_serve, args=(listener, context, path, token, receivers)).start()
     return bound_port
 
 
-def withdraw(port: int) -> None:
+def stop_serving(port: int) -> None:
     """Stop listening on ``port``, so that etcd can use it again."""
-    listener = _OPEN.pop(port, None)
+    listener = _LISTENERS.pop(port, None)
     if listener is not None:
         with contextlib.suppress(OSError):
             listener.shutdown(socket.SHUT_RDWR)  # wakes the thread that is blocked in accept()
         listener.close()
 
 
-def withdraw_all() -> None:
+def stop_all_servers() -> None:
     """Close all listening ports. The agent calls this when its connection ends."""
-    for port in list(_OPEN):
-        withdraw(port)
+    for port in list(_LISTENERS):
+        stop_serving(port)
 
 
 def _serve(listener: socket.socket, context: ssl.SSLContext, path: str, token: bytes, receivers: int) -> None:
@@ -99,12 +99,12 @@ def _serve(listener: socket.socket, context: ssl.SSLContext, path: str, token: b
 def _send(tcp_socket: socket.socket, context: ssl.SSLContext, path: str, token: bytes) -> None:
     tcp_socket.settimeout(STALL_SECONDS)
     with tcp_socket, contextlib.suppress(OSError, ssl.SSLError, ValueError):
-        _talk(context.wrap_socket(tcp_socket, server_side=True), path, token)
+        _handle_request(context.wrap_socket(tcp_socket, server_side=True), path, token)
 
 
-def _talk(peer: ssl.SSLSocket, path: str, token: bytes) -> None:
+def _handle_request(peer: ssl.SSLSocket, path: str, token: bytes) -> None:
     with peer, open(path, "rb", buffering=0) as file:
-        request = _exactly(peer, TOKEN_BYTES + _OFFSET.size)
+        request = _receive_exactly(peer, TOKEN_BYTES + _OFFSET.size)
         if not hmac.compare_digest(request[:TOKEN_BYTES], token):
             return
         file.seek(_OFFSET.unpack(request[TOKEN_BYTES:])[0])
@@ -112,7 +112,7 @@ def _talk(peer: ssl.SSLSocket, path: str, token: bytes) -> None:
             peer.sendall(block)
 
 
-def _exactly(peer: ssl.SSLSocket, size: int) -> bytes:
+def _receive_exactly(peer: ssl.SSLSocket, size: int) -> bytes:
     data = b""
     while len(data) < size:
         chunk = peer.recv(size - len(data))
@@ -142,7 +142,7 @@ def _write_back(fd: int, offset: int, count: int) -> None:
 
 
 @time_limit(3600.0)
-def take(address: str, port: int, tls: PeerTls, token: bytes, part: Path, size: int) -> str:
+def download_file(address: str, port: int, tls: PeerTls, token: bytes, part: Path, size: int) -> str:
     """Download a file from a peer, resuming any partial download, and return the SHA-256 of the whole file.
 
     Raises RequorumError if the transfer is incomplete.

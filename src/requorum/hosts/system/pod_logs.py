@@ -14,8 +14,8 @@ from requorum.shellwords import quote
 LOGS = Path("/var/log/pods")
 _LINES = 400
 _STAMP = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.\d+)?(Z|[+-]\d\d:\d\d) ")
-_TAKEN = re.compile(r'is reserved for \\*"(\w+)')
-KILLS = 2
+_NAME_RESERVED = re.compile(r'is reserved for \\*"(\w+)')
+RESTART_THRESHOLD = 2
 """The number of restarts that indicates a problem.
 
 A pod may be killed once while it waits for its peers. More restarts mean that its probe is wrong or that it never
@@ -24,51 +24,51 @@ becomes healthy.
 _BYTES = 65536
 
 
-def age_of(path: str) -> float:
+def read_file_age(path: str) -> float:
     """Return the seconds since a file was last modified, or infinity if it is missing."""
-    return max(time.time() - _written(Path(path)), 0.0)
+    return max(time.time() - _modified_at(Path(path)), 0.0)
 
 
-def _written(path: Path) -> float:
+def _modified_at(path: Path) -> float:
     try:
         return path.stat().st_mtime
     except OSError:
         return float("-inf")
 
 
-def newest(namespace: str, pod: str, container: str, root: str = "") -> Path | None:
+def find_newest_log(namespace: str, pod: str, container: str, root: str = "") -> Path | None:
     """Return a container's newest log file across all instances of its pod. Each manifest change creates a new
     instance.
 
     ``root`` is kubelet's podLogsDir, if set.
     """
     logs = Path(root or LOGS).glob(f"{namespace}_{pod}_*/{container}/*.log")
-    return max(logs, key=lambda path: (_written(path), len(path.name), path.name), default=None)
+    return max(logs, key=lambda path: (_modified_at(path), len(path.name), path.name), default=None)
 
 
-def last_words(namespace: str, pod: str, container: str, seconds: float, root: str = "") -> str:
+def read_fatal_error(namespace: str, pod: str, container: str, seconds: float, root: str = "") -> str:
     """Return the last fatal error that a container logged within the past ``seconds``, or an empty string."""
-    path = newest(namespace, pod, container, root)
-    if path is None or age_of(str(path)) > seconds:
+    path = find_newest_log(namespace, pod, container, root)
+    if path is None or read_file_age(str(path)) > seconds:
         return ""
     try:
-        text = end_of(path, time.time() - seconds)
+        text = read_log_tail(path, time.time() - seconds)
     except OSError:
         return ""
-    lines = _failures(text)
+    lines = _fatal_lines(text)
     return f"{lines[-1][:400]} ({path})" if lines else ""
 
 
-def end_of(path: Path, since: float = 0.0) -> str:
+def read_log_tail(path: Path, since: float = 0.0) -> str:
     """Return the last lines of a container log, without the runtime's timestamp and stream prefix.
 
     Lines written before the Unix time ``since`` are omitted.
     """
-    lines = files.read_end(path, _BYTES).decode(errors="replace").splitlines()
-    return "\n".join(line.split(" ", 3)[-1] for line in lines if _time_of(line) >= since)
+    lines = files.read_tail(path, _BYTES).decode(errors="replace").splitlines()
+    return "\n".join(line.split(" ", 3)[-1] for line in lines if _line_timestamp(line) >= since)
 
 
-def _time_of(line: str) -> float:
+def _line_timestamp(line: str) -> float:
     """Return a log line's timestamp, rounded up to a whole second.
 
     Return infinity if the line has none, so that only the file's modification time decides whether it is recent.
@@ -87,16 +87,18 @@ def _time_of(line: str) -> float:
     return seconds + 1.0
 
 
-def complaint(unit: str, pod: str, seconds: float) -> str:
+def read_kubelet_error(unit: str, pod: str, seconds: float) -> str:
     """Return the last error about a pod that kubelet logged within the past ``seconds``, or an empty string.
 
     CrashLoopBackOff errors are ignored, because their cause is in the container's own log.
     """
-    lines = [line for line in systemd.log(unit, _LINES, seconds).splitlines() if pod in line and "rror" in line]
+    lines = [
+        line for line in systemd.read_log_or_error(unit, _LINES, seconds).splitlines() if pod in line and "rror" in line
+    ]
     lines = [line for line in lines if "CrashLoopBackOff" not in line]
     if not lines:
         return ""
-    name_conflict = _TAKEN.search(lines[-1])
+    name_conflict = _NAME_RESERVED.search(lines[-1])
     if name_conflict:
         return (
             f"kubelet cannot run {pod}: a leftover sandbox is using its name (run "
@@ -105,21 +107,21 @@ def complaint(unit: str, pod: str, seconds: float) -> str:
     return f"kubelet cannot run {pod}: {lines[-1].rpartition(' desc = ')[2][:500]}"
 
 
-def killed(namespace: str, pod: str, container: str, seconds: float, root: str = "") -> str:
+def diagnose_restarts(namespace: str, pod: str, container: str, seconds: float, root: str = "") -> str:
     """Return a message if a container keeps restarting without logging a fatal error, or an empty string otherwise.
 
     The last restart must be within the past ``seconds``. Restarts are counted from the numbered log files, because
     kubelet logs probe failures only at ``-v 2`` or higher.
     """
-    path = newest(namespace, pod, container, root)
-    if path is None or not path.stem.isdigit() or int(path.stem) < KILLS:
+    path = find_newest_log(namespace, pod, container, root)
+    if path is None or not path.stem.isdigit() or int(path.stem) < RESTART_THRESHOLD:
         return ""
     previous = path.with_name(f"{int(path.stem) - 1}.log")
-    if age_of(str(previous)) > seconds:
+    if read_file_age(str(previous)) > seconds:
         return ""  # the last restart is too old to be relevant
     for log in (path, previous):
         with contextlib.suppress(OSError):
-            if _failures(end_of(log)):
+            if _fatal_lines(read_log_tail(log)):
                 return ""
     return (
         f"kubelet has restarted {pod} {int(path.stem)} times, but etcd logged no fatal error: either the "
@@ -127,5 +129,5 @@ def killed(namespace: str, pod: str, container: str, seconds: float, root: str =
     )
 
 
-def _failures(text: str) -> list[str]:
+def _fatal_lines(text: str) -> list[str]:
     return [line for line in text.splitlines() if '"level":"fatal"' in line or "panic:" in line]

@@ -17,7 +17,7 @@ from pathlib import Path
 from requorum.errors import RequorumError
 from requorum.hosts.system import capabilities, etcd_cmdline, lsof, open_files
 from requorum.hosts.system import commands as system_commands
-from requorum.hosts.timeouts import composite, part, time_limit
+from requorum.hosts.timeouts import composite, primitive, time_limit
 
 _LISTEN = "0A"
 STOP_SECONDS = 20.0
@@ -40,26 +40,27 @@ class Holder:
     ports: tuple[int, ...]
 
 
-@part
-def holders_of(folders: list[Path]) -> tuple[Holder, ...]:
+@primitive
+def find_holders(directories: list[Path]) -> tuple[Holder, ...]:
     """Return the other processes that have a file in ``directories`` locked or open for writing.
 
     The result also includes any etcd that was started on one of the directories, even if its files have since been
     deleted or moved.
     """
     if not capabilities.has_proc():
-        writers = lsof.writers([path for path in _files_of(folders) if os.path.exists(path)])
+        writers = lsof.find_writers([path for path in _walk_files(directories) if os.path.exists(path)])
         return tuple(Holder(pid=pid, command=name, locks=False, ports=()) for pid, name in sorted(writers.items()))
-    inodes = inodes_of(folders)
-    locking = _locking(inodes)
+    inodes = list_inodes(directories)
+    locking = _locking_pids(inodes)
     pids: dict[int, bool] = dict.fromkeys(locking, True)
     for name in os.listdir("/proc"):
         if not name.isdigit() or int(name) in (os.getpid(), *pids):
             continue
-        if _writes(name, inodes) or _was_started_on(int(name), folders):
+        if _is_writing(name, inodes) or _was_started_on(int(name), directories):
             pids[int(name)] = False
     return tuple(
-        Holder(pid=pid, command=command_of(pid), locks=locks, ports=_ports(pid)) for pid, locks in sorted(pids.items())
+        Holder(pid=pid, command=read_command_line(pid), locks=locks, ports=_listening_ports(pid))
+        for pid, locks in sorted(pids.items())
     )
 
 
@@ -67,23 +68,27 @@ def _was_started_on(pid: int, directories: list[Path]) -> bool:
     """Return whether a process is an etcd that uses one of ``directories``, even if its files there are gone."""
     if not etcd_cmdline.is_etcd(pid):
         return False
-    if etcd_cmdline.runs_on(pid, directories):
+    if etcd_cmdline.uses_data_dir(pid, directories):
         return True
     prefixes = tuple(f"{os.path.realpath(path)}/" for path in directories)
-    deleted_paths = (file.path for file in open_files.of(pid) if file.deleted)
-    return etcd_cmdline.same_paths(pid) and any(path.startswith(prefixes) for path in deleted_paths)
+    deleted_paths = (file.path for file in open_files.list_open_files(pid) if file.deleted)
+    return etcd_cmdline.shares_mount_namespace(pid) and any(path.startswith(prefixes) for path in deleted_paths)
 
 
-@part
-def serving(port: int) -> tuple[Holder, ...]:
+@primitive
+def find_listening_etcds(port: int) -> tuple[Holder, ...]:
     """Return the etcd processes that listen on a TCP port in the host's network namespace."""
-    host_network, holders = _network("/proc/self"), []
+    host_network, holders = _network_namespace("/proc/self"), []
     for entry in Path("/proc").iterdir():
-        if entry.name.isdigit() and etcd_cmdline.is_etcd(int(entry.name)) and _network(str(entry)) == host_network:
-            ports = _ports(int(entry.name))
+        if (
+            entry.name.isdigit()
+            and etcd_cmdline.is_etcd(int(entry.name))
+            and _network_namespace(str(entry)) == host_network
+        ):
+            ports = _listening_ports(int(entry.name))
             if port in ports:
                 pid = int(entry.name)
-                holders.append(Holder(pid=pid, command=command_of(pid), locks=False, ports=ports))
+                holders.append(Holder(pid=pid, command=read_command_line(pid), locks=False, ports=ports))
     return tuple(holders)
 
 
@@ -102,13 +107,13 @@ class Thread:
 
 
 @composite
-def threads_on(folders: Sequence[Path]) -> tuple[Thread, ...]:
+def list_holder_threads(directories: Sequence[Path]) -> tuple[Thread, ...]:
     """Return the threads of every process that :func:`find_holders` reports for ``directories``."""
-    return tuple(thread for holder in holders_of(list(folders)) for thread in threads_of(holder.pid))
+    return tuple(thread for holder in find_holders(list(directories)) for thread in list_threads(holder.pid))
 
 
-@part
-def threads_of(pid: int) -> tuple[Thread, ...]:
+@primitive
+def list_threads(pid: int) -> tuple[Thread, ...]:
     """Return the threads of a process, or an empty tuple if it has exited."""
     threads, paths = [], []
     with contextlib.suppress(OSError):
@@ -121,31 +126,31 @@ def threads_of(pid: int) -> tuple[Thread, ...]:
     return tuple(threads)
 
 
-_PARTS = ("member/snap", "member/wal", "snap", "wal")
+_ETCD_SUBDIRS = ("member/snap", "member/wal", "snap", "wal")
 
 
-def _files_of(directories: list[Path]) -> Iterator[str]:
+def _walk_files(directories: list[Path]) -> Iterator[str]:
     """Yield the files in each directory's snap and WAL subdirectories, which may be symlinks.
 
     If a directory has no such subdirectories, yield all files below it.
     """
-    subdirectories = {path: [path / part for part in _PARTS if (path / part).is_dir()] for path in directories}
+    subdirectories = {path: [path / part for part in _ETCD_SUBDIRS if (path / part).is_dir()] for path in directories}
     for root in (subdirectory for path in directories for subdirectory in subdirectories[path] or [path]):
         for directory, _, names in os.walk(root):
             yield from (os.path.join(directory, name) for name in names)
 
 
-def inodes_of(folders: list[Path]) -> set[tuple[int, int]]:
+def list_inodes(directories: list[Path]) -> set[tuple[int, int]]:
     """Return the device and inode number of each etcd file in ``directories``."""
     inodes = set()
-    for path in _files_of(folders):
+    for path in _walk_files(directories):
         with contextlib.suppress(OSError):
             info = os.lstat(path)
             inodes.add((info.st_dev, info.st_ino))
     return inodes
 
 
-def _locking(inodes: set[tuple[int, int]]) -> set[int]:
+def _locking_pids(inodes: set[tuple[int, int]]) -> set[int]:
     """Return the pids that hold locks on the given files, according to /proc/locks. An unknown pid is reported as 0."""
     pids: set[int] = set()
     numbers = {inode for _, inode in inodes}
@@ -167,7 +172,7 @@ def _locking(inodes: set[tuple[int, int]]) -> set[int]:
     return pids - {0} or pids
 
 
-def _writes(pid: str, inodes: set[tuple[int, int]]) -> bool:
+def _is_writing(pid: str, inodes: set[tuple[int, int]]) -> bool:
     """Return whether a process has one of the given files open for writing.
 
     This avoids pathlib for speed, because a host may have tens of thousands of open files.
@@ -190,7 +195,7 @@ def _writes(pid: str, inodes: set[tuple[int, int]]) -> bool:
     return False
 
 
-def command_of(pid: int) -> str:
+def read_command_line(pid: int) -> str:
     """Return a process's command line, or an empty string if it has exited.
 
     An exiting process loses its command line before it closes its files. Its short name is returned in that case.
@@ -207,7 +212,7 @@ def command_of(pid: int) -> str:
     return raw.decode(errors="replace")
 
 
-def age_of(pid: int) -> float:
+def read_process_age(pid: int) -> float:
     """Return the seconds since a process started, or infinity if it does not exist."""
     try:
         ticks = int(Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[19])
@@ -217,7 +222,7 @@ def age_of(pid: int) -> float:
     return max(uptime - ticks / os.sysconf("SC_CLK_TCK"), 0.0)
 
 
-def _ports(pid: int) -> tuple[int, ...]:
+def _listening_ports(pid: int) -> tuple[int, ...]:
     sockets = set()
     with contextlib.suppress(*_GONE_OR_HIDDEN):
         for name in os.listdir(f"/proc/{pid}/fd"):
@@ -239,7 +244,7 @@ def _ports(pid: int) -> tuple[int, ...]:
 
 
 @composite
-def stop_holders(folders: Sequence[Path], grace: float = STOP_SECONDS / 2) -> tuple[int, ...]:
+def stop_holders(directories: Sequence[Path], grace: float = STOP_SECONDS / 2) -> tuple[int, ...]:
     """Stop every etcd that uses ``directories``, wait for the processes to exit, and return their pids.
 
     Each gets SIGTERM, then SIGKILL after ``grace`` seconds. Raises RequorumError if a process that holds the files is
@@ -251,10 +256,10 @@ def stop_holders(folders: Sequence[Path], grace: float = STOP_SECONDS / 2) -> tu
     while True:
         # Check the deadline before scanning: on a busy host without Python, one scan can take the whole timeout.
         timed_out = time.monotonic() > deadline
-        running = holders_of(list(folders))
+        running = find_holders(list(directories))
         # Track the pids until they exit. etcd closes its files a second before its ports, and after fencing its command
         # line no longer identifies the data dir.
-        stopping = {pid for pid in stopping if any(thread.state not in "ZX" for thread in threads_of(pid))}
+        stopping = {pid for pid in stopping if any(thread.state not in "ZX" for thread in list_threads(pid))}
         if not running and not stopping:
             return tuple(signaled_at)
         for holder in running:
@@ -271,9 +276,9 @@ def stop_holders(folders: Sequence[Path], grace: float = STOP_SECONDS / 2) -> tu
         for pid in sorted(stopping):
             if pid not in signaled_at:
                 signaled_at[pid] = time.monotonic()
-                signal_to(pid, signal.SIGTERM)
+                send_signal(pid, signal.SIGTERM)
             elif signaled_at[pid] + grace < time.monotonic():
-                signal_to(pid, signal.SIGKILL)
+                send_signal(pid, signal.SIGKILL)
         deadline = min(deadline, time.monotonic() + STOP_SECONDS)
         if timed_out:
             raise RequorumError(
@@ -293,11 +298,11 @@ class Command:
     on_host: bool
 
 
-@part
-def commands() -> tuple[Command, ...]:
+@primitive
+def list_processes() -> tuple[Command, ...]:
     """Return every process on this host that has a command line, including those in containers."""
     processes = []
-    host_network = _network("/proc/1")
+    host_network = _network_namespace("/proc/1")
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():
             continue
@@ -306,12 +311,12 @@ def commands() -> tuple[Command, ...]:
             if raw:
                 words = tuple(raw.decode(errors="replace").split("\0"))
                 processes.append(
-                    Command(pid=int(entry.name), words=words, on_host=_network(str(entry)) == host_network)
+                    Command(pid=int(entry.name), words=words, on_host=_network_namespace(str(entry)) == host_network)
                 )
     return tuple(processes)
 
 
-def _network(process: str) -> str:
+def _network_namespace(process: str) -> str:
     try:
         return os.readlink(f"{process}/ns/net")
     except OSError:
@@ -320,7 +325,7 @@ def _network(process: str) -> str:
 
 @composite
 @time_limit(STOP_SECONDS * 3)
-def stop_commands(
+def stop_processes(
     lines: Sequence[Sequence[str]], programs: Sequence[str], grace: float = STOP_SECONDS / 2
 ) -> tuple[int, ...]:
     """Stop the matching processes, wait for them to exit, and return their pids. Raises RequorumError on timeout.
@@ -336,7 +341,7 @@ def stop_commands(
         timed_out = time.monotonic() > deadline
         running = [
             command
-            for command in commands()
+            for command in list_processes()
             if command.words in command_lines or (command.on_host and os.path.basename(command.words[0]) in programs)
         ]
         if not running:
@@ -350,14 +355,14 @@ def stop_commands(
         for pid in (command.pid for command in running):
             if pid not in signaled_at:
                 signaled_at[pid] = now
-                signal_to(pid, signal.SIGTERM)
+                send_signal(pid, signal.SIGTERM)
             elif now > signaled_at[pid] + grace:
-                signal_to(pid, signal.SIGKILL)
+                send_signal(pid, signal.SIGKILL)
         time.sleep(0.1)
 
 
-@part
-def signal_to(pid: int, number: signal.Signals) -> None:
+@primitive
+def send_signal(pid: int, number: signal.Signals) -> None:
     try:
         os.kill(pid, number)
     except ProcessLookupError:

@@ -26,7 +26,7 @@ from requorum.hosts.timeouts import composite, time_limit
 from requorum.shellwords import quote
 
 FENCE = "90-requorum-fence.conf"
-_FENCES = "90-requorum-fence"
+_FENCE_PREFIX = "90-requorum-fence"
 SETTINGS = "80-requorum.conf"
 PREPARED = "95-requorum-prepared.conf"
 NO_JOURNAL = "cannot read the unit's systemd journal"
@@ -91,7 +91,7 @@ class Unit:
         return self.fences[0] if self.fences else ""
 
     @property
-    def there(self) -> bool:
+    def installed(self) -> bool:
         """Whether the unit is installed."""
         return self.load == "loaded"
 
@@ -102,7 +102,7 @@ class Unit:
         return bool({"active", "activating", "reloading", "enabled", "enabled-runtime"} & set(states.split()))
 
 
-def folder_of(unit: str) -> Path:
+def drop_in_dir(unit: str) -> Path:
     """Return the directory of a unit's persistent drop-ins."""
     return Path("/etc/systemd/system") / f"{unit}.d"
 
@@ -115,7 +115,7 @@ def _systemctl(*words: str, seconds: float = 30.0) -> str:
 
 
 @composite
-def show(names: Sequence[str]) -> tuple[Unit, ...]:
+def show_units(names: Sequence[str]) -> tuple[Unit, ...]:
     """Return the state of each named unit, whether or not it is installed. Raises RequorumError if systemd does not
     respond.
     """
@@ -128,21 +128,23 @@ def show(names: Sequence[str]) -> tuple[Unit, ...]:
     blocks = output.strip("\n").split("\n\n")
     if len(blocks) != len(names):
         raise RequorumError(f"`systemctl show` returned {len(blocks)} units for {len(names)} names")
-    return tuple(_unit(name, block) for name, block in zip(names, blocks))
+    return tuple(_parse_unit(name, block) for name, block in zip(names, blocks))
 
 
-def _unit(name: str, block: str) -> Unit:
+def _parse_unit(name: str, block: str) -> Unit:
     lists: dict[str, list[str]] = {}
     for line in block.split("\n"):
         key, _, value = line.partition("=")
         lists.setdefault(key, []).append(value)
     properties = {key: values[-1] for key, values in lists.items()}
     pairs = [word.partition("=") for value in lists.get("Environment", []) for word in _split(value)]
-    env_files = [_env_file(value) for value in lists.get("EnvironmentFiles", []) if value.strip()]
+    env_files = [_parse_env_file(value) for value in lists.get("EnvironmentFiles", []) if value.strip()]
     env_files = [
-        (path, optional) for path, optional in env_files if not is_for_now(Path(path)) or files.there(Path(path))
+        (path, optional)
+        for path, optional in env_files
+        if not is_temporary_env_file(Path(path)) or files.check_exists(Path(path))
     ]
-    fences = _fences(name)
+    fences = _read_fences(name)
     return Unit(
         name=name,
         load=properties.get("LoadState", ""),
@@ -150,8 +152,10 @@ def _unit(name: str, block: str) -> Unit:
         sub=properties.get("SubState", ""),
         enabled=properties.get("UnitFileState", ""),
         fragment=properties.get("FragmentPath", ""),
-        argv=_argv(properties.get("ExecStart", "")),
-        environment=tuple((key, value) for key, _, value in pairs if _may_leave(key, properties.get("ExecStart", ""))),
+        argv=_parse_argv(properties.get("ExecStart", "")),
+        environment=tuple(
+            (key, value) for key, _, value in pairs if _is_exportable(key, properties.get("ExecStart", ""))
+        ),
         env_files=tuple(path for path, _ in env_files),
         optional=tuple(path for path, may_be_missing in env_files if may_be_missing),
         user=properties.get("User", "") or "root",
@@ -161,7 +165,7 @@ def _unit(name: str, block: str) -> Unit:
         drop_ins=tuple(_split(properties.get("DropInPaths", ""))),
         fences=tuple(dict.fromkeys(fence.run for fence in fences)),
         before=next((fence.before for fence in fences if fence.before), ""),
-        program=_program(properties.get("ExecStart", "")),
+        program=_parse_program(properties.get("ExecStart", "")),
         working_dir=properties.get("WorkingDirectory", ""),
         root=properties.get("RootDirectory", "") or properties.get("RootImage", ""),
         unset=tuple(_split(properties.get("UnsetEnvironment", ""))),
@@ -171,19 +175,19 @@ def _unit(name: str, block: str) -> Unit:
     )
 
 
-def _may_leave(name: str, command: str) -> bool:
+def _is_exportable(name: str, command: str) -> bool:
     """Return whether a variable may be sent off the host. It must configure etcd or the unit's command, and not be a
     secret.
     """
     return (name.startswith("ETCD_") or name in _USED.findall(command)) and not _SECRET.search(name)
 
 
-def _env_file(value: str) -> tuple[str, bool]:
+def _parse_env_file(value: str) -> tuple[str, bool]:
     path, _, ignore = value.rpartition(" (ignore_errors=")
     return path or value, ignore.startswith("yes")
 
 
-def _program(value: str) -> str:
+def _parse_program(value: str) -> str:
     path = value.partition("path=")[2].partition(" ; ")[0].strip()
     return path if path.startswith("/") else ""
 
@@ -217,7 +221,7 @@ def _split(value: str) -> list[str]:
     return [*words, word] if in_word else words
 
 
-def _argv(value: str) -> tuple[str, ...]:
+def _parse_argv(value: str) -> tuple[str, ...]:
     _, _, rest = value.partition("argv[]=")
     return tuple(rest.partition(" ; ignore_errors=")[0].split())
 
@@ -231,12 +235,12 @@ class _Fence:
     before: str
 
 
-def _fences(unit: str) -> list[_Fence]:
+def _read_fences(unit: str) -> list[_Fence]:
     fences = []
-    for name in files.names_in(folder_of(unit)):
-        if not name.startswith(_FENCES) or not name.endswith(".conf"):
+    for name in files.list_dir(drop_in_dir(unit)):
+        if not name.startswith(_FENCE_PREFIX) or not name.endswith(".conf"):
             continue
-        path = folder_of(unit) / name
+        path = drop_in_dir(unit) / name
         try:
             lines = files.read_file(path).decode(errors="replace").splitlines()
         except FileNotFoundError:
@@ -248,12 +252,12 @@ def _fences(unit: str) -> list[_Fence]:
 
 
 @composite
-def fenced_by(name: str) -> str:
+def find_fencing_run(name: str) -> str:
     """Return the run that has fenced a unit, or an empty string.
 
     This reads only the drop-in files, because systemd loaded them when they were written.
     """
-    return next((fence.run for fence in _fences(name)), "")
+    return next((fence.run for fence in _read_fences(name)), "")
 
 
 def _reload() -> None:
@@ -272,14 +276,14 @@ def fence(names: Sequence[str], run: str, *, shared: bool = False) -> tuple[Unit
     are kept. Otherwise they are members' units: another run's fence is replaced, and :func:`prepare` is called for
     each.
     """
-    units = [unit for unit in show(names) if unit.there]
+    units = [unit for unit in show_units(names) if unit.installed]
     needs_reload = False
     for unit in units:
         if run not in unit.fences:
-            _write_fence(unit, run, f"{_FENCES}-{run}.conf" if shared else FENCE)
-        needed = {str(fence.path) for fence in _fences(unit.name) if fence.run == run}
+            _write_fence(unit, run, f"{_FENCE_PREFIX}-{run}.conf" if shared else FENCE)
+        needed = {str(fence.path) for fence in _read_fences(unit.name) if fence.run == run}
         if not shared:  # the prepared drop-in has the same condition as the fence
-            needed = (needed - {str(folder_of(unit.name) / FENCE)}) | {prepare(unit.name)}
+            needed = (needed - {str(drop_in_dir(unit.name) / FENCE)}) | {prepare(unit.name)}
         needs_reload = needs_reload or not needed <= set(unit.drop_ins)
     if needs_reload:  # also true if an earlier attempt crashed between writing a fence and reloading
         _reload()
@@ -292,7 +296,7 @@ def fence(names: Sequence[str], run: str, *, shared: bool = False) -> tuple[Unit
 
 
 def _write_fence(unit: Unit, run: str, name: str) -> None:
-    path = folder_of(unit.name) / name
+    path = drop_in_dir(unit.name) / name
     files.make_dir(path.parent, 0o755)
     text = (
         f"{MARK}{run}: this unit must not start\n"
@@ -304,12 +308,12 @@ def _write_fence(unit: Unit, run: str, name: str) -> None:
 
 
 @composite
-def prove_fence(name: str) -> str:
+def verify_fence(name: str) -> str:
     """Try to start a fenced unit, and return a description of its state. Raises RequorumError if the unit starts."""
     with contextlib.suppress(commands.ProgramError):
         _systemctl("start", "--no-block", name)
         _systemctl("start", name, seconds=20.0)
-    (unit,) = show([name])
+    (unit,) = show_units([name])
     if unit.active in ("active", "activating", "reloading") or unit.main_pid:
         raise RequorumError(f"{name} is {unit.active} ({unit.sub}) despite its fence")
     return f"{name} is {unit.active}; its start condition failed" if not unit.condition else f"{name} is {unit.active}"
@@ -321,31 +325,31 @@ def unfence(names: Sequence[str], runs: Sequence[str] = (), *, reload: bool = Tr
 
     With ``reload=False``, call :func:`reload_if_stale` later.
     """
-    if _without_fences(names, runs) and reload:
+    if _remove_fences(names, runs) and reload:
         _reload()
 
 
 @composite
-def tidy(names: Sequence[str]) -> None:
+def reload_if_stale(names: Sequence[str]) -> None:
     """Reload systemd if it still has a deleted fence loaded. Until then, systemd warns that the unit changed on disk."""
-    loaded = [Path(path) for unit in show(names) for path in unit.drop_ins]
-    if any(path.name.startswith(_FENCES) and not files.there(path) for path in loaded):
+    loaded = [Path(path) for unit in show_units(names) for path in unit.drop_ins]
+    if any(path.name.startswith(_FENCE_PREFIX) and not files.check_exists(path) for path in loaded):
         _reload()
 
 
-def _without_fences(names: Sequence[str], runs: Sequence[str] = ()) -> bool:
+def _remove_fences(names: Sequence[str], runs: Sequence[str] = ()) -> bool:
     """Remove the fence files of ``runs``, or of all runs if it is empty. Return whether any were removed."""
     changed = False
     for name in names:
-        for fence in _fences(name):
+        for fence in _read_fences(name):
             if not runs or fence.run in runs:
-                files.remove_made(fence.path)
+                files.remove_created(fence.path)
                 changed = True
-        files.remove_if_empty(folder_of(name))
+        files.remove_if_empty(drop_in_dir(name))
     return changed
 
 
-def _prepared(name: str) -> tuple[Path, Path]:
+def _runtime_paths(name: str) -> tuple[Path, Path]:
     return Path("/run/systemd/system") / f"{name}.d" / PREPARED, Path("/run") / f"requorum-{name}.env"
 
 
@@ -355,15 +359,15 @@ def prepare(name: str) -> str:
 
     The drop-in has no effect while neither file exists. It lasts until :func:`clear_overrides` or the next boot.
     """
-    drop_in, env = _prepared(name)
-    if not files.there(drop_in):
+    drop_in, env = _runtime_paths(name)
+    if not files.check_exists(drop_in):
         files.make_dir(drop_in.parent, 0o755)
-        text = f"[Unit]\nConditionPathExists=!{folder_of(name) / FENCE}\n[Service]\nEnvironmentFile=-{env}\n"
+        text = f"[Unit]\nConditionPathExists=!{drop_in_dir(name) / FENCE}\n[Service]\nEnvironmentFile=-{env}\n"
         files.write_durably(drop_in, text.encode(), 0o644)
     return str(drop_in)
 
 
-def is_for_now(path: Path) -> bool:
+def is_temporary_env_file(path: Path) -> bool:
     """Return whether ``path`` is a temporary environment file written by :func:`release`."""
     return path.parent == Path("/run") and path.name.startswith("requorum-")
 
@@ -376,40 +380,40 @@ def release(names: Sequence[str], temporary_env: str = "") -> None:
     boot.
     """
     needs_reload = False
-    for unit in show(names):
-        _, env = _prepared(unit.name)
+    for unit in show_units(names):
+        _, env = _runtime_paths(unit.name)
         if temporary_env:
             files.write_durably(env, temporary_env.encode(), 0o644)
         else:
-            files.remove_made(env)  # left by an abandoned run
+            files.remove_created(env)  # left by an abandoned run
         needs_reload |= prepare(unit.name) not in unit.drop_ins  # the host has rebooted since it was fenced
-    _without_fences(names)
+    _remove_fences(names)
     if needs_reload:
         _reload()
 
 
 @composite
-def forget(name: str) -> None:
+def clear_overrides(name: str) -> None:
     """Remove the runtime drop-in and the temporary variables of a unit. Any remaining fence stays in effect."""
-    drop_in, env = _prepared(name)
-    for path in (env, _before(name)):  # remove these first, or a later drop-in could reactivate stale settings
-        if files.there(path):
-            files.remove_made(path)
-    if files.there(drop_in):
-        files.remove_made(drop_in)
+    drop_in, env = _runtime_paths(name)
+    for path in (env, _invocation_path(name)):  # remove these first, or a later drop-in could reactivate stale settings
+        if files.check_exists(path):
+            files.remove_created(path)
+    if files.check_exists(drop_in):
+        files.remove_created(drop_in)
         files.remove_if_empty(drop_in.parent)
         _reload()
 
 
 @composite
-def settle(name: str, text: str) -> None:
+def write_settings(name: str, text: str) -> None:
     """Write requorum's settings drop-in for a unit, or remove it if ``text`` is empty. Then reload systemd."""
-    path = folder_of(name) / SETTINGS
+    path = drop_in_dir(name) / SETTINGS
     if text:
         files.make_dir(path.parent, 0o755)
         files.write_durably(path, text.encode(), 0o644)
     else:
-        files.remove_made(path)
+        files.remove_created(path)
         files.remove_if_empty(path.parent)
     _reload()
 
@@ -444,7 +448,7 @@ def stop(name: str) -> None:
 
 
 @composite
-def log(name: str, lines: int, seconds: float = 0.0, invocation: str = "") -> str:
+def read_log_or_error(name: str, lines: int, seconds: float = 0.0, invocation: str = "") -> str:
     """Return a unit's last journal lines, or an error message if the journal cannot be read."""
     try:
         return read_log(name, lines, seconds, invocation)
@@ -463,38 +467,38 @@ def read_log(name: str, lines: int, seconds: float = 0.0, invocation: str = "") 
     return commands.run(argv, seconds=30.0).out
 
 
-def _before(name: str) -> Path:
+def _invocation_path(name: str) -> Path:
     return Path("/run") / f"requorum-{name}.before"
 
 
-def _mark_of(name: str) -> str:
+def _recorded_invocation(name: str) -> str:
     try:
-        return files.read_file(_before(name)).decode(errors="replace").strip()
+        return files.read_file(_invocation_path(name)).decode(errors="replace").strip()
     except OSError:
         return ""
 
 
 @composite
-def mark(name: str) -> None:
+def record_invocation(name: str) -> None:
     """Record a unit's current invocation id until the next boot, so that old errors are not blamed on the next start."""
-    (unit,) = show([name])
-    files.write_durably(_before(name), f"{unit.invocation}\n".encode(), 0o644)
+    (unit,) = show_units([name])
+    files.write_durably(_invocation_path(name), f"{unit.invocation}\n".encode(), 0o644)
 
 
 @composite
-def last_words(name: str) -> str:
+def read_failure_reason(name: str) -> str:
     """Return the last fatal error from a unit's latest start or, if there is none, its last journal line.
 
     Messages from earlier starts are never returned.
     """
-    (unit,) = show([name])
+    (unit,) = show_units([name])
     if not unit.invocation:
         return (
             f"the unit has not been started since the host booted (run `journalctl -u {quote(name)}` for older "
             "messages)"
         )
-    if unit.invocation == _mark_of(name):
+    if unit.invocation == _recorded_invocation(name):
         return f"systemd has not tried to start the unit yet (run `systemctl status {quote(name)}` to see why)"
-    text = log(name, 200, invocation=unit.invocation)
+    text = read_log_or_error(name, 200, invocation=unit.invocation)
     lines = [line for line in text.splitlines() if '"level":"fatal"' in line or "panic" in line]
     return lines[-1][:400] if lines else commands.last_line(text)

@@ -92,8 +92,8 @@ def load(env: Mapping[str, str], cwd: Path) -> Config:
     The first readable file among $ANSIBLE_CONFIG, ./ansible.cfg, ~/.ansible.cfg and /etc/ansible/ansible.cfg is used.
     """
     candidates = [
-        named_file(env, cwd),
-        None if _writable_by_all(cwd) else cwd / "ansible.cfg",
+        path_from_env(env, cwd),
+        None if _is_world_writable(cwd) else cwd / "ansible.cfg",
         Path(env["HOME"], ".ansible.cfg") if env.get("HOME") else None,
         Path("/etc/ansible/ansible.cfg"),
     ]
@@ -105,7 +105,7 @@ def load(env: Mapping[str, str], cwd: Path) -> Config:
     return Config(env=env, cwd=cwd, path=path, parser=parser)
 
 
-def named_file(env: Mapping[str, str], cwd: Path) -> Path | None:
+def path_from_env(env: Mapping[str, str], cwd: Path) -> Path | None:
     """Return the path that ``ANSIBLE_CONFIG`` points to, whether or not it exists, or None if the variable is unset."""
     if not env.get("ANSIBLE_CONFIG"):
         return None
@@ -143,7 +143,7 @@ def _expand(text: str, env: Mapping[str, str], base: Path) -> Path:
     return Path(os.path.normpath(base / os.path.expanduser(text)))
 
 
-def _writable_by_all(directory: Path) -> bool:
+def _is_world_writable(directory: Path) -> bool:
     """Return whether ``directory`` is world-writable. Ansible ignores an ansible.cfg in such a directory."""
     try:
         return bool(directory.stat().st_mode & 0o002)

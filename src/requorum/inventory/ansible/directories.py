@@ -20,16 +20,16 @@ class Lister:
         self._entries = limits.Budget(limits.DIRECTORY_ENTRIES)
         self._bytes = limits.Budget(limits.DIRECTORY_BYTES)
 
-    def walk(self, directory: Path, wanted: Callable[[Path], bool], ancestors: tuple[str, ...] = ()) -> Iterator[Path]:
+    def walk(self, directory: Path, include: Callable[[Path], bool], ancestors: tuple[str, ...] = ()) -> Iterator[Path]:
         """Yield the files under ``directory`` in name order. ``include`` filters both files and subdirectories."""
         target = os.path.realpath(directory)
         if target in ancestors:
             return  # a symbolic link loop
         if len(ancestors) >= input_files.MAX_DEPTH:
             raise input_files.OverLimit(f"directories are {input_files.TOO_DEEP}")
-        for path in filter(wanted, (directory / name for name in self.names(directory))):
+        for path in filter(include, (directory / name for name in self.names(directory))):
             if os.path.isdir(path):
-                yield from self.walk(path, wanted, (*ancestors, target))
+                yield from self.walk(path, include, (*ancestors, target))
             else:
                 yield path
 

@@ -14,7 +14,7 @@ import yaml
 from requorum import input_files
 from requorum.input_files import Malformed, OverLimit
 from requorum.inventory import yaml_tree
-from requorum.inventory.ansible.values import VAULTED, OddKey, Unsafe
+from requorum.inventory.ansible.values import VAULTED, NonStringKey, Unsafe
 from requorum.inventory.yaml_tree import CORE, ListNode, MapNode, Node, ScalarNode
 
 _RESOLVER: Any = yaml.resolver.Resolver()
@@ -66,7 +66,7 @@ def parse(raw: bytes) -> Document:
     text = decode(raw)
     input_files.decode(raw)  # unlike INI, these formats must be valid UTF-8
     try:
-        value = json_value(text)
+        value = parse_json(text)
     except OverLimit:
         raise
     except ValueError:
@@ -75,17 +75,17 @@ def parse(raw: bytes) -> Document:
     return Document(value=value, lines={})
 
 
-def json_value(text: str) -> Any:
+def parse_json(text: str) -> Any:
     """Parse JSON and decode Ansible's markers for encrypted and unsafe values. Raises ValueError or OverLimit."""
     try:
-        value = json.loads(text, object_hook=_unmarked)
+        value = json.loads(text, object_hook=_decode_markers)
     except RecursionError as err:
         raise OverLimit(input_files.TOO_DEEP) from err
     input_files.check_depth(value)
     return value
 
 
-def _unmarked(mapping: dict[str, object]) -> object:
+def _decode_markers(mapping: dict[str, object]) -> object:
     if "__ansible_vault" in mapping:
         return VAULTED
     return Unsafe(mapping["__ansible_unsafe"]) if "__ansible_unsafe" in mapping else mapping
@@ -123,7 +123,7 @@ class _Builder:
 
     def _mapping(self, node: MapNode, *, unsafe: bool) -> dict[str, object]:
         pairs: dict[str, object] = {}
-        for source in yaml_tree.merged(node):
+        for source in yaml_tree.merge_sources(node):
             included = self.value(source, unsafe=unsafe)
             if not isinstance(included, dict):
                 raise Malformed("the merge key '<<' must refer to a mapping", node.line)
@@ -140,7 +140,7 @@ def _key(node: Node) -> str:
     if _type(node) in ("str", "python/unicode", "value"):
         return node.text
     key = _scalar(node, unsafe=False)
-    return OddKey(key if isinstance(key, str) else json.dumps(key))
+    return NonStringKey(key if isinstance(key, str) else json.dumps(key))
 
 
 def _type(node: ScalarNode) -> str:

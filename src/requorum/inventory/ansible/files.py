@@ -12,22 +12,22 @@ from requorum.inventory.ansible import ini, toml, yaml
 from requorum.inventory.ansible.directories import Lister
 from requorum.inventory.ansible.groups import Groups
 from requorum.inventory.ansible.settings import Settings
-from requorum.inventory.ansible.values import VAULT_MARK, Gaps, PluginConfig
+from requorum.inventory.ansible.values import VAULT_HEADER, PluginConfig, ReaderGaps
 
-_PROGRAM_MARKS = (b"#!", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
+_EXECUTABLE_MAGIC = (b"#!", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
 """The first bytes of a script, a Linux binary and the two kinds of macOS binary."""
 _INI_SECTION = re.compile(rb"^(?:\xef\xbb\xbf)?[ \t]*\[[^\]\s]+\][ \t\r]*(?:#.*)?$", re.MULTILINE)
 
 
-def is_program(path: Path) -> bool:
+def is_dynamic_inventory(path: Path) -> bool:
     """Return whether ``path`` is a dynamic inventory, which Ansible runs instead of reading it."""
     try:
-        return path.is_file() and os.access(path, os.X_OK) and files.read_begin(path, 4).startswith(_PROGRAM_MARKS)
+        return path.is_file() and os.access(path, os.X_OK) and files.read_head(path, 4).startswith(_EXECUTABLE_MAGIC)
     except OSError:
         return False  # reported when the file is read
 
 
-def read_directory(path: Path, groups: Groups, settings: Settings, lister: Lister, gaps: Gaps) -> None:
+def read_directory(path: Path, groups: Groups, settings: Settings, lister: Lister, gaps: ReaderGaps) -> None:
     """Add every inventory file under ``path`` to ``groups``. Raises UsageError if none can be parsed.
 
     As in Ansible, the part of a malformed file before the error is still used.
@@ -56,10 +56,10 @@ def read_file(path: Path, groups: Groups, settings: Settings, notes: list[str]) 
     """Add the hosts and groups of one inventory file to ``groups``. Raises UsageError if it cannot be read."""
     command = shellwords.join(["ansible-inventory", "-i", str(path), "--list"])
     export_hint = f"run `{command} --yaml --export > hosts.yaml` to export a static inventory"
-    if is_program(path):
+    if is_dynamic_inventory(path):
         raise UsageError(f"{path}: the file is a dynamic inventory script, which requires Ansible", hint=export_hint)
     raw = input_files.read(path)
-    if raw.startswith(VAULT_MARK):
+    if raw.startswith(VAULT_HEADER):
         raise UsageError(
             f"{path}: the file is encrypted with ansible-vault", hint="decrypt a copy with `ansible-vault decrypt`"
         )
@@ -67,7 +67,7 @@ def read_file(path: Path, groups: Groups, settings: Settings, notes: list[str]) 
         try:
             notes += [f"{path}: {note}" for note in _parse(raw, path.suffix, groups, settings)]
         except PluginConfig as err:
-            raise UsageError(f"{path}: {err.what}", hint=export_hint) from err
+            raise UsageError(f"{path}: {err.message}", hint=export_hint) from err
 
 
 def _parse(raw: bytes, suffix: str, groups: Groups, settings: Settings) -> list[str]:
@@ -90,5 +90,5 @@ def _parse(raw: bytes, suffix: str, groups: Groups, settings: Settings) -> list[
     except Malformed as err:
         if yaml_error is None or _INI_SECTION.search(raw) or (isinstance(err, OverLimit) and not suffix):
             raise
-        raise type(err)(yaml_error.what, yaml_error.line) from err
+        raise type(err)(yaml_error.message, yaml_error.line) from err
     return []

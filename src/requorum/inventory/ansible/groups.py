@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 
 from requorum.input_files import MAX_DEPTH, TOO_DEEP, Malformed, OverLimit
 from requorum.inventory import limits
-from requorum.inventory.ansible.values import DerivedGroups, OddKey
+from requorum.inventory.ansible.values import DerivedGroups, NonStringKey
 
 ALL, UNGROUPED = "all", "ungrouped"
-_ODD_IN_A_NAME = re.compile(r"^[\d\W]|[^\w]")
+_INVALID_NAME_CHARS = re.compile(r"^[\d\W]|[^\w]")
 
 
 @dataclass(slots=True)
@@ -57,16 +57,16 @@ class Groups:
         self._memberships = limits.Budget(limits.MEMBERSHIPS)
         self._assignments = limits.Budget(limits.VARIABLES)
 
-    def safe(self, group: str) -> str:
+    def sanitize(self, group: str) -> str:
         """Return a group name, with invalid characters replaced if ``force_valid_group_names`` requires it."""
-        return _ODD_IN_A_NAME.sub("_", group) if self.safe_names else group
+        return _INVALID_NAME_CHARS.sub("_", group) if self.safe_names else group
 
     def add_group(self, name: object) -> str:
         """Add a group if it does not exist, and return its sanitized name."""
-        if not isinstance(name, str) or isinstance(name, OddKey) or not name:
-            raise Malformed(f"a group name must be a string, not {_short(name)}")
+        if not isinstance(name, str) or isinstance(name, NonStringKey) or not name:
+            raise Malformed(f"a group name must be a string, not {_describe_value(name)}")
         if name not in self.groups:
-            name = self.safe(name)
+            name = self.sanitize(name)
             self.groups.setdefault(name, _Group())
         return name
 
@@ -108,9 +108,11 @@ class Groups:
         try:
             self.groups[group].priority = int(value)  # type: ignore[call-overload]
         except (TypeError, ValueError, OverflowError) as err:
-            raise Malformed(f"ansible_group_priority of {group!r} must be a number, not {_short(value)}") from err
+            raise Malformed(
+                f"ansible_group_priority of {group!r} must be a number, not {_describe_value(value)}"
+            ) from err
 
-    def settle(self, derived: DerivedGroups | None = None) -> None:
+    def finalize(self, derived: DerivedGroups | None = None) -> None:
         """Attach the top-level groups to ``all``, and populate ``ungrouped`` and the ``derived`` groups."""
         targets = [(self.groups[self.add_group(name)], set(sources)) for name, sources in (derived or {}).items()]
         for name, group in self.groups.items():
@@ -166,5 +168,5 @@ class Groups:
         raise OverLimit(f"groups are {TOO_DEEP}")
 
 
-def _short(value: object) -> str:
+def _describe_value(value: object) -> str:
     return f"{str(value)[:60]!r}" if isinstance(value, str | int | float | None) else f"a {type(value).__name__}"

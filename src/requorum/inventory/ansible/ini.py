@@ -14,14 +14,14 @@ from requorum.input_files import Malformed, OverLimit
 from requorum.inventory import limits
 from requorum.inventory.ansible import document, patterns
 from requorum.inventory.ansible.groups import UNGROUPED, Groups
-from requorum.inventory.ansible.values import OddKey
+from requorum.inventory.ansible.values import NonStringKey
 
 _SECTION = re.compile(r"\[([^:\]\s]+)(?::(\w+))?\]\s*(?:#.*)?")
 _CHILD = re.compile(r"([^:\]\s]+)\s*(?:#.*)?")
 _COMMENTS = (";", "#")
 _SHELL_SYNTAX = re.compile(r"""["'\\#]""")
 _WORD = re.compile(r"[^ \t]+")
-_NO_LITERAL = re.compile(r"[a-z/~][\w./-]*|[0-9]+(?:\.[0-9]+){3}")
+_PLAIN_STRING = re.compile(r"[a-z/~][\w./-]*|[0-9]+(?:\.[0-9]+){3}")
 """A pattern for names, paths and addresses. These common values can skip Python's literal parser."""
 
 
@@ -32,70 +32,70 @@ def read(raw: bytes, groups: Groups) -> None:
         if line and not line.startswith(_COMMENTS):
             try:
                 limits.INI_LINE.check(len(line))
-                reader.line(line, number)
+                reader.read_line(line, number)
             except Malformed as err:
-                raise document.explain_bom(text, type(err)(err.what, number)) from err
-    reader.end()
+                raise document.explain_bom(text, type(err)(err.message, number)) from err
+    reader.finish()
 
 
 class _Reader:
     def __init__(self, groups: Groups) -> None:
         self.groups = groups
         self.group, self.kind = UNGROUPED, "hosts"
-        self.awaited: dict[str, tuple[int, list[str]]] = {}
+        self.undeclared: dict[str, tuple[int, list[str]]] = {}
         """Groups that are referenced but not yet declared, each with its line number and parent groups.
 
         The list of parents is empty if the reference is a ``[name:vars]`` section.
         """
 
-    def line(self, line: str, number: int) -> None:
+    def read_line(self, line: str, number: int) -> None:
         section = _SECTION.fullmatch(line)
         if section is not None:
-            self.section(self.groups.safe(section[1]), section[2] or "hosts", number)
+            self.start_section(self.groups.sanitize(section[1]), section[2] or "hosts", number)
         elif line.startswith("[") and line.endswith("]"):
             raise Malformed(
                 f"invalid section header {line[:80]!r}: the name cannot contain spaces or special characters"
             )
         elif self.kind == "hosts":
-            self.hosts(line)
+            self.read_hosts(line)
         elif self.kind == "vars":
             key, equals, value = line.partition("=")
             if not equals:
                 raise Malformed(f"expected variable = value in section [{self.group}:vars], got {line[:80]!r}")
-            self.groups.set_variable(self.group, key.strip(), literal(value.strip()))
+            self.groups.set_variable(self.group, key.strip(), parse_literal(value.strip()))
         else:
-            self.child(line, number)
+            self.read_child(line, number)
 
-    def section(self, group: str, kind: str, number: int) -> None:
+    def start_section(self, group: str, kind: str, number: int) -> None:
         if kind not in ("hosts", "children", "vars"):
             raise Malformed(f"section [{group}:{kind}] has an unknown type; expected hosts, children or vars")
         self.group, self.kind = group, kind
         if group not in self.groups.groups:
             if kind == "vars":
-                self.awaited.setdefault(group, (number, []))
+                self.undeclared.setdefault(group, (number, []))
             self.groups.add_group(group)
         if kind != "vars":
-            self.declared(group)
+            self.declare(group)
 
-    def declared(self, group: str, depth: int = 0) -> None:
+    def declare(self, group: str, depth: int = 0) -> None:
         if depth > input_files.MAX_DEPTH:
             raise OverLimit(f"groups are {input_files.TOO_DEEP}")
-        _, parents = self.awaited.pop(group, (0, []))
+        _, parents = self.undeclared.pop(group, (0, []))
         for parent in parents:
             self.groups.add_child(parent, group)
-            if self.awaited.get(parent, (0, []))[1]:
-                self.declared(parent, depth + 1)
+            if self.undeclared.get(parent, (0, []))[1]:
+                self.declare(parent, depth + 1)
 
-    def child(self, line: str, number: int) -> None:
+    def read_child(self, line: str, number: int) -> None:
         match = _CHILD.fullmatch(line)
         if match is None:
             raise Malformed(f"expected a group name in section [{self.group}:children], got {line[:80]!r}")
         if match[1] in self.groups.groups:
             self.groups.add_child(self.group, match[1])
         else:
-            self.awaited.setdefault(match[1], (number, []))[1].append(self.group)
+            self.undeclared.setdefault(match[1], (number, []))[1].append(self.group)
 
-    def hosts(self, line: str) -> None:
+    def read_hosts(self, line: str) -> None:
         try:
             words = shlex.split(line, comments=True) if _SHELL_SYNTAX.search(line) else _WORD.findall(line)
         except ValueError as err:
@@ -112,27 +112,27 @@ class _Reader:
             key, equals, value = word.partition("=")
             if not equals:
                 raise Malformed(f"expected variable=value after the host name, got {word[:80]!r}")
-            variables[key] = literal(value)
+            variables[key] = parse_literal(value)
         self.groups.add_hosts(names, self.group, port, variables)
 
-    def end(self) -> None:
-        for group, (number, parents) in self.awaited.items():
+    def finish(self) -> None:
+        for group, (number, parents) in self.undeclared.items():
             if parents:
                 raise Malformed(f"section [{parents[-1]}:children] refers to undefined group {group!r}", number)
             raise Malformed(f"section [{group}:vars] sets variables for an undefined group", number)
 
 
-def literal(text: str) -> object:
+def parse_literal(text: str) -> object:
     """Parse ``text`` as a Python literal, or return it unchanged if it is not one.
 
     Raises Malformed if the literal cannot be evaluated, for example because it is nested too deeply.
     """
-    if _NO_LITERAL.fullmatch(text):
+    if _PLAIN_STRING.fullmatch(text):
         return text
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
-            value = _shaped(ast.literal_eval(text))
+            value = _to_json_types(ast.literal_eval(text))
         str(value)  # fails for an integer that is too long to print
     except (ValueError, SyntaxError):
         return text
@@ -142,12 +142,12 @@ def literal(text: str) -> object:
     return value
 
 
-def _shaped(value: object) -> object:
+def _to_json_types(value: object) -> object:
     """Convert a Python literal to JSON-compatible types."""
     if isinstance(value, list | tuple | set | frozenset):
-        return [_shaped(item) for item in value]
+        return [_to_json_types(item) for item in value]
     if isinstance(value, dict):
-        return {_key(key): _shaped(item) for key, item in value.items()}
+        return {_key(key): _to_json_types(item) for key, item in value.items()}
     if isinstance(value, bytes):
         return value.decode(errors="surrogateescape")
     if value is ...:
@@ -159,4 +159,4 @@ def _key(key: object) -> str:
     if isinstance(key, str):
         return key
     names = {True: "true", False: "false", None: "null"}
-    return OddKey(names[key] if key is None or isinstance(key, bool) else str(_shaped(key)))
+    return NonStringKey(names[key] if key is None or isinstance(key, bool) else str(_to_json_types(key)))

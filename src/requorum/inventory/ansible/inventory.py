@@ -11,11 +11,11 @@ from requorum.errors import UsageError
 from requorum.hosts.system import commands
 from requorum.input_files import LimitError
 from requorum.inventory.ansible import files, program, settings, static
-from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, DerivedGroups, Gaps, Reader, Vaulted
+from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, DerivedGroups, Reader, ReaderGaps, Vaulted
 
 __all__ = ["AnsibleHost", "AnsibleInventory", "Vaulted", "load"]
 
-MANY_HOSTS = 250
+LARGE_INVENTORY_HOSTS = 250
 """The host count above which Ansible is slow, and is run only if the built-in reader may have missed something."""
 
 
@@ -32,11 +32,11 @@ def load_with_groups(path: Path, derived: DerivedGroups, *, use_ansible: bool | 
     """Read an inventory like :func:`load`, and add the ``derived`` groups that a playbook would create at run time."""
     if not os.path.exists(path):
         raise UsageError(f"{path}: no such inventory", hint="specify an inventory file or directory")
-    executable = commands.which(program.NAME, os.environ.get("PATH", "").split(os.pathsep))
+    executable = commands.find_executable(program.NAME, os.environ.get("PATH", "").split(os.pathsep))
     if use_ansible and executable is None:
         raise UsageError(f"{program.NAME} is not on the PATH", hint="install ansible-core, or use the built-in reader")
     ansible_settings = settings.load(os.environ, Path.cwd())
-    gaps = Gaps(needs_ansible=ansible_settings.custom_plugins)
+    gaps = ReaderGaps(needs_ansible=ansible_settings.custom_plugins)
     hosts: tuple[AnsibleHost, ...] = ()
     failure = None
     try:
@@ -45,7 +45,7 @@ def load_with_groups(path: Path, derived: DerivedGroups, *, use_ansible: bool | 
         raise
     except UsageError as err:
         failure, gaps.needs_ansible = err, True
-    prefer_ansible = gaps.needs_ansible or len(hosts) <= MANY_HOSTS if use_ansible is None else use_ansible
+    prefer_ansible = gaps.needs_ansible or len(hosts) <= LARGE_INVENTORY_HOSTS if use_ansible is None else use_ansible
     if executable and prefer_ansible:
         try:
             if gaps.over_limit:
@@ -56,7 +56,7 @@ def load_with_groups(path: Path, derived: DerivedGroups, *, use_ansible: bool | 
         except UsageError as err:
             if use_ansible or isinstance(err, LimitError):
                 raise
-            if failure and files.is_program(path):
+            if failure and files.is_dynamic_inventory(path):
                 raise  # only Ansible knows why the script failed
             gaps.notes.insert(0, f"{err.message}; the inventory was read without Ansible")
     if failure:

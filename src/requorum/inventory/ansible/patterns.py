@@ -68,13 +68,13 @@ def _expand_ranges(pattern: str) -> list[str]:
         bounds, closed, rest = rest.partition("]")
         if not closed or "]" in head:
             raise Malformed(f"host pattern {pattern[:80]!r} has an unmatched bracket")
-        parts += [[head], _members(bounds, pattern)]
+        parts += [[head], _range_values(bounds, pattern)]
         count *= len(parts[-1])
         limits.HOSTS.check(count)
     return list(map("".join, itertools.product(*parts, [rest])))
 
 
-def _members(bounds: str, pattern: str) -> Sequence[str]:
+def _range_values(bounds: str, pattern: str) -> Sequence[str]:
     parts = bounds.split(":")
     if len(parts) not in (2, 3) or not parts[1]:
         raise Malformed(f"host pattern {pattern[:80]!r}: a range must be [begin:end] or [begin:end:step]")

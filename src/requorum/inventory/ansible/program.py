@@ -19,8 +19,8 @@ from requorum.inventory.ansible.settings import Settings
 from requorum.inventory.ansible.values import AnsibleHost, DerivedGroups
 
 NAME = "ansible-inventory"
-SECONDS = 120.0
-_PASSED_ON = ("HOME", "LOGNAME", "PATH", "PYTHONPATH", "TMPDIR", "USER", "VIRTUAL_ENV")
+TIMEOUT_SECONDS = 120.0
+_INHERITED_ENV = ("HOME", "LOGNAME", "PATH", "PYTHONPATH", "TMPDIR", "USER", "VIRTUAL_ENV")
 
 
 def read(
@@ -30,7 +30,7 @@ def read(
 
     Raises UsageError if the command fails or its output is invalid.
     """
-    env = {name: value for name, value in os.environ.items() if name in _PASSED_ON or name.startswith("ANSIBLE_")}
+    env = {name: value for name, value in os.environ.items() if name in _INHERITED_ENV or name.startswith("ANSIBLE_")}
     env |= {
         "LC_ALL": "C.UTF-8",
         "ANSIBLE_FORCE_COLOR": "0",
@@ -48,18 +48,20 @@ def read(
     hint = f"run `{shellwords.join(argv)}` to see Ansible's output"
     try:
         with _group_source(derived) as source:
-            result = commands.run([*argv, *source], seconds=SECONDS, env=env, max_bytes=limits.OUTPUT_BYTES)
+            result = commands.run([*argv, *source], seconds=TIMEOUT_SECONDS, env=env, max_bytes=limits.OUTPUT_BYTES)
     except commands.TooMuchOutput as err:
-        raise LimitError(f"{path}: {NAME} {err.what}", hint=input_files.LIMITS_HINT) from err
+        raise LimitError(f"{path}: {NAME} {err.outcome}", hint=input_files.LIMITS_HINT) from err
     except commands.ProgramError as err:
         detail = " ".join(err.detail[-4000:].split())[-400:]
-        raise UsageError(f"{path}: {NAME} {err.what}{f': {detail}' if detail else ''}", hint=hint) from err
+        raise UsageError(f"{path}: {NAME} {err.outcome}{f': {detail}' if detail else ''}", hint=hint) from err
     except OSError as err:
         raise UsageError(f"{path}: cannot write a temporary file for {NAME}: {err.strerror}") from err
     try:
-        hosts = hosts_of_json(result.out)
+        hosts = hosts_from_json(result.out)
     except OverLimit as err:
-        raise LimitError(f"{path}: cannot read the output of {NAME}: {err.what}", hint=input_files.LIMITS_HINT) from err
+        raise LimitError(
+            f"{path}: cannot read the output of {NAME}: {err.message}", hint=input_files.LIMITS_HINT
+        ) from err
     except (ValueError, KeyError, TypeError, AttributeError) as err:
         raise UsageError(f"{path}: cannot parse the output of `{NAME} --list`", hint=hint) from err
     unparsed = re.findall(r"Unable to parse (.+?) as an inventory source", " ".join(result.err.split()))
@@ -82,9 +84,9 @@ def _group_source(derived: DerivedGroups) -> Iterator[list[str]]:
         yield ["-i", str(path)]
 
 
-def hosts_of_json(text: str) -> tuple[AnsibleHost, ...]:
+def hosts_from_json(text: str) -> tuple[AnsibleHost, ...]:
     """Return the hosts in the output of ``ansible-inventory --list``."""
-    listing = document.json_value(text)
+    listing = document.parse_json(text)
     variables = listing.pop("_meta")["hostvars"]
     if not all(isinstance(values, dict) for values in variables.values()):
         raise TypeError("hostvars")

@@ -14,13 +14,13 @@ from requorum.inventory import owners
 from requorum.inventory.ansible import config_file
 from requorum.inventory.ansible.config_file import Config
 
-NEVER_READ = r"^\.|^host_vars$|^group_vars$|^vars_plugins$"
-FORGETS = re.compile(r"""-o\s*(["']?)UserKnownHostsFile[ =]/dev/null\1(?=\s|$)""", re.IGNORECASE)
+ALWAYS_IGNORED = r"^\.|^host_vars$|^group_vars$|^vars_plugins$"
+NULL_KNOWN_HOSTS = re.compile(r"""-o\s*(["']?)UserKnownHostsFile[ =]/dev/null\1(?=\s|$)""", re.IGNORECASE)
 """The ssh option that disables known_hosts, as set in Kubespray's ansible.cfg.
 
 requorum removes this option, because without known host keys every connection is either refused or unverified.
 """
-IGNORED_ENDINGS = (".pyc", ".pyo", ".swp", ".bak", "~", ".rpm", ".md", ".txt", ".rst", ".orig", ".cfg", ".retry")
+IGNORED_SUFFIXES = (".pyc", ".pyo", ".swp", ".bak", "~", ".rpm", ".md", ".txt", ".rst", ".orig", ".cfg", ".retry")
 _YAML_EXTENSIONS = (".yml", ".yaml", ".json")
 _PRECEDENCE = (
     "all_inventory",
@@ -58,10 +58,12 @@ def load(env: Mapping[str, str], cwd: Path) -> Settings:
     config = config_file.load(env, cwd)
     # ssh arguments can run commands, so do not take them from an auto-discovered file that other users can write.
     untrusted_reason = (
-        owners.why_not_own(config.path) if config.path and config.path != config_file.named_file(env, cwd) else ""
+        owners.distrust_reason(config.path)
+        if config.path and config.path != config_file.path_from_env(env, cwd)
+        else ""
     )
     trusted = replace(config, parser=None) if untrusted_reason else config
-    defaults = _ways(trusted)
+    defaults = _connection_defaults(trusted)
     hash_behavior = config.choice("ANSIBLE_HASH_BEHAVIOUR", "defaults.hash_behaviour", known=("replace", "merge"))
     rename = config.choice(
         "ANSIBLE_TRANSFORM_INVALID_GROUP_CHARS",
@@ -76,7 +78,7 @@ def load(env: Mapping[str, str], cwd: Path) -> Settings:
     home = config.file("ANSIBLE_HOME", "defaults.home") or os.path.expanduser("~/.ansible")
     installed = any(os.path.isdir(f"{root}/plugins/vars") for root in (home, "/usr/share/ansible"))
     return Settings(
-        ignored=_ignored(config),
+        ignored=_ignore_pattern(config),
         merge=hash_behavior == "merge",
         safe_names=rename in ("always", "silently"),
         precedence=tuple(entry for entry in precedence if entry in _PRECEDENCE),
@@ -95,35 +97,35 @@ def load(env: Mapping[str, str], cwd: Path) -> Settings:
         custom_plugins=bool(plugins or vars_plugins or installed),
         ways=defaults,
         note=f"the connection settings in {config.path} are ignored: {untrusted_reason}"
-        if defaults != _ways(config)
+        if defaults != _connection_defaults(config)
         else "",
     )
 
 
-def _ignored(config: Config) -> re.Pattern[str]:
+def _ignore_pattern(config: Config) -> re.Pattern[str]:
     names = ("ANSIBLE_INVENTORY_IGNORE_REGEX", "inventory.ignore_patterns", "defaults.inventory_ignore_patterns")
     suffixes = config.words(
         "ANSIBLE_INVENTORY_IGNORE",
         "inventory.ignore_extensions",
         "defaults.inventory_ignore_extensions",
-        default=IGNORED_ENDINGS,
+        default=IGNORED_SUFFIXES,
     )
     try:
         return re.compile(
-            "|".join([NEVER_READ, *config.words(*names), *(re.escape(suffix) + "$" for suffix in suffixes)])
+            "|".join([ALWAYS_IGNORED, *config.words(*names), *(re.escape(suffix) + "$" for suffix in suffixes)])
         )
     except (re.error, RecursionError, OverflowError) as err:
         raise config.invalid(names, "a list of regular expressions") from err
 
 
-def _ways(config: Config) -> dict[str, str]:
+def _connection_defaults(config: Config) -> dict[str, str]:
     python = config.text("ANSIBLE_PYTHON_INTERPRETER", "defaults.interpreter_python")
     defaults = {
         "ansible_user": config.text("ANSIBLE_REMOTE_USER", "defaults.remote_user"),
         "ansible_port": config.integer("ANSIBLE_REMOTE_PORT", "defaults.remote_port"),
         "ansible_private_key_file": config.file("ANSIBLE_PRIVATE_KEY_FILE", "defaults.private_key_file"),
         "ansible_python_interpreter": "" if python.startswith("auto") else python,
-        "ansible_ssh_args": FORGETS.sub("", config.text("ANSIBLE_SSH_ARGS", "ssh_connection.ssh_args")),
+        "ansible_ssh_args": NULL_KNOWN_HOSTS.sub("", config.text("ANSIBLE_SSH_ARGS", "ssh_connection.ssh_args")),
         "ansible_ssh_common_args": config.text("ANSIBLE_SSH_COMMON_ARGS", "ssh_connection.ssh_common_args"),
         "ansible_ssh_extra_args": config.text("ANSIBLE_SSH_EXTRA_ARGS", "ssh_connection.ssh_extra_args"),
     }

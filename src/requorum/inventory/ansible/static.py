@@ -11,10 +11,10 @@ from requorum.inventory.ansible import files, vars_files
 from requorum.inventory.ansible.directories import Lister
 from requorum.inventory.ansible.groups import ALL, Groups, combine
 from requorum.inventory.ansible.settings import Settings
-from requorum.inventory.ansible.values import AnsibleHost, DerivedGroups, Gaps
+from requorum.inventory.ansible.values import AnsibleHost, DerivedGroups, ReaderGaps
 
 _Variables = dict[str, object]
-INTERNAL = frozenset(
+RESERVED_VARIABLES = frozenset(
     (
         "ansible_async_path",
         "ansible_collection_name",
@@ -54,7 +54,7 @@ INTERNAL = frozenset(
 """Variable names that Ansible reserves. Values that an inventory assigns to them are ignored."""
 
 
-def read(path: Path, derived: DerivedGroups, settings: Settings, gaps: Gaps) -> tuple[AnsibleHost, ...]:
+def read(path: Path, derived: DerivedGroups, settings: Settings, gaps: ReaderGaps) -> tuple[AnsibleHost, ...]:
     """Return the hosts of an inventory file or directory, sorted by name. Raises UsageError if it is invalid."""
     groups, lister = Groups(merge=settings.merge, safe_names=settings.safe_names), Lister()
     with input_files.parsing(path):
@@ -62,7 +62,7 @@ def read(path: Path, derived: DerivedGroups, settings: Settings, gaps: Gaps) -> 
             files.read_directory(path, groups, settings, lister, gaps)
         else:
             files.read_file(path, groups, settings, gaps.notes)
-        groups.settle(derived)
+        groups.finalize(derived)
         memberships = {host: groups.groups_of(host) for host in sorted(groups.hosts)}
         layers = _layers(path, groups, memberships, settings, lister, gaps)
         _check_size((layer for stages in layers.values() for stage in stages for layer in stage), merge=settings.merge)
@@ -70,7 +70,7 @@ def read(path: Path, derived: DerivedGroups, settings: Settings, gaps: Gaps) -> 
     for name, stages in layers.items():
         # Merging is not associative, and Ansible merges each stage on its own first.
         variables = combine((combine(stage, merge=settings.merge) for stage in stages if stage), merge=settings.merge)
-        for key in variables.keys() & INTERNAL:
+        for key in variables.keys() & RESERVED_VARIABLES:
             del variables[key]
         hosts.append(AnsibleHost(name=name, groups=tuple(sorted(memberships[name])), variables=variables))
     return tuple(hosts)
@@ -91,7 +91,12 @@ def _roots(path: Path, settings: Settings) -> tuple[Path, Path]:
 
 
 def _layers(
-    path: Path, groups: Groups, memberships: Mapping[str, Sequence[str]], settings: Settings, lister: Lister, gaps: Gaps
+    path: Path,
+    groups: Groups,
+    memberships: Mapping[str, Sequence[str]],
+    settings: Settings,
+    lister: Lister,
+    gaps: ReaderGaps,
 ) -> dict[str, list[list[_Variables]]]:
     """Return each host's layers of variables, grouped by precedence stage, lowest precedence first."""
     inventory_dir, playbook_dir = _roots(path, settings)

@@ -5,11 +5,11 @@ from collections.abc import Iterator
 
 from requorum.inventory.ansible.values import AnsibleHost, Unsafe, Vaulted
 
-MOST_NESTED = 12
-MOST_REFERENCES = 1_000
+MAX_DEPTH = 12
+MAX_REFERENCES = 1_000
 """The maximum number of references followed for one value. Nested references could otherwise take exponential time."""
-MOST_TEXT = 10_000
-_PLACE = re.compile(r"\{\{((?:(?!\{\{|\}\}).)*+)\}\}", re.DOTALL)
+MAX_LENGTH = 10_000
+_EXPRESSION = re.compile(r"\{\{((?:(?!\{\{|\}\}).)*+)\}\}", re.DOTALL)
 _NAME = re.compile(r"[A-Za-z_]\w*", re.ASCII)
 _DEFAULT = re.compile(
     r"\|\s*(?:default|d)\(\s*(?:'([^'\\]*)'|\"([^\"\\]*)\"|(-?\d{1,20})|([A-Za-z_]\w*))\s*(?:,\s*(true|True)\s*)?\)",
@@ -19,7 +19,7 @@ _BOOL = re.compile(r"\|\s*bool\b")
 _CONSTANTS = {"true": True, "True": True, "false": False, "False": False}
 
 
-class _UnknownError(Exception):
+class _UnsupportedError(Exception):
     """The value cannot be evaluated without Ansible."""
 
 
@@ -30,8 +30,8 @@ def evaluate(value: object, host: AnsibleHost) -> object:
     reference keeps the type of the variable.
     """
     try:
-        return _value(value, host, 0, iter(range(MOST_REFERENCES)))
-    except _UnknownError:
+        return _evaluate_value(value, host, 0, iter(range(MAX_REFERENCES)))
+    except _UnsupportedError:
         return None
 
 
@@ -41,33 +41,33 @@ def resolve(value: object, host: AnsibleHost) -> str | None:
     return str(result) if isinstance(result, str | int | float) else None
 
 
-def _value(value: object, host: AnsibleHost, depth: int, budget: Iterator[int]) -> object:
-    if isinstance(value, Vaulted) or depth > MOST_NESTED or (isinstance(value, str) and len(value) > MOST_TEXT):
-        raise _UnknownError
+def _evaluate_value(value: object, host: AnsibleHost, depth: int, budget: Iterator[int]) -> object:
+    if isinstance(value, Vaulted) or depth > MAX_DEPTH or (isinstance(value, str) and len(value) > MAX_LENGTH):
+        raise _UnsupportedError
     if not isinstance(value, str) or isinstance(value, Unsafe) or "{" not in value:
         return value
-    if "{%" in value or "{#" in value or "{{" in _PLACE.sub("", value):
-        raise _UnknownError
-    if whole := _PLACE.fullmatch(value):
-        return _reference(whole[1], host, depth, budget)
-    text = _PLACE.sub(lambda match: _text(_reference(match[1], host, depth, budget)), value)
-    if len(text) > MOST_TEXT:
-        raise _UnknownError
+    if "{%" in value or "{#" in value or "{{" in _EXPRESSION.sub("", value):
+        raise _UnsupportedError
+    if whole := _EXPRESSION.fullmatch(value):
+        return _evaluate_expression(whole[1], host, depth, budget)
+    text = _EXPRESSION.sub(lambda match: _text(_evaluate_expression(match[1], host, depth, budget)), value)
+    if len(text) > MAX_LENGTH:
+        raise _UnsupportedError
     return text
 
 
 def _text(value: object) -> str:
     if not isinstance(value, str | int | float):
-        raise _UnknownError
+        raise _UnsupportedError
     return str(value)
 
 
-def _reference(expression: str, host: AnsibleHost, depth: int, budget: Iterator[int]) -> object:
+def _evaluate_expression(expression: str, host: AnsibleHost, depth: int, budget: Iterator[int]) -> object:
     expression = expression.strip(" -\t\n")
     match = _NAME.match(expression)
     if match is None or next(budget, None) is None:
-        raise _UnknownError
-    value = _value(_variable(match[0], host), host, depth + 1, budget)
+        raise _UnsupportedError
+    value = _evaluate_value(_variable(match[0], host), host, depth + 1, budget)
     while expression := expression[match.end() :].strip():
         if (match := _BOOL.match(expression)) and value is not None:
             value = value == 1 or _text(value).lower() in ("true", "yes", "on", "1")
@@ -75,11 +75,15 @@ def _reference(expression: str, host: AnsibleHost, depth: int, budget: Iterator[
             single, double, number, fallback_name, when_empty = match.groups()
             if value is None or (when_empty and not value):
                 literal = int(number) if number else single or double or ""
-                value = _value(_variable(fallback_name, host), host, depth + 1, budget) if fallback_name else literal
+                value = (
+                    _evaluate_value(_variable(fallback_name, host), host, depth + 1, budget)
+                    if fallback_name
+                    else literal
+                )
         else:
-            raise _UnknownError
+            raise _UnsupportedError
     if value is None:
-        raise _UnknownError
+        raise _UnsupportedError
     return value
 
 
@@ -92,8 +96,8 @@ def _variable(name: str, host: AnsibleHost) -> object:
     if name in _CONSTANTS:
         return _CONSTANTS[name]
     if name in ("none", "None"):
-        raise _UnknownError
+        raise _UnsupportedError
     value = host.variables.get(name)
     if name in host.variables and value is None:
-        raise _UnknownError  # null is a defined value, and only some filters treat it as empty
+        raise _UnsupportedError  # null is a defined value, and only some filters treat it as empty
     return value

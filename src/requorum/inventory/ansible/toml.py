@@ -24,7 +24,7 @@ def read(raw: bytes, groups: Groups, notes: list[str]) -> None:
         raise Malformed(f"invalid TOML: {err}") from err
     except RecursionError as err:
         raise OverLimit(input_files.TOO_DEEP) from err
-    root = document.json_value(as_json)
+    root = document.parse_json(as_json)
     for name, body in root.items() if isinstance(root, dict) else ():
         if isinstance(body, dict) and "children" in body:
             if not isinstance(body["children"], list) or not all(isinstance(child, str) for child in body["children"]):

@@ -10,7 +10,7 @@ from requorum.input_files import Malformed
 Reader = Literal["ansible-inventory", "own reader"]
 DerivedGroups = Mapping[str, Sequence[str]]
 """A map from each group that a playbook creates with ``group_by`` to the groups that its hosts come from."""
-VAULT_MARK = b"$ANSIBLE_VAULT;"
+VAULT_HEADER = b"$ANSIBLE_VAULT;"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -21,7 +21,7 @@ class Vaulted:
 VAULTED = Vaulted()
 
 
-class OddKey(str):
+class NonStringKey(str):
     """A non-string mapping key, converted to its JSON form. For example, 22 becomes "22" and yes becomes "true"."""
 
     __slots__ = ()
@@ -34,7 +34,7 @@ class Unsafe(str):
 
 
 @dataclass(slots=True, kw_only=True)
-class Gaps:
+class ReaderGaps:
     """The parts of an inventory that the built-in reader skipped.
 
     - ``notes``: messages for the operator.

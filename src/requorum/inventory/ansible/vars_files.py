@@ -10,13 +10,13 @@ from requorum.inventory.ansible import document
 from requorum.inventory.ansible.directories import Lister
 from requorum.inventory.ansible.groups import combine
 from requorum.inventory.ansible.settings import Settings
-from requorum.inventory.ansible.values import VAULT_MARK, Gaps, Vaulted
+from requorum.inventory.ansible.values import VAULT_HEADER, ReaderGaps, Vaulted
 
 KINDS = ("group_vars", "host_vars")
 
 
 def read(
-    directory: Path, names: Iterable[str], settings: Settings, lister: Lister, gaps: Gaps
+    directory: Path, names: Iterable[str], settings: Settings, lister: Lister, gaps: ReaderGaps
 ) -> dict[str, dict[str, object]]:
     """Return the variables in ``directory`` for each group or host in ``names``. Raises UsageError for an invalid file."""
     if not os.path.isdir(directory):
@@ -36,7 +36,7 @@ def check_limits(directory: Path, settings: Settings) -> None:
     names = lister.names(directory) if os.path.isdir(directory) and os.access(directory, os.R_OK) else []
     for name in names:
         try:
-            read(directory, [name], settings, lister, Gaps())
+            read(directory, [name], settings, lister, ReaderGaps())
         except input_files.LimitError:
             raise
         except UsageError:
@@ -63,9 +63,9 @@ def _find(directory: Path, name: str, settings: Settings, lister: Lister) -> lis
     return []
 
 
-def _variables(path: Path, gaps: Gaps) -> dict[str, object]:
+def _variables(path: Path, gaps: ReaderGaps) -> dict[str, object]:
     raw = input_files.read(path)
-    if raw.startswith(VAULT_MARK):
+    if raw.startswith(VAULT_HEADER):
         gaps.needs_ansible = True
         gaps.notes.append(f"{path} is encrypted with ansible-vault and was skipped")
         return {}

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from requorum.input_files import Malformed
 from requorum.inventory.ansible import document, patterns
 from requorum.inventory.ansible.groups import Groups
-from requorum.inventory.ansible.values import OddKey, PluginConfig
+from requorum.inventory.ansible.values import NonStringKey, PluginConfig
 
 _SECTIONS = ("vars", "children", "hosts")
 
@@ -25,10 +25,10 @@ def add(parsed: document.Document, groups: Groups, notes: list[str]) -> None:
     if root.get("plugin"):
         raise PluginConfig("the file configures an inventory plugin, which requires Ansible")
     for name, body in root.items():
-        _YamlGroups(parsed, groups, notes).group(name, body)
+        _GroupReader(parsed, groups, notes).read_group(name, body)
 
 
-class _YamlGroups:
+class _GroupReader:
     """A reader for nested groups, such as ``all: {children: {etcd: {hosts: {node1: }}}, vars: {…}}``."""
 
     def __init__(self, parsed: document.Document, groups: Groups, notes: list[str]) -> None:
@@ -36,7 +36,7 @@ class _YamlGroups:
         self.groups = groups
         self.notes = notes
 
-    def group(self, name: str, body: object) -> str:
+    def read_group(self, name: str, body: object) -> str:
         if body is not None and not isinstance(body, dict):
             self.notes.append(f"{name!r} was skipped because it is not a group definition")
             return name
@@ -49,24 +49,24 @@ class _YamlGroups:
         for key, section in sections.items():
             if key in _SECTIONS:
                 try:
-                    self.part(name, key, {str(section): None} if isinstance(section, str) else section or {})
+                    self.read_section(name, key, {str(section): None} if isinstance(section, str) else section or {})
                 except Malformed as err:
-                    raise type(err)(err.what, err.line or self.document.line_of(section)) from err
+                    raise type(err)(err.message, err.line or self.document.line_of(section)) from err
             elif section is not None:
                 self.notes.append(f"key {key!r} in group {name!r} was skipped: only hosts, children and vars are valid")
         return name
 
-    def part(self, group: str, kind: str, section: Mapping[str, object]) -> None:
+    def read_section(self, group: str, kind: str, section: Mapping[str, object]) -> None:
         for name, body in section.items():
             if kind == "vars":
                 self.groups.set_variable(group, name, body)
             elif kind == "children":
-                self.groups.add_child(group, self.group(name, body))
+                self.groups.add_child(group, self.read_group(name, body))
             else:
-                self.host(group, name, body or {})
+                self.read_host(group, name, body or {})
 
-    def host(self, group: str, pattern: str, body: object) -> None:
-        if isinstance(pattern, OddKey):
+    def read_host(self, group: str, pattern: str, body: object) -> None:
+        if isinstance(pattern, NonStringKey):
             raise Malformed(f"host name {pattern} must be a string; put it in quotes")
         if not isinstance(body, dict):
             raise Malformed(f"the variables of host {pattern!r} must be a mapping")

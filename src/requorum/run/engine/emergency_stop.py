@@ -17,7 +17,7 @@ from requorum.procedures.model import Plan, PlanHost, PlanMember
 from requorum.procedures.shutdown import API_SERVERS, CONTROLLERS, KUBELETS
 from requorum.run.steps.common import stop_services
 from requorum.run.support import power
-from requorum.run.support.context import folders_of
+from requorum.run.support.context import member_directories
 
 
 def stop_everything(plan: Plan, connections: Connections, seconds: float) -> dict[str, str]:
@@ -26,7 +26,7 @@ def stop_everything(plan: Plan, connections: Connections, seconds: float) -> dic
 
     def stop(host: PlanHost) -> str:
         connection = connections[host.name]
-        stop_kubernetes = partial(power.stop_programs, connection, host, (*CONTROLLERS, *API_SERVERS, *KUBELETS))
+        stop_kubernetes = partial(power.stop_components, connection, host, (*CONTROLLERS, *API_SERVERS, *KUBELETS))
         members = [member for member in plan.members if member.host == host.name]
         actions: list[tuple[str, Callable[[], object]]] = [
             *(
@@ -35,7 +35,7 @@ def stop_everything(plan: Plan, connections: Connections, seconds: float) -> dic
             ),
             ("Kubernetes may still be running", stop_kubernetes),
             *(
-                ("etcd may still be running", partial(power.gate_restart, connection, plan, member, deadline))
+                ("etcd may still be running", partial(power.require_no_restart, connection, plan, member, deadline))
                 for member in members
             ),
         ]
@@ -64,4 +64,4 @@ def _stop_etcd(host: Connection, plan: Plan, member: PlanMember, seconds: float)
     try:
         call_with_timeout(lambda: power.stop_member(host, plan, member), seconds)
     except TimeoutError:
-        host.call(processes.stop_holders, folders_of(member), min(seconds / 2, processes.STOP_SECONDS / 2))
+        host.call(processes.stop_holders, member_directories(member), min(seconds / 2, processes.STOP_SECONDS / 2))

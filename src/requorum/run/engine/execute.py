@@ -15,7 +15,7 @@ import msgspec
 
 from requorum.errors import Locked, Refused, RequorumError, StoppedMidway, Unreachable
 from requorum.hosts.parallel import in_background, parallel_map
-from requorum.hosts.rpc.client import Lost
+from requorum.hosts.rpc.client import ConnectionLost
 from requorum.hosts.system import commands, files, net
 from requorum.procedures import configuration
 from requorum.procedures.model import Phase, PlanMember, Step, host_of, target_of
@@ -28,9 +28,9 @@ from requorum.run.state.journal import Journal
 from requorum.run.steps.common import start, stop_services, verify
 from requorum.run.support.context import Context
 
-LOOKS = 3
+MAX_ATTEMPTS = 3
 """Maximum number of attempts at an action if the connection keeps dropping."""
-INTERRUPT_SECONDS = 0.2
+INTERRUPT_POLL_SECONDS = 0.2
 MAX_PARALLEL_STEPS = 40
 
 
@@ -58,26 +58,26 @@ def execute(context: Context, progress: Progress, until: str = "") -> Proof | No
     while number < len(context.plan.phases):  # the re-survey may replace the phases after it
         phase = context.plan.phases[number]
         number += 1
-        steps = [step for step in phase.steps if _wanted(step, context)]
+        steps = [step for step in phase.steps if _should_run(step, context)]
         if not steps:
             continue
         if context.interrupted():
-            raise interruption(journal)
+            raise interrupted_error(journal)
         progress.phase(number, len(context.plan.phases), phase.title)
         with _interruptible(context):
-            failures = _keep_stopped(context, phase) or _phase(context, steps, progress)
+            failures = _keep_stopped(context, phase) or _run_phase(context, steps, progress)
         if failures and context.interrupted():
-            raise interruption(journal)
+            raise interrupted_error(journal)
         if failures:
-            raise _stopped(context, phase, failures)
+            raise _phase_error(context, phase, failures)
         if phase.steps[0].kind == "lock":
             journal.reserve()
-            for host, reason in context.leaving.items():
+            for host, reason in context.newly_left_out.items():
                 journal.write(journals.LEFT_OUT, host=host, why=reason)
         if phase.steps[0].kind == until:
             return None
     journal.write(journals.FINISHED)
-    return verify.STEP.of(journal)
+    return verify.STEP.result_in(journal)
 
 
 @contextlib.contextmanager
@@ -89,10 +89,10 @@ def _interruptible(context: Context) -> Iterator[None]:
     finished = threading.Event()
 
     def watch() -> None:
-        while not finished.wait(INTERRUPT_SECONDS):
+        while not finished.wait(INTERRUPT_POLL_SECONDS):
             # After the deadline, any subprocesses belong to the emergency stop.
             if context.interrupted() and time.monotonic() < context.deadline:
-                parallel_map(partial(_end_programs, context), context.members)
+                parallel_map(partial(_terminate_subprocesses, context), context.members)
 
     with in_background(watch) as watcher:
         try:
@@ -102,19 +102,19 @@ def _interruptible(context: Context) -> Iterator[None]:
     watcher.result()
 
 
-def _end_programs(context: Context, member: PlanMember) -> None:
+def _terminate_subprocesses(context: Context, member: PlanMember) -> None:
     with contextlib.suppress(RequorumError, OSError):
-        context.host(member).call(commands.end_all)
+        context.host(member).call(commands.kill_all)
 
 
-def interruption(journal: Journal) -> StoppedMidway:
+def interrupted_error(journal: Journal) -> StoppedMidway:
     """Return the error for a run that was interrupted with Ctrl-C."""
-    return StoppedMidway("interrupted", changed=engine_hints.changed(journal), hint=engine_hints.hint(journal))
+    return StoppedMidway("interrupted", changed=engine_hints.describe_changes(journal), hint=engine_hints.hint(journal))
 
 
-def _wanted(step: Step, context: Context) -> bool:
+def _should_run(step: Step, context: Context) -> bool:
     """Return whether a step must run, either because it has not completed or because a resume repeats it."""
-    repeat = registry.of(step).again
+    repeat = registry.type_of(step).repeat
     if host_of(context.plan, step) in context.journal.left_out:
         return False
     if step.kind == "look again" and staging.outlives_builder(context.journal, context.journal.left_out):
@@ -127,7 +127,7 @@ def _wanted(step: Step, context: Context) -> bool:
     )
 
 
-def _phase(context: Context, steps: list[Step], progress: Progress) -> list[tuple[Step, Exception]]:
+def _run_phase(context: Context, steps: list[Step], progress: Progress) -> list[tuple[Step, Exception]]:
     """Run the steps of one phase, wait for all started steps, and return the failures in the order they occurred."""
     failures: list[tuple[Step, Exception]] = []
     journal_lock, progress_lock = threading.Lock(), threading.Lock()
@@ -137,13 +137,13 @@ def _phase(context: Context, steps: list[Step], progress: Progress) -> list[tupl
             progress.step(step, state, detail)
 
     def run(step: Step) -> None:
-        step_type, target = registry.of(step), target_of(context.plan, step)
-        report(step, "begins", step_type.waits)
+        step_type, target = registry.type_of(step), target_of(context.plan, step)
+        report(step, "begins", step_type.wait_note)
         try:
-            _again(context, partial(_check_locks, context, step))
+            _retry_on_disconnect(context, partial(_check_locks, context, step))
             with journal_lock:
                 _write(context, journals.BEGIN, step)
-            result = msgspec.to_builtins(_again(context, partial(step_type.do, context, target)))
+            result = msgspec.to_builtins(_retry_on_disconnect(context, partial(step_type.do, context, target)))
             with journal_lock:
                 _write(context, journals.DONE, step, result=result)
         except (RequorumError, OSError) as err:
@@ -156,17 +156,17 @@ def _phase(context: Context, steps: list[Step], progress: Progress) -> list[tupl
             return
         report(step, "done", "")
 
-    step_type = registry.of(steps[0])
-    spacing = start.APART if step_type.spaced and configuration.apart(context.plan) else 0
+    step_type = registry.type_of(steps[0])
+    spacing = start.STAGGER_SECONDS if step_type.staggered and configuration.needs_staggered_start(context.plan) else 0
 
     def run_spaced(position: int) -> None:
         time.sleep(position * spacing)
         run(steps[position])
 
-    if step_type.asks:  # Ctrl-C reaches a prompt only on the main thread
+    if step_type.interactive:  # Ctrl-C reaches a prompt only on the main thread
         for step in steps:
             run(step)
-    elif step_type.in_turn:
+    elif step_type.sequential:
         for step in steps:
             parallel_map(run, [step])  # in a thread, so that Ctrl-C cannot cut a journal write short
             if failures:
@@ -182,13 +182,13 @@ def _keep_stopped(context: Context, phase: Phase) -> list[tuple[Step, Exception]
     Nothing may write to etcd while data is being moved. The check is skipped once a member has been started, because
     kubelet is allowed to run from then on. Return the steps that could not be reapplied, with their errors.
     """
-    begun_steps = context.begun()
-    if not registry.of(phase.steps[0]).moves_data or any(step.kind == "start" for step in begun_steps):
+    begun_steps = context.begun_steps()
+    if not registry.type_of(phase.steps[0]).moves_data or any(step.kind == "start" for step in begun_steps):
         return []
 
     def stop_again(step: Step) -> Exception | None:
         try:
-            _again(context, partial(stop_services.keep_stopped, context, context.plan.host(step.host)))
+            _retry_on_disconnect(context, partial(stop_services.keep_stopped, context, context.plan.host(step.host)))
         except (RequorumError, OSError) as err:
             return err
         return None
@@ -201,65 +201,65 @@ def _keep_stopped(context: Context, phase: Phase) -> list[tuple[Step, Exception]
 
 def _check_locks(context: Context, step: Step) -> None:
     """Raise Locked if another process has taken over the lock of a member that the step affects."""
-    if registry.of(step).unlocked:
+    if registry.type_of(step).unlocked:
         return
     members = [context.plan.member(step.member)] if step.member else context.members
     parallel_map(lambda member: lock.check(context.host(member), member, context.plan.run), members)
 
 
-def _again(context: Context, action: Callable[[], T]) -> T:
+def _retry_on_disconnect(context: Context, action: Callable[[], T]) -> T:
     """Call ``action``, and retry if the connection to a host drops.
 
     A dropped connection leaves the outcome unknown. Retrying is safe because every step inspects the disk and does only
     the remaining work, and duplicate journal lines are harmless. The retry runs once the host responds and the previous
     call has ended there.
     """
-    for attempt in range(1, LOOKS + 1):
+    for attempt in range(1, MAX_ATTEMPTS + 1):
         try:
             return action()
-        except Lost:
-            if attempt == LOOKS or context.interrupted():
+        except ConnectionLost:
+            if attempt == MAX_ATTEMPTS or context.interrupted():
                 raise
             time.sleep(attempt)
     raise AssertionError
 
 
 def _write(context: Context, event: str, step: Step, **fields: Any) -> None:
-    _again(
-        context, partial(context.journal.write, event, step.id, step.member, here_only=step.kind == "lock", **fields)
+    _retry_on_disconnect(
+        context, partial(context.journal.write, event, step.id, step.member, local_only=step.kind == "lock", **fields)
     )
 
 
-def _stopped(context: Context, phase: Phase, failures: list[tuple[Step, Exception]]) -> RequorumError:
+def _phase_error(context: Context, phase: Phase, failures: list[tuple[Step, Exception]]) -> RequorumError:
     """Combine the failures of a phase into one error that says what failed, what changed and how to continue."""
     journal, first_error = context.journal, failures[0][1]
     failed_hosts, explained = (
-        engine_hints.sick_hosts(journal.plan, failures),
+        engine_hints.hosts_at_fault(journal.plan, failures),
         isinstance(first_error, (Refused, StoppedMidway, Locked)),
     )
-    unreachable = {} if explained else _silent_hosts(context, failed_hosts)
+    unreachable = {} if explained else _unreachable_hosts(context, failed_hosts)
     unavailable = [*failed_hosts, *unreachable]
     if phase.steps[0].kind == "lock":
-        _release_own(context)
+        _discard_new_run(context)
         if not engine_hints.has_changed(journal) or isinstance(first_error, Locked):
-            return _not_locked(context, *failures[0], unavailable, unreachable)
+            return _lock_error(context, *failures[0], unavailable, unreachable)
     if isinstance(first_error, (Refused, StoppedMidway, Locked)):
         return first_error
     details = "; ".join(
-        f"{step.who or 'the cluster'}: {text_of(err).removeprefix(f'{step.who}: ')}" for step, err in failures
+        f"{step.who or 'the cluster'}: {error_text(err).removeprefix(f'{step.who}: ')}" for step, err in failures
     )
     details = "; ".join([details, *unreachable.values()])
     hints = dict.fromkeys(err.hint for _, err in failures if isinstance(err, RequorumError) and err.hint)
     return StoppedMidway(
         f"the run stopped at '{phase.title}': {details}",
-        changed=f"{engine_hints.changed(journal)}\nRunbook for the remaining steps: {_rest(journal)}",
+        changed=f"{engine_hints.describe_changes(journal)}\nRunbook for the remaining steps: {_save_remaining_runbook(journal)}",
         hint="; ".join(
             [*hints, engine_hints.hint(journal, unavailable, engine_hints.unwritable_hosts(journal.plan, failures))]
         ),
     )
 
 
-def _silent_hosts(context: Context, known: Sequence[str]) -> dict[str, str]:
+def _unreachable_hosts(context: Context, known: Sequence[str]) -> dict[str, str]:
     """Return the unreachable hosts that are not already in ``known``, with the reasons.
 
     A step can fail because of a host that it never contacted.
@@ -267,7 +267,7 @@ def _silent_hosts(context: Context, known: Sequence[str]) -> dict[str, str]:
 
     def probe(name: str) -> str:
         try:
-            context.connections[name].call(net.clock)
+            context.connections[name].call(net.read_clock)
         except Unreachable as err:
             return err.message
         except (RequorumError, OSError):
@@ -281,9 +281,12 @@ def _silent_hosts(context: Context, known: Sequence[str]) -> dict[str, str]:
     return {name: reason for name, reason in zip(names, parallel_map(probe, names), strict=True) if reason}
 
 
-def _rest(journal: Journal) -> str:
+def _save_remaining_runbook(journal: Journal) -> str:
     """Save the remaining steps as a runbook, and return its location for display, or its text if saving fails."""
-    path, text = journal.folder / "runbook.txt", "\n".join(runbook.rest_as_text(journal.plan, tuple(journal.done)))
+    path, text = (
+        journal.directory / "runbook.txt",
+        "\n".join(runbook.remaining_lines(journal.plan, tuple(journal.done))),
+    )
     # Hosts supply some of the text, and `cat` would pass their escape sequences to the terminal.
     sanitized = "".join(char if char.isprintable() or char == "\n" else "\ufffd" for char in text)
     try:
@@ -293,13 +296,13 @@ def _rest(journal: Journal) -> str:
     return f"{path} (also printed by `resume --runbook`)"
 
 
-def _not_locked(
+def _lock_error(
     context: Context, step: Step, err: Exception, unavailable: list[str], unreachable: dict[str, str]
 ) -> RequorumError:
     """Return the error for a run that could not lock its members."""
     if isinstance(err, Unreachable):
         next_step = (
-            engine_hints.hint_unbegun(context.plan, unavailable)
+            engine_hints.hint_before_changes(context.plan, unavailable)
             if context.fresh
             else engine_hints.hint(context.journal, unavailable)
         )
@@ -313,11 +316,13 @@ def _not_locked(
     host = [host_of(context.plan, step)]
     next_step = "" if context.fresh else f"; {engine_hints.hint(context.journal, host, host)}"
     return RequorumError(
-        f"{step.who} could not be locked: {text_of(err)}", changed="nothing was changed", hint=f"{writable}{next_step}"
+        f"{step.who} could not be locked: {error_text(err)}",
+        changed="nothing was changed",
+        hint=f"{writable}{next_step}",
     )
 
 
-def text_of(err: Exception) -> str:
+def error_text(err: Exception) -> str:
     if isinstance(err, RequorumError):
         return err.message
     if isinstance(err, OSError):
@@ -325,11 +330,11 @@ def text_of(err: Exception) -> str:
     return str(err)
 
 
-def _release_own(context: Context) -> None:
+def _discard_new_run(context: Context) -> None:
     """Release the locks and remove the directories of a new run that could not lock all its members."""
     if context.fresh and context.journal.begun <= {step.id for step in context.plan.phases[0].steps}:
         for member in context.plan.members:
             with contextlib.suppress(RequorumError, OSError):
                 lock.release(context.host(member), member, context.plan.run)
-                context.host(member).call(files.remove_made, context.work(member))
-        files.remove_made(context.journal.folder)  # nothing was done, so there is nothing to resume
+                context.host(member).call(files.remove_created, context.work_dir(member))
+        files.remove_created(context.journal.directory)  # nothing was done, so there is nothing to resume

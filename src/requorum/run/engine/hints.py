@@ -5,7 +5,7 @@ from collections.abc import Collection, Sequence
 
 from requorum.errors import Unreachable
 from requorum.procedures.model import Plan, Step, host_of
-from requorum.procedures.skip_host import refusal
+from requorum.procedures.skip_host import skip_blocker as refusal
 from requorum.run.engine import registry, staging
 from requorum.run.hooks import journal as hooks_journal
 from requorum.run.state import journal as journals
@@ -13,30 +13,32 @@ from requorum.run.state.journal import Journal
 from requorum.run.support.member_api import QuorumLost
 from requorum.shellwords import quote
 
-UNWRITABLE = (errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.EIO)
+UNWRITABLE_ERRNOS = (errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.EIO)
 
 
-def sick_hosts(plan: Plan, failures: Sequence[tuple[Step, Exception]]) -> list[str]:
+def hosts_at_fault(plan: Plan, failures: Sequence[tuple[Step, Exception]]) -> list[str]:
     """Return the hosts whose outage caused these step failures.
 
     A host counts if it is unreachable (even if the step targeted another host), its disk is not writable, or its etcd
     is down and needed for quorum.
     """
-    hosts = (host for step, err in failures for host in _sick(plan, step, err))
+    hosts = (host for step, err in failures for host in _hosts_blamed_for(plan, step, err))
     return [host for host in dict.fromkeys(hosts) if host]
 
 
-def _sick(plan: Plan, step: Step, err: Exception) -> tuple[str, ...]:
+def _hosts_blamed_for(plan: Plan, step: Step, err: Exception) -> tuple[str, ...]:
     if isinstance(err, QuorumLost):
         return err.hosts
     if isinstance(err, Unreachable):
         return err.hosts or (host_of(plan, step),)
-    return (host_of(plan, step),) if isinstance(err, OSError) and err.errno in UNWRITABLE else ()
+    return (host_of(plan, step),) if isinstance(err, OSError) and err.errno in UNWRITABLE_ERRNOS else ()
 
 
 def unwritable_hosts(plan: Plan, failures: Sequence[tuple[Step, Exception]]) -> list[str]:
     """Return the hosts that respond, but on which a step failed because the disk is not writable."""
-    return [host_of(plan, step) for step, err in failures if isinstance(err, OSError) and err.errno in UNWRITABLE]
+    return [
+        host_of(plan, step) for step, err in failures if isinstance(err, OSError) and err.errno in UNWRITABLE_ERRNOS
+    ]
 
 
 def has_changed(journal: Journal) -> bool:
@@ -45,7 +47,7 @@ def has_changed(journal: Journal) -> bool:
     return journal.state != journals.ROLLED_BACK and any(step.kind != "lock" for step in begun_steps)
 
 
-def changed(journal: Journal) -> str:
+def describe_changes(journal: Journal) -> str:
     """Describe what a run has changed so far, for the ``changed`` line of an error."""
     if journal.plan.switches:
         done = [
@@ -79,7 +81,7 @@ def changed(journal: Journal) -> str:
     return f"{data}; etcd is fenced on the members that were not started"
 
 
-def why_not_without(journal: Journal, hosts: Collection[str]) -> str:
+def skip_blocker(journal: Journal, hosts: Collection[str]) -> str:
     """Return the reason why a run cannot continue without ``hosts``, or an empty string if it can."""
     plan, moved = journal.plan, registry.data_moved(journal)
     begun_steps = [step for phase in plan.phases for step in phase.steps if step.id in journal.begun]
@@ -90,47 +92,49 @@ def why_not_without(journal: Journal, hosts: Collection[str]) -> str:
     had_leader = any(step.kind in ("wait for a leader", "promote") and step.id in journal.done for step in begun_steps)
     # The outcome of a promotion may be unknown. Resuming without the new member will determine it.
     had_leader = had_leader or any(step.kind == "promote" and plan.replaced.host in hosts for step in begun_steps)
-    return refusal(plan, hosts, moved=moved, led=had_leader)
+    return refusal(plan, hosts, moved=moved, established=had_leader)
 
 
-def hint_votes(journal: Journal, gone: Collection[str] = ()) -> str:
+def hint_after_promotion(journal: Journal, unavailable: Collection[str] = ()) -> str:
     """Return the hint for a replacement that cannot be rolled back because the new member is already a voter."""
     resume = f"requorum resume {journal.plan.run}"
-    if not gone:
+    if not unavailable:
         return f"run `{resume}` to continue"
-    resume_later = f"once {', '.join(gone)} {'is' if len(gone) == 1 else 'are'} working again, run `{resume}`"
-    if why_not_without(journal, gone):
+    resume_later = (
+        f"once {', '.join(unavailable)} {'is' if len(unavailable) == 1 else 'are'} working again, run `{resume}`"
+    )
+    if skip_blocker(journal, unavailable):
         return resume_later
-    flags = "".join(f" --without {quote(host)}" for host in gone)
+    flags = "".join(f" --without {quote(host)}" for host in unavailable)
     return f"{resume_later}; otherwise, run `{resume}{flags}` to continue with the other hosts"
 
 
-def hint_unbegun(plan: Plan, gone: Collection[str]) -> str:
+def hint_before_changes(plan: Plan, unavailable: Collection[str]) -> str:
     """Return the hint for a run that was discarded because hosts became unavailable before anything was changed.
 
     The hint is empty if too few hosts remain for a recovery.
     """
-    flags = "".join(f" --powered-off {quote(host)}" for host in gone)
-    verb = "is" if len(gone) == 1 else "are"
+    flags = "".join(f" --powered-off {quote(host)}" for host in unavailable)
+    verb = "is" if len(unavailable) == 1 else "are"
     if plan.kind == "replace member" or plan.switches:
-        rerun = f"once {', '.join(gone)} {verb} back, rerun this command"
-        enough = not refusal(plan, gone, moved=False, led=False)
+        rerun = f"once {', '.join(unavailable)} {verb} back, rerun this command"
+        enough = not refusal(plan, unavailable, moved=False, established=False)
         return f"{rerun}; to continue with the other hosts, add `{flags.lstrip()}`" if enough else rerun
-    if refusal(plan, gone, moved=False, led=False):
+    if refusal(plan, unavailable, moved=False, established=False):
         return ""
     return (
-        f"if you are sure that {', '.join(gone)} {verb} powered off, run `requorum recover{flags}` to continue with "
+        f"if you are sure that {', '.join(unavailable)} {verb} powered off, run `requorum recover{flags}` to continue with "
         "the other hosts"
     )
 
 
-def hint(journal: Journal, gone: Collection[str] = (), unwritable: Collection[str] = ()) -> str:
+def hint(journal: Journal, unavailable: Collection[str] = (), unwritable: Collection[str] = ()) -> str:
     """Return a hint that lists the commands that work in the run's current state.
 
     ``unavailable`` lists the hosts that have failed. ``unwritable`` is the subset that responds but cannot write to
     disk.
     """
-    run, names = journal.plan.run, ", ".join(gone)
+    run, names = journal.plan.run, ", ".join(unavailable)
     hooks_left = journal.state == journals.FINISHED and not journal.successor and hooks_journal.pending(journal)
     hooks = (
         f"use `requorum hooks {run}` to run the hooks that have not yet succeeded from this machine; "
@@ -138,7 +142,7 @@ def hint(journal: Journal, gone: Collection[str] = (), unwritable: Collection[st
         else ""
     )
     if journal.plan.switches:
-        return hooks + _hint_power(journal, gone)
+        return hooks + _power_hint(journal, unavailable)
     if journal.state == journals.ROLLING_BACK:
         return f"run `requorum rollback {run}` to continue the rollback"
     if journal.state == journals.FINISHED:
@@ -157,27 +161,29 @@ def hint(journal: Journal, gone: Collection[str] = (), unwritable: Collection[st
             "this run kept"
         )
     if any(step.kind == "promote" and step.id in journal.done for phase in journal.plan.phases for step in phase.steps):
-        return hint_votes(journal, gone)
+        return hint_after_promotion(journal, unavailable)
     resume, rollback = f"requorum resume {run}", f"requorum rollback {run}"
-    if not gone:
+    if not unavailable:
         return f"run `{resume}` to continue, or `{rollback}` to undo all changes"
-    resume_later = f"once {names} {'is' if len(gone) == 1 else 'are'} working again, run `{resume}`"
-    remaining = [member for member in journal.plan.members if member.host not in gone]
+    resume_later = f"once {names} {'is' if len(unavailable) == 1 else 'are'} working again, run `{resume}`"
+    remaining = [member for member in journal.plan.members if member.host not in unavailable]
     if not remaining:
         return f"{resume_later} to continue, or `{rollback}` to undo all changes"
     partial_rollback = f"`{rollback}` to roll back the available hosts (rerun it later for the rest)"
     # A new recovery can still read an unwritable disk, so it loses less than resuming without that host.
     source_readable = staging.builds_on(journal, unwritable) and not registry.data_moved(journal)
-    if not why_not_without(journal, gone) and not source_readable:
-        flags = "".join(f" --without {quote(host)}" for host in gone)
+    if not skip_blocker(journal, unavailable) and not source_readable:
+        flags = "".join(f" --without {quote(host)}" for host in unavailable)
         return (
             f"{resume_later}; otherwise, run `{resume}{flags}` to continue with the other hosts, or {partial_rollback}"
         )
     quorum_holds = journal.plan.kind == "replace member" and (
-        unwritable or (journal.plan.adds_member and journal.plan.replaced.host in gone)
+        unwritable or (journal.plan.adds_member and journal.plan.replaced.host in unavailable)
     )
     if len(remaining) * 2 > len(journal.plan.members) and not quorum_holds:
-        flags = "".join(f" --{'without' if host in unwritable else 'powered-off'} {quote(host)}" for host in gone)
+        flags = "".join(
+            f" --{'without' if host in unwritable else 'powered-off'} {quote(host)}" for host in unavailable
+        )
         return (
             f"{resume_later}; otherwise, run {partial_rollback}, "
             f"then `requorum recover{flags}` to start over with the available hosts"
@@ -185,7 +191,7 @@ def hint(journal: Journal, gone: Collection[str] = (), unwritable: Collection[st
     return f"{resume_later}; otherwise, run {partial_rollback}"
 
 
-def _hint_power(journal: Journal, unavailable: Collection[str]) -> str:
+def _power_hint(journal: Journal, unavailable: Collection[str]) -> str:
     run = journal.plan.run
     if journal.state:
         return (

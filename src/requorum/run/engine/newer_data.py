@@ -14,7 +14,7 @@ from requorum.hosts.system.cleanup import TREES
 from requorum.reasons import reasons_of
 from requorum.run.engine import rollback
 from requorum.run.history import data_extent, writes
-from requorum.run.history.data_extent import Holding, Location
+from requorum.run.history.data_extent import DataExtent, Location
 from requorum.run.history.run_order import LaterRun
 from requorum.run.state import journal as journals
 from requorum.run.steps.common import verify
@@ -23,7 +23,7 @@ from requorum.run.support.context import Context
 from requorum.survey.readers import data_dir
 
 Cause = Literal["rolled-back-writes", "not-recovered", "cluster-behind", "undetermined"]
-_DROPPED = ("divergent-writes-lost", "source-chosen-undecided", "v2-keys-dropped")
+_DATA_DROPPED_CODES = ("divergent-writes-lost", "source-chosen-undecided", "v2-keys-dropped")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,57 +44,64 @@ class NewerData:
 
 def kept_data(context: Context) -> tuple[Location, ...]:
     """Return every data dir and snapshot that the run keeps on the reachable hosts."""
-    members = data_extent.reachable(context)
+    members = data_extent.reachable_members(context)
     snapshots = [
-        Location(host=member.host, path=str(context.work(member) / name))
+        Location(host=member.host, path=str(context.work_dir(member) / name))
         for member in members
-        for name in context.host(member).call(files.names_in, context.work(member))
+        for name in context.host(member).call(files.list_dir, context.work_dir(member))
         if name.endswith(".db") and name != "empty.db"
     ]
     return (*data_extent.locations(context, TREES, members), *snapshots)
 
 
-def find(context: Context, current: Sequence[Holding], later: Sequence[LaterRun]) -> NewerData | None:
+def find(context: Context, current: Sequence[DataExtent], later: Sequence[LaterRun]) -> NewerData | None:
     """Return the run's kept data that the cluster may lack, or None. ``current`` describes the members' current data."""
     journal, plan, kept = context.journal, context.plan, kept_data(context)
     if not kept:
         return None
     if plan.switches:
-        return _lacking(kept, plan.cluster_id, _snapshot_revision(context, kept), current, later)
+        return _missing_from_cluster(kept, plan.cluster_id, _snapshot_revision(context, kept), current, later)
     if journal.state == journals.FINISHED:
-        proof = verify.STEP.of(journal)
+        proof = verify.STEP.result_in(journal)
         revision = proof.revision if proof else 0
-        return _lacking(kept, writes.cluster_id_after(journal), revision, current, later) or _not_recovered(context)
-    if any(member.host not in journal.absent for member in rollback.open_members(journal)) and (
+        return _missing_from_cluster(
+            kept, writes.cluster_id_after(journal), revision, current, later
+        ) or _unrecovered_data(context)
+    if any(member.host not in journal.absent for member in rollback.pending_members(journal)) and (
         journal.state != journals.ROLLED_BACK
     ):
         reason = "the run was superseded before it had finished or been rolled back"
         return NewerData(cause="undetermined", why=reason, locations=kept)
-    return _rolled_back(context, kept, current, later)
+    return _newer_after_rollback(context, kept, current, later)
 
 
-def brought_back_by(run: str, revision: int, current: Sequence[Holding], later: Sequence[LaterRun]) -> str:
+def restored_by(run: str, revision: int, current: Sequence[DataExtent], later: Sequence[LaterRun]) -> str:
     """Return the later run that restored the data set aside by the rollback of ``run``.
 
     Return an empty string unless the current cluster contains that data up to ``revision``.
     """
     for restore in later:
         if restore.restores == run and 0 < revision <= restore.kept:
-            cluster_id = _follow(restore.after, revision, later)
-            if cluster_id == data_extent.leading_id(current) and _reached(cluster_id, current) >= revision:
+            cluster_id = _trace_revision(restore.after, revision, later)
+            if (
+                cluster_id == data_extent.dominant_cluster_id(current)
+                and _current_revision(cluster_id, current) >= revision
+            ):
                 return restore.run
     return ""
 
 
-def _rolled_back(
-    context: Context, kept: tuple[Location, ...], current: Sequence[Holding], later: Sequence[LaterRun]
+def _newer_after_rollback(
+    context: Context, kept: tuple[Location, ...], current: Sequence[DataExtent], later: Sequence[LaterRun]
 ) -> NewerData | None:
-    plan, members = context.plan, data_extent.reachable(context)
-    set_aside = data_extent.kept(context, data_extent.ROLLED_BACK, members) if writes.may_have_served(context) else []
-    counted = writes.set_aside(context, writes.first_revision(context), set_aside)
+    plan, members = context.plan, data_extent.reachable_members(context)
+    set_aside = (
+        data_extent.read_kept(context, data_extent.ROLLED_BACK, members) if writes.may_have_served(context) else []
+    )
+    counted = writes.count_set_aside(context, writes.first_revision(context), set_aside)
     if counted.writes:
-        newest = max(set_aside, key=lambda extent: (extent.revision, extent.whole))
-        if newest.whole and brought_back_by(plan.run, newest.revision, current, later):
+        newest = max(set_aside, key=lambda extent: (extent.revision, extent.complete))
+        if newest.complete and restored_by(plan.run, newest.revision, current, later):
             return None
         locations = data_extent.locations(context, (data_extent.ROLLED_BACK,), members)
         if counted.writes == writes.UNKNOWN:
@@ -106,14 +113,16 @@ def _rolled_back(
     # gone.
     if not plan.cluster_id or (not later and any(extent.cluster_id == plan.cluster_id for extent in current)):
         return None
-    return _lacking(kept, plan.cluster_id, writes.source_revision(context.journal), current, later)
+    return _missing_from_cluster(kept, plan.cluster_id, writes.source_revision(context.journal), current, later)
 
 
-def _not_recovered(context: Context) -> NewerData | None:
+def _unrecovered_data(context: Context) -> NewerData | None:
     """Return the old data of a finished run, unless the run provably kept every write in it."""
     plan = context.plan
-    old = data_extent.locations(context, ("old", "copy"), data_extent.reachable(context))
-    dropped = stage.audit_of(context.journal).differ or any(reason.code in _DROPPED for reason in reasons_of(plan))
+    old = data_extent.locations(context, ("old", "copy"), data_extent.reachable_members(context))
+    dropped = stage.audit_of(context.journal).differ or any(
+        reason.code in _DATA_DROPPED_CODES for reason in reasons_of(plan)
+    )
     if old and (plan.loss_at_most > 0 or dropped):
         reason = "the old data may contain writes that the recovery did not preserve"
         return NewerData(cause="not-recovered", why=reason, locations=old)
@@ -125,20 +134,20 @@ def _not_recovered(context: Context) -> NewerData | None:
     return None
 
 
-def _lacking(
-    kept: tuple[Location, ...], cluster_id: int, revision: int, current: Sequence[Holding], later: Sequence[LaterRun]
+def _missing_from_cluster(
+    kept: tuple[Location, ...], cluster_id: int, revision: int, current: Sequence[DataExtent], later: Sequence[LaterRun]
 ) -> NewerData | None:
     """Report the ``kept`` data as possibly newer, or return None if the current cluster contains it.
 
     The kept data belongs to cluster ``cluster_id`` and ends at ``revision``.
     """
-    current_id = data_extent.leading_id(current)
-    reached = _reached(current_id, current)
+    current_id = data_extent.dominant_cluster_id(current)
+    reached = _current_revision(current_id, current)
     if not revision:
         reason = "the revision of the kept data cannot be read"
     elif not reached:
         reason = "no member is serving or has a readable db and WAL, so the kept data may be the only usable copy"
-    elif _follow(cluster_id, revision, later) != current_id:
+    elif _trace_revision(cluster_id, revision, later) != current_id:
         replaced_by = f"run {later[0].run}" if later else "a restore that left no record"
         reason = (
             f"the cluster's data was later replaced by {replaced_by}, and there is no proof that it still includes the "
@@ -152,7 +161,7 @@ def _lacking(
     return NewerData(cause="undetermined", why=reason, locations=kept)
 
 
-def _follow(cluster_id: int, revision: int, later: Sequence[LaterRun]) -> int | None:
+def _trace_revision(cluster_id: int, revision: int, later: Sequence[LaterRun]) -> int | None:
     """Trace a revision through the ``later`` runs, and return the ID of the cluster that inherited it.
 
     Return None if any of those runs may have lost the revision.
@@ -168,7 +177,7 @@ def _follow(cluster_id: int, revision: int, later: Sequence[LaterRun]) -> int | 
     return cluster_id
 
 
-def _reached(cluster_id: int, current: Sequence[Holding]) -> int:
+def _current_revision(cluster_id: int, current: Sequence[DataExtent]) -> int:
     """Return the revision that a cluster is serving, falling back to the highest revision on its disks, or 0."""
     extents = [extent for extent in current if cluster_id and extent.cluster_id == cluster_id]
     return max((extent.revision for extent in [extent for extent in extents if extent.serving] or extents), default=0)

@@ -11,24 +11,26 @@ from requorum.procedures.model import Plan, PlanMember
 from requorum.run.state.journal import Journal
 from requorum.run.steps.common import lock
 from requorum.run.support.context import Context
-from requorum.run.support.disk_probe import room_for, try_disk
+from requorum.run.support.disk_probe import probe_disk, space_needed
 
 
-def check(plan: Plan, connections: Connections, programs: Binaries | None) -> None:
+def check(plan: Plan, connections: Connections, binaries: Binaries | None) -> None:
     """Raise the error that the ``lock`` step would raise, without taking any locks.
 
     This covers low disk space, immutable files, missing images and etcd binaries of the wrong version.
     """
-    placeholder_journal = Journal(folder=Path("/nonexistent"), plan=plan, connections=connections)
-    context = Context(journal=placeholder_journal, connections=connections, programs=programs, ask=lambda _: False)
+    placeholder_journal = Journal(directory=Path("/nonexistent"), plan=plan, connections=connections)
+    context = Context(
+        journal=placeholder_journal, connections=connections, local_binaries=binaries, ask=lambda _: False
+    )
     parallel_map(partial(_check_member, context), plan.members)
 
 
 def _check_member(context: Context, member: PlanMember) -> None:
-    needed_bytes = room_for(context, member)
-    immutable = context.host(member).call(member_files.locked, [Path(path) for path in member.deployment.files])
+    needed_bytes = space_needed(context, member)
+    immutable = context.host(member).call(member_files.find_immutable, [Path(path) for path in member.deployment.files])
     # The probe writes to disk, so run it only if a problem is likely. Free space alone is not conclusive, because root
     # can use reserved blocks.
     if immutable or member.place.free < needed_bytes:
-        try_disk(context, member, needed_bytes)
-    lock.gate_programs_and_image(context, member)
+        probe_disk(context, member, needed_bytes)
+    lock.require_binaries_and_image(context, member)

@@ -88,7 +88,7 @@ _ALL: tuple[StepType[Any, Any], ...] = (
 TYPES: dict[StepKind, StepType[Any, Any]] = {step_type.kind: step_type for step_type in _ALL}
 
 
-def of(step: Step) -> StepType[Any, Any]:
+def type_of(step: Step) -> StepType[Any, Any]:
     """Return the implementation of a step."""
     return TYPES[step.kind]
 
@@ -96,5 +96,5 @@ def of(step: Step) -> StepType[Any, Any]:
 def data_moved(journal: Journal) -> bool:
     """Return whether the run has started a step that moves a member's data or lets etcd write to it."""
     return any(
-        step.id in journal.begun and of(step).moves_data for phase in journal.plan.phases for step in phase.steps
+        step.id in journal.begun and type_of(step).moves_data for phase in journal.plan.phases for step in phase.steps
     )

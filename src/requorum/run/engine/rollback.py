@@ -24,7 +24,7 @@ from requorum.survey.member import shutdown_record
 CLUSTER = "the cluster"
 
 
-def gate(context: Context) -> None:
+def require_reversible(context: Context) -> None:
     """Raise an error if the run was already rolled back or has made an irreversible membership change."""
     journal, plan = context.journal, context.plan
     if journal.state == journals.ROLLED_BACK:
@@ -37,8 +37,10 @@ def gate(context: Context) -> None:
         )
     # A promotion can take effect after the rollback has started. The new member is then removed even though it is a
     # voter.
-    if plan.adds_member and journal.state != journals.ROLLING_BACK and _votes(context):
-        finish = "" if journal.state == journals.FINISHED else f"{hints.hint_votes(journal, [*journal.absent])}; "
+    if plan.adds_member and journal.state != journals.ROLLING_BACK and _is_promoted(context):
+        finish = (
+            "" if journal.state == journals.FINISHED else f"{hints.hint_after_promotion(journal, [*journal.absent])}; "
+        )
         raise Refused(
             f"the replacement of {plan.replaced.name} cannot be rolled back: the new member is already a voter",
             code="irreversible",
@@ -52,23 +54,23 @@ def roll_back(context: Context, progress: execute.Progress) -> tuple[int, dict[s
     Return the number of steps undone, and the hosts that still need to be rolled back, with the reasons.
     """
     journal, plan = context.journal, context.plan
-    gate(context)
+    require_reversible(context)
     skipped = skipped_hosts(journal)
-    inherited = [member.name for member in _there(journal, skipped) if _lock(context, member, skipped)]
+    inherited = [member.name for member in _available_members(journal, skipped) if _lock(context, member, skipped)]
     journal.write(journals.ROLLING_BACK)
     mirrors.remove(plan)
     undone = _undo_pending(context, progress, skipped)
-    if not strays.among(journal, skipped) and (held_members := strays.to_release(journal)):
-        _release(context, held_members, skipped)
+    if not strays.on_hosts(journal, skipped) and (held_members := strays.members_on_hold(journal)):
+        _release_holds(context, held_members, skipped)
         undone += _undo_pending(context, progress, skipped)
-    for member in _there(journal, skipped):
+    for member in _available_members(journal, skipped):
         _unlock(context, member, skipped, inherited=member.name in inherited)
     if not skipped:
         journal.write(journals.ROLLED_BACK)
-    elif len(open_members(journal)) == len(plan.members):
+    elif len(pending_members(journal)) == len(plan.members):
         raise StoppedMidway(
             f"no member could be fully rolled back: {'; '.join(f'{host}: {reason}' for host, reason in skipped.items())}",
-            changed=hints.changed(journal),
+            changed=hints.describe_changes(journal),
             hint=hints.hint(journal),
         )
     return undone, skipped
@@ -76,8 +78,8 @@ def roll_back(context: Context, progress: execute.Progress) -> tuple[int, dict[s
 
 def skipped_hosts(journal: Journal) -> dict[str, str]:
     """Return the unavailable hosts that still have steps to undo, with the reason why each is unavailable."""
-    pending_hosts = {host_of(journal.plan, step) for _, steps in pending(journal.plan, journal) for step in steps}
-    pending_hosts |= {member.host for member in (*open_members(journal), *strays.to_release(journal))}
+    pending_hosts = {host_of(journal.plan, step) for _, steps in pending_steps(journal.plan, journal) for step in steps}
+    pending_hosts |= {member.host for member in (*pending_members(journal), *strays.members_on_hold(journal))}
     return {host: reason for host, reason in journal.absent.items() if host in pending_hosts}
 
 
@@ -87,52 +89,52 @@ def _undo_pending(context: Context, progress: execute.Progress, skipped: dict[st
     Hosts in ``skipped`` are ignored, and hosts that fail are added to it.
     """
     journal, plan, undone = context.journal, context.plan, 0
-    for step_type, steps in pending(plan, journal):
+    for step_type, steps in pending_steps(plan, journal):
         undoable = [step for step in steps if host_of(plan, step) not in skipped]
         if step_type.kind == "pin images":  # kubelet must not delete the image of a pod that stays fenced
-            held_hosts = {member.host for member in strays.to_release(journal)}
+            held_hosts = {member.host for member in strays.members_on_hold(journal)}
             undoable = [step for step in undoable if step.host not in held_hosts]
         if not undoable:
             continue
         if step_type.kind == "fence":
-            _gate_living(context, skipped)
-            if strays.among(journal, skipped):
+            _require_strays_stopped(context, skipped)
+            if strays.on_hosts(journal, skipped):
                 strays.begin_hold(journal)
-                context = replace(context, holder=strays.fence_name(journal))
+                context = replace(context, hold_fence=strays.fence_name(journal))
         if context.interrupted():
-            raise execute.interruption(journal)
-        progress.phase(0, 0, step_type.undoing)
+            raise execute.interrupted_error(journal)
+        progress.phase(0, 0, step_type.undo_title)
         failures = _undo_all(context, step_type, undoable, progress)
         for step, err in failures:
-            _leave(skipped, host_of(plan, step) or CLUSTER, err)
+            _skip_host(skipped, host_of(plan, step) or CLUSTER, err)
         undone += len(undoable) - len(failures)
     return undone
 
 
-def _release(context: Context, held_members: list[PlanMember], skipped: dict[str, str]) -> None:
+def _release_holds(context: Context, held_members: list[PlanMember], skipped: dict[str, str]) -> None:
     for member in held_members:
         try:
             if member.host not in skipped:
-                strays.release(context, member, locked=member in open_members(context.journal))
+                strays.release(context, member, locked=member in pending_members(context.journal))
         except (RequorumError, OSError) as err:
-            _leave(skipped, member.host, err)
+            _skip_host(skipped, member.host, err)
 
 
-def _leave(skipped: dict[str, str], host: str, err: Exception) -> None:
-    skipped[host] = _reason(err).removeprefix(f"{host}: ")
+def _skip_host(skipped: dict[str, str], host: str, err: Exception) -> None:
+    skipped[host] = _error_with_hint(err).removeprefix(f"{host}: ")
 
 
-def _reason(err: Exception) -> str:
+def _error_with_hint(err: Exception) -> str:
     hint = err.hint if isinstance(err, RequorumError) else ""
-    return execute.text_of(err) + (f" ({hint})" if hint else "")
+    return execute.error_text(err) + (f" ({hint})" if hint else "")
 
 
-def open_members(journal: Journal) -> tuple[PlanMember, ...]:
+def pending_members(journal: Journal) -> tuple[PlanMember, ...]:
     """Return the members that have not been fully rolled back."""
-    return tuple(member for member in journal.plan.members if _lock_of(journal, member) not in journal.undone)
+    return tuple(member for member in journal.plan.members if _lock_step_id(journal, member) not in journal.undone)
 
 
-def _lock_of(journal: Journal, member: PlanMember) -> str:
+def _lock_step_id(journal: Journal, member: PlanMember) -> str:
     """Return the ID of the step that locked a member. A rollback undoes this step last."""
     steps = (step for phase in journal.plan.phases for step in phase.steps)
     return next(
@@ -140,8 +142,8 @@ def _lock_of(journal: Journal, member: PlanMember) -> str:
     )
 
 
-def _there(journal: Journal, skipped: dict[str, str]) -> list[PlanMember]:
-    return [member for member in open_members(journal) if member.host not in skipped]
+def _available_members(journal: Journal, skipped: dict[str, str]) -> list[PlanMember]:
+    return [member for member in pending_members(journal) if member.host not in skipped]
 
 
 def _lock(context: Context, member: PlanMember, skipped: dict[str, str]) -> bool:
@@ -153,16 +155,16 @@ def _lock(context: Context, member: PlanMember, skipped: dict[str, str]) -> bool
     host, inherited = context.host(member), False
     try:
         try:
-            lock.take(host, member, context.plan.run, context.epoch, take_over=context.take_over, command="rollback")
+            lock.acquire(host, member, context.plan.run, context.epoch, take_over=context.take_over, command="rollback")
         except OSError as err:
-            if err.errno not in hints.UNWRITABLE:
+            if err.errno not in hints.UNWRITABLE_ERRNOS:
                 raise
             inherited = True
-        lock.act_alone(host, member)
+        lock.claim_host(host, member)
     except Locked:
         raise
     except (RequorumError, OSError) as err:
-        skipped[member.host] = execute.text_of(err)
+        skipped[member.host] = execute.error_text(err)
     return inherited
 
 
@@ -170,12 +172,12 @@ def _unlock(context: Context, member: PlanMember, skipped: dict[str, str], *, in
     try:
         shutdown_record.reopen(context.host(member), member.place, member.config, context.plan.run)
         lock.release(context.host(member), member, context.plan.run, inherited=inherited)
-        context.journal.write(journals.UNDONE, _lock_of(context.journal, member), member.name)
+        context.journal.write(journals.UNDONE, _lock_step_id(context.journal, member), member.name)
     except (RequorumError, OSError) as err:
-        skipped[member.host] = execute.text_of(err)
+        skipped[member.host] = execute.error_text(err)
 
 
-def _gate_living(context: Context, skipped: dict[str, str]) -> None:
+def _require_strays_stopped(context: Context, skipped: dict[str, str]) -> None:
     """Raise StoppedMidway if a member that was started as is could not be rolled back and still responds.
 
     The rolled-back members have forgotten their votes. If they restarted now, a second leader could be elected for the
@@ -184,9 +186,9 @@ def _gate_living(context: Context, skipped: dict[str, str]) -> None:
     plan, journal = context.plan, context.journal
     if plan.kind != "start as is":
         return
-    started = {step.member for step in context.begun() if step.kind in ("configure", "start")}
+    started = {step.member for step in context.begun_steps() if step.kind in ("configure", "start")}
     not_rolled_back = [member for member in plan.members if member.host in skipped and member.name in started]
-    if url := live_guard.answering(context, not_rolled_back):
+    if url := live_guard.responding_url(context, not_rolled_back):
         raise StoppedMidway(
             f"a member that could not be rolled back is still responding at {url} ({'; '.join(skipped.values())})",
             changed="the other members have their old data back and remain fenced",
@@ -194,31 +196,35 @@ def _gate_living(context: Context, skipped: dict[str, str]) -> None:
         )
 
 
-def _votes(context: Context) -> bool:
+def _is_promoted(context: Context) -> bool:
     """Return whether the new member is a voter. Query the cluster if the journal lacks the promotion's outcome."""
     steps = [step for step in context.steps() if step.kind == "promote"]
     if any(step.id in context.journal.done for step in steps):
         return True
-    return any(step.id in context.journal.begun for step in steps) and member_api.votes(context)
+    return any(step.id in context.journal.begun for step in steps) and member_api.is_promoted(context)
 
 
-def pending(plan: Plan, journal: Journal) -> Iterator[tuple[StepType[Any, Any], list[Step]]]:
+def pending_steps(plan: Plan, journal: Journal) -> Iterator[tuple[StepType[Any, Any], list[Step]]]:
     """Yield the step type and the steps still to be undone for each phase, last phase first."""
     for phase in reversed(plan.phases):
-        step_type = registry.of(phase.steps[0])
-        steps = [step for step in phase.steps if _begun(plan, journal, step) and not _undone(plan, journal, step)]
+        step_type = registry.type_of(phase.steps[0])
+        steps = [
+            step for step in phase.steps if _has_begun(plan, journal, step) and not _is_undone(plan, journal, step)
+        ]
         if steps and step_type.undo is not nothing_to_undo:
             yield step_type, steps
 
 
-def _begun(plan: Plan, journal: Journal, step: Step) -> bool:
-    after = registry.of(step).undone_after
+def _has_begun(plan: Plan, journal: Journal, step: Step) -> bool:
+    after = registry.type_of(step).undone_after
     return step.id in journal.begun or (after is not None and _counterpart(plan, step, after) in journal.begun)
 
 
-def _undone(plan: Plan, journal: Journal, step: Step) -> bool:
+def _is_undone(plan: Plan, journal: Journal, step: Step) -> bool:
     """Return whether a step has been undone, also recognizing the journal IDs that older versions wrote."""
-    legacy_ids = [f"{title}: {_counterpart(plan, step, kind)}" for title, kind in _BEFORE.get(step.kind, ())]
+    legacy_ids = [
+        f"{title}: {_counterpart(plan, step, kind)}" for title, kind in _LEGACY_UNDO_TITLES.get(step.kind, ())
+    ]
     if step.kind == "configure" and plan.kind == "replace member":
         legacy_ids.append(f"set the new data aside: {step.id}")
     return step.id in journal.undone or (bool(legacy_ids) and all(step_id in journal.undone for step_id in legacy_ids))
@@ -234,7 +240,7 @@ def _counterpart(plan: Plan, step: Step, kind: StepKind) -> str:
     )
 
 
-_BEFORE: dict[StepKind, tuple[tuple[str, StepKind], ...]] = {
+_LEGACY_UNDO_TITLES: dict[StepKind, tuple[tuple[str, StepKind], ...]] = {
     "start services": (("stop what writes to etcd", "stop services"),),
     "configure": (("fence again, and stop what was started", "configure"),),
     "copy aside": (("put the copies back", "configure"),),
@@ -269,5 +275,5 @@ def _undo_all(
             return
         report(step, "undone")
 
-    parallel_map(undo, steps, limit=1 if step_type.undone_in_turn else execute.MAX_PARALLEL_STEPS)
+    parallel_map(undo, steps, limit=1 if step_type.undo_sequential else execute.MAX_PARALLEL_STEPS)
     return failures

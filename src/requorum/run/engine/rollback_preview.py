@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.procedures.model import PlanHost, PlanMember, Step, host_of, images_of, parts_of
+from requorum.procedures.model import PlanHost, PlanMember, Step, dir_pairs, host_of, images_of
 from requorum.run.engine import registry, rollback, strays
 from requorum.run.history import data_extent
 from requorum.run.support.context import Context
@@ -32,70 +32,70 @@ class Action:
 def actions(context: Context) -> tuple[Action, ...]:
     """Return the actions that a rollback would take on the reachable hosts, in order."""
     journal, plan = context.journal, context.plan
-    steps = [step for _, phase_steps in rollback.pending(plan, journal) for step in phase_steps]
+    steps = [step for _, phase_steps in rollback.pending_steps(plan, journal) for step in phase_steps]
     all_actions = [
-        *(action for step in steps for action in _of_step(context, step)),
-        *_released(context),
-        *(Action(host=member.host, action="unlock", what=member.name) for member in rollback.open_members(journal)),
+        *(action for step in steps for action in _step_actions(context, step)),
+        *_release_actions(context),
+        *(Action(host=member.host, action="unlock", what=member.name) for member in rollback.pending_members(journal)),
     ]
     return tuple(action for action in all_actions if action.host not in journal.absent)
 
 
-def _released(context: Context) -> Iterator[Action]:
+def _release_actions(context: Context) -> Iterator[Action]:
     """Yield the actions that lift the fences left by an earlier, partial rollback."""
     journal = context.journal
-    for member in () if strays.among(journal, journal.absent) else strays.to_release(journal):
-        with contextlib.suppress(*data_extent.UNREADABLE):
+    for member in () if strays.on_hosts(journal, journal.absent) else strays.members_on_hold(journal):
+        with contextlib.suppress(*data_extent.READ_ERRORS):
             if member.host not in journal.absent and strays.is_held(context, member):
-                yield from _unfenced(context, member)
+                yield from _unfence_actions(context, member)
 
 
-def _of_step(context: Context, step: Step) -> Iterator[Action]:
+def _step_actions(context: Context, step: Step) -> Iterator[Action]:
     plan = context.plan
     host = plan.host(host_of(plan, step))
     if step.kind in ("start services", "stop services"):
-        yield from _services(host, start=step.kind == "stop services")
+        yield from _service_actions(host, start=step.kind == "stop services")
     elif step.kind == "pin images":
-        if not strays.among(context.journal, context.journal.absent):
+        if not strays.on_hosts(context.journal, context.journal.absent):
             yield Action(host=host.name, action="unpin", what=", ".join(images_of(plan, host)))
     elif step.kind == "add learner":
         yield Action(host="", action="remove", what=f"the new member {plan.replaced.name}")
     elif step.kind == "fence":
-        yield from _unfenced(context, plan.member(step.member))
+        yield from _unfence_actions(context, plan.member(step.member))
     elif step.kind in ("configure", "move in", "set aside", "copy aside", "join anew"):
-        yield from _data(context, step, plan.member(step.member))
+        yield from _data_actions(context, step, plan.member(step.member))
     else:
-        yield Action(host=host.name, action="undo", what=registry.of(step).undoing)
+        yield Action(host=host.name, action="undo", what=registry.type_of(step).undo_title)
 
 
-def _services(host: PlanHost, *, start: bool) -> Iterator[Action]:
+def _service_actions(host: PlanHost, *, start: bool) -> Iterator[Action]:
     units = [service.unit for service in host.services if service.wanted or not start]
     if names := ", ".join([*(pod.program for pod in host.pods), *units]):
         yield Action(host=host.name, action="start" if start else "stop", what=names)
 
 
-def _data(context: Context, step: Step, member: PlanMember) -> Iterator[Action]:
+def _data_actions(context: Context, step: Step, member: PlanMember) -> Iterator[Action]:
     if step.kind == "copy aside" and not any(
-        other.kind == "configure" and other.member == member.name for other in context.begun()
+        other.kind == "configure" and other.member == member.name for other in context.begun_steps()
     ):
         return  # etcd never ran on these files, so they stay in place
     if step.kind in ("configure", "join anew"):
         yield Action(host=member.host, action="stop", what="etcd")
     if step.kind in ("move in", "copy aside", "join anew") or (step.kind == "configure" and member.role == "replace"):
-        for part in parts_of(member, context.plan.run, data_extent.ROLLED_BACK):
-            label = "the current WAL" if part.log else "the current db"
-            yield Action(host=member.host, action="move", what=label, source=part.folder, target=part.kept)
+        for part in dir_pairs(member, context.plan.run, data_extent.ROLLED_BACK):
+            label = "the current WAL" if part.is_wal else "the current db"
+            yield Action(host=member.host, action="move", what=label, source=part.directory, target=part.kept)
     if step.kind in ("set aside", "copy aside", "join anew"):
-        for part in parts_of(member, context.plan.run, "copy" if step.kind == "copy aside" else "old"):
-            label = "the old WAL" if part.log else "the old db"
-            yield Action(host=member.host, action="restore", what=label, source=part.kept, target=part.folder)
+        for part in dir_pairs(member, context.plan.run, "copy" if step.kind == "copy aside" else "old"):
+            label = "the old WAL" if part.is_wal else "the old db"
+            yield Action(host=member.host, action="restore", what=label, source=part.kept, target=part.directory)
 
 
-def _unfenced(context: Context, member: PlanMember) -> Iterator[Action]:
-    if strays.among(context.journal, context.journal.absent):
+def _unfence_actions(context: Context, member: PlanMember) -> Iterator[Action]:
+    if strays.on_hosts(context.journal, context.journal.absent):
         yield Action(host=member.host, action="restore", what="etcd's configuration; etcd stays fenced")
         return
     yield Action(host=member.host, action="restore", what="etcd's configuration")
-    removed = any(step.kind == "remove member" for step in context.begun())
+    removed = any(step.kind == "remove member" for step in context.begun_steps())
     if member.was_running and not member.deployment.fenced_by and not removed:
         yield Action(host=member.host, action="start", what="etcd")

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 from requorum.procedures.model import Plan, Step, host_of, target_of
 from requorum.run.engine import registry
-from requorum.run.support.manual_commands import LOG_IN
+from requorum.run.support.manual_commands import LOGIN_COMMENT
 from requorum.shellwords import Line, line, quote
 
 
-def written_out(plan: Plan) -> Plan:
+def with_commands(plan: Plan) -> Plan:
     """Return the plan with each step's runbook commands filled in. Read-only steps may have only comments."""
     phases = tuple(
         replace(phase, steps=tuple(replace(step, commands=_commands(plan, step)) for step in phase.steps))
@@ -18,7 +18,7 @@ def written_out(plan: Plan) -> Plan:
 
 
 def _commands(plan: Plan, step: Step) -> tuple[Line, ...]:
-    return registry.of(step).by_hand(plan, target_of(plan, step))
+    return registry.type_of(step).runbook_lines(plan, target_of(plan, step))
 
 
 def as_text(plan: Plan) -> str:
@@ -29,12 +29,13 @@ def as_text(plan: Plan) -> str:
 def hook_lines(plan: Plan) -> list[str]:
     """Return the runbook lines for the hooks of a new plan, including their commands."""
     lines = [
-        _on(hook.run_on, line(*hook.command, note=f"{hook.name}, timeout {hook.seconds} s")) for hook in plan.hooks
+        _with_host_label(hook.run_on, line(*hook.command, note=f"{hook.name}, timeout {hook.seconds} s"))
+        for hook in plan.hooks
     ]
     return ["once the cluster is ready, run the after-recovery hooks:", *lines] if lines else []
 
 
-def rest_as_text(plan: Plan, done: tuple[str, ...]) -> list[str]:
+def remaining_lines(plan: Plan, done: tuple[str, ...]) -> list[str]:
     """Return the runbook lines for the steps that are not in ``done``.
 
     Hook commands are omitted, because the plan may have come from an untrusted host.
@@ -44,17 +45,17 @@ def rest_as_text(plan: Plan, done: tuple[str, ...]) -> list[str]:
 
 
 def _phase_lines(plan: Plan, done: tuple[str, ...]) -> list[str]:
-    lines = [_on("", LOG_IN)] if plan.auth_enabled else []
+    lines = [_with_host_label("", LOGIN_COMMENT)] if plan.auth_enabled else []
     for number, phase in enumerate(plan.phases, 1):
         steps = [step for step in phase.steps if step.id not in done]
         if not steps:
             continue
         lines.append(f"{number:2}. {phase.title}")
         for step in steps:
-            lines += [_on(host_of(plan, step), command) for command in _commands(plan, step)]
+            lines += [_with_host_label(host_of(plan, step), command) for command in _commands(plan, step)]
     return lines
 
 
-def _on(host: str, command: Line) -> str:
+def _with_host_label(host: str, command: Line) -> str:
     """Prefix a command with its host. The host is shell-quoted, because the operator may paste the whole line."""
     return f"    [{quote(host)}] {command}" if host else f"    {command}"

@@ -19,7 +19,7 @@ def builds_on(journal: Journal, hosts: Collection[str]) -> bool:
 
 def outlives_builder(journal: Journal, hosts: Collection[str]) -> bool:
     """Return whether the source was built on one of ``hosts``, and every other member has the restored db."""
-    return builds_on(journal, hosts) and distribute.STEP.of(journal) is not None
+    return builds_on(journal, hosts) and distribute.STEP.result_in(journal) is not None
 
 
 def lacks_record(journal: Journal, hosts: Collection[str]) -> bool:
@@ -27,7 +27,7 @@ def lacks_record(journal: Journal, hosts: Collection[str]) -> bool:
 
     Without that record, this machine cannot show the operator what was built.
     """
-    return outlives_builder(journal, hosts) and build_snapshot.STEP.of(journal, journal.plan.source_on) is None
+    return outlives_builder(journal, hosts) and build_snapshot.STEP.result_in(journal, journal.plan.source_on) is None
 
 
 def is_stale(journal: Journal, step: Step) -> bool:
@@ -37,5 +37,5 @@ def is_stale(journal: Journal, step: Step) -> bool:
     """
     if step.kind != "restore beside" or step.member != journal.plan.source_on:
         return False
-    restored = stage.STEP.of(journal, step.member)
+    restored = stage.STEP.result_in(journal, step.member)
     return restored is not None and not restored.sha256

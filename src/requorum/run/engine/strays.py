@@ -26,7 +26,7 @@ HOLD = "hold"
 _UNFENCING = ("configure", "join anew")
 
 
-def among(journal: Journal, hosts: Collection[str]) -> list[PlanMember]:
+def on_hosts(journal: Journal, hosts: Collection[str]) -> list[PlanMember]:
     """Return the members on ``hosts`` that a start-as-is run may have unfenced and its rollback has not fenced again."""
     members = journal.plan.members if journal.plan.kind == "start as is" else ()
     return [member for member in members if member.host in hosts and _may_be_unfenced(journal, member)]
@@ -65,7 +65,7 @@ def begin_hold(journal: Journal) -> None:
         journal.write(journals.BEGIN, HOLD)
 
 
-def to_release(journal: Journal) -> list[PlanMember]:
+def members_on_hold(journal: Journal) -> list[PlanMember]:
     """Return the members that a partial rollback may have left fenced.
 
     Return an empty list after a later recovery, because the released members could then form a second cluster.
@@ -77,7 +77,7 @@ def to_release(journal: Journal) -> list[PlanMember]:
 
 def is_held(context: Context, member: PlanMember) -> bool:
     """Return whether a member is currently kept fenced by this run's partial rollback."""
-    fenced_by = kinds.of(member.deployment).fenced_by(context.host(member), member.deployment)
+    fenced_by = kinds.driver_for(member.deployment).fenced_by(context.host(member), member.deployment)
     return fenced_by == fence_name(context.journal)
 
 
@@ -88,9 +88,9 @@ def release(context: Context, member: PlanMember, *, locked: bool) -> None:
     """
     host, run = context.host(member), context.plan.run
     if is_held(context, member) or lock.read(host, member).get("run") == run:
-        lock.take(host, member, run, context.epoch, take_over=context.take_over, command="rollback")
+        lock.acquire(host, member, run, context.epoch, take_over=context.take_over, command="rollback")
         if is_held(context, member):
-            fence.put_back(context, member, fence_name(context.journal))
+            fence.restore_config(context, member, fence_name(context.journal))
         if not locked:
             lock.release(host, member, run)
     context.journal.write(journals.UNDONE, _release_id(member), member.name)

@@ -8,7 +8,7 @@ from requorum.errors import Refused
 from requorum.procedures.model import PlanMember
 from requorum.run.engine import registry, rollback
 from requorum.run.history import data_extent, writes
-from requorum.run.history.data_extent import Holding
+from requorum.run.history.data_extent import DataExtent
 from requorum.run.history.run_order import LaterRun
 from requorum.run.state import journal as journals
 from requorum.run.steps.common import verify
@@ -29,7 +29,7 @@ class Superseded:
     why: str
     first: str = ""
     hosts: tuple[str, ...] = ()
-    rest: tuple[str, ...] = ()
+    remaining_hosts: tuple[str, ...] = ()
 
 
 def by_run(context: Context, later: Sequence[LaterRun]) -> Superseded | None:
@@ -39,20 +39,22 @@ def by_run(context: Context, later: Sequence[LaterRun]) -> Superseded | None:
     why = f"was superseded by run {later[0].run}"
     first = later[0].run if all(run.reversible for run in later) else ""
     all_hosts = [member.host for member in context.plan.members]
-    return _on(context, {host for run in later for host in run.hosts or all_hosts}, why, first)
+    return _superseded_on(context, {host for run in later for host in run.hosts or all_hosts}, why, first)
 
 
-def by_data(context: Context, current: Sequence[Holding]) -> Superseded | None:
+def by_data(context: Context, current: Sequence[DataExtent]) -> Superseded | None:
     """Check the current cluster and member IDs for a later change that left no record. Return the details, or None.
 
     An example is a later run that was cleaned up by requorum 0.2.0.
     """
-    journal, current_id = context.journal, data_extent.leading_id(current)
+    journal, current_id = context.journal, data_extent.dominant_cluster_id(current)
     if current_id not in (0, context.plan.cluster_id, writes.cluster_id_after(journal)):
         name = data_extent.current_name(context.plan, current)
         hosts = {extent.member.host for extent in current if extent.cluster_id == current_id}
-        return _on(context, hosts, f"was superseded: its members now belong to cluster {name}, which it did not start")
-    proof = verify.STEP.of(journal)
+        return _superseded_on(
+            context, hosts, f"was superseded: its members now belong to cluster {name}, which it did not start"
+        )
+    proof = verify.STEP.result_in(journal)
     if proof is None or journal.state != journals.FINISHED:
         return None
     verified_ids = {row.member: int(row.id, 16) for row in proof.rows}
@@ -65,26 +67,26 @@ def by_data(context: Context, current: Sequence[Holding]) -> Superseded | None:
     return None
 
 
-def refusal(run: str, found: Superseded) -> Refused:
+def refusal(run: str, superseded: Superseded) -> Refused:
     """Return the error for an attempt to roll back a superseded run."""
-    if found.rest:
-        flags = "".join(f" --without {quote(host)}" for host in found.hosts)
-        hint = f"run `requorum rollback {run}{flags}` to roll back only {', '.join(found.rest)}"
-    elif found.first and not found.hosts:
-        hint = f"if you also want to undo the later run, start with `requorum rollback {quote(found.first)}`"
+    if superseded.remaining_hosts:
+        flags = "".join(f" --without {quote(host)}" for host in superseded.hosts)
+        hint = f"run `requorum rollback {run}{flags}` to roll back only {', '.join(superseded.remaining_hosts)}"
+    elif superseded.first and not superseded.hosts:
+        hint = f"if you also want to undo the later run, start with `requorum rollback {quote(superseded.first)}`"
     else:
         hint = (
             f"this run can no longer be rolled back; use `requorum cleanup {run}` to delete the data that it set aside"
         )
     return Refused(
-        f"run {run} {found.why}; rolling it back would take the cluster's newer data out of service",
+        f"run {run} {superseded.why}; rolling it back would take the cluster's newer data out of service",
         code="run-superseded",
         changed="nothing was changed",
         hint=hint,
     )
 
 
-def _on(context: Context, hosts: set[str], why: str, first: str = "") -> Superseded | None:
+def _superseded_on(context: Context, hosts: set[str], why: str, first: str = "") -> Superseded | None:
     """Check whether a later change on ``hosts`` supersedes the run. Return the details, or None.
 
     An unfinished run is superseded only on hosts where its rollback would still move data and its fence is no longer in
@@ -95,16 +97,19 @@ def _on(context: Context, hosts: set[str], why: str, first: str = "") -> Superse
         return Superseded(why=why, first=first)
     if journal.state == journals.ROLLED_BACK or not registry.data_moved(journal):
         return None
-    pending = [member for member in rollback.open_members(journal) if member.host not in journal.absent]
+    pending = [member for member in rollback.pending_members(journal) if member.host not in journal.absent]
     superseded_hosts = tuple(
         member.host for member in pending if member.host in hosts and not _is_fenced(context, member)
     )
     remaining_hosts = tuple(member.host for member in pending if member.host not in superseded_hosts)
-    return Superseded(why=why, hosts=superseded_hosts, rest=remaining_hosts) if superseded_hosts else None
+    return Superseded(why=why, hosts=superseded_hosts, remaining_hosts=remaining_hosts) if superseded_hosts else None
 
 
 def _is_fenced(context: Context, member: PlanMember) -> bool:
     try:
-        return deployments.of(member.deployment).fenced_by(context.host(member), member.deployment) == context.plan.run
-    except data_extent.UNREADABLE:
+        return (
+            deployments.driver_for(member.deployment).fenced_by(context.host(member), member.deployment)
+            == context.plan.run
+        )
+    except data_extent.READ_ERRORS:
         return False

@@ -11,8 +11,8 @@ from requorum.evidence.model import DbEvidence, LogEvidence, ReplayResult, known
 from requorum.evidence.ranges import count, within
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files, processes
-from requorum.procedures.model import Plan, PlanMember, parts_of, trees_of
-from requorum.run.support.context import Context, folders_of
+from requorum.procedures.model import Plan, PlanMember, dir_pairs, stored_trees
+from requorum.run.support.context import Context, member_directories
 from requorum.survey.member import shell_fallback
 from requorum.survey.member import status as member_status
 from requorum.survey.readers import data_dir as data_dir_reader
@@ -22,7 +22,7 @@ shell_fallback.register()
 
 ROLLED_BACK = "rolled-back"
 """The subdirectory of a run's work directory into which a rollback moves the data that was in service."""
-UNREADABLE = (RequorumError, EtcdFileError, OSError)
+READ_ERRORS = (RequorumError, EtcdFileError, OSError)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,7 +37,7 @@ class Location:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Holding:
+class DataExtent:
     """The identity and latest revision of one member's data. The IDs and the revision are 0 if they cannot be read.
 
     - ``revision``: the latest revision, including writes that are only in the WAL.
@@ -50,34 +50,34 @@ class Holding:
     cluster_id: int = 0
     member_id: int = 0
     revision: int = 0
-    whole: bool = False
+    complete: bool = False
     exact: bool = False
     serving: bool = False
     db: DbEvidence | None = None
-    log: LogEvidence | None = None
-    tail: ReplayResult | None = None
+    wal: LogEvidence | None = None
+    replay: ReplayResult | None = None
 
 
-def reachable(context: Context) -> list[PlanMember]:
+def reachable_members(context: Context) -> list[PlanMember]:
     """Return the members whose hosts respond."""
     return [member for member in context.plan.members if member.host not in context.journal.absent]
 
 
-def current(context: Context, *, verify: bool = False) -> list[Holding]:
+def read_current(context: Context, *, verify: bool = False) -> list[DataExtent]:
     """Return the IDs and revision of each reachable member, from etcd if it is serving and otherwise from disk.
 
     With ``verify``, the db of a stopped member is read in full.
     """
-    return parallel_map(lambda member: _current(context, member, verify=verify), reachable(context))
+    return parallel_map(lambda member: _read_member(context, member, verify=verify), reachable_members(context))
 
 
-def kept(context: Context, name: str, members: Sequence[PlanMember], *, verify: bool = False) -> list[Holding]:
+def read_kept(context: Context, name: str, members: Sequence[PlanMember], *, verify: bool = False) -> list[DataExtent]:
     """Return the IDs and revision of the data in the run's subdirectory ``name``, for each member that has any."""
 
-    def read(member: PlanMember) -> Holding:
-        (data_dir, _), *_ = trees_of(member, context.plan.run, name)
-        wal, _ = parts_of(member, context.plan.run, name)
-        return _on_disk(context, member, data_dir, wal.kept, verify=verify, running=False)
+    def read(member: PlanMember) -> DataExtent:
+        (data_dir, _), *_ = stored_trees(member, context.plan.run, name)
+        wal, _ = dir_pairs(member, context.plan.run, name)
+        return _read_disk(context, member, data_dir, wal.kept, verify=verify, running=False)
 
     return parallel_map(read, [member for member in members if locations(context, (name,), [member])])
 
@@ -87,81 +87,83 @@ def locations(context: Context, names: Sequence[str], members: Sequence[PlanMemb
     nonempty = []
     for member in members:
         for name in names:
-            trees = [tree for tree, _ in trees_of(member, context.plan.run, name)]
-            wal, db = parts_of(member, context.plan.run, name)
+            trees = [tree for tree, _ in stored_trees(member, context.plan.run, name)]
+            wal, db = dir_pairs(member, context.plan.run, name)
             for tree, directory in ((trees[0], db.kept), (trees[-1], wal.kept)):
                 if _has_files(context, member, directory):
                     nonempty.append(Location(host=member.host, path=tree))
     return tuple(dict.fromkeys(nonempty))
 
 
-def leading_id(extents: Sequence[Holding]) -> int:
+def dominant_cluster_id(extents: Sequence[DataExtent]) -> int:
     """Return the most common cluster ID among the members, or 0. In a tie, a serving cluster wins."""
     counts = Counter(extent.cluster_id for extent in extents if extent.cluster_id)
     served = {extent.cluster_id for extent in extents if extent.serving}
     return max(counts, key=lambda cluster_id: (counts[cluster_id], cluster_id in served), default=0)
 
 
-def current_name(plan: Plan, extents: Sequence[Holding]) -> str:
+def current_name(plan: Plan, extents: Sequence[DataExtent]) -> str:
     """Return the cluster's current name, which changes with every rebuild. Fall back to the name in the plan."""
-    cluster_id = leading_id(extents)
+    cluster_id = dominant_cluster_id(extents)
     return cluster_name(plan.cluster.rpartition("-")[0], cluster_id) if cluster_id else plan.cluster
 
 
 def is_running(context: Context, member: PlanMember) -> bool:
     """Return whether a process has the member's files open."""
-    return bool(context.host(member).call(processes.holders_of, folders_of(member)))
+    return bool(context.host(member).call(processes.find_holders, member_directories(member)))
 
 
 def _has_files(context: Context, member: PlanMember, directory: str) -> bool:
     try:
-        return bool(context.host(member).call(files.names_in, Path(directory)))
-    except UNREADABLE:
+        return bool(context.host(member).call(files.list_dir, Path(directory)))
+    except READ_ERRORS:
         return True
 
 
-def _current(context: Context, member: PlanMember, *, verify: bool) -> Holding:
+def _read_member(context: Context, member: PlanMember, *, verify: bool) -> DataExtent:
     host = context.host(member)
     try:
-        responds = member_status.answers(host, member.config.endpoint)
-        status = known(member_status.ask(host, member.config, context.tools(member))) if responds else None
+        responds = member_status.is_listening(host, member.config.endpoint)
+        status = known(member_status.query(host, member.config, context.binaries_of(member))) if responds else None
         served = status if status and status.leader else None
         running = served is not None or is_running(context, member)
-    except UNREADABLE:
+    except READ_ERRORS:
         served, running = None, True
     if served is not None and served.cluster_id:
-        extent = Holding(member=member, cluster_id=served.cluster_id, member_id=served.member_id)
+        extent = DataExtent(member=member, cluster_id=served.cluster_id, member_id=served.member_id)
     else:  # with authentication enabled, only the WAL shows the cluster id
-        extent = _on_disk(context, member, member.place.data_dir, member.place.wal_dir, verify=verify, running=running)
-    return replace(extent, revision=served.revision, whole=True, exact=True, serving=True) if served else extent
+        extent = _read_disk(
+            context, member, member.place.data_dir, member.place.wal_dir, verify=verify, running=running
+        )
+    return replace(extent, revision=served.revision, complete=True, exact=True, serving=True) if served else extent
 
 
-def _on_disk(
+def _read_disk(
     context: Context, member: PlanMember, data_dir: str, wal_dir: str, *, verify: bool, running: bool
-) -> Holding:
+) -> DataExtent:
     host, in_full = context.host(member), verify and not running
     try:
         db, wal, replay = host.call(data_dir_reader.read_member, data_dir, wal_dir, in_full=in_full, live=running)
         if isinstance(replay, ReplayResult) and replay.doubts and not in_full and not running:
             db, wal, replay = host.call(data_dir_reader.read_member, data_dir, wal_dir, in_full=True)
-    except UNREADABLE:
-        return Holding(member=member)
-    extent = Holding(member=member)
+    except READ_ERRORS:
+        return DataExtent(member=member)
+    extent = DataExtent(member=member)
     if isinstance(wal, LogEvidence):
-        extent = replace(extent, log=wal, cluster_id=wal.cluster_id, member_id=wal.member_id)
+        extent = replace(extent, wal=wal, cluster_id=wal.cluster_id, member_id=wal.member_id)
     if not isinstance(db, DbEvidence) or not db.sound:
         return extent
-    extent = replace(extent, db=db, revision=db.revision, tail=known(replay))
-    return _with_wal(extent, db, extent.log) if extent.log else extent
+    extent = replace(extent, db=db, revision=db.revision, replay=known(replay))
+    return _with_wal(extent, db, extent.wal) if extent.wal else extent
 
 
-def _with_wal(extent: Holding, db: DbEvidence, log: LogEvidence) -> Holding:
+def _with_wal(extent: DataExtent, db: DbEvidence, wal: LogEvidence) -> DataExtent:
     """Add the WAL's unapplied writes to the revision. Without a replay result, count every entry that may be a write."""
-    if (replay := extent.tail) is not None:
-        complete = log.end_is_read and replay.to_index >= log.last_index
-        return replace(extent, revision=replay.revision, whole=complete, exact=complete and not replay.doubts)
+    if (replay := extent.replay) is not None:
+        complete = wal.end_is_read and replay.to_index >= wal.last_index
+        return replace(extent, revision=replay.revision, complete=complete, exact=complete and not replay.doubts)
     first = db.applied_index + 1
-    unclassified = max(min(log.classified_above, log.last_index) - db.applied_index, 0)
-    writes = count(within(log.possible_writes, first, log.last_index)) + unclassified
-    complete = log.end_is_read and not any(entries.last >= first for entries in log.unreadable)
-    return replace(extent, revision=db.revision + writes, whole=complete, exact=complete and not writes)
+    unclassified = max(min(wal.classified_above, wal.last_index) - db.applied_index, 0)
+    writes = count(within(wal.possible_writes, first, wal.last_index)) + unclassified
+    complete = wal.end_is_read and not any(entries.last >= first for entries in wal.unreadable)
+    return replace(extent, revision=db.revision + writes, complete=complete, exact=complete and not writes)

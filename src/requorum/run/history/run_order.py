@@ -25,7 +25,7 @@ from requorum.run.steps.common import verify
 from requorum.run.steps.power import back_up
 from requorum.run.steps.restore import stage
 
-REPLAYED = "rolled-back.db"
+REPLAYED_SNAPSHOT = "rolled-back.db"
 """The snapshot that ``rollback --undo`` builds in the directory of the run that was rolled back."""
 _OTHER_TIMELINE = ("divergent-writes-lost", "source-chosen-undecided")
 
@@ -51,7 +51,7 @@ class LaterRun:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Found:
+class _OtherRun:
     run: str
     plan: Plan | None
     finished: bool
@@ -79,19 +79,22 @@ def later_runs(journal: Journal) -> list[LaterRun]:
     The newest is first. Runs whose plans are gone are at the end.
     """
     own_plan = journal.plan
-    finished = [other for other in _others(journal) if other.finished and not is_power_run(other.run)]
+    finished = [other for other in _other_runs(journal) if other.finished and not is_power_run(other.run)]
     plans = newest_first([other.plan for other in finished if other.plan and is_later(other.plan, own_plan)])
     # A run without a plan can be ordered only by the timestamp in its name.
     lost = [other.run for other in finished if not other.plan and other.run not in own_plan.earlier_runs]
-    later = [*(_read(journal, plan) for plan in plans), *(LaterRun(run=run) for run in lost if run > own_plan.run)]
+    later = [
+        *(_read_summary(journal, plan) for plan in plans),
+        *(LaterRun(run=run) for run in lost if run > own_plan.run),
+    ]
     known = {run.run for run in later}
-    return [*later, *(_recorded(run, facts) for run, facts in journal.superseded.items() if run not in known)]
+    return [*later, *(_decode_summary(run, facts) for run, facts in journal.superseded.items() if run not in known)]
 
 
 def mark_earlier_runs(journal: Journal) -> None:
     """Record this run in the journals of earlier runs, before its own journal is cleaned up."""
     facts = msgspec.to_builtins(replace(_summary(journal), reversible=False))
-    for other in _others(journal):
+    for other in _other_runs(journal):
         if other.plan and is_later(journal.plan, other.plan):
             journal.supersede(other.plan, facts)
 
@@ -105,7 +108,7 @@ def _summary(journal: Journal) -> LaterRun:
         and not stage.audit_of(journal).differ
         and not any(reason.code in _OTHER_TIMELINE for reason in reasons_of(plan))
     )
-    proof = verify.STEP.of(journal)
+    proof = verify.STEP.result_in(journal)
     revision = proof.revision if proof and source is None else writes.source_revision(journal)
     return LaterRun(
         run=plan.run,
@@ -120,13 +123,13 @@ def _summary(journal: Journal) -> LaterRun:
 
 def _restored_run(snapshot: str) -> str:
     """Return the run whose rolled-back data is at the path ``snapshot``, or an empty string."""
-    for end in (f"/{REPLAYED}", f"/{data_extent.ROLLED_BACK}/member/snap/db"):
+    for end in (f"/{REPLAYED_SNAPSHOT}", f"/{data_extent.ROLLED_BACK}/member/snap/db"):
         if snapshot.endswith(end):
             return Path(snapshot.removesuffix(end)).name
     return ""
 
 
-def _read(journal: Journal, plan: Plan) -> LaterRun:
+def _read_summary(journal: Journal, plan: Plan) -> LaterRun:
     """Summarize another run from its journal.
 
     Its plan came from an untrusted host, so only the work directories of the current run's members are read.
@@ -136,24 +139,24 @@ def _read(journal: Journal, plan: Plan) -> LaterRun:
         member.host: "not ours" for member in plan.members if (member.host, member.place.work) not in own_directories
     }
     try:
-        return _summary(journals.of_plan(plan, journal.connections, journal.absent | foreign))
+        return _summary(journals.load_for_plan(plan, journal.connections, journal.absent | foreign))
     except (RequorumError, OSError, ValueError):
         return LaterRun(run=plan.run)
 
 
-def _recorded(run: str, facts: object) -> LaterRun:
+def _decode_summary(run: str, facts: object) -> LaterRun:
     try:
         return decoding.from_builtins(facts, LaterRun)
     except msgspec.ValidationError:
         return LaterRun(run=run)
 
 
-def _others(journal: Journal) -> list[_Found]:
+def _other_runs(journal: Journal) -> list[_OtherRun]:
     """Return the other runs on the hosts.
 
     A run counts as finished if at least half of the reachable hosts with a record of it report it as finished.
     """
-    reached = [(host, member) for member in journal.plan.members if (host := journal.host_of(member))]
+    reached = [(host, member) for member in journal.plan.members if (host := journal.connection_to(member))]
     host_runs = [
         run for runs in parallel_map(lambda target: _runs_on(*target, journal.plan.run), reached) for run in runs
     ]
@@ -161,7 +164,7 @@ def _others(journal: Journal) -> list[_Found]:
     finished = Counter(copy.run for copy in host_runs if copy.finished)
     plans = {copy.run: copy.plan for copy in host_runs if copy.plan}
     return [
-        _Found(run=run, plan=plans.get(run) or _local_plan(run), finished=2 * finished[run] >= copies)
+        _OtherRun(run=run, plan=plans.get(run) or _local_plan(run), finished=2 * finished[run] >= copies)
         for run, copies in sorted(copy_counts.items(), reverse=True)
     ]
 
@@ -173,14 +176,18 @@ def _local_plan(run: str) -> Plan | None:
         return None
 
 
-def _runs_on(host: Connection, member: PlanMember, excluded_run: str) -> list[_Found]:
+def _runs_on(host: Connection, member: PlanMember, excluded_run: str) -> list[_OtherRun]:
     """Return the other runs that keep data in a member's work directory. A shutdown counts only if it has a snapshot."""
     runs, work = [], Path(member.place.work)
     try:
         names = [
-            name for name in host.call(files.names_in, work) if name != excluded_run and journals.is_run_name(name)
+            name for name in host.call(files.list_dir, work) if name != excluded_run and journals.is_run_name(name)
         ]
-        names = [name for name in names if not is_power_run(name) or host.call(files.there, work / name / back_up.NAME)]
+        names = [
+            name
+            for name in names
+            if not is_power_run(name) or host.call(files.check_exists, work / name / back_up.NAME)
+        ]
     except (RequorumError, OSError):
         return []  # a rollback must not depend on a failed disk
     for name in names:
@@ -190,5 +197,5 @@ def _runs_on(host: Connection, member: PlanMember, excluded_run: str) -> list[_F
         plan = plan if plan and plan.run == name else None
         state = takeover.state_on(host, work / name)
         if plan or state:
-            runs.append(_Found(run=name, plan=plan, finished=state == journals.FINISHED))
+            runs.append(_OtherRun(run=name, plan=plan, finished=state == journals.FINISHED))
     return runs

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from requorum.etcdfiles.raft import identity
 from requorum.procedures.model import Plan
 from requorum.run.history import data_extent
-from requorum.run.history.data_extent import Holding
+from requorum.run.history.data_extent import DataExtent
 from requorum.run.state.journal import Journal
 from requorum.run.steps.common import verify
 from requorum.run.steps.restore import build_snapshot
@@ -34,7 +34,7 @@ class Count:
 def cluster_id_after(journal: Journal) -> int:
     """Return the ID of the cluster that the run starts, even if that cluster has not been verified yet."""
     plan = journal.plan
-    if proof := verify.STEP.of(journal):
+    if proof := verify.STEP.result_in(journal):
         return int(proof.cluster_id, 16)
     if plan.kind != "rebuild":
         return plan.cluster_id
@@ -44,7 +44,7 @@ def cluster_id_after(journal: Journal) -> int:
 
 def source_revision(journal: Journal) -> int:
     """Return the revision of the data that the run starts from, before any bump."""
-    built = build_snapshot.STEP.of(journal, journal.plan.source_on)
+    built = build_snapshot.STEP.result_in(journal, journal.plan.source_on)
     return built.revision if built and built.revision else max(journal.plan.least_revision - journal.plan.bump, 0)
 
 
@@ -57,7 +57,7 @@ def may_have_served(context: Context) -> bool:
     """Return whether clients may have made writes that exist only in the data that this run put into service."""
     if context.plan.kind == "replace member":
         return False  # a rollback removes only a learner, and the other members have every write
-    return any(step.kind in ("configure", "start") for step in context.begun())  # lifting a fence may start etcd
+    return any(step.kind in ("configure", "start") for step in context.begun_steps())  # lifting a fence may start etcd
 
 
 def first_revision(context: Context) -> int:
@@ -65,20 +65,20 @@ def first_revision(context: Context) -> int:
 
     This can be lower than the verified revision, because clients may have written before the verification.
     """
-    plan, proof = context.plan, verify.STEP.of(context.journal)
+    plan, proof = context.plan, verify.STEP.result_in(context.journal)
     if not may_have_served(context) or (proof and proof.revision == plan.least_revision):
         return plan.least_revision
     if plan.kind == "rebuild":
         return min(_restored_revision(context), proof.revision) if proof else _restored_revision(context)
     if proof is None:
         return plan.least_revision
-    copies = data_extent.kept(context, "copy", data_extent.reachable(context))
-    if len(copies) < len(plan.started) or not all(copy.whole for copy in copies):
+    copies = data_extent.read_kept(context, "copy", data_extent.reachable_members(context))
+    if len(copies) < len(plan.started) or not all(copy.complete for copy in copies):
         return proof.revision
     return min(proof.revision, max(plan.least_revision, *(copy.revision for copy in copies)))
 
 
-def in_service(context: Context, first: int, current: Sequence[Holding]) -> Count:
+def count_in_service(context: Context, first: int, current: Sequence[DataExtent]) -> Count:
     """Count the writes after revision ``first`` in the members' current data, whether live or on disk."""
     if not may_have_served(context):
         return Count()
@@ -86,13 +86,13 @@ def in_service(context: Context, first: int, current: Sequence[Holding]) -> Coun
     return _count([extent for extent in current if extent.member in started and extent.cluster_id in expected], first)
 
 
-def set_aside(context: Context, first: int, kept: Sequence[Holding]) -> Count:
+def count_set_aside(context: Context, first: int, kept: Sequence[DataExtent]) -> Count:
     """Count the writes after revision ``first`` in the data that a rollback set aside. A count of zero is certain."""
     if not kept or not may_have_served(context):
         return Count()
-    if data_extent.leading_id(kept) not in (0, cluster_id_after(context.journal)):
+    if data_extent.dominant_cluster_id(kept) not in (0, cluster_id_after(context.journal)):
         return Count(writes=UNKNOWN, exact=False)  # another cluster's revisions include its own bump
-    counted, complete_count = _count(kept, first), sum(extent.whole for extent in kept)
+    counted, complete_count = _count(kept, first), sum(extent.complete for extent in kept)
     if not counted.writes and complete_count < min(len(kept), quorum(context.plan)):
         return Count(writes=UNKNOWN, exact=False)
     if context.plan.kind == "start as is" and 0 <= counted.writes < context.journal.discarded:
@@ -100,7 +100,7 @@ def set_aside(context: Context, first: int, kept: Sequence[Holding]) -> Count:
     return counted
 
 
-def _count(extents: Sequence[Holding], first: int) -> Count:
+def _count(extents: Sequence[DataExtent], first: int) -> Count:
     newest = max(extents, key=lambda extent: (extent.revision, extent.exact), default=None)
     if newest is None or not newest.revision:
         return Count(writes=UNKNOWN, exact=False)
@@ -114,10 +114,10 @@ def _restored_revision(context: Context) -> int:
     compacted at its latest revision.
     """
     plan = context.plan
-    builder = next((member for member in data_extent.reachable(context) if member.name == plan.source_on), None)
+    builder = next((member for member in data_extent.reachable_members(context) if member.name == plan.source_on), None)
     if plan.bump and builder is not None:
-        path = str(context.work(builder) / "source.db")
-        with contextlib.suppress(*data_extent.UNREADABLE):
+        path = str(context.work_dir(builder) / "source.db")
+        with contextlib.suppress(*data_extent.READ_ERRORS):
             if db := context.host(builder).call(data_dir.read_snapshot, path, builder.host, in_full=False).sound_db:
                 return db.last_revision + plan.bump
     return source_revision(context.journal) + plan.bump

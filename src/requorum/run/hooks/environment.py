@@ -32,8 +32,8 @@ def environment(journal: Journal, hook: str) -> dict[str, str]:
     All values are sanitized, because some come from the hosts.
     """
     plan = journal.plan
-    startup_check = verify_startup.STEP.of(journal)
-    proof = startup_check.proof if startup_check else verify.STEP.of(journal)
+    startup_check = verify_startup.STEP.result_in(journal)
+    proof = startup_check.proof if startup_check else verify.STEP.result_in(journal)
     loss, lost_max = _loss(journal)
     facts = {
         "NAME": hook,

@@ -13,7 +13,7 @@ from typing import Any
 from requorum.hosts.system import files
 from requorum.inventory.hooks import Hook
 from requorum.run.state.journal import FINISHED, Journal
-from requorum.state import key_of
+from requorum.state import file_key
 
 BEGIN, END = "hook begin", "hook end"
 SUCCEEDED = "succeeded"
@@ -21,12 +21,12 @@ SUCCEEDED = "succeeded"
 
 def begin(journal: Journal, hook: Hook, host: str) -> None:
     """Record the start of a hook. Raise RequorumError if the journal cannot be written."""
-    journal.write(BEGIN, here_only=True, hook=hook.name, digest=_digest(hook), host=host)
+    journal.write(BEGIN, local_only=True, hook=hook.name, digest=_digest(hook), host=host)
 
 
 def end(journal: Journal, hook: Hook, state: str, status: int | None) -> None:
     """Record the outcome of a hook. Raise RequorumError if the journal cannot be written."""
-    journal.write(END, here_only=True, hook=hook.name, digest=_digest(hook), state=state, status=status)
+    journal.write(END, local_only=True, hook=hook.name, digest=_digest(hook), state=state, status=status)
 
 
 def has_succeeded(journal: Journal, hook: Hook) -> bool:
@@ -53,7 +53,7 @@ def due(journal: Journal) -> set[str]:
     return set()
 
 
-def left(journal: Journal) -> set[str]:
+def outstanding(journal: Journal) -> set[str]:
     """Return the names of the hooks that this machine is responsible for and that have not succeeded."""
     return due(journal) - set(_successes(journal))
 
@@ -80,15 +80,15 @@ def _lines(journal: Journal) -> Iterator[dict[str, Any]]:
 
 
 def _digest(hook: Hook) -> str:
-    return key_of(hook.run_on, *hook.command)
+    return file_key(hook.run_on, *hook.command)
 
 
-def keep_output(journal: Journal, hook: Hook, output: str) -> str:
+def save_output(journal: Journal, hook: Hook, output: str) -> str:
     """Save a hook's output to a private file, replacing any earlier output.
 
     Return the path, or an empty string if there is no output or the file cannot be written.
     """
-    path = _output_folder(journal) / f"{hook.name}.log"
+    path = _output_directory(journal) / f"{hook.name}.log"
     sanitized = "".join(char if char.isprintable() or char in "\n\t" else "\ufffd" for char in output)  # safe to cat
     with contextlib.suppress(OSError):
         path.unlink(missing_ok=True)
@@ -101,8 +101,8 @@ def keep_output(journal: Journal, hook: Hook, output: str) -> str:
 
 def remove_output(journal: Journal) -> None:
     """Delete the output of all hooks, which may contain secrets."""
-    files.remove_made(_output_folder(journal))
+    files.remove_created(_output_directory(journal))
 
 
-def _output_folder(journal: Journal) -> Path:
-    return journal.folder / "hook-output"
+def _output_directory(journal: Journal) -> Path:
+    return journal.directory / "hook-output"

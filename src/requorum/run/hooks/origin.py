@@ -16,7 +16,7 @@ from requorum.inventory.hooks import Origin
 from requorum.inventory.inventory import Inventory
 from requorum.procedures.model import Plan, PlanHook
 from requorum.run.state.journal import is_run_name
-from requorum.state import state_folder
+from requorum.state import state_directory
 
 
 def with_hooks(plan: Plan, inventory: Inventory) -> Plan:
@@ -54,4 +54,4 @@ def recall(run: str) -> Origin | None:
 
 
 def _path(run: str) -> Path:
-    return state_folder() / "hook-inventories" / f"{run}.json"
+    return state_directory() / "hook-inventories" / f"{run}.json"

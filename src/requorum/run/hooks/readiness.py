@@ -11,7 +11,7 @@ from requorum.hosts.system import net, processes, systemd
 from requorum.procedures.model import PlanHost
 from requorum.run.state.journal import Journal
 
-API_SERVER = controlplane.PROGRAMS[0]
+API_SERVER = controlplane.COMPONENTS[0]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,7 +26,7 @@ class Readiness:
     ready: tuple[str, ...] = ()
 
 
-def look(journal: Journal, connections: Connections, *, need_all: bool) -> Readiness:
+def probe(journal: Journal, connections: Connections, *, need_all: bool) -> Readiness:
     """Check once whether the cluster is ready for hooks. One ready API server is enough unless ``need_all`` is set.
 
     Even ``need_all`` ignores hosts that are unreachable or whose member remains fenced, because they stay down until
@@ -37,10 +37,12 @@ def look(journal: Journal, connections: Connections, *, need_all: bool) -> Readi
     servers = [host for host in plan.hosts if _has_server(host)]
     if not servers:
         members = [member for member in plan.started if member.host in reachable]
-        listening = parallel_map(lambda member: _listens(connections[member.host], member.config.endpoint), members)
+        listening = parallel_map(
+            lambda member: _is_listening(connections[member.host], member.config.endpoint), members
+        )
         return Readiness(obstacle="" if any(listening) else "no etcd member is responding")
     probed = [host for host in servers if host.name in reachable]
-    reasons = parallel_map(lambda host: _why_not_ready(connections[host.name], host), probed)
+    reasons = parallel_map(lambda host: _not_ready_reason(connections[host.name], host), probed)
     faults = {host.name: reason for host, reason in zip(probed, reasons, strict=True) if reason}
     ready = tuple(host.name for host in probed if host.name not in faults)
     down = {member.host for member in plan.members if member not in plan.started and not member.rejoins}
@@ -57,30 +59,30 @@ def _has_server(host: PlanHost) -> bool:
     return bool(pods) or any(service.wanted for service in services)
 
 
-def _listens(connection: Connection, url: str) -> bool:
+def _is_listening(connection: Connection, url: str) -> bool:
     try:
-        return connection.call(net.answers, url)
+        return connection.call(net.probe_port, url)
     except (RequorumError, OSError):
         return False
 
 
-def _why_not_ready(connection: Connection, host: PlanHost) -> str:
+def _not_ready_reason(connection: Connection, host: PlanHost) -> str:
     services, pods = host.running([API_SERVER])
     try:
         if pods:
-            return connection.call(net.ready, controlplane.ready_url(connection, pods[0]))
-        (unit,) = connection.call(systemd.show, [services[0].unit])
+            return connection.call(net.diagnose_apiserver, controlplane.ready_url(connection, pods[0]))
+        (unit,) = connection.call(systemd.show_units, [services[0].unit])
         if unit.active != "active":
             return f"{unit.name} is {unit.active}"
         url = _ready_url_of_process(connection)
-        return connection.call(net.ready, url) if url else ""
+        return connection.call(net.diagnose_apiserver, url) if url else ""
     except (RequorumError, OSError) as err:
         return str(err)
 
 
 def _ready_url_of_process(connection: Connection) -> str:
     """Return the /readyz URL of an API server run by systemd, or an empty string if none uses the host network."""
-    for command in connection.call(processes.commands):
+    for command in connection.call(processes.list_processes):
         if command.on_host and os.path.basename(command.words[0]) == API_SERVER:
             flags = settings.from_flags(command.words)
             address = flags.get("bind-address", "")

@@ -14,11 +14,11 @@ def matches(document: Mapping[str, object], schema: str) -> bool:
     return document.get("schema", f"{schema.rpartition('/')[0]}/v1") == schema
 
 
-def require(document: Mapping[str, object], schema: str, where: str) -> None:
+def require(document: Mapping[str, object], schema: str, label: str) -> None:
     """Raise UsageError unless a stored document has this schema."""
     if not matches(document, schema):
         raise UsageError(
-            f"{where} has the schema {str(document.get('schema'))[:80]!r}, but this version reads only {schema}",
+            f"{label} has the schema {str(document.get('schema'))[:80]!r}, but this version reads only {schema}",
             hint="leave the file unchanged, and rerun the command with the requorum version that wrote it, or "
             "a later one",
         )

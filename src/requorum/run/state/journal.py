@@ -25,19 +25,19 @@ from requorum.evidence import codec
 from requorum.hosts.connection import Connection, Connections, LocalConnection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import append_only, files
-from requorum.procedures.effective_plan import Decision, LastLook, in_force
-from requorum.procedures.model import Plan, PlanMember, StepKind, work_of
-from requorum.procedures.skip_host import without
+from requorum.procedures.effective_plan import Decision, ResurveyResult, apply_resurvey
+from requorum.procedures.model import Plan, PlanMember, StepKind, work_dir_of
+from requorum.procedures.skip_host import skip_hosts
 from requorum.run.state import formats
-from requorum.run.state.journal_merge import Line, believed
+from requorum.run.state.journal_merge import Line, trusted_lines
 from requorum.shellwords import quote
-from requorum.state import state_folder
+from requorum.state import state_directory
 
 _RUN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]*")
 BEGIN, DONE, FAILED, UNDONE = "begin", "done", "failed", "undone"
 FINISHED, ROLLING_BACK, ROLLED_BACK = "finished", "rolling back", "rolled back"
 LEFT_OUT, DISCARDING, SUPERSEDED = "left out", "discarding", "superseded"
-ROOM = 1 << 20
+RESERVED_BYTES = 1 << 20
 """Bytes reserved so that a journal can grow even on a full disk. The longest lines are a few kilobytes."""
 R = TypeVar("R")
 STATE_ORDER = ("", FINISHED, ROLLING_BACK, ROLLED_BACK)
@@ -45,7 +45,7 @@ STATE_ORDER = ("", FINISHED, ROLLING_BACK, ROLLED_BACK)
 
 
 @functools.cache
-def operator_here() -> str:
+def current_operator() -> str:
     """Return the current operator as ``user@machine``. Under sudo, the user is the one who invoked sudo."""
     try:
         user = os.environ.get("SUDO_USER") or getpass.getuser()
@@ -69,14 +69,14 @@ class Journal:
     - ``left_out``: the hosts that are permanently excluded from the run, with the reasons.
     """
 
-    folder: Path
+    directory: Path
     plan: Plan
     connections: Connections | None = None
     done: dict[str, Any] = field(default_factory=dict)
     begun: set[str] = field(default_factory=set)
     undone: set[str] = field(default_factory=set)
     state: str = ""
-    last_sign: str = ""
+    last_activity: str = ""
     discarded: int = 0
     successor: str = ""
     superseded: dict[str, Any] = field(default_factory=dict)
@@ -92,25 +92,25 @@ class Journal:
     @property
     def path(self) -> Path:
         """The path of the journal file on this machine."""
-        return self.folder / "journal.jsonl"
+        return self.directory / "journal.jsonl"
 
-    def write(self, event: str, step: str = "", member: str = "", *, here_only: bool = False, **more: Any) -> None:
+    def write(self, event: str, step: str = "", member: str = "", *, local_only: bool = False, **fields: Any) -> None:
         """Durably append a line to the local journal and to the copy on ``member``, or on all members if none is given.
 
         ``local_only`` skips the members' copies, for example because the members are not locked yet.
         """
         stamp = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds")
-        line = {"at": stamp, "event": event, "step": step, "member": member, "by": operator_here(), **more}
-        raw = _encoded(line)
+        line = {"at": stamp, "event": event, "step": step, "member": member, "by": current_operator(), **fields}
+        raw = _encode(line)
         try:
             append_only.append_durably(self.path, raw)
         except OSError as err:
-            raise _not_kept(self.path, err) from err
+            raise _write_error(self.path, err) from err
 
         def append_on(recipient: PlanMember) -> None:
             try:
-                if host := self.host_of(recipient):
-                    host.call(append_only.append_if_there, _beside(recipient, self.plan.run), raw)
+                if host := self.connection_to(recipient):
+                    host.call(append_only.append_if_dir_exists, _member_journal_path(recipient, self.plan.run), raw)
             except (RequorumError, OSError) as err:
                 undo_on_read_only_disk = event == UNDONE and isinstance(err, OSError) and err.errno == errno.EROFS
                 if member and not undo_on_read_only_disk:
@@ -118,31 +118,31 @@ class Journal:
 
         parallel_map(
             append_on,
-            [recipient for recipient in self.plan.members if not here_only and member in ("", recipient.name)],
+            [recipient for recipient in self.plan.members if not local_only and member in ("", recipient.name)],
         )
-        self._take(line)
+        self._apply(line)
 
-    def succeed(self, earlier: str, member: PlanMember) -> None:
+    def record_takeover(self, earlier: str, member: PlanMember) -> None:
         """Record in the journal of an earlier shutdown or startup that this run took over from it.
 
         The line is identical on every host, so that the copies can form a majority.
         """
         line = {"at": self.plan.made, "event": FINISHED, "step": "", "member": "", "successor": self.plan.run}
-        self._add_to(earlier, [member], line)
+        self._append_to_run(earlier, [member], line)
 
     def supersede(self, earlier: Plan, facts: Any) -> None:
         """Record in the journal of an earlier run that this run came after it. The line is identical on every host."""
         line = {"at": earlier.made, "event": SUPERSEDED, "step": "", "member": "", "run": self.plan.run, "facts": facts}
-        self._add_to(earlier.run, self.plan.members, line)
+        self._append_to_run(earlier.run, self.plan.members, line)
 
-    def _add_to(self, run: str, members: Sequence[PlanMember], line: Line) -> None:
-        raw = _encoded(line)
+    def _append_to_run(self, run: str, members: Sequence[PlanMember], line: Line) -> None:
+        raw = _encode(line)
         for member in members:
-            if host := self.host_of(member):
-                host.call(append_only.append_if_there, _beside(member, run), raw)
-        append_only.append_if_there(self.folder.with_name(run) / self.path.name, raw)
+            if host := self.connection_to(member):
+                host.call(append_only.append_if_dir_exists, _member_journal_path(member, run), raw)
+        append_only.append_if_dir_exists(self.directory.with_name(run) / self.path.name, raw)
 
-    def host_of(self, member: PlanMember) -> Connection | None:
+    def connection_to(self, member: PlanMember) -> Connection | None:
         """Return the connection to a member's host, or None if the host is unavailable, or remote and not connected."""
         if member.host in self.absent:
             return None
@@ -156,48 +156,52 @@ class Journal:
         The exclusion is written to the journal later, once the remaining members are locked.
         """
         self.left_out.update(hosts)
-        self._settle()
+        self._update_plan()
 
     def reserve(self) -> None:
         """Reserve disk space for the rest of the journal."""
         try:
-            append_only.reserve(self.path, ROOM // 32 if self.plan.switches else ROOM)
+            append_only.reserve(self.path, RESERVED_BYTES // 32 if self.plan.switches else RESERVED_BYTES)
         except OSError as err:
-            raise _not_kept(self.path, err) from err
+            raise _write_error(self.path, err) from err
 
-    def _take(self, line: dict[str, Any]) -> None:
+    def _apply(self, line: dict[str, Any]) -> None:
         event, step = line.get("event"), str(line.get("step", ""))
         if event == SUPERSEDED:  # written by another run, so it is not activity of this run
             self.superseded[str(line.get("run"))] = line.get("facts")
             return
         timestamp = str(line.get("at", ""))
-        self.last_sign = max(self.last_sign, timestamp)
+        self.last_activity = max(self.last_activity, timestamp)
         for first_times, key in ((self.operators, str(line.get("by", ""))), (self.reached, str(event))):
             first_times[key] = min(first_times.get(key, timestamp), timestamp)
         if event == BEGIN:
             self.begun.add(step)
         elif event == DONE:
             self.done[step] = legacy.upgrade_result(line.get("result"))
-            if step == self._last_look:
-                self._settle()
+            if step == self._resurvey_id:
+                self._update_plan()
         elif event == UNDONE:
             self.undone.add(step)
         elif event == LEFT_OUT:
             self.left_out[str(line.get("host"))] = str(line.get("why"))
-            self._settle()
+            self._update_plan()
         elif event == DISCARDING and isinstance(line.get("writes"), int):
             self.discarded = line["writes"]
         elif event in STATE_ORDER:
             self.state = max(self.state, str(event), key=STATE_ORDER.index)
             self.successor = str(line.get("successor", self.successor))
 
-    def _settle(self) -> None:
+    def _update_plan(self) -> None:
         """Recompute the effective plan from the latest re-survey and the excluded hosts."""
-        resurvey = self.done.get(self._last_look)
-        plan = self.agreed if resurvey is None else in_force(self.agreed, _typed(resurvey, LastLook, self._last_look))
-        self.plan = without(plan, self.left_out)
+        resurvey = self.done.get(self._resurvey_id)
+        plan = (
+            self.agreed
+            if resurvey is None
+            else apply_resurvey(self.agreed, _decode_result(resurvey, ResurveyResult, self._resurvey_id))
+        )
+        self.plan = skip_hosts(plan, self.left_out)
 
-    def result(self, kind: StepKind, target: str, of: type[R]) -> R | None:
+    def result(self, kind: StepKind, target: str, result_type: type[R]) -> R | None:
         """Return the recorded result of a step, or None if the step has not completed.
 
         ``target`` is the step's member or host, or empty for a cluster-wide step. Raise UsageError if the result cannot
@@ -206,11 +210,11 @@ class Journal:
         for phase in self.plan.phases:
             for step in phase.steps:
                 if step.kind == kind and step.who == target and step.id in self.done:
-                    return _typed(self.done[step.id], of, step.id)
+                    return _decode_result(self.done[step.id], result_type, step.id)
         return None
 
     @property
-    def _last_look(self) -> str:
+    def _resurvey_id(self) -> str:
         """The ID of the re-survey step, or an empty string if the run has none."""
         steps = (step for phase in self.agreed.phases for step in phase.steps)
         return next((step.id for step in steps if step.kind == "look again"), "")
@@ -218,41 +222,41 @@ class Journal:
     @property
     def decision(self) -> Decision | None:
         """The decision of the re-survey, or None if it has not run or an older version did not record it."""
-        resurvey = self.result("look again", "", LastLook)
+        resurvey = self.result("look again", "", ResurveyResult)
         return resurvey.decision if resurvey is not None else None
 
 
-def _encoded(line: Line) -> bytes:
+def _encode(line: Line) -> bytes:
     """Encode a journal line. Each line includes its schema, because different releases may append to one journal."""
     return json.dumps({**line, "schema": formats.JOURNAL}, separators=(",", ":")).encode() + b"\n"
 
 
-def _typed(stored: Any, result_type: type[R], step: str) -> R:
+def _decode_result(stored: Any, result_type: type[R], step: str) -> R:
     try:
         return decoding.from_builtins(stored, result_type)
     except msgspec.ValidationError as err:
         raise UsageError(f"cannot read the result of step '{step}' from the journal: {err}") from err
 
 
-def _beside(member: PlanMember, run: str) -> Path:
-    return Path(work_of(member, run)) / "journal.jsonl"
+def _member_journal_path(member: PlanMember, run: str) -> Path:
+    return Path(work_dir_of(member, run)) / "journal.jsonl"
 
 
 def create(plan: Plan, connections: Connections | None = None) -> Journal:
     """Create the journal of a new run."""
-    directory = state_folder() / "runs" / plan.run
-    journal = Journal(folder=directory, plan=plan, connections=connections)
+    directory = state_directory() / "runs" / plan.run
+    journal = Journal(directory=directory, plan=plan, connections=connections)
     try:
         files.make_dir(directory)
         files.write_durably(directory / "plan.json", msgspec.json.encode(plan))
         journal.reserve()
         files.fsync_dir(directory)
     except OSError as err:
-        raise _not_kept(directory, err) from err
+        raise _write_error(directory, err) from err
     return journal
 
 
-def _not_kept(path: Path, err: OSError) -> RequorumError:
+def _write_error(path: Path, err: OSError) -> RequorumError:
     return RequorumError(
         f"cannot write the run's journal: {err.filename or path}: {err.strerror}",
         hint="free up space on that disk, or set REQUORUM_STATE_DIR to another directory (if the run has "
@@ -265,14 +269,14 @@ def is_run_name(name: str) -> bool:
     return bool(_RUN_NAME.fullmatch(name))
 
 
-def known_here(run: str) -> bool:
+def exists_locally(run: str) -> bool:
     """Return whether this machine has the run's plan."""
-    return is_run_name(run) and (state_folder() / "runs" / run / "plan.json").is_file()
+    return is_run_name(run) and (state_directory() / "runs" / run / "plan.json").is_file()
 
 
 def adopt(plan: Plan) -> None:
     """Store a plan that was fetched from the hosts, so that this machine can continue its run."""
-    directory = state_folder() / "runs" / plan.run
+    directory = state_directory() / "runs" / plan.run
     files.make_dir(directory)
     append_only.append_durably(directory / "journal.jsonl", b"")
     files.write_durably(directory / "plan.json", msgspec.json.encode(plan))
@@ -280,21 +284,21 @@ def adopt(plan: Plan) -> None:
 
 def load_plan(run: str) -> Plan:
     """Load a run's plan from the state directory on this machine."""
-    directory = _folder_of(run)
+    directory = _run_directory(run)
     try:
         plan = codec.decode(files.read_file(directory / "plan.json"), Plan)
     except OSError as err:
-        raise _unreadable(directory / "plan.json", err.strerror or str(err)) from err
+        raise _read_error(directory / "plan.json", err.strerror or str(err)) from err
     except UsageError as err:
-        raise _unreadable(directory / "plan.json", err.message) from err
+        raise _read_error(directory / "plan.json", err.message) from err
     if plan.run != run:
-        raise _unreadable(directory / "plan.json", f"the plan belongs to a different run, {plan.run}")
+        raise _read_error(directory / "plan.json", f"the plan belongs to a different run, {plan.run}")
     return plan
 
 
-def _folder_of(run: str) -> Path:
-    directory = state_folder() / "runs" / run
-    if is_run_name(run) and not directory.is_dir() and (state_folder() / "records" / run).is_dir():
+def _run_directory(run: str) -> Path:
+    directory = state_directory() / "runs" / run
+    if is_run_name(run) and not directory.is_dir() and (state_directory() / "records" / run).is_dir():
         raise UsageError(
             f"run {run} has been cleaned up and no longer exists on this machine",
             hint=f"use `requorum runs {run}` to see its record",
@@ -314,47 +318,47 @@ def load(run: str, connections: Connections | None = None, absent: Mapping[str, 
     The members' copies are also read, except on ``absent`` hosts. They may contain lines that were lost locally, or
     that another machine wrote when it continued the run.
     """
-    return of_plan(load_plan(run), connections, absent)
+    return load_for_plan(load_plan(run), connections, absent)
 
 
-def of_plan(
+def load_for_plan(
     plan: Plan,
     connections: Connections | None = None,
     absent: Mapping[str, str] | None = None,
-    folder: Path | None = None,
+    directory: Path | None = None,
 ) -> Journal:
     """Open the journal for ``plan`` like :func:`load`, even if this machine has no record of the run.
 
     ``directory`` overrides the location of the local journal file.
     """
-    run, folder = plan.run, folder or state_folder() / "runs" / plan.run
-    journal = Journal(folder=folder, plan=plan, connections=connections, absent=dict(absent or {}))
+    run, directory = plan.run, directory or state_directory() / "runs" / plan.run
+    journal = Journal(directory=directory, plan=plan, connections=connections, absent=dict(absent or {}))
     member_lines: dict[str, list[Line]] = {}
     for member in journal.plan.members:
-        host, path = journal.host_of(member), _beside(member, run)
+        host, path = journal.connection_to(member), _member_journal_path(member, run)
         try:
-            if host is not None and host.call(files.there, path):
-                member_lines[member.name] = _lines(host.call(files.read_file, path), f"{member.host}:{path}")
+            if host is not None and host.call(files.check_exists, path):
+                member_lines[member.name] = _parse_lines(host.call(files.read_file, path), f"{member.host}:{path}")
         except UsageError:
             raise
         except (RequorumError, OSError) as err:
             journal.absent[member.host] = f"{path} cannot be read: {err}"
-    for line in believed(
+    for line in trusted_lines(
         member_lines, len(member_lines), {member.name: member.host for member in journal.plan.members}
     ):
-        journal._take(line)
+        journal._apply(line)
     try:
         local_content = files.read_file(journal.path)
     except FileNotFoundError:
         local_content = b""  # a damaged journal may have been moved away; the hosts' copies remain
     except OSError as err:
-        raise _unreadable(journal.path, err.strerror or str(err)) from err
-    for line in _lines(local_content, str(journal.path)):
-        journal._take(line)
+        raise _read_error(journal.path, err.strerror or str(err)) from err
+    for line in _parse_lines(local_content, str(journal.path)):
+        journal._apply(line)
     return journal
 
 
-def _unreadable(path: Path | str, reason: str) -> UsageError:
+def _read_error(path: Path | str, reason: str) -> UsageError:
     return UsageError(
         f"{path} cannot be read: {reason}",
         hint="none of the data that the run set aside is lost; it is kept next to each member's data dir, in "
@@ -362,16 +366,16 @@ def _unreadable(path: Path | str, reason: str) -> UsageError:
     )
 
 
-def _lines(raw: bytes, path: str) -> list[Line]:
+def _parse_lines(raw: bytes, path: str) -> list[Line]:
     """Parse the complete lines of a journal.
 
     A power cut can leave a partial last line, or a file that contains only zero bytes. Both are ignored.
     """
     complete_lines = raw[: raw.rfind(b"\n") + 1].splitlines() if raw.strip(b"\0") else []
-    return [_parsed(text, path, number) for number, text in enumerate(complete_lines, 1)]
+    return [_parse_line(text, path, number) for number, text in enumerate(complete_lines, 1)]
 
 
-def _parsed(raw: bytes, path: str, number: int) -> Line:
+def _parse_line(raw: bytes, path: str, number: int) -> Line:
     try:
         line = json.loads(raw)
     except (ValueError, RecursionError):
@@ -391,7 +395,7 @@ def _parsed(raw: bytes, path: str, number: int) -> Line:
 
 def all_runs() -> tuple[list[Journal], list[str]]:
     """Return the journals of all runs on this machine, oldest first, and an error message for each unreadable run."""
-    directory = state_folder() / "runs"
+    directory = state_directory() / "runs"
     journals: list[Journal] = []
     faults: list[str] = []
     for path in sorted(directory.iterdir()) if directory.is_dir() else []:

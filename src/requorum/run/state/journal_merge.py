@@ -14,7 +14,7 @@ import msgspec
 Line = dict[str, Any]
 
 
-def believed(
+def trusted_lines(
     journals: Mapping[str, Sequence[Line]], members: int, hosts: Mapping[str, str] | None = None
 ) -> list[Line]:
     """Return the trusted lines from the members' journals.
@@ -28,28 +28,33 @@ def believed(
         line
         for name, lines in journals.items()
         for line in lines
-        if _is_its_own(line, name, member_hosts.get(name, ""))
+        if _is_about_member(line, name, member_hosts.get(name, ""))
     ]
     copies = Counter(
         text
         for lines in journals.values()
-        for text in {_text(line) for line in lines if _is_for_all(line, member_hosts)}
+        for text in {_canonical_json(line) for line in lines if _needs_majority(line, member_hosts)}
     )
     agreed = {text for text, count in copies.items() if 2 * count > members}
-    shared = {_text(line): line for lines in journals.values() for line in lines if _is_for_all(line, member_hosts)}
+    shared = {
+        _canonical_json(line): line
+        for lines in journals.values()
+        for line in lines
+        if _needs_majority(line, member_hosts)
+    }
     return [*own_lines, *sorted((shared[text] for text in agreed), key=lambda line: str(line["at"]))]
 
 
-def _is_its_own(line: Line, name: str, host: str) -> bool:
+def _is_about_member(line: Line, name: str, host: str) -> bool:
     """Return whether a line is about the given member or its host. A step ID names its target after the slash."""
     target = str(line["step"]).partition("/")[2]
     return target == name if line.get("member") == name else bool(host) and not line.get("member") and target == host
 
 
-def _is_for_all(line: Line, hosts: Mapping[str, str]) -> bool:
+def _needs_majority(line: Line, hosts: Mapping[str, str]) -> bool:
     """Return whether a line is about the whole cluster, or about a host that has no etcd member."""
     return not line.get("member") and str(line["step"]).partition("/")[2] not in hosts.values()
 
 
-def _text(line: Line) -> bytes:
+def _canonical_json(line: Line) -> bytes:
     return msgspec.json.encode(line, order="deterministic")

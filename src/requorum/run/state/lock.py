@@ -25,10 +25,12 @@ from requorum.procedures.model import PlanMember
 from requorum.run.state import formats, journal
 from requorum.shellwords import quote
 
-_LOOK = "use `requorum status` to check whether a run is in progress; if not, delete the lock file and try again"
+_BAD_LOCK_HINT = (
+    "use `requorum status` to check whether a run is in progress; if not, delete the lock file and try again"
+)
 
 
-BUSY = "busy"
+BUSY_FILE = "busy"
 """The name of the file that a connection locks with flock while it works on a host.
 
 After a connection drops, the next one uses this file to wait for the unfinished work.
@@ -41,22 +43,22 @@ class ShuttingDown(Locked):
     default_code = "shutdown-in-progress"
 
 
-def me(run: str, epoch: int) -> dict[str, Any]:
+def holder_record(run: str, epoch: int) -> dict[str, Any]:
     """Return the lock file contents that identify this process as the holder."""
     return {
         "schema": formats.LOCK,
         "run": run,
         "epoch": epoch,
         "holder": f"{getpass.getuser()}@{socket.gethostname()}",
-        "machine": _machine(),
+        "machine": _machine_id(),
         "pid": os.getpid(),
-        "started": _started(os.getpid()),
-        "boot": _boot(),
-        "pids": _pids(),
+        "started": _start_time(os.getpid()),
+        "boot": _boot_id(),
+        "pids": _pid_namespace(),
     }
 
 
-def _machine() -> str:
+def _machine_id() -> str:
     """Return the machine ID, which distinguishes machines with the same hostname."""
     try:
         return Path("/etc/machine-id").read_text().strip()
@@ -64,19 +66,19 @@ def _machine() -> str:
         return ""
 
 
-def _by_this_machine(lock: dict[str, Any]) -> bool:
+def _is_from_this_machine(lock: dict[str, Any]) -> bool:
     same_name = str(lock.get("holder", "")).endswith(f"@{socket.gethostname()}")
-    return same_name and lock.get("machine") == _machine()
+    return same_name and lock.get("machine") == _machine_id()
 
 
-def _boot() -> str:
+def _boot_id() -> str:
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     except OSError:
         return ""
 
 
-def _started(pid: int) -> str:
+def _start_time(pid: int) -> str:
     """Return a process's start time in clock ticks since boot, which is used to detect PID reuse."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[19]
@@ -84,7 +86,7 @@ def _started(pid: int) -> str:
         return ""
 
 
-def _pids() -> str:
+def _pid_namespace() -> str:
     """Return this process's PID namespace. Lock holders in another namespace, such as a container, cannot be checked."""
     try:
         return os.readlink("/proc/self/ns/pid")
@@ -97,27 +99,29 @@ def _is_visible(lock: dict[str, Any]) -> bool:
 
     Locks from 0.1.0 do not record a PID namespace. For those, only the machine is compared, as 0.1.0 did.
     """
-    return bool(_by_this_machine(lock) and _pids() and lock.get("pids", _pids()) == _pids())
+    return bool(
+        _is_from_this_machine(lock) and _pid_namespace() and lock.get("pids", _pid_namespace()) == _pid_namespace()
+    )
 
 
 def is_live(host: Connection, path: Path, held: dict[str, Any]) -> bool:
     """Return whether the holder of the lock at ``path`` is running locally, or has an open connection to the host."""
     if _is_visible(held):
-        return not _gone(held)
-    return bool(host.call(processes.holders_of, [path.parent]))
+        return not _holder_is_dead(held)
+    return bool(host.call(processes.find_holders, [path.parent]))
 
 
 def needs_take_over(held: dict[str, Any]) -> bool:
     """Return whether the run that holds a lock can be continued only with ``--take-over``."""
-    return not _gone(held)
+    return not _holder_is_dead(held)
 
 
-def _gone(lock: dict[str, Any]) -> bool:
+def _holder_is_dead(lock: dict[str, Any]) -> bool:
     """Return whether the process that holds the lock is provably dead."""
     if not _is_visible(lock):
         return False
-    if lock.get("boot") != _boot():
-        return bool(_machine())
+    if lock.get("boot") != _boot_id():
+        return bool(_machine_id())
     pid = int(lock["pid"])
     try:
         os.kill(pid, 0)
@@ -125,7 +129,7 @@ def _gone(lock: dict[str, Any]) -> bool:
         return True
     except OSError:
         pass  # the process exists, but belongs to another user
-    return _started(pid) not in ("", lock.get("started"))  # the PID was reused
+    return _start_time(pid) not in ("", lock.get("started"))  # the PID was reused
 
 
 def path_of(member: PlanMember) -> Path:
@@ -145,15 +149,15 @@ def read_at(host: Connection, path: Path) -> dict[str, Any]:
     except FileNotFoundError:
         return {}
     except (OSError, ValueError, RecursionError) as err:
-        raise RequorumError(f"cannot read the lock file {path}: {err}", hint=_LOOK) from err
+        raise RequorumError(f"cannot read the lock file {path}: {err}", hint=_BAD_LOCK_HINT) from err
     if isinstance(data, dict):
         formats.require(data, formats.LOCK, f"the lock file {path} on {host.name}")
     if not isinstance(data, dict) or not isinstance(data.get("run"), str) or not isinstance(data.get("pid"), int):
-        raise RequorumError(f"the lock file {path} has invalid contents", hint=_LOOK)
+        raise RequorumError(f"the lock file {path} has invalid contents", hint=_BAD_LOCK_HINT)
     return data
 
 
-def take(
+def acquire(
     host: Connection,
     member: PlanMember,
     run: str,
@@ -176,78 +180,78 @@ def take(
         if (
             is_power_run(run)
             and not (take_over or not host.has_python)
-            and (other := host.call(flock.hold, _busy(member)))
+            and (other := host.call(flock.acquire, _busy_path(member)))
         ):
             if lock := read(host, member):
-                raise of_another(host, member, lock)
+                raise locked_error(host, member, lock)
             raise Locked(
                 f"another requorum command is running on {member.name}: {other}",
                 hint="wait for the other command to finish; use `requorum runs` to check on it",
             )
-        if host.call(files.create_exclusively, path_of(member), json.dumps(me(run, epoch)).encode()):
+        if host.call(files.create_exclusively, path_of(member), json.dumps(holder_record(run, epoch)).encode()):
             return ""
     lock = read(host, member)
     holder = str(lock.get("run"))
-    if holder == run and _mine(lock):
+    if holder == run and _is_held_by_this_process(lock):
         return ""
-    reclaimable = is_power_run(holder) and (take_over or abandoned(host, member, lock))
+    reclaimable = is_power_run(holder) and (take_over or claim_if_abandoned(host, member, lock))
     if holder == run:
-        _gate_own(lock, run, take_over=take_over or reclaimable, command=command)
+        _require_holder_dead(lock, run, take_over=take_over or reclaimable, command=command)
     elif not reclaimable and not over(holder):
-        raise of_another(host, member, lock)
-    content = json.dumps(me(run, max(epoch, int(lock.get("epoch", 0)) + 1))).encode()
+        raise locked_error(host, member, lock)
+    content = json.dumps(holder_record(run, max(epoch, int(lock.get("epoch", 0)) + 1))).encode()
     host.call(files.write_durably, path_of(member), content)
     return holder if reclaimable and holder != run else ""
 
 
-def gate_take(host: Connection, member: PlanMember, run: str, *, take_over: bool, command: str) -> None:
+def require_acquirable(host: Connection, member: PlanMember, run: str, *, take_over: bool, command: str) -> None:
     """Raise Locked if :func:`acquire` is certain to raise it. The lock is only read."""
     lock = read(host, member)
-    if lock.get("run") == run and not _mine(lock):
-        _gate_own(lock, run, take_over=take_over, command=command)
+    if lock.get("run") == run and not _is_held_by_this_process(lock):
+        _require_holder_dead(lock, run, take_over=take_over, command=command)
     elif lock and lock["run"] != run and not is_power_run(lock["run"]):
-        raise of_another(host, member, lock)
+        raise locked_error(host, member, lock)
     elif not take_over:
-        gate_free(host, member, run)
+        require_no_active_run(host, member, run)
 
 
-def abandoned(host: Connection, member: PlanMember, held: dict[str, Any]) -> bool:
+def claim_if_abandoned(host: Connection, member: PlanMember, held: dict[str, Any]) -> bool:
     """Return whether a lock's holder is dead or has no connection to the host.
 
     If the holder has no connection, this connection claims exclusive access to the host as a side effect.
     """
-    disconnected = host.has_python and host.call(flock.hold, _busy(member)) is None
+    disconnected = host.has_python and host.call(flock.acquire, _busy_path(member)) is None
     if disconnected:
-        act_alone(host, member)
-    return disconnected or _gone(held)
+        claim_host(host, member)
+    return disconnected or _holder_is_dead(held)
 
 
-def _busy(member: PlanMember) -> str:
-    return str(path_of(member).with_name(BUSY))
+def _busy_path(member: PlanMember) -> str:
+    return str(path_of(member).with_name(BUSY_FILE))
 
 
-def gate_free(host: Connection, member: PlanMember, run: str) -> None:
+def require_no_active_run(host: Connection, member: PlanMember, run: str) -> None:
     """Raise Locked if another run on this machine is actively working on the member. Stale locks are ignored."""
     lock = read(host, member)
-    if lock and lock.get("run") != run and _by_this_machine(lock) and not _gone(lock):
-        raise of_another(host, member, lock)
+    if lock and lock.get("run") != run and _is_from_this_machine(lock) and not _holder_is_dead(lock):
+        raise locked_error(host, member, lock)
 
 
-def of_another(host: Connection, member: PlanMember, held: dict[str, Any]) -> Locked:
+def locked_error(host: Connection, member: PlanMember, held: dict[str, Any]) -> Locked:
     """Return the error for a lock that another run holds."""
     error = ShuttingDown if str(held.get("run")).endswith(SHUTDOWN) else Locked
     return error(
         f"{member.name} is locked by run {held.get('run')} ({held.get('holder')}, pid {held.get('pid')})",
-        hint=_way_out(host, member, str(held.get("run"))),
+        hint=_unlock_hint(host, member, str(held.get("run"))),
     )
 
 
-def act_alone(host: Connection, member: PlanMember) -> None:
+def claim_host(host: Connection, member: PlanMember) -> None:
     """Wait for any work that an earlier connection left running on the host, then block other connections."""
-    host.hold(_busy(member))
+    host.hold(_busy_path(member))
 
 
-def _gate_own(lock: dict[str, Any], run: str, *, take_over: bool, command: str) -> None:
+def _require_holder_dead(lock: dict[str, Any], run: str, *, take_over: bool, command: str) -> None:
     """Raise Locked if another process of the same run may still be alive, unless ``take_over`` is set."""
     if needs_take_over(lock) and not take_over:
         raise Locked(
@@ -256,9 +260,9 @@ def _gate_own(lock: dict[str, Any], run: str, *, take_over: bool, command: str) 
         )
 
 
-def _way_out(host: Connection, member: PlanMember, run: str) -> str:
+def _unlock_hint(host: Connection, member: PlanMember, run: str) -> str:
     """Return a hint for clearing another run's lock. A run that left only its lock cannot be resumed from this host."""
-    if not (journal.is_run_name(run) and host.call(files.there, path_of(member).with_name(run) / "plan.json")):
+    if not (journal.is_run_name(run) and host.call(files.check_exists, path_of(member).with_name(run) / "plan.json")):
         resume, remove = (
             shellwords.join(("requorum", "resume", run, "-i")),
             shellwords.join(("rm", str(path_of(member)))),
@@ -272,25 +276,25 @@ def _way_out(host: Connection, member: PlanMember, run: str) -> str:
             "wait for that run to finish; if you are sure that its process has exited, run "
             "`requorum startup --take-over` or `requorum shutdown --take-over`"
         )
-    flags, run = "" if journal.known_here(run) else " -i INVENTORY", quote(run)
+    flags, run = "" if journal.exists_locally(run) else " -i INVENTORY", quote(run)
     return f"run `requorum resume {run}{flags}` to continue that run, or `requorum rollback {run}{flags}` to undo it"
 
 
-def _mine(lock: dict[str, Any]) -> bool:
+def _is_held_by_this_process(lock: dict[str, Any]) -> bool:
     """Return whether the current process holds the lock."""
     return (
         lock.get("pid") == os.getpid()
-        and lock.get("started") == _started(os.getpid())
-        and lock.get("boot") == _boot()
-        and lock.get("pids", _pids()) == _pids()
-        and _by_this_machine(lock)
+        and lock.get("started") == _start_time(os.getpid())
+        and lock.get("boot") == _boot_id()
+        and lock.get("pids", _pid_namespace()) == _pid_namespace()
+        and _is_from_this_machine(lock)
     )
 
 
 def check(host: Connection, member: PlanMember, run: str) -> None:
     """Raise Locked if this process no longer holds the member's lock."""
     lock = read(host, member)
-    if lock.get("run") != run or not _mine(lock):
+    if lock.get("run") != run or not _is_held_by_this_process(lock):
         raise Locked(
             f"{member.name}: the lock was taken over by {lock.get('holder')} (epoch {lock.get('epoch')})",
             code="lock-lost",
@@ -300,5 +304,5 @@ def check(host: Connection, member: PlanMember, run: str) -> None:
 def release(host: Connection, member: PlanMember, run: str, *, inherited: bool = False) -> None:
     """Release the run's lock if this process holds it. With ``inherited``, also release it if a dead process left it."""
     lock = read(host, member)
-    if lock.get("run") == run and (inherited or _mine(lock)):
-        host.call(files.remove_made, path_of(member))
+    if lock.get("run") == run and (inherited or _is_held_by_this_process(lock)):
+        host.call(files.remove_created, path_of(member))

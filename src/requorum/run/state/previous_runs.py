@@ -16,7 +16,7 @@ from requorum.verdict.cluster import shutdown_record
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Earlier:
+class PreviousRuns:
     """The state left by earlier shutdowns and startups.
 
     - ``interrupted``: whether one of them left its lock behind.
@@ -25,17 +25,17 @@ class Earlier:
     """
 
     interrupted: bool = False
-    ran: frozenset[str] = frozenset()
+    stopped: frozenset[str] = frozenset()
 
 
-def look(survey: Survey, connections: Connections, *, take_over: bool) -> Earlier:
+def read(survey: Survey, connections: Connections, *, take_over: bool) -> PreviousRuns:
     """Return the state left by earlier runs. Raise Locked if another run is active or a recovery is unfinished."""
     members = [
         recover.planned_member(member, "keep", "", survey, "", "")
         for member in survey.members
-        if shutdown.understood(member)
+        if shutdown.is_manageable(member)
     ]
-    last_record = shutdown_record.newest(survey.members)
+    last_record = shutdown_record.latest_record(survey.members)
     interrupted, stopped = (
         False,
         set(last_record.stopped if last_record and not last_record.closed_by.endswith(STARTUP) else ()),
@@ -45,11 +45,15 @@ def look(survey: Survey, connections: Connections, *, take_over: bool) -> Earlie
         if not (lock_record := lock.read(host, member)):
             continue
         run = lock_record["run"]
-        if is_power_run(run) and journal.is_run_name(run) and (take_over or lock.abandoned(host, member, lock_record)):
+        if (
+            is_power_run(run)
+            and journal.is_run_name(run)
+            and (take_over or lock.claim_if_abandoned(host, member, lock_record))
+        ):
             interrupted = True
             with contextlib.suppress(OSError, UsageError):
                 raw = host.call(files.read_file, Path(member.place.work, run, "plan.json"))
-                stopped.update(shutdown.stopped_by(codec.decode(raw, Plan)))
-        elif not takeover.is_over(connections, members, run):
-            raise lock.of_another(host, member, lock_record)
-    return Earlier(interrupted=interrupted, ran=frozenset(stopped))
+                stopped.update(shutdown.services_stopped_by(codec.decode(raw, Plan)))
+        elif not takeover.has_ended(connections, members, run):
+            raise lock.locked_error(host, member, lock_record)
+    return PreviousRuns(interrupted=interrupted, stopped=frozenset(stopped))

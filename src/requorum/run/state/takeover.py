@@ -32,18 +32,18 @@ from requorum.survey.readers import disk_layout
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Told:
+class HostReport:
     """A host's report about its own member, with its copy of a plan. ``fault`` is the error if the query failed."""
 
     host: str
     fault: str = ""
     deployment: Deployment | None = None
-    place: DiskLayout | None = None
-    tools: Binaries | Unknown | None = None
+    layout: DiskLayout | None = None
+    binaries: Binaries | Unknown | None = None
     plan: Plan | None = None
 
 
-def fetch(run: str, inventory: Inventory, connections: Connections, programs: str = "") -> None:
+def fetch(run: str, inventory: Inventory, connections: Connections, binaries_dir: str = "") -> None:
     """Fetch a run's plan from the hosts and store it on this machine. The journal is read from the members as usual.
 
     ``binaries_dir`` is the local directory of the etcd binaries. Raise UsageError if no host has the plan. Raise
@@ -52,9 +52,9 @@ def fetch(run: str, inventory: Inventory, connections: Connections, programs: st
     if not journals.is_run_name(run):
         raise UsageError(f"{run!r} is not a valid run name")
     hosts = [host for host in inventory.hosts if "etcd" in host.roles]
-    reports = parallel_map(lambda host: _ask(host, connections[host.name], run), hosts)
+    reports = parallel_map(lambda host: _report_with_plan(host, connections[host.name], run), hosts)
     members = [report for report in reports if report is not None]
-    plans = {report.host: _without_ways(report.plan) for report in members if report.plan is not None}
+    plans = {report.host: _without_local_settings(report.plan) for report in members if report.plan is not None}
     if not plans:
         reasons = "; ".join(f"{report.host}: {report.fault or 'no record of this run'}" for report in members)
         raise UsageError(
@@ -64,23 +64,27 @@ def fetch(run: str, inventory: Inventory, connections: Connections, programs: st
     copies = [*plans.values()]
     plan = max(copies, key=copies.count)
     if 2 * copies.count(plan) <= len(members):
-        raise _too_few(plan, [report for report in members if plans.get(report.host) == plan], members, connections)
-    journals.adopt(_as_told(_reached_by(plan, inventory), members, programs))
+        raise _no_majority_error(
+            plan, [report for report in members if plans.get(report.host) == plan], members, connections
+        )
+    journals.adopt(_reconcile_plan(_with_inventory_addresses(plan, inventory), members, binaries_dir))
 
 
-def _too_few(plan: Plan, agreeing: Sequence[Told], members: Sequence[Told], connections: Connections) -> Refused:
+def _no_majority_error(
+    plan: Plan, agreeing: Sequence[HostReport], members: Sequence[HostReport], connections: Connections
+) -> Refused:
     names = [report.host for report in agreeing]
     errors = [f"{report.host}: {report.fault}" for report in members if report.fault]
     journal_paths = [
-        (report.host, Path(report.place.work, plan.run, "journal.jsonl")) for report in agreeing if report.place
+        (report.host, Path(report.layout.work, plan.run, "journal.jsonl")) for report in agreeing if report.layout
     ]
-    if not errors and any(connections[host].call(files.size_if_there, path) for host, path in journal_paths):
+    if not errors and any(connections[host].call(files.read_size_or_zero, path) for host, path in journal_paths):
         hint = (
             "the run may have been cleaned up while these hosts were down; use `requorum status` to see what "
             "is left and how to remove it"
         )
     elif not errors:
-        locks = {report.host: Path(report.place.work, "lock.json") for report in agreeing if report.place}
+        locks = {report.host: Path(report.layout.work, "lock.json") for report in agreeing if report.layout}
         locked_hosts = [
             host for host, path in locks.items() if lock.read_at(connections[host], path).get("run") == plan.run
         ]
@@ -114,13 +118,13 @@ def _too_few(plan: Plan, agreeing: Sequence[Told], members: Sequence[Told], conn
     )
 
 
-def _without_ways(plan: Plan) -> Plan:
+def _without_local_settings(plan: Plan) -> Plan:
     """Return the plan without the addresses and paths that depend on the operator's machine, for comparison."""
     hosts = tuple(replace(host, address=HERE) for host in plan.hosts)
     return replace(plan, hosts=hosts, tools="", power=replace(plan.power, workers=(), kubeconfig=""))
 
 
-def _reached_by(plan: Plan, inventory: Inventory) -> Plan:
+def _with_inventory_addresses(plan: Plan, inventory: Inventory) -> Plan:
     """Return the plan with host addresses from the inventory. Raise Refused if the inventory lacks a host."""
     addresses = {host.name: host.address for host in inventory.hosts}
     hosts = {host.name: host for host in plan.hosts}
@@ -143,44 +147,44 @@ def workers_of(inventory: Inventory) -> tuple[PlanHost, ...]:
     return tuple(PlanHost(name=host.name, roles=host.roles, address=host.address) for host in inventory.workers)
 
 
-def _as_told(plan: Plan, reports: Sequence[Told], binaries_dir: str) -> Plan:
+def _reconcile_plan(plan: Plan, reports: Sequence[HostReport], binaries_dir: str) -> Plan:
     """Return the plan with the binary paths that each member's host reports.
 
     Raise Refused if a host reports directories or a deployment that differ from the plan.
     """
     by_host = {report.host: report for report in reports if not report.fault}
     members = tuple(
-        _its_own(plan, member, by_host[member.host], binaries_dir) if member.host in by_host else member
+        _reconcile_member(plan, member, by_host[member.host], binaries_dir) if member.host in by_host else member
         for member in plan.members
     )
     return replace(plan, members=members, tools=binaries_dir)
 
 
-def _its_own(plan: Plan, member: PlanMember, report: Told, binaries_dir: str) -> PlanMember:
-    assert report.place is not None
+def _reconcile_member(plan: Plan, member: PlanMember, report: HostReport, binaries_dir: str) -> PlanMember:
+    assert report.layout is not None
     assert report.deployment is not None
-    if _paths(member.place, member.deployment) != _paths(report.place, report.deployment):
+    if _paths(member.place, member.deployment) != _paths(report.layout, report.deployment):
         raise Refused(
             f"{member.name}'s directories or deployment do not match run {plan.run}: the plan has the data dir "
-            f"{member.place.data_dir}, and {report.host} reports {report.place.data_dir}",
+            f"{member.place.data_dir}, and {report.host} reports {report.layout.data_dir}",
             code="plan-member-differs",
             changed="nothing was changed",
             hint="continue from the machine that started the run, or check what has changed on the host since then",
         )
-    if isinstance(report.tools, Binaries) and not member.bring_tools:
-        return replace(member, tools=report.tools)
-    directory = f"{report.place.work}/{plan.run}/tools" if member.bring_tools else binaries_dir
+    if isinstance(report.binaries, Binaries) and not member.bring_tools:
+        return replace(member, tools=report.binaries)
+    directory = f"{report.layout.work}/{plan.run}/tools" if member.bring_tools else binaries_dir
     paths = {name: f"{directory}/{name}" for name in ("etcd", "etcdctl", "etcdutl")}
     return replace(member, tools=Binaries(**paths, version=member.tools.version))
 
 
-def _paths(place: DiskLayout, deployment: Deployment) -> tuple[object, ...]:
+def _paths(layout: DiskLayout, deployment: Deployment) -> tuple[object, ...]:
     """Return the directories and deployment details that a run acts on, for comparison."""
-    dirs = place.data_dir, place.wal_dir, place.work, place.wal_work
+    dirs = layout.data_dir, layout.wal_dir, layout.work, layout.wal_work
     return *dirs, deployment.kind, deployment.units, deployment.files[:1]
 
 
-def known(inventory: Inventory, connections: Connections) -> list[dict[str, Any]]:
+def list_runs(inventory: Inventory, connections: Connections) -> list[dict[str, Any]]:
     """Return the name, hosts and state of every run that is stored on any host.
 
     The state is the most advanced one that any host recorded. It is empty if the run has neither finished nor started
@@ -201,12 +205,12 @@ def known(inventory: Inventory, connections: Connections) -> list[dict[str, Any]
 def _runs_on(host: Host, connection: Connection) -> dict[str, str]:
     """Return the state of each run stored on a host, by run name. The result is empty if the host cannot be queried."""
     report, states = _member_on(host, connection), dict[str, str]()
-    if report is None or report.place is None:
+    if report is None or report.layout is None:
         return states
-    work = Path(report.place.work)
+    work = Path(report.layout.work)
     with contextlib.suppress(RequorumError, OSError):
-        for name in connection.call(files.names_in, work):
-            if journals.is_run_name(name) and connection.call(files.there, work / name / "plan.json"):
+        for name in connection.call(files.list_dir, work):
+            if journals.is_run_name(name) and connection.call(files.check_exists, work / name / "plan.json"):
                 states[name] = state_on(connection, work / name)
     return states
 
@@ -216,26 +220,26 @@ def agreed_state(states: Sequence[str]) -> str:
     return next((state for state in states if 2 * states.count(state) > len(states)), "")
 
 
-def state_by_vote(connections: Connections, places: Sequence[tuple[str, DiskLayout]], run: str) -> str:
+def majority_state(connections: Connections, layouts: Sequence[tuple[str, DiskLayout]], run: str) -> str:
     """Return a run's state according to a majority of members. ``layouts`` gives each member's host and disk layout."""
     if not journals.is_run_name(run):
         return ""
     return agreed_state(
-        parallel_map(lambda target: state_on(connections[target[0]], Path(target[1].work, run)), places)
+        parallel_map(lambda target: state_on(connections[target[0]], Path(target[1].work, run)), layouts)
     )
 
 
-def is_over(connections: Connections, members: Sequence[PlanMember], run: str) -> bool:
+def has_ended(connections: Connections, members: Sequence[PlanMember], run: str) -> bool:
     """Return whether a majority of the members' hosts report that a run has finished or been rolled back."""
     layouts = [(member.host, member.place) for member in members]
-    return state_by_vote(connections, layouts, run) in (journals.FINISHED, journals.ROLLED_BACK)
+    return majority_state(connections, layouts, run) in (journals.FINISHED, journals.ROLLED_BACK)
 
 
-def state_on(connection: Connection, folder: Path) -> str:
+def state_on(connection: Connection, directory: Path) -> str:
     """Return a run's state according to the journal in ``directory`` on one host. Truncated lines are ignored."""
     state = ""
     with contextlib.suppress(RequorumError, OSError):
-        for line in connection.call(files.read_file, folder / "journal.jsonl").splitlines():
+        for line in connection.call(files.read_file, directory / "journal.jsonl").splitlines():
             with contextlib.suppress(ValueError, AttributeError):
                 entry = json.loads(line)
                 if not formats.matches(entry, formats.JOURNAL):
@@ -245,7 +249,7 @@ def state_on(connection: Connection, folder: Path) -> str:
     return state
 
 
-def members_on(hosts: Sequence[Host], connections: Connections) -> list[Told]:
+def members_on(hosts: Sequence[Host], connections: Connections) -> list[HostReport]:
     """Ask each etcd host in ``hosts`` for its member's deployment and directories."""
     etcd_hosts = [host for host in hosts if "etcd" in host.roles]
     return [
@@ -253,32 +257,32 @@ def members_on(hosts: Sequence[Host], connections: Connections) -> list[Told]:
     ]
 
 
-def _member_on(host: Host, connection: Connection) -> Told | None:
+def _member_on(host: Host, connection: Connection) -> HostReport | None:
     """Return a host's report about its etcd member, or None if the host has no member."""
     try:
         deployment = kinds.find(connection, host.etcd)
         if deployment is None:
             return None
-        config = kinds.of(deployment).read_config(connection, deployment)
-        layout = connection.call(disk_layout.read_place, datadir.layout_of(config.data_dir, config.wal_dir))
+        config = kinds.driver_for(deployment).read_config(connection, deployment)
+        layout = connection.call(disk_layout.read_layout, datadir.layout_of(config.data_dir, config.wal_dir))
         if isinstance(layout, Unknown):
-            return Told(host=host.name, fault=layout.unknown)
+            return HostReport(host=host.name, fault=layout.unknown)
         host_binaries = binaries.find(connection, deployment, config) if deployment.supervised else None
-        return Told(host=host.name, deployment=deployment, place=layout, tools=host_binaries)
+        return HostReport(host=host.name, deployment=deployment, layout=layout, binaries=host_binaries)
     except (RequorumError, OSError) as err:
-        return Told(host=host.name, fault=str(err))
+        return HostReport(host=host.name, fault=str(err))
 
 
-def _ask(host: Host, connection: Connection, run: str) -> Told | None:
+def _report_with_plan(host: Host, connection: Connection, run: str) -> HostReport | None:
     """Return a host's report about its etcd member, including its copy of the plan for ``run``."""
     report = _member_on(host, connection)
-    if report is None or report.place is None:
+    if report is None or report.layout is None:
         return report
-    path = Path(report.place.work) / run / "plan.json"
+    path = Path(report.layout.work) / run / "plan.json"
     try:
-        if not connection.call(files.there, path):
+        if not connection.call(files.check_exists, path):
             return report
         plan = codec.decode(connection.call(files.read_file, path), Plan)
     except (RequorumError, OSError) as err:
-        return Told(host=host.name, fault=str(err))
+        return HostReport(host=host.name, fault=str(err))
     return replace(report, plan=plan) if plan.run == run else report

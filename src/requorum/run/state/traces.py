@@ -15,7 +15,7 @@ from requorum.hosts.system import commands, files, image_pins
 from requorum.run.state import journal, lock, takeover
 
 DU_SECONDS = 60.0
-ORIGINAL = ".requorum-"
+ORIGINAL_SEPARATOR = ".requorum-"
 """The separator in ``FILE.requorum-RUN``, the name under which a run saves the original of a configuration file."""
 
 
@@ -57,7 +57,7 @@ class Entry:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Standing:
+class RunStatus:
     """The status of a run according to the members that respond.
 
     - ``state``: the journal state, or empty for an unfinished run.
@@ -78,7 +78,7 @@ class Standing:
         return self.state in (journal.FINISHED, journal.ROLLED_BACK)
 
 
-def places(survey: Survey) -> list[tuple[str, DiskLayout]]:
+def member_layouts(survey: Survey) -> list[tuple[str, DiskLayout]]:
     """Return the host and the directories of each member that could be inspected."""
     return [(member.host, member.layout) for member in survey.members if member.layout]
 
@@ -103,11 +103,11 @@ def fences(survey: Survey) -> list[Fence]:
 
 def locks(connections: Connections, members: Sequence[tuple[str, DiskLayout]]) -> list[Lock]:
     """Return the locks of these members."""
-    results = parallel_map(lambda member: _lock(connections[member[0]], member[1]), members)
+    results = parallel_map(lambda member: _read_lock(connections[member[0]], member[1]), members)
     return [result for result in results if result]
 
 
-def _lock(connection: Connection, layout: DiskLayout) -> Lock | None:
+def _read_lock(connection: Connection, layout: DiskLayout) -> Lock | None:
     path = Path(layout.work, "lock.json")
     try:
         record: dict[str, Any] = lock.read_at(connection, path)
@@ -125,13 +125,15 @@ def _lock(connection: Connection, layout: DiskLayout) -> Lock | None:
         return Lock(host=connection.name, path=str(path), fault=str(err))
 
 
-def standing(connections: Connections, members: Sequence[tuple[str, DiskLayout]], run: str, *, of: int) -> Standing:
+def read_status(
+    connections: Connections, members: Sequence[tuple[str, DiskLayout]], run: str, *, total: int
+) -> RunStatus:
     """Query ``members`` for the status of a run. ``total`` is the number of all members, including unreachable ones."""
 
     def state_at(member: tuple[str, DiskLayout]) -> str | None:
         connection, directory = connections[member[0]], Path(member[1].work, run)
         with contextlib.suppress(RequorumError, OSError):
-            if not journal.is_run_name(run) or not connection.call(files.there, directory / "plan.json"):
+            if not journal.is_run_name(run) or not connection.call(files.check_exists, directory / "plan.json"):
                 return None
         return takeover.state_on(connection, directory)
 
@@ -140,20 +142,20 @@ def standing(connections: Connections, members: Sequence[tuple[str, DiskLayout]]
     # A member that missed the end of the run reports an earlier state, so use the most advanced state that at least
     # half of them report.
     furthest = (journal.ROLLED_BACK, journal.ROLLING_BACK, journal.FINISHED)
-    return Standing(
+    return RunStatus(
         state=next((state for state in furthest if 2 * states.count(state) >= max(len(states), 1)), ""),
         agreed=takeover.agreed_state([state or "" for state in responses]) == journal.FINISHED,
         hosts=tuple(host for (host, _), state in zip(members, responses, strict=True) if state is not None),
-        forgotten=not states or 2 * responses.count(None) > of,
+        forgotten=not states or 2 * responses.count(None) > total,
     )
 
 
-def work_dirs(place: DiskLayout) -> list[Path]:
+def work_dirs(layout: DiskLayout) -> list[Path]:
     """Return a member's work directories, one for each file system that it uses."""
-    return [Path(path) for path in dict.fromkeys((place.work, place.snap_work, place.wal_work)) if path]
+    return [Path(path) for path in dict.fromkeys((layout.work, layout.snap_work, layout.wal_work)) if path]
 
 
-def run_entries(connection: Connection, place: DiskLayout, configs: Sequence[str]) -> dict[str, list[Entry]]:
+def run_entries(connection: Connection, layout: DiskLayout, configs: Sequence[str]) -> dict[str, list[Entry]]:
     """Return each run's files on a host: the contents of its work directories and its saved originals of ``configs``.
 
     Files that belong to no run are listed under an empty string.
@@ -161,18 +163,18 @@ def run_entries(connection: Connection, place: DiskLayout, configs: Sequence[str
     paths: dict[Path, str] = {}
     for config in map(Path, configs):
         for directory in (
-            (config.parent, parked_manifests.folder_of(config.parent)) if config.parent.name else (config.parent,)
+            (config.parent, parked_manifests.parking_dir(config.parent)) if config.parent.name else (config.parent,)
         ):
-            for name in connection.call(files.names_in, directory):
-                original, _, run = name.rpartition(ORIGINAL)
+            for name in connection.call(files.list_dir, directory):
+                original, _, run = name.rpartition(ORIGINAL_SEPARATOR)
                 if original == config.name and journal.is_run_name(run):
                     paths[directory / name] = run
-    for work in work_dirs(place):
-        for name in connection.call(files.names_in, work):
+    for work in work_dirs(layout):
+        for name in connection.call(files.list_dir, work):
             if name.endswith(".db"):
                 paths[work / name] = ""
-            elif journal.is_run_name(name) and name != lock.BUSY:
-                paths |= {work / name / inner: name for inner in connection.call(files.names_in, work / name)}
+            elif journal.is_run_name(name) and name != lock.BUSY_FILE:
+                paths |= {work / name / inner: name for inner in connection.call(files.list_dir, work / name)}
     entries: dict[str, list[Entry]] = {}
     for entry in _measure(connection, [*paths]):
         entries.setdefault(paths[entry.path], []).append(entry)
@@ -203,6 +205,6 @@ def runs_pods(survey: Survey, host: str) -> bool:
 def pins(connection: Connection) -> dict[str, tuple[str, ...]]:
     """Return the images that each run has pinned. Raise RequorumError if the container runtime does not respond."""
     images: dict[str, tuple[str, ...]] = {}
-    for run, image in connection.call(image_pins.pins, kubelet.read(connection).socket):
+    for run, image in connection.call(image_pins.list_pins, kubelet.read(connection).socket):
         images[run] = (*images.get(run, ()), image)
     return images

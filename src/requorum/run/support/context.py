@@ -13,14 +13,14 @@ from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import Task
 from requorum.hosts.system import files, member_files, processes
 from requorum.polling import attempts
-from requorum.procedures.model import Part, Plan, PlanMember, Step, parts_of, trees_of, work_of
+from requorum.procedures.model import DirPair, Plan, PlanMember, Step, dir_pairs, stored_trees, work_dir_of
 from requorum.proof.prove import HEALTH_SECONDS, Asked
 from requorum.run.state.journal import Journal
 from requorum.run.support import stuck_process
 from requorum.survey.member import binaries
 from requorum.survey.member.copies import Copies
 from requorum.verdict.model import Source
-from requorum.workbench.audit import Ahead
+from requorum.workbench.audit import PrecomputedDigests
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,23 +45,23 @@ class Context:
     journal: Journal
     connections: Connections
     ask: Callable[[str], bool]
-    programs: Binaries | None = None
+    local_binaries: Binaries | None = None
     take_over: bool = False
     fresh: bool = False
-    leaving: Mapping[str, str] = field(default_factory=dict)
+    newly_left_out: Mapping[str, str] = field(default_factory=dict)
     data_moved: bool = False
     yes: bool = False
     epoch: int = 1
     deadline: float = math.inf
-    behind: tuple[str, ...] = ()
-    holder: str = ""
-    saving: list[Task[None]] = field(default_factory=list)
-    read_ahead: list[Ahead] = field(default_factory=list)
+    following_runs: tuple[str, ...] = ()
+    hold_fence: str = ""
+    snapshot_tasks: list[Task[None]] = field(default_factory=list)
+    read_ahead: list[PrecomputedDigests] = field(default_factory=list)
     copies: Copies = field(default_factory=Copies)
-    waiting: dict[str, float] = field(default_factory=dict)
+    blocked_since: dict[str, float] = field(default_factory=dict)
     interrupted: Callable[[], bool] = lambda: False
-    caught_up: Callable[[str, int, int], None] = lambda _member, _applied, _total: None
-    moved: Callable[[str, int, int], None] = lambda _host, _done, _total: None
+    on_catch_up: Callable[[str, int, int], None] = lambda _member, _applied, _total: None
+    on_transfer: Callable[[str, int, int], None] = lambda _host, _done, _total: None
 
     @property
     def plan(self) -> Plan:
@@ -76,7 +76,7 @@ class Context:
         return self.plan.source
 
     @property
-    def least_revision(self) -> int:
+    def min_revision(self) -> int:
         """The minimum revision that the cluster must reach by the end of the run."""
         return self.plan.least_revision
 
@@ -84,7 +84,7 @@ class Context:
         """Return all steps of the plan."""
         return [step for phase in self.plan.phases for step in phase.steps]
 
-    def begun(self) -> list[Step]:
+    def begun_steps(self) -> list[Step]:
         """Return the steps of the plan that have been started."""
         return [step for step in self.steps() if step.id in self.journal.begun]
 
@@ -97,62 +97,62 @@ class Context:
         """Return the connection to a member's host."""
         return self.connections[member.host]
 
-    def tools(self, member: PlanMember) -> Binaries:
+    def binaries_of(self, member: PlanMember) -> Binaries:
         """Return the etcd binaries for a member. Local, unsupervised members use those that the operator supplied."""
         is_local = not member.deployment.supervised and self.host(member).local
-        return self.programs if is_local and self.programs else member.tools
+        return self.local_binaries if is_local and self.local_binaries else member.tools
 
-    def asked(self) -> list[Asked]:
+    def clients(self) -> list[Asked]:
         """Return a client for each member that will be running at the end of the run."""
-        return [self.asked_of(member) for member in self.plan.started]
+        return [self.client_of(member) for member in self.plan.started]
 
-    def asked_of(self, member: PlanMember) -> Asked:
+    def client_of(self, member: PlanMember) -> Asked:
         """Return a client that queries a member from its own host, with its own certificates."""
         use_container = self.plan.switches and member.bring_tools and member.deployment.image
-        member_binaries = self._in_container(member) if use_container else self.tools(member)
-        return Asked(host=self.host(member), tools=member_binaries, config=member.config)
+        member_binaries = self._container_binaries(member) if use_container else self.binaries_of(member)
+        return Asked(host=self.host(member), binaries=member_binaries, config=member.config)
 
-    def _in_container(self, member: PlanMember) -> Binaries:
+    def _container_binaries(self, member: PlanMember) -> Binaries:
         """Wait for a member's container to start, and return the binaries inside it. Queries need no copy of them."""
         reason = ""
         for attempt, _ in enumerate(attempts(HEALTH_SECONDS, 1)):
-            if attempt and (reason := self.dead(member.config)):  # give the container a second to appear
+            if attempt and (reason := self.down_reason(member.config)):  # give the container a second to appear
                 break
             if isinstance(result := binaries.find(self.host(member), member.deployment, member.config), Binaries):
                 return result
         raise RequorumError(f"{member.name} is not running: {reason or 'its container has not started'}")
 
-    def dead(self, config: MemberConfig) -> str:
+    def down_reason(self, config: MemberConfig) -> str:
         """Return why a started member is no longer running, or an empty string if it is running.
 
         Loops that wait for a member call this, so it also raises RequorumError after Ctrl-C or if etcd is hung.
         """
-        self.go_on()
+        self.check_interrupt()
         member = self.plan.member(config.name)
-        host, directories = self.host(member), folders_of(member)
-        if reason := kinds.of(member.deployment).dead(host, member.deployment, directories):
+        host, directories = self.host(member), member_directories(member)
+        if reason := kinds.driver_for(member.deployment).failure_reason(host, member.deployment, directories):
             return reason
-        stuck_process.refuse(host, member.name, directories, self.waiting)
+        stuck_process.raise_if_hung(host, member.name, directories, self.blocked_since)
         return ""
 
-    def go_on(self) -> None:
+    def check_interrupt(self) -> None:
         """Raise RequorumError if the operator has interrupted the run."""
         if self.interrupted():
             raise RequorumError("interrupted")
 
-    def work(self, member: PlanMember) -> Path:
+    def work_dir(self, member: PlanMember) -> Path:
         """Return this run's work directory on the file system of a member's data dir."""
-        return Path(work_of(member, self.plan.run))
+        return Path(work_dir_of(member, self.plan.run))
 
 
-def folders_of(member: PlanMember) -> list[Path]:
+def member_directories(member: PlanMember) -> list[Path]:
     """Return the directories that a member's etcd writes to."""
     return [Path(member.place.data_dir), Path(member.place.wal_dir)]
 
 
-def nothing_runs(context: Context, member: PlanMember) -> None:
+def require_stopped(context: Context, member: PlanMember) -> None:
     """Raise RequorumError if any process has the member's files open."""
-    running = context.host(member).call(processes.holders_of, folders_of(member))
+    running = context.host(member).call(processes.find_holders, member_directories(member))
     if running:
         holder = running[0]
         raise RequorumError(
@@ -161,58 +161,62 @@ def nothing_runs(context: Context, member: PlanMember) -> None:
         )
 
 
-def still_fenced(context: Context, member: PlanMember) -> None:
+def require_fenced(context: Context, member: PlanMember) -> None:
     """Raise RequorumError unless this run's fence is in place and no process has the member's files open.
 
     Members that the run only reads have no fence, so only their open files are checked.
     """
     if member in context.plan.only_read:
-        nothing_runs(context, member)
+        require_stopped(context, member)
         return
-    fence = kinds.of(member.deployment).fenced_by(context.host(member), member.deployment)
+    fence = kinds.driver_for(member.deployment).fenced_by(context.host(member), member.deployment)
     if fence != context.plan.run:
         raise RequorumError(
-            f"{member.name}: the fence is gone ({kinds.by_hand(member.deployment).fence_at(member.deployment)} was replaced)",
+            f"{member.name}: the fence is gone ({kinds.manual_commands_for(member.deployment).fence_location(member.deployment)} was replaced)",
             hint="a person or a configuration management tool overwrote the file; prevent further changes, "
             "then resume the run",
         )
-    nothing_runs(context, member)
+    require_stopped(context, member)
 
 
-def parts(context: Context, member: PlanMember, name: str) -> tuple[Part, Part]:
+def parts(context: Context, member: PlanMember, name: str) -> tuple[DirPair, DirPair]:
     """Return a member's WAL and db directories, each paired with its location in the run's subdirectory ``name``."""
-    return parts_of(member, context.plan.run, name)
+    return dir_pairs(member, context.plan.run, name)
 
 
-def take_out(context: Context, member: PlanMember, name: str, *, others: bool = False) -> int:
+def move_out(context: Context, member: PlanMember, name: str, *, others: bool = False) -> int:
     """Move a member's etcd files into the run's subdirectory ``name``, and return how many were moved.
 
     With ``others``, all other files in the same directories are moved too.
     """
     host = context.host(member)
     return sum(
-        host.call(member_files.move, Path(part.folder), Path(part.kept), Path(part.work), log=part.log, others=others)
+        host.call(
+            member_files.move, Path(part.directory), Path(part.kept), Path(part.work), wal=part.is_wal, others=others
+        )
         for part in parts(context, member, name)
     )
 
 
-def put_in(context: Context, member: PlanMember, name: str, displaced: str = "") -> None:
+def move_in(context: Context, member: PlanMember, name: str, displaced: str = "") -> None:
     """Move the files in the run's subdirectory ``name`` into a member's directories.
 
     Files that are in the way are moved to the subdirectory ``displaced``. Without ``displaced``, they cause an error.
     """
     run, host = context.plan.run, context.host(member)
-    displaced_trees = [Path(tree) for tree, _ in trees_of(member, run, displaced)] if displaced else [None, None]
-    for (tree, directory), other in zip(trees_of(member, run, name), displaced_trees, strict=False):
-        host.call(member_files.put_in, Path(tree), Path(directory), other)
+    displaced_trees = [Path(tree) for tree, _ in stored_trees(member, run, displaced)] if displaced else [None, None]
+    for (tree, directory), other in zip(stored_trees(member, run, name), displaced_trees, strict=False):
+        host.call(member_files.install_tree, Path(tree), Path(directory), other)
 
 
-def take_out_written(context: Context, member: PlanMember) -> None:
+def set_aside_new_data(context: Context, member: PlanMember) -> None:
     """Set aside the files that the run installed and that etcd has written since. Remove directories the run created."""
-    take_out(context, member, "rolled-back")
+    move_out(context, member, "rolled-back")
     host = context.host(member)
     created = [
-        Path(part.folder) for part in parts(context, member, "old") if not host.call(files.there, Path(part.kept))
+        Path(part.directory)
+        for part in parts(context, member, "old")
+        if not host.call(files.check_exists, Path(part.kept))
     ]
     for directory in created:
         host.call(files.remove_if_empty, directory)

@@ -9,15 +9,15 @@ from requorum.procedures.model import PlanMember
 from requorum.run.support.context import Context, parts
 from requorum.shellwords import quote
 
-LOG_BYTES = 64 << 20
+WAL_FILE_BYTES = 64 << 20
 """The size of a WAL file as preallocated by etcd and etcdutl."""
-START_BYTES = 2 * LOG_BYTES
+START_BYTES = 2 * WAL_FILE_BYTES
 """The free space that etcd needs to start: the current WAL file and the next one."""
-BENCH = 3
+BUILD_SPACE_FACTOR = 3
 """The space that the temporary etcd needs, as a multiple of the db size: a db copy, a snapshot and a WAL."""
 
 
-def try_disk(context: Context, member: PlanMember, needed_bytes: int) -> None:
+def probe_disk(context: Context, member: PlanMember, needed_bytes: int) -> None:
     """Raise RequorumError unless the run can make its changes on a member's disk.
 
     The member's files must be movable to the work directory, ``needed_bytes`` must fit next to its db, and its
@@ -25,14 +25,16 @@ def try_disk(context: Context, member: PlanMember, needed_bytes: int) -> None:
     """
     host = context.host(member)
     for part in parts(context, member, "old"):
-        if reason := host.call(member_files.trial, Path(part.folder), Path(part.work), 0 if part.log else needed_bytes):
+        if reason := host.call(
+            member_files.probe_set_aside, Path(part.directory), Path(part.work), 0 if part.is_wal else needed_bytes
+        ):
             can_skip = context.plan.kind != "replace member" and len(context.plan.members) > 2
             skip_hint = f"; or add `--without {quote(member.name)}` to continue without this member" if can_skip else ""
             raise RequorumError(
                 f"{member.name}: {reason}", hint=f"free up space or repair the disk, then rerun the command{skip_hint}"
             )
     config_files = member.deployment.files if member.role != "keep" else ()
-    if path := host.call(member_files.locked, [Path(file) for file in config_files]):
+    if path := host.call(member_files.find_immutable, [Path(file) for file in config_files]):
         raise RequorumError(
             f"{member.name}: {path} is immutable or append-only (chattr +i or +a), but must be changed to fence "
             "and start etcd",
@@ -40,7 +42,7 @@ def try_disk(context: Context, member: PlanMember, needed_bytes: int) -> None:
         )
 
 
-def room_for(context: Context, member: PlanMember) -> int:
+def space_needed(context: Context, member: PlanMember) -> int:
     """Return the additional disk space, in bytes, that a run needs on a member's disk up to and including its start."""
     plan = context.plan
     if member.role in ("leave fenced", "keep") or plan.switches:
@@ -51,15 +53,15 @@ def room_for(context: Context, member: PlanMember) -> int:
         return START_BYTES
     owner = context.connections[plan.source.host] if plan.source.host else LocalConnection()
     source_left_out = plan.source.host in context.journal.left_out
-    db_size = member.place.used if source_left_out else owner.call(files.size_of, plan.source.db)
-    return room_to_build(db_size) if member.name == plan.source_on else db_size + LOG_BYTES + START_BYTES
+    db_size = member.place.used if source_left_out else owner.call(files.read_size, plan.source.db)
+    return space_to_build(db_size) if member.name == plan.source_on else db_size + WAL_FILE_BYTES + START_BYTES
 
 
-def least_room(db: int, *, builds: bool) -> int:
+def min_free_space(db_size: int, *, builds: bool) -> int:
     """Return the minimum free space, in bytes, that the rebuild steps require for a db of ``db_size`` bytes."""
-    return (BENCH if builds else 1) * db + LOG_BYTES
+    return (BUILD_SPACE_FACTOR if builds else 1) * db_size + WAL_FILE_BYTES
 
 
-def room_to_build(db: int) -> int:
+def space_to_build(db_size: int) -> int:
     """Return the space, in bytes, that a rebuild uses on the build host for a db of ``db_size`` bytes."""
-    return max(2 * db + START_BYTES, BENCH * db) + LOG_BYTES
+    return max(2 * db_size + START_BYTES, BUILD_SPACE_FACTOR * db_size) + WAL_FILE_BYTES

@@ -16,19 +16,19 @@ from requorum.survey import gather
 IsFinished = Callable[[str], bool]
 
 
-def finished_on(connections: Connections, places: Sequence[tuple[str, DiskLayout]]) -> IsFinished:
+def finished_on(connections: Connections, layouts: Sequence[tuple[str, DiskLayout]]) -> IsFinished:
     """Return a predicate that checks whether a majority of members report a recovery or replacement as finished.
 
     ``layouts`` gives each member's host and disk layout. These members have no record of another cluster's runs on the
     same hosts, so that cluster's fences are never mistaken for leftovers.
     """
 
-    return lambda run: not is_power_run(run) and takeover.state_by_vote(connections, places, run) == journal.FINISHED
+    return lambda run: not is_power_run(run) and takeover.majority_state(connections, layouts, run) == journal.FINISHED
 
 
 def finished_in(survey: Survey, connections: Connections) -> IsFinished:
     """Return the :func:`finished_on` predicate for the members of a survey."""
-    return finished_on(connections, traces.places(survey))
+    return finished_on(connections, traces.member_layouts(survey))
 
 
 def runs_fencing(fenced: Iterable[Service | ControlPod], is_finished: IsFinished) -> list[str]:
@@ -47,16 +47,16 @@ def release(connection: Connection, is_finished: IsFinished) -> list[str]:
     services = tuple(service for service in services if set(runs) & set(service.fences))
     pods = tuple(pod for pod in pods if set(runs) & set(pod.fences))
     for run in runs:
-        controlplane.give_back(connection, pods, run)
+        controlplane.lift_fence(connection, pods, run)
     if services:
         connection.call(systemd.unfence, [service.unit for service in services], runs)
         connection.call(systemd.start, [service.unit for service in reversed(services) if service.wanted], wait=False)
     return [*(service.unit.removesuffix(".service") for service in services), *(pod.program for pod in pods)]
 
 
-def stale_lock(connection: Connection, place: DiskLayout, is_finished: IsFinished) -> str:
+def stale_lock(connection: Connection, layout: DiskLayout, is_finished: IsFinished) -> str:
     """Return the finished run that still holds a member's lock, or an empty string."""
     run = ""
     with contextlib.suppress(RequorumError):  # an unreadable lock is reported by the command that needs it
-        run = lock.read_at(connection, Path(place.work, "lock.json")).get("run", "")
+        run = lock.read_at(connection, Path(layout.work, "lock.json")).get("run", "")
     return run if is_finished(run) else ""

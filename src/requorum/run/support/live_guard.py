@@ -13,16 +13,16 @@ from requorum.hosts.parallel import parallel_map
 from requorum.procedures.model import Plan, PlanMember
 from requorum.run.support.context import Context
 from requorum.survey.member import health, status
-from requorum.verdict.explain.text import who_leads
+from requorum.verdict.explain.text import describe_serving
 
 
-class Lives(Refused):
+class ClusterLive(Refused):
     """The run was refused because etcd is serving. Nothing was stopped."""
 
     default_code = "cluster-live"
 
 
-def refuse_living(context: Context, members: Sequence[PlanMember], changed: str = "") -> None:
+def refuse_if_live(context: Context, members: Sequence[PlanMember], changed: str = "") -> None:
     """Raise Refused if any of ``members`` reports a leader.
 
     ``changed`` describes what the run may already have stopped, if anything. The check is skipped once the run has
@@ -31,15 +31,15 @@ def refuse_living(context: Context, members: Sequence[PlanMember], changed: str 
     """
     if context.plan.kind == "replace member" or context.plan.switches or context.data_moved or not members:
         return
-    responses = parallel_map(lambda member: _leads(context, member), members)
+    responses = parallel_map(lambda member: _has_leader(context, member), members)
     alive = [member.name for member, response in zip(members, responses, strict=True) if response]
     if alive:
         has_changes = bool(changed)
         rollback_hint = (
             f" (run `requorum rollback {context.plan.run}` to undo the changes made so far)" if has_changes else ""
         )
-        raise (Refused if has_changes else Lives)(
-            f"{who_leads(alive)}; a recovery does not stop a live cluster",
+        raise (Refused if has_changes else ClusterLive)(
+            f"{describe_serving(alive)}; a recovery does not stop a live cluster",
             code="cluster-live",
             changed=changed or "nothing was stopped or changed",
             hint="run `requorum check` to inspect the live cluster; to recover anyway and give up its current "
@@ -47,7 +47,7 @@ def refuse_living(context: Context, members: Sequence[PlanMember], changed: str 
         )
 
 
-def answering(context: Context, members: Sequence[PlanMember]) -> str:
+def responding_url(context: Context, members: Sequence[PlanMember]) -> str:
     """Return a client or peer URL of ``members`` that accepts connections, or an empty string.
 
     The members' own hosts are unreachable, so each URL is probed from every reachable host.
@@ -56,15 +56,15 @@ def answering(context: Context, members: Sequence[PlanMember]) -> str:
     others = [context.host(member) for member in context.plan.members if member.host not in unavailable]
     urls = [url for member in members for url in (member.config.endpoint, *member.config.peer_urls)]
     probes = [(host, url) for url in urls for host in (others or [LocalConnection()])]
-    results = _answers(probes)
+    results = _probe_urls(probes)
     return next((url for (_, url), responded in zip(probes, results, strict=True) if responded), "")
 
 
-def refuse_answering(plan: Plan, listed: Sequence[Peer], hosts: Sequence[Connection]) -> None:
+def refuse_if_responding(plan: Plan, peers: Sequence[Peer], hosts: Sequence[Connection]) -> None:
     """Raise Refused if the member that the plan treats as lost responds to any of ``hosts`` on a registered peer URL."""
-    urls = {url for peer in listed if plan.lost and peer.id == plan.replaces for url in peer.peer_urls}
+    urls = {url for peer in peers if plan.lost and peer.id == plan.replaces for url in peer.peer_urls}
     probes = [(host, url) for url in sorted(urls) for host in hosts]
-    for (host, url), responded in zip(probes, _answers(probes), strict=True):
+    for (host, url), responded in zip(probes, _probe_urls(probes), strict=True):
         if responded:
             raise Refused(
                 f"{plan.lost} is not lost: {url} responded to a probe from {host.name}",
@@ -74,7 +74,7 @@ def refuse_answering(plan: Plan, listed: Sequence[Peer], hosts: Sequence[Connect
             )
 
 
-def _answers(probes: Sequence[tuple[Connection, str]]) -> list[bool]:
+def _probe_urls(probes: Sequence[tuple[Connection, str]]) -> list[bool]:
     """Probe each URL from the paired host, and return whether each responded.
 
     Raise RequorumError if no host could probe a URL, because the member behind it may still be running.
@@ -84,7 +84,7 @@ def _answers(probes: Sequence[tuple[Connection, str]]) -> list[bool]:
 
     def probe(host: Connection, url: str) -> bool:
         try:
-            responded = status.answers(host, url)
+            responded = status.is_listening(host, url)
         except (RequorumError, OSError) as err:
             failures[url] = str(err)
             return False
@@ -97,15 +97,15 @@ def _answers(probes: Sequence[tuple[Connection, str]]) -> list[bool]:
     return results
 
 
-def _leads(context: Context, member: PlanMember) -> bool:
+def _has_leader(context: Context, member: PlanMember) -> bool:
     """Return whether a member has a leader. Try the health check first, which needs no etcdctl, and then the status."""
     host, config = context.host(member), member.config
     try:
-        if health.check(host, config, lambda: context.tools(member)).serving:
+        if health.check(host, config, lambda: context.binaries_of(member)).serving:
             return True
-        if not status.answers(host, config.endpoint):
+        if not status.is_listening(host, config.endpoint):
             return False
-        response = known(status.ask(host, config, context.tools(member)))
+        response = known(status.query(host, config, context.binaries_of(member)))
     except RequorumError:
         return False  # the step itself will report the unreachable host
     return bool(response and response.leader)

@@ -5,11 +5,11 @@ from pathlib import Path
 
 from requorum.deployments import controlplane, parked_manifests
 from requorum.deployments.staticpod.values import ControlPod
-from requorum.procedures.model import Part, Plan, PlanMember, work_of
+from requorum.procedures.model import DirPair, Plan, PlanMember, work_dir_of
 from requorum.proof.alarms import LONG_TIMEOUT
 from requorum.shellwords import THEN, Line, comment, line, literal_pattern, matching, operands
 
-LOG_IN = comment(
+LOGIN_COMMENT = comment(
     "authentication is enabled; first run this command on its own and enter the password: read -rs "
     "ETCDCTL_PASSWORD; export ETCDCTL_PASSWORD ETCDCTL_USER=root"
 )
@@ -19,7 +19,7 @@ etcdctl's own prompt is avoided, because with a background command the typed pas
 """
 
 
-def ctl(members: Sequence[PlanMember], *, slow: bool = False) -> list[str]:
+def etcdctl_argv(members: Sequence[PlanMember], *, slow: bool = False) -> list[str]:
     """Return the etcdctl arguments for these members' endpoints, using the first member's certificates.
 
     ``slow`` adds a long timeout, for requests whose duration grows with the db size.
@@ -34,21 +34,21 @@ def _tls_flags(member: PlanMember) -> list[str]:
     return [f"--{name}={value}" for name, value in pairs if value]
 
 
-def below(plan: Plan, member: PlanMember, name: str) -> str:
+def work_path(plan: Plan, member: PlanMember, name: str) -> str:
     """Return the path of a file in the run's work directory on a member's host."""
-    return f"{work_of(member, plan.run)}/{name}"
+    return f"{work_dir_of(member, plan.run)}/{name}"
 
 
-def moved(parts: Sequence[Part], *, back: bool = False) -> tuple[Line, ...]:
+def move_commands(parts: Sequence[DirPair], *, back: bool = False) -> tuple[Line, ...]:
     """Return the commands that move a member's etcd files to the run's work directory, or from it if ``back`` is set.
 
     The directories themselves stay in place.
     """
     lines = []
     for part in parts:
-        source, target = (part.kept, part.folder) if back else (part.folder, part.kept)
-        patterns = ("*.wal*",) if part.log else ("db", "*.snap*")
-        note = "" if back or part.log else "ignore the error if there is no .snap file"
+        source, target = (part.kept, part.directory) if back else (part.directory, part.kept)
+        patterns = ("*.wal*",) if part.is_wal else ("db", "*.snap*")
+        note = "" if back or part.is_wal else "ignore the error if there is no .snap file"
         lines += [
             line("mkdir", "-p", target),
             line("mv", "-n", *(matching(source, pattern) for pattern in patterns), f"{target}/", note=note),
@@ -64,7 +64,7 @@ def fence_pod(pod: ControlPod, run: str) -> Line:
         "-p",
         "-m",
         "0700",
-        parked_manifests.folder_of(path.parent),
+        parked_manifests.parking_dir(path.parent),
         THEN,
         "mv",
         "-n",
@@ -87,5 +87,5 @@ def stop_pod(pod: ControlPod) -> Line:
 
 def restore_pod(pod: ControlPod, run: str) -> Line:
     """Return the command that moves a static pod's manifest back into kubelet's manifest directory."""
-    note = "then wait for /readyz" if pod.program == controlplane.PROGRAMS[0] else ""
+    note = "then wait for /readyz" if pod.program == controlplane.COMPONENTS[0] else ""
     return line("mv", "-n", parked_manifests.fenced_path(Path(pod.manifest), run), pod.manifest, note=note)

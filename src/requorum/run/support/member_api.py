@@ -20,7 +20,7 @@ from requorum.survey.member.endpoint import Denied
 
 QUORUM_SECONDS = 10.0
 """Seconds to allow for an election, or for a supervisor to restart a member."""
-STEADY_SECONDS = 60.0
+CHANGE_RETRY_SECONDS = 60.0
 """Seconds to keep retrying a membership change.
 
 etcd rejects changes until it considers the members to have been connected for 5 s (HealthInterval in server.go).
@@ -39,15 +39,15 @@ class QuorumLost(RequorumError):
         self.hosts = tuple(hosts)
 
 
-def gate_quorum(context: Context, members: Sequence[PlanMember]) -> None:
+def require_quorum(context: Context, members: Sequence[PlanMember]) -> None:
     """Wait briefly for any of ``members`` to have a leader, and raise QuorumLost if none does."""
     errors: dict[str, RequorumError] = {}
     for member in members:
         try:
-            return prove.wait_healthy(context.asked_of(member), context.dead, QUORUM_SECONDS)
+            return prove.wait_healthy(context.client_of(member), context.down_reason, QUORUM_SECONDS)
         except RequorumError as err:
             errors[member.name] = err
-    context.go_on()
+    context.check_interrupt()
     down = [member for member in members if not isinstance(errors[member.name], prove.NotHealthy)]
     raise QuorumLost(
         f"the cluster has lost quorum: {'; '.join(err.message for err in errors.values())}",
@@ -59,56 +59,57 @@ def gate_quorum(context: Context, members: Sequence[PlanMember]) -> None:
 def require_root(context: Context) -> None:
     """Raise Refused if a run changes the membership of a serving cluster, and that cluster denies root access."""
     if context.plan.auth_enabled and context.plan.kind == "replace member":
-        reachable = [member for member in keeping(context) if member.host not in context.journal.absent]
-        access.require_root(map(context.asked_of, reachable))
+        reachable = [member for member in kept_members(context) if member.host not in context.journal.absent]
+        access.require_root(map(context.client_of, reachable))
 
 
-def votes(context: Context) -> bool:
+def is_promoted(context: Context) -> bool:
     """Return whether the new member has been promoted. If the member list is unavailable, ask the member itself."""
     try:
-        peer = new_member(context)
+        peer = find_new_member(context)
     except RequorumError:
         replaced = context.plan.replaced
-        response = known(status.ask(context.host(replaced), replaced.config, context.tools(replaced)))
+        response = known(status.query(context.host(replaced), replaced.config, context.binaries_of(replaced)))
         return response is not None and not response.learner
     return peer is not None and not peer.learner
 
 
-def listed(context: Context, members: Sequence[PlanMember] = ()) -> tuple[Peer, ...]:
+def list_members(context: Context, members: Sequence[PlanMember] = ()) -> tuple[Peer, ...]:
     """Return the cluster's current member list."""
-    return status.peers_of(ctl(context, members or keeping(context), "member", "list"))
+    return status.peers_of(run_etcdctl(context, members or kept_members(context), "member", "list"))
 
 
-def new_member(context: Context) -> Peer | None:
+def find_new_member(context: Context) -> Peer | None:
     """Find the new member in the member list by its peer URLs, because it has no name until its first start."""
     urls = set(context.plan.replaced.config.peer_urls)
     return next(
-        (peer for peer in listed(context) if urls & set(peer.peer_urls) and peer.id != context.plan.replaces), None
+        (peer for peer in list_members(context) if urls & set(peer.peer_urls) and peer.id != context.plan.replaces),
+        None,
     )
 
 
-def keeping(context: Context) -> list[PlanMember]:
+def kept_members(context: Context) -> list[PlanMember]:
     """Return the members that keep running during a replacement."""
     return [member for member in context.plan.members if member.role == "keep"]
 
 
-def change(context: Context, *words: str) -> Any:
+def change_membership(context: Context, *args: str) -> Any:
     """Run an etcdctl membership change, retrying while etcd reports an unhealthy cluster.
 
     etcd does that briefly after a start or another change. Raise QuorumLost if the cluster has lost quorum.
     """
-    for _ in attempts(STEADY_SECONDS, 0.5):
+    for _ in attempts(CHANGE_RETRY_SECONDS, 0.5):
         try:
-            return ctl(context, keeping(context), *words)
+            return run_etcdctl(context, kept_members(context), *args)
         except RequorumError as err:
             if output.UNHEALTHY_CLUSTER not in err.message:
                 raise
             last_error = err
-        gate_quorum(context, keeping(context))
+        require_quorum(context, kept_members(context))
     raise last_error
 
 
-def ctl(context: Context, members: Sequence[PlanMember], *words: str) -> Any:
+def run_etcdctl(context: Context, members: Sequence[PlanMember], *args: str) -> Any:
     """Run etcdctl against each member in turn, and return the first successful response.
 
     If all fail, raise QuorumLost if the cluster has no quorum, and another RequorumError otherwise.
@@ -117,7 +118,7 @@ def ctl(context: Context, members: Sequence[PlanMember], *words: str) -> Any:
     denials = []
     for member in members:
         try:
-            return context.asked_of(member).json(words)
+            return context.client_of(member).json(args)
         except Denied as err:
             # A follower forwards a promotion without the credentials, so the leader may still accept it.
             denials.append(err)
@@ -130,5 +131,5 @@ def ctl(context: Context, members: Sequence[PlanMember], *words: str) -> Any:
     else:
         if denials and not last_error:
             raise denials[0]
-        gate_quorum(context, members)
-    raise RequorumError(f"etcdctl {shellwords.join(words)}: {last_error}")
+        require_quorum(context, members)
+    raise RequorumError(f"etcdctl {shellwords.join(args)}: {last_error}")

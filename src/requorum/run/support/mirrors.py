@@ -9,19 +9,19 @@ from pathlib import Path
 
 from requorum.etcdfiles import datadir
 from requorum.hosts.connection import Connection, Connections
-from requorum.hosts.location import location
+from requorum.hosts.location import parse_location
 from requorum.hosts.parallel import parallel_map
 from requorum.procedures.model import Plan
 from requorum.run.support.context import Context
 from requorum.shellwords import quote
-from requorum.state import state_folder
-from requorum.survey.member.copies import Mirror, Mirrored, Unreadable
+from requorum.state import state_directory
+from requorum.survey.member.copies import Mirror, MirroredConnections, Unreadable
 from requorum.verdict.model import Verdict
 
 
 def directory(plan: Plan) -> Path:
     """Return the directory for a run's local copies. The path is computed locally, because a plan may come from a host."""
-    return state_folder().absolute() / "runs" / plan.run / "copies"
+    return state_directory().absolute() / "runs" / plan.run / "copies"
 
 
 def remove(plan: Plan) -> None:
@@ -29,7 +29,7 @@ def remove(plan: Plan) -> None:
     shutil.rmtree(directory(plan), ignore_errors=True)
 
 
-def builds_here(plan: Plan) -> bool:
+def builds_locally(plan: Plan) -> bool:
     """Return whether this machine builds the source, because the host that holds it has no Python."""
     return bool(plan.source_on) and plan.member(plan.source_on).host in plan.without_python
 
@@ -42,18 +42,18 @@ def note(plan: Plan) -> str:
         f"No usable Python on {', '.join(plan.without_python)}. The dbs and WALs, which contain every Secret, "
         f"will be copied to {directory(plan)} (mode 0700) on this machine and read in full. The copies are "
         "deleted before any data is moved. If you resume the run from another machine, that machine's state "
-        f"directory is used. {built_by(plan)}"
+        f"directory is used. {builder_note(plan)}"
     ).strip()
 
 
-def built_by(plan: Plan) -> str:
+def builder_note(plan: Plan) -> str:
     """Return a notice that this machine builds the source, or an empty string if a host builds it."""
-    if not builds_here(plan):
+    if not builds_locally(plan):
         return ""
     return f"This machine builds and checks the source; etcd itself runs only on {plan.member(plan.source_on).host}."
 
 
-def way_back(plan: Plan, verdict: Verdict) -> str:
+def replan_hint(plan: Plan, verdict: Verdict) -> str:
     """Return the hint for when reading the local copies in full contradicts the plan.
 
     Just planning again would not help, because without Python the same plan would result.
@@ -64,14 +64,14 @@ def way_back(plan: Plan, verdict: Verdict) -> str:
     return f"{rollback_hint}; then {python_hint}" + (f", or choose the data to keep with {choices}" if choices else "")
 
 
-def of(context: Context, host: str) -> Mirror | None:
+def mirror_of(context: Context, host: str) -> Mirror | None:
     """Return the local mirror of a host's files, or None if the host has Python or the plan does not allow copies."""
     if host not in context.plan.without_python or context.connections[host].has_python:
         return None
 
     def report_progress(name: str, done: int, size: int) -> None:
-        context.go_on()
-        context.moved(name, done, size)
+        context.check_interrupt()
+        context.on_transfer(name, done, size)
 
     return context.copies.mirror(context.connections[host], directory(context.plan), report_progress)
 
@@ -81,7 +81,7 @@ def reader(context: Context, host: str, *, files: Iterable[str | Path] = (), dir
 
     If the files cannot be read, return the connection to the host itself, whose shell will report the error.
     """
-    mirror = of(context, host)
+    mirror = mirror_of(context, host)
     if mirror is None:
         return context.connections[host]
     try:
@@ -94,10 +94,10 @@ def reader(context: Context, host: str, *, files: Iterable[str | Path] = (), dir
     return mirror
 
 
-def for_survey(context: Context) -> Connections:
+def survey_readers(context: Context) -> Connections:
     """Return connections that can read every member and snapshot of the plan in full."""
     plan = context.plan
-    snapshots = [location(snapshot, context.connections.names()) for snapshot in plan.snapshots]
+    snapshots = [parse_location(snapshot, context.connections.names()) for snapshot in plan.snapshots]
 
     def copy(host: str) -> Connection:
         disks = [member.place for member in (*plan.members, *plan.only_read) if member.host == host]
@@ -110,4 +110,6 @@ def for_survey(context: Context) -> Connections:
         )
 
     readers = parallel_map(copy, [host for host in plan.without_python if host not in context.journal.left_out])
-    return Mirrored(context.connections, {mirror.name: mirror for mirror in readers if isinstance(mirror, Mirror)})
+    return MirroredConnections(
+        context.connections, {mirror.name: mirror for mirror in readers if isinstance(mirror, Mirror)}
+    )

@@ -15,46 +15,46 @@ from requorum.polling import wait_until
 from requorum.procedures import configuration
 from requorum.procedures.model import PlanMember
 from requorum.proof import alarms, prove
-from requorum.proof.prove import Asked, Proof, Row
+from requorum.proof.prove import Asked, EndpointStatus, Proof
 from requorum.reasons import Reason
-from requorum.run.support.context import Context, folders_of
+from requorum.run.support.context import Context, member_directories
 
-FULL = 0.9
+FULL_FRACTION = 0.9
 """The fraction of its quota at which a db counts as full, because it would soon raise the NOSPACE alarm again."""
-SPARE = 2
+QUOTA_FACTOR = 2
 """The size of a raised quota, as a multiple of the db size."""
 DEFRAG_SECONDS = 1800.0
-AGAIN_SECONDS = 180.0
+RESTART_SECONDS = 180.0
 LEASE_SECONDS = 5
 _MIB = 1 << 20
 
 
-def make(context: Context, members: Sequence[Asked], proof: Proof) -> tuple[Reason, ...]:
+def clear_alarm(context: Context, members: Sequence[Asked], proof: Proof) -> tuple[Reason, ...]:
     """Free space, disarm the NOSPACE alarm, and check that etcd accepts writes. Return the actions as a warning.
 
     Return no warning if NOSPACE is not active, CORRUPT is also active, or not enough space can be freed. During a
     replacement, clients are using the other members, so the history is not compacted and those members are not
     restarted.
     """
-    if proof.alarms != (alarms.NOSPACE,) and not _comes(context, proof):
+    if proof.alarms != (alarms.NOSPACE,) and not _is_alarm_imminent(context, proof):
         return ()
     clients = {member.name: member for member in members}
     voter = next(clients[row.member] for row in proof.rows if not row.learner)
     actions = []
-    if full := _full(context, proof.rows):
+    if full := _full_members(context, proof.rows):
         if context.plan.kind != "replace member":
             revision = proof.revision - 1  # some versions cannot compute a hash at exactly the compaction revision
             compact(voter, revision)
             actions.append(f"the history was compacted up to revision {revision}")
-        after = [_defragmented(context, clients[row.member], row) for row in full]
+        after = [_defragment(context, clients[row.member], row) for row in full]
         actions += [
             f"{row.member}'s db was defragmented from {old.db_size // _MIB} to {row.db_size // _MIB} MiB"
             for old, row in zip(full, after, strict=True)
         ]
-        for row in _full(context, after):
+        for row in _full_members(context, after):
             if context.plan.lost or (context.plan.adds_member and row.member != context.plan.replaced.name):
                 return ()
-            quota = -(-SPARE * row.db_size // _MIB) * _MIB
+            quota = -(-QUOTA_FACTOR * row.db_size // _MIB) * _MIB
             _raise_quota(context, clients[row.member], quota)
             actions.append(
                 f"{row.member}'s quota-backend-bytes was raised to {quota}, so update your configuration "
@@ -73,27 +73,29 @@ def make(context: Context, members: Sequence[Asked], proof: Proof) -> tuple[Reas
 
 def disarm(client: Asked) -> None:
     """Disarm all alarms, and raise RequorumError if etcd still rejects writes."""
-    _ctl(client, "alarm", "disarm")
+    _run_etcdctl(client, "alarm", "disarm")
     # A lease grant goes through raft and the quota check like any write, but creates no key or revision.
-    _ctl(client, "lease", "grant", str(LEASE_SECONDS))
+    _run_etcdctl(client, "lease", "grant", str(LEASE_SECONDS))
 
 
-def _comes(context: Context, proof: Proof) -> bool:
+def _is_alarm_imminent(context: Context, proof: Proof) -> bool:
     """Return whether a new member has exceeded its quota and is about to raise NOSPACE.
 
     The alarm reaches the other members shortly after the entries are applied (quotaApplierV3 in apply.go).
     """
     new = [row for row in proof.rows if context.plan.adds_member and row.member == context.plan.replaced.name]
-    return not proof.alarms and bool(_full(context, new, share=1.0))
+    return not proof.alarms and bool(_full_members(context, new, fraction=1.0))
 
 
-def _full(context: Context, rows: Sequence[Row], share: float = FULL) -> list[Row]:
+def _full_members(
+    context: Context, rows: Sequence[EndpointStatus], fraction: float = FULL_FRACTION
+) -> list[EndpointStatus]:
     """Return the members whose db uses at least ``fraction`` of their quota. A negative quota is unlimited (quota.go)."""
     full = []
     for row in rows:
         member = context.plan.member(row.member)
-        quota = kinds.of(member.deployment).read_config(context.host(member), member.deployment).quota
-        if 0 < quota * share <= row.db_size:
+        quota = kinds.driver_for(member.deployment).read_config(context.host(member), member.deployment).quota
+        if 0 < quota * fraction <= row.db_size:
             full.append(row)
     return full
 
@@ -101,18 +103,18 @@ def _full(context: Context, rows: Sequence[Row], share: float = FULL) -> list[Ro
 def compact(client: Asked, revision: int) -> None:
     """Compact the history before ``revision``, and wait for the member to finish."""
     try:
-        _ctl(client, "compact", "--physical", str(revision), seconds=DEFRAG_SECONDS)
+        _run_etcdctl(client, "compact", "--physical", str(revision), seconds=DEFRAG_SECONDS)
     except RequorumError as err:
         if output.COMPACTED not in err.message:  # an earlier attempt may have compacted it already
             raise
 
 
-def _defragmented(context: Context, member: Asked, row: Row) -> Row:
+def _defragment(context: Context, member: Asked, row: EndpointStatus) -> EndpointStatus:
     """Defragment a member's db and return its new status. Learners are skipped, because they reject the request."""
     if not row.learner:
-        with probes.defragmenting(member.host, context.plan.member(member.name).deployment):
-            _ctl(member, "defrag", seconds=DEFRAG_SECONDS)
-    return prove.row_of(member)
+        with probes.pause_for_defragmentation(member.host, context.plan.member(member.name).deployment):
+            _run_etcdctl(member, "defrag", seconds=DEFRAG_SECONDS)
+    return prove.endpoint_status(member)
 
 
 def _raise_quota(context: Context, client: Asked, quota: int) -> None:
@@ -122,31 +124,31 @@ def _raise_quota(context: Context, client: Asked, quota: int) -> None:
     member.
     """
     member = context.plan.member(client.name)
-    driver, host, run = kinds.of(member.deployment), context.host(member), context.plan.run
+    driver, host, run = kinds.driver_for(member.deployment), context.host(member), context.plan.run
     old_pids = _pids(context, member)
-    changes = {**configuration.settings(context.plan, member), "quota-backend-bytes": str(quota)}
-    driver.lift(host, member.deployment, run, changes, {})
-    if driver.STARTS_AT_ONCE:
-        _wait_for_another(context, member, old_pids)
+    changes = {**configuration.permanent_settings(context.plan, member), "quota-backend-bytes": str(quota)}
+    driver.lift_fence(host, member.deployment, run, changes, {})
+    if driver.STARTS_WHEN_UNFENCED:
+        _wait_for_restart(context, member, old_pids)
     else:
-        driver.stop(host, member.deployment, folders_of(member))
-        driver.start(host, member.deployment, Path(context.tools(member).etcd))
-    prove.wait_healthy(client, context.dead)
+        driver.stop(host, member.deployment, member_directories(member))
+        driver.start(host, member.deployment, Path(context.binaries_of(member).etcd))
+    prove.wait_healthy(client, context.down_reason)
 
 
 def _pids(context: Context, member: PlanMember) -> set[int]:
-    return {holder.pid for holder in context.host(member).call(processes.holders_of, folders_of(member))}
+    return {holder.pid for holder in context.host(member).call(processes.find_holders, member_directories(member))}
 
 
-def _wait_for_another(context: Context, member: PlanMember, old_pids: set[int]) -> None:
+def _wait_for_restart(context: Context, member: PlanMember, old_pids: set[int]) -> None:
     """Wait for a supervisor that watches the configuration, such as kubelet, to restart the member."""
-    if not wait_until(lambda: (pids := _pids(context, member)) and pids.isdisjoint(old_pids), AGAIN_SECONDS, 0.5):
+    if not wait_until(lambda: (pids := _pids(context, member)) and pids.isdisjoint(old_pids), RESTART_SECONDS, 0.5):
         raise RequorumError(
-            f"{member.name} did not restart with the larger quota within {AGAIN_SECONDS:.0f} s",
+            f"{member.name} did not restart with the larger quota within {RESTART_SECONDS:.0f} s",
             hint="check the kubelet log, then resume the run",
         )
 
 
-def _ctl(member: Asked, *args: str, seconds: float = prove.CALL_SECONDS) -> None:
+def _run_etcdctl(member: Asked, *args: str, seconds: float = prove.CALL_SECONDS) -> None:
     hint = "the cluster rejects writes until its NOSPACE alarm is cleared; resume the run to try again"
-    prove.tell(member, *args, seconds=seconds, hint=hint)
+    prove.etcdctl_text(member, *args, seconds=seconds, hint=hint)

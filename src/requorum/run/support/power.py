@@ -22,13 +22,13 @@ from requorum.proof import prove
 from requorum.proof.kubernetes import kubectl_for
 from requorum.reasons import Reason, add_warnings
 from requorum.run.state.journal import Journal
-from requorum.run.support.context import Context, folders_of
+from requorum.run.support.context import Context, member_directories
 from requorum.run.support.manual_commands import stop_pod
 from requorum.shellwords import Line, line
 from requorum.survey.member.status import port_of
 
 T = TypeVar("T")
-MUST_SECONDS = 30.0
+RESERVED_SECONDS = 30.0
 """Seconds of a shutdown's time limit that are reserved for stopping Kubernetes and etcd."""
 RESTART_SECONDS = 2.0
 """Seconds to watch for a restart after stopping a plain process. runit and supervisord restart it after one second."""
@@ -62,36 +62,34 @@ def outcomes(journal: Journal) -> list[Outcome]:
     return [outcome for step in steps if (outcome := journal.result(step.kind, step.who, Outcome))]
 
 
-def spare(context: Context) -> float:
+def spare_seconds(context: Context) -> float:
     """Return the seconds available for optional steps, or infinity if there is no time limit."""
-    return context.deadline - time.monotonic() - MUST_SECONDS
+    return context.deadline - time.monotonic() - RESERVED_SECONDS
 
 
-def optional(context: Context, omitted: Reason, action: Callable[[], Outcome], share: float = 1.0) -> Outcome:
+def run_optional(context: Context, omitted: Reason, action: Callable[[], Outcome], share: float = 1.0) -> Outcome:
     """Run an action that a forced shutdown can skip, allowing it the fraction ``share`` of the spare time.
 
     If no time is left, or the action fails during a forced shutdown, return the warning ``omitted``.
     """
     try:
-        if (seconds := share * spare(context)) < 1:
+        if (seconds := share * spare_seconds(context)) < 1:
             return add_warnings(Outcome(), replace(omitted, text=f"{omitted.text}: not enough time was left"))
         return call_with_timeout(action, seconds)
     except (RequorumError, OSError) as err:
         if not context.plan.power.force or context.interrupted():
             raise
         if isinstance(err, TimeoutError):
-            parallel_map(lambda member: _end_programs(context.host(member)), context.members)
+            parallel_map(lambda member: _terminate_subprocesses(context.host(member)), context.members)
         return add_warnings(Outcome(), replace(omitted, text=f"{omitted.text}: {err}"))
 
 
-def _end_programs(host: Connection) -> None:
+def _terminate_subprocesses(host: Connection) -> None:
     with contextlib.suppress(RequorumError, OSError):
-        host.call(commands.end_all)
+        host.call(commands.kill_all)
 
 
-def until(
-    context: Context, probe: Callable[[], T], seconds: float, accept: Callable[[T], object] = lambda _: True
-) -> T:
+def poll(context: Context, probe: Callable[[], T], seconds: float, accept: Callable[[T], object] = lambda _: True) -> T:
     """Call ``probe`` until ``accept`` is true for its result, and return that result.
 
     A RequorumError from ``probe`` is ignored for ``seconds``. After that, return the result of one final call, or raise
@@ -100,11 +98,11 @@ def until(
     for remaining in attempts(seconds, min(1.0, seconds / 20)):
         if not remaining:
             break
-        context.go_on()
+        context.check_interrupt()
         with contextlib.suppress(RequorumError):
             if accept(result := probe()):
                 return result
-    context.go_on()
+    context.check_interrupt()
     return probe()
 
 
@@ -118,15 +116,15 @@ def kubectl(context: Context) -> Kubectl | None:
     expected = plan.power.cordoned or any(host.pods or host.services for host in plan.hosts)
     may_wait = math.isinf(context.deadline) and expected
     seconds = 6 * prove.CALL_SECONDS if may_wait else 0
-    return until(context, lambda: kubectl_for(context.asked_of(plan.speaker), plan.power.kubeconfig, hosts), seconds)
+    return poll(context, lambda: kubectl_for(context.client_of(plan.speaker), plan.power.kubeconfig, hosts), seconds)
 
 
-def runs(context: Context, member: PlanMember) -> bool:
+def is_running(context: Context, member: PlanMember) -> bool:
     """Return whether any process has the member's files open."""
-    return bool(context.host(member).call(processes.holders_of, folders_of(member)))
+    return bool(context.host(member).call(processes.find_holders, member_directories(member)))
 
 
-def stop_programs(connection: Connection, host: PlanHost, names: Sequence[str]) -> Outcome:
+def stop_components(connection: Connection, host: PlanHost, names: Sequence[str]) -> Outcome:
     """Stop the named Kubernetes components until the next boot.
 
     For static pods, kubelet is stopped first, because it would restart them.
@@ -145,11 +143,11 @@ def _stop_unit(connection: Connection, unit: str) -> None:
         grace = GRACE_SECONDS if unit.removesuffix(".service") in API_SERVERS else math.inf
         call_with_timeout(lambda: connection.call(systemd.stop, unit), grace)
     except TimeoutError:
-        machine.output(connection, "systemctl", "kill", "--signal=KILL", unit)
+        machine.output_or_empty(connection, "systemctl", "kill", "--signal=KILL", unit)
         connection.call(systemd.stop, unit)
 
 
-def stop_by_hand(host: PlanHost, names: Sequence[str]) -> tuple[Line, ...]:
+def stop_commands(host: PlanHost, names: Sequence[str]) -> tuple[Line, ...]:
     """Return the runbook commands that stop the named Kubernetes components on a host."""
     services, pods = host.running(names)
     stopped = [kubelet.UNIT] * bool(pods) + [service.unit for service in services]
@@ -158,25 +156,25 @@ def stop_by_hand(host: PlanHost, names: Sequence[str]) -> tuple[Line, ...]:
 
 def stop_member(host: Connection, plan: Plan, member: PlanMember) -> None:
     """Stop a member's etcd. With ``--hold``, fence it first unless it is already fenced."""
-    driver = kinds.of(member.deployment)
+    driver = kinds.driver_for(member.deployment)
     if plan.power.hold and not driver.fenced_by(host, member.deployment):
         driver.fence(host, member.deployment, plan.run)
-    driver.stop(host, member.deployment, folders_of(member))
-    let_in(host, member)
+    driver.stop(host, member.deployment, member_directories(member))
+    unblock_clients(host, member)
 
 
-def gate_restart(host: Connection, plan: Plan, member: PlanMember, deadline: float) -> None:
+def require_no_restart(host: Connection, plan: Plan, member: PlanMember, deadline: float) -> None:
     """Raise RequorumError if a stopped member is running again.
 
     A plain process is watched for a short time, because an unknown supervisor may restart it.
     """
     if not member.deployment.supervised and not plan.power.hold:
         time.sleep(max(min(RESTART_SECONDS, (deadline - time.monotonic()) / 2), 0))
-    if host.call(processes.holders_of, folders_of(member)):
-        raise restarted([member.name])
+    if host.call(processes.find_holders, member_directories(member)):
+        raise restarted_error([member.name])
 
 
-def restarted(names: Sequence[str]) -> RequorumError:
+def restarted_error(names: Sequence[str]) -> RequorumError:
     """Return the error for members that are running again after being stopped."""
     return RequorumError(
         f"etcd restarted unexpectedly on {', '.join(names)}",
@@ -184,7 +182,7 @@ def restarted(names: Sequence[str]) -> RequorumError:
     )
 
 
-def let_in(host: Connection, member: PlanMember) -> None:
+def unblock_clients(host: Connection, member: PlanMember) -> None:
     """Unblock a member's client port if a shutdown blocked it."""
     if member.deployment.supervised:
-        machine.let_in(host, port_of(member.config.endpoint))
+        machine.unblock_clients(host, port_of(member.config.endpoint))

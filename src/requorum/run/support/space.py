@@ -6,14 +6,14 @@ from requorum.hosts.system import files
 from requorum.procedures.model import Plan
 from requorum.run.support import disk_probe, mirrors
 from requorum.shellwords import quote
-from requorum.survey.member.copies import ROOM_HINT
+from requorum.survey.member.copies import NO_SPACE_HINT
 
 
-def require_room(plan: Plan, survey: Survey) -> None:
+def require_space(plan: Plan, survey: Survey) -> None:
     """Raise RequorumError if a member's host or this machine has too little free space for the plan."""
     db_size = _source_size(plan, survey)
     for member in plan.started if plan.source else ():
-        needed = disk_probe.least_room(db_size, builds=member.name == plan.source_on)
+        needed = disk_probe.min_free_space(db_size, builds=member.name == plan.source_on)
         if member.place.free < needed:
             skip_hint = (
                 f"; or add `--without {quote(member.name)}` to continue without this member"
@@ -30,23 +30,23 @@ def require_room(plan: Plan, survey: Survey) -> None:
     if not plan.without_python:
         return
     directory = mirrors.directory(plan)
-    needed = room_for_copies(survey, plan.without_python, built=db_size if mirrors.builds_here(plan) else 0)
-    if (free := files.free_bytes(directory)) < needed:
+    needed = space_for_copies(survey, plan.without_python, built=db_size if mirrors.builds_locally(plan) else 0)
+    if (free := files.measure_free_space(directory)) < needed:
         raise RequorumError(
             f"not enough disk space on this machine to copy the data from {', '.join(plan.without_python)} (no "
             f"usable Python): {needed >> 20} MiB needed, {free >> 20} MiB free in {directory}",
             code="no-space",
             changed="nothing was changed",
-            hint=f"{ROOM_HINT}, or install python3 on those hosts; then rerun the command",
+            hint=f"{NO_SPACE_HINT}, or install python3 on those hosts; then rerun the command",
         )
 
 
-def room_for_copies(survey: Survey, hosts: tuple[str, ...], *, built: int) -> int:
+def space_for_copies(survey: Survey, hosts: tuple[str, ...], *, built: int) -> int:
     """Return the local disk space, in bytes, needed to copy the files of ``hosts``.
 
     This includes space for a locally built snapshot of ``built`` bytes and for its restored db.
     """
-    needed = 2 * built + disk_probe.LOG_BYTES
+    needed = 2 * built + disk_probe.WAL_FILE_BYTES
     for member in survey.members:
         if member.host in hosts and member.layout:
             needed += member.layout.used

@@ -15,7 +15,7 @@ from requorum.shellwords import Line
 T = TypeVar("T", PlanMember, PlanHost, None)
 R = TypeVar("R")
 
-Again = Literal["never", "until data is moved", "always"]
+Repeat = Literal["never", "until data is moved", "always"]
 
 
 def nothing_to_undo(_: Context, __: object) -> None:
@@ -47,23 +47,23 @@ class StepType(Generic[T, R]):
     """
 
     kind: StepKind
-    does: str
-    by_hand: Callable[[Plan, T], tuple[Line, ...]]
+    description: str
+    runbook_lines: Callable[[Plan, T], tuple[Line, ...]]
     do: Callable[[Context, T], R]
     result: type[R]
     undo: Callable[[Context, T], None] = nothing_to_undo
-    undoing: str = ""
+    undo_title: str = ""
     undone_after: StepKind | None = None
-    again: Again = "never"
+    repeat: Repeat = "never"
     moves_data: bool = False
-    waits: str = ""
+    wait_note: str = ""
     unlocked: bool = False
-    asks: bool = False
-    in_turn: bool = False
-    spaced: bool = False
-    undone_in_turn: bool = False
+    interactive: bool = False
+    sequential: bool = False
+    staggered: bool = False
+    undo_sequential: bool = False
 
-    def of(self, journal: Journal, target: str = "") -> R | None:
+    def result_in(self, journal: Journal, target: str = "") -> R | None:
         """Return this step's recorded result, or None if it has not completed.
 
         ``target`` is the member or host, or empty for a cluster-wide step.

@@ -10,15 +10,15 @@ import dataclasses
 from collections.abc import Callable, Sequence
 
 from requorum.errors import RequorumError
-from requorum.etcdfiles.replay.alignment import ENOUGH
+from requorum.etcdfiles.replay.alignment import CONCLUSIVE_MATCHES
 from requorum.evidence.model import Fork, LogEvidence, MemberEvidence, WalAlignment, WalSlice
-from requorum.evidence.timelines import fork_of
+from requorum.evidence.timelines import find_fork_point
 from requorum.hosts.connection import Connection
 from requorum.survey.compare import merge
 from requorum.survey.readers import data_dir
 
 
-def placed(
+def align_dbs_ahead_of_wal(
     members: Sequence[MemberEvidence],
     connection_of: Callable[[MemberEvidence], Connection],
     forks: Sequence[Fork] = (),
@@ -27,10 +27,10 @@ def placed(
 
     The index is corrected if the most up-to-date WAL shows that other entries wrote the db's last revisions.
     """
-    return [_placed(member, members, connection_of, forks) for member in members]
+    return [_align_db(member, members, connection_of, forks) for member in members]
 
 
-def _placed(
+def _align_db(
     member: MemberEvidence,
     members: Sequence[MemberEvidence],
     connection_of: Callable[[MemberEvidence], Connection],
@@ -47,18 +47,22 @@ def _placed(
         if other.wal
         and other.wal.cluster_id == own_wal.cluster_id
         and other.wal.last_index > own_wal.last_index
-        and not fork_of(member, other, forks)
+        and not find_fork_point(member, other, forks)
     ]
     if not longer:
         return member
     other, wal = max(longer, key=lambda pair: pair[1].last)
-    first = _unbroken_from(wal, max(db.alignment.index - 4 * ENOUGH, 1))
+    first = _contiguous_start(wal, max(db.alignment.index - 4 * CONCLUSIVE_MATCHES, 1))
     wal_slice = WalSlice(member=other.name, first=first, last=wal.last_index, why="")
     try:
-        entries = merge.brought([wal_slice], lambda _: (connection_of(other), wal.wal_dir), merge.MOST_BROUGHT)
+        entries = merge.fetch_entries(
+            [wal_slice], lambda _: (connection_of(other), wal.wal_dir), merge.MAX_PEER_WAL_BYTES
+        )
         if entries is None:
             return member
-        alignment = connection_of(member).call(data_dir.tied_to, db.path, entries, begins_empty=wal.restored_at == 0)
+        alignment = connection_of(member).call(
+            data_dir.align_with_entries, db.path, entries, begins_empty=wal.restored_at == 0
+        )
     except RequorumError:
         return member
     if not isinstance(alignment, WalAlignment) or alignment.kind not in ("moved", "unclear"):
@@ -67,7 +71,7 @@ def _placed(
     return dataclasses.replace(member, db=dataclasses.replace(db, footing=alignment, applied_index=alignment.index))
 
 
-def _unbroken_from(wal: LogEvidence, first: int) -> int:
+def _contiguous_start(wal: LogEvidence, first: int) -> int:
     """Return the first index of the WAL's last contiguous range of entries, but at least ``first``."""
     start = wal.last_index + 1
     for term_range in reversed(wal.runs):

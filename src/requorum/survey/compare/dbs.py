@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from requorum.errors import RequorumError
-from requorum.etcdfiles.replay.provenance import UNTOLD
+from requorum.etcdfiles.replay.provenance import NOT_CHECKED
 from requorum.evidence.model import (
     Comparison,
     DbEvidence,
@@ -25,14 +25,19 @@ from requorum.evidence.model import (
     WalSlice,
 )
 from requorum.evidence.ranges import count, within
-from requorum.evidence.timelines import applied_alike, founded, of_one_log, restored_with
+from requorum.evidence.timelines import (
+    count_bootstrap_entries,
+    member_restore_revision,
+    shared_applied_index,
+    wals_overlap,
+)
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.survey.compare import merge, pairwise
 from requorum.survey.compare.pairwise import DbFile
 from requorum.survey.compare.wals import ConnectionOf
 from requorum.survey.readers import data_dir
 
-_HELD = ("records", "start", "beyond", "refuted")
+_UNCORRECTED_ALIGNMENTS = ("records", "start", "beyond", "refuted")
 """The kinds of WAL alignment that leave the db's consistent index uncorrected."""
 _Pair = tuple[DbFile, DbFile, int]
 """Two dbs, and the revision up to which they are compared."""
@@ -40,7 +45,7 @@ _State = tuple[int, int] | None
 """The digests of a db's live keys and of all its records at one revision, or None if they are unknown."""
 
 
-def compare(
+def compare_all(
     members: Sequence[MemberEvidence],
     connection_of: ConnectionOf,
     snapshots: Sequence[SnapshotEvidence] = (),
@@ -57,8 +62,8 @@ def compare(
     comparisons: list[Comparison] = []
     for cluster in clusters or [0]:
         # A member without a WAL has no cluster id, so it is included only if there is a single cluster.
-        group = [member for member in members if _cluster(member, clusters) == cluster]
-        comparisons += [*(_keys(group, connection_of) if in_full else ()), *_revisions(group)]
+        group = [member for member in members if _cluster_id(member, clusters) == cluster]
+        comparisons += [*(_compare_records(group, connection_of) if in_full else ()), *_compare_revisions(group)]
         for snapshot in snapshots if in_full else ():
             comparisons += _compare_snapshot(_snapshot_pairs(group, connection_of, snapshot, host_of(snapshot)))
     if in_full and len(clusters) > 1:
@@ -88,16 +93,16 @@ def with_provenance(
     for member in members:
         db = member.sound_db
         if db and connection_of(member).has_python:
-            unsettled = member.name in differing or _removed(member, members)
-            settled = 0 if unsettled else _settled_to(member, db, comparisons)
-            if settled < db.revision and not _written_since(member, db, settled, connection_of):
-                same_timeline = [other for other in members if _may_be_alike(member, other, comparisons, forks)]
-                member = _held_against_logs(member, db, same_timeline, connection_of, forks)
+            unsettled = member.name in differing or _was_removed(member, members)
+            settled = 0 if unsettled else _settled_revision(member, db, comparisons)
+            if settled < db.revision and not _wal_wrote_newer_records(member, db, settled, connection_of):
+                same_timeline = [other for other in members if _may_share_timeline(member, other, comparisons, forks)]
+                member = _check_against_wals(member, db, same_timeline, connection_of, forks)
         checked.append(member)
     return checked
 
 
-def _may_be_alike(
+def _may_share_timeline(
     member: MemberEvidence, other: MemberEvidence, comparisons: Sequence[Comparison], forks: Sequence[Fork]
 ) -> bool:
     """Return whether the WAL of ``other`` can be used to check the db of ``member``.
@@ -106,7 +111,7 @@ def _may_be_alike(
     """
     return (
         other is member
-        or of_one_log(member, other, forks)
+        or wals_overlap(member, other, forks)
         or not any(
             comparison.of_records
             and len({result.value for result in comparison.stands if result.member in (member.name, other.name)}) > 1
@@ -115,7 +120,7 @@ def _may_be_alike(
     )
 
 
-def _removed(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
+def _was_removed(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
     """Return whether a more up-to-date WAL of the same cluster omits this member from its last configuration."""
     own_wal = member.wal
     if own_wal is None:
@@ -128,7 +133,7 @@ def _removed(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
     )
 
 
-def _written_since(member: MemberEvidence, db: DbEvidence, settled: int, connection_of: ConnectionOf) -> bool:
+def _wal_wrote_newer_records(member: MemberEvidence, db: DbEvidence, settled: int, connection_of: ConnectionOf) -> bool:
     """Return whether the member's WAL wrote all db records after revision ``settled``.
 
     Return False without checking if the comparison with other dbs covered no write at all.
@@ -141,7 +146,7 @@ def _written_since(member: MemberEvidence, db: DbEvidence, settled: int, connect
         return False
 
 
-def _held_against_logs(
+def _check_against_wals(
     member: MemberEvidence,
     db: DbEvidence,
     members: Sequence[MemberEvidence],
@@ -151,40 +156,40 @@ def _held_against_logs(
     alignment_kind = db.alignment.kind if db.alignment else ""
     wal = member.wal
     try:
-        fetched, shared_index = _of_another(member, db, members, connection_of, forks)
+        fetched, shared_index = _fetch_peer_wal(member, db, members, connection_of, forks)
         if wal is None and not fetched:
             return member
         provenance, alignment = connection_of(member).call(
             data_dir.provenance_of,
             db.path,
             wal.wal_dir if wal is not None else "",
-            begins_empty=wal is not None and _reach(wal) > 0,
+            begins_empty=wal is not None and _complete_up_to(wal) > 0,
             index_known=alignment_kind == "records",
             peer_entries=fetched,
             shared_index=shared_index,
         )
     except RequorumError:
-        provenance, alignment = UNTOLD, None
+        provenance, alignment = NOT_CHECKED, None
     if isinstance(alignment, WalAlignment) and alignment.kind in ("moved", "unclear"):
         # The member has no WAL, so this is the first evidence that its consistent index does not match its data.
         db = dataclasses.replace(db, footing=alignment, applied_index=alignment.index)
-    if provenance.why and (alignment_kind in ("records", "start") or 2 * provenance.foreign < provenance.records):
+    if provenance.why and (alignment_kind in ("records", "start") or 2 * provenance.unmatched < provenance.records):
         db = dataclasses.replace(
             db, footing=WalAlignment(kind="altered", index=db.consistent_index, why=provenance.why)
         )
-    elif wal is not None and provenance.beyond and provenance.records and not provenance.why:
-        why = f"the db has {provenance.beyond} more revisions than its WAL wrote"
-        alignment = WalAlignment(kind="unclear", index=wal.last_index + provenance.beyond, why=why)
+    elif wal is not None and provenance.extra_revisions and provenance.records and not provenance.why:
+        why = f"the db has {provenance.extra_revisions} more revisions than its WAL wrote"
+        alignment = WalAlignment(kind="unclear", index=wal.last_index + provenance.extra_revisions, why=why)
         db = dataclasses.replace(db, footing=alignment, applied_index=alignment.index)
         member = dataclasses.replace(
             member, tail=Unknown(code="undetermined", unknown="the db's data is ahead of the WAL")
         )
-    elif provenance.whole and provenance.records and not provenance.why:
+    elif provenance.complete and provenance.records and not provenance.why:
         db = dataclasses.replace(db, of_its_log=True)
     return dataclasses.replace(member, db=db)
 
 
-def _of_another(
+def _fetch_peer_wal(
     member: MemberEvidence,
     db: DbEvidence,
     members: Sequence[MemberEvidence],
@@ -199,22 +204,24 @@ def _of_another(
     own_wal = member.wal
     if own_wal is not None and own_wal.restored_at:
         return (), 0  # a restored store was not empty at entry 1
-    own_end = _reach(own_wal) if own_wal is not None else 0
+    own_end = _complete_up_to(own_wal) if own_wal is not None else 0
     single_cluster = len({other.wal.cluster_id for other in members if other.wal}) == 1
     best, wal, best_index = None, None, own_end
     for other in members if own_end < db.consistent_index else ():
-        if other.wal and _reach(other.wal) > own_end:
-            shared = min(applied_alike(member, db, other, other.wal, single_cluster, forks), _reach(other.wal))
+        if other.wal and _complete_up_to(other.wal) > own_end:
+            shared = min(
+                shared_applied_index(member, db, other, other.wal, single_cluster, forks), _complete_up_to(other.wal)
+            )
             if shared > best_index:
                 best, wal, best_index = other, other.wal, shared
     if best is None or wal is None:
         return (), 0
-    wal_slice = WalSlice(member=best.name, first=1, last=_reach(wal), why="")
-    entries = merge.brought([wal_slice], lambda _: (connection_of(best), wal.wal_dir), merge.MOST_BROUGHT)
+    wal_slice = WalSlice(member=best.name, first=1, last=_complete_up_to(wal), why="")
+    entries = merge.fetch_entries([wal_slice], lambda _: (connection_of(best), wal.wal_dir), merge.MAX_PEER_WAL_BYTES)
     return (entries, best_index) if entries is not None else ((), 0)
 
 
-def _reach(wal: LogEvidence) -> int:
+def _complete_up_to(wal: LogEvidence) -> int:
     """Return the index up to which the WAL has every entry since the store was empty, or 0 if it starts later."""
     index = 0
     for term_range in wal.runs if wal.restored_at == 0 else ():
@@ -224,12 +231,12 @@ def _reach(wal: LogEvidence) -> int:
     return index
 
 
-def _settled_to(member: MemberEvidence, db: DbEvidence, comparisons: Sequence[Comparison]) -> int:
+def _settled_revision(member: MemberEvidence, db: DbEvidence, comparisons: Sequence[Comparison]) -> int:
     """Return the highest revision at which a majority of dbs either confirms or outvotes this db.
 
     If the WAL check has already cast doubt on the db, return the db's own revision, because no further check is needed.
     """
-    if db.alignment and db.alignment.kind not in _HELD:
+    if db.alignment and db.alignment.kind not in _UNCORRECTED_ALIGNMENTS:
         return db.revision
     revision = 0
     for comparison in comparisons:
@@ -240,15 +247,17 @@ def _settled_to(member: MemberEvidence, db: DbEvidence, comparisons: Sequence[Co
     return revision
 
 
-def _keys(members: Sequence[MemberEvidence], connection_of: ConnectionOf) -> list[Comparison]:
+def _compare_records(members: Sequence[MemberEvidence], connection_of: ConnectionOf) -> list[Comparison]:
     """Compare the members' records at each db's revision, and at each revision that a member was restored from.
 
     A db takes part in a comparison if it has reached that revision and was not compacted past it.
     """
     dbs = {member.name: db for member in members if (db := member.sound_db) and db.status}
-    restored = {restored_with(member, founded(members)) for member in members if member.name in dbs}
+    restored = {
+        member_restore_revision(member, count_bootstrap_entries(members)) for member in members if member.name in dbs
+    }
     revisions = sorted({*(db.revision for db in dbs.values()), *(restored - {0})})
-    compacted = {revision: _compacted(dbs.values(), revision) for revision in revisions}
+    compacted = {revision: _highest_compaction(dbs.values(), revision) for revision in revisions}
     wanted = tuple(sorted({*revisions, *compacted.values()}))
     states_by_member: dict[str, dict[int, _State]] = {}
     for member in members:
@@ -259,7 +268,7 @@ def _keys(members: Sequence[MemberEvidence], connection_of: ConnectionOf) -> lis
                 continue
             states_by_member[member.name] = dict(zip(wanted, states, strict=True))
     return [
-        Comparison.records(revision, _stands(dbs, states_by_member, revision, compacted[revision]))
+        Comparison.records(revision, _member_digests(dbs, states_by_member, revision, compacted[revision]))
         for revision in revisions
     ]
 
@@ -278,10 +287,10 @@ def _snapshot_pairs(
 
 def _restore_pairs(members: Sequence[MemberEvidence], connection_of: ConnectionOf) -> Iterator[_Pair]:
     """Pair each restored member with each member of another cluster. They may share a timeline up to the restore."""
-    initial_members = founded(members)
+    initial_members = count_bootstrap_entries(members)
     for restored in members:
         db, wal, host = restored.readable_db, restored.wal, connection_of(restored)
-        revision = restored_with(restored, initial_members)
+        revision = member_restore_revision(restored, initial_members)
         if revision < 2 or db is None or wal is None or not host.has_python:
             continue
         others = [member for member in members if member.wal and member.wal.cluster_id not in (0, wal.cluster_id)]
@@ -311,7 +320,7 @@ def _compare_snapshot(pairs: Sequence[_Pair]) -> list[Comparison]:
     return results or [pairwise.no_overlap(*pairs[0])]
 
 
-def _stands(
+def _member_digests(
     dbs: Mapping[str, DbEvidence], states_by_member: Mapping[str, Mapping[int, _State]], revision: int, compacted: int
 ) -> tuple[MemberValue, ...]:
     """Return the digest at ``revision`` of each db that has one.
@@ -326,25 +335,25 @@ def _stands(
     }
     with_history = all(states[compacted] is not None for states in comparable.values())
     return tuple(
-        MemberValue(member=name, value=_value(states[compacted] if with_history else None, states[revision]))
+        MemberValue(member=name, value=_digest(states[compacted] if with_history else None, states[revision]))
         for name, states in comparable.items()
     )
 
 
-def _compacted(dbs: Iterable[DbEvidence], revision: int) -> int:
+def _highest_compaction(dbs: Iterable[DbEvidence], revision: int) -> int:
     """Return the highest compact revision among the dbs that contain ``revision``, or ``revision`` if none does."""
     revisions = (db.compact_revision for db in dbs if db.compact_revision <= revision <= db.revision)
     return max(revisions, default=revision)
 
 
-def _value(compacted: _State, current: _State) -> str:
+def _digest(compacted: _State, current: _State) -> str:
     assert current is not None
     if compacted is None:
         return f"{current[0]:x}"
     return f"{(current[1] - compacted[1]) % (1 << 64) ^ compacted[0]:x}"
 
 
-def _revisions(members: Sequence[MemberEvidence]) -> list[Comparison]:
+def _compare_revisions(members: Sequence[MemberEvidence]) -> list[Comparison]:
     """Compare the members' revisions after the same entry.
 
     Members with an exact replay are compared at the highest applied index among them. Any other member is compared only
@@ -356,8 +365,8 @@ def _revisions(members: Sequence[MemberEvidence]) -> list[Comparison]:
     exact = [row for row in rows if not row[2].doubts]
     last = max((db.applied_index for _, db, _ in exact), default=0)
     rows_by_index = {last: exact}
-    for index in {db.applied_index for _, db, replay in rows if replay.doubts and _at_rest(db)}:
-        same = [row for row in rows if row[1].applied_index == index and _at_rest(row[1])]
+    for index in {db.applied_index for _, db, replay in rows if replay.doubts and _index_is_trusted(db)}:
+        same = [row for row in rows if row[1].applied_index == index and _index_is_trusted(row[1])]
         existing = rows_by_index.get(index, [])
         rows_by_index[index] = existing + [row for row in same if row not in existing]
     return [_revision_after(members, index, group) for index, group in sorted(rows_by_index.items()) if len(group) > 1]
@@ -379,13 +388,13 @@ def _revision_after(
     )
 
 
-def _at_rest(db: DbEvidence) -> bool:
+def _index_is_trusted(db: DbEvidence) -> bool:
     """Return whether no evidence contradicts the db's consistent index."""
     kind = db.alignment.kind if db.alignment else ""
     return db.applied_index == db.consistent_index and kind in ("", "records", "start")
 
 
-def _cluster(member: MemberEvidence, clusters: Sequence[int]) -> int:
+def _cluster_id(member: MemberEvidence, clusters: Sequence[int]) -> int:
     if member.wal:
         return member.wal.cluster_id
     return clusters[0] if len(clusters) == 1 else 0

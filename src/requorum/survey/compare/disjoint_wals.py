@@ -8,7 +8,7 @@ share an entry (same index and term) share all earlier entries. Without a shared
 from collections.abc import Iterator, Sequence
 
 from requorum.evidence.model import Comparison, Fork, MemberEvidence
-from requorum.evidence.timelines import of_one_log
+from requorum.evidence.timelines import wals_overlap
 from requorum.survey.compare import pairwise
 from requorum.survey.compare.pairwise import DbFile, LiveDb
 from requorum.survey.compare.wals import ConnectionOf
@@ -43,7 +43,7 @@ def _live_pairs(
         if member is newest or db is None or (process and process.running):
             continue
         # A restore with the cluster's own token recreates the same first entries, whatever the snapshot contained.
-        if not of_one_log(member, newest, forks) or (_was_restored(member) and not _was_restored(newest)):
+        if not wals_overlap(member, newest, forks) or (_was_restored(member) and not _was_restored(newest)):
             yield DbFile(member.name, connection_of(member), db), reference
 
 
@@ -57,7 +57,7 @@ def _stopped_pairs(
         return
     newest, reference = max(readable, key=lambda row: (row[1].db.revision, row[1].name))
     for member, file in files:
-        if member is newest or file.db.revision > reference.db.revision or of_one_log(member, newest, forks):
+        if member is newest or file.db.revision > reference.db.revision or wals_overlap(member, newest, forks):
             continue
         # Between different clusters, a WAL that shows how its cluster began is better evidence than the records.
         wal = newest.wal

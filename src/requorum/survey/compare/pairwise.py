@@ -5,7 +5,14 @@ from dataclasses import dataclass
 from typing import Literal
 
 from requorum.errors import RequorumError
-from requorum.evidence.model import NOT_COMPARED, NOTHING, Comparison, DbEvidence, MemberEvidence, MemberValue
+from requorum.evidence.model import (
+    NO_COMPARABLE_RECORDS,
+    NOT_COMPARED,
+    Comparison,
+    DbEvidence,
+    MemberEvidence,
+    MemberValue,
+)
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands
 from requorum.survey.member.endpoint import Endpoint
@@ -34,7 +41,7 @@ class DbFile:
 
     def hash_keys(self, revision: int, hash_key: str) -> tuple[bytes, bool]:
         """Return hashes of the keys that survive from ``revision``, and whether they cover all keys at that revision."""
-        hashes = self.host.call(data_dir.remnants_of, self.db.path, revision, hash_key)
+        hashes = self.host.call(data_dir.surviving_hashes, self.db.path, revision, hash_key)
         if hashes is None:
             raise RequorumError(f"{self.db.path} cannot be read")
         return hashes, self.db.compact_revision <= revision
@@ -53,7 +60,9 @@ class LiveDb:
         config, binaries = self.member.known_config, self.member.binaries
         if config is None or binaries is None:
             raise RequorumError(f"{self.name} cannot be queried: its configuration or its etcdctl was not found")
-        return Endpoint(host=self.host, tools=binaries, config=config).call(live_keys.remnants, revision, hash_key)
+        return Endpoint(host=self.host, binaries=binaries, config=config).call(
+            live_keys.surviving_hashes, revision, hash_key
+        )
 
 
 def compare(a: DbFile, b: DbFile | LiveDb, revision: int, method: Method) -> tuple[Comparison, ...]:
@@ -81,7 +90,7 @@ def compare(a: DbFile, b: DbFile | LiveDb, revision: int, method: Method) -> tup
 
 def no_overlap(a: DbFile, b: DbFile, revision: int) -> Comparison:
     """Return the result for a snapshot ``b`` that has too few records from ``revision`` or earlier to relate it to ``a``."""
-    return Comparison.records(revision, _values(a, b, "", NOTHING))
+    return Comparison.records(revision, _values(a, b, "", NO_COMPARABLE_RECORDS))
 
 
 def _compare_digests(a: DbFile, b: DbFile | LiveDb, revision: int) -> tuple[Comparison, ...]:
@@ -95,14 +104,14 @@ def _compare_keys(a: DbFile, b: DbFile | LiveDb, revision: int, *, find_fork: bo
     hashes, complete = b.hash_keys(revision, hash_key)
     if not hashes and not find_fork:
         return ()
-    match = a.host.call(data_dir.matched, a.db.path, revision, hash_key, hashes, whole=complete and find_fork)
+    match = a.host.call(data_dir.match_surviving, a.db.path, revision, hash_key, hashes, whole=complete and find_fork)
     if match is None:
         return ()
-    counts = _values(a, b, str(match.kept), str(match.kept + match.missing + match.alone))
+    counts = _values(a, b, str(match.kept), str(match.kept + match.missing + match.only_in_older))
     if find_fork:
-        common_revision = revision if complete and match.one_history else max(match.revision, 1)
+        common_revision = revision if complete and match.same_timeline else max(match.revision, 1)
         common = Comparison.records(common_revision, _values(a, b, _SAME, _SAME))
-        return (common,) if match.one_history else (common, Comparison.records(revision, counts))
+        return (common,) if match.same_timeline else (common, Comparison.records(revision, counts))
     if isinstance(b, DbFile) and b.lacks_checksum and 2 * match.kept < match.live:
         return (no_overlap(a, b, revision),)
     return (Comparison.records(revision if match.missing else match.revision, counts),)

@@ -14,11 +14,11 @@ from requorum.evidence.model import MemberEvidence
 from requorum.hosts.connection import Connection
 from requorum.survey.readers import since_restore
 
-MOST_ENTRIES = 50_000
+MAX_ENTRIES = 50_000
 """The maximum number of entries to decode after a restore. A longer WAL keeps the coarse estimate."""
 
 
-def told(
+def add_writes_since_restore(
     members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvidence], Connection]
 ) -> Sequence[MemberEvidence]:
     """Return the members, adding the writes that each restored member has made since its restore.
@@ -26,17 +26,17 @@ def told(
     If all disks belong to the same cluster, return the members unchanged.
     """
     clusters = {member.wal.cluster_id for member in members if member.wal}
-    return [_told(member, connection_of(member)) for member in members] if len(clusters - {0}) > 1 else members
+    return [_add_writes(member, connection_of(member)) for member in members] if len(clusters - {0}) > 1 else members
 
 
-def _told(member: MemberEvidence, connection: Connection) -> MemberEvidence:
+def _add_writes(member: MemberEvidence, connection: Connection) -> MemberEvidence:
     wal, db = member.wal, member.sound_db
     if wal is None or db is None or not wal.restored_at or not connection.has_python:
         return member
-    if wal.last_index - wal.restored_at > MOST_ENTRIES:
+    if wal.last_index - wal.restored_at > MAX_ENTRIES:
         return member
     try:
-        changes = connection.call(since_restore.since, wal.wal_dir, wal.restored_at, db)
+        changes = connection.call(since_restore.read_since_restore, wal.wal_dir, wal.restored_at, db)
     except RequorumError:
         return member
     if changes is None:

@@ -21,75 +21,79 @@ Range = tuple[int, int]
 _Sums = dict[str, tuple[int | None, ...]]
 
 
-def forks(members: Sequence[MemberEvidence], connection_of: ConnectionOf) -> tuple[Fork, ...]:
+def find_forks(members: Sequence[MemberEvidence], connection_of: ConnectionOf) -> tuple[Fork, ...]:
     """Return the fork points at which members of one cluster have different entries with the same index and term."""
     clusters = sorted({member.wal.cluster_id for member in members if member.wal})
     fork_points: list[Fork] = []
     for cluster in clusters:
-        fork_points += _forks(
+        fork_points += _find_forks_in(
             [member for member in members if member.wal and member.wal.cluster_id == cluster],
             connection_of,
         )
     return tuple(fork_points)
 
 
-def _forks(group: Sequence[MemberEvidence], connection_of: ConnectionOf) -> list[Fork]:
+def _find_forks_in(group: Sequence[MemberEvidence], connection_of: ConnectionOf) -> list[Fork]:
     if len(group) < 2:
         return []
-    for first, last, term, holders in _shared(group):
-        if _differ(holders, (first, last), connection_of):
-            fork = _first(holders, (first, last), term, connection_of)
+    for first, last, term, holders in _shared_ranges(group):
+        if _range_differs(holders, (first, last), connection_of):
+            fork = _first_difference(holders, (first, last), term, connection_of)
             rest = [member for member in group if not any(member.name in names for names in fork.groups)]
             fork_points = [fork]
             for names in fork.groups:
-                fork_points += _forks([*(member for member in group if member.name in names), *rest], connection_of)
+                fork_points += _find_forks_in(
+                    [*(member for member in group if member.name in names), *rest], connection_of
+                )
             return fork_points
     return []
 
 
-def _shared(group: Sequence[MemberEvidence]) -> list[tuple[int, int, int, list[MemberEvidence]]]:
+def _shared_ranges(group: Sequence[MemberEvidence]) -> list[tuple[int, int, int, list[MemberEvidence]]]:
     """Return ``(first, last, term, members)`` for each range of one term that two or more WALs share, in index order."""
     boundaries = set()
     for member in group:
-        for term_range in _log(member).runs:
+        for term_range in _wal_of(member).runs:
             boundaries |= {term_range.first, term_range.last + 1}
     edges = sorted(boundaries)
     ranges = []
     for first, stop in itertools.pairwise(edges):
         holders: dict[int, list[MemberEvidence]] = defaultdict(list)
         for member in group:
-            for term_range in _log(member).runs:
+            for term_range in _wal_of(member).runs:
                 if term_range.first <= first and stop - 1 <= term_range.last:
                     holders[term_range.term].append(member)
         ranges += [(first, stop - 1, term, members) for term, members in holders.items() if len(members) > 1]
     return ranges
 
 
-def _log(member: MemberEvidence) -> LogEvidence:
+def _wal_of(member: MemberEvidence) -> LogEvidence:
     assert member.wal
     return member.wal
 
 
-def _sums(holders: Sequence[MemberEvidence], ranges: Sequence[Range], connection_of: ConnectionOf) -> _Sums:
+def _hash_sums(holders: Sequence[MemberEvidence], ranges: Sequence[Range], connection_of: ConnectionOf) -> _Sums:
     sums: _Sums = {}
     for member in holders:
         try:
-            sums[member.name] = connection_of(member).call(data_dir.sums, _log(member).wal_dir, tuple(ranges))
+            sums[member.name] = connection_of(member).call(data_dir.hash_sums, _wal_of(member).wal_dir, tuple(ranges))
         except RequorumError:
             continue
     return sums
 
 
-def _differ(holders: Sequence[MemberEvidence], index_range: Range, connection_of: ConnectionOf) -> bool:
-    sums = {values[0] for values in _sums(holders, [index_range], connection_of).values()} - {None}
+def _range_differs(holders: Sequence[MemberEvidence], index_range: Range, connection_of: ConnectionOf) -> bool:
+    sums = {values[0] for values in _hash_sums(holders, [index_range], connection_of).values()} - {None}
     return len(sums) > 1
 
 
-def _first(holders: Sequence[MemberEvidence], index_range: Range, term: int, connection_of: ConnectionOf) -> Fork:
+def _first_difference(
+    holders: Sequence[MemberEvidence], index_range: Range, term: int, connection_of: ConnectionOf
+) -> Fork:
     """Find the first entry in a range that differs between members, and group the members by its content."""
     ranges, fork = [index_range], Fork(index=index_range[0], term=term, groups=())
     while True:
-        sums = _sums(holders, ranges, connection_of)
+        sums = _hash_sums(holders, ranges, connection_of)
         differing = [n for n in range(len(ranges)) if len({values[n] for values in sums.values()} - {None}) > 1]
         if not differing:
             return fork  # a host has stopped responding

@@ -23,7 +23,7 @@ def find(connection: Connection, deployment: Deployment, config: MemberConfig) -
     own_directories = [deployment.programs_in] if deployment.programs_in else []
     try:
         etcd_binaries = connection.call(binaries.find, [*own_directories, *commands.PATH.split(":")])
-        if deployment.image and not _fits(etcd_binaries, deployment):
+        if deployment.image and not _matches_image(etcd_binaries, deployment):
             raise RequorumError(
                 f"etcd in {etcd_binaries.folder} is version {etcd_binaries.version}, but the member's image has "
                 f"{deployment.version}"
@@ -33,31 +33,31 @@ def find(connection: Connection, deployment: Deployment, config: MemberConfig) -
         raise
     except RequorumError as err:
         if deployment.image:
-            return _tools_in_container(connection, deployment, config, err.message)
+            return _find_in_container(connection, deployment, config, err.message)
         return Unknown(code="failed", unknown=err.message)
 
 
-def _fits(etcd_binaries: Binaries, deployment: Deployment) -> bool:
+def _matches_image(etcd_binaries: Binaries, deployment: Deployment) -> bool:
     return deployment.version.rpartition(".")[0] in ("", etcd_binaries.minor)
 
 
-def _tools_in_container(
+def _find_in_container(
     connection: Connection, deployment: Deployment, config: MemberConfig, reason: str
 ) -> Binaries | Unknown:
     """Find the binaries in the member's running container, through ``/proc``, so that a survey copies nothing.
 
     Only a process that has the member's files open is trusted, because any container can name a binary ``etcd``.
     """
-    for holder in connection.call(processes.holders_of, [Path(config.data_dir), Path(config.wal_dir)]):
+    for holder in connection.call(processes.find_holders, [Path(config.data_dir), Path(config.wal_dir)]):
         if os.path.basename(holder.command.split(" ")[0]) != "etcd":
             continue
-        directories = [f"/proc/{holder.pid}/root{directory}" for directory in cri.IN_IMAGE]
+        directories = [f"/proc/{holder.pid}/root{directory}" for directory in cri.IMAGE_BIN_DIRS]
         try:
             etcd_binaries = connection.call(binaries.find, directories, of_image=True)
         except RequorumError as err:
             reason = err.message
             continue
-        if _fits(etcd_binaries, deployment):
+        if _matches_image(etcd_binaries, deployment):
             return etcd_binaries
     return Unknown(
         code="skipped", unknown=f"{reason}; a recovery extracts the binaries from the image {deployment.image}"
@@ -75,4 +75,4 @@ def version_of_images(members: Sequence[MemberEvidence]) -> str:
     candidates = [version for version in from_tags if version] or [
         version for version in from_dbs if version and not version.startswith("3.0.")
     ]
-    return max(candidates, key=versions.numbers, default="")
+    return max(candidates, key=versions.parse, default="")

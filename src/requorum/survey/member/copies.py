@@ -25,12 +25,12 @@ from requorum.hosts import timeouts
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.rpc import codec
 from requorum.hosts.system import capabilities, commands, files
-from requorum.hosts.transfer import BLOCK, Tell
+from requorum.hosts.transfer import BLOCK_BYTES, ProgressCallback
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
-ROOM_HINT = "free up space on this machine, or set REQUORUM_STATE_DIR to a directory with enough space"
+NO_SPACE_HINT = "free up space on this machine, or set REQUORUM_STATE_DIR to a directory with enough space"
 _READERS = (
     "requorum.survey.readers.data_dir",
     "requorum.survey.readers.wal",
@@ -39,7 +39,7 @@ _READERS = (
     "requorum.workbench.build",
 )
 """The modules whose functions read only the files that their arguments name."""
-_WANTED = re.compile(r"db|[0-9a-f-]+\.(snap|snap\.db|wal|wal\.broken[\w.]*)")
+_ETCD_FILE = re.compile(r"db|[0-9a-f-]+\.(snap|snap\.db|wal|wal\.broken[\w.]*)")
 _LIST = 'cd -- "$1" 2>/dev/null || exit 0; echo; exec find -L . -maxdepth 1 -type f -printf "%s %T@ %f\\n"'
 """A script that prints an empty line followed by a directory's files. It prints nothing if the directory is missing."""
 _ROW = re.compile(r"(\d{1,15}) (-?\d{1,12}(?:\.\d+)?) (.+)")
@@ -65,15 +65,15 @@ class Copies:
         self._lock = threading.Lock()
         weakref.finalize(self, self._cleanup.close)
 
-    def mirror(self, host: Connection, directory: Path, tell: Tell) -> "Mirror":
+    def mirror(self, host: Connection, directory: Path, on_progress: ProgressCallback) -> "Mirror":
         """Return a host's mirror, creating it under ``directory`` if needed. The first call empties that directory."""
         with self._lock:
             if not self._mirrors:
-                files.remove_made(directory)
+                files.remove_created(directory)
                 files.make_dir(directory)
                 self._cleanup.callback(shutil.rmtree, directory, ignore_errors=True)
             if host.name not in self._mirrors:
-                mirror = Mirror(host, directory / f"host-{len(self._mirrors)}", tell)
+                mirror = Mirror(host, directory / f"host-{len(self._mirrors)}", on_progress)
                 self._mirrors[host.name] = self._cleanup.enter_context(contextlib.closing(mirror))
             return self._mirrors[host.name]
 
@@ -89,14 +89,14 @@ class Mirror:
 
     local = False
     has_python = True
-    why_bare = ""
+    python_rejection = ""
 
-    def __init__(self, host: Connection, root: Path, tell: Tell) -> None:
+    def __init__(self, host: Connection, root: Path, on_progress: ProgressCallback) -> None:
         self.name = host.name
         self.host = host
         self.credentials = host.credentials
         self._root = root
-        self._on_progress = tell
+        self._on_progress = on_progress
         self._files: dict[Path, tuple[_Stamp, IO[bytes]]] = {}
         self._lock = threading.Lock()
         files.make_dir(root)
@@ -108,7 +108,7 @@ class Mirror:
     def copy_directory(self, directory: str) -> None:
         """Copy the dbs, snap files and WAL segments of a directory. Raises Unreadable, RequorumError or OSError."""
         for name, stamp in self._list(directory).items():
-            if _WANTED.fullmatch(name):
+            if _ETCD_FILE.fullmatch(name):
                 self._copy(os.path.join(directory, name), stamp)
 
     def copy_file(self, path: str | Path) -> Path:
@@ -145,12 +145,12 @@ class Mirror:
                     return
                 self._files.pop(link)[1].close()
                 link.unlink()
-            if (free := files.free_bytes(self._root)) < stamp.size:
+            if (free := files.measure_free_space(self._root)) < stamp.size:
                 raise RequorumError(
                     f"not enough space on this machine to copy {self.name}:{path}: {stamp.size} bytes needed, "
                     f"{free} free in {self._root.parent}",
                     code="no-space",
-                    hint=ROOM_HINT,
+                    hint=NO_SPACE_HINT,
                 )
             with contextlib.ExitStack() as on_error:
                 file = on_error.enter_context(_private_file(self._root))
@@ -163,7 +163,7 @@ class Mirror:
     def _download(self, path: str, size: int, file: IO[bytes]) -> None:
         try:
             with self.host.read_from(path, 0) as stream:
-                while block := stream.read(BLOCK):
+                while block := stream.read(BLOCK_BYTES):
                     if file.tell() + len(block) > size:
                         raise RequorumError(f"{self.name}: {path} grew while it was being copied")
                     if block == bytes(len(block)):
@@ -184,7 +184,7 @@ class Mirror:
         transfer.
         """
         try:
-            self.host.call(commands.run, ["cksum", "--", path], seconds=timeouts.seconds_for(size))
+            self.host.call(commands.run, ["cksum", "--", path], seconds=timeouts.timeout_for_size(size))
         except commands.ProgramError as err:
             raise Unreadable(f"{self.name}: {path} cannot be read: {err}") from err
 
@@ -193,13 +193,13 @@ class Mirror:
 
         Results and errors contain the host's paths, not the local ones.
         """
-        is_reader = function.__module__ in _READERS or function is commands.stamp_of
+        is_reader = function.__module__ in _READERS or function is commands.read_file_stamp
         if not is_reader or timeouts.is_composite(function):
             return self.host.call(function, *args, **kwargs)
         try:
-            result: T = _mapped(function(*_mapped(args, self._to_copy), **kwargs), self._to_host)
+            result: T = _map_strings(function(*_map_strings(args, self._to_copy), **kwargs), self._to_host)
         except Exception as err:
-            codec.raise_error(_mapped(codec.encode_error(err), self._to_host))
+            codec.raise_error(_map_strings(codec.encode_error(err), self._to_host))
         return result
 
     def _to_copy(self, text: str) -> str:
@@ -226,7 +226,7 @@ class Mirror:
             self._files.popitem()[1][1].close()
 
 
-class Mirrored(Connections):
+class MirroredConnections(Connections):
     """A set of connections in which some hosts are replaced by their mirrors."""
 
     def __init__(self, connections: Connections, mirrors: Mapping[str, Mirror]) -> None:
@@ -254,18 +254,18 @@ def _path_of(file: IO[bytes]) -> str:
     return f"/proc/{os.readlink('/proc/self')}/fd/{file.fileno()}" if capabilities.has_proc() else file.name
 
 
-def _mapped(value: Any, convert: Callable[[str], str]) -> Any:
+def _map_strings(value: Any, convert: Callable[[str], str]) -> Any:
     """Return a value with ``change`` applied to each of its strings and paths."""
     if isinstance(value, str):
         return convert(value)
     if isinstance(value, Path):
         return Path(convert(str(value)))
     if isinstance(value, list | tuple):
-        return type(value)(_mapped(item, convert) for item in value)
+        return type(value)(_map_strings(item, convert) for item in value)
     if isinstance(value, dict):
-        return {key: _mapped(item, convert) for key, item in value.items()}
+        return {key: _map_strings(item, convert) for key, item in value.items()}
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return type(value)(
-            **_mapped({item.name: getattr(value, item.name) for item in dataclasses.fields(value)}, convert)
+            **_map_strings({item.name: getattr(value, item.name) for item in dataclasses.fields(value)}, convert)
         )
     return value

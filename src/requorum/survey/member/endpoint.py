@@ -37,7 +37,7 @@ class Endpoint:
     """A member that is queried on its own host, with the TLS files of that host."""
 
     host: Connection
-    tools: Binaries
+    binaries: Binaries
     config: MemberConfig
 
     @property
@@ -62,7 +62,7 @@ class Endpoint:
         """Run ``function(binaries, flags, *args, login=..., **options)`` on the host; raises Denied or ProgramError."""
         login = self.host.credentials if log_in else None
         try:
-            return self.host.call(function, self.tools, self.flags, *args, **options)
+            return self.host.call(function, self.binaries, self.flags, *args, **options)
         except commands.ProgramError as err:
             if not output.denial(err.detail):
                 raise
@@ -72,7 +72,7 @@ class Endpoint:
         if self.host.local:
             login = replace(login, pem="")
         try:
-            return self.host.call(function, self.tools, self.flags, *args, login=login, **options)
+            return self.host.call(function, self.binaries, self.flags, *args, login=login, **options)
         except commands.ProgramError as err:
             reason = output.denial(err.detail) or self._certificate_fault(login)
             if not reason:
@@ -92,7 +92,7 @@ class Endpoint:
     def _connection_fault(self, login: Credentials | None) -> str:
         words = ["endpoint", "status"]
         try:
-            self.host.call(client.ctl, self.tools, self.flags, words, seconds=client.DIAL_SECONDS, login=login)
+            self.host.call(client.ctl, self.binaries, self.flags, words, seconds=client.DIAL_SECONDS, login=login)
         except commands.ProgramError as err:
             return "" if output.denial(err.detail) else commands.last_line(err.detail) or str(err)
         return ""

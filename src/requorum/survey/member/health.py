@@ -37,18 +37,18 @@ class Health:
 def check(host: Connection, config: MemberConfig, find: FindBinaries) -> Health:
     """Return a member's health, ignoring alarms. Needs no credentials."""
     try:
-        if host.call(net.healthy, config.endpoint, config.ca, config.cert, config.key):
+        if host.call(net.probe_health, config.endpoint, config.ca, config.cert, config.key):
             return Health(serving=True)
         return Health(serving=False, reason=f"nothing is listening at {config.endpoint}, or the member has no leader")
     except OSError as err:
         failure = err.strerror
-    if not host.call(net.answers, config.endpoint):
+    if not host.call(net.probe_port, config.endpoint):
         return Health(serving=False, reason=f"nothing is listening at {config.endpoint}")
     binaries = find()
     fault = (
         binaries.unknown
         if isinstance(binaries, Unknown)
-        else read_fault(Endpoint(host=host, tools=binaries, config=config))
+        else read_fault(Endpoint(host=host, binaries=binaries, config=config))
     )
     return Health(serving=not fault, reason=fault and f"{failure}; etcdctl: {fault}")
 
@@ -60,7 +60,7 @@ def read_fault(member: Endpoint) -> str:
     confirmed the read (``Range`` in etcdserver/v3_server.go), so a denial counts as served.
     """
     try:
-        member.json(["get", "health"], net.ANSWER_SECONDS, log_in=False)
+        member.json(["get", "health"], net.RESPONSE_SECONDS, log_in=False)
     except Denied:
         return ""
     except commands.ProgramError as err:
@@ -70,25 +70,25 @@ def read_fault(member: Endpoint) -> str:
     return ""
 
 
-def measure(host: Connection, config: MemberConfig) -> metrics.Measured | Unknown:
+def read_metrics(host: Connection, config: MemberConfig) -> metrics.MemberMetrics | Unknown:
     """Return a member's metrics, or why they cannot be read."""
     try:
-        page = host.call(net.metrics, config.endpoint, config.ca, config.cert, config.key)
+        page = host.call(net.fetch_metrics, config.endpoint, config.ca, config.cert, config.key)
     except OSError as err:
         return Unknown(code="no-answer", unknown=str(err.strerror))
-    return metrics.read(page) or Unknown(
+    return metrics.parse(page) or Unknown(
         code="no-answer", unknown=f"{config.endpoint}/metrics did not return the expected etcd metrics"
     )
 
 
 def is_leader(host: Connection, config: MemberConfig, find: Callable[[], Binaries]) -> bool | Unknown:
     """Return whether a running member is the leader, or Unknown if both the metrics and the status request fail."""
-    measured = measure(host, config)
+    measured = read_metrics(host, config)
     if not isinstance(measured, Unknown):
         return measured.is_leader
     try:
-        member = Endpoint(host=host, tools=find(), config=config)
-        status = member.json(["endpoint", "status"], net.ANSWER_SECONDS)[0]["Status"]
+        member = Endpoint(host=host, binaries=find(), config=config)
+        status = member.json(["endpoint", "status"], net.RESPONSE_SECONDS)[0]["Status"]
         return int(status.get("leader", 0)) == int(status["header"]["member_id"])
     except Unreachable:
         raise

@@ -9,7 +9,7 @@ from functools import partial
 from requorum.deployments.values import Deployment
 from requorum.errors import RequorumError
 from requorum.etcdfiles.datadir import Layout
-from requorum.evidence.leftovers import DB, RECEIVED_DB, FoundFile, FoundFolder, Leftovers
+from requorum.evidence.leftovers import DB, RECEIVED_DB, LeftoverDir, LeftoverFile, Leftovers
 from requorum.evidence.model import (
     LogEvidence,
     MemberEvidence,
@@ -20,15 +20,15 @@ from requorum.evidence.model import (
 from requorum.hosts.connection import Connection
 from requorum.survey.readers import causes, data_dir, leftovers
 
-MOST = 8
+MAX_SNAPSHOTS = 8
 """The maximum number of leftover dbs to read as snapshots. The newest are chosen."""
 
 
-def look(
+def scan(
     connection: Connection,
     layout: Layout,
-    log: LogEvidence | Unknown,
-    running: ProcessEvidence,
+    wal: LogEvidence | Unknown,
+    process: ProcessEvidence,
     deployment: Deployment | None,
     others: Sequence[str],
 ) -> Leftovers | Unknown:
@@ -37,24 +37,24 @@ def look(
         return Unknown(code="no-python", unknown="not scanned for leftover files: the host has no Python")
     try:
         return connection.call(
-            leftovers.look,
+            leftovers.scan,
             layout.data_dir,
             layout.wal_dir,
             layout.inner,
             configs=deployment.files if deployment else (),
             units=deployment is not None and deployment.supervised,
             others=tuple(others),
-            pids=running.pids,
-            member_id=log.member_id if isinstance(log, LogEvidence) else 0,
+            pids=process.pids,
+            member_id=wal.member_id if isinstance(wal, LogEvidence) else 0,
             log_of=deployment.written_to if deployment else (),
         )
     except (RequorumError, OSError) as err:
         return causes.unknown_of(err)
 
 
-def without_each_other(members: Sequence[MemberEvidence]) -> list[MemberEvidence]:
+def drop_member_dirs(members: Sequence[MemberEvidence]) -> list[MemberEvidence]:
     """Return the members, dropping each leftover directory that is the data dir of a member on the same host."""
-    data_dirs = {(member.host, directory) for member in members for directory in _dirs(member)}
+    data_dirs = {(member.host, directory) for member in members for directory in _own_dirs(member)}
     filtered = []
     for member in members:
         if scan_result := member.leftovers:
@@ -66,12 +66,12 @@ def without_each_other(members: Sequence[MemberEvidence]) -> list[MemberEvidence
     return filtered
 
 
-def _dirs(member: MemberEvidence) -> tuple[str, ...]:
+def _own_dirs(member: MemberEvidence) -> tuple[str, ...]:
     path = member.layout.data_dir if member.layout else member.data_dir
     return path, f"{path}/member"
 
 
-def snapshots(
+def snapshot_jobs(
     members: Sequence[MemberEvidence],
     given: Sequence[SnapshotEvidence],
     connection_of: Callable[[MemberEvidence], Connection],
@@ -84,32 +84,38 @@ def snapshots(
     A db has no cluster id. It counts as this cluster's if it lists a member id that the cluster's WALs or dbs contain,
     because every restore creates new ids. If no ids are known, a configured peer URL must match instead.
     """
-    ids, urls = _known(members)
+    ids, urls = _cluster_identity(members)
     known_paths = {(host_of(member), member.readable_db.path) for member in members if member.readable_db}
     known_paths |= {(snapshot.host, snapshot.path) for snapshot in given}
     candidates: list[tuple[str, MemberEvidence, str]] = []
     for member in members:
-        for copy in _dbs(member.leftovers) if member.leftovers else ():
-            path = copy.path if isinstance(copy, FoundFile) else copy.db
+        for copy in _leftover_dbs(member.leftovers) if member.leftovers else ():
+            path = copy.path if isinstance(copy, LeftoverFile) else copy.db
             in_cluster = ids & set(copy.ids) if ids else urls & set(copy.urls)
             if in_cluster and not copy.note and (host_of(member), path) not in known_paths:
                 known_paths.add((host_of(member), path))
                 candidates.append((copy.modified, member, path))
     candidates.sort(key=lambda row: row[0], reverse=True)
     return [
-        partial(_read, connection_of(member), path, host_of(member), in_full=in_full and not _running(member, path))
-        for _, member, path in candidates[:MOST]
+        partial(
+            _read_snapshot,
+            connection_of(member),
+            path,
+            host_of(member),
+            in_full=in_full and not _may_be_in_use(member, path),
+        )
+        for _, member, path in candidates[:MAX_SNAPSHOTS]
     ]
 
 
-def _running(member: MemberEvidence, path: str) -> bool:
+def _may_be_in_use(member: MemberEvidence, path: str) -> bool:
     """Return whether a running etcd may be writing to ``path``, because it has a file in the same directory open."""
     if member.leftovers is None:
         return False
     return any(os.path.dirname(file.path) == os.path.dirname(path) for file in member.leftovers.held)
 
 
-def _read(connection: Connection, path: str, host: str, *, in_full: bool) -> SnapshotEvidence:
+def _read_snapshot(connection: Connection, path: str, host: str, *, in_full: bool) -> SnapshotEvidence:
     try:
         snapshot = connection.call(data_dir.read_snapshot, path, host, in_full=in_full)
     except (RequorumError, OSError) as err:
@@ -117,14 +123,14 @@ def _read(connection: Connection, path: str, host: str, *, in_full: bool) -> Sna
     return SnapshotEvidence(path=path, host=host, db=snapshot.db, found=True)
 
 
-def _dbs(found: Leftovers) -> "list[FoundFile | FoundFolder]":
+def _leftover_dbs(scan_result: Leftovers) -> "list[LeftoverFile | LeftoverDir]":
     return [
-        *(file for file in found.files if file.kind in (DB, RECEIVED_DB)),
-        *(directory for directory in found.folders if directory.db),
+        *(file for file in scan_result.files if file.kind in (DB, RECEIVED_DB)),
+        *(directory for directory in scan_result.folders if directory.db),
     ]
 
 
-def _known(members: Sequence[MemberEvidence]) -> tuple[set[int], set[str]]:
+def _cluster_identity(members: Sequence[MemberEvidence]) -> tuple[set[int], set[str]]:
     """Return the member ids and the configured peer URLs of this cluster.
 
     The ids come from the WALs and dbs. Members whose WAL does not have the most common cluster id are ignored.

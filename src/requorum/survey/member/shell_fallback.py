@@ -43,15 +43,15 @@ from requorum.hosts.system import commands, files, mounts
 from requorum.survey.readers import causes, disk_layout
 from requorum.survey.readers import data_dir as data_dir_reader
 from requorum.survey.readers import wal as wal_reader
-from requorum.survey.readers.disk_layout import Folder, Obstacle
+from requorum.survey.readers.disk_layout import Directory, Obstacle
 
-PAGES = 100
+MAX_FETCH_ROUNDS = 100
 """The maximum number of rounds of page fetches for reading a db's metadata. Five to twenty are typical."""
-FIRST_PAGE = 16384
-TOGETHER = 4
+META_PAGE_BYTES = 16384
+PAGES_PER_FETCH = 4
 """The number of consecutive pages to fetch at a time, because a bbolt page may have overflow pages."""
 STATUS_SECONDS = 1800.0
-LOGS = ("*.wal", "*.wal.broken*")
+WAL_PATTERNS = ("*.wal", "*.wal.broken*")
 """The file name patterns of WAL segments, and of the copies that etcd saves before it truncates one."""
 
 
@@ -75,22 +75,22 @@ def read_member(
         local = datadir.layout_of(str(temp_dir / "data"), str(temp_dir / "wal"))
         os.makedirs(local.snap_dir)
         os.makedirs(local.wal_dir)
-        failure = _fetch_logs(host, remote, local)
-        db = _db(host, remote.db, Path(local.db), in_full=in_full)
+        failure = _fetch_wal(host, remote, local)
+        db = _read_db(host, remote.db, Path(local.db), in_full=in_full)
         _, wal, _ = data_dir_reader.read_member(local.data_dir, local.wal_dir, in_full=False, key=key, live=live)
         if failure is not None:
             wal = failure
-        replay = _tail(db, wal)
+        replay = _estimate_replay(db, wal)
     finally:
         shutil.rmtree(temp_dir, ignore_errors=True)
     if isinstance(wal, LogEvidence):
         local_wal_dir = wal.wal_dir
-        wal = _renamed(wal, {local.wal_dir: remote.wal_dir, local.snap_dir: remote.snap_dir})
-        data_dir_reader.hashes_moved(local_wal_dir, _name(host, wal.wal_dir))
+        wal = _with_host_paths(wal, {local.wal_dir: remote.wal_dir, local.snap_dir: remote.snap_dir})
+        data_dir_reader.rename_hashes(local_wal_dir, _cache_key(host, wal.wal_dir))
     return db, wal, replay
 
 
-def _tail(db: DbEvidence | Unknown, wal: LogEvidence | Unknown) -> ReplayResult | Unknown:
+def _estimate_replay(db: DbEvidence | Unknown, wal: LogEvidence | Unknown) -> ReplayResult | Unknown:
     """Return an upper bound on what the fetched WAL adds to the db, counting every possible write as one revision."""
     if not isinstance(db, DbEvidence) or not db.sound or not isinstance(wal, LogEvidence):
         return Unknown(code="undetermined", unknown="the db or the WAL cannot be read")
@@ -103,21 +103,21 @@ def _tail(db: DbEvidence | Unknown, wal: LogEvidence | Unknown) -> ReplayResult 
     readable = [entry for entry in entries if entry is not None]
     if len(readable) < len(entries):
         return Unknown(code="undetermined", unknown="the WAL lacks the entries that follow the db's applied index")
-    writes = simulate.count_at_most(readable)
+    writes = simulate.possible_writes(readable)
     return ReplayResult(
         from_index=start,
         to_index=start + len(readable),
         to_term=readable[-1].term if readable else db.term,
         revision=db.revision + len(writes),
-        writes=wal_reader.runs_of(writes),
+        writes=wal_reader.index_ranges(writes),
         doubts=(data_dir_reader.UPPER_BOUND_DOUBT,) if readable else (),
     )
 
 
-def _fetch_logs(host: Shell, remote: Layout, local: Layout) -> Unknown | None:
+def _fetch_wal(host: Shell, remote: Layout, local: Layout) -> Unknown | None:
     """Fetch the WAL and the .snap files. Return the reason if that fails."""
     try:
-        _fetch_files(host, remote.wal_dir, local.wal_dir, *LOGS)
+        _fetch_files(host, remote.wal_dir, local.wal_dir, *WAL_PATTERNS)
     except EtcdFileError as err:
         return causes.unknown_of(err)
     try:
@@ -128,14 +128,14 @@ def _fetch_logs(host: Shell, remote: Layout, local: Layout) -> Unknown | None:
     return None
 
 
-def _name(host: Shell, wal_dir: str) -> str:
+def _cache_key(host: Shell, wal_dir: str) -> str:
     """Return the cache key for a host's WAL. The host name keeps it distinct from local paths."""
     return f"{host.name}:{wal_dir}"
 
 
-def sums(host: Shell, wal_dir: str, ranges: tuple[tuple[int, int], ...]) -> tuple[int | None, ...]:
+def hash_sums(host: Shell, wal_dir: str, ranges: tuple[tuple[int, int], ...]) -> tuple[int | None, ...]:
     """Return the sum of the entry hashes for each index range of a WAL that was fetched earlier."""
-    return data_dir_reader.sums(_name(host, wal_dir), ranges)
+    return data_dir_reader.hash_sums(_cache_key(host, wal_dir), ranges)
 
 
 def _fetch_files(host: Shell, source: str, target: str, pattern: str, other_pattern: str) -> None:
@@ -169,18 +169,18 @@ def _unpack(raw: bytes, target: str) -> None:
                 archive.utime(entry, path)
 
 
-def _db(host: Shell, path: str, local: Path, *, in_full: bool) -> DbEvidence | Unknown:
+def _read_db(host: Shell, path: str, local: Path, *, in_full: bool) -> DbEvidence | Unknown:
     """Read a db's metadata by fetching pages on demand into a sparse local file."""
     try:
-        size = int(host.do(connection.MUST_BE_READABLE + 'stat -L -c %s -- "$1"', path))
+        size = int(host.check_output(connection.MUST_BE_READABLE + 'stat -L -c %s -- "$1"', path))
     except OSError as err:
         return Unknown(code=causes.code_of(err), unknown=f"{path}: {err.strerror}")
     with local.open("wb") as file:
         file.truncate(size)
     fetched: set[int] = set()
-    if not _fetch(host, path, local, 0, 2 * FIRST_PAGE) and size:
+    if not _fetch_range(host, path, local, 0, 2 * META_PAGE_BYTES) and size:
         return Unknown(code="io-error", unknown=f"{path}: cannot be read at byte 0")
-    for _ in range(PAGES):
+    for _ in range(MAX_FETCH_ROUNDS):
         try:
             with bbolt.Bolt(str(local)) as bolt:
                 page_size = bolt.meta.page_size
@@ -191,9 +191,9 @@ def _db(host: Shell, path: str, local: Path, *, in_full: bool) -> DbEvidence | U
         if not wanted:
             break
         for number in wanted:
-            _fetch(host, path, local, number * page_size, TOGETHER * page_size)
+            _fetch_range(host, path, local, number * page_size, PAGES_PER_FETCH * page_size)
         fetched |= wanted
-    if _overtaken(host, path, local, facts):
+    if _changed_during_fetch(host, path, local, facts):
         local.unlink()  # so that the WAL is not aligned with an inconsistent copy
         return Unknown(
             code="changed",
@@ -202,33 +202,33 @@ def _db(host: Shell, path: str, local: Path, *, in_full: bool) -> DbEvidence | U
     db = data_dir_reader.db_evidence(facts, None, facts.consistent_index)
     faults = tuple(dataclasses.replace(fault, path=path) for fault in db.faults)
     db = dataclasses.replace(db, path=path, faults=faults)
-    return _checked(host, db) if in_full else db
+    return _with_status(host, db) if in_full else db
 
 
 def read_user(host: Shell, path: str, name: str) -> users.User | None:
     """Read an etcd user from a db on the host, fetching only the pages that are needed."""
     with tempfile.TemporaryDirectory(prefix="requorum-read-") as temp_dir:
         copy = Path(temp_dir, "db")
-        if isinstance(db := _db(host, path, copy, in_full=False), Unknown):
+        if isinstance(db := _read_db(host, path, copy, in_full=False), Unknown):
             raise EtcdFileError(path, db.unknown, "failed")
         with bbolt.Bolt(str(copy)) as bolt:
             page_size = bolt.meta.page_size
-        for _ in range(PAGES):
+        for _ in range(MAX_FETCH_ROUNDS):
             try:
                 return users.read_user(str(copy), name)
             except EtcdFileError as err:
                 if not isinstance(err.__cause__, bbolt.BadPage):
                     break
-                _fetch(host, path, copy, err.__cause__.pgid * page_size, TOGETHER * page_size)
+                _fetch_range(host, path, copy, err.__cause__.pgid * page_size, PAGES_PER_FETCH * page_size)
     raise EtcdFileError(path, "the users in the db cannot be read", "failed")
 
 
-def _overtaken(host: Shell, path: str, local: Path, facts: dbfile.DbFacts) -> bool:
+def _changed_during_fetch(host: Shell, path: str, local: Path, facts: dbfile.DbFacts) -> bool:
     """Return whether etcd may have reused pages during the fetch. Uses the same rule as :func:`dbfile.read_facts`."""
     metas = local.with_name("metas")
     with metas.open("wb") as file:
         file.truncate(local.stat().st_size)
-    _fetch(host, path, metas, 0, 2 * FIRST_PAGE)
+    _fetch_range(host, path, metas, 0, 2 * META_PAGE_BYTES)
     try:
         with bbolt.Bolt(str(metas)) as bolt:
             return bolt.meta.txid >= facts.txid + (1 if facts.damage else 2)
@@ -238,7 +238,7 @@ def _overtaken(host: Shell, path: str, local: Path, facts: dbfile.DbFacts) -> bo
         metas.unlink()
 
 
-def _fetch(host: Shell, path: str, local: Path, offset: int, size: int) -> bool:
+def _fetch_range(host: Shell, path: str, local: Path, offset: int, size: int) -> bool:
     """Copy ``size`` bytes at ``offset`` into the local file. Return whether any arrived."""
     status, raw, _ = host.sh('tail -c "+$2" -- "$1" | head -c "$3"', path, offset + 1, size)
     if status == 0 and raw:
@@ -248,10 +248,10 @@ def _fetch(host: Shell, path: str, local: Path, offset: int, size: int) -> bool:
     return status == 0 and bool(raw)
 
 
-def _checked(host: Shell, db: DbEvidence) -> DbEvidence:
+def _with_status(host: Shell, db: DbEvidence) -> DbEvidence:
     """Return ``db`` with the hash and key count from ``etcdutl snapshot status``, which also checks the page structure."""
     try:
-        status = _status(host, db.path)
+        status = _snapshot_status(host, db.path)
     except (RequorumError, commands.ProgramError, ValueError, KeyError) as err:
         return dataclasses.replace(db, checked=Unknown(code="failed", unknown=f"etcdutl could not read the db: {err}"))
     checked = DbStatus(
@@ -266,15 +266,15 @@ def _checked(host: Shell, db: DbEvidence) -> DbEvidence:
     return dataclasses.replace(db, checked=checked)
 
 
-def _status(host: Shell, path: str) -> Any:
-    etcdutl = host.call(commands.which, "etcdutl", commands.PATH.split(":"))
+def _snapshot_status(host: Shell, path: str) -> Any:
+    etcdutl = host.call(commands.find_executable, "etcdutl", commands.PATH.split(":"))
     if etcdutl is None:
         raise RequorumError("etcdutl was not found on the host")
     argv = [str(etcdutl), "snapshot", "status", path, "-w", "json"]
     return json.loads(host.call(commands.run, argv, seconds=STATUS_SECONDS).out)
 
 
-def _renamed(wal: LogEvidence, names: dict[str, str]) -> LogEvidence:
+def _with_host_paths(wal: LogEvidence, names: dict[str, str]) -> LogEvidence:
     """Return the WAL evidence with local paths replaced by the host's paths."""
 
     def real(path: str) -> str:
@@ -301,44 +301,48 @@ _FSTAB_IF_EMPTY = (
 )
 
 
-def read_place(host: Shell, layout: Layout) -> DiskLayout | Unknown:
+def read_layout(host: Shell, layout: Layout) -> DiskLayout | Unknown:
     """Return a member's resolved directories and their free space, using only a shell on the host."""
     paths = [layout.data_dir, os.path.dirname(layout.snap_dir), layout.snap_dir, layout.wal_dir]
     try:
-        lines = host.do(_PLACE, *paths, f"({ownfiles.SNAP}|{ownfiles.WAL})").splitlines()
+        lines = host.check_output(_PLACE, *paths, f"({ownfiles.SNAP}|{ownfiles.WAL})").splitlines()
         rows = [lines[offset : offset + 5] for offset in range(0, 20, 5)]
         data, member, snap, wal = (
-            Folder(path=path, volume=volume, root=root == "yes", linked=linked == "yes")
+            Directory(path=path, volume=volume, root=root == "yes", linked=linked == "yes")
             for path, volume, root, linked, _ in rows
         )
-        free, wal_free = (host.call(files.free_bytes, Path(directory.path)) for directory in (snap, wal))
+        free, wal_free = (host.call(files.measure_free_space, Path(directory.path)) for directory in (snap, wal))
         used, links = int(lines[20]) * 512, lines[21:]
     except (OSError, ValueError, IndexError) as err:
         return Unknown(code=causes.code_of(err), unknown=f"{layout.data_dir}: {err}")
-    obstacle = next(filter(None, (_not_mounted(host, directory) for directory in (snap, wal))), Obstacle())
+    obstacle = next(filter(None, (_missing_mount(host, directory) for directory in (snap, wal))), Obstacle())
     for path, (real, _, _, _, problem) in zip(paths, rows, strict=True):
         if problem and not obstacle.why:
-            obstacle = disk_layout.leads_nowhere(path, real) if problem == "nowhere" else disk_layout.read_only(path)
+            obstacle = (
+                disk_layout.broken_directory_link(path, real) if problem == "nowhere" else disk_layout.read_only(path)
+            )
     if links and not obstacle.why:
-        obstacle = disk_layout.is_link(links[0], host.do('readlink -m -- "$1"', links[0]).strip())
-    return disk_layout.place_of(data, member, snap, wal, used=used, free=free, wal_free=wal_free, obstacle=obstacle)
+        obstacle = disk_layout.symlinked_file(links[0], host.check_output('readlink -m -- "$1"', links[0]).strip())
+    return disk_layout.build_layout(data, member, snap, wal, used=used, free=free, wal_free=wal_free, obstacle=obstacle)
 
 
-def _not_mounted(host: Shell, directory: Folder) -> Obstacle | None:
+def _missing_mount(host: Shell, directory: Directory) -> Obstacle | None:
     """Return an obstacle if the directory is empty and its file system in /etc/fstab is not mounted."""
-    return disk_layout.not_mounted([directory], mounts.mount_points(host.do(_FSTAB_IF_EMPTY, directory.path)))
+    return disk_layout.missing_mount(
+        [directory], mounts.parse_fstab(host.check_output(_FSTAB_IF_EMPTY, directory.path))
+    )
 
 
 def read_snapshot(host: Shell, path: str, name: str, *, in_full: bool) -> SnapshotEvidence:
     """Read a snapshot file on a host without Python."""
     temp_dir = Path(tempfile.mkdtemp(prefix="requorum-read-"))
     try:
-        return SnapshotEvidence(path=path, host=name, db=_db(host, path, temp_dir / "db", in_full=in_full))
+        return SnapshotEvidence(path=path, host=name, db=_read_db(host, path, temp_dir / "db", in_full=in_full))
     finally:
         shutil.rmtree(temp_dir, ignore_errors=True)
 
 
-def entries(host: Shell, wal_dir: str, first: int, last: int, at_most: int) -> tuple[bytes, ...]:
+def read_entries(host: Shell, wal_dir: str, first: int, last: int, max_bytes: int) -> tuple[bytes, ...]:
     """Fetch a host's WAL and return the encoded entries ``first`` to ``last``.
 
     ``max_bytes`` is ignored, because each call fetches the whole WAL.
@@ -346,8 +350,8 @@ def entries(host: Shell, wal_dir: str, first: int, last: int, at_most: int) -> t
     temp_dir = Path(tempfile.mkdtemp(prefix="requorum-read-"))
     directory, name = os.path.split(wal_dir) if waldir.is_broken_copy(wal_dir) else (wal_dir, "")
     try:
-        _fetch_files(host, directory, str(temp_dir), *LOGS)
-        return wal_reader.entries(str(temp_dir / name), first, last, 1 << 62)
+        _fetch_files(host, directory, str(temp_dir), *WAL_PATTERNS)
+        return wal_reader.read_entries(str(temp_dir / name), first, last, 1 << 62)
     finally:
         shutil.rmtree(temp_dir, ignore_errors=True)
 
@@ -356,15 +360,15 @@ def register() -> None:
     """Register this module's functions as the shell fallbacks for the survey's readers."""
     fallbacks: dict[Callable[..., Any], Callable[..., Any]] = {
         data_dir_reader.read_member: read_member,
-        disk_layout.read_place: read_place,
+        disk_layout.read_layout: read_layout,
         data_dir_reader.read_snapshot: read_snapshot,
-        dbfile.read_facts: _facts,
+        dbfile.read_facts: _read_facts,
         users.read_user: read_user,
-        wal_reader.entries: entries,
-        data_dir_reader.sums: sums,
+        wal_reader.read_entries: read_entries,
+        data_dir_reader.hash_sums: hash_sums,
     }
     connection.SHELL_FALLBACKS.update(fallbacks)
 
 
-def _facts(host: Shell, path: str) -> dbfile.DbFacts:
+def _read_facts(host: Shell, path: str) -> dbfile.DbFacts:
     raise EtcdFileError(path, "the db cannot be read because the host has no Python", "no-python")

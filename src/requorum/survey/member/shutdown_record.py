@@ -9,35 +9,35 @@ import msgspec
 from requorum import decoding
 from requorum.errors import RequorumError, Unreachable
 from requorum.evidence.model import DiskLayout, MemberConfig, MemberEvidence, Unknown
-from requorum.evidence.shutdown_record import PowerOff
+from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import files
-from requorum.state import key_of, state_folder
+from requorum.state import file_key, state_directory
 from requorum.survey.readers import causes
 
-NAME = "power-off.json"
+FILE_NAME = "power-off.json"
 
 
-def _copies(host: Connection, layout: DiskLayout, config: MemberConfig) -> list[tuple[Connection, Path]]:
+def _locations(host: Connection, layout: DiskLayout, config: MemberConfig) -> list[tuple[Connection, Path]]:
     """Return the locations of a member's shutdown record, first on its host and then on this machine.
 
     The local copy is keyed by the member's configuration, because a swapped disk would report a different cluster id.
     """
-    local_path = state_folder() / "power-off" / f"{key_of(config.name, config.data_dir, *config.peer_urls)}.json"
-    return [(host, Path(layout.work) / NAME), (LocalConnection(), local_path)]
+    local_path = state_directory() / "power-off" / f"{file_key(config.name, config.data_dir, *config.peer_urls)}.json"
+    return [(host, Path(layout.work) / FILE_NAME), (LocalConnection(), local_path)]
 
 
-def with_certificates(host: Connection, member: MemberEvidence) -> MemberEvidence:
+def with_records(host: Connection, member: MemberEvidence) -> MemberEvidence:
     """Return the member with the shutdown records from its host and from this machine."""
     if member.layout is None or member.known_config is None:
         return member
-    host_record, local_record = (_read(*copy) for copy in _copies(host, member.layout, member.known_config))
+    host_record, local_record = (_read(*copy) for copy in _locations(host, member.layout, member.known_config))
     return replace(member, power_off=host_record, power_off_here=local_record)
 
 
-def _read(host: Connection, path: Path) -> PowerOff | Unknown:
+def _read(host: Connection, path: Path) -> ShutdownRecord | Unknown:
     try:
-        return decoding.from_json(host.call(files.read_file, path), PowerOff)
+        return decoding.from_json(host.call(files.read_file, path), ShutdownRecord)
     except (FileNotFoundError, NotADirectoryError):
         return Unknown(code="absent", unknown="")
     except Unreachable:
@@ -48,33 +48,33 @@ def _read(host: Connection, path: Path) -> PowerOff | Unknown:
         return Unknown(code="invalid", unknown=f"{path} cannot be read: {err}")
 
 
-def write(host: Connection, path: Path, certificate: PowerOff) -> None:
+def write(host: Connection, path: Path, record: ShutdownRecord) -> None:
     """Write one copy of a shutdown record durably. Raises OSError."""
     host.call(files.make_dir, path.parent)
-    host.call(files.write_durably, path, msgspec.json.format(msgspec.json.encode(certificate), indent=1) + b"\n")
+    host.call(files.write_durably, path, msgspec.json.format(msgspec.json.encode(record), indent=1) + b"\n")
 
 
-def keep(host: Connection, place: DiskLayout, config: MemberConfig, certificate: PowerOff) -> None:
+def save(host: Connection, layout: DiskLayout, config: MemberConfig, record: ShutdownRecord) -> None:
     """Write a member's shutdown record to its host and to this machine. Raises OSError."""
-    for copy in _copies(host, place, config):
-        write(*copy, certificate)
+    for copy in _locations(host, layout, config):
+        write(*copy, record)
 
 
-def close(host: Connection, place: DiskLayout, config: MemberConfig, run: str, *, again: bool = False) -> None:
+def close(host: Connection, layout: DiskLayout, config: MemberConfig, run: str, *, again: bool = False) -> None:
     """Mark both copies of a member's shutdown record as closed by ``run``, which has restarted the cluster.
 
     With ``again``, also update a record that another run has closed. Write errors are ignored, because a record that
     stays open only makes later verdicts more cautious.
     """
-    for copy in _copies(host, place, config):
-        if isinstance(record := _read(*copy), PowerOff) and (again or not record.closed_by):
+    for copy in _locations(host, layout, config):
+        if isinstance(record := _read(*copy), ShutdownRecord) and (again or not record.closed_by):
             with contextlib.suppress(OSError):
                 write(*copy, replace(record, closed_by=run))
 
 
-def reopen(host: Connection, place: DiskLayout, config: MemberConfig, run: str) -> None:
+def reopen(host: Connection, layout: DiskLayout, config: MemberConfig, run: str) -> None:
     """Reopen the shutdown records that ``run`` closed. After its rollback, they describe the disks again."""
-    for copy in _copies(host, place, config):
-        if isinstance(record := _read(*copy), PowerOff) and record.closed_by == run:
+    for copy in _locations(host, layout, config):
+        if isinstance(record := _read(*copy), ShutdownRecord) and record.closed_by == run:
             with contextlib.suppress(OSError):  # a rollback must finish even on a full disk
                 write(*copy, replace(record, closed_by=""))

@@ -18,28 +18,30 @@ from requorum.hosts.system import commands, net
 from requorum.survey.member import health
 from requorum.survey.member.endpoint import Denied, Endpoint
 
-MOST_PORTS = 4
+MAX_PORTS = 4
 """The maximum number of other ports to try if a member does not respond on its configured port. Each may take seconds."""
 HASH_SECONDS = 15.0
 """The timeout for ``endpoint hashkv``, which reads all records. A member that takes longer is not compared."""
 
 
-def answers(connection: Connection, url: str) -> bool:
+def is_listening(connection: Connection, url: str) -> bool:
     """Return whether the host can connect to ``url``."""
-    return connection.call(net.answers, url)
+    return connection.call(net.probe_port, url)
 
 
-def where(connection: Connection, config: MemberConfig, binaries: Binaries, ports: Sequence[int]) -> str:
+def find_endpoint(connection: Connection, config: MemberConfig, binaries: Binaries, ports: Sequence[int]) -> str:
     """Return the endpoint at which a running member responds.
 
     If the configuration has changed since the member started, the endpoint may be on another of its listening
     ``ports``, and a different server may respond at the configured one.
     """
-    if (not ports or port_of(config.endpoint) in ports) and answers(connection, config.endpoint):
+    if (not ports or port_of(config.endpoint) in ports) and is_listening(connection, config.endpoint):
         return config.endpoint
     candidates = (replace(config, endpoint=url) for url in _other_urls(config, ports))
     responding = (
-        candidate.endpoint for candidate in candidates if isinstance(ask(connection, candidate, binaries), LiveEvidence)
+        candidate.endpoint
+        for candidate in candidates
+        if isinstance(query(connection, candidate, binaries), LiveEvidence)
     )
     return next(responding, config.endpoint)
 
@@ -60,19 +62,19 @@ def _other_urls(config: MemberConfig, ports: Sequence[int]) -> list[str]:
         name = f"[{parts.hostname}]" if ":" in (parts.hostname or "") else parts.hostname
     except ValueError:
         return []
-    return [f"{parts.scheme}://{name}:{port}" for port in ports if port not in configured][:MOST_PORTS]
+    return [f"{parts.scheme}://{name}:{port}" for port in ports if port not in configured][:MAX_PORTS]
 
 
-def ask(connection: Connection, config: MemberConfig, binaries: Binaries) -> LiveEvidence | Unknown:
+def query(connection: Connection, config: MemberConfig, binaries: Binaries) -> LiveEvidence | Unknown:
     """Return a running member's status, from its metrics if authentication denies the request."""
-    member = Endpoint(host=connection, tools=binaries, config=config)
+    member = Endpoint(host=connection, binaries=binaries, config=config)
     with contextlib.suppress(Denied):
-        return _status(member, log_in=False)
-    measured = health.measure(connection, config)
+        return _request_status(member, log_in=False)
+    measured = health.read_metrics(connection, config)
     if not isinstance(measured, Unknown) and (measured.learner or not measured.has_leader):
         return _from_metrics(measured)  # a learner or a member without a leader cannot serve a login
     try:
-        response = _status(member, log_in=True)
+        response = _request_status(member, log_in=True)
     except Denied as err:
         if isinstance(measured, Unknown):
             return Unknown(code="auth-denied", unknown=f"{err.message}; {measured.unknown}")
@@ -80,10 +82,10 @@ def ask(connection: Connection, config: MemberConfig, binaries: Binaries) -> Liv
     return response if isinstance(response, LiveEvidence) or isinstance(measured, Unknown) else _from_metrics(measured)
 
 
-def _status(member: Endpoint, *, log_in: bool) -> LiveEvidence | Unknown:
+def _request_status(member: Endpoint, *, log_in: bool) -> LiveEvidence | Unknown:
     """Return the result of ``endpoint status`` and ``member list``; raises Denied."""
     try:
-        status = member.json(["endpoint", "status"], net.ANSWER_SECONDS, log_in=log_in)[0]["Status"]
+        status = member.json(["endpoint", "status"], net.RESPONSE_SECONDS, log_in=log_in)[0]["Status"]
         header = status["header"]
         return LiveEvidence(
             member_id=int(header["member_id"]),
@@ -95,16 +97,18 @@ def _status(member: Endpoint, *, log_in: bool) -> LiveEvidence | Unknown:
             version=str(status.get("version", "")),
             errors=tuple(str(error) for error in status.get("errors") or ()),
             learner=bool(status.get("isLearner", False)),
-            members=() if status.get("isLearner") else _listed(member, log_in=bool(status.get("leader"))),
+            members=() if status.get("isLearner") else _member_list(member, log_in=bool(status.get("leader"))),
             applied_index=int(status.get("raftAppliedIndex", 0)),
         )
     except commands.ProgramError as err:
-        return Unknown(code="no-answer", unknown=f"etcd is running but does not respond: {_plain(err.detail) or err}")
+        return Unknown(
+            code="no-answer", unknown=f"etcd is running but does not respond: {_error_message(err.detail) or err}"
+        )
     except (KeyError, IndexError, TypeError, ValueError) as err:
         return Unknown(code="no-answer", unknown=f"etcd is running, but its response cannot be parsed: {err!r}")
 
 
-def _from_metrics(measured: metrics.Measured) -> LiveEvidence:
+def _from_metrics(measured: metrics.MemberMetrics) -> LiveEvidence:
     return LiveEvidence(
         member_id=measured.member_id,
         cluster_id=0,
@@ -120,38 +124,38 @@ def _from_metrics(measured: metrics.Measured) -> LiveEvidence:
 
 
 def from_disk(
-    member: Endpoint, denial: Unknown, db: DbEvidence | Unknown, log: LogEvidence | Unknown
+    member: Endpoint, denial: Unknown, db: DbEvidence | Unknown, wal: LogEvidence | Unknown
 ) -> LiveEvidence | Unknown:
     """Derive a member's status from its disk, if the status request is denied and the metrics are unreadable.
 
     This keeps the member from being reported as down. A linearizable read shows whether it has a leader. The db lags
     the served data by one batch, 100 ms by default.
     """
-    if not isinstance(db, DbEvidence) or not isinstance(log, LogEvidence) or health.read_fault(member):
+    if not isinstance(db, DbEvidence) or not isinstance(wal, LogEvidence) or health.read_fault(member):
         return denial
     return LiveEvidence(
-        member_id=log.member_id,
-        cluster_id=log.cluster_id,
+        member_id=wal.member_id,
+        cluster_id=wal.cluster_id,
         leader=1,
         revision=db.revision,
-        raft_index=max(log.commit, db.applied_index),
+        raft_index=max(wal.commit, db.applied_index),
         raft_term=0,
-        version=member.tools.version,
+        version=member.binaries.version,
         errors=(),
         applied_index=db.applied_index,
         denied=denial.unknown,
     )
 
 
-def _listed(member: Endpoint, *, log_in: bool) -> tuple[Peer, ...]:
+def _member_list(member: Endpoint, *, log_in: bool) -> tuple[Peer, ...]:
     """Return the member list of a running member, or an empty tuple if the request fails."""
     try:
-        return peers_of(member.json(["member", "list"], net.ANSWER_SECONDS, log_in=log_in))
+        return peers_of(member.json(["member", "list"], net.RESPONSE_SECONDS, log_in=log_in))
     except (commands.ProgramError, Denied):
         return ()
 
 
-def peers_of(answer: Any) -> tuple[Peer, ...]:
+def peers_of(response: Any) -> tuple[Peer, ...]:
     """Parse the JSON output of ``etcdctl member list``."""
     return tuple(
         Peer(
@@ -161,11 +165,11 @@ def peers_of(answer: Any) -> tuple[Peer, ...]:
             client_urls=tuple(member.get("clientURLs") or ()),
             learner=bool(member.get("isLearner", False)),
         )
-        for member in answer.get("members", [])
+        for member in response.get("members", [])
     )
 
 
-def _plain(text: str) -> str:
+def _error_message(text: str) -> str:
     """Return the last line of etcdctl's output, or only its ``error`` field if the line is JSON."""
     line = commands.last_line(text)
     try:
@@ -174,7 +178,7 @@ def _plain(text: str) -> str:
         return line
 
 
-def hashed(
+def with_hashes(
     members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvidence], Connection]
 ) -> list[MemberEvidence]:
     """Return the members, adding a KV hash to each voter that has a leader.
@@ -195,7 +199,7 @@ def _with_hash(connection: Connection, member: MemberEvidence, revision: int) ->
     assert member.known_config
     assert member.binaries
     assert member.status
-    endpoint = Endpoint(host=connection, tools=member.binaries, config=member.known_config)
+    endpoint = Endpoint(host=connection, binaries=member.binaries, config=member.known_config)
     try:
         response = endpoint.json(["endpoint", "hashkv", "--rev", str(revision)], HASH_SECONDS)[0]["HashKV"]
         digest = (

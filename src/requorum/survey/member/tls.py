@@ -26,30 +26,30 @@ exit 0
 
 def read(host: Connection, paths: Sequence[str]) -> tuple[Certificate, ...]:
     """Return the first certificate in each file. For an unreadable file, ``fault`` gives the reason."""
-    return tuple(_one(host, path) for path in dict.fromkeys(paths) if path)
+    return tuple(_read_certificate(host, path) for path in dict.fromkeys(paths) if path)
 
 
-def _one(host: Connection, path: str) -> Certificate:
+def _read_certificate(host: Connection, path: str) -> Certificate:
     try:
-        return _parsed(path, host.call(files.read_file, Path(path)))
+        return _parse(path, host.call(files.read_file, Path(path)))
     except OSError as err:
         return Certificate(path=path, fault=err.strerror or str(err))
     except ValueError as err:
         return Certificate(path=path, fault=f"not a valid PEM certificate: {err}")
 
 
-def _parsed(path: str, raw: bytes) -> Certificate:
+def _parse(path: str, raw: bytes) -> Certificate:
     certificate = x509.load_pem_x509_certificate(raw)
     return Certificate(
         path=path,
         subject=certificate.subject.rfc4514_string(),
         not_before=certificate.not_valid_before_utc.timestamp(),
         not_after=certificate.not_valid_after_utc.timestamp(),
-        names=_names(certificate),
+        names=_alternative_names(certificate),
     )
 
 
-def _names(certificate: x509.Certificate) -> tuple[str, ...]:
+def _alternative_names(certificate: x509.Certificate) -> tuple[str, ...]:
     try:
         sans = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (x509.ExtensionNotFound, ValueError):
@@ -57,7 +57,7 @@ def _names(certificate: x509.Certificate) -> tuple[str, ...]:
     return tuple(str(name.value) for name in sans)
 
 
-def of_kubernetes(host: Connection) -> tuple[Certificate, ...]:
+def kubernetes_certificates(host: Connection) -> tuple[Certificate, ...]:
     """Return the control-plane and kubelet certificates from the paths that kubeadm and Kubespray use.
 
     Some files also contain a private key, so the certificate is extracted on the host. A read failure is returned as an
@@ -72,5 +72,5 @@ def of_kubernetes(host: Connection) -> tuple[Certificate, ...]:
     for line in result.out.splitlines():
         path, _, text = line.rpartition(" ")
         with contextlib.suppress(ValueError):
-            certificates.append(_parsed(path, base64.b64decode(text)))
+            certificates.append(_parse(path, base64.b64decode(text)))
     return tuple(certificates)

@@ -10,14 +10,14 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
-from requorum.etcdfiles.mvcc.verify import Verified
+from requorum.etcdfiles.mvcc.verify import DbScan
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import alignment, permissions, requests, simulate
 from requorum.etcdfiles.wal.waldir import Log
 from requorum.survey.readers import cache
 
 
-def applied_index(facts: DbFacts, log: Log, verified: Verified | None, tied: alignment.WalAlignment | None) -> int:
+def applied_index(facts: DbFacts, wal: Log, verified: DbScan | None, aligned: alignment.WalAlignment | None) -> int:
     """Return the index of the last entry that is applied to the db's data.
 
     Search backward from the consistent index for the entry that wrote the db's last revision. If an entry between the
@@ -34,34 +34,36 @@ def applied_index(facts: DbFacts, log: Log, verified: Verified | None, tied: ali
         return consistent
     stored = {(tombstone, kv.key, b"" if tombstone else kv.value) for tombstone, kv in records}
     for index in range(consistent, 0, -1):
-        entry = log.entries.get(index)
+        entry = wal.entries.get(index)
         if entry is None:
             break
         try:
             request = requests.request_of(entry)
         except WireError:
             return consistent
-        if any(set(outcome) == stored for outcome in simulate.written_by(request)):
-            return _first_missing(facts, log.entries, verified, index)
-        if simulate.count_at_most([entry]) and not simulate.written_by(request):
+        if any(set(outcome) == stored for outcome in simulate.possible_changes(request)):
+            return _index_before_missing_write(facts, wal.entries, verified, index)
+        if simulate.possible_writes([entry]) and not simulate.possible_changes(request):
             break
     if (
-        tied is not None
-        and tied.kind == alignment.RECORDS
-        and all(index in log.entries for index in range(tied.index + 1, consistent + 1))
+        aligned is not None
+        and aligned.kind == alignment.RECORDS
+        and all(index in wal.entries for index in range(aligned.index + 1, consistent + 1))
     ):
-        return _first_missing(facts, log.entries, verified, tied.index)
+        return _index_before_missing_write(facts, wal.entries, verified, aligned.index)
     return consistent
 
 
-def _first_missing(facts: DbFacts, entries: Mapping[int, Entry], verified: Verified | None, last_write: int) -> int:
+def _index_before_missing_write(
+    facts: DbFacts, entries: Mapping[int, Entry], verified: DbScan | None, last_write: int
+) -> int:
     """Return the index just before the first entry whose write is missing from the db, or else the consistent index.
 
     Only entries after ``last_write`` are checked. No key has changed since that entry, so they are simulated on the
     db's current state, minus the leases that they granted.
     """
     between = [entries[index] for index in range(last_write + 1, facts.consistent_index + 1)]
-    if not simulate.count_at_most(between) or verified is None:
+    if not simulate.possible_writes(between) or verified is None:
         return facts.consistent_index
     store = store_of(facts, verified)
     store.leases -= {request.lease for request in map(_request_of, between) if isinstance(request, requests.Grant)}
@@ -76,7 +78,8 @@ def _may_be_denied(entry: Entry, store: simulate.Store) -> bool:
     """
     try:
         return (
-            store.policy is not None and store.policy.permits(entry, requests.request_of(entry), store.attached) is None
+            store.policy is not None
+            and store.policy.permits(entry, requests.request_of(entry), store.keys_of_lease) is None
         )
     except WireError:
         return False
@@ -89,7 +92,7 @@ def _request_of(entry: Entry) -> requests.Request | None:
         return None
 
 
-def store_of(facts: DbFacts, verified: Verified) -> simulate.Store:
+def store_of(facts: DbFacts, verified: DbScan) -> simulate.Store:
     """Return a simulated store with the db's keys, leases and permissions."""
     policy = permissions.read_policy(facts) if facts.auth_enabled else None
     doubts = [simulate.AUTH_DOUBT] if facts.auth_enabled and policy is None else []
@@ -98,18 +101,20 @@ def store_of(facts: DbFacts, verified: Verified) -> simulate.Store:
     )
 
 
-def tied_to(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> alignment.WalAlignment | None:
+def align_with_entries(
+    facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool
+) -> alignment.WalAlignment | None:
     """Align a db with entries from another member's WAL, and detect data that ends before the consistent index."""
-    aligned = alignment.footing_on(facts, entries, begins_empty=begins_empty)
+    aligned = alignment.align_with_entries(facts, entries, begins_empty=begins_empty)
     by_index = {entry.index: entry for entry in entries}
     if aligned is None or aligned.kind != alignment.RECORDS or facts.consistent_index not in by_index:
         return aligned
     between = [by_index[index] for index in range(aligned.index + 1, facts.consistent_index + 1)]
     try:
-        verified = cache.read(facts.path, simulate.keys_wanted(between)) if between else None
+        verified = cache.read(facts.path, simulate.required_keys(between)) if between else None
     except EtcdFileError:
         return aligned
-    last_applied = _first_missing(facts, by_index, verified, aligned.index)
+    last_applied = _index_before_missing_write(facts, by_index, verified, aligned.index)
     if last_applied == facts.consistent_index:
         return aligned
     return alignment.WalAlignment(

@@ -3,40 +3,40 @@
 from __future__ import annotations
 
 from requorum.etcdfiles.mvcc import verify
-from requorum.etcdfiles.mvcc.content import Content, content_of
-from requorum.etcdfiles.mvcc.records import KeysWanted
-from requorum.etcdfiles.mvcc.verify import NOTHING, Verified
+from requorum.etcdfiles.mvcc.content import Fingerprint, fingerprint_of
+from requorum.etcdfiles.mvcc.records import KeyFilter
+from requorum.etcdfiles.mvcc.verify import NO_KEYS, DbScan
 
-MOST = 2
+MAX_RESULTS = 2
 """The maximum number of cached results per db: one for replaying its own WAL and one for a merged WAL."""
-_READ: dict[str, tuple[Content, list[tuple[KeysWanted, Verified]]]] = {}
-_EXPECTED: dict[str, KeysWanted] = {}
+_RESULTS: dict[str, tuple[Fingerprint, list[tuple[KeyFilter, DbScan]]]] = {}
+_EXPECTED: dict[str, KeyFilter] = {}
 """The keys that the next full read of each db should also collect, by path."""
 
 
-def expect(path: str, wanted: KeysWanted) -> None:
+def expect(path: str, wanted: KeyFilter) -> None:
     """Make the next full read of a db also collect the ``wanted`` keys."""
     _EXPECTED[path] = wanted
 
 
-def read(path: str, wanted: KeysWanted = NOTHING) -> Verified:
+def read(path: str, wanted: KeyFilter = NO_KEYS) -> DbScan:
     """Read and verify a whole db, or return the cached result. Results for a damaged db are not cached."""
-    content = content_of(path)
-    cached_content, results = _READ.pop(path, (None, []))
+    content = fingerprint_of(path)
+    cached_content, results = _RESULTS.pop(path, (None, []))
     if content is None or content != cached_content:
         results = []
     verified = next((verified for collected, verified in results if collected.covers(wanted)), None)
     if verified is None:
-        wanted = wanted.union(_EXPECTED.pop(path, NOTHING))
+        wanted = wanted.union(_EXPECTED.pop(path, NO_KEYS))
         verified = verify.verify_db(path, wanted)
         if verified.sound:
-            results = [*results, (wanted, verified)][-MOST:]
-    if content is not None and content == content_of(path):
-        _READ[path] = content, results
+            results = [*results, (wanted, verified)][-MAX_RESULTS:]
+    if content is not None and content == fingerprint_of(path):
+        _RESULTS[path] = content, results
     return verified
 
 
 def known_sound(path: str) -> bool:
     """Return whether this process has read the db in full without finding damage, and the db has not changed since."""
-    content, results = _READ.get(path, (None, []))
-    return bool(results) and content == content_of(path)
+    content, results = _RESULTS.get(path, (None, []))
+    return bool(results) and content == fingerprint_of(path)

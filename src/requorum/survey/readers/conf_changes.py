@@ -45,24 +45,24 @@ class Configuration:
     names: dict[int, str] = field(default_factory=dict)
     removed: set[int] = field(default_factory=set)
     doubtful: set[int] = field(default_factory=set)
-    sure: set[int] = field(default_factory=set)
-    never: set[int] = field(default_factory=set)
+    confirmed: set[int] = field(default_factory=set)
+    never_added: set[int] = field(default_factory=set)
 
-    def apply(self, change: ConfChange, *, named: bool) -> bool:
+    def apply(self, change: ConfChange, *, validate: bool) -> bool:
         """Apply one change, and return whether the voters or learners changed.
 
         With ``validate``, skip a change that etcd would reject. That check needs the member JSON in the change's
         context.
         """
-        context = _said(change)
-        if named and self.refuses(change, context):
+        context = _parse_context(change)
+        if validate and self.rejects(change, context):
             return False
         before = (set(self.voters), set(self.learners))
         member_id = change.node_id
-        for rejected in self.holders(member_id, context) & self.doubtful:  # a rejected learner retries with a new id
+        for rejected in self.url_owners(member_id, context) & self.doubtful:  # a rejected learner retries with a new id
             self.learners.discard(rejected)
             del self.urls[rejected]
-        if self.is_further_learner(change) and self.learners - self.doubtful:
+        if self.is_extra_learner(change) and self.learners - self.doubtful:
             self.doubtful.add(member_id)
         if change.type in (messages.ADD_NODE, messages.ADD_LEARNER_NODE):
             self.voters.discard(member_id)
@@ -79,38 +79,42 @@ class Configuration:
             self.names[member_id] = str(context["name"])
         return before != (self.voters, self.learners)
 
-    def refuses(self, change: ConfChange, said: dict[str, Any]) -> bool:
+    def rejects(self, change: ConfChange, context: dict[str, Any]) -> bool:
         """Return whether etcd would reject the configuration change."""
         member_id, members = change.node_id, self.voters | self.learners
-        if member_id in self.removed or (member_id in self.never and self.is_further_learner(change)):
+        if member_id in self.removed or (member_id in self.never_added and self.is_extra_learner(change)):
             return True
         if change.type in (messages.ADD_NODE, messages.ADD_LEARNER_NODE):
-            if said.get("isPromote"):
+            if context.get("isPromote"):
                 return member_id not in self.learners
-            return member_id in members or self.taken(member_id, said)
+            return member_id in members or self.url_is_taken(member_id, context)
         if change.type == messages.REMOVE_NODE:
             return member_id not in members
-        return change.type == messages.UPDATE_NODE and (member_id not in members or self.taken(member_id, said))
+        return change.type == messages.UPDATE_NODE and (
+            member_id not in members or self.url_is_taken(member_id, context)
+        )
 
-    def is_further_learner(self, change: ConfChange) -> bool:
+    def is_extra_learner(self, change: ConfChange) -> bool:
         """Return whether the change adds a learner while another exists, with no evidence that etcd accepted it."""
-        return change.type == messages.ADD_LEARNER_NODE and bool(self.learners) and change.node_id not in self.sure
+        return change.type == messages.ADD_LEARNER_NODE and bool(self.learners) and change.node_id not in self.confirmed
 
-    def taken(self, number: int, said: dict[str, Any]) -> bool:
+    def url_is_taken(self, member_id: int, context: dict[str, Any]) -> bool:
         """Return whether another member definitely uses one of the peer URLs in ``context``."""
-        return bool(self.holders(number, said) - self.doubtful)
+        return bool(self.url_owners(member_id, context) - self.doubtful)
 
-    def holders(self, number: int, said: dict[str, Any]) -> set[int]:
+    def url_owners(self, member_id: int, context: dict[str, Any]) -> set[int]:
         """Return the ids of the other members that use one of the peer URLs in ``context``."""
-        wanted = {str(url) for url in said.get("peerURLs") or ()}
-        return {other for other in (self.voters | self.learners) - {number} if wanted & set(self.urls.get(other, ()))}
+        wanted = {str(url) for url in context.get("peerURLs") or ()}
+        return {
+            other for other in (self.voters | self.learners) - {member_id} if wanted & set(self.urls.get(other, ()))
+        }
 
-    def at(self, index: int) -> VoterSet:
+    def voter_set_at(self, index: int) -> VoterSet:
         """Return the current voters and learners as a voter set that takes effect at ``index``."""
         return VoterSet(index=index, voters=tuple(sorted(self.voters)), learners=tuple(sorted(self.learners)))
 
 
-def _said(change: ConfChange) -> dict[str, Any]:
+def _parse_context(change: ConfChange) -> dict[str, Any]:
     """Return the member JSON in a configuration change, or an empty dict if it is missing or invalid."""
     try:
         context = json.loads(change.context or b"{}")
@@ -123,41 +127,43 @@ def _said(change: ConfChange) -> dict[str, Any]:
 
 
 def voter_sets(
-    log: Log, start: SnapFile | None, facts: DbFacts | None
+    wal: Log, start: SnapFile | None, facts: DbFacts | None
 ) -> tuple[tuple[VoterSet, ...], tuple[Peer, ...]]:
     """Return every voter set from the WAL's starting point onward, and the members with their last known peer URLs.
 
     A change takes effect at its own entry. Both results are empty if the starting configuration is unknown.
     """
-    state, index = _first(log, start)
-    if not state.voters and log.runs and log.runs[0].first > 1:
+    state, index = _starting_configuration(wal, start)
+    if not state.voters and wal.runs and wal.runs[0].first > 1:
         # No .snap file or snapshot marker has the configuration, so start from the db's member list.
         if facts is None or not facts.members:
             return (), ()
         index = facts.consistent_index
-        state = _of_records(facts.members)
+        state = _configuration_from_db(facts.members)
     for member in (*(start.members if start else ()), *(facts.members if facts else ())):
         state.urls.setdefault(member.id, member.peer_urls)
         state.names.setdefault(member.id, member.name)
     if not state.voters:
         state.urls, state.names = {}, {}  # the WAL starts at entry 1, so it supplies these in order
-    sets = [state.at(index)] if state.voters else []
-    entries = list(_changes(log, index))
+    sets = [state.voter_set_at(index)] if state.voters else []
+    entries = list(_changes(wal, index))
     # A leader proposes a promotion only for a learner that it replicates to.
-    state.sure = {change.node_id for _, changes in entries for change in changes if _said(change).get("isPromote")}
-    state.sure.add(log.member_id)
+    state.confirmed = {
+        change.node_id for _, changes in entries for change in changes if _parse_context(change).get("isPromote")
+    }
+    state.confirmed.add(wal.member_id)
     if facts is not None and facts.members:
-        state.sure |= {*(member.id for member in facts.members), *facts.removed}
+        state.confirmed |= {*(member.id for member in facts.members), *facts.removed}
         applied = [changes for entry, changes in entries if entry.index <= facts.consistent_index]
-        state.never = {change.node_id for changes in applied for change in changes} - state.sure
+        state.never_added = {change.node_id for changes in applied for change in changes} - state.confirmed
     for entry, changes in entries:
         is_v1_change = entry.type == messages.ENTRY_CONF_CHANGE
         changed = False
         for change in changes:
             can_validate = bool(change.context) or change.type == messages.REMOVE_NODE
-            changed |= state.apply(change, named=is_v1_change and can_validate)
+            changed |= state.apply(change, validate=is_v1_change and can_validate)
         if changed:
-            sets.append(state.at(entry.index))
+            sets.append(state.voter_set_at(entry.index))
     snap_names = {member.id: member.name for member in (start.members if start else ())}
     peers = tuple(
         Peer(
@@ -179,7 +185,7 @@ def _changes(wal: Log, after: int) -> Iterator[tuple[Entry, Sequence[ConfChange]
                 yield entry, messages.decode_conf_change(entry)
 
 
-def _first(wal: Log, start: SnapFile | None) -> tuple[Configuration, int]:
+def _starting_configuration(wal: Log, start: SnapFile | None) -> tuple[Configuration, int]:
     """Return the configuration at the WAL's starting point, and the index of that point."""
     state: ConfState = ConfState()
     index = 0
@@ -193,17 +199,17 @@ def _first(wal: Log, start: SnapFile | None) -> tuple[Configuration, int]:
     return Configuration(voters=set(state.voters), learners=set(state.learners)), index
 
 
-def _of_records(members: tuple[MemberRecord, ...]) -> Configuration:
+def _configuration_from_db(members: tuple[MemberRecord, ...]) -> Configuration:
     return Configuration(
         voters={member.id for member in members if not member.learner},
         learners={member.id for member in members if member.learner},
     )
 
 
-def founders(log: Log) -> tuple[int, ...]:
+def initial_members(wal: Log) -> tuple[int, ...]:
     """Return the ids of the initial members, which the WAL's first entries add at bootstrap or restore."""
     member_ids: list[int] = []
-    for expected, entry in enumerate(log.conf_changes, 1):
+    for expected, entry in enumerate(wal.conf_changes, 1):
         if entry.index != expected:
             break
         try:

@@ -14,13 +14,13 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.mvcc import dbfile, restored, surviving_keys, usage
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
-from requorum.etcdfiles.mvcc.records import States
-from requorum.etcdfiles.mvcc.surviving_keys import Matched
-from requorum.etcdfiles.mvcc.verify import Verified
+from requorum.etcdfiles.mvcc.records import RevisionDigests
+from requorum.etcdfiles.mvcc.surviving_keys import SurvivorMatch
+from requorum.etcdfiles.mvcc.verify import DbScan
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import alignment, provenance, simulate
 from requorum.etcdfiles.replay.provenance import Provenance
-from requorum.etcdfiles.replay.recreated_wal import begun_anew
+from requorum.etcdfiles.replay.recreated_wal import is_recreated_wal
 from requorum.etcdfiles.wal import waldir
 from requorum.etcdfiles.wal.hashes import EntryHashes
 from requorum.etcdfiles.wal.waldir import Log
@@ -40,17 +40,17 @@ from requorum.hosts.timeouts import composite, time_limit
 from requorum.survey.readers import applied_index, cache, causes
 from requorum.survey.readers import wal as wal_reader
 
-KEEPS_NO_TERM = "3.4."
+VERSION_WITHOUT_TERM = "3.4."
 """The etcd version that never updates a db's term. Any term in its db was written by a newer etcdutl."""
 UPPER_BOUND_DOUBT = (
     "upper bound: the db was not read in full, so some transactions, deletes and lease operations may not have added a "
     "revision"
 )
-_STATES: dict[str, States] = {}
+_STATES: dict[str, RevisionDigests] = {}
 """The digests at the latest revisions of each db that was read in full, by path."""
 _HASHES: dict[str, EntryHashes] = {}
 """The entry hashes of each WAL that was read with a hash key, by directory."""
-_READ: dict[tuple[str, str], tuple[Any, Any]] = {}
+_FULL_READS: dict[tuple[str, str], tuple[Any, Any]] = {}
 """The result of each member's last full read, with the file metadata that shows whether it is still current."""
 
 
@@ -65,14 +65,16 @@ def read_member(
     """
     layout = datadir.layout_of(data_dir, wal_dir, inner)
     stamps = _stamps(layout)
-    if in_full and stamps and _READ.get((data_dir, wal_dir), (None,))[0] == stamps:
-        cached: tuple[DbEvidence | Unknown, LogEvidence | Unknown, ReplayResult | Unknown] = _READ[data_dir, wal_dir][1]
+    if in_full and stamps and _FULL_READS.get((data_dir, wal_dir), (None,))[0] == stamps:
+        cached: tuple[DbEvidence | Unknown, LogEvidence | Unknown, ReplayResult | Unknown] = _FULL_READS[
+            data_dir, wal_dir
+        ][1]
         return cached
     if in_full:
         _STATES.pop(layout.db, None)
     result = _read_member(layout, in_full=in_full, key=key, live=live)
     if in_full and stamps == _stamps(layout):
-        _READ[data_dir, wal_dir] = stamps, result
+        _FULL_READS[data_dir, wal_dir] = stamps, result
     return result
 
 
@@ -95,7 +97,7 @@ def _stamps(layout: datadir.Layout) -> tuple[tuple[Any, ...], ...]:
 def _read_member(
     layout: datadir.Layout, *, in_full: bool, key: bytes, live: bool
 ) -> tuple[DbEvidence | Unknown, LogEvidence | Unknown, ReplayResult | Unknown]:
-    facts, db_failure = _facts(layout.db)
+    facts, db_failure = _read_facts(layout.db)
     wal, wal_evidence = wal_reader.read(layout, facts, in_full=in_full, key=key, live=live)
     if wal is not None and wal.hashes is not None and isinstance(wal_evidence, LogEvidence):
         _HASHES[wal_evidence.wal_dir] = wal.hashes
@@ -105,7 +107,7 @@ def _read_member(
             wal_evidence,
             Unknown(code="undetermined", unknown="no db is available to replay the WAL onto"),
         )
-    if wal is not None and begun_anew(facts, wal, in_full=in_full):
+    if wal is not None and is_recreated_wal(facts, wal, in_full=in_full):
         wal_evidence = Unknown(
             code="invalid",
             unknown=f"{wal.wal_dir}: the WAL was recreated next to a db that is already at entry "
@@ -113,14 +115,14 @@ def _read_member(
             "does not respond to clients",
         )
         wal = None
-    if wal is None and _blank(facts):
+    if wal is None and _is_blank(facts):
         empty = Unknown(code="empty", unknown="the db is empty: etcd created it, but no cluster has written to it")
         return empty, wal_evidence, Unknown(code="undetermined", unknown="no db is available to replay the WAL onto")
-    aligned = alignment.footing_of(facts, wal) if wal else None
-    if wal is not None and aligned is None and _too_near(facts, wal):
+    aligned = alignment.align_with_wal(facts, wal) if wal else None
+    if wal is not None and aligned is None and _needs_earlier_entries(facts, wal):
         with contextlib.suppress(EtcdFileError):
             wal = waldir.read_log(wal.wal_dir, keep_after=0)
-            aligned = alignment.footing_of(facts, wal)
+            aligned = alignment.align_with_wal(facts, wal)
     corrected_index = (
         aligned.index if aligned is not None and aligned.kind in (alignment.MOVED, alignment.UNCLEAR) else -1
     )
@@ -133,11 +135,11 @@ def _read_member(
             wal_evidence = causes.unknown_of(err)
     loaded = sorted(wal.entries.values(), key=lambda entry: entry.index) if wal else []
     try:
-        verified = cache.read(layout.db, simulate.keys_wanted(loaded)) if in_full else None
+        verified = cache.read(layout.db, simulate.required_keys(loaded)) if in_full else None
     except EtcdFileError as err:
         return causes.unknown_of(err), wal_evidence, Unknown(code="undetermined", unknown="the db cannot be read")
     if verified is not None and verified.sound:
-        _STATES[layout.db] = verified.states
+        _STATES[layout.db] = verified.digests
     applied_to = facts.consistent_index
     if corrected_index >= 0:
         applied_to = corrected_index
@@ -154,10 +156,10 @@ def _read_member(
             wal_evidence,
             Unknown(code="undetermined", unknown="the db's last applied entry is uncertain"),
         )
-    return db, wal_evidence, _tail(facts, wal, verified, applied_to)
+    return db, wal_evidence, _replay_own_wal(facts, wal, verified, applied_to)
 
 
-def sums(wal_dir: str, ranges: tuple[tuple[int, int], ...]) -> tuple[int | None, ...]:
+def hash_sums(wal_dir: str, ranges: tuple[tuple[int, int], ...]) -> tuple[int | None, ...]:
     """Return the sum of the entry hashes for each index range of a WAL.
 
     A sum is None if an entry in the range is damaged, or if the WAL was not read with a hash key.
@@ -166,7 +168,7 @@ def sums(wal_dir: str, ranges: tuple[tuple[int, int], ...]) -> tuple[int | None,
     return tuple(hashes.sum(first, last) if hashes is not None else None for first, last in ranges)
 
 
-def hashes_moved(wal_dir: str, name: str) -> None:
+def rename_hashes(wal_dir: str, name: str) -> None:
     """Move a WAL's cached entry hashes from the key ``wal_dir`` to the key ``name``."""
     _HASHES.pop(name, None)
     if wal_dir in _HASHES:
@@ -180,21 +182,21 @@ def states_at(db: str, revisions: tuple[int, ...]) -> tuple[tuple[int, int] | No
 
 
 @time_limit(600.0)
-def remnants_of(db: str, revision: int, key: str) -> bytes | None:
+def surviving_hashes(db: str, revision: int, key: str) -> bytes | None:
     """Return keyed hashes of the db's surviving records up to ``revision``, or None if the db is unreadable."""
     try:
-        return surviving_keys.remnants_of(db, revision, key)
+        return surviving_keys.hash_survivors(db, revision, key)
     except EtcdFileError:
         return None
 
 
 @time_limit(600.0)
-def matched(db: str, revision: int, key: str, hashes: bytes, *, whole: bool = False) -> Matched | None:
+def match_surviving(db: str, revision: int, key: str, hashes: bytes, *, whole: bool = False) -> SurvivorMatch | None:
     """Match the hashes of another db's surviving records against this db at ``revision``. Return None if it is
     unreadable.
     """
     try:
-        return surviving_keys.matched(db, revision, key, hashes, whole=whole)
+        return surviving_keys.match_survivors(db, revision, key, hashes, complete=whole)
     except EtcdFileError:
         return None
 
@@ -202,7 +204,7 @@ def matched(db: str, revision: int, key: str, hashes: bytes, *, whole: bool = Fa
 @time_limit(1800.0)
 def read_snapshot(path: str, host: str, *, in_full: bool) -> SnapshotEvidence:
     """Read a saved snapshot or a copied db file."""
-    facts, failure = _facts(path)
+    facts, failure = _read_facts(path)
     if facts is None:
         return SnapshotEvidence(path=path, host=host, db=failure)
     try:
@@ -210,14 +212,14 @@ def read_snapshot(path: str, host: str, *, in_full: bool) -> SnapshotEvidence:
     except EtcdFileError as err:
         return SnapshotEvidence(path=path, host=host, db=causes.unknown_of(err))
     if verified is not None and verified.sound:
-        _STATES[path] = verified.states
+        _STATES[path] = verified.digests
     return SnapshotEvidence(path=path, host=host, db=db_evidence(facts, verified, facts.consistent_index))
 
 
 @time_limit(1800.0)
 def fault_of_restored(path: str, snapshot: str, *, bump: int) -> str:
     """Return how a restored db differs from its snapshot, or an empty string if they match."""
-    return restored.fault_of(path, snapshot, bump=bump)
+    return restored.describe_mismatch(path, snapshot, bump=bump)
 
 
 @time_limit(1800.0)
@@ -227,7 +229,7 @@ def grown_from(path: str, before: str) -> bool:
     Return False unless this process has already read ``before`` in full.
     """
     try:
-        return cache.known_sound(before) and restored.grown_from(path, before)
+        return cache.known_sound(before) and restored.is_extension_of(path, before)
     except EtcdFileError:
         return False
 
@@ -235,7 +237,7 @@ def grown_from(path: str, before: str) -> bool:
 @time_limit(600.0)
 def written_since(db: str, wal_dir: str, revision: int) -> bool:
     """Return whether the db's records after ``revision`` match the writes of the newest entries in its WAL."""
-    facts, _ = _facts(db)
+    facts, _ = _read_facts(db)
     if facts is None:
         return False
     look_back = 4 * max(facts.revision - revision, 0) + wal_reader.LOOK_BACK
@@ -244,7 +246,7 @@ def written_since(db: str, wal_dir: str, revision: int) -> bool:
         wal = waldir.read_log(wal_dir, from_index=begin + 1, keep_after=begin)
     except EtcdFileError:
         return False
-    return provenance.written_since(facts, wal, revision)
+    return provenance.matches_wal_since(facts, wal, revision)
 
 
 @time_limit(600.0)
@@ -257,30 +259,34 @@ def provenance_of(
     the other member's entries.
     """
     no_alignment = Unknown(code="undetermined", unknown="the db has no accompanying WAL")
-    facts, _ = _facts(db)
+    facts, _ = _read_facts(db)
     try:
         wal = waldir.read_log(wal_dir, keep_after=1 << 62) if wal_dir else None
         entries = [messages.decode_entry(raw) for raw in peer_entries]
     except (EtcdFileError, WireError):
-        return provenance.UNTOLD, no_alignment
+        return provenance.NOT_CHECKED, no_alignment
     if facts is None:
-        return provenance.UNTOLD, no_alignment
-    aligned = no_alignment if wal is not None else _footing(applied_index.tied_to(facts, entries, begins_empty=True))
-    return provenance.provenance(facts, wal, begins_empty, index_known, entries, shared_index), aligned
+        return provenance.NOT_CHECKED, no_alignment
+    aligned = (
+        no_alignment
+        if wal is not None
+        else _alignment_evidence(applied_index.align_with_entries(facts, entries, begins_empty=True))
+    )
+    return provenance.check_provenance(facts, wal, begins_empty, index_known, entries, shared_index), aligned
 
 
 @time_limit(600.0)
-def tied_to(db: str, peer_entries: tuple[bytes, ...], *, begins_empty: bool) -> WalAlignment | Unknown:
+def align_with_entries(db: str, peer_entries: tuple[bytes, ...], *, begins_empty: bool) -> WalAlignment | Unknown:
     """Align a db with the last entries of another member's WAL, which must be encoded and contiguous.
 
     Set ``begins_empty`` if the store was empty before that WAL's first entry.
     """
-    facts, failure = _facts(db)
+    facts, failure = _read_facts(db)
     if facts is None:
         return failure
     try:
-        return _footing(
-            applied_index.tied_to(
+        return _alignment_evidence(
+            applied_index.align_with_entries(
                 facts, [messages.decode_entry(raw) for raw in peer_entries], begins_empty=begins_empty
             )
         )
@@ -289,10 +295,10 @@ def tied_to(db: str, peer_entries: tuple[bytes, ...], *, begins_empty: bool) -> 
 
 
 @composite
-def read_process(folders: Sequence[str], port: int = 0) -> ProcessEvidence:
+def read_process(directories: Sequence[str], port: int = 0) -> ProcessEvidence:
     """Return the processes that use these directories or, if there are none, the etcd that listens on ``port``."""
-    holders = processes.holders_of([Path(directory) for directory in folders]) or (
-        processes.serving(port) if port else ()
+    holders = processes.find_holders([Path(directory) for directory in directories]) or (
+        processes.find_listening_etcds(port) if port else ()
     )
     return ProcessEvidence(
         pids=tuple(holder.pid for holder in holders),
@@ -302,7 +308,7 @@ def read_process(folders: Sequence[str], port: int = 0) -> ProcessEvidence:
     )
 
 
-def disk_of(layout: datadir.Layout) -> tuple[str, ...]:
+def disk_identity(layout: datadir.Layout) -> tuple[str, ...]:
     """Return a ``machine:device:inode`` id for a member's db and for each WAL segment, following symlinks."""
     try:
         machine = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
@@ -323,14 +329,14 @@ def _segments(wal_dir: str) -> list[waldir.Segment]:
         return []
 
 
-def _facts(path: str) -> tuple[DbFacts | None, Unknown]:
+def _read_facts(path: str) -> tuple[DbFacts | None, Unknown]:
     try:
         return dbfile.read_facts(path), Unknown(code="skipped", unknown="")
     except EtcdFileError as err:
         return None, causes.unknown_of(err)
 
 
-def _blank(facts: DbFacts) -> bool:
+def _is_blank(facts: DbFacts) -> bool:
     """Return whether no cluster has ever written to the db. etcd leaves such a db when it fails to start on a wiped
     data dir.
     """
@@ -338,7 +344,7 @@ def _blank(facts: DbFacts) -> bool:
 
 
 def db_evidence(
-    facts: DbFacts, verified: Verified | None, applied: int, tied: alignment.WalAlignment | None = None
+    facts: DbFacts, verified: DbScan | None, applied: int, aligned: alignment.WalAlignment | None = None
 ) -> DbEvidence:
     """Build a db's evidence from its metadata and, if available, its full read and its WAL alignment."""
     checked: DbStatus | Unknown = Unknown(
@@ -358,7 +364,7 @@ def db_evidence(
         )
     return DbEvidence(
         path=facts.path,
-        modified=_modified(facts.path),
+        modified=_modified_time(facts.path),
         file_size=facts.file_size,
         total_size=facts.total_size,
         revision=facts.revision,
@@ -367,7 +373,7 @@ def db_evidence(
         compact_revision=facts.compact_revision,
         consistent_index=facts.consistent_index,
         applied_index=applied,
-        term=0 if facts.cluster_version.startswith(KEEPS_NO_TERM) else facts.term,
+        term=0 if facts.cluster_version.startswith(VERSION_WITHOUT_TERM) else facts.term,
         peers=tuple(wal_reader.peer_of(member) for member in facts.members),
         removed=facts.removed,
         cluster_version=facts.cluster_version,
@@ -376,53 +382,53 @@ def db_evidence(
         auth_enabled=facts.auth_enabled,
         saved_snapshot=facts.has_trailer,
         checked=checked,
-        faults=tuple(wal_reader.fault(fault) for fault in damage),
-        footing=_footing(tied),
+        faults=tuple(wal_reader.to_fault(fault) for fault in damage),
+        footing=_alignment_evidence(aligned),
         configuration=(facts.conf_state.voters, facts.conf_state.learners) if facts.conf_state else ((), ()),
     )
 
 
-def _footing(aligned: alignment.WalAlignment | None) -> WalAlignment | Unknown:
+def _alignment_evidence(aligned: alignment.WalAlignment | None) -> WalAlignment | Unknown:
     if aligned is None:
         return Unknown(code="undetermined", unknown="no WAL entry can be compared with the db")
     return WalAlignment(kind=aligned.kind, index=aligned.index, extra=aligned.extra, why=aligned.why)  # type: ignore[arg-type]
 
 
-def _modified(path: str) -> str:
+def _modified_time(path: str) -> str:
     written = datetime.datetime.fromtimestamp(os.stat(path).st_mtime, datetime.timezone.utc)
     return written.isoformat(sep=" ", timespec="seconds").replace("+00:00", " UTC")
 
 
-def _too_near(facts: DbFacts, wal: Log) -> bool:
+def _needs_earlier_entries(facts: DbFacts, wal: Log) -> bool:
     """Return whether loading earlier entries could help to align the db.
 
     That is the case if the loaded entries include possible writes and the WAL has entries before them.
     """
     loaded = [entry for entry in wal.entries.values() if entry.index <= facts.consistent_index]
-    if facts.damage or facts.last_revision < 2 or not loaded or not simulate.count_at_most(loaded):
+    if facts.damage or facts.last_revision < 2 or not loaded or not simulate.possible_writes(loaded):
         return False
     return min(entry.index for entry in loaded) > wal.runs[0].first
 
 
-def _tail(facts: DbFacts, wal: Log, verified: Verified | None, applied_to: int) -> ReplayResult | Unknown:
+def _replay_own_wal(facts: DbFacts, wal: Log, verified: DbScan | None, applied_to: int) -> ReplayResult | Unknown:
     last = wal.readable_to(applied_to + 1)
     entries: list[Entry] = [wal.entries[index] for index in range(applied_to + 1, last + 1) if index in wal.entries]
     if len(entries) != last - applied_to:
         return Unknown(code="undetermined", unknown="the WAL lacks the entries that follow the db's applied index")
     term = (wal.term_at(last) or facts.term) if last > applied_to else facts.term
-    return _replayed(facts, entries, verified, applied_to, last, term)
+    return _replay_entries(facts, entries, verified, applied_to, last, term)
 
 
 @time_limit(600.0)
 def expect_replay(db: str, peer_entries: tuple[bytes, ...]) -> None:
     """Make the next full read of a db collect the keys that :func:`replay` will need for these encoded entries."""
     with contextlib.suppress(WireError):
-        cache.expect(db, simulate.keys_wanted([messages.decode_entry(raw) for raw in peer_entries]))
+        cache.expect(db, simulate.required_keys([messages.decode_entry(raw) for raw in peer_entries]))
 
 
 @time_limit(1800.0)
 def replay(
-    db: str, wal_dir: str, own: tuple[tuple[int, int], ...], peer_entries: tuple[bytes, ...], after: int
+    db: str, wal_dir: str, own_ranges: tuple[tuple[int, int], ...], peer_entries: tuple[bytes, ...], after: int
 ) -> ReplayResult | Unknown:
     """Simulate replaying the entries after index ``after`` onto a db, or onto an empty store if ``db`` is empty.
 
@@ -431,9 +437,9 @@ def replay(
     """
     entries: dict[int, Entry] = {}
     try:
-        if own:
-            wal = waldir.read_log(wal_dir, from_index=min(own)[0], keep_after=after)
-            wanted = {index for first, last in own for index in range(first, last + 1)}
+        if own_ranges:
+            wal = waldir.read_log(wal_dir, from_index=min(own_ranges)[0], keep_after=after)
+            wanted = {index for first, last in own_ranges for index in range(first, last + 1)}
             entries = {index: entry for index, entry in wal.entries.items() if index in wanted}
         for raw in peer_entries:
             entry = messages.decode_entry(raw)
@@ -449,26 +455,26 @@ def replay(
                 to_index=last.index,
                 to_term=last.term,
                 revision=outcome.revision,
-                writes=wal_reader.runs_of(outcome.writes),
+                writes=wal_reader.index_ranges(outcome.writes),
                 doubts=outcome.doubts,
             )
-        verified = cache.read(db, simulate.keys_wanted(ordered))
-        return _replayed(dbfile.read_facts(db), ordered, verified, after, last.index, last.term)
+        verified = cache.read(db, simulate.required_keys(ordered))
+        return _replay_entries(dbfile.read_facts(db), ordered, verified, after, last.index, last.term)
     except (EtcdFileError, WireError) as err:
         return causes.unknown_of(err)
 
 
-def _replayed(
-    facts: DbFacts, entries: list[Entry], verified: Verified | None, applied_to: int, last: int, term: int
+def _replay_entries(
+    facts: DbFacts, entries: list[Entry], verified: DbScan | None, applied_to: int, last: int, term: int
 ) -> ReplayResult:
     doubts: tuple[str, ...] = ()
     if verified is not None and verified.sound:
         outcome = applied_index.store_of(facts, verified).apply(entries)
         revision, writes, doubts = outcome.revision, outcome.writes, outcome.doubts
     else:
-        writes = simulate.count_at_most(entries)
+        writes = simulate.possible_writes(entries)
         revision = facts.revision + len(writes)
-        if not simulate.puts_only(entries):
+        if not simulate.has_only_plain_puts(entries):
             doubts = (UPPER_BOUND_DOUBT,)
         if facts.auth_enabled:
             doubts += (simulate.AUTH_DOUBT,)
@@ -481,7 +487,7 @@ def _replayed(
         to_index=last,
         to_term=term,
         revision=revision,
-        writes=wal_reader.runs_of(writes),
+        writes=wal_reader.index_ranges(writes),
         doubts=doubts,
     )
 

@@ -19,7 +19,7 @@ from requorum.survey.readers import causes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Folder:
+class Directory:
     """A directory with its symlinks resolved.
 
     - ``volume``: the device and mount point. Files can be renamed only within one volume.
@@ -45,43 +45,51 @@ class Obstacle:
     read_only: bool = False
 
 
-def read_place(layout: Layout) -> DiskLayout | Unknown:
+def read_layout(layout: Layout) -> DiskLayout | Unknown:
     """Return a member's resolved directories, work directories and free space."""
     try:
         member = os.path.dirname(layout.snap_dir)
-        data, inner, snap, wal = (_folder(name) for name in (layout.data_dir, member, layout.snap_dir, layout.wal_dir))
-        etcd_files = [*_own(snap.path, log=False), *_own(wal.path, log=True)]
+        data, inner, snap, wal = (_resolve(name) for name in (layout.data_dir, member, layout.snap_dir, layout.wal_dir))
+        etcd_files = [*_etcd_files(snap.path, log=False), *_etcd_files(wal.path, log=True)]
         empty = [
             directory
             for directory in (snap, wal)
             if not any(os.path.dirname(path) == directory.path for path in etcd_files)
         ]
-        return place_of(
+        return build_layout(
             data,
             inner,
             snap,
             wal,
             used=sum(os.lstat(name).st_blocks * 512 for name in etcd_files),
-            free=files.free_bytes(Path(snap.path)),
-            wal_free=files.free_bytes(Path(wal.path)),
-            obstacle=not_mounted(empty, mounts.wanted_mounts())
-            or _obstacle([layout.data_dir, member, layout.snap_dir, layout.wal_dir], etcd_files),
+            free=files.measure_free_space(Path(snap.path)),
+            wal_free=files.measure_free_space(Path(wal.path)),
+            obstacle=missing_mount(empty, mounts.list_fstab_mounts())
+            or _find_obstacle([layout.data_dir, member, layout.snap_dir, layout.wal_dir], etcd_files),
         )
     except OSError as err:
         return Unknown(code=causes.code_of(err), unknown=f"{err.filename or layout.data_dir}: {err.strerror}")
 
 
-def place_of(
-    data: Folder, member: Folder, snap: Folder, wal: Folder, *, used: int, free: int, wal_free: int, obstacle: Obstacle
+def build_layout(
+    data: Directory,
+    member: Directory,
+    snap: Directory,
+    wal: Directory,
+    *,
+    used: int,
+    free: int,
+    wal_free: int,
+    obstacle: Obstacle,
 ) -> DiskLayout:
     """Build the disk layout from resolved directories.
 
     The main work directory is next to the data dir. A snap or WAL directory on another volume gets its own work
     directory.
     """
-    work = _beside(data)
+    work = _work_dir_for(data)
     snap_in_member = os.path.dirname(snap.path) == member.path and snap.volume == member.volume
-    snap_work = work if snap.volume == data.volume else _beside(member if snap_in_member else snap)
+    snap_work = work if snap.volume == data.volume else _work_dir_for(member if snap_in_member else snap)
     wal_separate = wal.path != f"{os.path.dirname(snap.path)}/wal" or wal.volume != snap.volume
     inside = wal.path.startswith(f"{data.path}/") and wal.volume == data.volume
     return DiskLayout(
@@ -90,7 +98,7 @@ def place_of(
         wal_dir=wal.path,
         work=work,
         snap_work=snap_work,
-        wal_work=snap_work if not wal_separate else work if inside else _beside(wal),
+        wal_work=snap_work if not wal_separate else work if inside else _work_dir_for(wal),
         wal_apart=wal_separate,
         wal_inside=wal_separate and wal.path.startswith(f"{data.path}/"),
         used=used,
@@ -103,36 +111,36 @@ def place_of(
     )
 
 
-def _beside(directory: Folder) -> str:
+def _work_dir_for(directory: Directory) -> str:
     return f"{directory.path}/.requorum" if directory.root else f"{directory.path}.requorum"
 
 
-def _folder(original_path: str) -> Folder:
+def _resolve(original_path: str) -> Directory:
     path = nearest = os.path.realpath(original_path)
     while not os.path.exists(nearest):
         nearest = os.path.dirname(nearest)
-    mount_points = {str(mount) for mount in mounts.mounts()} | {"/"}
+    mount_points = {str(mount) for mount in mounts.list_mounts()} | {"/"}
     mount_point = nearest
     while mount_point not in mount_points:
         mount_point = os.path.dirname(mount_point)
     device = os.stat(nearest).st_dev
     root = nearest == path and (mount_point == path or os.stat(os.path.dirname(path)).st_dev != device)
-    return Folder(path=path, volume=f"{device} {mount_point}", root=root, linked=os.path.islink(original_path))
+    return Directory(path=path, volume=f"{device} {mount_point}", root=root, linked=os.path.islink(original_path))
 
 
-def _own(directory: str, *, log: bool) -> list[str]:
-    return [f"{directory}/{name}" for name in member_files.names_in(Path(directory), log=log)]
+def _etcd_files(directory: str, *, log: bool) -> list[str]:
+    return [f"{directory}/{name}" for name in member_files.list_names(Path(directory), wal=log)]
 
 
-def _obstacle(directories: list[str], etcd_files: list[str]) -> Obstacle:
+def _find_obstacle(directories: list[str], etcd_files: list[str]) -> Obstacle:
     """Return the first problem that would keep a run from moving a member's files, or an empty obstacle."""
     for path in directories:
         if os.path.islink(path) and not os.path.isdir(path):
-            return leads_nowhere(path, os.path.realpath(path))
-    mount_points = {str(mount) for mount in mounts.mounts()}
+            return broken_directory_link(path, os.path.realpath(path))
+    mount_points = {str(mount) for mount in mounts.list_mounts()}
     for path in etcd_files:
         if os.path.islink(path):
-            return is_link(path, os.path.realpath(path)) if os.path.exists(path) else is_empty_link(path)
+            return symlinked_file(path, os.path.realpath(path)) if os.path.exists(path) else broken_file_link(path)
         if path in mount_points:
             return Obstacle(
                 why=f"{path} is a mount point",
@@ -141,7 +149,7 @@ def _obstacle(directories: list[str], etcd_files: list[str]) -> Obstacle:
     for path in [directory for directory in directories if os.path.isdir(directory)]:
         if os.statvfs(path).f_flag & os.ST_RDONLY:
             return read_only(path)
-    if path := member_files.locked([Path(name) for name in (*directories, *etcd_files)]):
+    if path := member_files.find_immutable([Path(name) for name in (*directories, *etcd_files)]):
         return Obstacle(
             why=f"{path} is immutable or append-only (chattr +i or +a)",
             remedy=f"run `chattr -i -a {quote(path)}`, then rerun requorum",
@@ -149,7 +157,7 @@ def _obstacle(directories: list[str], etcd_files: list[str]) -> Obstacle:
     return Obstacle()
 
 
-def not_mounted(empty: Sequence[Folder], wanted: Sequence[str]) -> Obstacle | None:
+def missing_mount(empty: Sequence[Directory], wanted: Sequence[str]) -> Obstacle | None:
     """Return an obstacle if one of the ``empty`` directories is on a file system that should be mounted but is not.
 
     ``wanted`` lists the mount points in /etc/fstab. The data may be intact on the unmounted disk, and mounting it later
@@ -172,7 +180,7 @@ def not_mounted(empty: Sequence[Folder], wanted: Sequence[str]) -> Obstacle | No
     return None
 
 
-def leads_nowhere(path: str, target: str) -> Obstacle:
+def broken_directory_link(path: str, target: str) -> Obstacle:
     """Return the obstacle for a broken symlink to a directory. Typically, its disk was not mounted after the outage."""
     return Obstacle(
         why=f"{path} is a symlink to {target}, which is missing or is not a directory",
@@ -180,7 +188,7 @@ def leads_nowhere(path: str, target: str) -> Obstacle:
     )
 
 
-def is_link(path: str, target: str) -> Obstacle:
+def symlinked_file(path: str, target: str) -> Obstacle:
     """Return the obstacle for an etcd file that is a symlink.
 
     etcd itself replaces such a symlink with a regular file when it defragments or receives a snapshot.
@@ -192,7 +200,7 @@ def is_link(path: str, target: str) -> Obstacle:
     )
 
 
-def is_empty_link(path: str) -> Obstacle:
+def broken_file_link(path: str) -> Obstacle:
     """Return the obstacle for an etcd file that is a broken symlink, because of an unmounted disk or a symlink loop."""
     return Obstacle(
         why=f"{path} is a broken symlink",

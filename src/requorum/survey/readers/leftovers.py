@@ -31,12 +31,12 @@ from requorum.evidence.leftovers import (
     FOREIGN,
     RECEIVED_DB,
     TEMPORARY,
-    FoundFile,
-    FoundFolder,
-    FoundRun,
-    HeldFile,
+    DisplacedFile,
+    LeftoverDir,
+    LeftoverFile,
+    LeftoverRun,
     Leftovers,
-    Unread,
+    UnreadPath,
 )
 from requorum.evidence.model import LogEvidence
 from requorum.hosts.system import open_files, processes
@@ -44,23 +44,23 @@ from requorum.hosts.timeouts import time_limit
 from requorum.survey.readers import old_data_dirs, server_log
 from requorum.survey.readers import wal as wal_reader
 
-MOST_ENTRIES = 5000
-MOST_DEPTH = 6
-MOST_DBS = 8
-MOST_FOLDERS = 8
-MOST_SHOWN = 100
-MOST_LOG = 1 << 30
+MAX_ENTRIES = 5000
+MAX_DEPTH = 6
+MAX_DBS = 8
+MAX_DIRECTORIES = 8
+MAX_REPORTED = 100
+MAX_WAL_BYTES = 1 << 30
 """The maximum size, in bytes, of a leftover WAL that is read to find its last entry."""
-BEGINNING = 8
+HEADER_RECORDS = 8
 """The number of records at the start of a WAL to search for the member id."""
-SECONDS = 20.0
-KEPT = ("lost+found", ".requorum")
-_SOUNDS = re.compile(r"etcd|snap|backup|\.db$", re.IGNORECASE)
-_ONE_WAY = ("", "finished", "rolling back", "rolled back")
+SCAN_SECONDS = 20.0
+IGNORED_NAMES = ("lost+found", ".requorum")
+_ETCD_LIKE_NAME = re.compile(r"etcd|snap|backup|\.db$", re.IGNORECASE)
+_RUN_STATES = ("", "finished", "rolling back", "rolled back")
 """The states of a run in the order in which they can occur (see :mod:`requorum.run.state.journal`)."""
 
 
-class _Look:
+class _Scanner:
     """The results of a scan in progress, and its remaining budget of files and time."""
 
     def __init__(self, layout: datadir.Layout, others: Sequence[str]) -> None:
@@ -69,30 +69,30 @@ class _Look:
         self.others = {os.path.realpath(path) for path in others} | {self.data_dir}
         if os.path.realpath(layout.wal_dir) != os.path.join(self.data_dir, "member", "wal"):
             self.others.add(os.path.realpath(layout.wal_dir))
-        self.files: list[FoundFile] = []
-        self.directories: dict[str, FoundFolder] = {}
+        self.files: list[LeftoverFile] = []
+        self.directories: dict[str, LeftoverDir] = {}
         self.unrelated: set[str] = set()
-        self.unread: list[Unread] = []
-        self.remaining = MOST_ENTRIES
-        self.deadline = time.monotonic() + SECONDS
+        self.unread: list[UnreadPath] = []
+        self.remaining = MAX_ENTRIES
+        self.deadline = time.monotonic() + SCAN_SECONDS
 
     def skip(self, path: str, why: str) -> None:
-        if len(self.unread) < MOST_SHOWN and path not in {unread.path for unread in self.unread}:
-            self.unread.append(Unread(path=path, why=why))
+        if len(self.unread) < MAX_REPORTED and path not in {unread.path for unread in self.unread}:
+            self.unread.append(UnreadPath(path=path, why=why))
 
-    def entries(self, folder: str) -> Iterator[os.DirEntry[str]]:
+    def entries(self, directory: str) -> Iterator[os.DirEntry[str]]:
         """Yield a directory's entries in name order until the scan's file or time limit is reached."""
         try:
-            with os.scandir(folder) as listing:
+            with os.scandir(directory) as listing:
                 listed = sorted(listing, key=lambda entry: entry.name)
         except (FileNotFoundError, NotADirectoryError):
             return
         except OSError as err:
-            self.skip(folder, err.strerror or str(err))
+            self.skip(directory, err.strerror or str(err))
             return
         for entry in listed:
             if self.remaining <= 0 or time.monotonic() > self.deadline:
-                self.skip(folder, "the scan reached its file or time limit")
+                self.skip(directory, "the scan reached its file or time limit")
                 return
             self.remaining -= 1
             yield entry
@@ -102,44 +102,46 @@ class _Look:
             info = entry.stat(follow_symlinks=False)
         except OSError:
             return
-        if len(self.files) < MOST_SHOWN * 5:
+        if len(self.files) < MAX_REPORTED * 5:
             path = name or entry.path
             size = info.st_size if stat.S_ISREG(info.st_mode) else 0
-            self.files.append(FoundFile(path=path, kind=kind, inside=inside, size=size, modified=_when(info)))
+            self.files.append(
+                LeftoverFile(path=path, kind=kind, inside=inside, size=size, modified=_modified_time(info))
+            )
 
-    def inside(self, folder: str, relative: str = "", depth: int = 0, *, foreign: bool = False) -> None:
+    def scan_data_dir(self, directory: str, relative: str = "", depth: int = 0, *, foreign: bool = False) -> None:
         """Scan the data dir recursively. A directory that is not etcd's is reported as one item, plus any dbs in it."""
-        for entry in self.entries(folder):
+        for entry in self.entries(directory):
             path = f"{relative}{entry.name}"
-            if entry.name in KEPT or os.path.realpath(entry.path) in self.others - {self.data_dir}:
+            if entry.name in IGNORED_NAMES or os.path.realpath(entry.path) in self.others - {self.data_dir}:
                 continue
             if entry.is_dir(follow_symlinks=False):
-                is_etcd_dir = ownfiles.is_own_folder(path) and not foreign
-                if not is_etcd_dir and datadir.holds_member(entry.path):
-                    self.directories[entry.path] = FoundFolder(path=entry.path, inside=True)
+                is_etcd_dir = ownfiles.is_etcd_directory(path) and not foreign
+                if not is_etcd_dir and datadir.is_member_dir(entry.path):
+                    self.directories[entry.path] = LeftoverDir(path=entry.path, inside=True)
                     continue
                 if not is_etcd_dir and not foreign:
                     self.add(entry, FOREIGN, inside=True, name=f"{entry.path}/")
-                if depth < MOST_DEPTH:
-                    self.inside(entry.path, f"{path}/", depth + 1, foreign=foreign or not is_etcd_dir)
+                if depth < MAX_DEPTH:
+                    self.scan_data_dir(entry.path, f"{path}/", depth + 1, foreign=foreign or not is_etcd_dir)
                 else:
                     self.skip(entry.path, "the directory is nested too deeply")
                 continue
-            self.file(entry, path, foreign=foreign)
+            self.check_file(entry, path, foreign=foreign)
 
-    def file(self, entry: os.DirEntry[str], path: str, *, foreign: bool) -> None:
+    def check_file(self, entry: os.DirEntry[str], path: str, *, foreign: bool) -> None:
         if entry.is_symlink():
-            if not (foreign or ownfiles.is_own(path) or ownfiles.is_own_folder(path)):
+            if not (foreign or ownfiles.is_etcd_file(path) or ownfiles.is_etcd_directory(path)):
                 self.add(entry, FOREIGN, inside=True)
             return
-        if foreign or not ownfiles.is_own(path):
+        if foreign or not ownfiles.is_etcd_file(path):
             kind = DB if self.is_db(entry) else FOREIGN
             if kind == DB or not foreign:
                 self.add(entry, kind, inside=True)
             return
-        self.own_file(entry)
+        self.check_etcd_file(entry)
 
-    def own_file(self, entry: os.DirEntry[str]) -> None:
+    def check_etcd_file(self, entry: os.DirEntry[str]) -> None:
         """Record one of etcd's own files if it is a ``.wal.broken`` copy, a received snapshot or a temporary file."""
         if entry.name.endswith(".wal.broken"):
             self.add(entry, CUT_OFF_LOG, inside=True)
@@ -148,20 +150,20 @@ class _Look:
         elif entry.name.startswith(("db.tmp", "tmp")):
             self.add(entry, TEMPORARY, inside=True)
 
-    def elsewhere(self, named: str, usual: str) -> None:
+    def scan_relocated(self, path: str, usual: str) -> None:
         """Scan a snap or WAL directory if a setting or a symlink has moved it from its usual place in the data dir."""
-        directory = os.path.realpath(named)
+        directory = os.path.realpath(path)
         if directory == os.path.join(self.data_dir, usual):
             return
         for entry in self.entries(directory):
-            if entry.is_dir(follow_symlinks=False) or entry.name in KEPT:
+            if entry.is_dir(follow_symlinks=False) or entry.name in IGNORED_NAMES:
                 continue
-            if ownfiles.is_own(f"{usual}/{entry.name}"):
-                self.own_file(entry)
+            if ownfiles.is_etcd_file(f"{usual}/{entry.name}"):
+                self.check_etcd_file(entry)
             else:
                 self.add(entry, DB if self.is_db(entry) else FOREIGN, inside=True)
 
-    def beside(self, *, empty: bool) -> None:
+    def scan_parent(self, *, empty: bool) -> None:
         """Scan the data dir's parent for snapshots and for other directories with member data."""
         parent, data_dir_name = os.path.split(self.data_dir)
         unrelated: list[str] = []
@@ -176,24 +178,26 @@ class _Look:
                 if self.is_db(entry, beside=True):
                     self.add(entry, DB, inside=False)
             elif empty or data_dir_name in entry.name or entry.name in data_dir_name:
-                self.folder(entry.path)
+                self.check_directory(entry.path)
             else:
                 unrelated.append(entry.path)
         if empty and parent != "/var/lib" and self.data_dir.startswith("/var/lib/"):
             for entry in self.entries("/var/lib"):
                 if entry.name.startswith("etcd") and not self.data_dir.startswith(f"{entry.path}/"):
-                    self.folder(entry.path)
+                    self.check_directory(entry.path)
         before = set(self.directories)
         for path in unrelated:
-            self.folder(path, deep=False)
+            self.check_directory(path, deep=False)
         self.unrelated = set(self.directories) - before
 
-    def folder(self, path: str, named_in: str = "", *, deep: bool = True) -> None:
+    def check_directory(self, path: str, named_in: str = "", *, deep: bool = True) -> None:
         """Record ``path`` if it is a data dir or a ``member`` directory. With ``deep``, also try its direct
         subdirectories.
         """
         children = (
-            [f"{path}/{name}" for name in _names(path) if name not in KEPT] if deep and os.path.isdir(path) else []
+            [f"{path}/{name}" for name in _list_names(path) if name not in IGNORED_NAMES]
+            if deep and os.path.isdir(path)
+            else []
         )
         for candidate in (path, *children):
             real = os.path.realpath(candidate)
@@ -202,8 +206,8 @@ class _Look:
             known = {real, f"{real}/member", data_dir} & {*self.directories}
             if surveyed or real.startswith(f"{self.data_dir}.requorum/") or known:
                 continue
-            if datadir.holds_member(real) or datadir.holds_member(f"{real}/member"):
-                self.directories[real] = FoundFolder(
+            if datadir.is_member_dir(real) or datadir.is_member_dir(f"{real}/member"):
+                self.directories[real] = LeftoverDir(
                     path=real, named_in=named_in, inside=real.startswith(f"{self.data_dir}/")
                 )
                 return
@@ -220,14 +224,14 @@ class _Look:
             with open(entry.path, "rb", opener=open_regular) as file:
                 head = file.read(20)
         except OSError as err:
-            if not beside or _SOUNDS.search(entry.name):
+            if not beside or _ETCD_LIKE_NAME.search(entry.name):
                 self.skip(entry.path, err.strerror or str(err))
             return False
         return int.from_bytes(head[16:20], "little") == bbolt.MAGIC
 
 
 @time_limit(120.0)
-def look(
+def scan(
     data_dir: str,
     wal_dir: str,
     inner: str = "member",
@@ -250,47 +254,47 @@ def look(
     URLs.
     """
     layout = datadir.layout_of(data_dir, wal_dir, inner)
-    scanner = _Look(layout, others)
+    scanner = _Scanner(layout, others)
     if inner == "member":
-        scanner.inside(scanner.data_dir)
-        scanner.elsewhere(layout.snap_dir, "member/snap")
-        scanner.elsewhere(layout.wal_dir, "member/wal")
-        for path, file in old_data_dirs.named(configs, units).items():
-            scanner.folder(path, file)
-        empty = not os.path.exists(layout.db) and not _names(layout.wal_dir)
-        scanner.beside(empty=empty)
+        scanner.scan_data_dir(scanner.data_dir)
+        scanner.scan_relocated(layout.snap_dir, "member/snap")
+        scanner.scan_relocated(layout.wal_dir, "member/wal")
+        for path, file in old_data_dirs.find(configs, units).items():
+            scanner.check_directory(path, file)
+        empty = not os.path.exists(layout.db) and not _list_names(layout.wal_dir)
+        scanner.scan_parent(empty=empty)
     else:
         for directory in (layout.snap_dir, layout.wal_dir):
             for entry in scanner.entries(directory):
-                scanner.own_file(entry)
+                scanner.check_etcd_file(entry)
     keys = v2keys.read(layout.snap_dir, layout.wal_dir)
-    if keys.unread:
-        scanner.skip(layout.wal_dir, f"the search for v2 keys is incomplete: {keys.unread}")
+    if keys.read_error:
+        scanner.skip(layout.wal_dir, f"the search for v2 keys is incomplete: {keys.read_error}")
     return Leftovers(
-        files=tuple(_with_facts(scanner)),
-        folders=tuple(_folders(scanner, member_id, _urls_of(layout.db, member_id))),
-        runs=tuple(_runs(scanner)),
-        held=_held(layout, pids),
+        files=tuple(_describe_files(scanner)),
+        folders=tuple(_describe_directories(scanner, member_id, _urls_of(layout.db, member_id))),
+        runs=tuple(_find_runs(scanner)),
+        held=_displaced_open_files(layout, pids),
         v2_keys=keys.count,
-        v2_some=keys.some,
+        v2_some=keys.examples,
         unread=tuple(scanner.unread),
         written=server_log.read(log_of),
     )
 
 
-def _names(directory: str) -> list[str]:
+def _list_names(directory: str) -> list[str]:
     try:
-        return sorted(os.listdir(directory))[:MOST_ENTRIES]
+        return sorted(os.listdir(directory))[:MAX_ENTRIES]
     except OSError:
         return []
 
 
-def _when(info: os.stat_result) -> str:
+def _modified_time(info: os.stat_result) -> str:
     written = datetime.datetime.fromtimestamp(info.st_mtime, datetime.timezone.utc)
     return written.strftime("%Y-%m-%d %H:%M:%S UTC")
 
 
-def _facts_of(path: str) -> dict[str, Any]:
+def _db_fields(path: str) -> dict[str, Any]:
     """Return a db's metadata as fields of a leftover file or directory. ``note`` describes any read error or damage."""
     try:
         facts = dbfile.read_facts(path)
@@ -305,14 +309,14 @@ def _facts_of(path: str) -> dict[str, Any]:
     }
 
 
-def _with_facts(scanner: _Look) -> Iterator[FoundFile]:
+def _describe_files(scanner: _Scanner) -> Iterator[LeftoverFile]:
     """Yield the leftover files, adding metadata to the newest dbs among them."""
     dbs = sorted((file for file in scanner.files if file.kind in (DB, RECEIVED_DB)), key=lambda file: file.modified)
-    newest = {file.path for file in dbs[-MOST_DBS:]}
+    newest = {file.path for file in dbs[-MAX_DBS:]}
     for file in scanner.files:
         if file.path not in newest:
             if file.kind in (DB, RECEIVED_DB):
-                scanner.skip(file.path, f"only the {MOST_DBS} newest dbs are inspected")
+                scanner.skip(file.path, f"only the {MAX_DBS} newest dbs are inspected")
             yield file
             continue
         fields = {
@@ -322,37 +326,37 @@ def _with_facts(scanner: _Look) -> Iterator[FoundFile]:
             "size": file.size,
             "modified": file.modified,
         }
-        yield FoundFile(**fields, **_facts_of(file.path))  # type: ignore[arg-type]
+        yield LeftoverFile(**fields, **_db_fields(file.path))  # type: ignore[arg-type]
 
 
-def _folders(scanner: _Look, member_id: int, urls: set[str]) -> Iterator[FoundFolder]:
+def _describe_directories(scanner: _Scanner, member_id: int, urls: set[str]) -> Iterator[LeftoverDir]:
     """Yield the leftover directories with their metadata.
 
     A directory with an unrelated name is included only if it matches ``member_id`` or one of the peer ``urls``.
     """
     for number, directory in enumerate(scanner.directories.values()):
-        if number >= MOST_FOLDERS:
+        if number >= MAX_DIRECTORIES:
             if directory.path not in scanner.unrelated:
-                scanner.skip(directory.path, f"only the first {MOST_FOLDERS} directories are inspected")
+                scanner.skip(directory.path, f"only the first {MAX_DIRECTORIES} directories are inspected")
             continue
-        if directory.path not in scanner.unrelated or _is_kin(directory.path, member_id, urls):
-            yield _told(directory, scanner)
+        if directory.path not in scanner.unrelated or _belongs_to_member(directory.path, member_id, urls):
+            yield _describe_directory(directory, scanner)
         elif not os.path.exists(_layout(directory.path).db) and urls & set(
-            (described := _told(directory, scanner)).urls
+            (described := _describe_directory(directory, scanner)).urls
         ):
             yield described
 
 
-def _is_kin(path: str, member_id: int, urls: set[str]) -> bool:
+def _belongs_to_member(path: str, member_id: int, urls: set[str]) -> bool:
     """Return whether a directory has this member's data. It matches by member id or, if it predates a restore, by peer
     URL.
     """
-    owner_id = _whose(path)
+    owner_id = _wal_member_id(path)
     return (owner_id == member_id and owner_id > 0) or bool(urls & _urls_of(_layout(path).db, owner_id))
 
 
 def _layout(path: str) -> datadir.Layout:
-    return datadir.layout_of(path, None, "" if datadir.holds_member(path) else "member")
+    return datadir.layout_of(path, None, "" if datadir.is_member_dir(path) else "member")
 
 
 def _urls_of(db: str, member_id: int) -> set[str]:
@@ -363,10 +367,10 @@ def _urls_of(db: str, member_id: int) -> set[str]:
         return set()
 
 
-def _whose(path: str) -> int:
+def _wal_member_id(path: str) -> int:
     """Return the member id at the start of a directory's WAL, or 0 if it cannot be read."""
     try:
-        for record in itertools.islice(waldir.records_of(_layout(path).wal_dir), BEGINNING):
+        for record in itertools.islice(waldir.records_of(_layout(path).wal_dir), HEADER_RECORDS):
             if record.type == chain.METADATA and record.sound:
                 return messages.decode_wal_metadata(record.data)[0]
     except (EtcdFileError, OSError, WireError):
@@ -374,26 +378,26 @@ def _whose(path: str) -> int:
     return 0
 
 
-def _told(directory: FoundFolder, scanner: _Look) -> FoundFolder:
+def _describe_directory(directory: LeftoverDir, scanner: _Scanner) -> LeftoverDir:
     """Return a leftover directory with the metadata of its db and WAL."""
     layout = _layout(directory.path)
     fields: dict[str, Any] = {"path": directory.path, "inside": directory.inside, "named_in": directory.named_in}
     facts = None
     if os.path.exists(layout.db):
-        fields.update(db=layout.db, modified=_when(os.stat(layout.db)), **_facts_of(layout.db))
+        fields.update(db=layout.db, modified=_modified_time(os.stat(layout.db)), **_db_fields(layout.db))
         try:
             facts = dbfile.read_facts(layout.db)
         except EtcdFileError:
             facts = None
     try:
         size = sum(os.stat(segment.path).st_size for segment in waldir.segments_of(layout.wal_dir))
-        if size > MOST_LOG or time.monotonic() > scanner.deadline:
+        if size > MAX_WAL_BYTES or time.monotonic() > scanner.deadline:
             scanner.skip(layout.wal_dir, "the WAL exceeds the scan's size or time limit")
-            return FoundFolder(**fields)
+            return LeftoverDir(**fields)
         _, wal = wal_reader.read(layout, facts, in_full=False)
     except (EtcdFileError, OSError) as err:
         fields["note"] = fields.get("note") or str(err)
-        return FoundFolder(**fields)
+        return LeftoverDir(**fields)
     if isinstance(wal, LogEvidence):
         fields.update(
             cluster_id=wal.cluster_id, member_id=wal.member_id, last_term=wal.last_term, last_index=wal.last_index
@@ -401,32 +405,32 @@ def _told(directory: FoundFolder, scanner: _Look) -> FoundFolder:
         fields.setdefault("urls", tuple(url for peer in wal.peers for url in peer.peer_urls))
     else:
         fields["note"] = fields.get("note") or wal.unknown
-    return FoundFolder(**fields)
+    return LeftoverDir(**fields)
 
 
-def _runs(scanner: _Look) -> Iterator[FoundRun]:
+def _find_runs(scanner: _Scanner) -> Iterator[LeftoverRun]:
     """Yield the requorum runs that have files in the member's work directory."""
     for work in (f"{scanner.data_dir}.requorum", f"{scanner.data_dir}/.requorum"):
         for entry in scanner.entries(work):
             plan = f"{entry.path}/plan.json"
             if not os.path.isfile(plan):
                 continue
-            document = _json(plan)
+            document = _read_json(plan)
             if document is None:
                 scanner.skip(plan, "the file cannot be read as a run's plan")
                 continue
-            lines = _journal(f"{entry.path}/journal.jsonl")
+            lines = _read_journal(f"{entry.path}/journal.jsonl")
             events = [line.get("event") for line in lines]
-            state = max((event for event in _ONE_WAY if event in events), key=_ONE_WAY.index, default="")
-            cluster_id, revision, db = _rebuilt(lines)
-            least_revision, bumped_from = _start(lines)
+            state = max((event for event in _RUN_STATES if event in events), key=_RUN_STATES.index, default="")
+            cluster_id, revision, db = _rebuild_result(lines)
+            least_revision, bumped_from = _start_revisions(lines)
             counts = [line.get("writes") for line in lines if line.get("event") == "discarding"]
             holds = [
                 name
                 for name in ("old", "old-wal", "copy", "copy-wal", "rolled-back", "rolled-back-wal")
-                if _names(f"{entry.path}/{name}")
+                if _list_names(f"{entry.path}/{name}")
             ]
-            yield FoundRun(
+            yield LeftoverRun(
                 run=entry.name,
                 path=entry.path,
                 cluster=str(document.get("cluster", "")),
@@ -438,13 +442,13 @@ def _runs(scanner: _Look) -> Iterator[FoundRun]:
                 discarded=next(
                     (count for count in reversed(counts) if isinstance(count, int) and abs(count) < 1 << 63), 0
                 ),
-                undone=_undone(lines, entry.name),
+                undone=_rollback_was_undone(lines, entry.name),
                 least_revision=least_revision,
                 bumped_from=bumped_from,
             )
 
 
-def _json(path: str) -> dict[str, Any] | None:
+def _read_json(path: str) -> dict[str, Any] | None:
     try:
         with open(path, "rb", opener=open_regular) as file:
             document = json.loads(file.read(64 << 20))
@@ -453,7 +457,7 @@ def _json(path: str) -> dict[str, Any] | None:
     return document if isinstance(document, dict) else None
 
 
-def _journal(path: str) -> list[dict[str, Any]]:
+def _read_journal(path: str) -> list[dict[str, Any]]:
     """Return a journal's records, skipping unreadable lines."""
     lines = []
     with contextlib.suppress(OSError), open(path, "rb", opener=open_regular) as file:
@@ -463,12 +467,12 @@ def _journal(path: str) -> list[dict[str, Any]]:
     return [line for line in lines if isinstance(line, dict)]
 
 
-def _results(lines: Sequence[dict[str, Any]]) -> dict[str, Any]:
+def _step_results(lines: Sequence[dict[str, Any]]) -> dict[str, Any]:
     """Return the last result of each step, keyed by the step id without its numeric prefix."""
     return {str(line.get("step")).partition("-")[2]: line.get("result") for line in lines if line.get("result")}
 
 
-def _undone(lines: Sequence[dict[str, Any]], run: str) -> bool:
+def _rollback_was_undone(lines: Sequence[dict[str, Any]], run: str) -> bool:
     """Return whether a later run rebuilt the cluster from this run's rolled-back data, as recorded by that run's
     cleanup.
     """
@@ -476,22 +480,22 @@ def _undone(lines: Sequence[dict[str, Any]], run: str) -> bool:
     return any(isinstance(facts, dict) and facts.get("restores") == run for facts in later)
 
 
-def _start(lines: Sequence[dict[str, Any]]) -> tuple[int, int]:
+def _start_revisions(lines: Sequence[dict[str, Any]]) -> tuple[int, int]:
     """Return the lowest revision at which a run's members start, and the revision before the bump.
 
     Each is 0 if it is unknown or does not apply.
     """
     try:
-        decision = _results(lines)["look-again"]["decision"]
+        decision = _step_results(lines)["look-again"]["decision"]
         least, before = int(decision["least_revision"]), int(decision["source"]["revision"]) if decision["bump"] else 0
         return (least, before if 0 < before < least else 0) if 0 < least < 1 << 63 else (0, 0)
     except (KeyError, TypeError, ValueError, OverflowError):
         return 0, 0
 
 
-def _rebuilt(lines: Sequence[dict[str, Any]]) -> tuple[int, int, str]:
+def _rebuild_result(lines: Sequence[dict[str, Any]]) -> tuple[int, int, str]:
     """Return a verified rebuild's cluster id, exact source revision and source db. Other runs give ``(0, 0, "")``."""
-    results = _results(lines)
+    results = _step_results(lines)
     try:
         source, proof = results["look-again"]["decision"]["source"], results["prove"]
         revision = int(source["revision"]) if source["revision_exact"] is True else 0
@@ -500,14 +504,14 @@ def _rebuilt(lines: Sequence[dict[str, Any]]) -> tuple[int, int, str]:
         return 0, 0, ""
 
 
-def _held(layout: datadir.Layout, pids: Sequence[int]) -> tuple[HeldFile, ...]:
+def _displaced_open_files(layout: datadir.Layout, pids: Sequence[int]) -> tuple[DisplacedFile, ...]:
     """Return the etcd files that the processes still have open but that were deleted or moved out of the data dir."""
     if not any(pids):
         return ()
-    inodes = processes.inodes_of([Path(layout.data_dir), Path(layout.wal_dir)])
+    inodes = processes.list_inodes([Path(layout.data_dir), Path(layout.wal_dir)])
     return tuple(
-        HeldFile(pid=pid, fd=file.fd, path=file.path, deleted=file.deleted)
+        DisplacedFile(pid=pid, fd=file.fd, path=file.path, deleted=file.deleted)
         for pid in pids
         if pid
-        for file in open_files.out_of_place(pid, inodes)
+        for file in open_files.find_displaced(pid, inodes)
     )

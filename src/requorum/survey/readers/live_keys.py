@@ -14,23 +14,23 @@ from typing import Tuple
 
 from requorum.etcd import client
 from requorum.etcd.binaries import Binaries
-from requorum.etcdfiles.mvcc.surviving_keys import of_keys
+from requorum.etcdfiles.mvcc.surviving_keys import hash_live_keys
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.system import commands
 from requorum.hosts.timeouts import time_limit
 
-SECONDS = 30.0
+LIST_SECONDS = 30.0
 """The time limit for listing keys. Keys that are not listed by then are not compared."""
 PAGE_SECONDS = 10.0
-PAGE = 1000
-MOST_KEYS = 50_000
+PAGE_SIZE = 1000
+MAX_KEYS = 50_000
 """The maximum number of keys to compare. The most recently created are chosen."""
 _Key = Tuple[int, int, bytes]
 """A key's create revision, mod revision and name."""
 
 
-@time_limit(2 * (SECONDS + PAGE_SECONDS + client.LOGIN_SECONDS + 2) + 10)
-def remnants(
+@time_limit(2 * (LIST_SECONDS + PAGE_SECONDS + client.LOGIN_SECONDS + 2) + 10)
+def surviving_hashes(
     binaries: Binaries, flags: Sequence[str], revision: int, key: str, login: Credentials | None = None
 ) -> tuple[bytes, bool]:
     """Return keyed hashes of a running member's keys at ``revision``, and whether they cover every key at that
@@ -40,25 +40,25 @@ def remnants(
     :mod:`requorum.etcdfiles.mvcc.surviving_keys`.
     """
     try:
-        rows, complete = _keys(binaries, flags, [f"--rev={revision}"], login)
+        rows, complete = _list_keys(binaries, flags, [f"--rev={revision}"], login)
     except commands.ProgramError:
-        rows, complete = _keys(binaries, flags, [], login)[0], False
+        rows, complete = _list_keys(binaries, flags, [], login)[0], False
     rows = sorted(row for row in rows if row[0] <= revision)
-    return of_keys(rows[-MOST_KEYS:], revision, key), complete and len(rows) <= MOST_KEYS
+    return hash_live_keys(rows[-MAX_KEYS:], revision, key), complete and len(rows) <= MAX_KEYS
 
 
-def _keys(
+def _list_keys(
     binaries: Binaries, flags: Sequence[str], extra_args: Sequence[str], login: Credentials | None
 ) -> tuple[list[_Key], bool]:
     """Return the keys in sorted order, and whether the list is complete."""
     rows: list[_Key] = []
-    last, deadline = b"", time.monotonic() + SECONDS
+    last, deadline = b"", time.monotonic() + LIST_SECONDS
     while True:
-        args = ["get", "--from-key", "--keys-only", f"--limit={PAGE}", *extra_args, "--", os.fsdecode(last)]
+        args = ["get", "--from-key", "--keys-only", f"--limit={PAGE_SIZE}", *extra_args, "--", os.fsdecode(last)]
         page = client.ctl_json(binaries, list(flags), args, seconds=PAGE_SECONDS, login=login).get("kvs") or []
         page_rows = [(int(kv["create_revision"]), int(kv["mod_revision"]), base64.b64decode(kv["key"])) for kv in page]
         rows += [row for row in page_rows if row[2] != last]  # each page repeats the last key of the previous page
-        if len(page) < PAGE:
+        if len(page) < PAGE_SIZE:
             return rows, True
         last = page_rows[-1][2]
         if time.monotonic() > deadline or b"\0" in last:  # a command argument cannot contain NUL

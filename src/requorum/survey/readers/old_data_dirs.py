@@ -10,35 +10,35 @@ import os
 import re
 from collections.abc import Sequence
 
-MOST_FILES = 60
-MOST_BYTES = 1 << 20
-UNIT_FOLDERS = ("/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system")
-MANIFEST_FOLDERS = ("/etc/kubernetes/manifests", "/etc/kubernetes/manifests.requorum", "/etc/kubernetes")
-_NAMES = re.compile(
+MAX_FILES = 60
+MAX_BYTES = 1 << 20
+UNIT_DIRECTORIES = ("/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system")
+MANIFEST_DIRECTORIES = ("/etc/kubernetes/manifests", "/etc/kubernetes/manifests.requorum", "/etc/kubernetes")
+_DATA_DIR_SETTING = re.compile(
     rb"""(?:ETCD_DATA_DIR\s*[=:]|data-dir["']?\s*[=:]|--data-dir\s)\s*["']?(/[^\s"',;#]+)"""
     rb"""|path["']?\s*:\s*["']?(/[^\s"',;#]*etcd[^\s"',;#]*)"""
 )
 
 
-def named(configs: Sequence[str], units: bool) -> dict[str, str]:
+def find(configs: Sequence[str], units: bool) -> dict[str, str]:
     """Map each path that looks like a data dir to the configuration file that mentions it.
 
     With ``units``, search the host's etcd units and manifests as well as ``configs``.
     """
     sources: dict[str, str] = {}
-    for file in _files(configs, units)[:MOST_FILES]:
+    for file in _config_files(configs, units)[:MAX_FILES]:
         for path in _paths_in(file):
             sources.setdefault(os.path.normpath(path), file)
     return sources
 
 
-def _files(configs: Sequence[str], units: bool) -> list[str]:
+def _config_files(configs: Sequence[str], units: bool) -> list[str]:
     """Return the configuration files, and any sibling files whose names start with theirs."""
     paths = []
     for config in configs:
         directory, name = os.path.split(config)
         paths += [os.path.join(directory, path) for path in _names_in(directory) if path.lstrip(".").startswith(name)]
-    for directory in (*UNIT_FOLDERS, *MANIFEST_FOLDERS) if units else ():
+    for directory in (*UNIT_DIRECTORIES, *MANIFEST_DIRECTORIES) if units else ():
         paths += [os.path.join(directory, path) for path in _names_in(directory) if path.startswith("etcd")]
     for path in list(paths):
         if os.path.isdir(path):
@@ -58,7 +58,7 @@ def _paths_in(file: str) -> list[str]:
         with open(file, "rb") as stream:
             return [
                 os.fsdecode(data_dir or volume_path)
-                for data_dir, volume_path in _NAMES.findall(stream.read(MOST_BYTES))
+                for data_dir, volume_path in _DATA_DIR_SETTING.findall(stream.read(MAX_BYTES))
             ]
     except OSError:
         return []

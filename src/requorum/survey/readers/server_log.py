@@ -15,8 +15,8 @@ from requorum.etcd import output
 from requorum.evidence.leftovers import ServerLogMarks
 from requorum.hosts.system import commands, files, pod_logs, systemd
 
-LINES = 5000
-BYTES = 4 << 20
+MAX_LINES = 5000
+MAX_BYTES = 4 << 20
 """The number of bytes to read from the end of a server log. An idle member logs a few lines every five minutes."""
 _START = re.compile(r"newRaft ([0-9a-f]{1,16}) \[.*commit: (\d{1,18}), applied: \d+, lastindex: \d+, lastterm: \d+\]$")
 _PLAIN = re.compile(
@@ -26,8 +26,8 @@ _PLAIN = re.compile(
 """The pattern for snapshot and compaction lines in the plain-text log format of etcd 3.4."""
 _PLAIN_START = re.compile(r"^(?:raft\d\S* \d\S* )?INFO: (newRaft .*)")
 _FIELDS = ("snapshot-index", "local-member-applied-index", "commit-index", "compact-revision")
-_SAYS = re.compile("|".join((*_FIELDS, "newRaft")))
-_SAID = (
+_RELEVANT_LINE = re.compile("|".join((*_FIELDS, "newRaft")))
+_MESSAGES = (
     "finished scheduled compaction",
     "restarting local member",
     "saved snapshot",
@@ -46,40 +46,40 @@ def read(source: Sequence[str]) -> ServerLogMarks:
     kind, *names = source
     if kind == "unit":
         try:
-            journal = systemd.read_log(names[0], LINES)
+            journal = systemd.read_log(names[0], MAX_LINES)
         except commands.ProgramError as err:
             return ServerLogMarks(unread=f"{systemd.NO_JOURNAL}: {err}")
-        return told(journal.splitlines(), f"the journal of {names[0]}")
-    path = pod_logs.newest(*names) if kind == "pod" else Path(names[0])
+        return parse(journal.splitlines(), f"the journal of {names[0]}")
+    path = pod_logs.find_newest_log(*names) if kind == "pod" else Path(names[0])
     try:
-        end = files.read_end(path, BYTES) if path is not None else b""
+        end = files.read_tail(path, MAX_BYTES) if path is not None else b""
     except FileNotFoundError:
         end = b""
     except OSError as err:
         return ServerLogMarks(unread=f"{path} cannot be read: {err.strerror}")
     lines = end.decode(errors="replace").splitlines()
-    return told([line.split(" ", 3)[-1] for line in lines] if kind == "pod" else lines, str(path))
+    return parse([line.split(" ", 3)[-1] for line in lines] if kind == "pod" else lines, str(path))
 
 
-def told(lines: Iterable[str], where: str) -> ServerLogMarks:
+def parse(lines: Iterable[str], origin: str) -> ServerLogMarks:
     """Return the highest index and revision logged since etcd's last start, or empty marks if no line shows a start."""
     index = revision = member_id = 0
     for line in lines:
         if line.startswith("{"):
-            start, line_index, line_revision = _of_json(line) if _SAYS.search(line) else ("", 0, 0)
+            start, line_index, line_revision = _parse_json_line(line) if _RELEVANT_LINE.search(line) else ("", 0, 0)
         else:
-            start, line_index, line_revision = _of_plain(line)
+            start, line_index, line_revision = _parse_plain_line(line)
         if match := _START.search(start):
             member_id, index, revision = int(match.group(1), 16), int(match.group(2)), 0
         index, revision = max(index, line_index), max(revision, line_revision)
     return (
-        ServerLogMarks(member_id=member_id, index=index, revision=revision, where=where)
+        ServerLogMarks(member_id=member_id, index=index, revision=revision, where=origin)
         if member_id
         else ServerLogMarks()
     )
 
 
-def _of_json(line: str) -> tuple[str, int, int]:
+def _parse_json_line(line: str) -> tuple[str, int, int]:
     """Return the raft startup message, index and revision in a JSON log line. Clients cannot inject text into these
     fields.
     """
@@ -92,7 +92,7 @@ def _of_json(line: str) -> tuple[str, int, int]:
         return "", 0, 0
     if message.startswith(output.RAFT_STARTED):
         return message, 0, 0
-    if message not in _SAID:
+    if message not in _MESSAGES:
         return "", 0, 0
     numbers = [record.get(name) for name in _FIELDS]
     index, applied, commit, revision = [
@@ -101,7 +101,7 @@ def _of_json(line: str) -> tuple[str, int, int]:
     return "", max(index, applied, commit), revision
 
 
-def _of_plain(line: str) -> tuple[str, int, int]:
+def _parse_plain_line(line: str) -> tuple[str, int, int]:
     if match := _PLAIN_START.match(line):
         return match.group(1), 0, 0
     if match := _PLAIN.match(line):

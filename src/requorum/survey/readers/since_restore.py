@@ -16,7 +16,7 @@ from requorum.survey.readers import wal as wal_reader
 
 
 @dataclasses.dataclass(frozen=True)
-class Since:
+class ChangesSinceRestore:
     """The changes since a restore. The fields update those of the same name in :class:`LogEvidence` and
     :class:`DbEvidence`.
     """
@@ -29,19 +29,19 @@ class Since:
 
 
 @time_limit(600.0)
-def since(wal_dir: str, restored_at: int, db: DbEvidence) -> Since | None:
+def read_since_restore(wal_dir: str, restored_at: int, db: DbEvidence) -> ChangesSinceRestore | None:
     """Return the changes in the WAL after index ``restored_at``, or None if the WAL or the db cannot be read."""
     try:
         wal = waldir.read_log(wal_dir, keep_after=restored_at, live=True)
         entries = [wal.entries[index] for index in sorted(wal.entries)]
         writes = wal_reader.possible_writes(entries)
-        bumped = _bumped(db, sum(index_range.count for index_range in writes))
+        bumped = _bump_amount(db, sum(index_range.count for index_range in writes))
         applied = [entry for entry in entries if restored_at < entry.index <= db.applied_index]
         complete = len(applied) == db.applied_index - restored_at
-        revision = restore_point.at_least(db.path, db.last_revision, applied) if complete else 0
+        revision = restore_point.min_restore_revision(db.path, db.last_revision, applied) if complete else 0
     except (EtcdFileError, BadPage, WireError):
         return None
-    return Since(
+    return ChangesSinceRestore(
         possible_writes=writes,
         compactions=wal_reader.compactions(entries),
         shared_changes=wal_reader.shared_changes(entries),
@@ -50,7 +50,7 @@ def since(wal_dir: str, restored_at: int, db: DbEvidence) -> Since | None:
     )
 
 
-def _bumped(db: DbEvidence, writes: int) -> int:
+def _bump_amount(db: DbEvidence, writes: int) -> int:
     """Return the amount added by ``--bump-revision``: the gap between its empty marker record and the previous record."""
     marker = 0
     with Bolt(db.path) as bolt:

@@ -22,14 +22,14 @@ from requorum.etcdfiles.wal import chain, v2log, waldir
 from requorum.etcdfiles.wal.waldir import Log
 from requorum.evidence.codes import LogRefusalCode
 from requorum.evidence.model import (
-    MOST_COMPACTIONS,
-    SHORT,
-    CutOff,
+    MAX_COMPACTIONS,
+    SHORT_END,
     Fault,
     IndexRange,
     LogEvidence,
     Peer,
     TermRange,
+    TruncatedEntries,
     Unknown,
 )
 from requorum.survey.readers import causes, conf_changes
@@ -38,7 +38,7 @@ LOOK_BACK = 64
 """The number of entries before the consistent index to compare with the db's last records."""
 
 
-def runs_of(indexes: Iterable[int]) -> tuple[IndexRange, ...]:
+def index_ranges(indexes: Iterable[int]) -> tuple[IndexRange, ...]:
     """Group sorted indexes into contiguous ranges."""
     ranges: list[list[int]] = []
     for index in indexes:
@@ -51,22 +51,22 @@ def runs_of(indexes: Iterable[int]) -> tuple[IndexRange, ...]:
 
 def possible_writes(entries: Sequence[Entry]) -> tuple[IndexRange, ...]:
     """Return the index ranges of the entries that may add a revision."""
-    return runs_of(simulate.count_at_most(entries))
+    return index_ranges(simulate.possible_writes(entries))
 
 
-def fault(damage: Damage) -> Fault:
+def to_fault(damage: Damage) -> Fault:
     """Convert a file reader's damage report to a :class:`Fault`."""
     return Fault(
         path=damage.path, offset=damage.offset, kind=damage.kind, detail=damage.detail, index=damage.index or 0
     )
 
 
-def entries(wal_dir: str, first: int, last: int, at_most: int) -> tuple[bytes, ...]:
+def read_entries(wal_dir: str, first: int, last: int, max_bytes: int) -> tuple[bytes, ...]:
     """Return the encoded entries ``first`` to ``last``, stopping at an unreadable entry or after about ``max_bytes``."""
     wal = waldir.read_log(wal_dir, from_index=first, keep_after=first - 1)
     encoded, size = [], 0
     for index in range(first, last + 1):
-        if index not in wal.entries or size > at_most:
+        if index not in wal.entries or size > max_bytes:
             break
         encoded.append(messages.encode_entry(wal.entries[index]))
         size += len(encoded[-1])
@@ -101,17 +101,17 @@ def read(
             start = _start_snap(wal, snaps)
         if keep_after >= wal.last[1] > 0:
             # The db is ahead of the WAL, so load the WAL's last entries to compare them with the db's last records.
-            keep_after = max(wal.last[1] - LOOK_BACK - min(consistent - wal.last[1], alignment.DEEPEST), 0)
+            keep_after = max(wal.last[1] - LOOK_BACK - min(consistent - wal.last[1], alignment.MAX_REVISIONS), 0)
             wal = read_wal(wal_dir, from_index=newest if start else 0, keep_after=keep_after)
     except EtcdFileError as err:
         return None, causes.unknown_of(err)
     loaded = [wal.entries[index] for index in sorted(wal.entries)]
-    if facts is None and v2log.is_all_there_is(loaded):
-        return None, Unknown(code="invalid", unknown=f"{layout.wal_dir}: {v2log.WHAT}")
+    if facts is None and v2log.is_v2_only(loaded):
+        return None, Unknown(code="invalid", unknown=f"{layout.wal_dir}: {v2log.UNSUPPORTED_MESSAGE}")
     term, index = wal.last
     sets, peers = conf_changes.voter_sets(wal, start, facts)
-    commit = max(wal.hard_state.commit if wal.hard_state else 0, _applied_once(layout, wal, snaps))
-    refusals = _refusals(wal, start, consistent, db_there=facts is not None)
+    commit = max(wal.hard_state.commit if wal.hard_state else 0, _snap_index_ahead_of_wal(layout, wal, snaps))
+    refusals = _refusals(wal, start, consistent, has_db=facts is not None)
     if before is not None:
         message = (
             f"etcd has truncated the WAL; {os.path.basename(wal_dir)} contains the removed entries, up to entry {index}"
@@ -134,13 +134,13 @@ def read(
         refusal_codes=tuple(refusals),
         voter_sets=sets,
         possible_writes=possible_writes(loaded),
-        unreadable=tuple(IndexRange(first=first, last=last) for first, last in wal.unreadable.runs),
-        faults=tuple(fault(damage) for damage in (*wal.damage, *snap_damage)),
+        unreadable=tuple(IndexRange(first=first, last=last) for first, last in wal.unreadable.ranges),
+        faults=tuple(to_fault(damage) for damage in (*wal.damage, *snap_damage)),
         classified_above=keep_after,
         peers=peers,
-        blank=_blank(wal),
-        founders=conf_changes.founders(wal),
-        born_term=_born_term(wal),
+        blank=_is_blank(wal),
+        founders=conf_changes.initial_members(wal),
+        born_term=_creation_term(wal),
         restored_at=waldir.restored_at(wal),
         compactions=compactions(loaded),
         shared_changes=shared_changes(loaded),
@@ -151,7 +151,9 @@ def read(
     )
 
 
-def _before_repair(wal: Log, read_wal: Callable[..., Log], keep_after: int) -> tuple[Log | None, CutOff | None, str]:
+def _before_repair(
+    wal: Log, read_wal: Callable[..., Log], keep_after: int
+) -> tuple[Log | None, TruncatedEntries | None, str]:
     """Compare a WAL with the ``.wal.broken`` copies that etcd saved before truncating it. Return three values:
 
     1. The WAL before the repair, if it should be used instead: it has more entries, and no client has written since.
@@ -160,17 +162,17 @@ def _before_repair(wal: Log, read_wal: Callable[..., Log], keep_after: int) -> t
     """
     copies = waldir.broken_copies(wal.wal_dir)
     truncated = wal.brimful and not any(copy.startswith(wal.segments[-1].path) for copy in copies)
-    end = SHORT if truncated else wal.end
+    end = SHORT_END if truncated else wal.end
     for copy in reversed(copies):
         with contextlib.suppress(EtcdFileError):
             before = read_wal(copy, keep_after=keep_after)
-            end_index = max([before.last[1], *(last for _, last in before.unreadable.runs)], default=0)
-            fork = _parting(wal, before)
+            end_index = max([before.last[1], *(last for _, last in before.unreadable.ranges)], default=0)
+            fork = _fork_point(wal, before)
             if not fork and (end_index <= wal.last[1] or before.last < wal.last):
                 end = before.end if before.last == wal.last else end
                 continue
             since = wal if keep_after < fork else read_wal(wal.wal_dir, from_index=fork, keep_after=fork - 1)
-            if not fork or all(_no_clients(since.entries.get(index)) for index in range(fork, wal.last[1] + 1)):
+            if not fork or all(_is_internal(since.entries.get(index)) for index in range(fork, wal.last[1] + 1)):
                 return dataclasses.replace(before, wal_dir=copy), None, end
             commit = before.hard_state.commit if before.hard_state else 0
             if fork <= commit:
@@ -178,15 +180,15 @@ def _before_repair(wal: Log, read_wal: Callable[..., Log], keep_after: int) -> t
                 lost = [entry for index, entry in sorted(before.entries.items()) if index >= fork]
                 holes = [
                     IndexRange(first=max(first, fork), last=last)
-                    for first, last in before.unreadable.runs
+                    for first, last in before.unreadable.ranges
                     if last >= fork
                 ]
-                writes = len(simulate.count_at_most(lost)) + sum(hole.count for hole in holes)
-                return None, CutOff(path=copy, fork=fork, last=end_index, writes=writes), end
+                writes = len(simulate.possible_writes(lost)) + sum(hole.count for hole in holes)
+                return None, TruncatedEntries(path=copy, fork=fork, last=end_index, writes=writes), end
     return None, None, end
 
 
-def _parting(wal: Log, before: Log) -> int:
+def _fork_point(wal: Log, before: Log) -> int:
     """Return the first index at which a WAL and its copy from before a repair have different terms, or 0.
 
     If the entries on both sides of an unreadable range have the same term, the range has that term too. Otherwise the
@@ -198,7 +200,7 @@ def _parting(wal: Log, before: Log) -> int:
         for other in before.runs
         if term_range.term != other.term and max(term_range.first, other.first) <= min(term_range.last, other.last)
     ]
-    for first, last in before.unreadable.runs if wal.last[0] > before.last[0] else ():
+    for first, last in before.unreadable.ranges if wal.last[0] > before.last[0] else ():
         term = before.term_at(first - 1)
         known = term is not None and term == before.term_at(last + 1)
         indexes += [
@@ -209,7 +211,7 @@ def _parting(wal: Log, before: Log) -> int:
     return min(indexes, default=0)
 
 
-def _no_clients(entry: Entry | None) -> bool:
+def _is_internal(entry: Entry | None) -> bool:
     """Return whether an entry is known not to be a client's write."""
     if entry is None:
         return False
@@ -222,16 +224,16 @@ def _no_clients(entry: Entry | None) -> bool:
     return isinstance(request, requests.Other) and request.membership
 
 
-def _blank(wal: Log) -> bool:
+def _is_blank(wal: Log) -> bool:
     """Return whether a WAL is complete from entry 1 and contains only bootstrap entries, with no client writes."""
     if not wal.runs or wal.runs[0].first != 1 or len(wal.entries) != wal.last[1]:
         return False
     if any(mark.index for mark in wal.marks):
         return False
-    return all(_no_clients(entry) for entry in wal.entries.values())
+    return all(_is_internal(entry) for entry in wal.entries.values())
 
 
-def _born_term(wal: Log) -> int:
+def _creation_term(wal: Log) -> int:
     """Return the term in which a WAL was created, or 0 if its first segment is gone.
 
     An initial or restored member saves its membership entries before its first hard state (``wal.Save`` in etcd). Its
@@ -241,7 +243,7 @@ def _born_term(wal: Log) -> int:
     if wal.segments[0].seq:
         return 0
     with contextlib.suppress(EtcdFileError):
-        for record in itertools.islice(waldir.records_of(wal.wal_dir), waldir.BEGINNING):
+        for record in itertools.islice(waldir.records_of(wal.wal_dir), waldir.MAX_INITIAL_RECORDS):
             if record.type == chain.ENTRY:
                 return 1
             if record.type == chain.STATE and record.sound:
@@ -255,7 +257,7 @@ def shared_changes(entries: list[Entry]) -> tuple[int, ...]:
     for entry in entries:
         with contextlib.suppress(WireError):
             request = requests.request_of(entry)
-            if isinstance(request, requests.Other) and (request.membership or request.what == "auth"):
+            if isinstance(request, requests.Other) and (request.membership or request.kind == "auth"):
                 indexes.append(entry.index)
     return tuple(indexes[-1024:])
 
@@ -268,10 +270,10 @@ def compactions(entries: list[Entry]) -> tuple[int, ...]:
             request = requests.request_of(entry)
             if isinstance(request, requests.Compaction):
                 revisions.append(request.revision)
-    return tuple(sorted(set(revisions))[-MOST_COMPACTIONS:])
+    return tuple(sorted(set(revisions))[-MAX_COMPACTIONS:])
 
 
-def _applied_once(layout: datadir.Layout, wal: Log, snaps: tuple[SnapFile, ...]) -> int:
+def _snap_index_ahead_of_wal(layout: datadir.Layout, wal: Log, snaps: tuple[SnapFile, ...]) -> int:
     """Return the index of the newest .snap file if it shows that the WAL was truncated or rolled back, or else 0.
 
     A member writes a .snap file after the entries that it covers, so the WAL should reach that index. The exception is
@@ -290,7 +292,7 @@ def _start_snap(wal: Log, snaps: tuple[SnapFile, ...]) -> SnapFile | None:
     return next((snap for snap in snaps if (snap.index, snap.term) in recorded), None)
 
 
-def _refusals(wal: Log, start: SnapFile | None, consistent: int, *, db_there: bool) -> dict[LogRefusalCode, str]:
+def _refusals(wal: Log, start: SnapFile | None, consistent: int, *, has_db: bool) -> dict[LogRefusalCode, str]:
     """Return the reasons why etcd cannot or must not start from this WAL, keyed by code."""
     reasons: dict[LogRefusalCode, str] = {}
     begin = start.index if start else 0
@@ -313,7 +315,7 @@ def _refusals(wal: Log, start: SnapFile | None, consistent: int, *, db_there: bo
     last = wal.readable_to(begin + 1)
     if not broken and last < wal.last[1]:
         reasons["wal-gap"] = f"WAL entries are missing after index {last}"
-    if db_there and begin > consistent:
+    if has_db and begin > consistent:
         reasons["snap-ahead-of-db"] = f"the newest .snap file (index {begin}) is ahead of the db (index {consistent})"
     if wal.last[1] < consistent:
         reasons["db-ahead-of-wal"] = (

@@ -1,10 +1,10 @@
 """Detect hosts whose clocks are wrong."""
 
 from requorum.evidence.model import Survey
-from requorum.verdict.explain.summary import duration
+from requorum.verdict.explain.summary import format_duration
 from requorum.verdict.model import Finding
 
-APART_SECONDS = 2.0
+MAX_SKEW_SECONDS = 2.0
 """The largest difference between host clocks that is tolerated without a warning."""
 
 
@@ -14,15 +14,15 @@ def skews(survey: Survey) -> dict[str, float]:
     The reference is the time that most clocks agree on, including the operator's. The operator's clock breaks ties.
     """
     offsets = {host.name: host.clock_ahead for host in survey.hosts if not host.unreachable}
-    if not offsets or max(offsets.values()) - min(offsets.values()) <= APART_SECONDS:
+    if not offsets or max(offsets.values()) - min(offsets.values()) <= MAX_SKEW_SECONDS:
         return {}
     clocks = [0.0, *offsets.values()]
     reference = min(
-        clocks, key=lambda clock: (-sum(abs(clock - other) <= APART_SECONDS for other in clocks), abs(clock))
+        clocks, key=lambda clock: (-sum(abs(clock - other) <= MAX_SKEW_SECONDS for other in clocks), abs(clock))
     )
     deviations = {name: clock - reference for name, clock in offsets.items()}
     worst = max(deviations, key=lambda name: abs(deviations[name]))
-    return {name: skew for name, skew in deviations.items() if abs(skew) > APART_SECONDS or name == worst}
+    return {name: skew for name, skew in deviations.items() if abs(skew) > MAX_SKEW_SECONDS or name == worst}
 
 
 def suspected_error(survey: Survey, host: str) -> float:
@@ -35,9 +35,9 @@ def suspected_error(survey: Survey, host: str) -> float:
     return next((other.clock_ahead for other in survey.hosts if other.name == host), 0.0)
 
 
-def in_words(skew: float) -> str:
+def format_skew(skew: float) -> str:
     """Format a skew in seconds as a phrase such as ``3 days behind`` or ``5 min ahead of``."""
-    return f"{duration(abs(skew))} {'ahead of' if skew > 0 else 'behind'}"
+    return f"{format_duration(abs(skew))} {'ahead of' if skew > 0 else 'behind'}"
 
 
 def findings(survey: Survey) -> list[Finding]:
@@ -49,7 +49,7 @@ def findings(survey: Survey) -> list[Finding]:
             code="clock-skew",
             level="warning",
             subject=name,
-            text=f"the clock is {in_words(skew)} {', '.join(correct_hosts) or 'this machine'}, which affects leases and "
+            text=f"the clock is {format_skew(skew)} {', '.join(correct_hosts) or 'this machine'}, which affects leases and "
             "certificates",
             name="clocks",
         )

@@ -11,9 +11,9 @@ from requorum.evidence.leftovers import (
     DB,
     FOREIGN,
     RECEIVED_DB,
-    FoundFile,
-    FoundFolder,
-    FoundRun,
+    LeftoverDir,
+    LeftoverFile,
+    LeftoverRun,
     Leftovers,
 )
 from requorum.evidence.model import (
@@ -26,26 +26,26 @@ from requorum.shellwords import quote
 from requorum.verdict.codes import FindingCode, Reason
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.model import Finding, Level
-from requorum.verdict.rules import Read
+from requorum.verdict.rules import ReadState
 
 P = ParamSpec("P")
 T = TypeVar("T")
-SHOWN = 5
+MAX_LISTED = 5
 PURGE_SECONDS = 30
 """The interval at which etcd purges old files (``purgeFile`` in etcdserver). It exits if a directory is missing.
 
 ``snapshot save`` cannot rescue a deleted db: etcd 3.5.1 opens the db by path, so the request hangs until etcd exits.
 """
-_PARTS = ("snap", "wal")
-NOTHING = "no disk or snapshot contains usable data"
+_MEMBER_SUBDIRS = ("snap", "wal")
+NO_USABLE_DATA = "no disk or snapshot contains usable data"
 
 
 def findings(survey: Survey) -> list[Finding]:
     """Return the findings about leftover files, earlier runs and v2 keys for all members."""
-    results = [*_half_done(survey), *rolled_back.findings(survey)]
+    results = [*_unfinished_run_findings(survey), *rolled_back.findings(survey)]
     for member in survey.members:
         leftovers = member.leftovers
-        if renamed_dir := renamed(member):
+        if renamed_dir := renamed_member_dir(member):
             text = (
                 f"the data is in {renamed_dir}, so etcd would start empty; rename that directory to "
                 f"{member.data_dir}/member first"
@@ -55,16 +55,16 @@ def findings(survey: Survey) -> list[Finding]:
             continue
         results += [
             Finding(code=code, level=level, subject=member.name, text=text, name="stray-files")
-            for code, level, text in _of(member, leftovers, survey)
+            for code, level, text in _check_member(member, leftovers, survey)
         ]
-    if keys := v2_keys(survey):
-        v2_level: Level = "warning" if any(_serves(member) for member in survey.members) else "danger"
-        text = f"found {keys}; {_V2}"
+    if keys := describe_v2_keys(survey):
+        v2_level: Level = "warning" if any(_is_serving(member) for member in survey.members) else "danger"
+        text = f"found {keys}; {_V2_EXPLANATION}"
         results.append(Finding(code="v2-keys", level=v2_level, subject="cluster", text=text, name="v2-keys"))
     return results
 
 
-def renamed(member: MemberEvidence) -> str:
+def renamed_member_dir(member: MemberEvidence) -> str:
     """Return the current path of the ``member`` directory if it was renamed within the data dir, or an empty string."""
     db_path = member.readable_db.path if member.readable_db else ""
     wal_dir = member.wal.wal_dir if member.wal else ""
@@ -76,34 +76,38 @@ def renamed(member: MemberEvidence) -> str:
     return ""
 
 
-_V2 = "v2 keys are not stored in the db, so they survive a start as is, but not a rebuild or a snapshot restore"
+_V2_EXPLANATION = (
+    "v2 keys are not stored in the db, so they survive a start as is, but not a rebuild or a snapshot restore"
+)
 
 
-def _serves(member: MemberEvidence) -> bool:
+def _is_serving(member: MemberEvidence) -> bool:
     return member.status is not None and bool(member.status.leader)
 
 
-def _of(member: MemberEvidence, leftovers: Leftovers, survey: Survey) -> Iterator[tuple[FindingCode, Level, str]]:
+def _check_member(
+    member: MemberEvidence, leftovers: Leftovers, survey: Survey
+) -> Iterator[tuple[FindingCode, Level, str]]:
     if leftovers.held:
-        yield "open-files-displaced", "danger", _held(member, leftovers)
+        yield "open-files-displaced", "danger", _describe_displaced_files(member, leftovers)
     for directory in leftovers.folders:
         if any(not file.deleted and file.path.startswith(f"{directory.path}/") for file in leftovers.held):
             continue
-        if _is_a_neighbour(survey, directory):
-            identity = f"ID {directory.cluster_id:x}, peers at {_some(directory.urls)}"
+        if _is_neighbor_cluster(survey, directory):
+            identity = f"ID {directory.cluster_id:x}, peers at {_join_abridged(directory.urls)}"
             yield "neighbor-cluster", "info", f"{directory.path} belongs to an unrelated cluster ({identity})"
         else:
-            yield _folder(member, directory)
-    unfinished = _unfinished(survey)
+            yield _check_directory(member, directory)
+    unfinished = _unfinished_runs(survey)
     if kept := [run.run for run in leftovers.runs if run.holds and not (run.half_done and run.run in unfinished)]:
         yield (
             "run-keeps-data",
             "info",
-            f"data from run {_some(kept)} is still on disk; to see where, run `requorum status`",
+            f"data from run {_join_abridged(kept)} is still on disk; to see where, run `requorum status`",
         )
-    yield from _files(member, leftovers)
+    yield from _check_files(member, leftovers)
     if leftovers.unread:
-        paths = _some([f"{unread.path} ({unread.why})" for unread in leftovers.unread])
+        paths = _join_abridged([f"{unread.path} ({unread.why})" for unread in leftovers.unread])
         yield "leftovers-not-read", "warning", f"could not read {paths}"
     if leftovers.written.unread:
         yield (
@@ -113,33 +117,37 @@ def _of(member: MemberEvidence, leftovers: Leftovers, survey: Survey) -> Iterato
         )
 
 
-def _some(items: Sequence[str]) -> str:
+def _join_abridged(items: Sequence[str]) -> str:
     """Join the first ``MAX_LISTED`` items with commas, and summarize the rest as "and N more"."""
-    more = f" and {len(items) - SHOWN} more" if len(items) > SHOWN else ""
-    return ", ".join(items[:SHOWN]) + more
+    more = f" and {len(items) - MAX_LISTED} more" if len(items) > MAX_LISTED else ""
+    return ", ".join(items[:MAX_LISTED]) + more
 
 
-def _files(member: MemberEvidence, leftovers: Leftovers) -> Iterator[tuple[FindingCode, Level, str]]:
+def _check_files(member: MemberEvidence, leftovers: Leftovers) -> Iterator[tuple[FindingCode, Level, str]]:
     """Yield the code, level and text of the findings about stray files in or next to the data dir."""
     for file in leftovers.files:
         if file.kind == CUT_OFF_LOG:
             text = f"etcd truncated the WAL at startup and saved the original as {file.path} ({file.modified})"
-            level: Level = "info" if _serves(member) else "warning"
+            level: Level = "info" if _is_serving(member) else "warning"
             yield "leftover-wal", level, f"{text}; the current WAL may be missing entries at its end"
         elif file.kind == RECEIVED_DB:
-            yield "leftover-received-db", "info", f"{file.path} is a full db received from a leader: {_holds(file)}"
+            yield (
+                "leftover-received-db",
+                "info",
+                f"{file.path} is a full db received from a leader: {_describe_db(file)}",
+            )
         elif file.kind == DB:
             position = "in" if file.inside else "next to"
             yield (
                 "leftover-db",
                 "info",
-                f"found a snapshot or db copy {position} the data dir: {file.path}, {_holds(file)}",
+                f"found a snapshot or db copy {position} the data dir: {file.path}, {_describe_db(file)}",
             )
     if foreign := [file.path for file in leftovers.files if file.kind == FOREIGN]:
-        yield "foreign-files", "info", f"the data dir contains non-etcd files: {_some(foreign)}"
+        yield "foreign-files", "info", f"the data dir contains non-etcd files: {_join_abridged(foreign)}"
 
 
-def _holds(item: FoundFile | FoundFolder) -> str:
+def _describe_db(item: LeftoverFile | LeftoverDir) -> str:
     if item.note:
         return f"not readable as an etcd db: {item.note}"
     if not item.ids:
@@ -148,7 +156,7 @@ def _holds(item: FoundFile | FoundFolder) -> str:
     return f"revision {item.revision}{index}"
 
 
-def _is_a_neighbour(survey: Survey, directory: FoundFolder) -> bool:
+def _is_neighbor_cluster(survey: Survey, directory: LeftoverDir) -> bool:
     """Return whether a directory belongs to a separate cluster on the same hosts, such as Kubernetes' etcd-events.
 
     Both the cluster ID and the peer ports must differ. The ID alone is not enough, because this cluster's data from
@@ -167,7 +175,7 @@ def _ports(urls: Sequence[str]) -> set[str]:
     return {url.rstrip("/").rpartition(":")[2] for url in urls}
 
 
-def _folder(member: MemberEvidence, directory: FoundFolder) -> tuple[FindingCode, Level, str]:
+def _check_directory(member: MemberEvidence, directory: LeftoverDir) -> tuple[FindingCode, Level, str]:
     """Return the code, level and text of the finding about a leftover directory that contains etcd data."""
     wal, db = member.wal, member.readable_db
     owner = f"member {directory.member_id:x}" if directory.member_id else "an unknown member"
@@ -195,23 +203,23 @@ def _folder(member: MemberEvidence, directory: FoundFolder) -> tuple[FindingCode
     return "leftover-directory", "info", f"{text}; {advice}"
 
 
-def _half_done(survey: Survey) -> Iterator[Finding]:
+def _unfinished_run_findings(survey: Survey) -> Iterator[Finding]:
     """Yield a finding for each run that has set data aside and was neither finished nor rolled back."""
-    for name, records in _holding(survey).items():
-        paths = _some([*dict.fromkeys(f"{run.path}/{run.holds[0]}" for _, run in records)])
+    for name, records in _runs_holding_data(survey).items():
+        paths = _join_abridged([*dict.fromkeys(f"{run.path}/{run.holds[0]}" for _, run in records)])
         subject = ", ".join(dict.fromkeys(member.name for member, _ in records))
-        text = f"run {name} has not finished ({records[0][1].state}) and has set data aside in {paths}; {_way_out(name, records)}"
+        text = f"run {name} has not finished ({records[0][1].state}) and has set data aside in {paths}; {_unfinished_run_hint(name, records)}"
         yield Finding(code="run-unfinished", level="danger", subject=subject, text=text)
 
 
-def _way_out(run: str, records: Sequence[tuple[MemberEvidence, FoundRun]]) -> str:
+def _unfinished_run_hint(run: str, records: Sequence[tuple[MemberEvidence, LeftoverRun]]) -> str:
     quoted = quote(run)  # the name comes from a host, so it is untrusted
     if any(record.state == "rolling back" for _, record in records):
         return f"run `requorum rollback {quoted}` to finish the rollback"
     return f"run `requorum resume {quoted}` to continue, or `requorum rollback {quoted}` to put the data back"
 
 
-def moved_away(survey: Survey) -> str:
+def describe_moved_data(survey: Survey) -> str:
     """Describe where the data is if all data dirs are empty, or return an empty string if none needs to be moved back.
 
     Data needs to be moved back if an unfinished run has set it aside, or if a leftover directory's WAL is ahead of its
@@ -219,7 +227,7 @@ def moved_away(survey: Survey) -> str:
     """
     if any(member.readable_db or member.wal for member in survey.members):
         return ""
-    if run := _set_aside(survey):
+    if run := _describe_set_aside(survey):
         return run
     newest_dirs = [
         (member.name, max(member.leftovers.folders, key=lambda directory: (directory.last_term, directory.last_index)))
@@ -235,30 +243,30 @@ def moved_away(survey: Survey) -> str:
     )
 
 
-def hidden(survey: Survey) -> Reason[Read] | None:
+def unread_data_reason(survey: Survey) -> Reason[ReadState] | None:
     """Return why data may exist even though no source was found, or None if nothing was set aside or left unread."""
-    if run := _set_aside(survey):
+    if run := _describe_set_aside(survey):
         return Reason("not set aside", run)
-    if any(unread(member) for member in survey.members):
+    if any(has_unread_files(member) for member in survey.members):
         return Reason(
             "not leftovers", "no usable data was found, but files near a data dir could not be read (see the warnings)"
         )
     return None
 
 
-def _set_aside(survey: Survey) -> str:
+def _describe_set_aside(survey: Survey) -> str:
     """Describe the first unfinished run that has set data aside, or return an empty string if there is none."""
-    for run, records in _holding(survey).items():
-        return f"the data was set aside by run {run}, which has not finished; {_way_out(run, records)}"
+    for run, records in _runs_holding_data(survey).items():
+        return f"the data was set aside by run {run}, which has not finished; {_unfinished_run_hint(run, records)}"
     return ""
 
 
-def _unfinished(survey: Survey) -> dict[str, list[tuple[MemberEvidence, FoundRun]]]:
+def _unfinished_runs(survey: Survey) -> dict[str, list[tuple[MemberEvidence, LeftoverRun]]]:
     """Return the members' records of each unfinished run, keyed by run name.
 
     A run counts as finished if a majority of the members recorded its end, because a single member may have missed it.
     """
-    by_run: dict[str, list[tuple[MemberEvidence, FoundRun]]] = {}
+    by_run: dict[str, list[tuple[MemberEvidence, LeftoverRun]]] = {}
     for member in survey.members:
         for run in member.leftovers.runs if member.leftovers else ():
             by_run.setdefault(run.run, []).append((member, run))
@@ -269,23 +277,23 @@ def _unfinished(survey: Survey) -> dict[str, list[tuple[MemberEvidence, FoundRun
     }
 
 
-def _holding(survey: Survey) -> dict[str, list[tuple[MemberEvidence, FoundRun]]]:
+def _runs_holding_data(survey: Survey) -> dict[str, list[tuple[MemberEvidence, LeftoverRun]]]:
     """Return the members' records of the unfinished runs that have set data aside, keyed by run name."""
-    holding = {name: [pair for pair in records if pair[1].holds] for name, records in _unfinished(survey).items()}
+    holding = {name: [pair for pair in records if pair[1].holds] for name, records in _unfinished_runs(survey).items()}
     return {name: records for name, records in holding.items() if records}
 
 
-def _interrupted(survey: Survey) -> dict[str, list[tuple[MemberEvidence, FoundRun]]]:
+def _interrupted_runs(survey: Survey) -> dict[str, list[tuple[MemberEvidence, LeftoverRun]]]:
     """Return the recoveries and replacements that most members record as unfinished, even if no data was moved yet."""
     return {
         name: records
-        for name, records in _unfinished(survey).items()
+        for name, records in _unfinished_runs(survey).items()
         if not is_power_run(name)
         and 2 * sum(run.state == "stopped or running" for _, run in records) > len(survey.members)
     }
 
 
-def half_done_first(make_plan: Callable[Concatenate[Survey, P], T]) -> Callable[Concatenate[Survey, P], T]:
+def mention_unfinished_runs(make_plan: Callable[Concatenate[Survey, P], T]) -> Callable[Concatenate[Survey, P], T]:
     """Decorate a planning function so that its refusals first explain how to resume or roll back any unfinished run."""
 
     @functools.wraps(make_plan)
@@ -293,18 +301,22 @@ def half_done_first(make_plan: Callable[Concatenate[Survey, P], T]) -> Callable[
         try:
             return make_plan(survey, *args, **kwargs)
         except Refused as err:
-            interrupted = {name: records for name, records in _interrupted(survey).items() if name != kwargs.get("run")}
-            if not (runs := interrupted | _holding(survey)):
+            interrupted = {
+                name: records for name, records in _interrupted_runs(survey).items() if name != kwargs.get("run")
+            }
+            if not (runs := interrupted | _runs_holding_data(survey)):
                 raise
-            hint = "; otherwise, ".join(part for part in (*(_way_out(*run) for run in runs.items()), err.hint) if part)
+            hint = "; otherwise, ".join(
+                part for part in (*(_unfinished_run_hint(*run) for run in runs.items()), err.hint) if part
+            )
             others = [name for name in runs if name != kwargs.get("run")]
-            message = f"run {_some(others)} has not finished; {err.message}" if others else err.message
+            message = f"run {_join_abridged(others)} has not finished; {err.message}" if others else err.message
             raise Refused(message, code=err.code, hint=hint, changed=err.changed) from err
 
     return wrapper
 
 
-def unread(member: MemberEvidence) -> bool:
+def has_unread_files(member: MemberEvidence) -> bool:
     """Return whether any file in or next to the member's data dir could not be scanned.
 
     Return False if the member has no data dir, or if the scan was skipped, as in surveys saved by older versions.
@@ -314,7 +326,7 @@ def unread(member: MemberEvidence) -> bool:
     return bool(member.around.unread)
 
 
-def _held(member: MemberEvidence, leftovers: Leftovers) -> str:
+def _describe_displaced_files(member: MemberEvidence, leftovers: Leftovers) -> str:
     """Describe the moved or deleted files that a running etcd still has open, and how to save them."""
     pid = leftovers.held[0].pid
     moved = [file.path for file in leftovers.held if not file.deleted]
@@ -325,22 +337,26 @@ def _held(member: MemberEvidence, leftovers: Leftovers) -> str:
             "so it would restart empty. Stop etcd, prevent it from restarting, and move the files back. To "
             f"build a snapshot from them once etcd has stopped, run `requorum rebuild {quote(directory)} -o FILE`"
         )
-    deleted = _some([file.path for file in leftovers.held])
+    deleted = _join_abridged([file.path for file in leftovers.held])
     return (
         f"etcd (pid {pid}) is using deleted files ({deleted}), which will be lost permanently when it stops. If "
         f"its directories are missing, etcd exits within {PURGE_SECONDS} seconds. Save the files now, as root: "
-        f"{_rescue(member, leftovers)}"
+        f"{_rescue_instructions(member, leftovers)}"
     )
 
 
-def _rescue(member: MemberEvidence, leftovers: Leftovers) -> str:
+def _rescue_instructions(member: MemberEvidence, leftovers: Leftovers) -> str:
     """Return instructions to copy a running etcd's open db and WAL files, pausing it so that the copy is consistent."""
     pid = leftovers.held[0].pid
     destination = f"{member.data_dir.rstrip('/').rpartition('/')[0]}/{member.name}-held"
     descriptors = {file.path.rsplit("/", 1)[-1]: file.fd for file in leftovers.held if file.pid == pid}
     commands = [
         shellwords.join(
-            ["mkdir", "-p", *(f"{top}/member/{part}" for top in (member.data_dir, destination) for part in _PARTS)]
+            [
+                "mkdir",
+                "-p",
+                *(f"{top}/member/{part}" for top in (member.data_dir, destination) for part in _MEMBER_SUBDIRS),
+            ]
         )
     ]
     commands.append(f"kill -STOP {pid}")
@@ -369,7 +385,7 @@ def refusal(survey: Survey) -> str:
     )
 
 
-def v2_keys(survey: Survey) -> str:
+def describe_v2_keys(survey: Survey) -> str:
     """Describe the v2 keys of the member that has the most, or return an empty string if there are none."""
     largest = max(
         (member.leftovers for member in survey.members if member.leftovers),
@@ -389,11 +405,11 @@ def v2_refusal(survey: Survey) -> tuple[str, str]:
 
     Both are empty if there are no v2 keys. The operator overrides this refusal with ``--source``.
     """
-    keys = v2_keys(survey)
+    keys = describe_v2_keys(survey)
     if not keys:
         return "", ""
     return (
-        f"a rebuild would drop {keys}; {_V2}",
+        f"a rebuild would drop {keys}; {_V2_EXPLANATION}",
         (
             "export the keys that you still need (etcdctl 3.4 with ETCDCTL_API=2), then pass `--source ID` to "
             "rebuild without them"

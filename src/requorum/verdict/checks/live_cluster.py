@@ -10,18 +10,18 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from requorum.evidence.model import LiveEvidence, MemberEvidence, Survey
-from requorum.verdict.checks.members import not_seen
-from requorum.verdict.checks.stopped_disk import IN_FLIGHT, ahead_of_live
-from requorum.verdict.cluster.db_checks import restored_beside
-from requorum.verdict.cluster.force_new_cluster import serves_alone
+from requorum.verdict.checks.members import is_inaccessible
+from requorum.verdict.checks.stopped_disk import MAX_IN_FLIGHT, ahead_of_live
+from requorum.verdict.cluster.db_checks import describe_separate_restore
+from requorum.verdict.cluster.force_new_cluster import describe_forced_live_member
 from requorum.verdict.cluster.view import ClusterView
-from requorum.verdict.cluster.wal_checks import majority, runs_now
+from requorum.verdict.cluster.wal_checks import is_running, majority
 from requorum.verdict.codes import FindingCode, Reason
 from requorum.verdict.model import Finding, Source
-from requorum.verdict.recovery.start_as_is import why_not_here
-from requorum.verdict.rules import Alive, Conflict
+from requorum.verdict.recovery.start_as_is import start_blocker
+from requorum.verdict.rules import Conflict, Liveness
 
-_DIFFERENT = ("db contradicts wal", "different data", "two clusters")
+_DATA_CONFLICTS = ("db contradicts wal", "different data", "two clusters")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,50 +34,53 @@ class LiveState:
     - ``advice``: how to resolve the conflict.
     """
 
-    led: tuple[MemberEvidence, ...]
-    alive: Alive
+    serving: tuple[MemberEvidence, ...]
+    alive: Liveness
     conflict: Conflict
     text: str
-    way: str = "decide which data to keep; before you recover, stop the cluster with `requorum fence`"
+    advice: str = "decide which data to keep; before you recover, stop the cluster with `requorum fence`"
 
     @property
     def findings(self) -> tuple[Finding, ...]:
         """The conflict as a finding, if there is one."""
         if self.conflict == "none":
             return ()
-        code: FindingCode = "live-data-differs" if self.conflict in _DIFFERENT else "false-quorum"
+        code: FindingCode = "live-data-differs" if self.conflict in _DATA_CONFLICTS else "false-quorum"
         return (Finding(code=code, level="danger", subject="cluster", text=self.text),)
 
 
-def living(survey: Survey, cluster: ClusterView, snapshots: Sequence[Source]) -> LiveState:
+def check_live_cluster(survey: Survey, cluster: ClusterView, snapshots: Sequence[Source]) -> LiveState:
     """Return the state of the running members. ``snapshots`` are the snapshot sources that may be ahead of them."""
-    disk_owners = cluster.identities.twice
-    responding = {member.name for member in survey.members if _leads(member)}
+    disk_owners = cluster.identities.same_disk
+    responding = {member.name for member in survey.members if _has_leader(member)}
     # If two members share a disk and both respond, they are one etcd listed twice. If only one responds, keep it.
     members = [
         member
         for member in survey.members
         if member.name not in disk_owners or (member.name in responding and disk_owners[member.name] not in responding)
     ]
-    serving = [member for member in members if _leads(member) and _is_of(member, cluster)]
-    foreign = [member for member in members if _leads(member) and member not in serving]
+    serving = [member for member in members if _has_leader(member) and _belongs_to(member, cluster)]
+    foreign = [member for member in members if _has_leader(member) and member not in serving]
     if not serving and not foreign:
-        return LiveState(led=(), alive="none", conflict="none", text="")
+        return LiveState(serving=(), alive="none", conflict="none", text="")
     if not serving:
         return LiveState(
-            led=tuple(foreign), alive="led", conflict="other cluster", text=_another_cluster(foreign, cluster)
+            serving=tuple(foreign),
+            alive="led",
+            conflict="other cluster",
+            text=_describe_other_cluster(foreign, cluster),
         )
-    ids = {_live(member).member_id for member in serving if not _live(member).learner}
+    ids = {_status_of(member).member_id for member in serving if not _status_of(member).learner}
     voters = cluster.voters or tuple(range(len(members)))
     quorum = len(ids & set(cluster.voters) if cluster.voters else ids) >= majority(len(voters))
-    alive: Alive = "led" if not quorum else "all" if len(serving) == len(survey.members) else "quorum"
-    if conflict := _different(serving):
-        return LiveState(led=tuple(serving), alive=alive, conflict=conflict.code, text=conflict.text)
+    alive: Liveness = "led" if not quorum else "all" if len(serving) == len(survey.members) else "quorum"
+    if conflict := _find_data_conflict(serving):
+        return LiveState(serving=tuple(serving), alive=alive, conflict=conflict.code, text=conflict.text)
     if foreign:
         names = " and ".join(member.name for member in foreign)
-        text = _another_cluster(foreign, cluster)
+        text = _describe_other_cluster(foreign, cluster)
         advice = f"to keep the other members' data, stop etcd only on {names}, then replace {names}"
-        return LiveState(led=tuple(serving), alive=alive, conflict="two clusters", text=text, way=advice)
+        return LiveState(serving=tuple(serving), alive=alive, conflict="two clusters", text=text, advice=advice)
     if borrower := next((member.name for member in serving if member.name in disk_owners), ""):
         owner = disk_owners[borrower]
         text = (
@@ -85,34 +88,36 @@ def living(survey: Survey, cluster: ClusterView, snapshots: Sequence[Source]) ->
             f"other. Stop etcd on {borrower} so that {owner} can open its data, and give {borrower} its own data "
             "dir"
         )
-        return LiveState(led=tuple(serving), alive=alive, conflict="shared disk", text=text)
+        return LiveState(serving=tuple(serving), alive=alive, conflict="shared disk", text=text)
     stopped = [member for member in members if member not in serving]
-    return _lacking(survey, LiveState(led=tuple(serving), alive=alive, conflict="none", text=""), stopped, snapshots)
+    return _check_missing_writes(
+        survey, LiveState(serving=tuple(serving), alive=alive, conflict="none", text=""), stopped, snapshots
+    )
 
 
-def startable(alive: LiveState, survey: Survey, cluster: ClusterView) -> tuple[str, ...]:
+def startable_members(live: LiveState, survey: Survey, cluster: ClusterView) -> tuple[str, ...]:
     """Return the names of the stopped members whose disks are intact, so that they only need to be started."""
-    return tuple(member.name for member in _sound(alive, survey, cluster) if not runs_now(member))
+    return tuple(member.name for member in _intact_down_members(live, survey, cluster) if not is_running(member))
 
 
-def _sound(alive: LiveState, survey: Survey, cluster: ClusterView) -> list[MemberEvidence]:
+def _intact_down_members(live: LiveState, survey: Survey, cluster: ClusterView) -> list[MemberEvidence]:
     """Return the members that are not serving but whose data is fit to start on."""
-    down = [member for member in survey.members if member not in alive.led]
-    return [member for member in down if member in cluster.counted and not why_not_here(member, cluster)]
+    down = [member for member in survey.members if member not in live.serving]
+    return [member for member in down if member in cluster.counted and not start_blocker(member, cluster)]
 
 
-def in_its_place(alive: LiveState, survey: Survey, cluster: ClusterView) -> str:
+def describe_down_members(live: LiveState, survey: Survey, cluster: ClusterView) -> str:
     """Describe each member that is down in a cluster that has quorum, and what to do about it."""
-    down = [member for member in survey.members if member not in alive.led]
-    sound = {member.name for member in _sound(alive, survey, cluster)}
-    inaccessible = [member.name for member in down if not_seen(survey, member)]
-    removed = [member.name for member in down if member in cluster.gone]
-    running = [member.name for member in down if member.name in sound and runs_now(member)]
+    down = [member for member in survey.members if member not in live.serving]
+    sound = {member.name for member in _intact_down_members(live, survey, cluster)}
+    inaccessible = [member.name for member in down if is_inaccessible(survey, member)]
+    removed = [member.name for member in down if member in cluster.former_members]
+    running = [member.name for member in down if member.name in sound and is_running(member)]
     broken = [member.name for member in down if member.name not in (*sound, *inaccessible, *removed)]
     clauses = [
-        f"{len(alive.led)} of {len(cluster.voters) or len(survey.members)} members are serving and have a leader"
+        f"{len(live.serving)} of {len(cluster.voters) or len(survey.members)} members are serving and have a leader"
     ]
-    clauses += [f"start etcd on {name} (its disk is intact)" for name in startable(alive, survey, cluster)]
+    clauses += [f"start etcd on {name} (its disk is intact)" for name in startable_members(live, survey, cluster)]
     clauses += [f"{name} is running but has no leader (check that it can reach its peers)" for name in running]
     clauses += [f"{name} was removed from the cluster" for name in removed]
     clauses += [f"replace {', '.join(broken)} (never restore a single member from a snapshot)"] if broken else []
@@ -120,34 +125,36 @@ def in_its_place(alive: LiveState, survey: Survey, cluster: ClusterView) -> str:
     return "; ".join(clauses)
 
 
-def _another_cluster(foreign: Sequence[MemberEvidence], cluster: ClusterView) -> str:
+def _describe_other_cluster(foreign: Sequence[MemberEvidence], cluster: ClusterView) -> str:
     """Describe running members whose cluster ID differs from the one on most disks."""
     names = [member.name for member in foreign]
-    size = max(1, *(len(_live(member).members) for member in foreign))
+    size = max(1, *(len(_status_of(member).members) for member in foreign))
     return (
         f"{' and '.join(names)} {'is' if len(names) == 1 else 'are'} serving cluster "
-        f"{_live(foreign[0]).cluster_id:x} ({size} {'member' if size == 1 else 'members'}), which was restored or "
+        f"{_status_of(foreign[0]).cluster_id:x} ({size} {'member' if size == 1 else 'members'}), which was restored or "
         f"bootstrapped separately; most disks belong to cluster {cluster.cluster_id:x}"
     )
 
 
-def _leads(member: MemberEvidence) -> bool:
+def _has_leader(member: MemberEvidence) -> bool:
     return member.status is not None and bool(member.status.leader)
 
 
-def _is_of(member: MemberEvidence, cluster: ClusterView) -> bool:
+def _belongs_to(member: MemberEvidence, cluster: ClusterView) -> bool:
     """Return whether a running member has the ID of ``cluster``. An unknown ID on either side counts as a match."""
-    return 0 in (cluster.cluster_id, _live(member).cluster_id) or _live(member).cluster_id == cluster.cluster_id
+    return (
+        0 in (cluster.cluster_id, _status_of(member).cluster_id) or _status_of(member).cluster_id == cluster.cluster_id
+    )
 
 
-def _live(member: MemberEvidence) -> LiveEvidence:
+def _status_of(member: MemberEvidence) -> LiveEvidence:
     assert member.status
     return member.status
 
 
-def _different(led: Sequence[MemberEvidence]) -> Reason[Conflict] | None:
+def _find_data_conflict(serving: Sequence[MemberEvidence]) -> Reason[Conflict] | None:
     """Return how the serving members contradict each other or their own disks, or None if no conflict is found."""
-    for member in led:
+    for member in serving:
         db, wal = member.readable_db, member.wal
         if wal and db and db.alignment:
             if db.alignment.kind in ("moved", "unclear", "refuted"):
@@ -155,26 +162,28 @@ def _different(led: Sequence[MemberEvidence]) -> Reason[Conflict] | None:
                     "db contradicts wal",
                     f"{member.name} is serving from a db that its WAL cannot have produced: {db.alignment.why}",
                 )
-            if wal.last_index < db.consistent_index - IN_FLIGHT:
+            if wal.last_index < db.consistent_index - MAX_IN_FLIGHT:
                 return Reason(
                     "db contradicts wal",
                     f"{member.name} is skipping new writes as already applied: its db is at index "
                     f"{db.consistent_index}, but its WAL ends at {wal.last_index}",
                 )
-    member_lists = {member.name: {peer.id for peer in _live(member).members} for member in led}
+    member_lists = {member.name: {peer.id for peer in _status_of(member).members} for member in serving}
     for name, other in itertools.combinations([name for name, ids in member_lists.items() if ids], 2):
         if (
             not member_lists[name] & member_lists[other]
         ):  # --force-new-cluster keeps the cluster ID, so compare the member lists
             return Reason("two clusters", f"{name} and {other} are serving separate clusters with no member in common")
-    by_progress = sorted(led, key=lambda member: (_live(member).applied_index, _live(member).revision))
+    by_progress = sorted(serving, key=lambda member: (_status_of(member).applied_index, _status_of(member).revision))
     for before, after in itertools.pairwise(by_progress):
-        first, second = _live(before), _live(after)
+        first, second = _status_of(before), _status_of(after)
         entries, revisions = second.applied_index - first.applied_index, second.revision - first.revision
         # If only one of the two was restored, a difference at the same index is real and not caused by in-flight
         # writes.
-        restored = restored_beside(before.log, [after.log]) or restored_beside(after.log, [before.log])
-        slack = 0 if restored and not entries else IN_FLIGHT
+        restored = describe_separate_restore(before.log, [after.log]) or describe_separate_restore(
+            after.log, [before.log]
+        )
+        slack = 0 if restored and not entries else MAX_IN_FLIGHT
         if first.applied_index and not -slack <= revisions <= entries + slack:
             return Reason(
                 "different data",
@@ -182,7 +191,7 @@ def _different(led: Sequence[MemberEvidence]) -> Reason[Conflict] | None:
                 f"{first.applied_index}, but {after.name} is at revision {second.revision} after entry "
                 f"{second.applied_index}",
             )
-    hashes = {member.name: _live(member).hash.partition(" ") for member in led if _live(member).hash}
+    hashes = {member.name: _status_of(member).hash.partition(" ") for member in serving if _status_of(member).hash}
     for name, (digest, _, scope) in hashes.items():
         for other, (other_digest, _, other_scope) in hashes.items():
             if scope == other_scope and digest != other_digest:
@@ -194,8 +203,8 @@ def _different(led: Sequence[MemberEvidence]) -> Reason[Conflict] | None:
     return None
 
 
-def _lacking(
-    survey: Survey, alive: LiveState, stopped: Sequence[MemberEvidence], snapshots: Sequence[Source]
+def _check_missing_writes(
+    survey: Survey, live: LiveState, stopped: Sequence[MemberEvidence], snapshots: Sequence[Source]
 ) -> LiveState:
     """Check whether a stopped member, a snapshot or ``--seen-revision`` is ahead of the live cluster.
 
@@ -204,24 +213,22 @@ def _lacking(
     disks_ahead = [ahead for member in stopped if (ahead := ahead_of_live(survey, member))]
     for ahead in disks_ahead:
         if ahead.code == "disk ahead":
-            return replace(alive, conflict=ahead.code, text=ahead.text)
-    if text := serves_alone(stopped, alive.led):
-        return replace(alive, conflict="forced", text=text)
+            return replace(live, conflict=ahead.code, text=ahead.text)
+    if text := describe_forced_live_member(stopped, live.serving):
+        return replace(live, conflict="forced", text=text)
     for ahead in disks_ahead:
-        advice = (
-            f"{alive.way}; alternatively, to discard that member's data, move its data dir aside and replace the member"
-        )
-        return replace(alive, conflict=ahead.code, text=ahead.text, way=advice)
-    served = max(_live(member).revision for member in alive.led)
-    names = " and ".join(member.name for member in alive.led)
+        advice = f"{live.advice}; alternatively, to discard that member's data, move its data dir aside and replace the member"
+        return replace(live, conflict=ahead.code, text=ahead.text, advice=advice)
+    served = max(_status_of(member).revision for member in live.serving)
+    names = " and ".join(member.name for member in live.serving)
     for snapshot in snapshots:
-        if snapshot.revision > served + IN_FLIGHT:
+        if snapshot.revision > served + MAX_IN_FLIGHT:
             text = (
                 f"{snapshot.db} is at revision {snapshot.revision}, but the live cluster ({names}) is only at "
                 f"{served} (if you restored older data on purpose, move that file elsewhere)"
             )
-            return replace(alive, conflict="snapshot ahead", text=text)
-    if survey.seen_revision > served and alive.alive != "led":  # a minority may merely lag
+            return replace(live, conflict="snapshot ahead", text=text)
+    if survey.seen_revision > served and live.alive != "led":  # a minority may merely lag
         text = f"revision {survey.seen_revision} was served earlier, but the live cluster is at revision {served}"
-        return replace(alive, conflict="revision ahead", text=text)
-    return alive
+        return replace(live, conflict="revision ahead", text=text)
+    return live

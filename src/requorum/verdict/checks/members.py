@@ -2,11 +2,11 @@
 
 from dataclasses import replace
 
-from requorum.etcd.versions import mended_in, serious_faults
-from requorum.evidence.majority import not_compared, not_found_again
+from requorum.etcd.versions import fixed_in, serious_bugs
+from requorum.evidence.majority import could_not_compare, max_unconfirmed_writes
 from requorum.evidence.model import (
-    BY_HAND,
-    SHORT,
+    MANUAL_FENCE_PREFIX,
+    SHORT_END,
     Fault,
     MemberEvidence,
     Survey,
@@ -18,20 +18,20 @@ from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding, Level
-from requorum.verdict.recovery.start_as_is import unfit
+from requorum.verdict.recovery.start_as_is import disk_start_blocker
 
 EXPIRES_SOON_DAYS = 14
-KEEP_A_COPY = (
+NOT_COMPARED_WARNING = (
     "the WAL no longer overlaps the other members' WALs, and the dbs could not be compared; back up this "
     "member's data before you start or replace it"
 )
-_ASK_CLOCK = "; check the host's clock"
+_CHECK_CLOCK_HINT = "; check the host's clock"
 _NOT_READ: dict[str, FindingCode] = {"WAL": "wal-not-read", "db": "db-not-read"}
 _MISSING: dict[str, FindingCode] = {"WAL": "wal-missing", "db": "db-missing"}
 _DAMAGED: dict[str, FindingCode] = {"WAL": "wal-damaged", "db": "db-damaged"}
 
 
-def not_seen(survey: Survey, member: MemberEvidence) -> bool:
+def is_inaccessible(survey: Survey, member: MemberEvidence) -> bool:
     """Return whether a member's host was unreachable, or its files or settings could not be accessed.
 
     Such a member must not be treated as empty or as stopped.
@@ -52,22 +52,22 @@ def certificate_findings(member: MemberEvidence, clock_error: float = 0.0) -> li
 
     If the certificates are valid at the corrected time, the findings name the clock as the cause.
     """
-    findings = _certificates_at(member, member.clock)
-    at_actual_time = _certificates_at(member, member.clock - clock_error)
+    findings = _check_certificates_at(member, member.clock)
+    at_actual_time = _check_certificates_at(member, member.clock - clock_error)
     if any(finding.level == "danger" for finding in at_actual_time):
         return findings
     clock_hint = (
-        f"; {member.host}'s clock appears to be {clocks.in_words(clock_error)} the actual time, so correct it first"
+        f"; {member.host}'s clock appears to be {clocks.format_skew(clock_error)} the actual time, so correct it first"
     )
     return [
         finding
         if finding.level != "danger" and at_actual_time
-        else replace(finding, text=finding.text.removesuffix(_ASK_CLOCK) + clock_hint, name="clocks")
+        else replace(finding, text=finding.text.removesuffix(_CHECK_CLOCK_HINT) + clock_hint, name="clocks")
         for finding in findings
     ]
 
 
-def _certificates_at(member: MemberEvidence, clock: float) -> list[Finding]:
+def _check_certificates_at(member: MemberEvidence, clock: float) -> list[Finding]:
     findings: list[tuple[FindingCode, Level, str]] = []
     for certificate in member.certificates:
         name = certificate.path.rsplit("/", 1)[-1]
@@ -90,7 +90,7 @@ def _certificates_at(member: MemberEvidence, clock: float) -> list[Finding]:
                 (
                     "certificate-not-yet-valid",
                     "danger",
-                    f"certificate {name} is not valid for another {hours:.1f} hours{_ASK_CLOCK}",
+                    f"certificate {name} is not valid for another {hours:.1f} hours{_CHECK_CLOCK_HINT}",
                 )
             )
         elif days < EXPIRES_SOON_DAYS:
@@ -140,11 +140,11 @@ def _host_findings(survey: Survey) -> list[Finding]:
 def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
     """Return the findings about all hosts and members, including their settings, versions and leftover files."""
     findings = [*_host_findings(survey), *leftovers.findings(survey), *shutdown_record.findings(survey)]
-    findings += [*settings.findings(survey), *versions.upgrades(survey, cluster.counted)]
-    if faults := serious_faults(survey.etcd_version):
+    findings += [*settings.findings(survey), *versions.upgrade_findings(survey, cluster.counted)]
+    if faults := serious_bugs(survey.etcd_version):
         version = survey.etcd_version
         text = (
-            f"etcd {version} has known bugs: {'; '.join(faults)}. Upgrade to {mended_in(version)} or later "
+            f"etcd {version} has known bugs: {'; '.join(faults)}. Upgrade to {fixed_in(version)} or later "
             "while the cluster is healthy"
         )
         findings.append(
@@ -176,7 +176,7 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
                     name="layout",
                 )
             )
-        if member.known_deployment and member.known_deployment.fenced_by.startswith(BY_HAND):
+        if member.known_deployment and member.known_deployment.fenced_by.startswith(MANUAL_FENCE_PREFIX):
             text = (
                 "etcd is fenced and cannot start; run `requorum fence --lift` to lift the fence, or recover the "
                 "cluster with `requorum recover`"
@@ -191,9 +191,11 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
                     text=f"etcd is not running: {member.hindrance}",
                 )
             )
-        if not_compared(member, survey.untied):
-            findings.append(Finding(code="data-not-compared", level="warning", subject=member.name, text=KEEP_A_COPY))
-        if member in cluster.counted and (count := not_found_again(member, survey.untied)):
+        if could_not_compare(member, survey.untied):
+            findings.append(
+                Finding(code="data-not-compared", level="warning", subject=member.name, text=NOT_COMPARED_WARNING)
+            )
+        if member in cluster.counted and (count := max_unconfirmed_writes(member, survey.untied)):
             last_writes = "last writes" if may_include_bump(count) else f"last {count} writes"
             text = (
                 f"the member is so far behind that its WAL no longer overlaps the others, and its {last_writes} were "
@@ -202,9 +204,9 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
             )
             findings.append(Finding(code="writes-not-confirmed", level="info", subject=member.name, text=text))
         if member.reachable or not any(host.unreachable for host in survey.hosts if host.name == member.host):
-            findings += _faults(member, unseen=not_seen(survey, member))
+            findings += _file_findings(member, unseen=is_inaccessible(survey, member))
         if member in cluster.counted and member.wal and member.readable_db:
-            reason = unfit(member)
+            reason = disk_start_blocker(member)
             if reason and not (member.wal.faults and reason.code == "wal-damaged"):
                 skips_entries = reason.code == "db-ahead-of-wal"
                 text = f"must not be started as is: {reason}"
@@ -236,9 +238,9 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
     return findings
 
 
-def _faults(member: MemberEvidence, *, unseen: bool) -> list[Finding]:
+def _file_findings(member: MemberEvidence, *, unseen: bool) -> list[Finding]:
     findings: list[Finding] = []
-    if member.wal and member.wal.end == SHORT:
+    if member.wal and member.wal.end == SHORT_END:
         text = (
             f"the WAL was truncated after entry {member.wal.last_index} (its last file is smaller than the 64 "
             "MB that etcd preallocates), so later entries may be missing"

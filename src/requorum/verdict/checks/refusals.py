@@ -12,7 +12,7 @@ from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Refusal
 
 
-def refusals(survey: Survey, cluster: ClusterView, kind: str) -> tuple[Refusal, Refusal]:
+def find_refusals(survey: Survey, cluster: ClusterView, kind: str) -> tuple[Refusal, Refusal]:
     """Return the refusal for the verdict's own action, and the refusal for a rebuild.
 
     An empty :class:`Refusal` means that the action is allowed. Both are empty if the cluster needs no recovery.
@@ -20,14 +20,14 @@ def refusals(survey: Survey, cluster: ClusterView, kind: str) -> tuple[Refusal, 
     if kind in (model.HEALTHY, model.REPLACE_MEMBERS):
         return Refusal(), Refusal()
     trusted = [member for member in cluster.counted if member.name not in cluster.db_checks.contradicted]
-    rebuild_refusal = _wrong_version(survey, trusted, as_is=False)
-    version_refusal = _wrong_version(survey, trusted, as_is=True) if kind == model.START_AS_IS else rebuild_refusal
+    rebuild_refusal = _version_refusal(survey, trusted, as_is=False)
+    version_refusal = _version_refusal(survey, trusted, as_is=True) if kind == model.START_AS_IS else rebuild_refusal
     if displaced_files := leftovers.refusal(survey):
         refusal = Refusal(code="open-files-displaced", text=displaced_files)
         return refusal, refusal
     return settings.coded_refusal(survey, survey.members) or version_refusal, rebuild_refusal
 
 
-def _wrong_version(survey: Survey, members: Sequence[MemberEvidence], *, as_is: bool) -> Refusal:
+def _version_refusal(survey: Survey, members: Sequence[MemberEvidence], *, as_is: bool) -> Refusal:
     text, hint = versions.refusal(survey, members, as_is=as_is)
     return Refusal(code="version-mismatch", text=text, hint=hint) if text else Refusal()

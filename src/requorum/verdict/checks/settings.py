@@ -8,20 +8,20 @@ from collections.abc import Sequence
 from dataclasses import replace
 from urllib.parse import urlsplit
 
-from requorum.etcd.versions import minor_of, numbers
+from requorum.etcd.versions import minor_of, parse
 from requorum.evidence.model import (
     MemberConfig,
     MemberEvidence,
     Setting,
     Survey,
 )
-from requorum.verdict.checks.versions import program_of
+from requorum.verdict.checks.versions import binary_version
 from requorum.verdict.codes import Refusal
 from requorum.verdict.model import Finding
 
 KNOWN_MINORS = ("3.4", "3.5", "3.6", "3.7")
 """The minor versions of etcd for which requorum has a list of flags."""
-NEAR = 0.95
+NEARLY_FULL_RATIO = 0.95
 """The fraction of the quota at which a db is reported as nearly full."""
 _MIB = 1 << 20
 
@@ -33,24 +33,28 @@ def findings(survey: Survey) -> list[Finding]:
         config = member.known_config
         if config is None:
             continue
-        for hazard in _as_read_by(config, program_of(member, survey)).hazards:
+        for hazard in _drop_irrelevant_hazards(config, binary_version(member, survey)).hazards:
             text = f"{hazard.where}: {hazard.setting}: {hazard.effect}; {hazard.remedy}"
             results.append(
                 Finding(code="hazardous-setting", level=hazard.level, subject=member.name, text=text, name=hazard.kind)
             )
-        results += [*_unknown(member, config, survey), *_quota(member, config), *_impostor(member, config, survey)]
+        results += [
+            *_check_unknown_settings(member, config, survey),
+            *_check_quota(member, config),
+            *_check_bootstrap(member, config, survey),
+        ]
         if member.unresolved:
             text = (
                 f"host names in the etcd configuration do not resolve on {member.host}: {', '.join(member.unresolved)}"
             )
-            needed = set(member.unresolved) & reached_at(survey)
+            needed = set(member.unresolved) & member_host_names(survey)
             results.append(
                 Finding(code="unresolved-name", level="danger" if needed else "info", subject=member.name, text=text)
             )
     return results
 
 
-def reached_at(survey: Survey) -> set[str]:
+def member_host_names(survey: Survey) -> set[str]:
     """Return the host names in the members' own peer URLs and client endpoints.
 
     Only these names must resolve. Other names in a configuration may be obsolete.
@@ -76,17 +80,17 @@ def coded_refusal(survey: Survey, members: Sequence[MemberEvidence]) -> Refusal 
         config = member.known_config
         if config is None:
             continue
-        for hazard in _as_read_by(config, program_of(member, survey)).hazards:
+        for hazard in _drop_irrelevant_hazards(config, binary_version(member, survey)).hazards:
             if hazard.refuses:
                 hint = f"on {member.host}, {hazard.remedy} ({hazard.where}), then rerun the command"
                 text = f"{member.name}: {hazard.where} has {hazard.setting}: {hazard.effect}"
                 return Refusal(code="hazardous-setting", text=text, hint=hint)
-        version = program_of(member, survey)
-        for setting in _not_defined(config, version):
+        version = binary_version(member, survey)
+        for setting in _rejected_settings(config, version):
             if setting.known_in:
                 text = (
                     f"{member.name}: etcd {version} will not start with the unknown setting {setting.spelled} "
-                    f"in {setting.where} ({_known_to(setting, version)})"
+                    f"in {setting.where} ({_describe_support(setting, version)})"
                 )
                 hint = (
                     f"on {member.host}, remove the setting or install an etcd version that supports it, then rerun "
@@ -99,28 +103,28 @@ def coded_refusal(survey: Survey, members: Sequence[MemberEvidence]) -> Refusal 
 def is_unknown_to(setting: Setting, version: str) -> bool:
     """Return whether etcd ``version`` is known not to support ``setting``."""
     minor = minor_of(version)
-    return minor in KNOWN_MINORS and (minor not in setting.known_in or bool(_added_later(setting, version)))
+    return minor in KNOWN_MINORS and (minor not in setting.known_in or bool(_release_that_added(setting, version)))
 
 
-def _added_later(setting: Setting, version: str) -> str:
+def _release_that_added(setting: Setting, version: str) -> str:
     """Return the later patch release of ``version`` that added ``setting``.
 
     Return an empty string if there is no such release, or if ``version`` has no patch number.
     """
-    current = numbers(version)
+    current = parse(version)
     return next(
-        (release for release in setting.added_in if current[:2] == numbers(release)[:2] < current < numbers(release)),
+        (release for release in setting.added_in if current[:2] == parse(release)[:2] < current < parse(release)),
         "",
     )
 
 
-def _as_read_by(config: MemberConfig, version: str) -> MemberConfig:
+def _drop_irrelevant_hazards(config: MemberConfig, version: str) -> MemberConfig:
     """Return ``config`` without the hazards for settings that etcd ``version`` never reads."""
     unread = {setting.name for setting in config.settings if setting.known_in and is_unknown_to(setting, version)}
     return replace(config, hazards=tuple(hazard for hazard in config.hazards if hazard.flag not in unread))
 
 
-def _not_defined(config: MemberConfig, version: str) -> list[Setting]:
+def _rejected_settings(config: MemberConfig, version: str) -> list[Setting]:
     """Return the configured flags and feature gates that etcd ``version`` rejects at startup as unknown."""
     gates = minor_of(version) not in ("3.4", "3.5")  # before 3.6, --feature-gates itself is the unknown flag
     return [
@@ -130,24 +134,24 @@ def _not_defined(config: MemberConfig, version: str) -> list[Setting]:
     ]
 
 
-def _known_to(setting: Setting, version: str) -> str:
-    if release := _added_later(setting, version):
+def _describe_support(setting: Setting, version: str) -> str:
+    if release := _release_that_added(setting, version):
         return f"added in etcd {release}"
     minors = setting.known_in
     return f"supported by etcd {', '.join(minors)}" if minors else "not supported by any known etcd version"
 
 
-def _unknown(member: MemberEvidence, config: MemberConfig, survey: Survey) -> list[Finding]:
-    version = program_of(member, survey)
+def _check_unknown_settings(member: MemberEvidence, config: MemberConfig, survey: Survey) -> list[Finding]:
+    version = binary_version(member, survey)
     results = [
         Finding(
             code="unknown-flag",
             level="danger",
             subject=member.name,
             text=f"{setting.where}: etcd {version} will not start with the unknown setting {setting.spelled} "
-            f"({_known_to(setting, version)})",
+            f"({_describe_support(setting, version)})",
         )
-        for setting in _not_defined(config, version)
+        for setting in _rejected_settings(config, version)
     ]
     ignored = [
         f"{setting.spelled.partition('=')[0].rstrip(':')} ({setting.where})"
@@ -160,10 +164,10 @@ def _unknown(member: MemberEvidence, config: MemberConfig, survey: Survey) -> li
     return results
 
 
-def _quota(member: MemberEvidence, config: MemberConfig) -> list[Finding]:
+def _check_quota(member: MemberEvidence, config: MemberConfig) -> list[Finding]:
     """Return a finding if the db has reached its quota or is close to it."""
     db = member.readable_db
-    if db is None or config.quota <= 0 or db.total_size < config.quota * NEAR:
+    if db is None or config.quota <= 0 or db.total_size < config.quota * NEARLY_FULL_RATIO:
         return []
     origins = [
         f"{setting.where}: {setting.spelled.rstrip(':')}"
@@ -180,7 +184,7 @@ def _quota(member: MemberEvidence, config: MemberConfig) -> list[Finding]:
     return [Finding(code="quota-nearly-full", level="warning", subject=member.name, text=f"{usage} and is nearly full")]
 
 
-def _impostor(member: MemberEvidence, config: MemberConfig, survey: Survey) -> list[Finding]:
+def _check_bootstrap(member: MemberEvidence, config: MemberConfig, survey: Survey) -> list[Finding]:
     """Return a finding if starting an empty member would bootstrap a new cluster while other members have data."""
     empty = member.readable_db is None and member.wal is None
     empty = empty and member.layout is not None and member.layout.used == 0 and member.reachable

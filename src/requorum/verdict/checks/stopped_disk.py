@@ -10,19 +10,19 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.evidence.majority import held_alone, writes_after
+from requorum.evidence.majority import max_unique_writes, writes_after
 from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Survey
 from requorum.evidence.ranges import count, within
-from requorum.evidence.revision_bumps import at_most
-from requorum.evidence.timelines import fork_of, known_commit, of_one_log, restored_at
-from requorum.verdict.cluster.wal_checks import runs_now
+from requorum.evidence.revision_bumps import format_max_writes
+from requorum.evidence.timelines import cluster_restore_revision, find_fork_point, known_commit, wals_overlap
+from requorum.verdict.cluster.wal_checks import is_running
 
-IN_FLIGHT = 16
+MAX_IN_FLIGHT = 16
 """The revision difference that is tolerated between members, because writes continue while they are queried."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ahead:
+class DiskAhead:
     """Evidence that a member's disk is, or may be, ahead of the live cluster.
 
     - ``text``: a complete message that names the member.
@@ -35,11 +35,11 @@ class Ahead:
 
 
 @dataclass(frozen=True, slots=True)
-class _Running:
+class _LiveCluster:
     """The members that report a leader, and their statuses."""
 
     members: Sequence[MemberEvidence]
-    answers: Sequence[LiveEvidence]
+    statuses: Sequence[LiveEvidence]
 
     @property
     def names(self) -> str:
@@ -47,20 +47,20 @@ class _Running:
 
     @property
     def revision(self) -> int:
-        return max(status.revision for status in self.answers)
+        return max(status.revision for status in self.statuses)
 
     @property
     def commit(self) -> int:
-        return max(status.raft_index for status in self.answers)
+        return max(status.raft_index for status in self.statuses)
 
     @property
-    def logs(self) -> list[LogEvidence]:
+    def wals(self) -> list[LogEvidence]:
         return [member.wal for member in self.members if member.wal]
 
     @property
     def recorded_restore(self) -> int:
         """The revision from which requorum rebuilt this cluster, or 0 unless every serving member has a record of it."""
-        clusters = {status.cluster_id for status in self.answers} - {0}
+        clusters = {status.cluster_id for status in self.statuses} - {0}
         runs_by_member = [member.leftovers.runs if member.leftovers else () for member in self.members]
         return min(
             max((run.source_revision for run in runs if run.rebuilt_cluster_id in clusters), default=0)
@@ -73,15 +73,15 @@ class _Running:
 
         Without a record of the rebuild, this is only a lower bound, and it can decrease after a compaction.
         """
-        return max(self.recorded_restore, restored_at(self.members))
+        return max(self.recorded_restore, cluster_restore_revision(self.members))
 
     @property
     def ids(self) -> set[int]:
         """The IDs in the live cluster's member list. Empty if the list could not be fetched."""
-        return {peer.id for status in self.answers for peer in status.members}
+        return {peer.id for status in self.statuses for peer in status.members}
 
 
-def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = True) -> Ahead | None:
+def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = True) -> DiskAhead | None:
     """Return evidence that ``member``'s disk is ahead of the live cluster, or None if there is none.
 
     With ``estimate``, also report a disk that has writes after the revision at which the live cluster was restored.
@@ -91,56 +91,58 @@ def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = Tr
     serving = [(peer, peer.status) for peer in survey.members if peer.status and peer.status.leader]
     if not serving or any(peer.name == member.name for peer, _ in serving):
         return None
-    running = _Running([peer for peer, _ in serving], [status for _, status in serving])
-    diverged = _diverged(survey, member, running)
-    if _of_another_cluster(member, running):
-        writes_since_restore = _past_the_restore(member, running) if estimate else 0
+    running = _LiveCluster([peer for peer, _ in serving], [status for _, status in serving])
+    diverged = _check_divergence(survey, member, running)
+    if _is_from_other_cluster(member, running):
+        writes_since_restore = _count_writes_since_restore(member, running) if estimate else 0
         if diverged:
-            return _diverged(survey, member, running, writes_since_restore)
-        return _other_cluster_ahead(member, running, writes_since_restore)
-    if diverged and not any(of_one_log(member, other, survey.forks) for other in running.members):
+            return _check_divergence(survey, member, running, writes_since_restore)
+        return _check_other_cluster(member, running, writes_since_restore)
+    if diverged and not any(wals_overlap(member, other, survey.forks) for other in running.members):
         return diverged  # the fork point is in WAL files that were purged
-    forks = [index for other in running.members if (index := fork_of(member, other, survey.forks))]
-    ahead = _commit_ahead(member, running, forks) or _revision_ahead(member, running)
-    if ahead and runs_now(member) and member.status is None and not forks:
+    forks = [index for other in running.members if (index := find_fork_point(member, other, survey.forks))]
+    ahead = _check_commit(member, running, forks) or _check_revision(member, running)
+    if ahead and is_running(member) and member.status is None and not forks:
         caveat = "its etcd is running but not responding, and may have replicated writes after the others were queried"
-        ahead = diverged or _suspected(
+        ahead = diverged or _possibly_ahead(
             member, "disk may be ahead", f"{ahead.detail}; {caveat}; stop that etcd and rerun the survey"
         )
     return (
-        _forked_by_force(member, running, forks)
+        _check_forced_fork(member, running, forks)
         or ahead
         or diverged
-        or _unconfirmed(member, running, forks)
-        or _voters_unknown(member, running)
+        or _check_weak_evidence(member, running, forks)
+        or _check_membership(member, running)
     )
 
 
-def _of_another_cluster(member: MemberEvidence, running: _Running) -> bool:
+def _is_from_other_cluster(member: MemberEvidence, running: _LiveCluster) -> bool:
     """Return whether the disk belongs to a cluster other than the live one.
 
     Compare the cluster ID in the WAL or, if there is no WAL, the member IDs in the db.
     """
     if member.wal:
-        return member.wal.cluster_id not in {0, *(status.cluster_id for status in running.answers)}
+        return member.wal.cluster_id not in {0, *(status.cluster_id for status in running.statuses)}
     db_member_ids = {peer.id for peer in member.readable_db.peers} if member.readable_db else set()
     return bool(db_member_ids and running.ids) and not db_member_ids & running.ids
 
 
-def _diverged(survey: Survey, member: MemberEvidence, running: _Running, writes_since_restore: int = 0) -> Ahead | None:
+def _check_divergence(
+    survey: Survey, member: MemberEvidence, running: _LiveCluster, writes_since_restore: int = 0
+) -> DiskAhead | None:
     """Detect a disk that appears to lag but has writes that the live cluster lost in a rollback or restore."""
-    writes = held_alone(member, survey.untied)
+    writes = max_unique_writes(member, survey.untied)
     if not writes:
         return None
     writes = max(writes, writes_since_restore)
     detail = (
-        f"has {at_most(writes)} that the live cluster ({running.names}) lacks; the cluster kept running after being "
+        f"has {format_max_writes(writes)} that the live cluster ({running.names}) lacks; the cluster kept running after being "
         "rolled back or restored from older data"
     )
-    return Ahead(code="disk ahead", text=f"{member.name}'s disk {detail}", detail=f"the disk {detail}")
+    return DiskAhead(code="disk ahead", text=f"{member.name}'s disk {detail}", detail=f"the disk {detail}")
 
 
-def _past_the_restore(member: MemberEvidence, running: _Running) -> int:
+def _count_writes_since_restore(member: MemberEvidence, running: _LiveCluster) -> int:
     """Return an upper bound on the disk's writes after the revision at which the live cluster was restored.
 
     Return 0 if none of those writes is committed.
@@ -158,7 +160,7 @@ def _committed_revision(member: MemberEvidence, db: DbEvidence) -> int:
     return db.revision + count(within(member.replay.writes, 0, known_commit(member)))
 
 
-def _other_cluster_ahead(member: MemberEvidence, running: _Running, writes_since_restore: int) -> Ahead | None:
+def _check_other_cluster(member: MemberEvidence, running: _LiveCluster, writes_since_restore: int) -> DiskAhead | None:
     """Check whether a disk from another cluster may be ahead of the live one.
 
     Revisions are compared because the indexes of two clusters are unrelated. A cluster that was rebuilt from this disk
@@ -166,11 +168,11 @@ def _other_cluster_ahead(member: MemberEvidence, running: _Running, writes_since
     """
     revision = _exact_revision(member)
     if writes_since_restore:
-        return _suspected(
+        return _possibly_ahead(
             member,
             "disk may be ahead",
             (
-                f"the disk may have {at_most(writes_since_restore)} that the live cluster lacks; that cluster was restored at "
+                f"the disk may have {format_max_writes(writes_since_restore)} that the live cluster lacks; that cluster was restored at "
                 f"revision {running.restored_at}"
             )
             + ("" if running.recorded_restore else " or later (the exact revision is unknown)"),
@@ -178,7 +180,7 @@ def _other_cluster_ahead(member: MemberEvidence, running: _Running, writes_since
     if revision <= running.revision:
         return None
     id_note = f" (ID {member.wal.cluster_id:x})" if member.wal else ""
-    return _suspected(
+    return _possibly_ahead(
         member,
         "disk may be ahead",
         f"the disk belongs to another cluster{id_note} and is at revision {revision}, but the live cluster is only "
@@ -192,68 +194,68 @@ def _exact_revision(member: MemberEvidence) -> int:
     return max(member.readable_db.revision if member.readable_db else 0, replayed)
 
 
-def _forked_by_force(member: MemberEvidence, running: _Running, forks: Sequence[int]) -> Ahead | None:
+def _check_forced_fork(member: MemberEvidence, running: _LiveCluster, forks: Sequence[int]) -> DiskAhead | None:
     """Detect ``--force-new-cluster`` from a WAL that diverges from the live cluster and lists more voters than it has."""
-    wal, live_size = member.wal, max(len(status.members) for status in running.answers)
+    wal, live_size = member.wal, max(len(status.members) for status in running.statuses)
     if not (forks and wal and wal.voter_sets and len(wal.voter_sets[-1].voters) > live_size > 0):
         return None
     text = (
         f"the live {len(running.ids)}-member cluster ({running.names}) may have been started with --force-new-cluster: "
         f"{member.name}'s WAL lists more members and diverges at entry {min(forks)}, with at most "
-        f"{_writes(member, min(forks))} writes since"
+        f"{_max_writes_from(member, min(forks))} writes since"
     )
-    return Ahead(code="forced", text=text, detail=text)
+    return DiskAhead(code="forced", text=text, detail=text)
 
 
-def _commit_ahead(member: MemberEvidence, running: _Running, forks: Sequence[int]) -> Ahead | None:
+def _check_commit(member: MemberEvidence, running: _LiveCluster, forks: Sequence[int]) -> DiskAhead | None:
     """Detect committed entries on the disk that the live cluster lacks or has overwritten."""
     committed = known_commit(member)
-    reached = max([running.commit, *(wal.last_index for wal in running.logs)])
+    reached = max([running.commit, *(wal.last_index for wal in running.wals)])
     first = min([*forks, reached + 1])
     if committed < first:
         return None
     entries = f"entries {first} to {committed}" if committed > first else f"entry {committed}"
-    return Ahead(
+    return DiskAhead(
         code="disk ahead",
         text=f"{member.name} is ahead of the live cluster ({running.names}), which has lost committed {entries} "
-        f"(at most {_writes(member, first)} writes)",
+        f"(at most {_max_writes_from(member, first)} writes)",
         detail=f"the disk records entry {committed} as committed, but the live cluster lacks entry {first}",
     )
 
 
-def _revision_ahead(member: MemberEvidence, running: _Running) -> Ahead | None:
+def _check_revision(member: MemberEvidence, running: _LiveCluster) -> DiskAhead | None:
     """Detect a trusted db that is further ahead of the live cluster than in-flight writes can explain."""
     db = member.sound_db
-    if db is None or db.revision <= running.revision + IN_FLIGHT:
+    if db is None or db.revision <= running.revision + MAX_IN_FLIGHT:
         return None
     if running.ids and not running.ids & {peer.id for peer in db.peers}:
         return None
     if db.alignment and db.alignment.kind == "refuted":
         return None
-    return Ahead(
+    return DiskAhead(
         code="disk ahead",
         text=f"{member.name} is ahead of the live cluster ({running.names}): its db is at revision "
         f"{db.revision}, but the cluster is at {running.revision} and has lost the later writes",
-        detail=_higher_index(db.applied_index, running)
+        detail=_describe_higher_index(db.applied_index, running)
         if db.applied_index > running.commit
-        else _higher_revision(db.revision, running),
+        else _describe_higher_revision(db.revision, running),
     )
 
 
-def _higher_index(index: int, running: _Running) -> str:
+def _describe_higher_index(index: int, running: _LiveCluster) -> str:
     return f"the disk records entry {index} as committed, but the live cluster's commit index is only {running.commit}"
 
 
-def _higher_revision(revision: int, running: _Running) -> str:
+def _describe_higher_revision(revision: int, running: _LiveCluster) -> str:
     return f"the db is at revision {revision}, but the live cluster is only at {running.revision}"
 
 
-def _unconfirmed(member: MemberEvidence, running: _Running, forks: Sequence[int]) -> Ahead | None:
+def _check_weak_evidence(member: MemberEvidence, running: _LiveCluster, forks: Sequence[int]) -> DiskAhead | None:
     """Detect any index or revision above the live cluster's, even in a damaged file.
 
     A running member is exempt, because it may have advanced after the other members were queried.
     """
-    if runs_now(member):
+    if is_running(member):
         return None
     wal, db = member.wal, member.readable_db
     committed = max(wal.commit if wal else 0, db.applied_index if db else 0)
@@ -262,27 +264,27 @@ def _unconfirmed(member: MemberEvidence, running: _Running, forks: Sequence[int]
             f"the disk records entry {min(forks)} as committed, but the live cluster has a different entry at that "
             "index"
         )
-        return _suspected(member, "disk may be ahead", detail)
+        return _possibly_ahead(member, "disk may be ahead", detail)
     pending = not forks and _in_running_wal(member, committed, running)
     if committed > running.commit and not pending:
-        return _suspected(member, "disk may be ahead", _higher_index(committed, running))
-    applied = max(status.applied_index or status.raft_index for status in running.answers)
+        return _possibly_ahead(member, "disk may be ahead", _describe_higher_index(committed, running))
+    applied = max(status.applied_index or status.raft_index for status in running.statuses)
     unapplied = max(db.applied_index - applied, 0) if db and pending else 0
     revision = db.revision if db else 0
     if wal and not wal.cluster_id:  # a WAL without a cluster ID may belong to another cluster
         revision = _exact_revision(member)
     if revision > running.revision + unapplied:
-        return _suspected(member, "disk may be ahead", _higher_revision(revision, running))
+        return _possibly_ahead(member, "disk may be ahead", _describe_higher_revision(revision, running))
     return None
 
 
-def _in_running_wal(member: MemberEvidence, index: int, running: _Running) -> bool:
+def _in_running_wal(member: MemberEvidence, index: int, running: _LiveCluster) -> bool:
     """Return whether the live cluster's most up-to-date WAL has the member's entry ``index``, with the same term.
 
     Followers learn of a commit after the leader does. A leader that has just crashed can therefore have a higher commit
     index than they report, even though they have all of its committed entries.
     """
-    newest = max(running.logs, key=lambda wal: wal.last, default=None)
+    newest = max(running.wals, key=lambda wal: wal.last, default=None)
     if newest is None or member.wal is None:
         return False
     terms = [
@@ -291,15 +293,15 @@ def _in_running_wal(member: MemberEvidence, index: int, running: _Running) -> bo
     return bool(terms[0]) and terms[0] == terms[1]
 
 
-def _voters_unknown(member: MemberEvidence, running: _Running) -> Ahead | None:
+def _check_membership(member: MemberEvidence, running: _LiveCluster) -> DiskAhead | None:
     """Detect a live cluster whose member list includes neither this member nor a majority of the voters in its WAL."""
     wal, live_ids = member.wal, running.ids
-    if runs_now(member) or wal is None or not live_ids or not wal.voter_sets:
+    if is_running(member) or wal is None or not live_ids or not wal.voter_sets:
         return None
     voters = wal.voter_sets[-1].voters
     if wal.member_id in live_ids or wal.member_id not in voters or 2 * len(live_ids & set(voters)) > len(voters):
         return None
-    return _suspected(
+    return _possibly_ahead(
         member,
         "forced",
         f"the WAL lists {len(voters)} voters, but the live cluster has {len(live_ids)} "
@@ -309,11 +311,11 @@ def _voters_unknown(member: MemberEvidence, running: _Running) -> Ahead | None:
     )
 
 
-def _suspected(member: MemberEvidence, code: Literal["disk may be ahead", "forced"], detail: str) -> Ahead:
-    return Ahead(code=code, text=f"keep {member.name}'s disk: {detail}", detail=detail)
+def _possibly_ahead(member: MemberEvidence, code: Literal["disk may be ahead", "forced"], detail: str) -> DiskAhead:
+    return DiskAhead(code=code, text=f"keep {member.name}'s disk: {detail}", detail=detail)
 
 
-def _writes(member: MemberEvidence, first: int) -> int:
+def _max_writes_from(member: MemberEvidence, first: int) -> int:
     """Return an upper bound on the number of writes in the member's WAL, starting at index ``first``."""
     wal = member.wal
     if wal is None:

@@ -13,7 +13,7 @@ from requorum.verdict.model import Finding
 _DIGITS = re.compile("[0-9]{1,9}")
 
 
-def program_of(member: MemberEvidence, survey: Survey) -> str:
+def binary_version(member: MemberEvidence, survey: Survey) -> str:
     """Return the etcd version that the member would start with, or an empty string if it is unknown."""
     if member.known_deployment and member.known_deployment.version:
         return member.known_deployment.version
@@ -28,34 +28,34 @@ def data_minor(members: Sequence[MemberEvidence]) -> str:
     """
     versions = [minor_of(member.readable_db.cluster_version) for member in members if member.readable_db]
     return max(
-        (version for version in versions if version != "3.0" and _number(version)),
-        key=lambda version: _number(version) or (0, 0),
+        (version for version in versions if version != "3.0" and _parse_minor(version)),
+        key=lambda version: _parse_minor(version) or (0, 0),
         default="",
     )
 
 
-def _number(minor: str) -> tuple[int, int] | None:
+def _parse_minor(minor: str) -> tuple[int, int] | None:
     """Parse "3.5" as ``(3, 5)``. Return None for an invalid version, which a damaged db can contain."""
     major, _, rest = minor.partition(".")
     return (int(major), int(rest)) if _DIGITS.fullmatch(major) and _DIGITS.fullmatch(rest) else None
 
 
-def _steps(data_version: str, version: str) -> int:
+def _minors_ahead(data_version: str, version: str) -> int:
     """Return how many minor versions the binary is ahead of the data, or 0 if either version is unknown."""
-    data_number, binary_number = _number(data_version), _number(minor_of(version))
+    data_number, binary_number = _parse_minor(data_version), _parse_minor(minor_of(version))
     if data_number is None or binary_number is None:
         return 0
     (major, minor), (other_major, other_minor) = data_number, binary_number
     return other_minor - minor if major == other_major else 100
 
 
-def upgrades(survey: Survey, members: Sequence[MemberEvidence]) -> list[Finding]:
+def upgrade_findings(survey: Survey, members: Sequence[MemberEvidence]) -> list[Finding]:
     """Return a warning for each member whose next start would upgrade its data to the next minor version."""
     data_version = data_minor(members)
     findings = []
     for member in members:
-        version = program_of(member, survey)
-        if _steps(data_version, version) == 1 and member.known_deployment:
+        version = binary_version(member, survey)
+        if _minors_ahead(data_version, version) == 1 and member.known_deployment:
             text = (
                 f"starting etcd {version} would upgrade the data from {data_version}; once all members have upgraded, "
                 f"etcd {data_version} can no longer open it"
@@ -78,21 +78,23 @@ def refusal(survey: Survey, members: Sequence[MemberEvidence], *, as_is: bool) -
     """
     data_version = data_minor(members)
     usable = [member for member in members if member.layout and not member.layout.obstacle]
-    has_matching_binaries = any(minor_of(program_of(member, survey)) == data_version for member in usable)
+    has_matching_binaries = any(minor_of(binary_version(member, survey)) == data_version for member in usable)
     allowed = (0, 1) if as_is or has_matching_binaries else (0,)
-    incompatible = [member for member in members if _steps(data_version, program_of(member, survey)) not in allowed]
+    incompatible = [
+        member for member in members if _minors_ahead(data_version, binary_version(member, survey)) not in allowed
+    ]
     if not incompatible:
         return "", ""
     db_versions = [f"{member.name} ({member.readable_db.cluster_version})" for member in members if member.readable_db]
-    binary_versions = ", ".join(f"{member.name} {program_of(member, survey)}" for member in members)
+    binary_versions = ", ".join(f"{member.name} {binary_version(member, survey)}" for member in members)
     text = (
         f"the data was written by etcd {data_version} ({', '.join(db_versions)}), but the available binaries include a "
         f"different minor version ({binary_versions}); recovery requires the minor version that wrote the data"
     )
-    return text, _bring(data_version, incompatible)
+    return text, _install_hint(data_version, incompatible)
 
 
-def _bring(data_version: str, members: Sequence[MemberEvidence]) -> str:
+def _install_hint(data_version: str, members: Sequence[MemberEvidence]) -> str:
     """Return a hint on how to provide ``members`` with etcd binaries that match the data's version."""
     instructions = {
         member.name: ""

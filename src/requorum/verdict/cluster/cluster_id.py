@@ -20,11 +20,11 @@ from requorum.verdict.rules import Clusters
 Ambiguity = Reason[Clusters]
 
 
-def cluster_of(member: MemberEvidence) -> int:
+def cluster_id_of(member: MemberEvidence) -> int:
     return member.wal.cluster_id if member.wal else 0
 
 
-def chosen_cluster(
+def choose_cluster(
     survey: Survey, members: Sequence[MemberEvidence], findings: list[Finding]
 ) -> tuple[int, Ambiguity | None, tuple[int, ...]]:
     """Return the ID of the chosen cluster, the reason if the choice is ambiguous, and the competing cluster IDs.
@@ -38,13 +38,13 @@ def chosen_cluster(
     )
     if not disk_counts:
         return 0, None, ()
-    expected = max(len(survey.members), *(_configured(member) for member in survey.members))
+    expected = max(len(survey.members), *(_configured_size(member) for member in survey.members))
     lone_clusters = {
         cluster
         for cluster in disk_counts
         if disk_counts[cluster] == 1
         and expected > 1
-        and all(_lonely(wal) for wal in wals.values() if wal.cluster_id == cluster)
+        and all(_was_always_alone(wal) for wal in wals.values() if wal.cluster_id == cluster)
     }
     candidates = {cluster: size for cluster, size in disk_counts.items() if cluster not in lone_clusters} or dict(
         disk_counts
@@ -65,14 +65,14 @@ def chosen_cluster(
         ids = " and ".join(f"{cluster_id:x}" for cluster_id in leading)
         reason = f"the disks belong to different clusters, and {ids} are tied for the most disks"
         return leading[0], Reason("equal", reason), tuple(leading[1:])
-    if ahead := _holds_more(survey, members, leading[0]):
-        origin = f"cluster {cluster_of(ahead):x}" if cluster_of(ahead) else "no WAL, different members"
+    if ahead := _minority_member_ahead(survey, members, leading[0]):
+        origin = f"cluster {cluster_id_of(ahead):x}" if cluster_id_of(ahead) else "no WAL, different members"
         reason = (
             f"the disks belong to different clusters: most belong to {leading[0]:x}, but {ahead.name}'s disk "
             f"({origin}) reaches a higher revision, up to {highest_revision(ahead)}; check whether a backup was "
             "restored or the cluster was re-bootstrapped"
         )
-        return leading[0], Reason("minority ahead", reason), (cluster_of(ahead),) if cluster_of(ahead) else ()
+        return leading[0], Reason("minority ahead", reason), (cluster_id_of(ahead),) if cluster_id_of(ahead) else ()
     if leading[0] in lone_clusters and expected > 1:
         text = (
             f"the disk belongs to a one-member cluster, but {expected} members are expected; the member may have "
@@ -99,18 +99,18 @@ def _never_ran(cluster: int, wals: Iterable[LogEvidence]) -> bool:
     return all(wal.restored_at and wal.last_index <= wal.restored_at for wal in wals if wal.cluster_id == cluster)
 
 
-def _holds_more(survey: Survey, members: Sequence[MemberEvidence], chosen: int) -> MemberEvidence | None:
+def _minority_member_ahead(survey: Survey, members: Sequence[MemberEvidence], chosen: int) -> MemberEvidence | None:
     """Return the member whose disk is from another cluster of the same members and may be ahead of cluster ``chosen``.
 
     Return None if there is none, or if the chosen cluster has a leader. If a serving cluster came from a restore, that
     restore is taken to be intentional. A restored disk counts as belonging to these members whatever its peer URLs are.
     """
-    has_leader = any(member.status and member.status.leader for member in members if cluster_of(member) == chosen)
+    has_leader = any(member.status and member.status.leader for member in members if cluster_id_of(member) == chosen)
     if has_leader:
         return None
-    names = {member.name for member in members if cluster_of(member) == chosen}
-    ids = {peer.id for member in members if member.name in names for peer in _recorded(member)}
-    revisions = [_sure(member) for member in members if member.name in names]
+    names = {member.name for member in members if cluster_id_of(member) == chosen}
+    ids = {peer.id for member in members if member.name in names for peer in _peers_on_disk(member)}
+    revisions = [_certain_revision(member) for member in members if member.name in names]
     highest = max(
         [
             *revisions,
@@ -120,36 +120,36 @@ def _holds_more(survey: Survey, members: Sequence[MemberEvidence], chosen: int) 
     ahead = [
         member
         for member in members
-        if (cluster_of(member) != chosen if cluster_of(member) else _names_others(member, ids))
+        if (cluster_id_of(member) != chosen if cluster_id_of(member) else _lists_only_other_members(member, ids))
         and highest_revision(member) > highest
-        and (_restored(member) or of_these(member, members, chosen))
+        and (_was_restored(member) or shares_members(member, members, chosen))
     ]
     return max(ahead, key=highest_revision, default=None)
 
 
-def of_these(member: MemberEvidence, members: Sequence[MemberEvidence], chosen: int) -> bool:
+def shares_members(member: MemberEvidence, members: Sequence[MemberEvidence], chosen: int) -> bool:
     """Return whether the member's disk lists a peer with the name or peer URL of a member of cluster ``chosen``.
 
     Either match is enough, because names and URLs can change.
     """
     urls = {url for other in members for url in _peer_urls(other, chosen)}
-    names = {peer.name for other in members if cluster_of(other) == chosen for peer in _recorded(other)} - {""}
-    return any(peer.name in names or set(peer.peer_urls) & urls for peer in _recorded(member))
+    names = {peer.name for other in members if cluster_id_of(other) == chosen for peer in _peers_on_disk(other)} - {""}
+    return any(peer.name in names or set(peer.peer_urls) & urls for peer in _peers_on_disk(member))
 
 
-def _names_others(member: MemberEvidence, ids: Collection[int]) -> bool:
+def _lists_only_other_members(member: MemberEvidence, ids: Collection[int]) -> bool:
     """Return whether the member's db lists peers and none of them is in ``ids``. Return False if ``ids`` is empty."""
     peer_ids = {peer.id for peer in member.sound_db.peers} if member.sound_db else set()
     return bool(peer_ids and ids) and not peer_ids & set(ids)
 
 
-def _recorded(member: MemberEvidence) -> tuple[Peer, ...]:
+def _peers_on_disk(member: MemberEvidence) -> tuple[Peer, ...]:
     """Return the peers listed in the member's WAL and db."""
     wal_peers = member.wal.peers if member.wal else ()
     return (*wal_peers, *(member.readable_db.peers if member.readable_db else ()))
 
 
-def _restored(member: MemberEvidence) -> bool:
+def _was_restored(member: MemberEvidence) -> bool:
     """Return whether the member's WAL shows a restore from a snapshot."""
     return member.wal is not None and bool(member.wal.restored_at)
 
@@ -157,12 +157,12 @@ def _restored(member: MemberEvidence) -> bool:
 def _peer_urls(member: MemberEvidence, cluster: int) -> set[str]:
     """Return the member's configured peer URLs, plus all peer URLs in its db if its disk belongs to ``cluster``."""
     urls = set(member.known_config.peer_urls) if member.known_config else set()
-    if cluster_of(member) == cluster and member.readable_db:
+    if cluster_id_of(member) == cluster and member.readable_db:
         urls |= {url for peer in member.readable_db.peers for url in peer.peer_urls}
     return urls
 
 
-def _sure(member: MemberEvidence) -> int:
+def _certain_revision(member: MemberEvidence) -> int:
     """Return the revision that the member's disk is certain to reach, from its db or from an exact WAL replay."""
     db, replay = member.sound_db, member.replay
     if db is None:
@@ -170,13 +170,13 @@ def _sure(member: MemberEvidence) -> int:
     return max(db.revision, replay.revision if replay and not replay.doubts else 0)
 
 
-def _configured(member: MemberEvidence) -> int:
+def _configured_size(member: MemberEvidence) -> int:
     if member.known_config and member.known_config.initial_cluster:
         return len(member.known_config.initial_cluster.split(","))
     return 1
 
 
-def _lonely(wal: LogEvidence) -> bool:
+def _was_always_alone(wal: LogEvidence) -> bool:
     """Return whether every configuration in the WAL has the WAL's owner as the only voter, and no learners."""
     return bool(wal.voter_sets) and all(
         len(voter_set.voters) == 1 and not voter_set.learners and wal.member_id in voter_set.voters

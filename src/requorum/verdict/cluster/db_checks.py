@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Sequence
 from dataclasses import dataclass, field
 
-from requorum.evidence.model import MOST_COMPACTIONS, Comparison, DbEvidence, LogEvidence, MemberEvidence, Unknown
-from requorum.evidence.timelines import founded, restored_with
+from requorum.evidence.model import MAX_COMPACTIONS, Comparison, DbEvidence, LogEvidence, MemberEvidence, Unknown
+from requorum.evidence.timelines import count_bootstrap_entries, member_restore_revision
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.model import Finding
 
@@ -29,24 +29,24 @@ class DbChecks:
     - ``forced``: the member was forced into a new cluster, and its WAL does not show what it wrote afterward.
     """
 
-    refuted: dict[str, str]
-    unfit: dict[str, str]
+    rejected: dict[str, str]
+    unstartable: dict[str, str]
     altered: dict[str, str]
-    elsewhere: frozenset[str] = frozenset()
-    alone: dict[str, str] = field(default_factory=dict)
-    joined: tuple[str, ...] = ()
+    redundant: frozenset[str] = frozenset()
+    restored_alone: dict[str, str] = field(default_factory=dict)
+    restored_and_joined: tuple[str, ...] = ()
     forced: tuple[str, ...] = ()
 
     @property
-    def apart(self) -> Doubt | None:
+    def unbounded(self) -> Doubt | None:
         """The reason why a member with a failed db may have acknowledged writes that the others lack, or None."""
-        for name, reason in self.alone.items():
+        for name, reason in self.restored_alone.items():
             return Reason("restored-alone", f"{name}: {reason}")
-        if self.joined:
+        if self.restored_and_joined:
             # A conditional write may have succeeded on this member only, and every Kubernetes write is conditional.
             return Reason(
                 "restored-member-joined",
-                f"{' and '.join(self.joined)} ran in the cluster on copied or restored data, and may have "
+                f"{' and '.join(self.restored_and_joined)} ran in the cluster on copied or restored data, and may have "
                 "acknowledged writes that the other members lack",
             )
         if self.forced:
@@ -60,17 +60,17 @@ class DbChecks:
     @property
     def contradicted(self) -> frozenset[str]:
         """The names of the members whose dbs are rejected or unstartable."""
-        return frozenset((*self.refuted, *self.unfit))
+        return frozenset((*self.rejected, *self.unstartable))
 
     def findings(self) -> tuple[Finding, ...]:
         """Return a finding for each db that failed a check."""
         return tuple(
             Finding(code="db-contradicted", level="danger", subject=name, text=f"failed a consistency check: {reason}")
-            for name, reason in {**self.unfit, **self.refuted}.items()
+            for name, reason in {**self.unstartable, **self.rejected}.items()
         )
 
 
-def check(
+def check_dbs(
     members: Sequence[MemberEvidence], compared: Sequence[Comparison] = (), removed: Sequence[str] = ()
 ) -> DbChecks:
     """Check the dbs of ``members`` against their WALs, their own records and each other.
@@ -103,53 +103,57 @@ def check(
                 f"{alignment.index} or at a later entry with identical writes ({alignment.why})"
             )
         elif not (alignment is not None and alignment.kind in ("records", "start")):
-            reason = _beyond_all(member, db, members)
+            reason = _check_index_beyond_wals(member, db, members)
             if reason:
                 rejected[member.name] = reason
-        if reason := _restored_beside(member, members):
+        if reason := _check_separate_restore(member, members):
             rejected[member.name] = reason
-        if reason := _compacted(member, db, members):
+        if reason := _check_compact_revision(member, db, members):
             rejected[member.name] = reason
-        reason = _names_others(member, db)
+        reason = _check_member_list(member, db)
         if reason and alignment is not None and alignment.kind in ("records", "moved", "unclear"):
             unstartable.setdefault(member.name, reason)
         elif reason:
             rejected.setdefault(member.name, f"the db was not produced by this WAL ({reason})")
-        if reason := _term(member.wal, db) or _storage(db):
+        if reason := _check_term(member.wal, db) or _check_storage_version(db):
             unstartable.setdefault(member.name, reason)
     sound = [member for member in members if member.sound_db and member.name not in rejected]
-    for name, reason in (*_outvoted(sound), *_compacted_otherwise(sound)):
+    for name, reason in (*_metadata_outliers(sound), *_compaction_outliers(sound)):
         unstartable.setdefault(name, reason)
     return DbChecks(
-        refuted=rejected,
-        unfit={name: reason for name, reason in unstartable.items() if name not in rejected},
+        rejected=rejected,
+        unstartable={name: reason for name, reason in unstartable.items() if name not in rejected},
         altered={name: reason for name, reason in altered.items() if name not in rejected},
-        elsewhere=frozenset(
+        redundant=frozenset(
             member.name
             for member in members
             if member.name in rejected
             and member.readable_db
-            and _elsewhere(
+            and _is_redundant(
                 member.name,
                 member.readable_db,
                 compared,
                 {*removed, *(other.name for other in members)} - {*rejected, *altered},
             )
         ),
-        alone={
+        restored_alone={
             member.name: reason
             for member in members
             if member.name in rejected
             and (
-                reason := _restored_alone(member, [other for other in members if other.name not in rejected], compared)
+                reason := _check_restored_alone(
+                    member, [other for other in members if other.name not in rejected], compared
+                )
             )
         },
-        joined=tuple(member.name for member in members if _joined(member, members, rejected.get(member.name, ""))),
-        forced=tuple(member.name for member in members if _threw_others_out(member, members)),
+        restored_and_joined=tuple(
+            member.name for member in members if _joined_after_restore(member, members, rejected.get(member.name, ""))
+        ),
+        forced=tuple(member.name for member in members if _was_forced(member, members)),
     )
 
 
-def _threw_others_out(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
+def _was_forced(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
     """Return whether the member's db marks current voters as removed, and its WAL is missing or incomplete.
 
     The voters come from the most up-to-date WAL of the other members. A db lags behind the acknowledged writes, so
@@ -163,7 +167,7 @@ def _threw_others_out(member: MemberEvidence, members: Sequence[MemberEvidence])
     return not (wal and wal.end_is_read and wal.last_index >= db.consistent_index)
 
 
-def _joined(member: MemberEvidence, members: Sequence[MemberEvidence], reason: str) -> bool:
+def _joined_after_restore(member: MemberEvidence, members: Sequence[MemberEvidence], reason: str) -> bool:
     """Return whether a member received entries after it was restored separately or given a db of another incarnation.
 
     The bootstrap entries, one per member, do not count, because they are not client writes.
@@ -171,28 +175,28 @@ def _joined(member: MemberEvidence, members: Sequence[MemberEvidence], reason: s
     wal, db = member.wal, member.sound_db
     if wal:
         others = [other.log for other in members if other is not member]
-        return bool(restored_beside(wal, others)) and wal.last_index > (wal.restored_at or 0)
+        return bool(describe_separate_restore(wal, others)) and wal.last_index > (wal.restored_at or 0)
     if db is None:
         return False
     rejected = db.alignment is not None and db.alignment.kind == "refuted"
-    restored = rejected or bool(_restored_beside(member, members))
-    return bool(reason) and restored and db.consistent_index > founded(members)
+    restored = rejected or bool(_check_separate_restore(member, members))
+    return bool(reason) and restored and db.consistent_index > count_bootstrap_entries(members)
 
 
-def _restored_alone(member: MemberEvidence, others: Sequence[MemberEvidence], compared: Sequence[Comparison]) -> str:
+def _check_restored_alone(
+    member: MemberEvidence, others: Sequence[MemberEvidence], compared: Sequence[Comparison]
+) -> str:
     """Explain why ``others`` lack the snapshot that ``member`` was restored from, or return an empty string.
 
     This happens when a backup is restored on one member and the others are started empty. They have then either not
     reached the snapshot's revision, or reached it with different records.
     """
-    snapshot_revision = restored_with(member, founded(others))
-    reached = max(map(_at_most, others), default=0)
+    snapshot_revision = member_restore_revision(member, count_bootstrap_entries(others))
+    reached = max(map(_unbumped_revision, others), default=0)
     others_empty = all(other.readable_db.revision < 2 for other in others if other.readable_db)
-    if reached and others_empty and member.wal is None and _at_most(member) > 1:
-        return (
-            f"the db reaches revision {_at_most(member)} and has no WAL, while the other members' dbs are still empty"
-        )
-    if not snapshot_revision or not reached or not _restored_beside(member, others):
+    if reached and others_empty and member.wal is None and _unbumped_revision(member) > 1:
+        return f"the db reaches revision {_unbumped_revision(member)} and has no WAL, while the other members' dbs are still empty"
+    if not snapshot_revision or not reached or not _check_separate_restore(member, others):
         return ""
     if snapshot_revision > reached:
         return (
@@ -221,13 +225,13 @@ def _restored_alone(member: MemberEvidence, others: Sequence[MemberEvidence], co
     return ""
 
 
-def _at_most(member: MemberEvidence) -> int:
+def _unbumped_revision(member: MemberEvidence) -> int:
     """Return the revision after replaying the member's WAL, minus any revision bump, or 0 without a sound db."""
     db = member.sound_db
     return max(db.revision, member.replay.revision if member.replay else 0) - db.bumped if db else 0
 
 
-def _elsewhere(name: str, db: DbEvidence, compared: Sequence[Comparison], others: Collection[str]) -> bool:
+def _is_redundant(name: str, db: DbEvidence, compared: Sequence[Comparison], others: Collection[str]) -> bool:
     """Return whether one of ``others`` has the same records as ``db`` up to that db's revision."""
     for comparison in compared:
         values = {result.member: result.value for result in comparison.stands}
@@ -236,36 +240,36 @@ def _elsewhere(name: str, db: DbEvidence, compared: Sequence[Comparison], others
     return False
 
 
-def restored_beside(log: LogEvidence | Unknown, others: Sequence[LogEvidence | Unknown]) -> str:
+def describe_separate_restore(wal: LogEvidence | Unknown, others: Sequence[LogEvidence | Unknown]) -> str:
     """Return a message if this WAL starts from a restore while another WAL of the same cluster starts empty.
 
     Otherwise return an empty string. A restore with the cluster's own token produces the same IDs and bootstrap
     entries, so only the initial contents of the store distinguish the two.
     """
-    if not isinstance(log, LogEvidence) or not log.restored_at:
+    if not isinstance(wal, LogEvidence) or not wal.restored_at:
         return ""
     if any(
-        isinstance(other, LogEvidence) and other.restored_at == 0 and other.cluster_id == log.cluster_id
+        isinstance(other, LogEvidence) and other.restored_at == 0 and other.cluster_id == wal.cluster_id
         for other in others
     ):
         return (
-            f"the member was restored from a snapshot at entry {log.restored_at}, but other members' WALs start "
+            f"the member was restored from a snapshot at entry {wal.restored_at}, but other members' WALs start "
             "from an empty store"
         )
     return ""
 
 
-def _restored_beside(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str:
+def _check_separate_restore(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str:
     """Return a message if the member was restored while others started empty. Use its db if it has no WAL."""
     others = [other.wal for other in members if other is not member and other.wal]
-    if member.wal or not restored_with(member, founded(members)):
-        return restored_beside(member.log, others)
+    if member.wal or not member_restore_revision(member, count_bootstrap_entries(members)):
+        return describe_separate_restore(member.log, others)
     if any(other.restored_at == 0 for other in others):
         return "the member was restored from a snapshot, but other members' WALs start from an empty store"
     return ""
 
 
-def _beyond_all(member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence]) -> str:
+def _check_index_beyond_wals(member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence]) -> str:
     """Return a message if the db's index is ahead of every WAL although its revision is not ahead of the other members."""
     ends = [max(other.wal.end_index, other.wal.commit) for other in members if other.wal]
     if not ends or db.consistent_index <= max(ends):
@@ -288,7 +292,7 @@ def _beyond_all(member: MemberEvidence, db: DbEvidence, members: Sequence[Member
     )
 
 
-def _compacted(member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence]) -> str:
+def _check_compact_revision(member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence]) -> str:
     """Return a message if the db's compact revision is after its last record and no WAL or other db confirms it.
 
     etcd would open the store at that revision.
@@ -308,7 +312,7 @@ def _compacted(member: MemberEvidence, db: DbEvidence, members: Sequence[MemberE
     )
 
 
-def _names_others(member: MemberEvidence, db: DbEvidence) -> str:
+def _check_member_list(member: MemberEvidence, db: DbEvidence) -> str:
     """Return a message if the member lists of the db and the WAL have no member in common.
 
     The index cannot distinguish two restores, because every three-member restore ends at entry 3. Also, etcd 3.6 and
@@ -322,7 +326,7 @@ def _names_others(member: MemberEvidence, db: DbEvidence) -> str:
     return "the db and the WAL list different members" if wal_ids and db_ids and not wal_ids & db_ids else ""
 
 
-def _term(wal: LogEvidence | None, db: DbEvidence) -> str:
+def _check_term(wal: LogEvidence | None, db: DbEvidence) -> str:
     """Return a message if the db's term contradicts the WAL. etcd would then stop saving its consistent index."""
     if not db.term or wal is None:
         return ""
@@ -334,7 +338,7 @@ def _term(wal: LogEvidence | None, db: DbEvidence) -> str:
     return ""
 
 
-def _storage(db: DbEvidence) -> str:
+def _check_storage_version(db: DbEvidence) -> str:
     """Return a message if etcd cannot have written the db's storage version.
 
     The storage version equals the cluster version, or is one minor version lower during an upgrade. etcd 3.6 and later
@@ -354,7 +358,7 @@ def _storage(db: DbEvidence) -> str:
     )
 
 
-def _compacted_otherwise(members: Sequence[MemberEvidence]) -> list[tuple[str, str]]:
+def _compaction_outliers(members: Sequence[MemberEvidence]) -> list[tuple[str, str]]:
     """Return (member name, reason) for each db with an implausible compact revision.
 
     A compact revision is implausible if no other db or WAL has it, two other dbs agree on a different one, and no entry
@@ -369,7 +373,7 @@ def _compacted_otherwise(members: Sequence[MemberEvidence]) -> list[tuple[str, s
         if votes[db.compact_revision] > 1 or db.compact_revision in wal_compactions:
             continue
         others = [other for other in dbs.values() if votes[other.compact_revision] > 1]
-        if any(_cannot_be(db, other, wal_compactions, wals) for other in others):
+        if any(_compactions_conflict(db, other, wal_compactions, wals) for other in others):
             revision = others[0].compact_revision
             outliers.append(
                 (name, f"the db's compact revision is {db.compact_revision}, but other members have {revision}")
@@ -377,7 +381,7 @@ def _compacted_otherwise(members: Sequence[MemberEvidence]) -> list[tuple[str, s
     return outliers
 
 
-def _cannot_be(
+def _compactions_conflict(
     db: DbEvidence, other: DbEvidence, wal_compactions: Collection[int], wals: Sequence[LogEvidence]
 ) -> bool:
     """Return whether no entry between the indexes of two dbs can explain their different compact revisions.
@@ -389,14 +393,14 @@ def _cannot_be(
     if lower.compact_revision > higher.compact_revision:
         return True
     covered = any(
-        wal.classified_above <= first and wal.last_index >= last and len(wal.compactions) < MOST_COMPACTIONS
+        wal.classified_above <= first and wal.last_index >= last and len(wal.compactions) < MAX_COMPACTIONS
         for wal in wals
     )
     return covered and higher.compact_revision not in wal_compactions
 
 
-_Facts = Callable[[DbEvidence], Hashable]
-_SHARED: tuple[tuple[str, _Facts, bool], ...] = (
+_Getter = Callable[[DbEvidence], Hashable]
+_SHARED_METADATA: tuple[tuple[str, _Getter, bool], ...] = (
     ("cluster version", lambda db: db.cluster_version, False),
     ("authentication setting", lambda db: db.auth_enabled, False),
     (
@@ -417,14 +421,14 @@ stores no raft configuration in its db, and runs alongside 3.5 during an upgrade
 """
 
 
-def _outvoted(members: Sequence[MemberEvidence]) -> list[tuple[str, str]]:
+def _metadata_outliers(members: Sequence[MemberEvidence]) -> list[tuple[str, str]]:
     """Return (member name, reason) for each db whose metadata differs from the majority of three or more dbs."""
     dbs = {member.name: member.readable_db for member in members if member.readable_db}
-    if len(dbs) < 3 or _changed_between(members):
+    if len(dbs) < 3 or _metadata_may_have_changed(members):
         return []
-    with_extra_members = {member.name for member in members if _knows_more_members(member, members)}
+    with_extra_members = {member.name for member in members if _lists_extra_members(member, members)}
     outliers = []
-    for label, getter, is_membership in _SHARED:
+    for label, getter, is_membership in _SHARED_METADATA:
         votes = Counter(db_value for db in dbs.values() if (db_value := getter(db)) is not None)
         value, vote_count = votes.most_common(1)[0] if votes else (None, 0)
         if len(votes) > 1 and 2 * vote_count > len(dbs):
@@ -436,7 +440,7 @@ def _outvoted(members: Sequence[MemberEvidence]) -> list[tuple[str, str]]:
     return outliers
 
 
-def _knows_more_members(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
+def _lists_extra_members(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
     """Return whether the member's db is ahead of every WAL and lists a strict superset of their members.
 
     The entries that added the extra members were then lost when disks were wiped or rolled back.
@@ -450,7 +454,7 @@ def _knows_more_members(member: MemberEvidence, members: Sequence[MemberEvidence
     return member.readable_db.consistent_index > max(wal.last_index for wal in wals) and db_ids > wal_ids
 
 
-def _changed_between(members: Sequence[MemberEvidence]) -> bool:
+def _metadata_may_have_changed(members: Sequence[MemberEvidence]) -> bool:
     """Return whether an entry between the dbs' consistent indexes may have changed the members, versions or users."""
     indexes = [member.readable_db.consistent_index for member in members if member.readable_db]
     changes = [index for member in members if member.wal for index in member.wal.shared_changes]

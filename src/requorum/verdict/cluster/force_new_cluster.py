@@ -9,9 +9,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from requorum.evidence.model import LogEvidence, MemberEvidence
-from requorum.verdict.cluster.db_checks import restored_beside
+from requorum.verdict.cluster.db_checks import describe_separate_restore
 from requorum.verdict.cluster.view import ClusterView
-from requorum.verdict.cluster.wal_checks import enough, majority, read_to_end
+from requorum.verdict.cluster.wal_checks import majority, read_quorum, was_read_to_end
 from requorum.verdict.codes import Doubt, Reason
 
 
@@ -24,12 +24,12 @@ class ForcedSplit:
     - ``index``: the first entry of the split, or 0 if it is unknown.
     """
 
-    before: tuple[int, ...]
-    how: str
+    former_voters: tuple[int, ...]
+    description: str
     index: int = 0
 
 
-def parting(member: MemberEvidence, others: Iterable[MemberEvidence]) -> ForcedSplit | None:
+def find_forced_split(member: MemberEvidence, others: Iterable[MemberEvidence]) -> ForcedSplit | None:
     """Return evidence that the member became the only voter by force, or None if there is none.
 
     Either its WAL removes all other voters at once, or it is already the only voter when its WAL begins and another
@@ -38,11 +38,13 @@ def parting(member: MemberEvidence, others: Iterable[MemberEvidence]) -> ForcedS
     wal = member.wal
     if wal is None or not wal.voter_sets or wal.voter_sets[-1].voters != (wal.member_id,):
         return None
-    index, former_voters = forced(wal)
+    index, former_voters = find_forced_removals(wal)
     if index:
         removed = "the other voter" if len(former_voters) == 2 else f"the other {len(former_voters) - 1} voters at once"
         return ForcedSplit(
-            before=former_voters, how=f"removed {removed} at entry {index}, as `--force-new-cluster` does", index=index
+            former_voters=former_voters,
+            description=f"removed {removed} at entry {index}, as `--force-new-cluster` does",
+            index=index,
         )
     first_set = wal.voter_sets[0]
     if len(wal.voter_sets) > 1 or first_set.index <= 1:
@@ -58,40 +60,43 @@ def parting(member: MemberEvidence, others: Iterable[MemberEvidence]) -> ForcedS
             ):
                 since = f"since before its WAL begins (entry {first_set.index})"
                 return ForcedSplit(
-                    before=voters, how=f"has been the only voter {since}, but {other.name} has no record of that change"
+                    former_voters=voters,
+                    description=f"has been the only voter {since}, but {other.name} has no record of that change",
                 )
     return None
 
 
-def forced(log: LogEvidence) -> tuple[int, tuple[int, ...]]:
+def find_forced_removals(wal: LogEvidence) -> tuple[int, tuple[int, ...]]:
     """Find the entries that ``--force-new-cluster`` writes. Return their first index and the former voters, or (0, ()).
 
     They remove all other voters, one per entry, at the very end of a term. Learners may remain. Removing the members by
     hand leaves the same pattern only if the last member is restarted before any further write. See
     restartAsStandaloneNode and createConfChangeEnts in etcd's etcdserver/raft.go.
     """
-    sets = log.voter_sets
-    if len(sets) < 2 or sets[-1].voters != (log.member_id,):
+    sets = wal.voter_sets
+    if len(sets) < 2 or sets[-1].voters != (wal.member_id,):
         return 0, ()
     sizes = [len(voter_set.voters) + len(voter_set.learners) for voter_set in sets]
     first = len(sets) - 1
-    while first > 1 and sets[first - 1].index == sets[first].index - 1 and log.member_id in sets[first - 1].voters:
+    while first > 1 and sets[first - 1].index == sets[first].index - 1 and wal.member_id in sets[first - 1].voters:
         if sizes[first - 2] != sizes[first - 1] + 1:
             break
         first -= 1
     former_voters = sets[first - 1].voters
-    ends_term = any(entries.last == sets[-1].index for entries in log.runs) and log.last_index > sets[-1].index
-    if log.member_id not in former_voters or sizes[first - 1] - sizes[-1] != len(sets) - first or not ends_term:
+    ends_term = any(entries.last == sets[-1].index for entries in wal.runs) and wal.last_index > sets[-1].index
+    if wal.member_id not in former_voters or sizes[first - 1] - sizes[-1] != len(sets) - first or not ends_term:
         return 0, ()
     return sets[first].index, former_voters
 
 
-def tell_all(members: Iterable[MemberEvidence], voters: Sequence[int], founders: Iterable[int]) -> set[int]:
+def voters_with_complete_wals(
+    members: Iterable[MemberEvidence], voters: Sequence[int], initial_members: Iterable[int]
+) -> set[int]:
     """Return the IDs of the ``voters`` whose WALs show everything that they ever acknowledged.
 
     Such a WAL was read to the end, and was not re-created, restored separately or truncated by ``--force-new-cluster``.
     """
-    initial_ids = set(founders)
+    initial_ids = set(initial_members)
     members = tuple(members)
     wals = [member.log for member in members]
     return {
@@ -99,23 +104,23 @@ def tell_all(members: Iterable[MemberEvidence], voters: Sequence[int], founders:
         for member in members
         if (wal := member.wal)
         and wal.member_id in voters
-        and read_to_end(member)
+        and was_read_to_end(member)
         and not wal.blank
         and not (wal.born_term > 1 and wal.member_id in initial_ids)
-        and not restored_beside(wal, wals)
-        and not forced(wal)[0]
+        and not describe_separate_restore(wal, wals)
+        and not find_forced_removals(wal)[0]
     }
 
 
-def founders_of(members: Iterable[MemberEvidence]) -> set[int]:
+def initial_member_ids(members: Iterable[MemberEvidence]) -> set[int]:
     """Return the IDs of the cluster's initial members, according to the WALs."""
     return {peer_id for member in members if member.wal for peer_id in member.wal.founders}
 
 
-def _goes_on(member: MemberEvidence, split: ForcedSplit, head: MemberEvidence) -> bool:
+def _continues_after_split(member: MemberEvidence, split: ForcedSplit, head: MemberEvidence) -> bool:
     """Return whether ``member`` is a former voter with entries, from the split on, that ``head`` never received."""
     wal, head_wal = member.wal, head.wal
-    if wal is None or head_wal is None or wal.member_id not in split.before:
+    if wal is None or head_wal is None or wal.member_id not in split.former_voters:
         return False
     return any(
         entries.last >= split.index
@@ -128,7 +133,7 @@ def _goes_on(member: MemberEvidence, split: ForcedSplit, head: MemberEvidence) -
     )
 
 
-def unproven(cluster: ClusterView, members: Sequence[MemberEvidence]) -> Doubt | None:
+def check_forced_head(cluster: ClusterView, members: Sequence[MemberEvidence]) -> Doubt | None:
     """Return a doubt if ``--force-new-cluster`` may have dropped acknowledged writes from the most up-to-date WAL.
 
     To rule that out, enough former voters must have complete WALs. Any entries that they have after the split belong to
@@ -140,7 +145,7 @@ def unproven(cluster: ClusterView, members: Sequence[MemberEvidence]) -> Doubt |
         for member in members
         if member.wal and member.wal.cluster_id == cluster.cluster_id and member is not head
     ]
-    split = parting(head, others) if head is not None else None
+    split = find_forced_split(head, others) if head is not None else None
     if split is None or head is None:
         return None
     committed = max(split.index - 1, *(member.wal.commit for member in others if member.wal), 0)
@@ -148,51 +153,51 @@ def unproven(cluster: ClusterView, members: Sequence[MemberEvidence]) -> Doubt |
         member.name
         for member in others
         if member.wal
-        and member.wal.member_id in split.before
+        and member.wal.member_id in split.former_voters
         and member.wal.end_is_read
         and member.wal.last_index < committed
-        and not forced(member.wal)[0]
+        and not find_forced_removals(member.wal)[0]
     )
-    if len(split.before) - len(lacking) < majority(len(split.before)):
+    if len(split.former_voters) - len(lacking) < majority(len(split.former_voters)):
         return Reason(
             "forced-member",
-            f"{head.name} {split.how}; some former voters' disks were rolled back and their earlier contents "
+            f"{head.name} {split.description}; some former voters' disks were rolled back and their earlier contents "
             f"are unknown: a quorum once had entry {committed}, but the WAL ends before it on "
             f"{' and '.join(lacking)}",
         )
-    complete = tell_all(others, split.before, founders_of(members))
-    ahead = [member for member in others if split.index and _goes_on(member, split, head)]
+    complete = voters_with_complete_wals(others, split.former_voters, initial_member_ids(members))
+    ahead = [member for member in others if split.index and _continues_after_split(member, split, head)]
     not_ahead = complete - {member.wal.member_id for member in ahead if member.wal}
-    if ahead and len(split.before) - len(not_ahead) >= majority(len(split.before)):
+    if ahead and len(split.former_voters) - len(not_ahead) >= majority(len(split.former_voters)):
         return Reason(
             "forced-member",
-            f"{head.name} {split.how}; later entries on {' and '.join(sorted(member.name for member in ahead))} "
+            f"{head.name} {split.description}; later entries on {' and '.join(sorted(member.name for member in ahead))} "
             f"never reached {head.name}, and no quorum elected it in its later terms",
         )
-    required = enough(len(split.before))
+    required = read_quorum(len(split.former_voters))
     if len(complete) >= required:
         return None
     return Reason(
         "forced-member",
-        f"{head.name} {split.how}; it discarded any entries that it did not know to be committed, and too few "
+        f"{head.name} {split.description}; it discarded any entries that it did not know to be committed, and too few "
         f"former voters have a complete WAL to show which ({len(complete)} found, {required} needed)",
     )
 
 
-def serves_alone(stopped: Sequence[MemberEvidence], led: Sequence[MemberEvidence]) -> str:
+def describe_forced_live_member(stopped: Sequence[MemberEvidence], serving: Sequence[MemberEvidence]) -> str:
     """Describe a serving member that may have been forced into a one-member cluster, or return an empty string.
 
     The member is reported only if a stopped member may have writes that it lacks.
     """
-    for member in led:
-        split = parting(member, stopped)
+    for member in serving:
+        split = find_forced_split(member, stopped)
         if split is None or member.status is None or len(member.status.members) != 1:
             continue
-        others = [other for other in stopped if other.wal is None or other.wal.member_id in split.before]
+        others = [other for other in stopped if other.wal is None or other.wal.member_id in split.former_voters]
         if others:
             return (
                 f"{member.name} is serving as a one-member cluster and may have been forced into it: it "
-                f"{split.how}; {' and '.join(other.name for other in others)} may have writes that "
+                f"{split.description}; {' and '.join(other.name for other in others)} may have writes that "
                 f"{member.name} lacks"
             )
     return ""

@@ -22,9 +22,9 @@ class Identities:
     - ``moved``: members whose configured peer URLs differ from the registered ones, each with the registered URLs.
     """
 
-    twice: dict[str, str]
+    same_disk: dict[str, str]
     copies: dict[str, str]
-    spare: frozenset[str]
+    extra_copies: frozenset[str]
     moved: dict[str, tuple[str, ...]]
     findings: tuple[Finding, ...]
 
@@ -41,13 +41,13 @@ def member_id(member: MemberEvidence) -> int:
     return 0
 
 
-def identities(survey: Survey) -> Identities:
+def identify_members(survey: Survey) -> Identities:
     """Find the shared disks, copied disks and changed peer URLs in a survey."""
     findings: list[Finding] = []
-    same_disk = _twice(survey.members, findings)
+    same_disk = _find_shared_disks(survey.members, findings)
     distinct = [member for member in survey.members if member.name not in same_disk]
-    peers = recorded(distinct)
-    copies, extra_copies = _copies(distinct, peers, findings)
+    peers = recorded_peers(distinct)
+    copies, extra_copies = _find_copies(distinct, peers, findings)
     moved = {
         member.name: peers[member_id(member)].peer_urls
         for member in distinct
@@ -61,35 +61,37 @@ def identities(survey: Survey) -> Identities:
     for name, urls in moved.items():
         text = f"the configured peer URL differs from the one registered in the cluster ({', '.join(urls)})"
         findings.append(Finding(code="peer-url-changed", level="warning", subject=name, text=text))
-    return Identities(twice=same_disk, copies=copies, spare=extra_copies, moved=moved, findings=tuple(findings))
+    return Identities(
+        same_disk=same_disk, copies=copies, extra_copies=extra_copies, moved=moved, findings=tuple(findings)
+    )
 
 
-def recorded(members: Iterable[MemberEvidence]) -> dict[int, Peer]:
+def recorded_peers(members: Iterable[MemberEvidence]) -> dict[int, Peer]:
     """Return every peer listed in the WALs and dbs by ID, with its most frequently recorded name and peer URLs."""
     variants: dict[int, Counter[Peer]] = defaultdict(Counter)
     for member in members:
         if member.wal:
             for peer in member.wal.peers:
-                variants[peer.id][_plain(peer)] += 1
+                variants[peer.id][_normalize_peer(peer)] += 1
         if member.readable_db and not member.readable_db.faults:
             for peer in member.readable_db.peers:
-                variants[peer.id][_plain(peer)] += 1
+                variants[peer.id][_normalize_peer(peer)] += 1
     return {peer_id: votes.most_common(1)[0][0] for peer_id, votes in variants.items()}
 
 
-def _plain(peer: Peer) -> Peer:
+def _normalize_peer(peer: Peer) -> Peer:
     return Peer(id=peer.id, name=peer.name, peer_urls=tuple(sorted(peer.peer_urls)))
 
 
-def _twice(members: Sequence[MemberEvidence], findings: list[Finding]) -> dict[str, str]:
+def _find_shared_disks(members: Sequence[MemberEvidence], findings: list[Finding]) -> dict[str, str]:
     """Map each member that uses another member's files to that member's name, and append a finding for it.
 
     A shared disk is attributed to the member whose ID it carries.
     """
     same_disk: dict[str, str] = {}
     file_owners: dict[str, MemberEvidence] = {}
-    peers = recorded(members)
-    for member in sorted(members, key=lambda member: not _at_home(member, peers)):
+    peers = recorded_peers(members)
+    for member in sorted(members, key=lambda member: not _owns_disk(member, peers)):
         other = next((file_owners[file] for file in member.disk if file in file_owners), None)
         if other:
             same_disk[member.name] = other.name
@@ -105,7 +107,7 @@ def _twice(members: Sequence[MemberEvidence], findings: list[Finding]) -> dict[s
     return same_disk
 
 
-def _at_home(member: MemberEvidence, peers: dict[int, Peer]) -> bool:
+def _owns_disk(member: MemberEvidence, peers: dict[int, Peer]) -> bool:
     """Return whether the member is configured with a peer URL that is registered for the member ID on its disk."""
     peer = peers.get(member.wal.member_id) if member.wal else None
     return (
@@ -115,7 +117,7 @@ def _at_home(member: MemberEvidence, peers: dict[int, Peer]) -> bool:
     )
 
 
-def _copies(
+def _find_copies(
     members: Sequence[MemberEvidence], peers: dict[int, Peer], findings: list[Finding]
 ) -> tuple[dict[str, str], frozenset[str]]:
     """Return the members whose disk has another member's ID, and the subset that does not represent that ID.

@@ -4,18 +4,18 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from requorum.abridge import abridged
-from requorum.evidence.model import SHORT, STARTUP, DbEvidence, LogEvidence, MemberEvidence, Survey, Unknown, known
-from requorum.evidence.shutdown_record import Disk, PowerOff
+from requorum.evidence.model import SHORT_END, STARTUP, DbEvidence, LogEvidence, MemberEvidence, Survey, Unknown, known
+from requorum.evidence.shutdown_record import RecordedDisk, ShutdownRecord
 from requorum.verdict.model import Finding
 
 
-def newest(members: Sequence[MemberEvidence]) -> PowerOff | None:
+def latest_record(members: Sequence[MemberEvidence]) -> ShutdownRecord | None:
     """Return the latest shutdown record for these members, or None. The record is closed if any copy of it is closed."""
     copies = [
         copy
         for member in members
         for copy in (known(member.power_off), known(member.power_off_here))
-        if copy and _is_about(copy, member)
+        if copy and _applies_to(copy, member)
     ]
     return max(
         copies,
@@ -24,13 +24,13 @@ def newest(members: Sequence[MemberEvidence]) -> PowerOff | None:
     )
 
 
-def in_force(members: Sequence[MemberEvidence]) -> PowerOff | None:
+def active_record(members: Sequence[MemberEvidence]) -> ShutdownRecord | None:
     """Return the latest shutdown record, or None if there is none or a run has since restarted the cluster."""
-    record = newest(members)
+    record = latest_record(members)
     return record if record and not record.closed_by else None
 
 
-def _is_about(record: PowerOff, member: MemberEvidence) -> bool:
+def _applies_to(record: ShutdownRecord, member: MemberEvidence) -> bool:
     """Return whether a shutdown record applies to the member.
 
     It matches by cluster ID, or by peer URLs in case the disk was swapped.
@@ -41,7 +41,7 @@ def _is_about(record: PowerOff, member: MemberEvidence) -> bool:
     return disk is not None and member.known_config is not None and disk.peer_urls == member.known_config.peer_urls
 
 
-def ignored(survey: Survey) -> Survey:
+def without_records(survey: Survey) -> Survey:
     """Return the survey with all shutdown records removed."""
     absent = Unknown(code="absent", unknown="")
     return replace(
@@ -49,27 +49,27 @@ def ignored(survey: Survey) -> Survey:
     )
 
 
-def vouched(survey: Survey) -> Survey:
+def accept_short_wals(survey: Survey) -> Survey:
     """Return the survey with short WAL files marked as clean, provided that every disk matches the shutdown record.
 
     Such a file has lost no entries: etcd was stopped while opening it, before it had preallocated the space again.
     """
-    record = in_force(survey.members)
-    if not record or not all(unchanged(member, record) for member in survey.members):
+    record = active_record(survey.members)
+    if not record or not all(is_unchanged(member, record) for member in survey.members):
         return survey
     members = (
-        replace(member, log=replace(member.wal, end="clean")) if member.wal and member.wal.end == SHORT else member
+        replace(member, log=replace(member.wal, end="clean")) if member.wal and member.wal.end == SHORT_END else member
         for member in survey.members
     )
     return replace(survey, members=tuple(members))
 
 
-def disk_of(member: MemberEvidence) -> Disk | None:
+def disk_state(member: MemberEvidence) -> RecordedDisk | None:
     """Return the member's disk state for a shutdown record, or None if its WAL, db or configuration is unknown."""
     wal, db, config = member.wal, member.readable_db, member.known_config
     if wal is None or db is None or config is None:
         return None
-    return Disk(
+    return RecordedDisk(
         member=member.name,
         member_id=wal.member_id,
         data_dir=member.data_dir,
@@ -80,36 +80,35 @@ def disk_of(member: MemberEvidence) -> Disk | None:
         revision=db.revision,
         db_hash=db.status.hash if db.status else "",
         clock=member.clock,
-        damaged=bool(_damage(wal, db)),
+        damaged=bool(_describe_damage(wal, db)),
     )
 
 
-def unchanged(member: MemberEvidence, certificate: PowerOff) -> bool:
+def is_unchanged(member: MemberEvidence, record: ShutdownRecord) -> bool:
     """Return whether the member's disk was read in full and matches the shutdown record exactly."""
-    recorded, current = certificate.disk(member.name), disk_of(member)
+    recorded, current = record.disk(member.name), disk_state(member)
     if (
         recorded is None
         or current is None
         or current.damaged
         or not current.db_hash
-        or contradiction(member, certificate)
+        or describe_mismatch(member, record)
     ):
         return False
     return (current.term, current.index, current.db_hash) == (recorded.term, recorded.index, recorded.db_hash)
 
 
-def contradiction(member: MemberEvidence, certificate: PowerOff) -> str:
+def describe_mismatch(member: MemberEvidence, record: ShutdownRecord) -> str:
     """Describe how the member contradicts the shutdown record.
 
     Return an empty string if it is unchanged, or if etcd has only advanced from the recorded state.
     """
-    recorded, status, wal, db = certificate.disk(member.name), member.status, member.wal, member.readable_db
+    recorded, status, wal, db = record.disk(member.name), member.status, member.wal, member.readable_db
     if recorded is None or not member.reachable:
         return ""
-    if wal and wal.cluster_id not in (0, certificate.cluster_id):
+    if wal and wal.cluster_id not in (0, record.cluster_id):
         return (
-            f"the disk belongs to cluster {wal.cluster_id:x}, but belonged to cluster {certificate.cluster_id:x} at "
-            "shutdown"
+            f"the disk belongs to cluster {wal.cluster_id:x}, but belonged to cluster {record.cluster_id:x} at shutdown"
         )
     if status and status.leader:
         return (
@@ -125,24 +124,24 @@ def contradiction(member: MemberEvidence, certificate: PowerOff) -> str:
         return f"the WAL ends at entry {wal.last_index}, but ended at entry {recorded.index} at shutdown"
     if db.revision < recorded.revision:
         return f"the db is at revision {db.revision}, but was at revision {recorded.revision} at shutdown"
-    return "" if recorded.damaged else _damage(wal, db)
+    return "" if recorded.damaged else _describe_damage(wal, db)
 
 
-def _damage(log: LogEvidence, db: DbEvidence) -> str:
+def _describe_damage(wal: LogEvidence, db: DbEvidence) -> str:
     if not db.sound:
         return "the db is damaged"
     # A short file is not damage: at each start, etcd truncates the WAL after the last record and then preallocates the
     # space again (fileutil.ZeroToEnd).
-    if log.refusals or not (log.end_is_read or log.end == SHORT):
-        return ": ".join(["the WAL is damaged", *log.refusals[:1]])
+    if wal.refusals or not (wal.end_is_read or wal.end == SHORT_END):
+        return ": ".join(["the WAL is damaged", *wal.refusals[:1]])
     if db.alignment and db.alignment.kind in ("altered", "refuted"):
         return "the db contains records that the WAL did not write"
     return ""
 
 
-def mixed_up(survey: Survey) -> str:
+def swapped_disks_hint(survey: Survey) -> str:
     """Return advice if members have each other's disks and none of those disks is missing, or else an empty string."""
-    record = in_force(survey.members)
+    record = active_record(survey.members)
     owners = {disk.member_id: disk.member for disk in record.disks} if record else {}
     swapped = {
         member.name: owner
@@ -157,38 +156,36 @@ def mixed_up(survey: Survey) -> str:
     )
 
 
-def cordoned(survey: Survey) -> tuple[str, ...]:
+def cordoned_nodes(survey: Survey) -> tuple[str, ...]:
     """Return the nodes that the last shutdown cordoned, unless a startup has run since."""
-    record = newest(survey.members)
+    record = latest_record(survey.members)
     return record.cordoned if record and not record.closed_by.endswith(STARTUP) else ()
 
 
-def left_cordoned(survey: Survey) -> str:
+def uncordon_hint(survey: Survey) -> str:
     """Return advice on the nodes that are still cordoned from a shutdown, or an empty string if there are none."""
-    if (record := newest(survey.members)) is None or not cordoned(survey):
+    if (record := latest_record(survey.members)) is None or not cordoned_nodes(survey):
         return ""
-    return (
-        f"the shutdown on {when(record)} cordoned {abridged(record.cordoned)}; run `requorum startup` to uncordon them"
-    )
+    return f"the shutdown on {format_time(record)} cordoned {abridged(record.cordoned)}; run `requorum startup` to uncordon them"
 
 
-def when(certificate: PowerOff) -> str:
+def format_time(record: ShutdownRecord) -> str:
     """Format the time of a shutdown record as ``YYYY-MM-DD HH:MM UTC``."""
-    return f"{certificate.at[:16].replace('T', ' ')} UTC"
+    return f"{record.at[:16].replace('T', ' ')} UTC"
 
 
 def findings(survey: Survey) -> Iterator[Finding]:
     """Yield the findings from comparing the survey with the active shutdown record."""
-    if record := in_force(survey.members):
+    if record := active_record(survey.members):
         for member in survey.members:
-            if mismatch := contradiction(member, record):
-                text = f"changed since the shutdown on {when(record)}: {mismatch}"
+            if mismatch := describe_mismatch(member, record):
+                text = f"changed since the shutdown on {format_time(record)}: {mismatch}"
                 if member.status:
                     text += "; if the change was intentional, run `requorum startup --force` to accept it"
                 yield Finding(code="shutdown-mismatch", level="danger", subject=member.name, text=text)
-        if text := mixed_up(survey):
+        if text := swapped_disks_hint(survey):
             yield Finding(code="disks-swapped", level="warning", subject="cluster", text=text)
-        if vouched(survey) != survey:
+        if accept_short_wals(survey) != survey:
             text = (
                 "a WAL file is truncated, but every disk matches the shutdown record; try `requorum startup` "
                 "before a recovery"
@@ -196,21 +193,21 @@ def findings(survey: Survey) -> Iterator[Finding]:
             yield Finding(code="shutdown-covers-truncation", level="warning", subject="cluster", text=text)
         if record.snapshots and not any(member.status for member in survey.members):
             text = (
-                f"{record.by} shut down the cluster on {when(record)}; a snapshot from before the "
+                f"{record.by} shut down the cluster on {format_time(record)}; a snapshot from before the "
                 f"shutdown was saved to {record.snapshots[0]}"
             )
             yield Finding(code="shutdown-snapshot", level="info", subject="cluster", text=text)
 
 
-def odd_copies(survey: Survey) -> Iterator[str]:
+def describe_ignored_copies(survey: Survey) -> Iterator[str]:
     """Yield a warning for each host whose shutdown record is missing, unreadable, outdated or from another cluster."""
-    record = in_force(survey.members)
+    record = active_record(survey.members)
     for member in survey.members:
         host_copy = member.power_off
         if isinstance(host_copy, Unknown):
             if host_copy.code != "absent" or (record and member.reachable and record.disk(member.name)):
                 yield f"{member.host}: {host_copy.unknown or 'the shutdown record is missing on this host'}"
-        elif not _is_about(host_copy, member):
+        elif not _applies_to(host_copy, member):
             yield f"ignoring the shutdown record on {member.host}: it belongs to another cluster ({host_copy.cluster})"
         elif record and host_copy.run != record.run and record.disk(member.name):
-            yield f"ignoring the shutdown record on {member.host}: it is from an earlier shutdown ({when(host_copy)})"
+            yield f"ignoring the shutdown record on {member.host}: it is from an earlier shutdown ({format_time(host_copy)})"

@@ -10,7 +10,7 @@ to another timeline, or if it is the same disk as another member's.
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
-from requorum.evidence.majority import held_alone, outvoted
+from requorum.evidence.majority import find_outvoted, max_unique_writes
 from requorum.evidence.model import (
     Comparison,
     LogEvidence,
@@ -18,12 +18,12 @@ from requorum.evidence.model import (
     Survey,
     VoterSet,
 )
-from requorum.evidence.timelines import agrees, heads
-from requorum.verdict.cluster.cluster_id import Ambiguity, chosen_cluster, cluster_of
-from requorum.verdict.cluster.db_checks import DbChecks, check
-from requorum.verdict.cluster.identity import Identities, identities, member_id, recorded
-from requorum.verdict.cluster.voters import not_over, voter_sets
-from requorum.verdict.cluster.wal_checks import WalChecks, read_to_end, witnesses
+from requorum.evidence.timelines import is_on_timeline, timeline_heads
+from requorum.verdict.cluster.cluster_id import Ambiguity, choose_cluster, cluster_id_of
+from requorum.verdict.cluster.db_checks import DbChecks, check_dbs
+from requorum.verdict.cluster.identity import Identities, identify_members, member_id, recorded_peers
+from requorum.verdict.cluster.voters import drop_replaced_sets, resolve_membership
+from requorum.verdict.cluster.wal_checks import WalChecks, check_wals, was_read_to_end
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.model import Finding
 
@@ -50,18 +50,18 @@ class ClusterView:
     cluster_id: int
     counted: tuple[MemberEvidence, ...]
     voter_sets: tuple[VoterSet, ...]
-    standing: tuple[VoterSet, ...]
+    active_voter_sets: tuple[VoterSet, ...]
     unsurveyed: tuple[str, ...]
     findings: tuple[Finding, ...]
     ambiguous: Ambiguity | None
     diverged: tuple[str, ...] = ()
-    apart: Doubt | None = None
-    alone: tuple[str, ...] = ()
+    unbounded: Doubt | None = None
+    with_unique_writes: tuple[str, ...] = ()
     differences: tuple[Comparison, ...] = ()
     tie: str = ""
     head: MemberEvidence | None = None
     rivals: tuple[MemberEvidence, ...] = ()
-    gone: tuple[MemberEvidence, ...] = ()
+    former_members: tuple[MemberEvidence, ...] = ()
     identities: Identities
     db_checks: DbChecks
     wal_checks: WalChecks
@@ -72,24 +72,24 @@ class ClusterView:
         return self.head.wal if self.head else None
 
     @property
-    def removed(self) -> tuple[MemberEvidence, ...]:
+    def verified_former_members(self) -> tuple[MemberEvidence, ...]:
         """The removed members whose dbs were verified against the WAL, record by record.
 
         Such a db can confirm or contradict another db, and a WAL can be replayed onto it.
         """
-        return tuple(_of_their_logs(self.gone))
+        return tuple(_with_verified_dbs(self.former_members))
 
     @property
     def voters(self) -> tuple[int, ...]:
         """The IDs of the current voters."""
         return self.voter_sets[-1].voters if self.voter_sets else ()
 
-    def read(self, voters: Sequence[int]) -> set[int]:
+    def fully_read_voters(self, voters: Sequence[int]) -> set[int]:
         """Return the IDs of the ``voters`` whose WALs were read to the end and count toward the proof."""
         return {
             member_id(member)
             for member in self.counted
-            if member.name not in self.wal_checks.excluded and member_id(member) in voters and read_to_end(member)
+            if member.name not in self.wal_checks.excluded and member_id(member) in voters and was_read_to_end(member)
         }
 
 
@@ -99,17 +99,17 @@ def cluster_views(survey: Survey) -> tuple[ClusterView, ...]:
     There is a single view unless the WALs contradict each other. If it is unclear which of several clusters to recover,
     the views of all candidates are returned, each marked as ambiguous.
     """
-    member_identities = identities(survey)
-    members = [member for member in survey.members if member.name not in member_identities.twice]
+    member_identities = identify_members(survey)
+    members = [member for member in survey.members if member.name not in member_identities.same_disk]
     findings: list[Finding] = [*member_identities.findings]
-    chosen, ambiguous, others = chosen_cluster(survey, members, findings)
+    chosen, ambiguous, others = choose_cluster(survey, members, findings)
     views = []
     for cluster in (chosen, *others):
-        cluster_members = [member for member in members if cluster_of(member) in (0, cluster) or not cluster]
+        cluster_members = [member for member in members if cluster_id_of(member) in (0, cluster) or not cluster]
         candidates = cluster_members
-        while head_members := heads(candidates, survey.forks):
+        while head_members := timeline_heads(candidates, survey.forks):
             timelines = [
-                _along(survey, cluster_members, head, member_identities, cluster, ambiguous, findings)
+                _build_view(survey, cluster_members, head, member_identities, cluster, ambiguous, findings)
                 for head in head_members
             ]
             # A WAL that ends with its member's removal can be the most up to date, but must not define a timeline.
@@ -118,12 +118,12 @@ def cluster_views(survey: Survey) -> tuple[ClusterView, ...]:
                 break
             candidates = [member for member in candidates if member not in removed]
         else:
-            timelines = [_along(survey, cluster_members, None, member_identities, cluster, ambiguous, findings)]
+            timelines = [_build_view(survey, cluster_members, None, member_identities, cluster, ambiguous, findings)]
         views += timelines
     return tuple(views)
 
 
-def _along(
+def _build_view(
     survey: Survey,
     cluster_members: Sequence[MemberEvidence],
     head: MemberEvidence | None,
@@ -134,24 +134,24 @@ def _along(
 ) -> ClusterView:
     """Build the view of the cluster along the timeline that ends with the WAL of ``head``."""
     findings = list(earlier_findings)
-    counted = [member for member in cluster_members if head is None or agrees(member, head, survey.forks)]
+    counted = [member for member in cluster_members if head is None or is_on_timeline(member, head, survey.forks)]
     rivals = [member for member in cluster_members if member not in counted]
-    wal_checks = witnesses(counted, head, (), member_identities, {})
+    wal_checks = check_wals(counted, head, (), member_identities, {})
     agreeing = counted
-    counted, sets = voter_sets(counted, head, wal_checks, findings)
-    in_other_cluster = _gone_over(survey, cluster_members, sets[-1].voters if sets else ())
-    wal_checks = witnesses(counted, head, sets, member_identities, in_other_cluster)
+    counted, sets = resolve_membership(counted, head, wal_checks, findings)
+    in_other_cluster = _members_in_other_clusters(survey, cluster_members, sets[-1].voters if sets else ())
+    wal_checks = check_wals(counted, head, sets, member_identities, in_other_cluster)
     former_members = tuple(member for member in agreeing if member not in counted)
-    db_checks = check(counted, survey.compared, [member.name for member in _of_their_logs(former_members)])
+    db_checks = check_dbs(counted, survey.compared, [member.name for member in _with_verified_dbs(former_members)])
     findings += [*wal_checks.findings, *db_checks.findings()]
-    names = {member.name for member in counted} - set(db_checks.refuted)
-    if not _of_their_logs(counted):
-        names |= {member.name for member in _of_their_logs(former_members)}
-    comparisons = _among(survey.compared, names)
-    minority, tie = outvoted(comparisons)
+    names = {member.name for member in counted} - set(db_checks.rejected)
+    if not _with_verified_dbs(counted):
+        names |= {member.name for member in _with_verified_dbs(former_members)}
+    comparisons = _restrict_comparisons(survey.compared, names)
+    minority, tie = find_outvoted(comparisons)
     if tie and db_checks.altered:
-        comparisons = _among(survey.compared, names - set(db_checks.altered))
-        minority, tie = outvoted(comparisons)
+        comparisons = _restrict_comparisons(survey.compared, names - set(db_checks.altered))
+        minority, tie = find_outvoted(comparisons)
     findings += [
         Finding(
             code="data-diverged",
@@ -161,42 +161,46 @@ def _along(
         )
         for name, difference in minority.items()
     ]
-    with_unique_writes = tuple(member.name for member in counted if held_alone(member, survey.untied))
+    with_unique_writes = tuple(member.name for member in counted if max_unique_writes(member, survey.untied))
     return ClusterView(
         cluster_id=cluster_id,
         counted=tuple(counted),
         voter_sets=sets,
-        standing=tuple(not_over(sets, agreeing)),
-        unsurveyed=_unsurveyed(survey, counted, sets),
+        active_voter_sets=tuple(drop_replaced_sets(sets, agreeing)),
+        unsurveyed=_unsurveyed_voters(survey, counted, sets),
         findings=tuple(findings),
         ambiguous=ambiguous,
-        diverged=tuple(dict.fromkeys((*minority, *db_checks.refuted))),
-        apart=_set_back(with_unique_writes) or _apart(comparisons, [*minority], counted) or db_checks.apart,
-        alone=with_unique_writes,
+        diverged=tuple(dict.fromkeys((*minority, *db_checks.rejected))),
+        unbounded=_rolled_back_doubt(with_unique_writes)
+        or _divergence_doubt(comparisons, [*minority], counted)
+        or db_checks.unbounded,
+        with_unique_writes=with_unique_writes,
         differences=tuple(
             comparison for comparison in comparisons if len(comparison.stands) > 1 and not comparison.agreed
         ),
         tie=tie,
         head=head,
         rivals=tuple(rivals),
-        gone=former_members,
+        former_members=former_members,
         identities=member_identities,
         db_checks=db_checks,
         wal_checks=wal_checks,
     )
 
 
-def _gone_over(survey: Survey, cluster_members: Sequence[MemberEvidence], voters: Collection[int]) -> dict[int, str]:
+def _members_in_other_clusters(
+    survey: Survey, cluster_members: Sequence[MemberEvidence], voters: Collection[int]
+) -> dict[int, str]:
     """Return the names of this cluster's members whose disks now have another cluster's WAL, by original member ID.
 
     This happens when a snapshot is restored by hand. A disk is identified by its configured peer URLs. A disk without a
     configuration may have belonged to any voter whose disk is missing.
     """
-    peers = recorded(cluster_members)
-    clusters = {cluster_of(member) for member in cluster_members}
+    peers = recorded_peers(cluster_members)
+    clusters = {cluster_id_of(member) for member in cluster_members}
     names, unconfigured = {}, []
     for member in survey.members:
-        if member.wal is None or cluster_of(member) in clusters:
+        if member.wal is None or cluster_id_of(member) in clusters:
             continue
         if member.known_config is None:
             unconfigured.append(member.name)
@@ -207,7 +211,7 @@ def _gone_over(survey: Survey, cluster_members: Sequence[MemberEvidence], voters
     return names | dict(zip(missing, unconfigured, strict=False))
 
 
-def _among(compared: Sequence[Comparison], names: Collection[str]) -> list[Comparison]:
+def _restrict_comparisons(compared: Sequence[Comparison], names: Collection[str]) -> list[Comparison]:
     """Return the comparisons restricted to the members in ``names``."""
     return [
         replace(comparison, stands=tuple(result for result in comparison.stands if result.member in names))
@@ -215,24 +219,26 @@ def _among(compared: Sequence[Comparison], names: Collection[str]) -> list[Compa
     ]
 
 
-def _of_their_logs(members: Sequence[MemberEvidence]) -> list[MemberEvidence]:
+def _with_verified_dbs(members: Sequence[MemberEvidence]) -> list[MemberEvidence]:
     """Return the members whose dbs were verified against a WAL, record by record."""
     return [member for member in members if member.sound_db and member.sound_db.of_its_log]
 
 
-def _set_back(alone: Sequence[str]) -> Doubt | None:
+def _rolled_back_doubt(names: Sequence[str]) -> Doubt | None:
     """Return a doubt about the members, if any, that seem to lag but have writes that the others lack."""
-    if not alone:
+    if not names:
         return None
     return Reason(
         "quorum-rolled-back",
-        f"{' and '.join(alone)} {'has' if len(alone) == 1 else 'have'} writes that the other members lack; "
+        f"{' and '.join(names)} {'has' if len(names) == 1 else 'have'} writes that the other members lack; "
         "those members continued after being rolled back or restored, so more acknowledged writes may be "
         "missing",
     )
 
 
-def _apart(compared: Sequence[Comparison], minority: Sequence[str], counted: Sequence[MemberEvidence]) -> Doubt | None:
+def _divergence_doubt(
+    compared: Sequence[Comparison], minority: Sequence[str], counted: Sequence[MemberEvidence]
+) -> Doubt | None:
     """Return a doubt if members applied the same WAL with different results (etcd#13766, etcd#17780).
 
     A db whose records differ only because it was damaged afterward raises no doubt.
@@ -253,7 +259,9 @@ def _apart(compared: Sequence[Comparison], minority: Sequence[str], counted: Seq
     return None
 
 
-def _unsurveyed(survey: Survey, counted: Sequence[MemberEvidence], sets: tuple[VoterSet, ...]) -> tuple[str, ...]:
+def _unsurveyed_voters(
+    survey: Survey, counted: Sequence[MemberEvidence], sets: tuple[VoterSet, ...]
+) -> tuple[str, ...]:
     """Return the voters that match no surveyed host, by name if it is known and otherwise by hexadecimal ID.
 
     A host with an excluded disk still matches, because it is fenced like the others. So does the host of an initial

@@ -10,7 +10,7 @@ from requorum.verdict.cluster.wal_checks import WalChecks
 from requorum.verdict.model import Finding
 
 
-def voter_sets(
+def resolve_membership(
     counted: Sequence[MemberEvidence], head: MemberEvidence | None, wal_checks: WalChecks, findings: list[Finding]
 ) -> tuple[list[MemberEvidence], tuple[VoterSet, ...]]:
     """Return the members that were not removed, and every voter set from the lowest known commit index on.
@@ -18,38 +18,38 @@ def voter_sets(
     Append a finding to ``findings`` for each removed member and each learner.
     """
     wals = {member.name: member.wal for member in counted if member.wal and member.wal.voter_sets}
-    live_set = _living(counted)
+    live_set = _live_voter_set(counted)
     if live_set is not None:
         applicable = [live_set]
     elif wals:
         preferred = wals.get(head.name) if head is not None else None
         head_wal = preferred or max(wals.values(), key=lambda wal: wal.last)
         usable_wals = [
-            wal for name, wal in wals.items() if name not in (*wal_checks.excluded, *_left_by_their_dbs(counted))
+            wal for name, wal in wals.items() if name not in (*wal_checks.excluded, *_with_db_ahead_of_wal(counted))
         ]
         lowest_commit = min([wal.commit for wal in usable_wals] or [head_wal.commit])
-        hidden = _hidden_change(next(member for member in counted if member.wal is head_wal))
-        sets = (*head_wal.voter_sets, *(hidden or _changes_read_elsewhere(head_wal, usable_wals)))
+        hidden = _change_from_db(next(member for member in counted if member.wal is head_wal))
+        sets = (*head_wal.voter_sets, *(hidden or _changes_from_other_wals(head_wal, usable_wals)))
         applicable = [
             voter_set
             for position, voter_set in enumerate(sets)
             if position + 1 == len(sets) or sets[position + 1].index > lowest_commit
         ]
         other_wals = [wal for wal in usable_wals if wal is not head_wal]
-        applicable = [*_earlier(other_wals, applicable), *applicable]
+        applicable = [*_earlier_voter_sets(other_wals, applicable), *applicable]
     else:
         peers = next((member.readable_db.peers for member in counted if member.readable_db), ())
         voters = tuple(sorted(peer.id for peer in peers if not peer.learner))
         applicable = [VoterSet(index=0, voters=voters, learners=())] if voters else []
     current_ids = {
         member_id
-        for voter_set in not_over(applicable, counted)
+        for voter_set in drop_replaced_sets(applicable, counted)
         for member_id in (*voter_set.voters, *voter_set.learners)
     }
     kept = []
     for member in counted:
         peer_id = member_id(member)
-        if current_ids and peer_id and peer_id not in current_ids and _ever_removed(peer_id, counted):
+        if current_ids and peer_id and peer_id not in current_ids and _was_ever_member(peer_id, counted):
             text = f"excluded because this member (ID {peer_id:x}) was removed from the cluster"
             findings.append(Finding(code="member-removed", level="danger", subject=member.name, text=text))
             continue
@@ -63,7 +63,7 @@ def voter_sets(
     return kept, tuple(applicable)
 
 
-def _left_by_their_dbs(counted: Sequence[MemberEvidence]) -> set[str]:
+def _with_db_ahead_of_wal(counted: Sequence[MemberEvidence]) -> set[str]:
     """Return the names of the members whose db is ahead of their WAL.
 
     They are never started as is, so the outdated voter sets in their WALs cannot take effect.
@@ -75,7 +75,7 @@ def _left_by_their_dbs(counted: Sequence[MemberEvidence]) -> set[str]:
     }
 
 
-def _ever_removed(peer_id: int, counted: Sequence[MemberEvidence]) -> bool:
+def _was_ever_member(peer_id: int, counted: Sequence[MemberEvidence]) -> bool:
     """Return whether any db or WAL shows that ``peer_id`` was once a member.
 
     If none does, the member is unknown rather than removed. Either the others were re-bootstrapped or rolled back after
@@ -88,7 +88,7 @@ def _ever_removed(peer_id: int, counted: Sequence[MemberEvidence]) -> bool:
     )
 
 
-def _earlier(wals: Sequence[LogEvidence], applicable: Sequence[VoterSet]) -> list[VoterSet]:
+def _earlier_voter_sets(wals: Sequence[LogEvidence], applicable: Sequence[VoterSet]) -> list[VoterSet]:
     """Return the voter sets older than ``applicable`` that a member would still start with.
 
     Such a member does not know that the next change was committed. The most up-to-date WAL can lack these sets: without
@@ -106,7 +106,7 @@ def _earlier(wals: Sequence[LogEvidence], applicable: Sequence[VoterSet]) -> lis
     )
 
 
-def _hidden_change(member: MemberEvidence) -> tuple[VoterSet, ...]:
+def _change_from_db(member: MemberEvidence) -> tuple[VoterSet, ...]:
     """Return the db's voter set if it reveals a membership change among the WAL's unreadable entries.
 
     Only entries after the last readable change are considered. The result has one item or none.
@@ -125,7 +125,7 @@ def _hidden_change(member: MemberEvidence) -> tuple[VoterSet, ...]:
     return (VoterSet(index=min(max(hidden), db.applied_index), voters=voters, learners=learners),)
 
 
-def _changes_read_elsewhere(head_wal: LogEvidence, wals: Sequence[LogEvidence]) -> tuple[VoterSet, ...]:
+def _changes_from_other_wals(head_wal: LogEvidence, wals: Sequence[LogEvidence]) -> tuple[VoterSet, ...]:
     """Return the committed voter changes that are unreadable in ``head_wal`` but readable in another WAL.
 
     Only entries after the last readable change in ``head_wal`` are considered.
@@ -140,7 +140,7 @@ def _changes_read_elsewhere(head_wal: LogEvidence, wals: Sequence[LogEvidence]) 
     return tuple(changes[index] for index in sorted(changes))
 
 
-def not_over(sets: Sequence[VoterSet], counted: Sequence[MemberEvidence]) -> Sequence[VoterSet]:
+def drop_replaced_sets(sets: Sequence[VoterSet], counted: Sequence[MemberEvidence]) -> Sequence[VoterSet]:
     """Return the voter sets that may still apply, omitting those replaced by a change that is known to be committed."""
     committed = max((known_commit(member) for member in counted), default=0)
     return [
@@ -150,7 +150,7 @@ def not_over(sets: Sequence[VoterSet], counted: Sequence[MemberEvidence]) -> Seq
     ]
 
 
-def _living(counted: Sequence[MemberEvidence]) -> VoterSet | None:
+def _live_voter_set(counted: Sequence[MemberEvidence]) -> VoterSet | None:
     """Return the voter set reported by a running member that has a leader, or None if no member reports one."""
     for member in counted:
         if member.status and member.status.leader and member.status.members:

@@ -16,14 +16,14 @@ from requorum.evidence.model import (
     VoterSet,
 )
 from requorum.evidence.timelines import known_commit
-from requorum.verdict.cluster.db_checks import restored_beside
+from requorum.verdict.cluster.db_checks import describe_separate_restore
 from requorum.verdict.cluster.identity import Identities, member_id
 from requorum.verdict.codes import ExcludedCode, Reason
 from requorum.verdict.model import Finding
 
 Exclusion = Reason[ExcludedCode]
 
-MOST_TORN = 4096 // 24
+MAX_TORN_ENTRIES = 4096 // 24
 """The maximum number of entries in one 4 KiB WAL page (etcd's wal/encoder.go, walPageBytes), at 24 bytes each."""
 
 
@@ -46,39 +46,39 @@ def majority(count: int) -> int:
     return count // 2 + 1
 
 
-def enough(count: int) -> int:
+def read_quorum(count: int) -> int:
     """Return the smallest number of voters, out of ``count``, that overlaps with every majority."""
     return count - majority(count) + 1
 
 
-def needed(count: int) -> str:
+def format_needed(count: int) -> str:
     """Return a phrase such as "1 is needed" or "2 are needed"."""
     return f"{count} {'is' if count == 1 else 'are'} needed"
 
 
-def read_to_end(member: MemberEvidence) -> bool:
+def was_read_to_end(member: MemberEvidence) -> bool:
     """Return whether the member's WAL was read up to the last entry that the member wrote.
 
     A WAL that ends before its own commit index or its db is incomplete, even if it ends cleanly. Its tail was lost or
     never reached the disk.
     """
     wal = member.wal
-    return wal is not None and wal.end_is_read and max(wal.commit, _index_known(member)) <= wal.end_index
+    return wal is not None and wal.end_is_read and max(wal.commit, _db_index(member)) <= wal.end_index
 
 
-def _index_known(member: MemberEvidence) -> int:
+def _db_index(member: MemberEvidence) -> int:
     """Return the lower of the db's consistent index and the index that its records show, or 0 without a db."""
     if member.readable_db is None:
         return 0
     return min(member.readable_db.applied_index, member.readable_db.consistent_index)
 
 
-def witnesses(
+def check_wals(
     counted: Sequence[MemberEvidence],
     head: MemberEvidence | None,
     sets: Sequence[VoterSet],
     identities: Identities,
-    over: Mapping[int, str],
+    in_other_cluster: Mapping[int, str],
 ) -> WalChecks:
     """Find the WALs that do not count toward the proof for the timeline of ``head``.
 
@@ -90,7 +90,7 @@ def witnesses(
     with_wals = [member for member in counted if member.wal]
     initial_ids = {peer_id for member in with_wals if member.wal for peer_id in member.wal.founders}
     for member in with_wals:
-        exclusion = _not_born_then(member, with_wals, initial_ids) or _of_another_life(member, with_wals)
+        exclusion = _check_recreated(member, with_wals, initial_ids) or _check_incarnation(member, with_wals)
         if exclusion:
             recreated.add(member.name)
             findings.append(
@@ -101,7 +101,7 @@ def witnesses(
                     text=f"the WAL cannot prove which writes were acknowledged: {exclusion}",
                 )
             )
-        elif member.name in identities.spare:
+        elif member.name in identities.extra_copies:
             exclusion = Reason(
                 "copied-disk",
                 identities.copies.get(member.name, "another disk has the same member ID and is used instead"),
@@ -113,7 +113,7 @@ def witnesses(
                 "unsafe-no-fsync",
                 "the member runs with `unsafe-no-fsync`, so acknowledged writes may be missing from its disk",
             )
-        elif longer_copy := _copy_further(member, with_wals):
+        elif longer_copy := _member_with_longer_copy(member, with_wals):
             exclusion = Reason(
                 "copy-ahead", f"the disk was rolled back, since {longer_copy} has a longer copy of this member's WAL"
             )
@@ -125,7 +125,7 @@ def witnesses(
                     text=f"the WAL cannot prove which writes were acknowledged: {exclusion}",
                 )
             )
-        elif longer_copy := _folder_further(member):  # the leftover checks report this finding
+        elif longer_copy := _dir_with_longer_copy(member):  # the leftover checks report this finding
             exclusion = Reason(
                 "leftover-ahead", f"{longer_copy} has a longer copy of this member's WAL than the data dir"
             )
@@ -135,11 +135,15 @@ def witnesses(
     committed = max(map(known_commit, with_wals), default=0)
     # A rolled-back data dir lacks a committed entry like a recreated one, unless a leftover directory still has that entry.
     lacking = recreated | {
-        member.name for member in with_wals if _folder_further(member) and not _folder_further(member, committed)
+        member.name
+        for member in with_wals
+        if _dir_with_longer_copy(member) and not _dir_with_longer_copy(member, committed)
     }
-    suspects, text = _forgotten(candidates, lacking, with_wals, sets, over) if head is not None else ((), "")
+    suspects, text = (
+        _check_lost_commit(candidates, lacking, with_wals, sets, in_other_cluster) if head is not None else ((), "")
+    )
     if not suspects and head is not None:
-        suspects, text = _without_votes(candidates, recreated, with_wals, sets, head)
+        suspects, text = _check_elections(candidates, recreated, with_wals, sets, head)
     findings += [Finding(code="disk-rolled-back", level="danger", subject=name, text=text) for name in suspects]
     for name in suspects:
         excluded[name] = Reason(
@@ -148,7 +152,7 @@ def witnesses(
     return WalChecks(excluded=excluded, suspects=suspects, findings=tuple(findings))
 
 
-def _not_born_then(
+def _check_recreated(
     member: MemberEvidence, with_wals: Sequence[MemberEvidence], initial_ids: set[int]
 ) -> Exclusion | None:
     """Return an exclusion if the WAL shows signs of being re-created after its member joined the cluster."""
@@ -170,7 +174,7 @@ def _not_born_then(
     return None
 
 
-def _copy_further(member: MemberEvidence, with_wals: Sequence[MemberEvidence]) -> str:
+def _member_with_longer_copy(member: MemberEvidence, with_wals: Sequence[MemberEvidence]) -> str:
     """Return the name of another member that has a longer copy of this member's WAL, or an empty string.
 
     The acknowledged writes are in the longer WAL, whichever of the two is the original.
@@ -178,28 +182,28 @@ def _copy_further(member: MemberEvidence, with_wals: Sequence[MemberEvidence]) -
     names = [
         other.name
         for other in with_wals
-        if other is not member and 0 != member_id(other) == member_id(member) and _end(other) > _end(member)
+        if other is not member and 0 != member_id(other) == member_id(member) and _end_index(other) > _end_index(member)
     ]
-    return names[0] if names and not runs_now(member) else ""
+    return names[0] if names and not is_running(member) else ""
 
 
-def _folder_further(member: MemberEvidence, min_index: int = 0) -> str:
+def _dir_with_longer_copy(member: MemberEvidence, min_index: int = 0) -> str:
     """Return the path of a leftover directory with a longer copy of the member's WAL, or an empty string.
 
     The copy must reach at least entry ``min_index``.
     """
     wal = member.wal
     assert wal
-    for directory in member.leftovers.folders if member.leftovers and not runs_now(member) else ():
+    for directory in member.leftovers.folders if member.leftovers and not is_running(member) else ():
         same_member = (directory.cluster_id, directory.member_id) == (wal.cluster_id, wal.member_id)
-        if same_member and directory.last_index > _end(member) and directory.last_index >= min_index:
+        if same_member and directory.last_index > _end_index(member) and directory.last_index >= min_index:
             return directory.path
     return ""
 
 
-def _of_another_life(member: MemberEvidence, with_wals: Sequence[MemberEvidence]) -> Exclusion | None:
+def _check_incarnation(member: MemberEvidence, with_wals: Sequence[MemberEvidence]) -> Exclusion | None:
     """Return an exclusion if the member was restored separately from the others, or its db was not produced by its WAL."""
-    if reason := restored_beside(member.log, [other.log for other in with_wals if other is not member]):
+    if reason := describe_separate_restore(member.log, [other.log for other in with_wals if other is not member]):
         return Reason("restored", reason)
     alignment = member.sound_db.alignment if member.sound_db else None
     if alignment and alignment.kind == "refuted":
@@ -207,7 +211,7 @@ def _of_another_life(member: MemberEvidence, with_wals: Sequence[MemberEvidence]
     return None
 
 
-def _forgotten(
+def _check_lost_commit(
     candidates: Sequence[MemberEvidence],
     recreated: Collection[str],
     with_wals: Sequence[MemberEvidence],
@@ -235,8 +239,8 @@ def _forgotten(
         and member.wal
         and (member.wal.end_is_read or not may_have_reached(member, committed))
         and member_id(member) in voters
-        and _end(member) < committed
-        and not runs_now(member)
+        and _end_index(member) < committed
+        and not is_running(member)
     ]
     lacking_ids = {member_id(member) for member in lacking} | {
         peer_id for peer_id in in_other_cluster if peer_id in voters
@@ -244,12 +248,12 @@ def _forgotten(
     if len(voters) - len(lacking_ids) >= majority(len(voters)):
         return (), ""
     premise = f"{source} records entry {committed} as committed, so a quorum once had that entry, but"
-    complete = {member.name for member in lacking if member.name in candidate_names and read_to_end(member)}
+    complete = {member.name for member in lacking if member.name in candidate_names and was_read_to_end(member)}
     torn = [member for member in lacking if member.name in complete and may_have_reached(member, committed)]
     if torn and len(voters) - len(lacking_ids - {member_id(member) for member in torn}) >= majority(len(voters)):
         names = sorted(member.name for member in torn)
         return tuple(names), (
-            f"{premise} {_logs_end(names)} before it in an apparent torn write; the damage may have happened "
+            f"{premise} {_format_wals_end(names)} before it in an apparent torn write; the damage may have happened "
             "after the write, and may hide more entries"
         )
     suspects = sorted(complete)
@@ -261,21 +265,21 @@ def _forgotten(
     )
     if others:
         return tuple(suspects), (
-            f"{premise} {_logs_end(suspects)} before it; the re-created, truncated or restored data on "
+            f"{premise} {_format_wals_end(suspects)} before it; the re-created, truncated or restored data on "
             f"{' and '.join(others)} also lacks it; {' and '.join(suspects)} may have either lagged or lost "
             "entries, and so cannot prove which writes were acknowledged"
         )
     return tuple(suspects), (
-        f"{premise} {_logs_end(suspects)} before it; these disks were rolled back (restored from an older image, or "
+        f"{premise} {_format_wals_end(suspects)} before it; these disks were rolled back (restored from an older image, or "
         "truncated) and cannot prove which writes were acknowledged"
     )
 
 
-def _logs_end(names: Sequence[str]) -> str:
+def _format_wals_end(names: Sequence[str]) -> str:
     return f"the WAL of {names[0]} ends" if len(names) == 1 else f"the WALs of {' and '.join(names)} end"
 
 
-def _without_votes(
+def _check_elections(
     candidates: Sequence[MemberEvidence],
     recreated: Collection[str],
     with_wals: Sequence[MemberEvidence],
@@ -299,10 +303,10 @@ def _without_votes(
             for member in with_wals
             if member is not head
             and member_id(member) in voters
-            and not runs_now(member)
+            and not is_running(member)
             and (
-                _holds_of(member, previous.term, entries.term)
-                or (member.name in recreated and _born_in(member) >= entries.term)
+                _has_term_between(member, previous.term, entries.term)
+                or (member.name in recreated and _join_term(member) >= entries.term)
             )
         }
         if len(voters) - len(ineligible) >= majority(len(voters)):
@@ -316,16 +320,16 @@ def _without_votes(
     return (), ""
 
 
-def _born_in(member: MemberEvidence) -> int:
+def _join_term(member: MemberEvidence) -> int:
     return member.wal.born_term if member.wal and member.wal.born_term > 1 else 0
 
 
-def _holds_of(member: MemberEvidence, after: int, before: int) -> bool:
+def _has_term_between(member: MemberEvidence, after: int, before: int) -> bool:
     """Return whether the member's WAL has an entry with ``after < term < before``."""
     return member.wal is not None and any(after < entries.term < before for entries in member.wal.runs)
 
 
-def runs_now(member: MemberEvidence) -> bool:
+def is_running(member: MemberEvidence) -> bool:
     """Return whether the member's etcd is running, in which case its WAL may have grown since it was read."""
     return member.status is not None or (member.known_process is not None and member.known_process.running)
 
@@ -338,15 +342,15 @@ def may_have_reached(member: MemberEvidence, index: int) -> bool:
     wal = member.wal
     if wal is None or wal.end == "clean":
         return False
-    max_hidden = MOST_TORN if wal.end == "torn" else wal.behind
-    return max_hidden is None or index - _end(member) <= max_hidden
+    max_hidden = MAX_TORN_ENTRIES if wal.end == "torn" else wal.behind
+    return max_hidden is None or index - _end_index(member) <= max_hidden
 
 
-def unreadable_behind(member: MemberEvidence, index: int) -> bool:
+def has_unreadable_after(member: MemberEvidence, index: int) -> bool:
     """Return whether the member's WAL has unreadable entries after ``index``."""
     return member.wal is not None and any(entries.last > index for entries in member.wal.unreadable)
 
 
-def _end(member: MemberEvidence) -> int:
+def _end_index(member: MemberEvidence) -> int:
     assert member.wal
     return member.wal.end_index

@@ -5,24 +5,24 @@ These writes are still on disk but are not part of any source, so every statemen
 
 from collections.abc import Sequence
 
-from requorum.evidence.leftovers import FoundRun
+from requorum.evidence.leftovers import LeftoverRun
 from requorum.evidence.model import Survey
 from requorum.shellwords import quote
 from requorum.verdict.explain.text import loss_text
 from requorum.verdict.model import Finding, RolledBackWrites, Source
 
 
-def writes(survey: Survey) -> dict[str, int]:
+def writes_by_run(survey: Survey) -> dict[str, int]:
     """Return the number of writes that each rolled-back run set aside, with -1 for an unknown number.
 
     A run is omitted if its data was supplied to this survey as a snapshot, or was restored by a finished rebuild.
     """
-    return _lacking(survey, [snapshot.path for snapshot in survey.snapshots if not snapshot.found])
+    return _unrestored_writes(survey, [snapshot.path for snapshot in survey.snapshots if not snapshot.found])
 
 
-def not_in(survey: Survey, source: Source | None) -> tuple[RolledBackWrites, ...]:
+def writes_missing_from(survey: Survey, source: Source | None) -> tuple[RolledBackWrites, ...]:
     """Return the rolled-back writes that a rebuild from ``source`` would not restore. Pass None for a start as is."""
-    lacking = _lacking(survey, [source.db] if source else [])
+    lacking = _unrestored_writes(survey, [source.db] if source else [])
     for run in records_of(survey, source.db) if source else ():
         # Without its WAL, a db restores only the writes that it had applied.
         if source and run.discarded > 0 and (shortfall := run.least_revision + run.discarded - source.revision) > 0:
@@ -30,16 +30,16 @@ def not_in(survey: Survey, source: Source | None) -> tuple[RolledBackWrites, ...
     return tuple(RolledBackWrites(run=run, writes=count) for run, count in sorted(lacking.items()))
 
 
-def records_of(survey: Survey, path: str) -> tuple[FoundRun, ...]:
+def records_of(survey: Survey, path: str) -> tuple[LeftoverRun, ...]:
     """Return the members' records of the run whose rollback set aside the db at ``path``, if there is such a run."""
     return tuple(run for run in _runs(survey) if _is_data_of(run, path))
 
 
-def _runs(survey: Survey) -> list[FoundRun]:
+def _runs(survey: Survey) -> list[LeftoverRun]:
     return [run for member in survey.members if member.leftovers for run in member.leftovers.runs]
 
 
-def _is_data_of(run: FoundRun, path: str) -> bool:
+def _is_data_of(run: LeftoverRun, path: str) -> bool:
     """Return whether ``path`` is the db that the rollback of ``run`` set aside.
 
     The run's other snapshots, such as ``source.db`` and ``proven.db``, predate the rolled-back writes.
@@ -47,7 +47,7 @@ def _is_data_of(run: FoundRun, path: str) -> bool:
     return path.endswith((f"/{run.run}/rolled-back.db", f"/{run.run}/rolled-back/member/snap/db"))
 
 
-def _lacking(survey: Survey, dbs: Sequence[str]) -> dict[str, int]:
+def _unrestored_writes(survey: Survey, dbs: Sequence[str]) -> dict[str, int]:
     runs = _runs(survey)
     used = {*dbs, *(run.source_db for run in runs if run.state == "finished")}
     restored: set[str] = set()
@@ -64,22 +64,22 @@ def _lacking(survey: Survey, dbs: Sequence[str]) -> dict[str, int]:
     }
 
 
-def counted(count: int) -> str:
+def format_writes(count: int) -> str:
     """Format a number of writes, such as "3 writes". A negative count means that the number is unknown."""
     return "an unknown number of writes" if count < 0 else f"{count} write{'s' * (count != 1)}"
 
 
-def exception(lacking: Sequence[RolledBackWrites]) -> str:
+def format_caveat(lacking: Sequence[RolledBackWrites]) -> str:
     """Return the clause about rolled-back writes to append to a loss message, or an empty string if there are none."""
     return "".join(
-        f", not counting {counted(rollback.writes)} set aside by the rollback of run {rollback.run}"
+        f", not counting {format_writes(rollback.writes)} set aside by the rollback of run {rollback.run}"
         for rollback in lacking
     )
 
 
 def full_loss_text(survey: Survey, source: Source) -> str:
     """Describe a source's loss, including any rolled-back writes that the source lacks."""
-    return loss_text(source.loss) + exception(not_in(survey, source))
+    return loss_text(source.loss) + format_caveat(writes_missing_from(survey, source))
 
 
 def findings(survey: Survey) -> list[Finding]:
@@ -89,8 +89,8 @@ def findings(survey: Survey) -> list[Finding]:
             code="writes-rolled-back",
             level="warning",
             subject="cluster",
-            text=f"the rollback of run {run} set aside {counted(count)} that no source includes; to restore "
+            text=f"the rollback of run {run} set aside {format_writes(count)} that no source includes; to restore "
             f"that data, run `requorum rollback {quote(run)} --undo`",
         )
-        for run, count in writes(survey).items()
+        for run, count in writes_by_run(survey).items()
     ]

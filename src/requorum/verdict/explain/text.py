@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from requorum.evidence import revision_bumps
 from requorum.verdict import model
-from requorum.verdict.cluster.wal_checks import needed
+from requorum.verdict.cluster.wal_checks import format_needed
 from requorum.verdict.loss.quorum_proof import start_loss
 from requorum.verdict.model import Loss, QuorumProof, Source, StartAsIs
 
@@ -15,7 +15,7 @@ def cluster_name(name: str, cluster_id: int) -> str:
     return f"{name}-{digits}" if name else digits
 
 
-def who_leads(names: Sequence[str]) -> str:
+def describe_serving(names: Sequence[str]) -> str:
     """Return a clause such as "m1, m2 are running with a leader"."""
     return f"{', '.join(names)} {'is' if len(names) == 1 else 'are'} running with a leader"
 
@@ -41,70 +41,70 @@ def loss_text(loss: Loss) -> str:
     elif loss.exact:
         text = f"{loss.at_most} write{'s' if loss.at_most > 1 else ''} lost"
     elif revision_bumps.may_include_bump(loss.at_most):
-        text = f"loses {revision_bumps.at_most(loss.at_most)}"
+        text = f"loses {revision_bumps.format_max_writes(loss.at_most)}"
     else:
         text = f"at most {loss.at_most} write{'s' if loss.at_most > 1 else ''} lost"
     return text + (" (unproven)" if loss.unproven else "")
 
 
-def read_proof(basis: QuorumProof | None) -> tuple[str, ...]:
+def explain_quorum_proof(proof: QuorumProof | None) -> tuple[str, ...]:
     """Return lines that state how far each WAL was read and what that proves."""
-    if basis is None:
+    if proof is None:
         return ()
     lines = []
-    for wal in basis.witnesses:
+    for wal in proof.witnesses:
         unreadable = sum(entries.count for entries in wal.unreadable)
         state = "read to the end" if wal.to_end else "not read to the end"
         state += f", {unreadable} {'entry' if unreadable == 1 else 'entries'} unreadable" if unreadable else ""
-        if wal.member != basis.follows:
+        if wal.member != proof.follows:
             state += (
-                f", matches {basis.follows}'s WAL up to entry {wal.agrees_to}"
+                f", matches {proof.follows}'s WAL up to entry {wal.agrees_to}"
                 if wal.agrees_to
-                else f", no entry in common with {basis.follows}'s WAL"
+                else f", no entry in common with {proof.follows}'s WAL"
             )
         lines.append(
             f"WAL of {wal.member}: term {wal.term}, index {wal.index}, {state}"
             + ("" if wal.votes else " (does not vote)")
         )
-    if basis.voters and basis.read >= basis.needed and basis.unproven:
+    if proof.voters and proof.read >= proof.needed and proof.unproven:
         lines.append(
-            f"{basis.read} of {basis.voters} voters' WALs were read to the end, but other evidence invalidates the "
+            f"{proof.read} of {proof.voters} voters' WALs were read to the end, but other evidence invalidates the "
             "proof"
         )
-    elif basis.voters and basis.read >= basis.needed:
-        scope = "write acknowledged on this timeline" if basis.elsewhere else "acknowledged write"
+    elif proof.voters and proof.read >= proof.needed:
+        scope = "write acknowledged on this timeline" if proof.elsewhere else "acknowledged write"
         lines.append(
-            f"{basis.read} of {basis.voters} voters' WALs were read to the end, so every {scope} is in at least "
-            f"one of them, and the most up-to-date WAL has them all ({basis.assumption})"
+            f"{proof.read} of {proof.voters} voters' WALs were read to the end, so every {scope} is in at least "
+            f"one of them, and the most up-to-date WAL has them all ({proof.assumption})"
         )
-    elif basis.voters:
+    elif proof.voters:
         lines.append(
-            f"only {basis.read} of {basis.voters} voters' WALs were read to the end, but {needed(basis.needed)} "
+            f"only {proof.read} of {proof.voters} voters' WALs were read to the end, but {format_needed(proof.needed)} "
             "for a proof; the other voters may have had additional writes"
         )
-    if basis.may_surface:
+    if proof.may_surface:
         lines.append(
-            f"entry {basis.committed} is known to be committed; later entries may add at most "
-            f"{basis.may_surface} unacknowledged {'write' if basis.may_surface == 1 else 'writes'}, as can "
+            f"entry {proof.committed} is known to be committed; later entries may add at most "
+            f"{proof.may_surface} unacknowledged {'write' if proof.may_surface == 1 else 'writes'}, as can "
             "happen after any leader change"
         )
     return tuple(lines)
 
 
-def start_summary(start: StartAsIs, basis: QuorumProof | None, loss_caveat: str = "") -> str:
+def start_summary(start: StartAsIs, proof: QuorumProof | None, loss_caveat: str = "") -> str:
     """Return the one-line summary of a "start as is" verdict."""
-    loss = loss_text(start_loss(basis)) + loss_caveat
+    loss = loss_text(start_loss(proof)) + loss_caveat
     fenced = [excluded.member for excluded in start.left_behind]
     excluded = f"; {', '.join(fenced)} {'stays' if len(fenced) == 1 else 'stay'} fenced" if fenced else ""
     return f"no restore is needed: start {', '.join(start.members)}; {loss}{excluded}"
 
 
-def start_proof(start: StartAsIs, basis: QuorumProof | None) -> tuple[str, ...]:
+def explain_start(start: StartAsIs, proof: QuorumProof | None) -> tuple[str, ...]:
     """Return lines that explain why the cluster can start as is, and in which order."""
-    unproven = (f"unproven: {basis.unproven}",) if basis is not None and basis.unproven else ()
+    unproven = (f"unproven: {proof.unproven}",) if proof is not None and proof.unproven else ()
     return (
         *unproven,
-        *(f"lost: {text}" for text in (basis.elsewhere if basis is not None else ())),
+        *(f"lost: {text}" for text in (proof.elsewhere if proof is not None else ())),
         (
             "the members to start form a majority of every possible voter set, and one of them has the most "
             "up-to-date WAL"
@@ -114,7 +114,7 @@ def start_proof(start: StartAsIs, basis: QuorumProof | None) -> tuple[str, ...]:
     )
 
 
-def source_proof(source: Source, loss_caveat: str = "") -> tuple[str, ...]:
+def explain_source(source: Source, loss_caveat: str = "") -> tuple[str, ...]:
     """Return lines that explain how a source is built and which writes it loses."""
     action = {
         model.OWN_LOG: f"replay entries {source.from_index + 1} to {source.to_index} of {source.member}'s WAL onto its db",

@@ -16,13 +16,13 @@ only a deposed leader has, because they may have been acknowledged.
 from dataclasses import dataclass, replace
 
 from requorum.evidence import revision_bumps
-from requorum.evidence.leftovers import FoundRun
+from requorum.evidence.leftovers import LeftoverRun
 from requorum.evidence.model import (
     DbEvidence,
     IndexRange,
     LogEvidence,
     MemberEvidence,
-    MergedLog,
+    MergedWal,
     ReplayResult,
     Survey,
 )
@@ -37,7 +37,7 @@ from requorum.verdict.model import Loss
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Point:
+class StoreState:
     """The revision of the store after the entry at ``index`` was applied.
 
     ``doubts`` lists the reasons why the revision is not exact. If there are any, ``revision`` is an upper bound and
@@ -47,7 +47,7 @@ class Point:
     index: int
     revision: int
     doubts: tuple[str, ...]
-    least: int = 0
+    min_revision: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,76 +72,83 @@ class LossBaseline:
       writes.
     """
 
-    log: LogEvidence | None
-    last: int
-    point: Point
-    extra: IndexSet
-    others: tuple[LogEvidence, ...]
+    wal: LogEvidence | None
+    last_index: int
+    state: StoreState
+    unreadable_tails: IndexSet
+    other_wals: tuple[LogEvidence, ...]
     unproven: Doubt | None
-    aside: tuple[DivergentWrites, ...] = ()
-    beside: tuple[DivergentWrites, ...] = ()
-    strangers: tuple[DivergentWrites, ...] = ()
-    apart: Doubt | None = None
-    cut: tuple[int, Doubt | None] = (0, None)
-    rebuild: tuple[FoundRun, ...] = ()
+    other_timelines: tuple[DivergentWrites, ...] = ()
+    leftover_dirs: tuple[DivergentWrites, ...] = ()
+    non_members: tuple[DivergentWrites, ...] = ()
+    unbounded: Doubt | None = None
+    ahead_of_repair: tuple[int, Doubt | None] = (0, None)
+    rebuild: tuple[LeftoverRun, ...] = ()
     maybe_denied: int = 0
 
     @property
-    def reached(self) -> int:
+    def reached_revision(self) -> int:
         """The newest revision, excluding writes that authentication may have denied.
 
         Snapshots and observed revisions are compared with this value, so that denied writes cannot hide that they are
         ahead.
         """
-        return self.point.revision - self.maybe_denied
+        return self.state.revision - self.maybe_denied
 
     @property
-    def doubted(self) -> Doubt | None:
+    def doubt(self) -> Doubt | None:
         """The reason why the loss is unproven, or None if it is proven."""
-        return self.unproven or self.apart
+        return self.unproven or self.unbounded
 
     @property
-    def held(self) -> tuple[DivergentWrites, ...]:
+    def divergent(self) -> tuple[DivergentWrites, ...]:
         """All writes that exist only outside this timeline."""
-        return (*self.aside, *self.beside, *self.strangers)
+        return (*self.other_timelines, *self.leftover_dirs, *self.non_members)
 
 
-def newest_of(survey: Survey, cluster: ClusterView, merged_wals: tuple[MergedLog, ...]) -> LossBaseline:
+def compute_baseline(survey: Survey, cluster: ClusterView, merged_wals: tuple[MergedWal, ...]) -> LossBaseline:
     """Compute the loss baseline from the cluster's members and from the leftover directories of all surveyed members."""
     forks, members, compared, disjoint = survey.forks, survey.members, survey.compared, survey.untied
     wals = tuple(member.wal for member in cluster.counted if member.wal)
     head_wal = cluster.head_wal
-    unproven = proof_gaps.unproven(cluster, forks) or force_new_cluster.unproven(cluster, members)
+    unproven = proof_gaps.find_proof_gap(cluster, forks) or force_new_cluster.check_forced_head(cluster, members)
     empty_baseline = LossBaseline(
-        log=head_wal, last=0, point=Point(index=0, revision=0, doubts=()), extra=(), others=(), unproven=None
+        wal=head_wal,
+        last_index=0,
+        state=StoreState(index=0, revision=0, doubts=()),
+        unreadable_tails=(),
+        other_wals=(),
+        unproven=None,
     )
-    states = [(empty_baseline.point, False)]  # (state, whether it relies on a db with an altered record)
+    states = [(empty_baseline.state, False)]  # (state, whether it relies on a db with an altered record)
     for member in cluster.counted:
         db = member.sound_db
         if db is None or member.name in cluster.diverged:
             continue
         altered = member.name in cluster.db_checks.altered
-        states.append((Point(index=db.applied_index, revision=db.revision, doubts=()), altered))
+        states.append((StoreState(index=db.applied_index, revision=db.revision, doubts=()), altered))
         if member.replay:
-            shared_index = shared_to(member, empty_baseline, member.replay.to_index)
-            states.append((point_on(member.replay, db, shared_index), altered))
+            shared_index = last_matching_index(member, empty_baseline, member.replay.to_index)
+            states.append((state_after(member.replay, db, shared_index), altered))
     for merged in merged_wals:
         if all(wal_slice.proven for wal_slice in merged.pieces):
             replay = merged.tail
             least = replay.revision - count(replay.writes)
-            point = Point(index=replay.to_index, revision=replay.revision, doubts=replay.doubts, least=least)
+            point = StoreState(
+                index=replay.to_index, revision=replay.revision, doubts=replay.doubts, min_revision=least
+            )
             states.append((point, merged.base in cluster.db_checks.altered))
     best, _ = max(states, key=lambda state: (state[0].index, not state[0].doubts, not state[1], state[0].revision))
     with_auth = survey.verified and any(map(_has_auth, cluster.counted))
     trusted_revision = max(
-        point.least if with_auth and point.doubts else point.revision for point, altered in states if not altered
+        point.min_revision if with_auth and point.doubts else point.revision for point, altered in states if not altered
     )
     commit_indexes = [wal.commit for wal in wals]
     commit_indexes += [known_commit(member) for member in cluster.counted if member.name not in cluster.diverged]
-    commit_indexes += [divergent_writes.index_counted(member, cluster) for member in cluster.counted]
+    commit_indexes += [divergent_writes.trusted_db_index(member, cluster) for member in cluster.counted]
     last = max([*commit_indexes, best.index, head_wal.end_index if head_wal else 0])
     unreadable_tails = [entries for wal in wals for entries in within(wal.unreadable, wal.last_index + 1, 1 << 62)]
-    committed, origin = proof_gaps.own_words(cluster, "index")
+    committed, origin = proof_gaps.server_log_high_water(cluster, "index")
     rolled_back: Doubt | None = None
     if head_wal and committed > last:
         unproven = rolled_back = Reason(
@@ -149,39 +156,50 @@ def newest_of(survey: Survey, cluster: ClusterView, merged_wals: tuple[MergedLog
             f"the disks were rolled back or lost their last entries: they end at entry {last}, but {origin} shows "
             f"that entry {committed} was committed",
         )
-    rolled_back = rolled_back or proof_gaps.before_its_commit(cluster, best.index)
-    ahead_of_repair = proof_gaps.behind_a_cut(cluster, trusted_revision)
+    rolled_back = rolled_back or proof_gaps.check_commit_beyond_wals(cluster, best.index)
+    ahead_of_repair = proof_gaps.check_db_ahead_of_repair(cluster, trusted_revision)
     unproven = unproven or ahead_of_repair[1]
     candidates = (
         members
         if unproven
-        else (*divergent_writes.later(cluster, members), *divergent_writes.earlier(cluster, members, disjoint))
+        else (
+            *divergent_writes.successor_members(cluster, members),
+            *divergent_writes.predecessor_members(cluster, members, disjoint),
+        )
     )
     baseline = LossBaseline(
-        log=head_wal,
-        last=last,
-        point=best,
-        extra=minus(unreadable_tails, [IndexRange(first=0, last=last)]) if head_wal else (),
-        others=tuple(wal for wal in wals if wal is not head_wal),
+        wal=head_wal,
+        last_index=last,
+        state=best,
+        unreadable_tails=minus(unreadable_tails, [IndexRange(first=0, last=last)]) if head_wal else (),
+        other_wals=tuple(wal for wal in wals if wal is not head_wal),
         unproven=unproven,
-        apart=cluster.apart or divergent_writes.unread(cluster, forks, members) or rolled_back,
-        aside=divergent_writes.histories(cluster, forks, (*compared, *disjoint), deposed=bool(unproven)),
-        beside=divergent_writes.beside(cluster, last, survey),
-        strangers=(
-            *divergent_writes.strangers(cluster, candidates, (*compared, *disjoint)),
-            *(divergent_writes.gone(cluster, compared) if unproven else ()),
+        unbounded=cluster.unbounded
+        or divergent_writes.check_unreadable_timelines(cluster, forks, members)
+        or rolled_back,
+        other_timelines=divergent_writes.writes_on_other_timelines(
+            cluster, forks, (*compared, *disjoint), deposed=bool(unproven)
         ),
-        cut=ahead_of_repair,
-        rebuild=revision_bumps.of_cluster(members, cluster.cluster_id),
+        leftover_dirs=divergent_writes.writes_in_leftover_dirs(cluster, last, survey),
+        non_members=(
+            *divergent_writes.writes_in_other_clusters(cluster, candidates, (*compared, *disjoint)),
+            *(divergent_writes.writes_on_removed_members(cluster, compared) if unproven else ()),
+        ),
+        ahead_of_repair=ahead_of_repair,
+        rebuild=revision_bumps.cluster_rebuild_records(members, cluster.cluster_id),
         maybe_denied=max(best.revision - trusted_revision, 0) if with_auth and best.doubts else 0,
     )
-    max_revision = baseline.reached + behind(baseline, best.index)[0]
-    if not unproven and (ahead := proof_gaps.removed_member_ahead(cluster, max_revision)):
+    max_revision = baseline.reached_revision + count_writes_after(baseline, best.index)[0]
+    if not unproven and (ahead := proof_gaps.check_removed_member_ahead(cluster, max_revision)):
         baseline = replace(
-            baseline, unproven=ahead, strangers=(*baseline.strangers, *divergent_writes.gone(cluster, compared))
+            baseline,
+            unproven=ahead,
+            non_members=(*baseline.non_members, *divergent_writes.writes_on_removed_members(cluster, compared)),
         )
-    unbounded = baseline.apart or proof_gaps.beyond_the_logs(cluster, last, max_revision)
-    return replace(baseline, apart=unbounded or proof_gaps.before_a_restore(cluster, members, max_revision))
+    unbounded = baseline.unbounded or proof_gaps.check_db_beyond_wals(cluster, last, max_revision)
+    return replace(
+        baseline, unbounded=unbounded or proof_gaps.check_data_before_restore(cluster, members, max_revision)
+    )
 
 
 def _has_auth(member: MemberEvidence) -> bool:
@@ -189,22 +207,27 @@ def _has_auth(member: MemberEvidence) -> bool:
     return in_db or (member.wal is not None and member.wal.auth_enabled_at > 0)
 
 
-def point_on(tail: ReplayResult, db: DbEvidence, index: int) -> Point:
+def state_after(replay: ReplayResult, db: DbEvidence, index: int) -> StoreState:
     """Return the state of ``db`` after replaying up to entry ``index``, or to the end of the replay if that is earlier."""
-    if index >= tail.to_index:
-        return Point(index=tail.to_index, revision=tail.revision, doubts=tail.doubts, least=db.revision)
-    return Point(
-        index=index, revision=db.revision + count(within(tail.writes, 0, index)), doubts=tail.doubts, least=db.revision
+    if index >= replay.to_index:
+        return StoreState(
+            index=replay.to_index, revision=replay.revision, doubts=replay.doubts, min_revision=db.revision
+        )
+    return StoreState(
+        index=index,
+        revision=db.revision + count(within(replay.writes, 0, index)),
+        doubts=replay.doubts,
+        min_revision=db.revision,
     )
 
 
-def shared_to(member: MemberEvidence, newest: LossBaseline, to_index: int) -> int:
+def last_matching_index(member: MemberEvidence, baseline: LossBaseline, to_index: int) -> int:
     """Return the last index, at most ``to_index``, up to which the member's WAL matches the most up-to-date WAL.
 
     If the two disagree on a term, or the member's WAL is longer, this is the last index at which both have the same
     term.
     """
-    wal, head_wal = member.wal, newest.log
+    wal, head_wal = member.wal, baseline.wal
     if head_wal is None or wal is None or wal is head_wal:
         return to_index
     last_match = 0
@@ -218,22 +241,22 @@ def shared_to(member: MemberEvidence, newest: LossBaseline, to_index: int) -> in
     return last_match if contradicts else to_index
 
 
-def behind(newest: LossBaseline, index: int) -> tuple[int, tuple[str, ...]]:
+def count_writes_after(baseline: LossBaseline, index: int) -> tuple[int, tuple[str, ...]]:
     """Return an upper bound on the writes after entry ``index``, and the reasons why the count is not exact."""
-    later_entries = within([IndexRange(first=index + 1, last=newest.last)], 0, newest.last)
-    if newest.log is None or not (later_entries or newest.extra):
+    later_entries = within([IndexRange(first=index + 1, last=baseline.last_index)], 0, baseline.last_index)
+    if baseline.wal is None or not (later_entries or baseline.unreadable_tails):
         return count(later_entries), ()
     intact: IndexSet = ()
     non_writes: IndexSet = ()
-    for wal in (newest.log, *newest.others):
+    for wal in (baseline.wal, *baseline.other_wals):
         usable: IndexSet = tuple(IndexRange(first=entries.first, last=entries.last) for entries in wal.runs)
-        if wal is not newest.log:
-            usable = _agreeing(wal, newest.log)
+        if wal is not baseline.wal:
+            usable = _uncontradicted_entries(wal, baseline.wal)
         intact = union(intact, usable)
-        classified = within(usable, wal.classified_above + 1, newest.last)
+        classified = within(usable, wal.classified_above + 1, baseline.last_index)
         non_writes = union(non_writes, minus(classified, wal.possible_writes))
     possible_writes = minus(later_entries, non_writes)
-    unreadable = count(minus(later_entries, intact)) + count(newest.extra)
+    unreadable = count(minus(later_entries, intact)) + count(baseline.unreadable_tails)
     reasons = []
     if unreadable:
         reasons.append(f"each entry that is unreadable on every disk counts as one write ({unreadable} in total)")
@@ -242,13 +265,13 @@ def behind(newest: LossBaseline, index: int) -> tuple[int, tuple[str, ...]]:
             "the count after a damaged entry is an upper bound: some transactions, deletes and lease operations "
             "may not have added a revision"
         )
-    return count(possible_writes) + count(newest.extra), tuple(reasons)
+    return count(possible_writes) + count(baseline.unreadable_tails), tuple(reasons)
 
 
-def _agreeing(log: LogEvidence, head_wal: LogEvidence) -> IndexSet:
+def _uncontradicted_entries(wal: LogEvidence, head_wal: LogEvidence) -> IndexSet:
     """Return the intact entries of ``wal``, except those for which ``head_wal`` has a different term."""
     matching: IndexSet = ()
-    for entries in log.runs:
+    for entries in wal.runs:
         contradicted = [
             IndexRange(first=other.first, last=other.last) for other in head_wal.runs if other.term != entries.term
         ]
@@ -256,39 +279,39 @@ def _agreeing(log: LogEvidence, head_wal: LogEvidence) -> IndexSet:
     return matching
 
 
-def loss_of(source: Point, shared: int, newest: LossBaseline) -> Loss:
+def compute_loss(source: StoreState, shared_index: int, baseline: LossBaseline) -> Loss:
     """Return the loss of a source that is in state ``source`` and matches the baseline up to entry ``shared_index``."""
-    if newest.log is None:
+    if baseline.wal is None:
         text = "no WAL is left to show what was written after the dbs were last saved"
         return (
-            Loss(at_most=0, exact=False, why=(), unproven="").doubted(newest.doubted).unbounded(Reason("no-wal", text))
+            Loss(at_most=0, exact=False, why=(), unproven="").doubted(baseline.doubt).unbounded(Reason("no-wal", text))
         )
     caveats: tuple[str, ...] = source.doubts
     lost = 0
-    counted_to = shared
-    if newest.point.index > shared:
-        lost, counted_to = newest.point.revision - source.revision, newest.point.index
-        caveats += newest.point.doubts
+    counted_to = shared_index
+    if baseline.state.index > shared_index:
+        lost, counted_to = baseline.state.revision - source.revision, baseline.state.index
+        caveats += baseline.state.doubts
         if source.doubts:  # subtracting an upper bound would undercount by the writes that etcd rejected
-            entries = behind(newest, shared)[0] - behind(newest, counted_to)[0]
-            lost = max(lost, min(entries, newest.point.revision - source.least))
+            entries = count_writes_after(baseline, shared_index)[0] - count_writes_after(baseline, counted_to)[0]
+            lost = max(lost, min(entries, baseline.state.revision - source.min_revision))
         if lost < 0:
-            lost, counted_to = 0, shared
-    elif newest.point.index == source.index and newest.reached > source.revision:
+            lost, counted_to = 0, shared_index
+    elif baseline.state.index == source.index and baseline.reached_revision > source.revision:
         # Same index, different revisions: one of the two was restored from data that the other lacks.
-        lost = newest.point.revision - source.revision
+        lost = baseline.state.revision - source.revision
     if lost:
         span = lost
-        lost = revision_bumps.writes_between(newest.point.revision - span, newest.point.revision, newest.rebuild)
+        lost = revision_bumps.writes_between(baseline.state.revision - span, baseline.state.revision, baseline.rebuild)
         if lost < span:
             caveats += ("revisions skipped by a later revision bump are not counted as writes",)
-        if lost > newest.point.index or revision_bumps.may_include_bump(lost):  # an entry adds at most one revision
+        if lost > baseline.state.index or revision_bumps.may_include_bump(lost):  # an entry adds at most one revision
             caveats += ("the count is based on revisions, so it includes any unrecorded revision bump",)
-    later_writes, reasons = behind(newest, counted_to)
+    later_writes, reasons = count_writes_after(baseline, counted_to)
     lost += later_writes
-    for divergent in newest.held:
+    for divergent in baseline.divergent:
         if divergent.writes:
             lost += divergent.writes
             reasons += (divergent.text,)
     caveats = tuple(dict.fromkeys((*caveats, *reasons)))
-    return Loss(at_most=lost, exact=not caveats and not later_writes, why=caveats, unproven="").doubted(newest.doubted)
+    return Loss(at_most=lost, exact=not caveats and not later_writes, why=caveats, unproven="").doubted(baseline.doubt)

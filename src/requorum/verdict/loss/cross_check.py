@@ -50,30 +50,30 @@ class _Choice:
         return next((term for first, last, term in self.spans if first <= index <= last), 0)
 
 
-def audit_source(survey: Survey, source: Source, cluster: int = 0) -> str:
+def cross_check_source(survey: Survey, source: Source, cluster: int = 0) -> str:
     """Describe how a source loses more than its stated loss. Return an empty string if the two computations agree.
 
     A snapshot has no cluster ID, so ``cluster`` selects the disks to compare it with. 0 selects all disks.
     """
-    return _audited(survey, source, cluster)[1]
+    return _check_source(survey, source, cluster)[1]
 
 
-def missed(survey: Survey, source: Source, cluster: int = 0) -> int:
+def count_missed_writes(survey: Survey, source: Source, cluster: int = 0) -> int:
     """Return the number of writes by which the cross-check exceeds the source's stated loss."""
-    count = _audited(survey, source, cluster)[0]
+    count = _check_source(survey, source, cluster)[0]
     return max(count - source.loss.at_most, 0)
 
 
-def _audited(survey: Survey, source: Source, cluster: int = 0) -> tuple[int, str]:
+def _check_source(survey: Survey, source: Source, cluster: int = 0) -> tuple[int, str]:
     if source.last_resort or not source.loss.known:
         return 0, ""
     if source.kind == "snapshot":
-        return _of_snapshot(survey, source, cluster)
+        return _check_snapshot(survey, source, cluster)
     wals = {member.name: member.wal for member in survey.members if member.wal}
     slices = [(wal_slice.member, wal_slice.first, wal_slice.last) for wal_slice in source.pieces]
     if not slices and source.to_index > source.from_index:
         slices = [(source.member, source.from_index + 1, source.to_index)]
-    spans = [span for name, first, last in slices if name in wals for span in _clipped(wals[name], first, last)]
+    spans = [span for name, first, last in slices if name in wals for span in _clip_terms(wals[name], first, last)]
     source_members = [name for name, _, _ in slices]
     base = source.member if source.db else ""
     choice = _Choice(
@@ -85,28 +85,28 @@ def _audited(survey: Survey, source: Source, cluster: int = 0) -> tuple[int, str
         revision=source.revision if source.revision_exact else 0,
         at_most=source.loss.at_most,
     )
-    return _judged(survey, choice)
+    return _check_choice(survey, choice)
 
 
-def _of_snapshot(survey: Survey, source: Source, cluster: int) -> tuple[int, str]:
+def _check_snapshot(survey: Survey, source: Source, cluster: int) -> tuple[int, str]:
     """Count the writes that a snapshot lacks, starting from the trustworthy db with the highest revision."""
     dbs = [
         (member, member.sound_db)
         for member in survey.members
         if member.sound_db
         if member.wal is None or cluster in (0, member.wal.cluster_id)
-        if not _contradicted(member) and not _outvoted(member, survey)
+        if not _is_contradicted(member) and not _is_outvoted(member, survey)
     ]
     base, floor, revision, shared, skipped = "", 0, 1, source.revision, 0
     if dbs:
         member, db = max(dbs, key=lambda pair: (pair[1].last_revision, pair[1].applied_index))
         base, floor, revision = member.name, db.applied_index, db.last_revision
-        agreed, differ = _alike(survey, base, source.id)
+        agreed, differ = _db_agreement(survey, base, source.id)
         shared = max(agreed, 1) if differ else shared
-        skipped = _skipped(survey, member, shared, revision, cluster)
+        skipped = _count_bumped_revisions(survey, member, shared, revision, cluster)
     choice = _Choice(name=source.id, cluster=cluster, base=base, floor=floor, spans=(), revision=0, at_most=0)
-    lacking, _ = _lacking(survey, choice)
-    count = revision + sum(_size(spans) for spans in lacking.values()) - shared - skipped
+    lacking, _ = _missing_writes(survey, choice)
+    count = revision + sum(_count_indexes(spans) for spans in lacking.values()) - shared - skipped
     if count <= source.loss.at_most:
         return 0, ""
     return count, (
@@ -115,7 +115,7 @@ def _of_snapshot(survey: Survey, source: Source, cluster: int) -> tuple[int, str
     )
 
 
-def audit_start(survey: Survey, start: StartAsIs) -> str:
+def cross_check_start(survey: Survey, start: StartAsIs) -> str:
     """Describe the writes that a start as is would lose. Return an empty string if there are none."""
     wals = [(member, member.wal) for member in survey.members if member.name in start.members and member.wal]
     if not wals:
@@ -123,8 +123,8 @@ def audit_start(survey: Survey, start: StartAsIs) -> str:
     head, wal = max(wals, key=lambda pair: (pair[1].last_term, pair[1].last_index))
     # A WAL may have no entries after a snapshot from the leader.
     first = min((entries.first for entries in wal.runs), default=wal.last_index + 1)
-    spans = _clipped(wal, first, wal.last_index)
-    return _judged(
+    spans = _clip_terms(wal, first, wal.last_index)
+    return _check_choice(
         survey,
         _Choice(
             name="starting as is",
@@ -138,7 +138,7 @@ def audit_start(survey: Survey, start: StartAsIs) -> str:
     )[1]
 
 
-def _clipped(wal: LogEvidence, first: int, last: int) -> list[tuple[int, int, int]]:
+def _clip_terms(wal: LogEvidence, first: int, last: int) -> list[tuple[int, int, int]]:
     return [
         (max(entries.first, first), min(entries.last, last), entries.term)
         for entries in wal.runs
@@ -146,7 +146,7 @@ def _clipped(wal: LogEvidence, first: int, last: int) -> list[tuple[int, int, in
     ]
 
 
-def _lacking(survey: Survey, choice: _Choice) -> tuple[dict[int, list[_Span]], set[str]]:
+def _missing_writes(survey: Survey, choice: _Choice) -> tuple[dict[int, list[_Span]], set[str]]:
     """Return the possible writes that the choice lacks, by term, and the members whose WALs contain them."""
     wals = [(member.name, member.wal) for member in survey.members if member.wal]
     base = next((wal for name, wal in wals if name == choice.base), None)
@@ -157,42 +157,42 @@ def _lacking(survey: Survey, choice: _Choice) -> tuple[dict[int, list[_Span]], s
     for name, wal in wals:
         if choice.cluster not in (0, wal.cluster_id):
             continue
-        no_ops = _quiet(name, survey)
-        fork_index = _parted(name, choice.base, survey.forks)
-        covered_to = _records_there(survey, name, choice.base)
-        for first, last, term in _lacks(
-            wal, no_ops, base, head_wal, choice, fork_index, _unheard_from(wal, cluster_wals), covered_to
+        no_ops = _no_op_indexes(name, survey)
+        fork_index = _fork_index(name, choice.base, survey.forks)
+        covered_to = _index_covered_by_base(survey, name, choice.base)
+        for first, last, term in _missing_spans(
+            wal, no_ops, base, head_wal, choice, fork_index, _first_unacknowledged_index(wal, cluster_wals), covered_to
         ):
             lacking.setdefault(term, []).append((first, last))
             names.add(name)
     return lacking, names
 
 
-def _judged(survey: Survey, choice: _Choice) -> tuple[int, str]:
+def _check_choice(survey: Survey, choice: _Choice) -> tuple[int, str]:
     """Check the proposed recovery against every WAL and db.
 
     Return the number of missing writes and a description, or (0, "") if the stated loss covers them.
     """
-    lacking, names = _lacking(survey, choice)
-    count = sum(_size(spans) for spans in lacking.values())
+    lacking, names = _missing_writes(survey, choice)
+    count = sum(_count_indexes(spans) for spans in lacking.values())
     if count > choice.at_most:
         index = min(first for spans in lacking.values() for first, _ in spans)
         return count, (
             f"{choice.name} was expected to lose at most {choice.at_most} writes, but lacks {count} entries "
             f"that still exist on {' and '.join(sorted(names))}, starting at entry {index}"
         )
-    return _revisions(survey, choice)
+    return _check_revisions(survey, choice)
 
 
-def _quiet(name: str, survey: Survey) -> list[int]:
+def _no_op_indexes(name: str, survey: Survey) -> list[int]:
     """Return the indexes in a member's WAL that wrote nothing, such as transactions whose condition failed.
 
     Only exact replays onto a db that neither its own WAL nor the majority contradicts are used, and they must all
     agree. A replay of another member's WAL counts for the entries that both WALs share.
     """
-    trusted = {member.name for member in survey.members if not (_contradicted(member) or _outvoted(member, survey))} | {
-        ""
-    }
+    trusted = {
+        member.name for member in survey.members if not (_is_contradicted(member) or _is_outvoted(member, survey))
+    } | {""}
     replays = [
         (member.replay, [(member.name, 1, member.replay.to_index)])
         for member in survey.members
@@ -203,7 +203,7 @@ def _quiet(name: str, survey: Survey) -> list[int]:
             replays.append(
                 (merged.tail, [(wal_slice.member, wal_slice.first, wal_slice.last) for wal_slice in merged.pieces])
             )
-    shared_spans = {member.name: _same(name, member.name, survey) for member in survey.members}
+    shared_spans = {member.name: _shared_spans(name, member.name, survey) for member in survey.members}
     replayed: set[int] = set()
     wrote: set[int] = set()
     for replay, parts in replays:
@@ -216,12 +216,12 @@ def _quiet(name: str, survey: Survey) -> list[int]:
     return sorted(replayed - wrote)
 
 
-def _same(name: str, other: str, survey: Survey) -> list[_Span]:
+def _shared_spans(name: str, other: str, survey: Survey) -> list[_Span]:
     """Return the index ranges in which the WALs of two members have the same entries."""
     wals = [member.wal for wanted in (name, other) for member in survey.members if member.name == wanted and member.wal]
     if len(wals) < 2 or wals[0].cluster_id != wals[1].cluster_id:
         return []
-    fork_index = _parted(name, other, survey.forks)
+    fork_index = _fork_index(name, other, survey.forks)
     return [
         (
             max(first.first, second.first),
@@ -233,13 +233,13 @@ def _same(name: str, other: str, survey: Survey) -> list[_Span]:
     ]
 
 
-def _contradicted(member: MemberEvidence) -> bool:
+def _is_contradicted(member: MemberEvidence) -> bool:
     """Return whether the member's WAL contradicts its db."""
     alignment = member.readable_db.alignment if member.readable_db else None
     return alignment is not None and alignment.kind in ("refuted", "altered", "unclear")
 
 
-def _size(spans: Sequence[_Span]) -> int:
+def _count_indexes(spans: Sequence[_Span]) -> int:
     """Return the number of distinct indexes in ``spans``."""
     total = end = 0
     for first, last in sorted(spans):
@@ -248,7 +248,7 @@ def _size(spans: Sequence[_Span]) -> int:
     return total
 
 
-def _lacks(
+def _missing_spans(
     wal: LogEvidence,
     no_ops: Sequence[int],
     base: LogEvidence | None,
@@ -269,7 +269,7 @@ def _lacks(
     for entries in (*(base.runs if base is not None else ()), *(head_wal.runs if head_wal is not None else ())):
         edges |= {entries.first, entries.last + 1}
     cuts = sorted(edges)
-    for first, last in _writes(wal, no_ops):
+    for first, last in _possible_writes(wal, no_ops):
         for entries in wal.runs:
             low, high = max(first, entries.first), min(last, entries.last)
             if low > high:
@@ -278,11 +278,11 @@ def _lacks(
             for begin, end in zip(begins, [*(index - 1 for index in begins[1:]), high], strict=True):
                 if (unacknowledged_from and begin >= unacknowledged_from) or begin <= covered_to:
                     continue
-                if not _held(begin, entries.term, wal, base, head_wal, choice, fork_index):
+                if not _is_kept_or_superseded(begin, entries.term, wal, base, head_wal, choice, fork_index):
                     yield begin, end, entries.term
 
 
-def _unheard_from(wal: LogEvidence, cluster_wals: Sequence[LogEvidence]) -> int:
+def _first_unacknowledged_index(wal: LogEvidence, cluster_wals: Sequence[LogEvidence]) -> int:
     """Return the index from which a former voter's WAL cannot have been acknowledged, or 0 if there is none.
 
     A removed leader keeps appending for a moment. Those entries had no quorum if the WALs of a majority of the
@@ -307,7 +307,7 @@ def _unheard_from(wal: LogEvidence, cluster_wals: Sequence[LogEvidence]) -> int:
     return max(ends[minority], committed_sets[-1].index, *(other.commit for other in cluster_wals)) + 1
 
 
-def _writes(wal: LogEvidence, no_ops: Sequence[int]) -> list[_Span]:
+def _possible_writes(wal: LogEvidence, no_ops: Sequence[int]) -> list[_Span]:
     """Return the ranges of ``wal`` that may be writes: all unclassified entries, and possible writes not in ``no_ops``."""
     spans = [(1, wal.classified_above)]
     for entries in wal.possible_writes:
@@ -319,7 +319,7 @@ def _writes(wal: LogEvidence, no_ops: Sequence[int]) -> list[_Span]:
     return [(first, last) for first, last in spans if first <= last]
 
 
-def _held(
+def _is_kept_or_superseded(
     index: int,
     term: int,
     wal: LogEvidence,
@@ -350,7 +350,7 @@ def _held(
     return superseded and not rewritten and index > wal.commit
 
 
-def _records_there(survey: Survey, name: str, base: str) -> int:
+def _index_covered_by_base(survey: Survey, name: str, base: str) -> int:
     """Return the index up to which the writes of member ``name`` are also in the db of ``base``, or 0 if unknown.
 
     This compares records instead of entries, because both members may have been restored and then started different
@@ -360,11 +360,11 @@ def _records_there(survey: Survey, name: str, base: str) -> int:
     if name == base or db is None or db.alignment is None:
         return 0
     index_confirmed = db.alignment.kind == "records" and db.consistent_index == db.applied_index
-    agreed, _ = _alike(survey, name, base)
+    agreed, _ = _db_agreement(survey, name, base)
     return db.applied_index if index_confirmed and agreed >= db.last_revision else 0
 
 
-def _alike(survey: Survey, name: str, other: str) -> tuple[int, bool]:
+def _db_agreement(survey: Survey, name: str, other: str) -> tuple[int, bool]:
     """Return the last revision up to which two dbs are known to match, and whether any comparison found a difference."""
     agreed, differ = 0, False
     for comparison in survey.compared:
@@ -377,7 +377,7 @@ def _alike(survey: Survey, name: str, other: str) -> tuple[int, bool]:
     return agreed, differ
 
 
-def _parted(name: str, other: str, forks: Sequence[Fork]) -> int:
+def _fork_index(name: str, other: str, forks: Sequence[Fork]) -> int:
     """Return the first index at which two members' WALs have different contents in the same term, or 0."""
     indexes = [
         fork.index
@@ -389,7 +389,7 @@ def _parted(name: str, other: str, forks: Sequence[Fork]) -> int:
     return min(indexes, default=0)
 
 
-def _revisions(survey: Survey, choice: _Choice) -> tuple[int, str]:
+def _check_revisions(survey: Survey, choice: _Choice) -> tuple[int, str]:
     """Check whether any db has more writes that the recovery lacks than the stated loss allows.
 
     Return the number of those writes and a description, or (0, "") if no db does.
@@ -398,21 +398,25 @@ def _revisions(survey: Survey, choice: _Choice) -> tuple[int, str]:
         return 0, ""
     for member in survey.members:
         db = member.sound_db
-        if db is None or _outvoted(member, survey):
+        if db is None or _is_outvoted(member, survey):
             continue
         if member.wal and choice.cluster not in (0, member.wal.cluster_id):
             continue
         if db.alignment and db.alignment.kind in ("refuted", "altered"):
             continue
-        agreed, differ = _alike(survey, member.name, choice.base)
-        differing = db.last_revision - agreed - _skipped(survey, member, agreed, db.last_revision, choice.cluster)
+        agreed, differ = _db_agreement(survey, member.name, choice.base)
+        differing = (
+            db.last_revision
+            - agreed
+            - _count_bumped_revisions(survey, member, agreed, db.last_revision, choice.cluster)
+        )
         if differ and differing > choice.at_most:
             return differing, (
                 f"{choice.name} was expected to lose at most {choice.at_most} writes, but {member.name}'s db "
                 f"has different records from revision {agreed + 1} to {db.last_revision}"
             )
         newer = db.last_revision - choice.revision
-        newer -= _skipped(survey, member, choice.revision, db.last_revision, choice.cluster)
+        newer -= _count_bumped_revisions(survey, member, choice.revision, db.last_revision, choice.cluster)
         if newer > choice.at_most:
             return newer, (
                 f"{choice.name} reaches revision {choice.revision} and was expected to lose at most "
@@ -421,7 +425,7 @@ def _revisions(survey: Survey, choice: _Choice) -> tuple[int, str]:
     return 0, ""
 
 
-def _skipped(survey: Survey, member: MemberEvidence, after: int, last: int, cluster: int) -> int:
+def _count_bumped_revisions(survey: Survey, member: MemberEvidence, after: int, last: int, cluster: int) -> int:
     """Return how many revisions in (``after``, ``last``] were skipped by the revision bump of the cluster's rebuild.
 
     A revision counts as skipped only if all members' records of that rebuild agree.
@@ -440,7 +444,7 @@ def _skipped(survey: Survey, member: MemberEvidence, after: int, last: int, clus
     return max(min(last, *(record.bumped_to for record in records)) - first, 0)
 
 
-def _outvoted(member: MemberEvidence, survey: Survey) -> bool:
+def _is_outvoted(member: MemberEvidence, survey: Survey) -> bool:
     """Return whether ``member`` is the only one that differs in some comparison of three or more."""
     for comparison in survey.compared:
         own_values = [result.value for result in comparison.stands if result.member == member.name]

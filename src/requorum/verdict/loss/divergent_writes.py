@@ -7,11 +7,17 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
 from requorum.evidence import revision_bumps
-from requorum.evidence.leftovers import FoundFolder
-from requorum.evidence.majority import held_alone, writes_after
+from requorum.evidence.leftovers import LeftoverDir
+from requorum.evidence.majority import max_unique_writes, writes_after
 from requorum.evidence.model import Comparison, Fork, LogEvidence, MemberEvidence, Survey
-from requorum.evidence.timelines import agrees, fork_of, max_writes_from, of_one_log, restored_at
-from requorum.verdict.cluster.cluster_id import of_these
+from requorum.evidence.timelines import (
+    cluster_restore_revision,
+    find_fork_point,
+    is_on_timeline,
+    max_writes_from,
+    wals_overlap,
+)
+from requorum.verdict.cluster.cluster_id import shares_members
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
 
@@ -31,19 +37,17 @@ class DivergentWrites:
     fork: int
     last: int
     writes: int
-    what: str = "follows a different timeline"
+    description: str = "follows a different timeline"
     db: str = ""
     term: int = 0
 
     @property
     def text(self) -> str:
         """A sentence that says where the writes are and how many there can be."""
-        return (
-            f"{' and '.join(self.names)} {self.what} from entry {self.fork} on: {revision_bumps.at_most(self.writes)}"
-        )
+        return f"{' and '.join(self.names)} {self.description} from entry {self.fork} on: {revision_bumps.format_max_writes(self.writes)}"
 
 
-def beside(cluster: ClusterView, last: int, survey: Survey) -> tuple[DivergentWrites, ...]:
+def writes_in_leftover_dirs(cluster: ClusterView, last: int, survey: Survey) -> tuple[DivergentWrites, ...]:
     """Return the writes of this cluster that survive only in leftover directories.
 
     At most two directories are reported: the one with the most writes among those that extend past entry ``last``, and
@@ -56,13 +60,15 @@ def beside(cluster: ClusterView, last: int, survey: Survey) -> tuple[DivergentWr
         for directory in member.leftovers.folders if member.leftovers and cluster.cluster_id else ():
             if directory.cluster_id != cluster.cluster_id:
                 continue
-            if diverged := _diverged_folder(member, directory, cluster, survey):
+            if diverged := _writes_in_diverged_dir(member, directory, cluster, survey):
                 (ahead if directory.last_index > last else overwritten).append(diverged)
             elif directory.last_index > last:
-                first = _overwritten_from(member, directory, cluster) or last + 1
-                ahead.append(_folder(member, directory, first, "continues this timeline"))
-            elif fork := _overwritten_from(member, directory, cluster):
-                overwritten.append(_folder(member, directory, fork, "has entries that the cluster later overwrote,"))
+                first = _first_overwritten_index(member, directory, cluster) or last + 1
+                ahead.append(_writes_in_dir(member, directory, first, "continues this timeline"))
+            elif fork := _first_overwritten_index(member, directory, cluster):
+                overwritten.append(
+                    _writes_in_dir(member, directory, fork, "has entries that the cluster later overwrote,")
+                )
     return tuple(
         max(candidates, key=lambda divergent: (divergent.writes, divergent.names))
         for candidates in (ahead, overwritten)
@@ -70,8 +76,8 @@ def beside(cluster: ClusterView, last: int, survey: Survey) -> tuple[DivergentWr
     )
 
 
-def _diverged_folder(
-    member: MemberEvidence, directory: FoundFolder, cluster: ClusterView, survey: Survey
+def _writes_in_diverged_dir(
+    member: MemberEvidence, directory: LeftoverDir, cluster: ClusterView, survey: Survey
 ) -> DivergentWrites | None:
     """Return the writes in a leftover directory whose db is, or may be, on a different timeline than the data dirs.
 
@@ -102,25 +108,25 @@ def _diverged_folder(
     if shared >= db.revision or not (other_term or (compared and shared == 1)):
         return None
     unique_writes = db.revision - shared
-    divergent = _folder(
+    divergent = _writes_in_dir(
         member, directory, max(db.consistent_index - unique_writes, 0) + 1, "may follow a different timeline"
     )
     return replace(divergent, writes=unique_writes + max(directory.last_index - db.consistent_index, 0))
 
 
-def _folder(member: MemberEvidence, directory: FoundFolder, fork: int, what: str) -> DivergentWrites:
+def _writes_in_dir(member: MemberEvidence, directory: LeftoverDir, fork: int, description: str) -> DivergentWrites:
     return DivergentWrites(
         names=(f"{member.name}'s {directory.path}",),
         fork=fork,
         last=directory.last_index,
         writes=directory.last_index - fork + 1,
-        what=what,
+        description=description,
         db=directory.db,
         term=directory.last_term,
     )
 
 
-def _overwritten_from(member: MemberEvidence, directory: FoundFolder, cluster: ClusterView) -> int:
+def _first_overwritten_index(member: MemberEvidence, directory: LeftoverDir, cluster: ClusterView) -> int:
     """Return the first index in a member's leftover directory that a later term has overwritten, or 0.
 
     The overwritten entries may have been acknowledged, because the member has since voted under the same ID with an
@@ -139,7 +145,7 @@ def _overwritten_from(member: MemberEvidence, directory: FoundFolder, cluster: C
     return fork if term_ends_at_fork else min(fork, directory.consistent_index + 1)
 
 
-def histories(
+def writes_on_other_timelines(
     cluster: ClusterView, forks: Sequence[Fork], compared: Sequence[Comparison], *, deposed: bool
 ) -> tuple[DivergentWrites, ...]:
     """Return the writes on each of the other timelines, counted on the member that has the most.
@@ -153,15 +159,20 @@ def histories(
     if deposed:
         diverging += [
             member
-            for member in (*cluster.counted, *cluster.gone)
-            if member is not head and fork_of(member, head, forks)
+            for member in (*cluster.counted, *cluster.former_members)
+            if member is not head and find_fork_point(member, head, forks)
         ]
     groups: list[list[MemberEvidence]] = []
     for member in diverging:
         if member.wal is None:
             continue
         group = next(
-            (group for group in groups if agrees(member, group[0], forks) or agrees(group[0], member, forks)), None
+            (
+                group
+                for group in groups
+                if is_on_timeline(member, group[0], forks) or is_on_timeline(group[0], member, forks)
+            ),
+            None,
         )
         if group is None:
             groups.append([member])
@@ -181,29 +192,29 @@ def histories(
         extents = []
         for member in group:
             assert member.wal
-            overlaps = of_one_log(member, head, forks)  # if not, the fork point has been purged
-            index = _parted_from(member.wal, head, fork_of(member, head, forks)) if overlaps else 1
-            extents.append((index, *_held_from(member, member.wal, index, cluster, compared, tied=overlaps)))
+            overlaps = wals_overlap(member, head, forks)  # if not, the fork point has been purged
+            index = _earliest_possible_fork(member.wal, head, find_fork_point(member, head, forks)) if overlaps else 1
+            extents.append((index, *_timeline_extent(member, member.wal, index, cluster, compared, overlaps=overlaps)))
         divergent.append(
             DivergentWrites(
                 names=tuple(sorted(member.name for member in group)),
                 fork=min(index for index, _, _ in extents),
                 last=max(end for _, end, _ in extents),
                 writes=max(writes for _, _, writes in extents),
-                what="follows a different timeline" if len(group) == 1 else "follow a different timeline",
+                description="follows a different timeline" if len(group) == 1 else "follow a different timeline",
             )
         )
     return tuple(divergent)
 
 
-def _held_from(
+def _timeline_extent(
     member: MemberEvidence,
     wal: LogEvidence,
     index: int,
     cluster: ClusterView,
     compared: Sequence[Comparison],
     *,
-    tied: bool,
+    overlaps: bool,
 ) -> tuple[int, int]:
     """Return the last WAL index of a member on another timeline, and an upper bound on its writes from ``index`` on.
 
@@ -212,31 +223,33 @@ def _held_from(
     """
     end = wal.end_index
     if db := member.sound_db:
-        unique_writes = _of_its_own(member, cluster, compared)
+        unique_writes = _unique_db_writes(member, cluster, compared)
         # Trust the db's index only if the WAL confirms it.
         applied = db.applied_index if db.alignment and db.alignment.kind in ("records", "start") else 0
-        if wal.restored_at or (applied and not (unique_writes and tied)):
+        if wal.restored_at or (applied and not (unique_writes and overlaps)):
             return end, unique_writes + max_writes_from(wal, max(index, applied + 1))
-    return end, max_writes_from(wal, index) + _behind_its_log(member, cluster, max(end, index - 1))
+    return end, max_writes_from(wal, index) + _db_writes_after(member, cluster, max(end, index - 1))
 
 
-def _behind_its_log(member: MemberEvidence, cluster: ClusterView, end: int) -> int:
+def _db_writes_after(member: MemberEvidence, cluster: ClusterView, end: int) -> int:
     """Return an upper bound on the writes that the member's db applied after entry ``end``.
 
     If the db's index is not trusted, the result is capped at the number of revisions in the db.
     """
-    if applied := index_counted(member, cluster):
+    if applied := trusted_db_index(member, cluster):
         return max(applied - end, 0)
     db = member.sound_db
     return max(min(db.applied_index - end, db.last_revision - 1), 0) if db else 0
 
 
-def unread(cluster: ClusterView, forks: Sequence[Fork], members: Sequence[MemberEvidence]) -> Doubt | None:
+def check_unreadable_timelines(
+    cluster: ClusterView, forks: Sequence[Fork], members: Sequence[MemberEvidence]
+) -> Doubt | None:
     """Return a doubt if the WAL of another timeline or of a successor cluster cannot be read to the end.
 
     The number of writes acknowledged there is then unknown.
     """
-    for member in later(cluster, members):
+    for member in successor_members(cluster, members):
         if member.wal is None or not member.wal.end_is_read:
             return Reason(
                 "other-timeline-unreadable",
@@ -245,7 +258,7 @@ def unread(cluster: ClusterView, forks: Sequence[Fork], members: Sequence[Member
             )
     for member in cluster.rivals:
         if cluster.head is not None and member.wal and not member.wal.end_is_read:
-            fork = fork_of(member, cluster.head, forks)
+            fork = find_fork_point(member, cluster.head, forks)
             return Reason(
                 "other-timeline-unreadable",
                 f"{member.name} may have acknowledged more writes: its WAL follows a different timeline from "
@@ -254,7 +267,7 @@ def unread(cluster: ClusterView, forks: Sequence[Fork], members: Sequence[Member
     return None
 
 
-def _parted_from(wal: LogEvidence, head: MemberEvidence, fork: int) -> int:
+def _earliest_possible_fork(wal: LogEvidence, head: MemberEvidence, fork: int) -> int:
     """Return the earliest index at which two timelines may differ, given the first known difference ``fork``.
 
     The entries just before ``fork`` may be unreadable, or missing from a WAL that ends before its db.
@@ -267,7 +280,7 @@ def _parted_from(wal: LogEvidence, head: MemberEvidence, fork: int) -> int:
     return fork
 
 
-def strangers(
+def writes_in_other_clusters(
     cluster: ClusterView, members: Sequence[MemberEvidence], compared: Sequence[Comparison]
 ) -> tuple[DivergentWrites, ...]:
     """Return the writes on those ``members`` whose disks belong to another cluster.
@@ -280,21 +293,23 @@ def strangers(
             continue
         index = 1 + (member.wal.restored_at or 0)
         last, writes = member.wal.end_index, max_writes_from(member.wal, index)
-        shared = _shared(member, cluster, compared)
+        shared = _last_shared_revision(member, cluster, compared)
         if shared > 1:  # both clusters have the same data up to the snapshot that this one was restored from
-            restore_revision = restored_at(cluster.counted)
-            if not _differs_by(restore_revision, member, cluster, compared):
+            restore_revision = cluster_restore_revision(cluster.counted)
+            if not _differs_up_to(restore_revision, member, cluster, compared):
                 shared = max(shared, restore_revision)
             writes = writes_after(member, shared)
         elif member.wal.restored_at and member.sound_db:
             writes = max_writes_from(member.wal, max(index, member.sound_db.applied_index + 1))
-            writes += _of_its_own(member, cluster, compared)
+            writes += _unique_db_writes(member, cluster, compared)
         description = "belongs to another cluster and has that cluster's writes"
-        divergent.append(DivergentWrites(names=(member.name,), fork=index, last=last, writes=writes, what=description))
+        divergent.append(
+            DivergentWrites(names=(member.name,), fork=index, last=last, writes=writes, description=description)
+        )
     return tuple(divergent)
 
 
-def _differs_by(revision: int, member: MemberEvidence, cluster: ClusterView, compared: Sequence[Comparison]) -> bool:
+def _differs_up_to(revision: int, member: MemberEvidence, cluster: ClusterView, compared: Sequence[Comparison]) -> bool:
     """Return whether the member's db is known to differ from the cluster's dbs at or before ``revision``."""
     names = {other.name for other in cluster.counted}
     for comparison in compared:
@@ -310,7 +325,7 @@ def _differs_by(revision: int, member: MemberEvidence, cluster: ClusterView, com
     return False
 
 
-def later(cluster: ClusterView, members: Sequence[MemberEvidence]) -> tuple[MemberEvidence, ...]:
+def successor_members(cluster: ClusterView, members: Sequence[MemberEvidence]) -> tuple[MemberEvidence, ...]:
     """Return the members that served as separate one-member clusters after this cluster stopped.
 
     Their writes exist nowhere else, even if the loss of this cluster is proven. Only a one-member cluster can serve on
@@ -324,7 +339,7 @@ def later(cluster: ClusterView, members: Sequence[MemberEvidence]) -> tuple[Memb
     return tuple(
         member
         for member in members
-        if _without_log(member, known_ids, stopped_at)
+        if _is_successor_db(member, known_ids, stopped_at)
         or (
             member.wal
             and member.wal.cluster_id not in (0, cluster.cluster_id)
@@ -337,8 +352,8 @@ def later(cluster: ClusterView, members: Sequence[MemberEvidence]) -> tuple[Memb
     )
 
 
-def earlier(
-    cluster: ClusterView, members: Sequence[MemberEvidence], untied: Sequence[Comparison]
+def predecessor_members(
+    cluster: ClusterView, members: Sequence[MemberEvidence], disjoint: Sequence[Comparison]
 ) -> tuple[MemberEvidence, ...]:
     """Return the members whose disks belong to an earlier cluster of the same members and count toward the loss.
 
@@ -349,19 +364,19 @@ def earlier(
     head_wal = cluster.head_wal
     if head_wal is None:
         return ()
-    successors = later(cluster, members)
+    successors = successor_members(cluster, members)
     return tuple(
         member
         for member in members
         if member.wal
         and member.wal.cluster_id not in (0, cluster.cluster_id)
         and member not in successors
-        and (head_wal.restored_at is not None or held_alone(member, untied))
-        and of_these(member, members, cluster.cluster_id)
+        and (head_wal.restored_at is not None or max_unique_writes(member, disjoint))
+        and shares_members(member, members, cluster.cluster_id)
     )
 
 
-def _without_log(member: MemberEvidence, known_ids: Collection[int], stopped_at: str) -> bool:
+def _is_successor_db(member: MemberEvidence, known_ids: Collection[int], stopped_at: str) -> bool:
     """Return whether the member has no WAL and its db belongs to a later one-member cluster."""
     db = member.sound_db
     if member.wal or db is None or not known_ids:
@@ -369,34 +384,36 @@ def _without_log(member: MemberEvidence, known_ids: Collection[int], stopped_at:
     return len(db.peers) == 1 and db.peers[0].id not in known_ids and db.modified > stopped_at
 
 
-def gone(cluster: ClusterView, compared: Sequence[Comparison]) -> tuple[DivergentWrites, ...]:
+def writes_on_removed_members(cluster: ClusterView, compared: Sequence[Comparison]) -> tuple[DivergentWrites, ...]:
     """Return the writes that may exist only in the dbs of removed members.
 
     A db is skipped if all of its records were verified against the WAL and it is not ahead of the most up-to-date WAL.
     """
     divergent = []
     last = cluster.head_wal.last_index if cluster.head_wal else 0
-    for member in cluster.gone:
+    for member in cluster.former_members:
         db = member.sound_db
-        if db is None or (member in cluster.removed and db.applied_index <= last):
+        if db is None or (member in cluster.verified_former_members and db.applied_index <= last):
             continue
-        if writes := _of_its_own(member, cluster, compared):
+        if writes := _unique_db_writes(member, cluster, compared):
             description = "is no longer a member, but its db may have writes that the other members lack,"
             fork = max(db.applied_index - writes, 0) + 1
             divergent.append(
-                DivergentWrites(names=(member.name,), fork=fork, last=db.applied_index, writes=writes, what=description)
+                DivergentWrites(
+                    names=(member.name,), fork=fork, last=db.applied_index, writes=writes, description=description
+                )
             )
     return tuple(divergent)
 
 
-def _of_its_own(member: MemberEvidence, cluster: ClusterView, compared: Sequence[Comparison]) -> int:
+def _unique_db_writes(member: MemberEvidence, cluster: ClusterView, compared: Sequence[Comparison]) -> int:
     """Return an upper bound on the writes in the member's db after the last revision it shares with the cluster."""
-    shared = _shared(member, cluster, compared)
+    shared = _last_shared_revision(member, cluster, compared)
     last = member.readable_db.last_revision if member.readable_db else 0
-    return revision_bumps.writes_between(shared, last, revision_bumps.of_member(member))
+    return revision_bumps.writes_between(shared, last, revision_bumps.member_rebuild_records(member))
 
 
-def _shared(member: MemberEvidence, cluster: ClusterView, compared: Sequence[Comparison]) -> int:
+def _last_shared_revision(member: MemberEvidence, cluster: ClusterView, compared: Sequence[Comparison]) -> int:
     """Return the last revision up to which the member's db is known to match a trusted db of the cluster.
 
     If no match is known, return 1, the revision of an empty store.
@@ -411,8 +428,8 @@ def _shared(member: MemberEvidence, cluster: ClusterView, compared: Sequence[Com
     return shared
 
 
-def index_counted(member: MemberEvidence, cluster: ClusterView) -> int:
+def trusted_db_index(member: MemberEvidence, cluster: ClusterView) -> int:
     """Return the applied index of the member's db, or 0 if the db is missing, damaged or contradicted."""
-    if member.sound_db is None or member.name in cluster.diverged or member.name in cluster.db_checks.unfit:
+    if member.sound_db is None or member.name in cluster.diverged or member.name in cluster.db_checks.unstartable:
         return 0
     return member.sound_db.applied_index

@@ -5,7 +5,7 @@ from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.loss.baseline import LossBaseline
 
 
-def of_another_life(cluster: ClusterView, newest: LossBaseline) -> dict[str, str]:
+def other_incarnation_dbs(cluster: ClusterView, baseline: LossBaseline) -> dict[str, str]:
     """Return the members whose dbs may have writes that the surviving WALs lack, each with the reason.
 
     These dbs were rejected by the db checks, disagree with the most up-to-date WAL on a term, or cannot be matched to a
@@ -13,39 +13,39 @@ def of_another_life(cluster: ClusterView, newest: LossBaseline) -> dict[str, str
     :class:`DbChecks` reports them.
     """
     reasons = {}
-    accounted_for = {*cluster.db_checks.elsewhere}
-    accounted_for |= set() if newest.unproven else {*cluster.db_checks.joined, *cluster.db_checks.forced}
+    accounted_for = {*cluster.db_checks.redundant}
+    accounted_for |= set() if baseline.unproven else {*cluster.db_checks.restored_and_joined, *cluster.db_checks.forced}
     for member in cluster.counted:
         db = member.sound_db
         if db is None or member.name in accounted_for:
             continue
-        if reason := cluster.db_checks.refuted.get(member.name, ""):
-            reasons[member.name] = _does_not_count(member, reason)
-        elif reason := another_term(member, newest):
+        if reason := cluster.db_checks.rejected.get(member.name, ""):
+            reasons[member.name] = _describe_untrusted_db(member, reason)
+        elif reason := describe_term_mismatch(member, baseline):
             reasons[member.name] = reason
         elif (
             member.wal is None
             and db.alignment is None
-            and newest.log is not None
-            and db.consistent_index > newest.log.last_index
+            and baseline.wal is not None
+            and db.consistent_index > baseline.wal.last_index
         ):
             reasons[member.name] = f"{member.name}'s db is ahead of every WAL and cannot be matched to any of them"
-        elif rejoined := _joined_beyond(member, cluster):
+        elif rejoined := _rejoined_member_ahead(member, cluster):
             reasons[member.name] = (
                 f"{member.name}'s db is ahead of its own WAL and cannot be matched to the WAL of {rejoined}, "
                 "which rejoined with an empty disk"
             )
     for rival in cluster.rivals:
         if rival.readable_db and rival.readable_db.alignment and rival.readable_db.alignment.kind == "refuted":
-            reasons[rival.name] = _does_not_count(rival, rival.readable_db.alignment.why)
+            reasons[rival.name] = _describe_untrusted_db(rival, rival.readable_db.alignment.why)
     return reasons
 
 
-def _does_not_count(member: MemberEvidence, reason: str) -> str:
+def _describe_untrusted_db(member: MemberEvidence, reason: str) -> str:
     return f"{member.name}'s db is not trusted, but may contain writes that exist nowhere else: {reason}"
 
 
-def _joined_beyond(member: MemberEvidence, cluster: ClusterView) -> str:
+def _rejoined_member_ahead(member: MemberEvidence, cluster: ClusterView) -> str:
     """Return the name of a wiped and rejoined member whose WAL is longer than that of ``member``, or an empty string.
 
     This applies only if the db of ``member`` is ahead of its own WAL. The rejoined member may have voted for a
@@ -65,12 +65,12 @@ def _joined_beyond(member: MemberEvidence, cluster: ClusterView) -> str:
     )
 
 
-def another_term(member: MemberEvidence, newest: LossBaseline) -> str:
+def describe_term_mismatch(member: MemberEvidence, baseline: LossBaseline) -> str:
     """Describe a term mismatch between the member's db and the most up-to-date WAL, or return an empty string.
 
     A mismatch puts the db on another timeline. The check is skipped if the member's own WAL has the db's last entry.
     """
-    db, head_wal, wal = member.readable_db, newest.log, member.wal
+    db, head_wal, wal = member.readable_db, baseline.wal, member.wal
     if head_wal is None or db is None:
         return ""
     index = db.consistent_index

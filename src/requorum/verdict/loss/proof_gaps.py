@@ -9,34 +9,41 @@ from typing import Literal
 
 from requorum.evidence.leftovers import CUT_OFF_LOG
 from requorum.evidence.model import Fork, MemberEvidence, VoterSet
-from requorum.evidence.timelines import fork_of
+from requorum.evidence.timelines import find_fork_point
 from requorum.verdict.cluster import force_new_cluster, shutdown_record
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView
-from requorum.verdict.cluster.wal_checks import enough, majority, may_have_reached, needed, read_to_end, runs_now
+from requorum.verdict.cluster.wal_checks import (
+    format_needed,
+    is_running,
+    majority,
+    may_have_reached,
+    read_quorum,
+    was_read_to_end,
+)
 from requorum.verdict.codes import Doubt, Reason
 
 
-def unproven(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt | None:
+def find_proof_gap(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt | None:
     """Return a doubt if the voters' WALs do not prove that they contain every acknowledged write."""
     if not cluster.voters:
         return Reason("no-voter-set", "no WAL shows which members are voters")
-    pre_fork_sets = _before_forks(cluster, forks)
-    initial_ids = force_new_cluster.founders_of((*cluster.counted, *cluster.rivals))
-    for voter_set in (*cluster.standing, *pre_fork_sets):
-        read_ids = cluster.read(voter_set.voters) | _removed_since(cluster, voter_set)
+    pre_fork_sets = _pre_fork_voter_sets(cluster, forks)
+    initial_ids = force_new_cluster.initial_member_ids((*cluster.counted, *cluster.rivals))
+    for voter_set in (*cluster.active_voter_sets, *pre_fork_sets):
+        read_ids = cluster.fully_read_voters(voter_set.voters) | _removed_voters_read(cluster, voter_set)
         if voter_set in pre_fork_sets:  # writes on other timelines are part of the loss, so their WALs count as read
-            read_ids |= force_new_cluster.tell_all(cluster.rivals, voter_set.voters, initial_ids)
-        if len(read_ids) < enough(len(voter_set.voters)):
+            read_ids |= force_new_cluster.voters_with_complete_wals(cluster.rivals, voter_set.voters, initial_ids)
+        if len(read_ids) < read_quorum(len(voter_set.voters)):
             return Reason(
                 "too-few-wals",
                 f"{len(read_ids)} of {len(voter_set.voters)} voters' WALs were read to the end, but "
-                f"{needed(enough(len(voter_set.voters)))}: the other voters may have had more writes",
+                f"{format_needed(read_quorum(len(voter_set.voters)))}: the other voters may have had more writes",
             )
-    return _committed_elsewhere(cluster, forks) or _applied_elsewhere(cluster)
+    return _check_committed_entries(cluster, forks) or _check_applied_entries(cluster)
 
 
-def _applied_elsewhere(cluster: ClusterView) -> Doubt | None:
+def _check_applied_entries(cluster: ClusterView) -> Doubt | None:
     """Return a doubt if a db has applied an entry that this timeline lacks or that too few voters' WALs reach.
 
     An applied entry was committed, so disks must have been rolled back or wiped. Only dbs that are ahead of their own
@@ -79,14 +86,14 @@ def _applied_elsewhere(cluster: ClusterView) -> Doubt | None:
     return None
 
 
-def _removed_since(cluster: ClusterView, voter_set: VoterSet) -> set[int]:
+def _removed_voters_read(cluster: ClusterView, voter_set: VoterSet) -> set[int]:
     """Return the IDs of the voters in ``voter_set`` that were removed later and whose WALs still count as read.
 
     Such a WAL was read to the end, includes the member's removal, and is no longer than the most up-to-date WAL.
     """
     head_wal = cluster.head_wal
     voter_ids = set()
-    for member in cluster.gone:
+    for member in cluster.former_members:
         voter_id = member_id(member)
         if head_wal is None or voter_id not in voter_set.voters or member.wal is None:
             continue
@@ -98,12 +105,12 @@ def _removed_since(cluster: ClusterView, voter_set: VoterSet) -> set[int]:
             ),
             0,
         )
-        if removed_at and removed_at <= member.wal.last_index <= head_wal.last_index and read_to_end(member):
+        if removed_at and removed_at <= member.wal.last_index <= head_wal.last_index and was_read_to_end(member):
             voter_ids.add(voter_id)
     return voter_ids
 
 
-def _committed_elsewhere(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt | None:
+def _check_committed_entries(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt | None:
     """Return a doubt if an entry can only have been committed by voters that are now wiped or on another timeline.
 
     Those disks have lost data, and their earlier contents are unknown. A member started with ``--force-new-cluster`` is
@@ -114,7 +121,9 @@ def _committed_elsewhere(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt |
         if holder.wal is None:
             continue
         commit = holder.wal.commit
-        others = [member for member in members if member is not holder and _lacks(member, holder, forks)]
+        others = [
+            member for member in members if member is not holder and _lacks_committed_entry(member, holder, forks)
+        ]
         if not any((member in cluster.rivals) != (holder in cluster.rivals) for member in others):
             continue  # wal_checks handles lagging members and deposed leaders within one timeline
         sets = [
@@ -125,7 +134,7 @@ def _committed_elsewhere(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt |
         lacking = {
             member_id(member): member.name
             for member in others
-            if member_id(member) in voters and member.wal and not force_new_cluster.forced(member.wal)[0]
+            if member_id(member) in voters and member.wal and not force_new_cluster.find_forced_removals(member.wal)[0]
         }
         if voters and len(voters) - len(lacking) < majority(len(voters)):
             return Reason(
@@ -137,16 +146,16 @@ def _committed_elsewhere(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt |
     return None
 
 
-def _lacks(member: MemberEvidence, holder: MemberEvidence, forks: Sequence[Fork]) -> bool:
+def _lacks_committed_entry(member: MemberEvidence, holder: MemberEvidence, forks: Sequence[Fork]) -> bool:
     """Return whether the WAL of ``member`` lacks an entry that ``holder`` records as committed."""
     if member.wal is None or holder.wal is None:
         return False
-    if 0 < fork_of(member, holder, forks) <= holder.wal.commit:
+    if 0 < find_fork_point(member, holder, forks) <= holder.wal.commit:
         return True
     return member.wal.last_index < holder.wal.commit and not may_have_reached(member, holder.wal.commit)
 
 
-def _before_forks(cluster: ClusterView, forks: Sequence[Fork]) -> tuple[VoterSet, ...]:
+def _pre_fork_voter_sets(cluster: ClusterView, forks: Sequence[Fork]) -> tuple[VoterSet, ...]:
     """Return the voter set that applied just before each fork point.
 
     Voter sets that a timeline created after the fork prove nothing about the other timelines.
@@ -155,21 +164,22 @@ def _before_forks(cluster: ClusterView, forks: Sequence[Fork]) -> tuple[VoterSet
         return ()
     pre_fork_sets = []
     for rival in cluster.rivals:
-        index = fork_of(rival, cluster.head, forks)
+        index = find_fork_point(rival, cluster.head, forks)
         before = [voter_set for voter_set in cluster.head.wal.voter_sets if voter_set.index < index]
         pre_fork_sets += before[-1:]
     return tuple(pre_fork_sets)
 
 
-def supported(cluster: ClusterView, forks: Sequence[Fork]) -> bool:
+def has_pre_fork_majority(cluster: ClusterView, forks: Sequence[Fork]) -> bool:
     """Return whether this timeline is on a majority of the members that were voters before each fork point."""
-    pre_fork_sets = _before_forks(cluster, forks)
+    pre_fork_sets = _pre_fork_voter_sets(cluster, forks)
     return bool(pre_fork_sets) and all(
-        len(cluster.read(voter_set.voters)) >= majority(len(voter_set.voters)) for voter_set in pre_fork_sets
+        len(cluster.fully_read_voters(voter_set.voters)) >= majority(len(voter_set.voters))
+        for voter_set in pre_fork_sets
     )
 
 
-def before_its_commit(cluster: ClusterView, reached: int) -> Doubt | None:
+def check_commit_beyond_wals(cluster: ClusterView, reached: int) -> Doubt | None:
     """Return a doubt if a WAL records a commit index that no disk reaches and that no damaged WAL tail can hide.
 
     ``reached`` is the last index known from other evidence.
@@ -187,7 +197,7 @@ def before_its_commit(cluster: ClusterView, reached: int) -> Doubt | None:
     return None
 
 
-def behind_a_cut(cluster: ClusterView, told: int) -> tuple[int, Doubt | None]:
+def check_db_ahead_of_repair(cluster: ClusterView, trusted_revision: int) -> tuple[int, Doubt | None]:
     """Find a db that has writes which etcd's own repair truncated from its WAL.
 
     Such a db looks altered when it is compared with the rest of that WAL. Return its revision and a doubt if it is
@@ -202,7 +212,7 @@ def behind_a_cut(cluster: ClusterView, told: int) -> tuple[int, Doubt | None]:
         and any(file.kind == CUT_OFF_LOG for file in member.leftovers.files)
     ]
     revision, name = max(candidates, default=(0, ""))
-    if revision <= told:
+    if revision <= trusted_revision:
         return 0, None
     return revision, Reason(
         "db-ahead-of-repair",
@@ -211,12 +221,12 @@ def behind_a_cut(cluster: ClusterView, told: int) -> tuple[int, Doubt | None]:
     )
 
 
-def removed_member_ahead(cluster: ClusterView, max_revision: int) -> Doubt | None:
+def check_removed_member_ahead(cluster: ClusterView, max_revision: int) -> Doubt | None:
     """Return a doubt if a removed member's db is ahead of ``max_revision``, the highest on the cluster's own disks.
 
     A member that was removed normally is never ahead, so this one was forced out or ran on different data.
     """
-    for member in cluster.gone:
+    for member in cluster.former_members:
         if (db := member.sound_db) and db.last_revision > max_revision:
             return Reason(
                 "removed-member-ahead",
@@ -226,7 +236,7 @@ def removed_member_ahead(cluster: ClusterView, max_revision: int) -> Doubt | Non
     return None
 
 
-def beyond_the_logs(cluster: ClusterView, last: int, max_revision: int) -> Doubt | None:
+def check_db_beyond_wals(cluster: ClusterView, last: int, max_revision: int) -> Doubt | None:
     """Return a doubt if a diverged db without a WAL is ahead of both entry ``last`` and ``max_revision``.
 
     Such a db was copied into place and then served clients.
@@ -245,7 +255,9 @@ def beyond_the_logs(cluster: ClusterView, last: int, max_revision: int) -> Doubt
     return None
 
 
-def before_a_restore(cluster: ClusterView, members: Sequence[MemberEvidence], max_revision: int) -> Doubt | None:
+def check_data_before_restore(
+    cluster: ClusterView, members: Sequence[MemberEvidence], max_revision: int
+) -> Doubt | None:
     """Return a doubt if a leftover directory from before a restore may be ahead of ``max_revision``.
 
     A restore assigns new IDs, so the old entries cannot be compared with the current WALs. The peer URLs show whether
@@ -282,7 +294,7 @@ def before_a_restore(cluster: ClusterView, members: Sequence[MemberEvidence], ma
     )
 
 
-def own_words(cluster: ClusterView, what: Literal["index", "revision"]) -> tuple[int, str]:
+def server_log_high_water(cluster: ClusterView, field: Literal["index", "revision"]) -> tuple[int, str]:
     """Return the highest commit index or revision in the server logs and the active shutdown record, and its origin.
 
     Return 0 if none is recorded. Only lines logged since etcd last started are used. A member's server log is skipped
@@ -293,17 +305,17 @@ def own_words(cluster: ClusterView, what: Literal["index", "revision"]) -> tuple
     - the log has a different member ID, as it does after a recovery was rolled back.
     """
     marks = [
-        (getattr(member.leftovers.written, what), f"{member.name}'s server log ({member.leftovers.written.where})")
+        (getattr(member.leftovers.written, field), f"{member.name}'s server log ({member.leftovers.written.where})")
         for member in cluster.counted
         if member.leftovers
         and member.wal
         and member.wal.last_term > 1
         and member.leftovers.written.member_id == member.wal.member_id
         and member.name not in cluster.db_checks.forced  # a one-member cluster commits without the others
-        and not runs_now(member)
+        and not is_running(member)
     ]
-    record = shutdown_record.in_force(cluster.counted)
-    if record and record.cluster_id == cluster.cluster_id and not any(map(runs_now, cluster.counted)):
-        reached = [disk.commit if what == "index" else disk.revision for disk in record.disks]
-        marks.append((max(reached, default=0), f"the shutdown record of {shutdown_record.when(record)}"))
+    record = shutdown_record.active_record(cluster.counted)
+    if record and record.cluster_id == cluster.cluster_id and not any(map(is_running, cluster.counted)):
+        reached = [disk.commit if field == "index" else disk.revision for disk in record.disks]
+        marks.append((max(reached, default=0), f"the shutdown record of {shutdown_record.format_time(record)}"))
     return max(marks, default=(0, ""))

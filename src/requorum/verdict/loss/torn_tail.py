@@ -12,32 +12,32 @@ from requorum.evidence.ranges import within
 from requorum.evidence.timelines import known_commit
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView
-from requorum.verdict.cluster.wal_checks import enough, may_have_reached, runs_now, unreadable_behind
-from requorum.verdict.loss.baseline import point_on
-from requorum.verdict.loss.divergent_writes import index_counted
-from requorum.verdict.loss.proof_gaps import own_words
+from requorum.verdict.cluster.wal_checks import has_unreadable_after, is_running, may_have_reached, read_quorum
+from requorum.verdict.loss.baseline import state_after
+from requorum.verdict.loss.divergent_writes import trusted_db_index
+from requorum.verdict.loss.proof_gaps import server_log_high_water
 from requorum.verdict.model import Finding
 
 
-def taken_off(survey: Survey, cluster: ClusterView) -> tuple[Survey, tuple[Finding, ...]]:
+def drop_torn_tails(survey: Survey, cluster: ClusterView) -> tuple[Survey, tuple[Finding, ...]]:
     """Return the survey with unacknowledged torn WAL tails removed, and a finding for each removed tail."""
     findings = []
     for member in cluster.counted:
-        if member.wal is None or runs_now(member):
+        if member.wal is None or is_running(member):
             continue
-        if last := _last_heard(member, member.wal, cluster):
+        if last := _index_before_torn_tail(member, member.wal, cluster):
             text = (
                 f"the WAL is damaged after entry {last}, but those entries were never acknowledged: no other "
                 "voter has any of them"
             )
             findings.append(Finding(code="torn-tail", level="info", subject=member.name, text=text))
-            members = tuple(_ending_at(other, last) if other is member else other for other in survey.members)
+            members = tuple(_truncate_evidence(other, last) if other is member else other for other in survey.members)
             merged = tuple(other for other in survey.merged if other.tail.to_index <= last)
             survey = replace(survey, members=members, merged=merged)
     return survey, tuple(findings)
 
 
-def _last_heard(holder: MemberEvidence, log: LogEvidence, cluster: ClusterView) -> int:
+def _index_before_torn_tail(holder: MemberEvidence, wal: LogEvidence, cluster: ClusterView) -> int:
     """Return the index after which ``wal`` is damaged and was never acknowledged, or 0 if that cannot be shown.
 
     The index is the last entry of the most up-to-date WAL among the other members.
@@ -48,24 +48,26 @@ def _last_heard(holder: MemberEvidence, log: LogEvidence, cluster: ClusterView) 
         if member is not holder and member.name not in cluster.wal_checks.excluded and member.wal
     ]
     term, index = max((other.last for other in others), default=(0, 0))
-    damaged = unreadable_behind(holder, index) or not log.end_is_read
-    matches = any(entries.term == term and entries.first <= index <= entries.last for entries in log.runs)
-    if log.end_index <= index or not damaged or not matches:
+    damaged = has_unreadable_after(holder, index) or not wal.end_is_read
+    matches = any(entries.term == term and entries.first <= index <= entries.last for entries in wal.runs)
+    if wal.end_index <= index or not damaged or not matches:
         return 0
     may_have_held = {
         member_id(member)
         for member in cluster.counted
-        if unreadable_behind(member, index) or may_have_reached(member, index + 1)
+        if has_unreadable_after(member, index) or may_have_reached(member, index + 1)
     }
-    for voter_set in (*cluster.standing, *cluster.voter_sets):
-        if len(cluster.read(voter_set.voters) - may_have_held - {member_id(holder)}) < enough(len(voter_set.voters)):
+    for voter_set in (*cluster.active_voter_sets, *cluster.voter_sets):
+        if len(cluster.fully_read_voters(voter_set.voters) - may_have_held - {member_id(holder)}) < read_quorum(
+            len(voter_set.voters)
+        ):
             return 0
-    commit_indexes = [own_words(cluster, "index")[0], *(other.commit for other in (log, *others))]
-    commit_indexes += [max(known_commit(member), index_counted(member, cluster)) for member in cluster.counted]
+    commit_indexes = [server_log_high_water(cluster, "index")[0], *(other.commit for other in (wal, *others))]
+    commit_indexes += [max(known_commit(member), trusted_db_index(member, cluster)) for member in cluster.counted]
     return index if max(commit_indexes) <= index else 0
 
 
-def _ending_at(member: MemberEvidence, last: int) -> MemberEvidence:
+def _truncate_evidence(member: MemberEvidence, last: int) -> MemberEvidence:
     wal, replay = member.wal, member.replay
     assert wal
     term_ranges = tuple(
@@ -83,7 +85,7 @@ def _ending_at(member: MemberEvidence, last: int) -> MemberEvidence:
         voter_sets=tuple(voter_set for voter_set in wal.voter_sets if voter_set.index <= last),
     )
     if replay and replay.to_index > last and member.readable_db:
-        revision = point_on(replay, member.readable_db, last).revision
+        revision = state_after(replay, member.readable_db, last).revision
         replay = replace(
             replay,
             to_index=last,

@@ -2,16 +2,16 @@
 
 from dataclasses import replace
 
-from requorum.evidence.revision_bumps import LEAST_BUMP
+from requorum.evidence.revision_bumps import MIN_BUMP
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.loss.baseline import LossBaseline
 from requorum.verdict.model import Loss, Source
 
-BLIND_BUMP = 1_000_000_000
+FALLBACK_BUMP = 1_000_000_000
 
 
-def bump_for(loss: Loss, index: int, newest: LossBaseline, cluster: ClusterView) -> int:
+def bump_for(loss: Loss, index: int, baseline: LossBaseline, cluster: ClusterView) -> int:
     """Return the amount to add to the revision of a source at raft index ``index``, so that no revision is reused.
 
     Return 0 if it is proven that no write is lost.
@@ -20,16 +20,18 @@ def bump_for(loss: Loss, index: int, newest: LossBaseline, cluster: ClusterView)
         return 0
     ids_with_wal = {member_id(member) for member in cluster.counted if member.wal}
     if not loss.known or not cluster.voters or set(cluster.voters) - ids_with_wal:
-        return BLIND_BUMP
-    divergent = (*newest.aside, *newest.beside)
-    highest = max([newest.last, *(wal.last_index for wal in newest.others), *(writes.last for writes in divergent)])
-    return max(LEAST_BUMP, -(-12 * (highest - index) // 10))
+        return FALLBACK_BUMP
+    divergent = (*baseline.other_timelines, *baseline.leftover_dirs)
+    highest = max(
+        [baseline.last_index, *(wal.last_index for wal in baseline.other_wals), *(writes.last for writes in divergent)]
+    )
+    return max(MIN_BUMP, -(-12 * (highest - index) // 10))
 
 
-def past_earlier_bumps(source: Source, newest: LossBaseline) -> Source:
+def cover_earlier_bumps(source: Source, baseline: LossBaseline) -> Source:
     """Increase a source's bump to cover any earlier bump between the source's revision and the disks' revision.
 
     A bump leaves no WAL entries, so counting entries does not account for it.
     """
-    gap = newest.point.revision - source.revision
-    return replace(source, bump=source.bump + gap) if source.bump and gap >= LEAST_BUMP else source
+    gap = baseline.state.revision - source.revision
+    return replace(source, bump=source.bump + gap) if source.bump and gap >= MIN_BUMP else source

@@ -3,25 +3,27 @@
 from dataclasses import replace
 
 from requorum.evidence import revision_bumps
-from requorum.evidence.model import NOTHING, Comparison, DbEvidence, SnapshotEvidence, Survey
+from requorum.evidence.model import NO_COMPARABLE_RECORDS, Comparison, DbEvidence, SnapshotEvidence, Survey
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Reason
 from requorum.verdict.explain import rolled_back
-from requorum.verdict.loss.baseline import LossBaseline, Point, behind, loss_of
+from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_loss, count_writes_after
 from requorum.verdict.loss.divergent_writes import DivergentWrites
 from requorum.verdict.model import Finding, Level, Loss, Source
-from requorum.verdict.recovery.revision_bump import BLIND_BUMP, bump_for
+from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP, bump_for
 
-WORKBENCH = "requorum-workbench"
+TEMPORARY_MEMBER_NAME = "requorum-workbench"
 """The name of the only member listed in a snapshot that requorum built."""
-TORN = "the file is a db copy without a checksum; if it was copied while etcd was running, it may lack most records"
-BROKEN_SEAL = "the snapshot's checksum is wrong; all records are readable, but some values may be corrupt"
-_FORGOT_ITS_VOTE = ("rejoined", "re-bootstrapped", "copy-ahead", "leftover-ahead", "contradicts-quorum")
+NO_CHECKSUM = (
+    "the file is a db copy without a checksum; if it was copied while etcd was running, it may lack most records"
+)
+BAD_CHECKSUM = "the snapshot's checksum is wrong; all records are readable, but some values may be corrupt"
+_LOST_VOTE_CODES = ("rejoined", "re-bootstrapped", "copy-ahead", "leftover-ahead", "contradicts-quorum")
 """The WAL exclusion codes that indicate a wiped or rolled-back disk, whose member may have forgotten its vote."""
 
 
-def from_snapshots(
-    survey: Survey, newest: LossBaseline, cluster: ClusterView, findings: list[Finding]
+def evaluate_snapshots(
+    survey: Survey, baseline: LossBaseline, cluster: ClusterView, findings: list[Finding]
 ) -> tuple[int, int, int, list[Source]]:
     """Evaluate the survey's snapshots, append any problems to ``findings``, and return four values.
 
@@ -33,23 +35,25 @@ def from_snapshots(
     """
     ahead, lacking, unconfirmed, sources = 0, 0, 0, []
     for snapshot in survey.snapshots:
-        db = _usable(snapshot, survey, cluster, findings)
+        db = _usable_db(snapshot, survey, cluster, findings)
         if db is None:
             continue
         if not db.sound:
-            unknown = Loss.unknown(Reason("snapshot-bad-checksum", BROKEN_SEAL))
-            source = _of_snapshot(snapshot, db, unknown, BLIND_BUMP)
+            unknown = Loss.unknown(Reason("snapshot-bad-checksum", BAD_CHECKSUM))
+            source = _snapshot_source(snapshot, db, unknown, FALLBACK_BUMP)
             sources.append(replace(source, saved_snapshot=False, last_resort=True))
             continue
-        disk_revision = newest.point.revision + behind(newest, newest.point.index)[0]
-        if db.auth_enabled and newest.point.doubts and db.applied_index > newest.last:
-            disk_revision = newest.point.least  # denied writes in the WALs must not hide that the snapshot is ahead
-        lead = db.revision - disk_revision if newest.point.revision or newest.last else 0
-        shared_revision = _alike(snapshot, survey, cluster, newest)
+        disk_revision = baseline.state.revision + count_writes_after(baseline, baseline.state.index)[0]
+        if db.auth_enabled and baseline.state.doubts and db.applied_index > baseline.last_index:
+            disk_revision = (
+                baseline.state.min_revision
+            )  # denied writes in the WALs must not hide that the snapshot is ahead
+        lead = db.revision - disk_revision if baseline.state.revision or baseline.last_index else 0
+        shared_revision = _last_shared_revision(snapshot, survey, cluster, baseline)
         records = rolled_back.records_of(survey, snapshot.path)
         run = records[0].run if records else ""
-        if mismatch := _another_life(snapshot, survey, cluster, ahead=lead > 0) or _out_of_order(
-            db, newest, shared_revision
+        if mismatch := _describe_record_mismatch(snapshot, survey, cluster, ahead=lead > 0) or _describe_index_mismatch(
+            db, baseline, shared_revision
         ):
             level: Level = "danger" if lead > 0 and not run else "warning"
             if run:  # expected if that run restored a backup, or lost writes
@@ -60,18 +64,18 @@ def from_snapshots(
                 Finding(code="snapshot-other-incarnation", level=level, subject=snapshot.path, text=mismatch)
             )
             unknown = Loss.unknown(Reason("snapshot-other-incarnation", mismatch))
-            sources.append(replace(_of_snapshot(snapshot, db, unknown, BLIND_BUMP), last_resort=True))
+            sources.append(replace(_snapshot_source(snapshot, db, unknown, FALLBACK_BUMP), last_resort=True))
             continue
         if lead > 0:
             findings.append(
-                _ahead(snapshot, f"up to {lead}" if disk_revision < newest.point.revision else str(lead), run)
+                _ahead_finding(snapshot, f"up to {lead}" if disk_revision < baseline.state.revision else str(lead), run)
             )
             ahead = max(ahead, lead)
             shared = shared_revision or (
                 1 if survey.verified else disk_revision
             )  # every store begins empty at revision 1
             lacking = max(lacking, revision_bumps.writes_between(min(disk_revision, shared), db.revision, records))
-        elif double_voter := _unconfirmed(db, survey, cluster, newest):
+        elif double_voter := _possible_double_voter(db, survey, cluster, baseline):
             count = db.revision - max(shared_revision, 1)
             text = (
                 f"no db confirms the snapshot's last {count} writes; because {double_voter}'s disk was wiped or "
@@ -79,8 +83,8 @@ def from_snapshots(
             )
             findings.append(Finding(code="snapshot-unconfirmed", level="danger", subject=snapshot.path, text=text))
             unconfirmed = max(unconfirmed, count)
-        if newest.point.revision or newest.last:
-            loss = _snapshot_loss(db, newest, shared_revision)
+        if baseline.state.revision or baseline.last_index:
+            loss = _snapshot_loss(db, baseline, shared_revision)
             if lead > 0:
                 reason = (
                     f"the disks were rolled back to before run {run}, so they cannot confirm what was written after it"
@@ -90,21 +94,27 @@ def from_snapshots(
                 loss = loss.doubted(Reason("snapshot-ahead", reason))
                 if loss.known:
                     included = sum(
-                        min(leftover.writes, lead) for leftover in newest.beside if _goes_up_to(leftover, snapshot, db)
+                        min(leftover.writes, lead)
+                        for leftover in baseline.leftover_dirs
+                        if _continues_snapshot(leftover, snapshot, db)
                     )
                     loss = replace(loss, at_most=loss.at_most - included)
         else:
             reason = f"no disk is left to show what was written after the snapshot (revision {db.revision})"
             loss = Loss.unknown(Reason("no-disk", reason))
         if _may_be_torn(snapshot, db, survey, cluster):
-            findings.append(Finding(code="snapshot-no-checksum", level="warning", subject=snapshot.path, text=TORN))
-            loss = replace(loss, why=(*loss.why, TORN)).doubted(Reason("snapshot-no-checksum", TORN))
+            findings.append(
+                Finding(code="snapshot-no-checksum", level="warning", subject=snapshot.path, text=NO_CHECKSUM)
+            )
+            loss = replace(loss, why=(*loss.why, NO_CHECKSUM)).doubted(Reason("snapshot-no-checksum", NO_CHECKSUM))
         # If the snapshot is ahead of the disks, no WAL shows how many revisions followed it.
-        sources.append(_of_snapshot(snapshot, db, loss, BLIND_BUMP if lead > 0 else bump_for(loss, 0, newest, cluster)))
+        sources.append(
+            _snapshot_source(snapshot, db, loss, FALLBACK_BUMP if lead > 0 else bump_for(loss, 0, baseline, cluster))
+        )
     return ahead, lacking, unconfirmed, sources
 
 
-def _ahead(snapshot: SnapshotEvidence, revisions: str, run: str) -> Finding:
+def _ahead_finding(snapshot: SnapshotEvidence, revisions: str, run: str) -> Finding:
     """Return the finding for a snapshot that is ahead of the disks.
 
     ``run`` is the run whose rollback set the snapshot aside, if any. In that case the finding is only informational.
@@ -122,7 +132,7 @@ def _ahead(snapshot: SnapshotEvidence, revisions: str, run: str) -> Finding:
     return Finding(code="snapshot-ahead", level="danger", subject=snapshot.path, text=text)
 
 
-def _unconfirmed(db: DbEvidence, survey: Survey, cluster: ClusterView, baseline: LossBaseline) -> str:
+def _possible_double_voter(db: DbEvidence, survey: Survey, cluster: ClusterView, baseline: LossBaseline) -> str:
     """Return the name of a member that may have voted twice, if the snapshot has writes that no db has applied.
 
     Otherwise return an empty string. Such writes are matched to the WALs only by index and term, which assumes one
@@ -134,10 +144,10 @@ def _unconfirmed(db: DbEvidence, survey: Survey, cluster: ClusterView, baseline:
         for member in cluster.counted
         if member.sound_db and member.name not in cluster.diverged
     ]
-    if not survey.verified or baseline.log is None or db.revision <= max(applied, default=1):
+    if not survey.verified or baseline.wal is None or db.revision <= max(applied, default=1):
         return ""
     return min(
-        (name for name, reason in cluster.wal_checks.excluded.items() if reason.code in _FORGOT_ITS_VOTE), default=""
+        (name for name, reason in cluster.wal_checks.excluded.items() if reason.code in _LOST_VOTE_CODES), default=""
     )
 
 
@@ -148,11 +158,11 @@ def _may_be_torn(snapshot: SnapshotEvidence, db: DbEvidence, survey: Survey, clu
     checksum, was found next to a data dir, or matches a member's db.
     """
     has_checksum = db.status is not None and db.status.trailer
-    matches_member = any(comparison.agreed for comparison in _held_against(snapshot, survey, cluster))
+    matches_member = any(comparison.agreed for comparison in _member_comparisons(snapshot, survey, cluster))
     return survey.verified and not has_checksum and not snapshot.found and not matches_member
 
 
-def _goes_up_to(leftover: DivergentWrites, snapshot: SnapshotEvidence, db: DbEvidence) -> bool:
+def _continues_snapshot(leftover: DivergentWrites, snapshot: SnapshotEvidence, db: DbEvidence) -> bool:
     """Return whether a leftover directory continues from a snapshot.
 
     It does if the snapshot is the directory's own db, or if its WAL reaches the snapshot's index in the same term.
@@ -160,14 +170,14 @@ def _goes_up_to(leftover: DivergentWrites, snapshot: SnapshotEvidence, db: DbEvi
     return leftover.db == snapshot.path or (0 < db.term == leftover.term and db.consistent_index <= leftover.last)
 
 
-def _another_life(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView, *, ahead: bool) -> str:
+def _describe_record_mismatch(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView, *, ahead: bool) -> str:
     """Return why a snapshot is, or may be, from another incarnation of the cluster, or else an empty string.
 
     A re-bootstrapped cluster restarts at revision 1, so records are compared, and one matching member is enough. Unless
     the snapshot is ``ahead`` of the disks, dbs that failed their own checks are ignored: the snapshot may be the good
     copy.
     """
-    comparisons = _held_against(snapshot, survey, cluster)
+    comparisons = _member_comparisons(snapshot, survey, cluster)
     if any(comparison.agreed for comparison in comparisons):
         return ""
     if not ahead:
@@ -179,7 +189,7 @@ def _another_life(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterVi
         ]
     if not comparisons:
         return ""
-    if any(result.value == NOTHING for result in comparisons[0].stands):
+    if any(result.value == NO_COMPARABLE_RECORDS for result in comparisons[0].stands):
         return (
             "the snapshot may be incomplete or from another incarnation of the cluster: almost none of its "
             "records are old enough to compare with the disks"
@@ -189,12 +199,12 @@ def _another_life(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterVi
     )
 
 
-def _out_of_order(db: DbEvidence, baseline: LossBaseline, shared_revision: int) -> str:
+def _describe_index_mismatch(db: DbEvidence, baseline: LossBaseline, shared_revision: int) -> str:
     """Return why a snapshot's index, term and revision are inconsistent with the WALs, or else an empty string.
 
     This check covers snapshots that are newer than ``shared_revision``, the last revision compared with a db.
     """
-    point, term_ranges = baseline.point, baseline.log.runs if baseline.log else ()
+    point, term_ranges = baseline.state, baseline.wal.runs if baseline.wal else ()
     if not 0 < shared_revision < db.revision <= point.revision or point.doubts:
         return ""
     if db.revision < point.revision and db.applied_index >= point.index:
@@ -202,7 +212,7 @@ def _out_of_order(db: DbEvidence, baseline: LossBaseline, shared_revision: int) 
             "the snapshot is from another incarnation of the cluster: it has a lower revision than the disks at "
             "the same or a higher index"
         )
-    if db.applied_index > baseline.last:
+    if db.applied_index > baseline.last_index:
         return (
             "the snapshot may be from another incarnation of the cluster: it has the same revision as the disks, "
             "but at an index beyond their WALs"
@@ -217,7 +227,7 @@ def _out_of_order(db: DbEvidence, baseline: LossBaseline, shared_revision: int) 
     return ""
 
 
-def _held_against(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> list[Comparison]:
+def _member_comparisons(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> list[Comparison]:
     """Return the comparisons between a snapshot and this cluster's members, excluding members whose data diverged."""
     names = {snapshot.name, *(member.name for member in cluster.counted)} - set(cluster.diverged)
     comparisons = [
@@ -228,7 +238,7 @@ def _held_against(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterVi
     return [comparison for comparison in comparisons if len(comparison.stands) > 1]
 
 
-def _usable(
+def _usable_db(
     snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView, findings: list[Finding]
 ) -> DbEvidence | None:
     """Return a snapshot's db if it is usable and belongs to this cluster, or else None.
@@ -248,7 +258,7 @@ def _usable(
         return None
     complete = db.status is not None and not db.status.gaps
     if complete and {fault.kind for fault in db.faults} == {"trailer"}:
-        findings.append(Finding(code="snapshot-bad-checksum", level="danger", subject=snapshot.path, text=BROKEN_SEAL))
+        findings.append(Finding(code="snapshot-bad-checksum", level="danger", subject=snapshot.path, text=BAD_CHECKSUM))
     elif not db.sound:
         damage = db.faults[0].detail if db.faults else "revisions are missing"
         findings.append(
@@ -260,8 +270,8 @@ def _usable(
             )
         )
         return None
-    cluster_urls = known_peers(survey, cluster)
-    snapshot_urls = {url for peer in db.peers if peer.name != WORKBENCH for url in peer.peer_urls}
+    cluster_urls = known_peer_urls(survey, cluster)
+    snapshot_urls = {url for peer in db.peers if peer.name != TEMPORARY_MEMBER_NAME for url in peer.peer_urls}
     if cluster_urls and snapshot_urls and not cluster_urls & snapshot_urls:
         text = f"refused: the snapshot is from a cluster with different members ({', '.join(sorted(snapshot_urls))})"
         findings.append(Finding(code="snapshot-other-cluster", level="danger", subject=snapshot.path, text=text))
@@ -269,7 +279,7 @@ def _usable(
     return db
 
 
-def _of_snapshot(snapshot: SnapshotEvidence, db: DbEvidence, loss: Loss, bump: int) -> Source:
+def _snapshot_source(snapshot: SnapshotEvidence, db: DbEvidence, loss: Loss, bump: int) -> Source:
     return Source(
         id=snapshot.name,
         kind="snapshot",
@@ -290,15 +300,21 @@ def _of_snapshot(snapshot: SnapshotEvidence, db: DbEvidence, loss: Loss, bump: i
     )
 
 
-def _alike(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView, baseline: LossBaseline) -> int:
+def _last_shared_revision(
+    snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView, baseline: LossBaseline
+) -> int:
     """Return the highest revision up to which a snapshot matches a member's db, or 0 if that is unknown.
 
     A quick survey compares no records, so it assumes that the snapshot matches.
     """
     if not survey.verified:
-        return baseline.point.revision
+        return baseline.state.revision
     return max(
-        (comparison.records_up_to for comparison in _held_against(snapshot, survey, cluster) if comparison.agreed),
+        (
+            comparison.records_up_to
+            for comparison in _member_comparisons(snapshot, survey, cluster)
+            if comparison.agreed
+        ),
         default=0,
     )
 
@@ -308,17 +324,21 @@ def _snapshot_loss(db: DbEvidence, baseline: LossBaseline, shared_revision: int)
 
     Only revisions are compared, because the snapshot's index may be from another incarnation of the cluster.
     """
-    if baseline.point.revision and db.revision > baseline.point.revision and shared_revision > 1:
-        loss = loss_of(Point(index=0, revision=shared_revision, doubts=()), baseline.point.index - 1, baseline)
+    if baseline.state.revision and db.revision > baseline.state.revision and shared_revision > 1:
+        loss = compute_loss(
+            StoreState(index=0, revision=shared_revision, doubts=()), baseline.state.index - 1, baseline
+        )
         return replace(loss, exact=loss.exact and not loss.at_most)
-    if baseline.point.revision:
-        return loss_of(Point(index=0, revision=db.revision, doubts=()), min(0, baseline.point.index - 1), baseline)
+    if baseline.state.revision:
+        return compute_loss(
+            StoreState(index=0, revision=db.revision, doubts=()), min(0, baseline.state.index - 1), baseline
+        )
     no_db = ("no db is left to compare with the snapshot's revision, so every WAL entry is counted",)
-    lost, reasons = behind(baseline, 0)
-    return Loss(at_most=lost, exact=False, why=(*no_db, *reasons), unproven="").doubted(baseline.doubted)
+    lost, reasons = count_writes_after(baseline, 0)
+    return Loss(at_most=lost, exact=False, why=(*no_db, *reasons), unproven="").doubted(baseline.doubt)
 
 
-def known_peers(survey: Survey, cluster: ClusterView) -> set[str]:
+def known_peer_urls(survey: Survey, cluster: ClusterView) -> set[str]:
     """Return the cluster's peer URLs, collected from the members' configurations and dbs."""
     urls: set[str] = set()
     for member in survey.members:

@@ -3,51 +3,57 @@
 from collections.abc import Mapping
 from dataclasses import replace
 
-from requorum.evidence.model import MemberEvidence, MergedLog, Survey
+from requorum.evidence.model import MemberEvidence, MergedWal, Survey
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason, text_of
-from requorum.verdict.loss.baseline import LossBaseline, Point, loss_of, point_on, shared_to
-from requorum.verdict.loss.incarnations import another_term, of_another_life
-from requorum.verdict.loss.proof_gaps import own_words
+from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_loss, last_matching_index, state_after
+from requorum.verdict.loss.incarnations import describe_term_mismatch, other_incarnation_dbs
+from requorum.verdict.loss.proof_gaps import server_log_high_water
 from requorum.verdict.model import BARE_DB, MERGED_LOG, OWN_LOG, SNAPSHOT, Finding, Loss, Source
-from requorum.verdict.recovery.revision_bump import BLIND_BUMP, bump_for, past_earlier_bumps
-from requorum.verdict.recovery.snapshots import from_snapshots
+from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP, bump_for, cover_earlier_bumps
+from requorum.verdict.recovery.snapshots import evaluate_snapshots
 
-_ORDER = {OWN_LOG: 0, MERGED_LOG: 1, BARE_DB: 2, SNAPSHOT: 3}
+_KIND_ORDER = {OWN_LOG: 0, MERGED_LOG: 1, BARE_DB: 2, SNAPSHOT: 3}
 
 
-def ranked(
-    survey: Survey, cluster: ClusterView, merged_wals: tuple[MergedLog, ...], newest: LossBaseline
+def rank_sources(
+    survey: Survey, cluster: ClusterView, merged_wals: tuple[MergedWal, ...], baseline: LossBaseline
 ) -> tuple[tuple[Source, ...], tuple[Finding, ...]]:
     """Return all sources, smallest loss first, and the findings made while evaluating them.
 
     Ties are broken in favor of a proven loss, and then by the kind of source.
     """
     findings: list[Finding] = []
-    sources = [source for member in cluster.counted for source in _of_member(member, newest, cluster)]
-    sources = [_on_altered(source, cluster) for source in sources]
+    sources = [source for member in cluster.counted for source in _member_sources(member, baseline, cluster)]
+    sources = [_demote_if_altered(source, cluster) for source in sources]
     smallest_loss = min((loss_order(source.loss) for source in sources), default=None)
-    merged = [_on_altered(_of_merged(merged, newest, cluster), cluster) for merged in merged_wals]
+    merged = [_demote_if_altered(_merged_source(merged, baseline, cluster), cluster) for merged in merged_wals]
     sources += [source for source in merged if smallest_loss is None or loss_order(source.loss) < smallest_loss]
-    if not sources and newest.log is not None:
+    if not sources and baseline.wal is not None:
         # A removed member's db is usable as a fallback, because all of its records match the cluster's WAL.
-        sources = [source for member in cluster.removed for source in _of_member(member, newest, cluster)]
-    ahead, lacking, unconfirmed, snapshots = from_snapshots(survey, newest, cluster, findings)
-    if newest.log is not None and own_words(cluster, "index")[0] > newest.last:
-        findings.append(Finding(code="commit-ahead", level="danger", subject="cluster", text=text_of(newest.unproven)))
-    logged_revision, origin = own_words(cluster, "revision")
+        sources = [
+            source
+            for member in cluster.verified_former_members
+            for source in _member_sources(member, baseline, cluster)
+        ]
+    ahead, lacking, unconfirmed, snapshots = evaluate_snapshots(survey, baseline, cluster, findings)
+    if baseline.wal is not None and server_log_high_water(cluster, "index")[0] > baseline.last_index:
+        findings.append(
+            Finding(code="commit-ahead", level="danger", subject="cluster", text=text_of(baseline.unproven))
+        )
+    logged_revision, origin = server_log_high_water(cluster, "revision")
     served_revision = max(survey.seen_revision, logged_revision)
-    if served_revision > newest.reached + ahead:
-        shortfall, verb = served_revision - newest.reached, "may be up to" if newest.maybe_denied else "is"
+    if served_revision > baseline.reached_revision + ahead:
+        shortfall, verb = served_revision - baseline.reached_revision, "may be up to" if baseline.maybe_denied else "is"
         attribution = f" according to {origin}" if logged_revision > survey.seen_revision else ""
         text = (
             f"revision {served_revision} was served{attribution}, but the usable data on the disks {verb} "
             f"{shortfall} revisions behind it"
         )
         doubt: Doubt = Reason("revision-ahead", text)
-        sources = [_less(source, max(shortfall, lacking), doubt) for source in sources]
+        sources = [_add_loss(source, max(shortfall, lacking), doubt) for source in sources]
         snapshots = [
-            _less(source, min(served_revision - source.revision, shortfall), doubt)
+            _add_loss(source, min(served_revision - source.revision, shortfall), doubt)
             if source.revision < served_revision
             else source
             for source in snapshots
@@ -55,71 +61,74 @@ def ranked(
         findings.append(Finding(code="revision-ahead", level="danger", subject="cluster", text=text))
     elif ahead:
         text = f"a snapshot is {ahead} revisions ahead of every disk, so the disks have reverted to an older state"
-        if newest.maybe_denied:
+        if baseline.maybe_denied:
             text = f"a snapshot has later entries than every disk and is up to {ahead} revisions ahead"
         doubt = Reason("snapshot-ahead", text)
         leftover_writes = max(
-            (leftover.writes for leftover in newest.beside), default=0
+            (leftover.writes for leftover in baseline.leftover_dirs), default=0
         )  # already included in each loss
-        sources = [_less(source, max(lacking - leftover_writes, 0), doubt) for source in sources]
+        sources = [_add_loss(source, max(lacking - leftover_writes, 0), doubt) for source in sources]
         top_revision = max(source.revision for source in snapshots if not source.last_resort)
         # A snapshot that is itself ahead of the disks already has some of what they lack.
         extra_writes = [
-            lacking if snapshot.revision <= newest.point.revision else min(top_revision - snapshot.revision, lacking)
+            lacking if snapshot.revision <= baseline.state.revision else min(top_revision - snapshot.revision, lacking)
             for snapshot in snapshots
         ]
         snapshots = [
-            _less(snapshot, count, doubt) if snapshot.revision < top_revision else snapshot
+            _add_loss(snapshot, count, doubt) if snapshot.revision < top_revision else snapshot
             for snapshot, count in zip(snapshots, extra_writes, strict=True)
         ]
     if unconfirmed > lacking:
         text = f"a snapshot has {unconfirmed} writes that no db confirms, and a disk was wiped or rolled back"
         doubt = Reason("snapshot-unconfirmed", text)
         sources, snapshots = (
-            [_less(source, unconfirmed - lacking, doubt) for source in group] for group in (sources, snapshots)
+            [_add_loss(source, unconfirmed - lacking, doubt) for source in group] for group in (sources, snapshots)
         )
-    db_revision, truncation = newest.cut
+    db_revision, truncation = baseline.ahead_of_repair
     if truncation:
         sources, snapshots = (
-            [_less(source, max(db_revision - source.revision, 0), truncation) for source in group]
+            [_add_loss(source, max(db_revision - source.revision, 0), truncation) for source in group]
             for group in (sources, snapshots)
         )
         findings.append(Finding(code="db-ahead-of-repair", level="danger", subject="cluster", text=truncation.text))
-    other_incarnations = of_another_life(cluster, newest)
-    sources = [_beside_others(source, other_incarnations) for source in (*sources, *snapshots)]
+    other_incarnations = other_incarnation_dbs(cluster, baseline)
+    sources = [_account_for_incarnations(source, other_incarnations) for source in (*sources, *snapshots)]
     sources += [
-        last_resort(
+        last_resort_source(
             member,
-            Reason("db-contradicted", f"the db failed a consistency check: {cluster.db_checks.refuted[member.name]}"),
+            Reason("db-contradicted", f"the db failed a consistency check: {cluster.db_checks.rejected[member.name]}"),
         )
         for member in cluster.counted
-        if member.name in cluster.db_checks.refuted and member.readable_db
+        if member.name in cluster.db_checks.rejected and member.readable_db
     ]
     sources.sort(key=lambda source: _rank(source, source.member in cluster.db_checks.contradicted))
-    if newest.apart:
-        sources = [replace(source, loss=_apart(source.loss, newest.apart), bump=BLIND_BUMP) for source in sources]
-    return tuple(past_earlier_bumps(source, newest) for source in sources), tuple(findings)
+    if baseline.unbounded:
+        sources = [
+            replace(source, loss=_remove_bound(source.loss, baseline.unbounded), bump=FALLBACK_BUMP)
+            for source in sources
+        ]
+    return tuple(cover_earlier_bumps(source, baseline) for source in sources), tuple(findings)
 
 
-def _apart(loss: Loss, why: Doubt) -> Loss:
+def _remove_bound(loss: Loss, doubt: Doubt) -> Loss:
     """Remove the upper bound from ``loss`` because of ``doubt``. A loss that is already unknown keeps its reason."""
-    return loss.unbounded(why) if loss.known else loss
+    return loss.unbounded(doubt) if loss.known else loss
 
 
-def _less(source: Source, extra_writes: int, why: Doubt) -> Source:
+def _add_loss(source: Source, extra_writes: int, doubt: Doubt) -> Source:
     """Return ``source`` with ``extra_writes`` added to its loss, and the loss marked as unproven."""
     loss = source.loss
     if loss.known:
-        loss = replace(loss, at_most=loss.at_most + extra_writes, exact=False, why=(*loss.why, why.text))
-    return replace(source, loss=loss.doubted(why), bump=BLIND_BUMP)
+        loss = replace(loss, at_most=loss.at_most + extra_writes, exact=False, why=(*loss.why, doubt.text))
+    return replace(source, loss=loss.doubted(doubt), bump=FALLBACK_BUMP)
 
 
-def last_resort(member: MemberEvidence, why: Doubt) -> Source:
+def last_resort_source(member: MemberEvidence, doubt: Doubt) -> Source:
     """Return a member's untrusted db as a last-resort source with an unknown loss."""
-    return replace(_bare(member, Loss.unknown(why), BLIND_BUMP), last_resort=True)
+    return replace(_db_only_source(member, Loss.unknown(doubt), FALLBACK_BUMP), last_resort=True)
 
 
-def _on_altered(source: Source, cluster: ClusterView) -> Source:
+def _demote_if_altered(source: Source, cluster: ClusterView) -> Source:
     """Demote a source to a last resort if its db has an altered record.
 
     Replayed transaction conditions may evaluate differently on such a db, so the result cannot be predicted.
@@ -131,12 +140,12 @@ def _on_altered(source: Source, cluster: ClusterView) -> Source:
         source,
         loss=replace(Loss.unknown(Reason("db-altered", reason)), why=(f"{source.member}'s db: {reason}",)),
         revision_exact=False,
-        bump=BLIND_BUMP,
+        bump=FALLBACK_BUMP,
         last_resort=True,
     )
 
 
-def _beside_others(source: Source, other_incarnations: Mapping[str, str]) -> Source:
+def _account_for_incarnations(source: Source, other_incarnations: Mapping[str, str]) -> Source:
     """Turn an unproven loss into an unknown one if any db is from another incarnation of the cluster.
 
     Without the quorum proof, nothing limits the number of acknowledged writes that only such a db contains.
@@ -150,7 +159,7 @@ def _beside_others(source: Source, other_incarnations: Mapping[str, str]) -> Sou
     if not reason or not loss.known or not loss.unproven:
         return source
     unknown = loss.unbounded(Reason("db-other-incarnation", reason))
-    return replace(source, loss=unknown, bump=BLIND_BUMP)
+    return replace(source, loss=unknown, bump=FALLBACK_BUMP)
 
 
 def loss_order(loss: Loss) -> tuple[bool, int, bool, bool]:
@@ -168,7 +177,7 @@ def _rank(source: Source, contradicted: bool) -> tuple[object, ...]:
     return (
         *loss_order(source.loss),
         revision_order,
-        _ORDER[source.kind],
+        _KIND_ORDER[source.kind],
         -source.to_term,
         -source.to_index,
         contradicted,
@@ -176,34 +185,34 @@ def _rank(source: Source, contradicted: bool) -> tuple[object, ...]:
     )
 
 
-def counting(survey: Survey, cluster: ClusterView) -> tuple[MergedLog, ...]:
+def usable_merged_wals(survey: Survey, cluster: ClusterView) -> tuple[MergedWal, ...]:
     """Return the merged WALs that belong to this cluster and are not based on an untrusted db."""
-    return tuple(merged for merged in survey.merged if _counts(merged, cluster))
+    return tuple(merged for merged in survey.merged if _is_usable(merged, cluster))
 
 
-def _counts(merged: MergedLog, cluster: ClusterView) -> bool:
-    names = {member.name for member in (*cluster.counted, *cluster.removed)}
+def _is_usable(merged: MergedWal, cluster: ClusterView) -> bool:
+    names = {member.name for member in (*cluster.counted, *cluster.verified_former_members)}
     head = next((member for member in cluster.counted if member.name == merged.follows), None)
     return head is not None and (not merged.base or merged.base in names - set(cluster.diverged))
 
 
-def _of_member(member: MemberEvidence, baseline: LossBaseline, cluster: ClusterView) -> list[Source]:
+def _member_sources(member: MemberEvidence, baseline: LossBaseline, cluster: ClusterView) -> list[Source]:
     """Return the sources that a member provides on its own: its db with WAL replay, and its db alone."""
     db = member.sound_db
     if db is None or member.name in cluster.diverged:
         return []
-    db_point = Point(index=db.applied_index, revision=db.revision, doubts=())
-    loss = loss_of(db_point, db.applied_index, baseline)
-    if reason := another_term(member, baseline):
+    db_point = StoreState(index=db.applied_index, revision=db.revision, doubts=())
+    loss = compute_loss(db_point, db.applied_index, baseline)
+    if reason := describe_term_mismatch(member, baseline):
         loss = Loss.unknown(Reason("db-other-incarnation", reason))
-    elif member.name in cluster.db_checks.forced and cluster.db_checks.apart:
-        loss = Loss.unknown(cluster.db_checks.apart)
-    db_only = _bare(member, loss, bump_for(loss, db.applied_index, baseline, cluster))
+    elif member.name in cluster.db_checks.forced and cluster.db_checks.unbounded:
+        loss = Loss.unknown(cluster.db_checks.unbounded)
+    db_only = _db_only_source(member, loss, bump_for(loss, db.applied_index, baseline, cluster))
     replay = member.replay
     if replay is None or replay.to_index <= replay.from_index:
         return [db_only]
-    shared = shared_to(member, baseline, replay.to_index)
-    loss = loss_of(point_on(replay, db, shared), shared, baseline)
+    shared = last_matching_index(member, baseline, replay.to_index)
+    loss = compute_loss(state_after(replay, db, shared), shared, baseline)
     if shared < replay.to_index:
         loss = replace(
             loss, why=(*loss.why, f"the member's WAL diverges from the most up-to-date WAL after entry {shared}")
@@ -224,7 +233,7 @@ def _of_member(member: MemberEvidence, baseline: LossBaseline, cluster: ClusterV
     return [with_wal, db_only]
 
 
-def _bare(member: MemberEvidence, loss: Loss, bump: int) -> Source:
+def _db_only_source(member: MemberEvidence, loss: Loss, bump: int) -> Source:
     """Return a source that uses a member's db without WAL replay."""
     db = member.readable_db
     assert db
@@ -248,13 +257,17 @@ def _bare(member: MemberEvidence, loss: Loss, bump: int) -> Source:
     )
 
 
-def _of_merged(merged: MergedLog, baseline: LossBaseline, cluster: ClusterView) -> Source:
+def _merged_source(merged: MergedWal, baseline: LossBaseline, cluster: ClusterView) -> Source:
     replay = merged.tail
-    base = next((member for member in (*cluster.counted, *cluster.removed) if member.name == merged.base), None)
+    base = next(
+        (member for member in (*cluster.counted, *cluster.verified_former_members) if member.name == merged.base), None
+    )
     holder = base or next(member for member in cluster.counted if member.name == merged.follows)
     db = base.readable_db if base else None
-    end = Point(index=replay.to_index, revision=replay.revision, doubts=replay.doubts, least=db.revision if db else 0)
-    loss = loss_of(end, replay.to_index, baseline)
+    end = StoreState(
+        index=replay.to_index, revision=replay.revision, doubts=replay.doubts, min_revision=db.revision if db else 0
+    )
+    loss = compute_loss(end, replay.to_index, baseline)
     unproven = [wal_slice for wal_slice in merged.pieces if not wal_slice.proven]
     if unproven:
         wal_slice = unproven[0]
@@ -266,7 +279,7 @@ def _of_merged(merged: MergedLog, baseline: LossBaseline, cluster: ClusterView) 
         reason = f"{entries} came from {wal_slice.member}'s WAL: {wal_slice.why}"
         loss = replace(loss, exact=False).doubted(Reason("merge-unproven", reason))
     return Source(
-        id=_name_of(merged),
+        id=_merged_source_id(merged),
         kind="merged log",
         member=holder.name,
         host=holder.host,
@@ -286,7 +299,7 @@ def _of_merged(merged: MergedLog, baseline: LossBaseline, cluster: ClusterView) 
     )
 
 
-def _name_of(merged: MergedLog) -> str:
+def _merged_source_id(merged: MergedWal) -> str:
     if merged.base:
         return f"merged log on {merged.base}'s db"
     members = {wal_slice.member for wal_slice in merged.pieces}

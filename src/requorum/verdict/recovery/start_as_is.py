@@ -30,31 +30,38 @@ from requorum.evidence.model import (
 from requorum.evidence.timelines import highest_revision, known_commit
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView
-from requorum.verdict.cluster.wal_checks import majority, may_have_reached, needed, unreadable_behind
+from requorum.verdict.cluster.wal_checks import format_needed, has_unreadable_after, majority, may_have_reached
 from requorum.verdict.codes import LeftBehindCode, NoStartCode, Reason, text_of
 from requorum.verdict.loss.baseline import LossBaseline
-from requorum.verdict.loss.divergent_writes import index_counted
+from requorum.verdict.loss.divergent_writes import trusted_db_index
 from requorum.verdict.model import LeftBehind, StartAsIs
 
 NoStart = Reason[NoStartCode]
-Unfit = Reason[LeftBehindCode]
+StartBlocker = Reason[LeftBehindCode]
 
-_BY_THE_CLUSTER = ("copied-disk", "member-removed", "db-contradicted", "data-diverged")
+_COMPARISON_CODES = ("copied-disk", "member-removed", "db-contradicted", "data-diverged")
 """The ``LeftBehind`` codes that result from comparing members, rather than from damage to a member's own files."""
-_OF_REFUSAL: dict[LogRefusalCode, LeftBehindCode] = {"wal-damaged": "wal-damaged", "db-ahead-of-wal": "db-ahead-of-wal"}
-DRIFT = 64
+_CODE_BY_WAL_REFUSAL: dict[LogRefusalCode, LeftBehindCode] = {
+    "wal-damaged": "wal-damaged",
+    "db-ahead-of-wal": "db-ahead-of-wal",
+}
+MAX_INDEX_DRIFT = 64
 """The largest gap, in entries, between a db's data and its consistent index that is attributed to etcd#13766.
 
 That bug affects etcd 3.5.0 to 3.5.2.
 """
 
 
-def start_as_is(survey: Survey, cluster: ClusterView, newest: LossBaseline) -> tuple[StartAsIs | None, NoStart | None]:
+def start_as_is(
+    survey: Survey, cluster: ClusterView, baseline: LossBaseline
+) -> tuple[StartAsIs | None, NoStart | None]:
     """Return ``(start, None)`` if the cluster can start as is, or else ``(None, reason)``."""
-    blockers = [(member, why_not_here(member, cluster)) for member in cluster.counted]
+    blockers = [(member, start_blocker(member, cluster)) for member in cluster.counted]
     startable = [member for member, blocker in blockers if not blocker]
     left_behind = [
-        LeftBehind(member=member.name, why=blocker.text, code=blocker.code, damaged=blocker.code not in _BY_THE_CLUSTER)
+        LeftBehind(
+            member=member.name, why=blocker.text, code=blocker.code, damaged=blocker.code not in _COMPARISON_CODES
+        )
         for member, blocker in blockers
         if blocker
     ]
@@ -73,7 +80,7 @@ def start_as_is(survey: Survey, cluster: ClusterView, newest: LossBaseline) -> t
     with_wals = [member for member in cluster.counted if member.wal]
     if not cluster.voters or not with_wals:
         return None, Reason("no-voter-set", "no WAL shows which members are voters")
-    for voter_set in (*cluster.voter_sets, *_ahead(startable, cluster)):
+    for voter_set in (*cluster.voter_sets, *_pending_voter_sets(startable, cluster)):
         present = {member_id(member) for member in startable if member_id(member) in voter_set.voters}
         if len(present) < majority(len(voter_set.voters)):
             broken = "; ".join(f"{member.member}: {member.why}" for member in left_behind)
@@ -81,7 +88,7 @@ def start_as_is(survey: Survey, cluster: ClusterView, newest: LossBaseline) -> t
                 Reason(
                     "no-quorum",
                     f"only {len(present)} of {len(voter_set.voters)} voters can start, but "
-                    f"{needed(majority(len(voter_set.voters)))}" + (f" ({broken})" if broken else ""),
+                    f"{format_needed(majority(len(voter_set.voters)))}" + (f" ({broken})" if broken else ""),
                 )
             )
         if len(present & reachable_ids) < majority(len(voter_set.voters)) or (
@@ -94,8 +101,8 @@ def start_as_is(survey: Survey, cluster: ClusterView, newest: LossBaseline) -> t
                 "peer-urls-changed",
                 f"the members would try to reach each other at outdated peer URLs ({old_urls})",
             )
-    holder, highest = max(((member.name, _last(member)) for member in with_wals), key=lambda pair: pair[1])
-    best = max(map(_last, startable))
+    holder, highest = max(((member.name, _last_entry(member)) for member in with_wals), key=lambda pair: pair[1])
+    best = max(map(_last_entry, startable))
     if best < highest:
         return None, (
             Reason(
@@ -105,7 +112,7 @@ def start_as_is(survey: Survey, cluster: ClusterView, newest: LossBaseline) -> t
                 "overwritten",
             )
         )
-    damaged_tails = [member.name for member in with_wals if unreadable_behind(member, best[1])]
+    damaged_tails = [member.name for member in with_wals if has_unreadable_after(member, best[1])]
     if damaged_tails:
         return None, (
             Reason(
@@ -114,49 +121,55 @@ def start_as_is(survey: Survey, cluster: ClusterView, newest: LossBaseline) -> t
                 "the damaged entries may have been acknowledged",
             )
         )
-    if max(_last(member) for member in startable if member_id(member) in reachable_ids) < highest:
+    if max(_last_entry(member) for member in startable if member_id(member) in reachable_ids) < highest:
         return None, Reason(
             "peer-urls-changed",
             f"{holder} has the most up-to-date WAL, but the other members would try to reach it at an outdated "
             "peer URL",
         )
-    if learner := _only_a_learner_holds(startable, cluster):
+    if learner := _check_electable(startable, cluster):
         return None, learner
     commit_indexes = [member.wal.commit for member in with_wals if member.wal]
     commit_indexes += [known_commit(member) for member in cluster.counted if member.name not in cluster.diverged]
-    commit_indexes += [index_counted(member, cluster) for member in cluster.counted]
+    commit_indexes += [trusted_db_index(member, cluster) for member in cluster.counted]
     if max(commit_indexes) > best[1]:
         return None, Reason(
             "commit-beyond-wals",
             f"entry {max(commit_indexes)} was committed, but the most up-to-date remaining WAL ends at entry {best[1]}",
         )
-    if newest.point.index > best[1] and newest.point.revision > max(map(highest_revision, startable)):
+    if baseline.state.index > best[1] and baseline.state.revision > max(map(highest_revision, startable)):
         # A db whose WAL was truncated can fail its checks, but its revision still shows writes that the others lack.
         text = (
-            f"a db has applied entry {newest.point.index}, but the most up-to-date remaining WAL ends at entry "
+            f"a db has applied entry {baseline.state.index}, but the most up-to-date remaining WAL ends at entry "
             f"{best[1]}"
         )
         return None, Reason("commit-beyond-wals", text)
-    if newest.unproven:
+    if baseline.unproven:
         return None, Reason(
-            "unproven", f"the disks are not proven to contain every acknowledged write: {newest.unproven}"
+            "unproven", f"the disks are not proven to contain every acknowledged write: {baseline.unproven}"
         )
-    for divergent in (*newest.aside, *newest.beside):
+    for divergent in (*baseline.other_timelines, *baseline.leftover_dirs):
         if divergent.writes:
             return None, Reason("writes-elsewhere", divergent.text)
-    first = _first(startable, cluster)
-    ranked = _ranked(startable, cluster) if len(cluster.voter_sets) == 1 and not _ahead(startable, cluster) else []
+    first = _first_to_start(startable, cluster)
+    ranked = (
+        _rank_voters(startable, cluster)
+        if len(cluster.voter_sets) == 1 and not _pending_voter_sets(startable, cluster)
+        else []
+    )
     return StartAsIs(
         members=tuple(member.name for member in startable),
         first=tuple(member.name for member in first),
         left_behind=tuple(left_behind),
-        revision=_least_revision(first, cluster),
+        revision=_min_revision(first, cluster),
         spares=tuple(member.name for member in ranked[len(first) :]),
-        highest=tuple(member.name for member in ranked if _last(member) == highest and not _still_learns(member)),
+        highest=tuple(
+            member.name for member in ranked if _last_entry(member) == highest and not _considers_itself_learner(member)
+        ),
     ), None
 
 
-def _ahead(startable: Sequence[MemberEvidence], cluster: ClusterView) -> list[VoterSet]:
+def _pending_voter_sets(startable: Sequence[MemberEvidence], cluster: ClusterView) -> list[VoterSet]:
     """Return the voter sets in the startable members' WALs that are newer than the cluster's last known voter set.
 
     They take effect once the other members replicate them. For example, a WAL may end with its own member's removal.
@@ -173,19 +186,21 @@ def _ahead(startable: Sequence[MemberEvidence], cluster: ClusterView) -> list[Vo
     ]
 
 
-def _only_a_learner_holds(startable: Sequence[MemberEvidence], cluster: ClusterView) -> NoStart | None:
+def _check_electable(startable: Sequence[MemberEvidence], cluster: ClusterView) -> NoStart | None:
     """Return a reason not to start if no electable voter has the newest entries, or else None.
 
     A learner would discard entries that only it has. They may have been acknowledged, because a voter may have lost
     them
     to a torn write or a disk rollback.
     """
-    voters = [member for member in startable if member_id(member) in cluster.voters and not _still_learns(member)]
+    voters = [
+        member for member in startable if member_id(member) in cluster.voters and not _considers_itself_learner(member)
+    ]
     if not voters:
         return Reason("no-electable-voter", "none of the startable members is a voter according to its own WAL")
-    voters_end = max(_last(member) for member in voters)
-    learner = max((member for member in startable if member not in voters), key=_last, default=None)
-    if learner is None or _last(learner) <= voters_end:
+    voters_end = max(_last_entry(member) for member in voters)
+    learner = max((member for member in startable if member not in voters), key=_last_entry, default=None)
+    if learner is None or _last_entry(learner) <= voters_end:
         return None
     torn = [member.name for member in voters if may_have_reached(member, voters_end[1] + 1)]
     torn_note = f"; the WAL of {' and '.join(torn)} ends before them, apparently with a torn write" if torn else ""
@@ -196,7 +211,7 @@ def _only_a_learner_holds(startable: Sequence[MemberEvidence], cluster: ClusterV
     )
 
 
-def _still_learns(member: MemberEvidence) -> bool:
+def _considers_itself_learner(member: MemberEvidence) -> bool:
     """Return whether a member's own committed entries still list it as a learner, so that it will not campaign."""
     if member.wal is None:
         return False
@@ -204,21 +219,21 @@ def _still_learns(member: MemberEvidence) -> bool:
     return bool(committed) and member_id(member) in committed[-1].learners
 
 
-def _last(member: MemberEvidence) -> tuple[int, int]:
+def _last_entry(member: MemberEvidence) -> tuple[int, int]:
     return member.wal.last if member.wal else (0, 0)
 
 
-def _ranked(startable: list[MemberEvidence], cluster: ClusterView) -> list[MemberEvidence]:
+def _rank_voters(startable: list[MemberEvidence], cluster: ClusterView) -> list[MemberEvidence]:
     """Return the startable voters whose peer URLs are unchanged, most up-to-date WAL first."""
     voters = (
         member
         for member in startable
         if member_id(member) in cluster.voters and member.name not in cluster.identities.moved
     )
-    return sorted(voters, key=_last, reverse=True)
+    return sorted(voters, key=_last_entry, reverse=True)
 
 
-def _first(startable: list[MemberEvidence], cluster: ClusterView) -> list[MemberEvidence]:
+def _first_to_start(startable: list[MemberEvidence], cluster: ClusterView) -> list[MemberEvidence]:
     """Return the members to start first: a minimal majority of every voter set, including the most up-to-date WAL.
 
     If no group is a minimal majority of all voter sets at once, return all startable voters. A member whose peer URL
@@ -226,9 +241,11 @@ def _first(startable: list[MemberEvidence], cluster: ClusterView) -> list[Member
     changed starts later, once a leader can record the new URL.
     """
     if len(cluster.voter_sets) == 1:
-        return _ranked(startable, cluster)[: majority(len(cluster.voters))]
-    voters = sorted((member for member in startable if member_id(member) in cluster.voters), key=_last, reverse=True)
-    candidates = sorted(startable, key=_last, reverse=True)
+        return _rank_voters(startable, cluster)[: majority(len(cluster.voters))]
+    voters = sorted(
+        (member for member in startable if member_id(member) in cluster.voters), key=_last_entry, reverse=True
+    )
+    candidates = sorted(startable, key=_last_entry, reverse=True)
     candidates = [
         member
         for member in candidates
@@ -245,19 +262,19 @@ def _first(startable: list[MemberEvidence], cluster: ClusterView) -> list[Member
     return voters
 
 
-def _least_revision(first: list[MemberEvidence], cluster: ClusterView) -> int:
+def _min_revision(first: list[MemberEvidence], cluster: ClusterView) -> int:
     """Return the minimum revision that the cluster can have after it starts.
 
     The elected leader's WAL is at least as up-to-date as the WALs of a majority, which limits who can win.
     """
-    lowest = sorted(_last(member) for member in first)[majority(len(cluster.voters)) - 1]
-    electable = [member for member in first if _last(member) >= lowest]
+    lowest = sorted(_last_entry(member) for member in first)[majority(len(cluster.voters)) - 1]
+    electable = [member for member in first if _last_entry(member) >= lowest]
     db_revisions = [member.readable_db.revision for member in electable if member.readable_db]
     exact_revisions = [member.replay.revision for member in electable if member.replay and not member.replay.doubts]
     return min(exact_revisions) if len(exact_revisions) == len(electable) else min(db_revisions)
 
 
-def why_not_here(member: MemberEvidence, cluster: ClusterView) -> Unfit | None:
+def start_blocker(member: MemberEvidence, cluster: ClusterView) -> StartBlocker | None:
     """Return why a member must not be started, based on its own files and those of the other members, or None."""
     if member.name in cluster.identities.copies:
         return Reason("copied-disk", cluster.identities.copies[member.name])
@@ -269,20 +286,22 @@ def why_not_here(member: MemberEvidence, cluster: ClusterView) -> Unfit | None:
             return Reason(
                 "member-removed", "the member has committed its own removal from the cluster, so its etcd would exit"
             )
-    if member.name in cluster.db_checks.refuted:
-        return Reason("db-contradicted", f"the db failed a consistency check: {cluster.db_checks.refuted[member.name]}")
+    if member.name in cluster.db_checks.rejected:
+        return Reason(
+            "db-contradicted", f"the db failed a consistency check: {cluster.db_checks.rejected[member.name]}"
+        )
     if member.name in cluster.diverged:
         return Reason("data-diverged", "the member's data differs from the majority's")
-    contradicted = cluster.db_checks.unfit.get(member.name)
-    return unfit(member) or (Reason("db-contradicted", contradicted) if contradicted else None)
+    contradicted = cluster.db_checks.unstartable.get(member.name)
+    return disk_start_blocker(member) or (Reason("db-contradicted", contradicted) if contradicted else None)
 
 
-def why_not(member: MemberEvidence) -> str:
+def disk_start_blocker_text(member: MemberEvidence) -> str:
     """Return a message on why the member's own files prevent it from starting, or an empty string if they do not."""
-    return text_of(unfit(member))
+    return text_of(disk_start_blocker(member))
 
 
-def unfit(member: MemberEvidence) -> Unfit | None:
+def disk_start_blocker(member: MemberEvidence) -> StartBlocker | None:
     """Return why the member's own files prevent it from starting, or None if they do not."""
     deployed = member.known_deployment is not None  # a copied data dir may be on read-only media
     if deployed and member.layout and member.layout.read_only:
@@ -297,10 +316,10 @@ def unfit(member: MemberEvidence) -> Unfit | None:
         return Reason("db-revision-gaps", "the db is missing revisions")
     if member.log.refusals:
         code = member.log.refusal_codes[0] if member.log.refusal_codes else "unspecified"
-        return Reason(_OF_REFUSAL.get(code, "wal-refused"), member.log.refusals[0])
+        return Reason(_CODE_BY_WAL_REFUSAL.get(code, "wal-refused"), member.log.refusals[0])
     lag = member.db.consistent_index - member.db.applied_index
     misaligned = member.db.alignment is not None and member.db.alignment.kind in ("moved", "unclear", "refuted")
-    if member.db.alignment and misaligned and not 0 < lag <= DRIFT:
+    if member.db.alignment and misaligned and not 0 < lag <= MAX_INDEX_DRIFT:
         return Reason(
             "index-mismatch",
             f"the db's consistent index ({member.db.consistent_index}) does not match its data: "

@@ -7,8 +7,8 @@ import socket
 import ssl
 from collections.abc import Mapping
 
-_MOST_HEADERS = 100
-_LONGEST_LINE = 65536
+_MAX_HEADERS = 100
+_MAX_LINE_BYTES = 65536
 
 
 class HTTPException(Exception):
@@ -20,11 +20,11 @@ class HTTPResponse:
 
     def __init__(self, sock: socket.socket) -> None:
         self._file = sock.makefile("rb")
-        status = re.match(rb"HTTP/1\.\d (\d{3})\b", self._file.readline(_LONGEST_LINE))
+        status = re.match(rb"HTTP/1\.\d (\d{3})\b", self._file.readline(_MAX_LINE_BYTES))
         if status is None:
             raise HTTPException("the response has no status line")
         self.status = int(status.group(1))
-        if all(self._file.readline(_LONGEST_LINE).strip() for _ in range(_MOST_HEADERS)):
+        if all(self._file.readline(_MAX_LINE_BYTES).strip() for _ in range(_MAX_HEADERS)):
             raise HTTPException("the response has too many headers")
 
     def read(self, size: int) -> bytes:

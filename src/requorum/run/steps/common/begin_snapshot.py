@@ -12,53 +12,61 @@ from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
 from requorum.hosts.parallel import Task
 from requorum.hosts.system import commands, files
-from requorum.hosts.timeouts import seconds_for
+from requorum.hosts.timeouts import timeout_for_size
 from requorum.polling import wait_until
 from requorum.procedures.model import Plan
 from requorum.run.support.context import Context
-from requorum.run.support.manual_commands import below, ctl
+from requorum.run.support.manual_commands import etcdctl_argv, work_path
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import BACKGROUND, Line, line
 from requorum.survey.member.endpoint import Denied
 
-BEGIN_SECONDS = 60.0
-NO_ROOM = ("no space left on device", "read-only file system", "disk quota exceeded")
+FIRST_BYTE_SECONDS = 60.0
+UNWRITABLE_MESSAGES = ("no space left on device", "read-only file system", "disk quota exceeded")
 """Disk errors that let a verified recovery finish without its snapshot. Other errors may mean an unhealthy cluster."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Begun:
+class SnapshotStarted:
     """The path where the snapshot will be saved, if there is enough disk space."""
 
     path: str
 
 
-def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
-    return (line(*ctl((plan.speaker,)), "snapshot", "save", below(plan, plan.speaker, name_of(plan)), BACKGROUND),)
+def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
+    return (
+        line(
+            *etcdctl_argv((plan.speaker,)),
+            "snapshot",
+            "save",
+            work_path(plan, plan.speaker, snapshot_name(plan)),
+            BACKGROUND,
+        ),
+    )
 
 
-def name_of(plan: Plan) -> str:
+def snapshot_name(plan: Plan) -> str:
     """Return the file name of the run's snapshot, which is taken before a replacement or after a recovery."""
     return "before.db" if plan.kind == "replace member" else "proven.db"
 
 
-def do(context: Context, _: None) -> Begun:
+def do(context: Context, _: None) -> SnapshotStarted:
     """Start saving a snapshot to the work directory of a running member, and return once data begins to arrive."""
-    path, host = path_of(context), context.host(context.plan.speaker)
-    if host.call(files.there, path):
-        return Begun(path=str(path))
+    path, host = snapshot_path(context), context.host(context.plan.speaker)
+    if host.call(files.check_exists, path):
+        return SnapshotStarted(path=str(path))
     task = Task(lambda: save(context, path))
-    context.saving.append(task)
-    if not wait_until(lambda: task.wait(0) or _begun(context, path), BEGIN_SECONDS, 0.02):
-        reasons = [reason for member in context.plan.started if (reason := context.dead(member.config))]
-        message = f"{context.plan.speaker.name} sent no snapshot data within {BEGIN_SECONDS:.0f} s"
+    context.snapshot_tasks.append(task)
+    if not wait_until(lambda: task.wait(0) or _has_data(context, path), FIRST_BYTE_SECONDS, 0.02):
+        reasons = [reason for member in context.plan.started if (reason := context.down_reason(member.config))]
+        message = f"{context.plan.speaker.name} sent no snapshot data within {FIRST_BYTE_SECONDS:.0f} s"
         raise RequorumError("; ".join([message, *reasons]))
     if task.wait(0):
-        ended(context, task.result)
-    return Begun(path=str(path))
+        finish_saving(context, task.result)
+    return SnapshotStarted(path=str(path))
 
 
-def ended(context: Context, result: Callable[[], None]) -> str:
+def finish_saving(context: Context, result: Callable[[], None]) -> str:
     """Call ``result`` to finish saving the snapshot. Return the message of a tolerated error, or an empty string.
 
     A recovery tolerates a full or read-only disk and denied access. Any other error is raised. A replacement tolerates
@@ -67,37 +75,39 @@ def ended(context: Context, result: Callable[[], None]) -> str:
     try:
         result()
     except RequorumError as err:
-        harmless = isinstance(err, Denied) or any(phrase in err.message.lower() for phrase in NO_ROOM)
+        harmless = isinstance(err, Denied) or any(phrase in err.message.lower() for phrase in UNWRITABLE_MESSAGES)
         if context.plan.kind == "replace member" or not harmless:
             raise
         return err.message
     return ""
 
 
-def _begun(context: Context, path: Path) -> bool:
+def _has_data(context: Context, path: Path) -> bool:
     host = context.host(context.plan.speaker)
-    return host.call(files.size_if_there, path.with_name(f"{path.name}.part")) > 0 or host.call(files.there, path)
+    return host.call(files.read_size_or_zero, path.with_name(f"{path.name}.part")) > 0 or host.call(
+        files.check_exists, path
+    )
 
 
-def path_of(context: Context) -> Path:
-    return context.work(context.plan.speaker) / name_of(context.plan)
+def snapshot_path(context: Context) -> Path:
+    return context.work_dir(context.plan.speaker) / snapshot_name(context.plan)
 
 
 def save(context: Context, path: Path) -> None:
     """Save a snapshot to ``path``. etcdctl writes ``PATH.part``, fsyncs it and renames it."""
     member = context.plan.speaker
     host = context.host(member)
-    limit = seconds_for(host.call(files.size_of, datadir.layout_of(member.place.data_dir).db))
+    limit = timeout_for_size(host.call(files.read_size, datadir.layout_of(member.place.data_dir).db))
     try:
-        context.asked_of(member).text(["snapshot", "save", str(path)], limit)
+        context.client_of(member).text(["snapshot", "save", str(path)], limit)
     except commands.ProgramError as err:
         raise RequorumError(f"{member.name}: cannot save a snapshot: {err}") from err
 
 
 STEP = StepType(
     kind="save snapshot",
-    does="starts saving a point-in-time snapshot on the host of a running member",
-    by_hand=by_hand,
+    description="starts saving a point-in-time snapshot on the host of a running member",
+    runbook_lines=runbook_lines,
     do=do,
-    result=Begun,
+    result=SnapshotStarted,
 )

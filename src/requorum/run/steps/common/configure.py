@@ -6,7 +6,7 @@ from requorum.deployments import kinds
 from requorum.procedures import configuration
 from requorum.procedures.model import Plan, PlanMember
 from requorum.run.support import leftover_fences
-from requorum.run.support.context import Context, folders_of, nothing_runs, take_out_written
+from requorum.run.support.context import Context, member_directories, require_stopped, set_aside_new_data
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line
 
@@ -18,23 +18,28 @@ class Configured:
     settings: dict[str, str] = field(default_factory=dict)
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
-    changes, temporary = configuration.settings(plan, member), configuration.for_now(plan, member)
-    return kinds.by_hand(member.deployment).lift(member.deployment, plan.run, changes, temporary, member.config)
+def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
+    changes, temporary = (
+        configuration.permanent_settings(plan, member),
+        configuration.first_start_settings(plan, member),
+    )
+    return kinds.manual_commands_for(member.deployment).lift_fence(
+        member.deployment, plan.run, changes, temporary, member.config
+    )
 
 
 def do(context: Context, member: PlanMember) -> Configured:
     """Change only the required settings, and lift the fence. The original configuration stays set aside."""
-    driver, host = kinds.of(member.deployment), context.host(member)
+    driver, host = kinds.driver_for(member.deployment), context.host(member)
     if driver.fenced_by(host, member.deployment):
-        nothing_runs(context, member)
+        require_stopped(context, member)
     if member.role == "replace" and member.deployment.supervised:  # its host may have missed the end of an earlier run
         layouts = [(other.host, other.place) for other in context.members]
         is_finished = leftover_fences.finished_on(context.connections, layouts)
         leftover_fences.release(host, lambda run: run in context.plan.earlier_runs or is_finished(run))
-    changes = configuration.settings(context.plan, member)
-    temporary = configuration.for_now(context.plan, member)
-    driver.lift(host, member.deployment, context.plan.run, changes, temporary)
+    changes = configuration.permanent_settings(context.plan, member)
+    temporary = configuration.first_start_settings(context.plan, member)
+    driver.lift_fence(host, member.deployment, context.plan.run, changes, temporary)
     return Configured(settings=changes)
 
 
@@ -43,22 +48,22 @@ def undo(context: Context, member: PlanMember) -> None:
 
     For a replaced member, also set aside the files that etcd wrote, because no install step exists to do that.
     """
-    driver, host = kinds.of(member.deployment), context.host(member)
+    driver, host = kinds.driver_for(member.deployment), context.host(member)
     driver.fence(host, member.deployment, context.plan.run)
-    driver.forget(host, member.deployment)
-    driver.stop(host, member.deployment, folders_of(member))
+    driver.clear_temporary_settings(host, member.deployment)
+    driver.stop(host, member.deployment, member_directories(member))
     if member.role == "replace":
-        take_out_written(context, member)
+        set_aside_new_data(context, member)
 
 
 STEP = StepType(
     kind="configure",
-    does="writes the cluster token and state to a member's configuration, which lifts the fence",
-    by_hand=by_hand,
+    description="writes the cluster token and state to a member's configuration, which lifts the fence",
+    runbook_lines=runbook_lines,
     do=do,
     result=Configured,
     undo=undo,
-    undoing="fence and stop the started members",
+    undo_title="fence and stop the started members",
     moves_data=True,
-    undone_in_turn=True,
+    undo_sequential=True,
 )

@@ -3,11 +3,11 @@
 from dataclasses import dataclass
 
 from requorum.errors import StoppedMidway
-from requorum.evidence.revision_bumps import at_most
+from requorum.evidence.revision_bumps import format_max_writes
 from requorum.procedures.model import Plan
-from requorum.procedures.recover import FULL
+from requorum.procedures.recover import QUOTA_NOTE
 from requorum.run.steps.common import pin_images
-from requorum.run.steps.restore.build_snapshot import built as built_in
+from requorum.run.steps.restore.build_snapshot import built_snapshot as built_in
 from requorum.run.steps.restore.stage import audit_of
 from requorum.run.support import mirrors
 from requorum.run.support.context import Context
@@ -24,14 +24,14 @@ class Confirmed:
     confirmed: str
 
 
-def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
     return (comment(f"confirm by typing the cluster name: {plan.cluster}"),)
 
 
 def do(context: Context, _: None) -> Confirmed:
     """Ask for confirmation. If the operator declines, stop the run and leave the fences and staged data in place."""
     warnings = "".join(f"{warning.text}.\n" for warning in pin_images.warnings(context.journal))
-    if not context.ask(warnings + text(context)):
+    if not context.ask(warnings + prompt_text(context)):
         raise StoppedMidway(
             "the operation was not confirmed",
             code="not-confirmed",
@@ -42,7 +42,7 @@ def do(context: Context, _: None) -> Confirmed:
     return Confirmed(confirmed=context.plan.cluster)
 
 
-def text(context: Context) -> str:
+def prompt_text(context: Context) -> str:
     """Return the confirmation prompt, which says what will happen and what will be lost."""
     plan = context.plan
     if plan.lost:
@@ -58,8 +58,12 @@ def text(context: Context) -> str:
             "be set aside and kept until cleanup. No write is lost, and the cluster keeps quorum throughout."
         )
     names = ", ".join(member.name for member in plan.started)
-    preamble = _less(context) + (f"{FULL[0].upper()}{FULL[1:]}.\n" if plan.full else "") + _copies(plan)
-    exception = rolled_back.exception(plan.rolled_back_writes)
+    preamble = (
+        _regressions_note(context)
+        + (f"{QUOTA_NOTE[0].upper()}{QUOTA_NOTE[1:]}.\n" if plan.full else "")
+        + _local_copies_note(plan)
+    )
+    exception = rolled_back.format_caveat(plan.rolled_back_writes)
     if plan.kind == "start as is":
         loss = f"no write is lost{exception}"
         if plan.loss_at_most < 0:
@@ -72,7 +76,7 @@ def text(context: Context) -> str:
         elif plan.loss_at_most:
             loss = (
                 "the writes that another cluster accepted in the meantime will be lost, "
-                f"{at_most(plan.loss_at_most)}{exception}"
+                f"{format_max_writes(plan.loss_at_most)}{exception}"
             )
         return f"{preamble}All checks are complete. {names} will be started on the existing data (copies are kept): {loss}."
     built, audit = built_in(context), audit_of(context.journal)
@@ -92,17 +96,17 @@ def text(context: Context) -> str:
     )
 
 
-def _copies(plan: Plan) -> str:
+def _local_copies_note(plan: Plan) -> str:
     if not plan.without_python:
         return ""
-    built = " and built the source" if mirrors.builds_here(plan) else ""
+    built = " and built the source" if mirrors.builds_locally(plan) else ""
     return (
         f"No usable Python on {', '.join(plan.without_python)}, so this machine read the data{built}. The local "
         f"copies in {mirrors.directory(plan)} have been removed.\n"
     )
 
 
-def _less(context: Context) -> str:
+def _regressions_note(context: Context) -> str:
     """Describe how the re-survey's result is worse than the original plan, or return an empty string."""
     decision = context.journal.decision
     if decision is None or not decision.weaker:
@@ -113,9 +117,9 @@ def _less(context: Context) -> str:
 
 STEP = StepType(
     kind="the operator's word",
-    does="asks the operator to confirm, after all checks and before any data is moved",
-    by_hand=by_hand,
+    description="asks the operator to confirm, after all checks and before any data is moved",
+    runbook_lines=runbook_lines,
     do=do,
     result=Confirmed,
-    asks=True,
+    interactive=True,
 )

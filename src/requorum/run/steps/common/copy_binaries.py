@@ -10,7 +10,7 @@ from requorum.etcd.binaries import Binaries
 from requorum.hosts import transfer
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import commands, files
-from requorum.procedures.model import Plan, PlanMember, work_of
+from requorum.procedures.model import Plan, PlanMember, work_dir_of
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line
@@ -19,38 +19,38 @@ LINK_SECONDS = 10.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Brought:
+class CopiedBinaries:
     """The version of the copied binaries, and the host or image that they came from."""
 
     origin: str = ""
     version: str
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
-    return kinds.by_hand(member.deployment).bring(
-        member.deployment, f"{work_of(member, plan.run)}/tools", member.tools.version
+def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
+    return kinds.manual_commands_for(member.deployment).copy_binaries(
+        member.deployment, f"{work_dir_of(member, plan.run)}/tools", member.tools.version
     )
 
 
-def do(context: Context, member: PlanMember) -> Brought:
+def do(context: Context, member: PlanMember) -> CopiedBinaries:
     """Copy the binaries into the run's work directory on the member's host. Nothing is installed system-wide."""
     host = context.host(member)
     directory = Path(member.tools.folder)
     host.call(files.make_dir, directory)
-    supplied = context.programs
+    supplied = context.local_binaries
     use_supplied = supplied is not None and (supplied.minor == member.tools.minor or member.deployment.sealed_by)
     if member.deployment.image and not use_supplied:
-        return _out_of_image(context, member)
-    donor, donor_binaries = _donor(context)
+        return _extract_from_image(context, member)
+    donor, donor_binaries = _find_donor(context)
     for source in (donor_binaries.etcd, donor_binaries.etcdctl, donor_binaries.etcdutl):
         target = directory / Path(source).name
-        digest = donor.call(files.sha256_of, Path(source))
-        transfer.copy(donor, source, [(host, str(target))], digest, context.moved)
+        digest = donor.call(files.compute_sha256, Path(source))
+        transfer.copy(donor, source, [(host, str(target))], digest, context.on_transfer)
         host.call(files.make_executable, target)
-    return Brought(origin=donor.name, version=donor_binaries.version)
+    return CopiedBinaries(origin=donor.name, version=donor_binaries.version)
 
 
-def _out_of_image(context: Context, member: PlanMember) -> Brought:
+def _extract_from_image(context: Context, member: PlanMember) -> CopiedBinaries:
     """Extract the binaries from the member's own image, so that the version matches exactly.
 
     A 3.5 image may lack etcdutl, but its etcdctl can also restore snapshots. In that case etcdctl is hard-linked as
@@ -58,9 +58,11 @@ def _out_of_image(context: Context, member: PlanMember) -> Brought:
     """
     host, directory = context.host(member), Path(member.tools.folder)
     image = member.deployment.image
-    names = kinds.of(member.deployment).copy_out(host, member.deployment, ("etcd", "etcdctl", "etcdutl"), directory)
+    names = kinds.driver_for(member.deployment).extract_binaries(
+        host, member.deployment, ("etcd", "etcdctl", "etcdutl"), directory
+    )
     if "etcdutl" not in names and "etcdctl" in names:
-        if versions.numbers(member.tools.version) >= versions.NO_RESTORE_IN_CTL:
+        if versions.parse(member.tools.version) >= versions.NO_RESTORE_IN_CTL:
             raise RequorumError(
                 f"image {image} has no etcdutl, and this version of etcdctl cannot restore snapshots",
                 hint=f"supply etcd {member.tools.version} binaries with `--etcd-dir DIR`",
@@ -69,12 +71,12 @@ def _out_of_image(context: Context, member: PlanMember) -> Brought:
     version = host.call(binaries.find, [directory]).version
     if versions.minor_of(version) != member.tools.minor:
         raise RequorumError(f"image {image} contains etcd {version}, but the plan expects {member.tools.version}")
-    return Brought(origin=image, version=version)
+    return CopiedBinaries(origin=image, version=version)
 
 
-def _donor(context: Context) -> tuple[Connection, Binaries]:
-    if context.programs is not None:
-        return LocalConnection(), context.programs
+def _find_donor(context: Context) -> tuple[Connection, Binaries]:
+    if context.local_binaries is not None:
+        return LocalConnection(), context.local_binaries
     for member in context.members:
         if not member.bring_tools:
             return context.host(member), member.tools
@@ -85,8 +87,8 @@ def _donor(context: Context) -> tuple[Connection, Binaries]:
 
 STEP = StepType(
     kind="bring tools",
-    does="copies etcd binaries of the required version to the run's work directory on a host that lacks them",
-    by_hand=by_hand,
+    description="copies etcd binaries of the required version to the run's work directory on a host that lacks them",
+    runbook_lines=runbook_lines,
     do=do,
-    result=Brought,
+    result=CopiedBinaries,
 )

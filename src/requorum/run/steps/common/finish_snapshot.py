@@ -12,7 +12,7 @@ from requorum.shellwords import Line, comment
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Saved:
+class SavedSnapshot:
     """A snapshot file on a host. ``size`` is in bytes. ``failed`` is the error message if the snapshot was not saved."""
 
     host: str
@@ -21,26 +21,26 @@ class Saved:
     failed: str = ""
 
 
-def by_hand(_: Plan, __: None) -> tuple[Line, ...]:
+def runbook_lines(_: Plan, __: None) -> tuple[Line, ...]:
     return (comment("wait for the snapshot command to exit with status 0"),)
 
 
-def do(context: Context, _: None) -> Saved:
+def do(context: Context, _: None) -> SavedSnapshot:
     """Wait for the background snapshot. If an earlier process started it and the file is missing, save a new one."""
-    path, host = begin_snapshot.path_of(context), context.host(context.plan.speaker)
+    path, host = begin_snapshot.snapshot_path(context), context.host(context.plan.speaker)
     failed = ""
-    if context.saving:
-        failed = begin_snapshot.ended(context, context.saving.pop().result)
-    elif not host.call(files.there, path):
-        failed = begin_snapshot.ended(context, partial(begin_snapshot.save, context, path))
-    size = 0 if failed else host.call(files.size_of, str(path))
-    return Saved(host=context.plan.speaker.host, path=str(path), size=size, failed=failed)
+    if context.snapshot_tasks:
+        failed = begin_snapshot.finish_saving(context, context.snapshot_tasks.pop().result)
+    elif not host.call(files.check_exists, path):
+        failed = begin_snapshot.finish_saving(context, partial(begin_snapshot.save, context, path))
+    size = 0 if failed else host.call(files.read_size, str(path))
+    return SavedSnapshot(host=context.plan.speaker.host, path=str(path), size=size, failed=failed)
 
 
 STEP = StepType(
     kind="finish snapshot",
-    does="waits for the background snapshot to finish",
-    by_hand=by_hand,
+    description="waits for the background snapshot to finish",
+    runbook_lines=runbook_lines,
     do=do,
-    result=Saved,
+    result=SavedSnapshot,
 )

@@ -9,13 +9,13 @@ import msgspec
 from requorum.deployments import kubelet
 from requorum.errors import Refused
 from requorum.hosts.system import append_only, files
-from requorum.procedures.model import Plan, PlanMember, work_of
+from requorum.procedures.model import Plan, PlanMember, work_dir_of
 from requorum.run.state import journal, lock, takeover
 from requorum.run.steps.common import pin_images
 from requorum.run.support import power
 from requorum.run.support.context import Context
-from requorum.run.support.disk_probe import room_for, try_disk
-from requorum.run.support.live_guard import refuse_living
+from requorum.run.support.disk_probe import probe_disk, space_needed
+from requorum.run.support.live_guard import refuse_if_live
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, Syntax, line
 
@@ -27,9 +27,9 @@ class Locked:
     work: str
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
+def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     return (
-        line("mkdir", "-p", "-m", "0700", work_of(member, plan.run)),
+        line("mkdir", "-p", "-m", "0700", work_dir_of(member, plan.run)),
         line("test", Syntax("!"), "-e", lock.path_of(member), note="if this fails, another run is in progress"),
     )
 
@@ -39,60 +39,60 @@ def do(context: Context, member: PlanMember) -> Locked:
 
     The disk operations that the run needs are tested first, before anything is stopped.
     """
-    refuse_living(context, [member])
+    refuse_if_live(context, [member])
     if context.plan.switches:
-        _gate_image(context, member)
+        _require_image(context, member)
     elif context.fresh:
-        try_disk(context, member, room_for(context, member))
-        gate_programs_and_image(context, member)
+        probe_disk(context, member, space_needed(context, member))
+        require_binaries_and_image(context, member)
     host = context.host(member)
-    work = context.work(member)
+    work = context.work_dir(member)
     host.call(files.make_dir, work)
-    if not host.call(files.there, work / "plan.json"):
+    if not host.call(files.check_exists, work / "plan.json"):
         host.call(files.write_durably, work / "plan.json", msgspec.json.encode(context.journal.agreed))
-    is_stale = partial(_is_over, context, member)
-    earlier = lock.take(host, member, context.plan.run, context.epoch, take_over=context.take_over, over=is_stale)
-    lock.act_alone(host, member)
+    is_stale = partial(_is_lock_stale, context, member)
+    earlier = lock.acquire(host, member, context.plan.run, context.epoch, take_over=context.take_over, over=is_stale)
+    lock.claim_host(host, member)
     if journal.is_run_name(earlier):
-        power.let_in(host, member)
+        power.unblock_clients(host, member)
         if member.pod_image:
             pin_images.unpin(host, earlier)
-        context.journal.succeed(earlier, member)
+        context.journal.record_takeover(earlier, member)
     # Daily shutdowns would accumulate reserved space, and a full disk must not prevent etcd from being stopped.
     if not context.plan.switches:
-        host.call(append_only.reserve, work / "journal.jsonl", journal.ROOM)
+        host.call(append_only.reserve, work / "journal.jsonl", journal.RESERVED_BYTES)
     return Locked(work=str(work))
 
 
-def _is_over(context: Context, member: PlanMember, run: str) -> bool:
+def _is_lock_stale(context: Context, member: PlanMember, run: str) -> bool:
     """Return whether the run that holds a member's lock can no longer act.
 
     This is true if that run has ended, or if it is inactive and the current run has locked a majority that has no
     record of it. The second case arises if the member's host was down when that run was cleaned up or failed to acquire
     its locks.
     """
-    if takeover.is_over(context.connections, context.members, run):
+    if takeover.has_ended(context.connections, context.members, run):
         return True
     locked = context.members[: [other.name for other in context.members].index(member.name)]
     return (
         journal.is_run_name(run)
         and 2 * len(locked) > len(context.members)
-        and not any(context.host(other).call(files.there, Path(work_of(other, run))) for other in locked)
+        and not any(context.host(other).call(files.check_exists, Path(work_dir_of(other, run))) for other in locked)
         and not lock.is_live(context.host(member), lock.path_of(member), lock.read(context.host(member), member))
     )
 
 
-def gate_programs_and_image(context: Context, member: PlanMember) -> None:
+def require_binaries_and_image(context: Context, member: PlanMember) -> None:
     """Raise Refused if a member lacks the image or the etcd binaries that the run needs. Changes nothing."""
-    _gate_image(context, member)
-    _gate_programs(context, member)
+    _require_image(context, member)
+    _require_binaries(context, member)
 
 
-def _gate_image(context: Context, member: PlanMember) -> None:
+def _require_image(context: Context, member: PlanMember) -> None:
     """Raise Refused if a pod that will be started has no local image. The registry may be down along with the cluster."""
     if not member.pod_image or member.role in ("keep", "leave fenced"):
         return
-    if reason := kubelet.lacks_image(context.host(member), member.pod_image):
+    if reason := kubelet.missing_image_problem(context.host(member), member.pod_image):
         raise Refused(
             f"{member.name} would fail to start: {reason}",
             code="start-blocked",
@@ -101,9 +101,9 @@ def _gate_image(context: Context, member: PlanMember) -> None:
         )
 
 
-def _gate_programs(context: Context, member: PlanMember) -> None:
+def _require_binaries(context: Context, member: PlanMember) -> None:
     """Raise Refused if the source would be opened with operator-supplied binaries of the wrong minor version."""
-    supplied, opens_source = context.programs, member.name == context.plan.source_on and member.bring_tools
+    supplied, opens_source = context.local_binaries, member.name == context.plan.source_on and member.bring_tools
     if supplied and opens_source and member.deployment.sealed_by and supplied.minor != member.tools.minor:
         raise Refused(
             f"{supplied.folder} contains etcd {supplied.version}, but the data requires {member.tools.minor}",
@@ -115,11 +115,11 @@ def _gate_programs(context: Context, member: PlanMember) -> None:
 
 STEP = StepType(
     kind="lock",
-    does="locks a member and stores the plan next to its data",
-    by_hand=by_hand,
+    description="locks a member and stores the plan next to its data",
+    runbook_lines=runbook_lines,
     do=do,
     result=Locked,
-    again="always",
+    repeat="always",
     unlocked=True,
-    in_turn=True,  # in inventory order, so that one of two competing runs gets all the locks
+    sequential=True,  # in inventory order, so that one of two competing runs gets all the locks
 )

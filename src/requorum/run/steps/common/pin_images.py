@@ -13,7 +13,7 @@ from requorum.procedures.model import Plan, PlanHost, images_of
 from requorum.reasons import Reason
 from requorum.run.state.journal import Journal
 from requorum.run.support.context import Context
-from requorum.run.support.disk_probe import room_for
+from requorum.run.support.disk_probe import space_needed
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment, line, operands
 
@@ -26,7 +26,7 @@ class Pinned:
     pressure: str = ""
 
 
-def by_hand(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
+def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
     lines = (
         line(*CTR, "images", "label", *operands(image, f"{image_pins.PIN}=pinned")) for image in images_of(plan, host)
     )
@@ -36,7 +36,7 @@ def by_hand(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
 def do(context: Context, host: PlanHost) -> Pinned:
     """Pin the images, and check whether the run's disk usage will cross one of kubelet's thresholds."""
     needed_bytes = {
-        member.place.data_dir: room_for(context, member) for member in context.members if member.host == host.name
+        member.place.data_dir: space_needed(context, member) for member in context.members if member.host == host.name
     }
     pressure = kubelet.disk_pressure(context.connections[host.name], needed_bytes)
     return Pinned(images=_pin(context, host, pressure), pressure=pressure)
@@ -67,7 +67,7 @@ def undo(context: Context, host: PlanHost) -> None:
 
 def unpin(connection: Connection, run: str) -> None:
     """Remove a run's image pins from a host."""
-    with _if_the_runtime_answers():
+    with _ignore_runtime_errors():
         connection.call(image_pins.unpin, kubelet.read(connection).socket, run)
 
 
@@ -89,25 +89,25 @@ def warnings(journal: Journal) -> list[Reason]:
             ),
         )
         for host in journal.plan.hosts
-        if (pinned := STEP.of(journal, host.name)) and pinned.pressure
+        if (pinned := STEP.result_in(journal, host.name)) and pinned.pressure
     ]
 
 
 def _pressure(journal: Journal, host: PlanHost) -> str:
-    return (STEP.of(journal, host.name) or Pinned()).pressure
+    return (STEP.result_in(journal, host.name) or Pinned()).pressure
 
 
 def _pin(context: Context, host: PlanHost, pressure: str) -> tuple[str, ...]:
     connection, plan = context.connections[host.name], context.plan
     pinned: list[str] = []
-    with _if_the_runtime_answers():
+    with _ignore_runtime_errors():
         socket = kubelet.read(connection).socket
         pinned += connection.call(image_pins.pin, socket, images_of(plan, host), plan.run, spares=bool(pressure))
     return tuple(pinned)
 
 
 @contextlib.contextmanager
-def _if_the_runtime_answers() -> Iterator[None]:
+def _ignore_runtime_errors() -> Iterator[None]:
     """Suppress container runtime errors, but still raise if the host is unreachable.
 
     A stopped runtime deletes no images. It is not started just for pinning, because kubelet would then start etcd on
@@ -123,10 +123,10 @@ def _if_the_runtime_answers() -> Iterator[None]:
 
 STEP = StepType(
     kind="pin images",
-    does="prevents kubelet from deleting the images of the pods that are about to be fenced",
-    by_hand=by_hand,
+    description="prevents kubelet from deleting the images of the pods that are about to be fenced",
+    runbook_lines=runbook_lines,
     do=do,
     result=Pinned,
     undo=undo,
-    undoing="unpin the images",
+    undo_title="unpin the images",
 )

@@ -10,20 +10,20 @@ from requorum.hosts.system import files
 from requorum.procedures.model import Plan, PlanMember
 from requorum.run.steps.common import pin_images
 from requorum.run.steps.restore import copy_aside
-from requorum.run.support.context import Context, still_fenced
-from requorum.run.support.disk_probe import START_BYTES, try_disk
+from requorum.run.support.context import Context, require_fenced
+from requorum.run.support.disk_probe import START_BYTES, probe_disk
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment, line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Fit:
+class PreflightResult:
     """The result of the preflight checks. ``free`` is the free space on the data dir's file system, in bytes."""
 
     free: int
 
 
-def by_hand(_: Plan, member: PlanMember) -> tuple[Line, ...]:
+def runbook_lines(_: Plan, member: PlanMember) -> tuple[Line, ...]:
     return (
         line("df", member.place.data_dir),
         comment(
@@ -32,23 +32,23 @@ def by_hand(_: Plan, member: PlanMember) -> tuple[Line, ...]:
     )
 
 
-def do(context: Context, member: PlanMember) -> Fit:
+def do(context: Context, member: PlanMember) -> PreflightResult:
     """Check a member, and raise RequorumError for the first problem that would make a later step fail."""
     context.copies.close()  # no remaining check needs the local copies
-    still_fenced(context, member)
+    require_fenced(context, member)
     host = context.host(member)
-    try_disk(context, member, START_BYTES)
+    probe_disk(context, member, START_BYTES)
     if member.role == "start":
-        copy_aside.compare(context, member)
+        copy_aside.verify_copies(context, member)
     pin_images.renew(context, context.plan.host(member.host))
-    if fault := kinds.of(member.deployment).fault_of_start(host, member.deployment):
+    if fault := kinds.driver_for(member.deployment).start_blocker(host, member.deployment):
         raise RequorumError(f"{member.name} would fail to start: {fault}", hint="fix the problem, then resume the run")
     if member.role == "replace":
-        _can_begin_empty(host, member)
-    return Fit(free=host.call(files.free_bytes, Path(member.place.data_dir)))
+        _require_writable_wal_parent(host, member)
+    return PreflightResult(free=host.call(files.measure_free_space, Path(member.place.data_dir)))
 
 
-def _can_begin_empty(host: Connection, member: PlanMember) -> None:
+def _require_writable_wal_parent(host: Connection, member: PlanMember) -> None:
     """Raise RequorumError if etcd's user cannot write to the parent of a separate WAL directory.
 
     When etcd starts without a WAL, it creates ``DIR.tmp`` in that parent and renames it.
@@ -56,7 +56,7 @@ def _can_begin_empty(host: Connection, member: PlanMember) -> None:
     parent = Path(member.place.wal_dir).parent
     if not member.deployment.supervised or not member.place.wal_apart:
         return
-    if not host.call(files.may_write, parent, member.deployment.user):
+    if not host.call(files.check_writable, parent, member.deployment.user):
         raise RequorumError(
             f"{member.name}: user {member.deployment.user} cannot write to {parent}, where etcd creates its WAL "
             "directory",
@@ -67,9 +67,9 @@ def _can_begin_empty(host: Connection, member: PlanMember) -> None:
 
 STEP = StepType(
     kind="preflight",
-    does="checks the fence, free space, file systems and permissions before any data is moved",
-    by_hand=by_hand,
+    description="checks the fence, free space, file systems and permissions before any data is moved",
+    runbook_lines=runbook_lines,
     do=do,
-    result=Fit,
-    again="until data is moved",
+    result=PreflightResult,
+    repeat="until data is moved",
 )

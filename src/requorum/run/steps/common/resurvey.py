@@ -14,11 +14,11 @@ from requorum.evidence.model import MemberEvidence, Survey
 from requorum.hosts.connection import Connections
 from requorum.inventory.inventory import Host, Inventory
 from requorum.procedures import effective_plan, names
-from requorum.procedures.effective_plan import LastLook
+from requorum.procedures.effective_plan import ResurveyResult
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import holding_run, make_plan
-from requorum.procedures.regressions import weaker
-from requorum.procedures.skip_host import without
+from requorum.procedures.regressions import find_regressions
+from requorum.procedures.skip_host import skip_hosts
 from requorum.reasons import reasons_of, with_warnings
 from requorum.run.support import mirrors
 from requorum.run.support.context import Context
@@ -30,7 +30,7 @@ from requorum.verdict.decide import decide
 from requorum.verdict.model import Source, Verdict
 
 
-def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
     copies = (comment(mirrors.note(plan)),) if plan.without_python else ()
     return (
         comment("read every disk again in full and check that the verdict is unchanged"),
@@ -39,16 +39,16 @@ def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
     )
 
 
-def do(context: Context, _: None) -> LastLook:
+def do(context: Context, _: None) -> ResurveyResult:
     """Survey the fenced disks, and return the decision that the rest of the run follows.
 
     Raise Refused if no plan is possible anymore, or if the result is worse than the approved plan and ``--yes`` rules
     out a prompt.
     """
-    agreed = without(context.journal.agreed, context.journal.left_out)
-    readers = mirrors.for_survey(context)
-    survey = survey_again(agreed, context.connections, context.programs, readers)
-    gate_silent(survey)
+    agreed = skip_hosts(context.journal.agreed, context.journal.left_out)
+    readers = mirrors.survey_readers(context)
+    survey = survey_again(agreed, context.connections, context.local_binaries, readers)
+    require_reachable(survey)
     verdict = decide(survey)
     changed = f"etcd is fenced on {', '.join(member.name for member in context.members)}; no member's data was changed"
     hint = (
@@ -61,9 +61,9 @@ def do(context: Context, _: None) -> LastLook:
             "with the other hosts"
         )
     elif agreed.without_python:
-        hint = mirrors.way_back(agreed, verdict)
+        hint = mirrors.replan_hint(agreed, verdict)
     try:
-        current = plan_now(agreed, survey, verdict)
+        current = replan(agreed, survey, verdict)
     except RequorumError as err:
         raise Refused(
             f"the disks no longer match the plan: {err.message}",
@@ -71,9 +71,11 @@ def do(context: Context, _: None) -> LastLook:
             changed=changed,
             hint=hint,
         ) from err
-    regressions = weaker(agreed, current)
-    decision = effective_plan.decision(agreed, current, regressions, witnesses(verdict))
-    if missing_binaries := effective_plan.without_programs(agreed, effective_plan.decided_on(agreed, decision)):
+    regressions = find_regressions(agreed, current)
+    decision = effective_plan.make_decision(agreed, current, regressions, reference_members(verdict))
+    if missing_binaries := effective_plan.members_without_binaries(
+        agreed, effective_plan.apply_decision(agreed, decision)
+    ):
         raise Refused(
             f"no etcd binaries are available for {', '.join(missing_binaries)}, which can now be started but could not be "
             "when the plan was made",
@@ -90,7 +92,7 @@ def do(context: Context, _: None) -> LastLook:
             hint=f"{hint}; or run `requorum resume {agreed.run}` in a terminal, without --yes, to review and "
             "confirm the result",
         )
-    return LastLook(
+    return ResurveyResult(
         verdict=verdict.kind,
         summary=verdict.summary,
         source=current.source,
@@ -99,7 +101,7 @@ def do(context: Context, _: None) -> LastLook:
     )
 
 
-def gate_silent(survey: Survey) -> None:
+def require_reachable(survey: Survey) -> None:
     """Raise Unreachable if a member's host has stopped responding, so that this is not mistaken for lost data."""
     errors = {host.name: host.unreachable for host in survey.hosts}
     unreachable = [member.host for member in survey.members if not member.reachable]
@@ -109,7 +111,7 @@ def gate_silent(survey: Survey) -> None:
         )
 
 
-def plan_now(agreed: Plan, survey: Survey, verdict: Verdict) -> Plan:
+def replan(agreed: Plan, survey: Survey, verdict: Verdict) -> Plan:
     """Return a new plan for the current state of the disks.
 
     The approved source is kept if it still exists, and either the operator chose it explicitly or no alternative loses
@@ -121,7 +123,7 @@ def plan_now(agreed: Plan, survey: Survey, verdict: Verdict) -> Plan:
         )
     source_id = agreed.source.id if agreed.source else ""
     source = next((source for source in verdict.sources if source.id == source_id), None)
-    keep_source = source is not None and (agreed.named or not _loses_less(verdict, source))
+    keep_source = source is not None and (agreed.named or not _has_better_option(verdict, source))
     excluded = [name for member in agreed.members if member.role == "left out" for name in (member.name, member.host)]
     excluded += names.voters_at(survey, [member for member in agreed.members if member.role == "left out"])
     current = make_plan(
@@ -133,7 +135,7 @@ def plan_now(agreed: Plan, survey: Survey, verdict: Verdict) -> Plan:
         without=[member.name for member in agreed.only_read],
         source_id=source_id if keep_source else "",
         named=agreed.named and keep_source,
-        held=holding_run(member.deployment for member in agreed.members),
+        holding_run_id=holding_run(member.deployment for member in agreed.members),
     )
     original_warnings = {
         reason.key: reason for reason in reasons_of(agreed) if reason.code in ("member-off", "member-dropped")
@@ -146,7 +148,7 @@ def plan_now(agreed: Plan, survey: Survey, verdict: Verdict) -> Plan:
     return with_warnings(replace(current, seen_revision=agreed.seen_revision, powered_off=agreed.powered_off), warnings)
 
 
-def _loses_less(verdict: Verdict, source: Source) -> bool:
+def _has_better_option(verdict: Verdict, source: Source) -> bool:
     """Return whether starting as is, or rebuilding from the best source, loses fewer writes than ``source``."""
     if verdict.start is not None:
         return source.loss.at_most != 0
@@ -154,7 +156,7 @@ def _loses_less(verdict: Verdict, source: Source) -> bool:
     return best.known and (not source.loss.known or best.at_most < source.loss.at_most)
 
 
-def witnesses(verdict: Verdict) -> tuple[str, ...]:
+def reference_members(verdict: Verdict) -> tuple[str, ...]:
     """Return the members whose dbs the rebuilt snapshot is checked against.
 
     The snapshot must contain all their records up to its own revision. A db that disagrees with the majority is
@@ -187,12 +189,12 @@ def survey_again(
     survey = gather.survey_hosts(
         inventory, connections, local_binaries, in_full=True, snapshots=plan.snapshots, readers=readers
     )
-    members = tuple(_without_own(member, plan.run) for member in survey.members)
+    members = tuple(_without_own_files(member, plan.run) for member in survey.members)
     survey = replace(survey, members=members, seen_revision=plan.seen_revision)
-    return only_reading(survey, [member.name for member in plan.only_read])
+    return mark_read_only(survey, [member.name for member in plan.only_read])
 
 
-def only_reading(survey: Survey, names: Sequence[str]) -> Survey:
+def mark_read_only(survey: Survey, names: Sequence[str]) -> Survey:
     """Return the survey with the named members marked as read-only, so that none of them can be started."""
     reason = "the member was excluded at your request"
     return replace(
@@ -206,7 +208,7 @@ def only_reading(survey: Survey, names: Sequence[str]) -> Survey:
     )
 
 
-def _without_own(member: MemberEvidence, run: str) -> MemberEvidence:
+def _without_own_files(member: MemberEvidence, run: str) -> MemberEvidence:
     """Return a member's evidence without the current run's own files, so that they are not reported as leftovers."""
     if member.leftovers is None:
         return member
@@ -214,7 +216,7 @@ def _without_own(member: MemberEvidence, run: str) -> MemberEvidence:
     return replace(member, around=replace(member.leftovers, runs=runs))
 
 
-def another_to_the_letter(agreed: Plan, current: Plan) -> str:
+def describe_plan_change(agreed: Plan, current: Plan) -> str:
     """Describe how a saved plan differs from the current one, or return an empty string if they match.
 
     :mod:`requorum.procedures.regressions` reports changes for the worse. This function covers the other changes, such
@@ -236,9 +238,9 @@ def another_to_the_letter(agreed: Plan, current: Plan) -> str:
 
 STEP = StepType(
     kind="look again",
-    does="reads every disk in full after fencing and makes the final decision",
-    by_hand=by_hand,
+    description="reads every disk in full after fencing and makes the final decision",
+    runbook_lines=runbook_lines,
     do=do,
-    result=LastLook,
-    again="until data is moved",
+    result=ResurveyResult,
+    repeat="until data is moved",
 )

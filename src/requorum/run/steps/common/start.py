@@ -7,11 +7,11 @@ from requorum.deployments import kinds
 from requorum.hosts.system import processes
 from requorum.procedures.model import Plan, PlanMember
 from requorum.run.steps.common import pin_images
-from requorum.run.support.context import Context, folders_of
+from requorum.run.support.context import Context, member_directories
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line
 
-APART = 0.7
+STAGGER_SECONDS = 0.7
 """Delay between member starts, in seconds.
 
 With the initial corruption check, which Kubespray enables, members that start simultaneously were measured to wait 15 s
@@ -26,27 +26,27 @@ class Started:
     already: bool
 
 
-def by_hand(_: Plan, member: PlanMember) -> tuple[Line, ...]:
-    return kinds.by_hand(member.deployment).start(member.deployment)
+def runbook_lines(_: Plan, member: PlanMember) -> tuple[Line, ...]:
+    return kinds.manual_commands_for(member.deployment).start(member.deployment)
 
 
 def do(context: Context, member: PlanMember) -> Started:
     """Start the member without waiting for quorum. The verification step waits once all members are started."""
     host = context.host(member)
-    if host.call(processes.holders_of, folders_of(member)):
+    if host.call(processes.find_holders, member_directories(member)):
         return Started(already=True)
     pin_images.renew(context, context.plan.host(member.host))
-    kinds.of(member.deployment).start(host, member.deployment, Path(context.tools(member).etcd))
+    kinds.driver_for(member.deployment).start(host, member.deployment, Path(context.binaries_of(member).etcd))
     return Started(already=False)
 
 
 STEP = StepType(
     kind="start",
-    does="starts a member's etcd, unless its supervisor has already started it",
-    by_hand=by_hand,
+    description="starts a member's etcd, unless its supervisor has already started it",
+    runbook_lines=runbook_lines,
     do=do,
     result=Started,
-    again="always",  # the member may have been stopped in the meantime
+    repeat="always",  # the member may have been stopped in the meantime
     moves_data=True,
-    spaced=True,
+    staggered=True,
 )

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from requorum.deployments import controlplane, kubelet, parked_manifests
 from requorum.deployments.staticpod.values import ControlPod
-from requorum.deployments.systemd.manual_commands import RELOAD, drop_in, systemctl
+from requorum.deployments.systemd.manual_commands import RELOAD, fence_drop_in, systemctl
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import systemd
 from requorum.procedures.model import Plan, PlanHost, host_of
@@ -18,7 +18,7 @@ from requorum.shellwords import THEN, Line, comment, line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Returned:
+class StartedServices:
     """The result of restarting a host's services.
 
     - ``started``: the units and pods that were started.
@@ -31,9 +31,9 @@ class Returned:
     held: tuple[str, ...] = ()
 
 
-def by_hand(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
+def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
     """Return the commands that start the previously running or enabled units, and then the static pods."""
-    fences, units = [drop_in(service.unit, plan.run) for service in host.services], _wanted(plan, host)
+    fences, units = [fence_drop_in(service.unit, plan.run) for service in host.services], _units_to_start(plan, host)
     start_line = (
         line(*systemctl("start", *units))
         if units
@@ -43,71 +43,74 @@ def by_hand(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
     return (*lines, *(restore_pod(pod, plan.run) for pod in host.pods))
 
 
-def do(context: Context, host: PlanHost) -> Returned:
+def do(context: Context, host: PlanHost) -> StartedServices:
     """Lift this run's fences, start the units, and restore the static pod manifests.
 
     The API server pod is restored first, and the other pods once it is ready. A service that several runs fence starts
     only when the last fence is lifted.
     """
     connection = context.connections[host.name]
-    own_fences = [context.plan.run, *stop_services.taken_over(context.plan)]
+    own_fences = [context.plan.run, *stop_services.inherited_fences(context.plan)]
     connection.call(
-        systemd.unfence, [service.unit for service in host.services], own_fences, reload=not _tidied(context, host)
+        systemd.unfence,
+        [service.unit for service in host.services],
+        own_fences,
+        reload=not _reloads_at_unlock(context, host),
     )
-    units = _wanted(context.plan, host)
+    units = _units_to_start(context.plan, host)
     connection.call(systemd.start, units, wait=True)
-    servers = _servers(host)
-    _give_back(context, host, servers, own_fences)
+    servers = _api_server_pods(host)
+    _restore_pods(context, host, servers, own_fences)
     # With kubeadm, an API server uses its local etcd, so it cannot become ready until that member has rejoined.
     rejoins = any(member.rejoins and member.host == host.name for member in context.plan.members)
-    not_ready = () if rejoins else why_not_ready(connection, host)
-    _give_back(context, host, [pod for pod in host.pods if pod not in servers], own_fences)
-    fenced = _held(connection, host)
+    not_ready = () if rejoins else wait_for_api_servers(connection, host)
+    _restore_pods(context, host, [pod for pod in host.pods if pod not in servers], own_fences)
+    fenced = _remaining_fences(connection, host)
     started = [name for name in (*units, *(pod.program for pod in host.pods)) if name not in fenced]
-    return Returned(
+    return StartedServices(
         started=tuple(started),
         not_ready=not_ready,
         held=tuple(
             f"{name} on {host.name} stays stopped until run {' and '.join(runs)} also ends"
             for name, runs in fenced.items()
-            if not set(runs) <= set(context.behind)
+            if not set(runs) <= set(context.following_runs)
         ),
     )
 
 
-def _tidied(context: Context, host: PlanHost) -> bool:
+def _reloads_at_unlock(context: Context, host: PlanHost) -> bool:
     """Return whether a later unlock step on this host will reload systemd."""
     return any(step.kind == "unlock" and host_of(context.plan, step) == host.name for step in context.steps())
 
 
-def _wanted(plan: Plan, host: PlanHost) -> list[str]:
+def _units_to_start(plan: Plan, host: PlanHost) -> list[str]:
     """Return the units to start: in reverse stop order after a recovery, or with the API server first in a startup."""
     return [service.unit for service in host.services[:: 1 if plan.switches else -1] if service.wanted]
 
 
-def why_not_ready(connection: Connection, host: PlanHost) -> tuple[str, ...]:
+def wait_for_api_servers(connection: Connection, host: PlanHost) -> tuple[str, ...]:
     """Wait for a host's API server pods, and return a message for each one that does not become ready."""
-    unfenced = [pod for pod in _servers(host) if not parked_manifests.fences(connection, Path(pod.manifest))]
-    if not unfenced or not kubelet.runs(connection):
+    unfenced = [pod for pod in _api_server_pods(host) if not parked_manifests.fences(connection, Path(pod.manifest))]
+    if not unfenced or not kubelet.is_running(connection):
         return ()
     reasons = [controlplane.wait_ready(connection, pod) for pod in unfenced]
     return tuple(reason for reason in reasons if reason)
 
 
-def _servers(host: PlanHost) -> list[ControlPod]:
-    return [pod for pod in host.pods if pod.program == controlplane.PROGRAMS[0]]
+def _api_server_pods(host: PlanHost) -> list[ControlPod]:
+    return [pod for pod in host.pods if pod.program == controlplane.COMPONENTS[0]]
 
 
-def _give_back(context: Context, host: PlanHost, pods: Sequence[ControlPod], runs: Sequence[str]) -> None:
+def _restore_pods(context: Context, host: PlanHost, pods: Sequence[ControlPod], runs: Sequence[str]) -> None:
     pin_images.renew(context, host)
     for run in runs:
-        controlplane.give_back(context.connections[host.name], pods, run)
+        controlplane.lift_fence(context.connections[host.name], pods, run)
 
 
-def _held(connection: Connection, host: PlanHost) -> dict[str, Sequence[str]]:
+def _remaining_fences(connection: Connection, host: PlanHost) -> dict[str, Sequence[str]]:
     """Return the units and pods that are still fenced, each with the runs that fence it."""
     states = (
-        connection.call(systemd.show, [service.unit for service in host.services if service.wanted])
+        connection.call(systemd.show_units, [service.unit for service in host.services if service.wanted])
         if host.services
         else ()
     )
@@ -123,11 +126,11 @@ def undo(context: Context, host: PlanHost) -> None:
 
 STEP = StepType(
     kind="start services",
-    does="restarts the stopped services on a host: the units in reverse order, then the control plane pods",
-    by_hand=by_hand,
+    description="restarts the stopped services on a host: the units in reverse order, then the control plane pods",
+    runbook_lines=runbook_lines,
     do=do,
-    result=Returned,
+    result=StartedServices,
     undo=undo,
-    undoing="stop the services that write to etcd",
+    undo_title="stop the services that write to etcd",
     undone_after="stop services",
 )

@@ -7,13 +7,13 @@ from requorum.deployments import controlplane, kinds, parked_manifests
 from requorum.deployments.run_names import is_power_run
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.deployments.systemd.manual_commands import systemctl
-from requorum.deployments.values import BY_HAND
+from requorum.deployments.values import MANUAL_FENCE_PREFIX
 from requorum.evidence.model import Service
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import systemd
 from requorum.procedures.model import Plan, PlanHost, PlanMember
 from requorum.run.support.context import Context
-from requorum.run.support.live_guard import refuse_living
+from requorum.run.support.live_guard import refuse_if_live
 from requorum.run.support.manual_commands import fence_pod, stop_pod
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, line
@@ -26,7 +26,7 @@ class Stopped:
     stopped: tuple[str, ...] = ()
 
 
-def by_hand(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
+def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
     """Return the commands that stop the host's static pods and units, in order."""
     names = [service.unit for service in host.services]
     lines = [fence_pod(pod, plan.run) for pod in host.pods]
@@ -40,17 +40,17 @@ def do(context: Context, host: PlanHost) -> Stopped:
     kubelet is stopped before its containers, so that it cannot restart them. The control plane gets only a short grace
     period, because this step runs only if etcd has no leader or the control plane has already exited.
     """
-    refuse_living(
+    refuse_if_live(
         context,
         context.members,
         "etcd is still running, unchanged; the services that write to it may have been stopped",
     )
-    for member in _to_fence(context, host):
-        kinds.of(member.deployment).prepare(context.host(member), member.deployment)
+    for member in _members_to_fence(context, host):
+        kinds.driver_for(member.deployment).prepare_fence(context.host(member), member.deployment)
     return fence(context.connections[host.name], host, context.plan.run, controlplane.GRACE_WITHOUT_ETCD)
 
 
-def _to_fence(context: Context, host: PlanHost) -> list[PlanMember]:
+def _members_to_fence(context: Context, host: PlanHost) -> list[PlanMember]:
     """Return the members on a host that will be fenced after its services are stopped."""
     plan, fenced = context.plan, {step.member for step in context.steps() if step.kind == "fence"}
     fences_all = plan.kind == "shutdown" and plan.power.hold
@@ -72,14 +72,14 @@ def fence(connection: Connection, host: PlanHost, run: str, grace: float = contr
 
 def undo(context: Context, host: PlanHost) -> None:
     """Return the host's services to their state before the run, including any fence that the run took over."""
-    connection, inherited = context.connections[host.name], taken_over(context.plan)
-    for member in _to_fence(context, host):
-        kinds.of(member.deployment).forget(connection, member.deployment)
+    connection, inherited = context.connections[host.name], inherited_fences(context.plan)
+    for member in _members_to_fence(context, host):
+        kinds.driver_for(member.deployment).clear_temporary_settings(connection, member.deployment)
     for pod in host.pods:
         for run in fences_of(pod):
             if run in inherited:
                 controlplane.fence(connection, [pod], run)
-        controlplane.give_back(connection, [pod], context.plan.run)
+        controlplane.lift_fence(connection, [pod], context.plan.run)
     for service in host.services:
         for run in fences_of(service):
             if run in inherited:
@@ -88,12 +88,12 @@ def undo(context: Context, host: PlanHost) -> None:
     connection.call(systemd.start, [service.unit for service in reversed(host.services) if service.wanted], wait=False)
 
 
-def fences_of(stopped: Service | ControlPod) -> tuple[str, ...]:
+def fences_of(service: Service | ControlPod) -> tuple[str, ...]:
     """Return the runs that were fencing a unit or pod when it was surveyed. Older versions recorded at most one."""
-    return stopped.fences or ((stopped.fenced_by,) if stopped.fenced_by else ())
+    return service.fences or ((service.fenced_by,) if service.fenced_by else ())
 
 
-def taken_over(plan: Plan) -> frozenset[str]:
+def inherited_fences(plan: Plan) -> frozenset[str]:
     """Return the names of the existing fences that a run takes over:
 
     - fences that ``requorum fence`` placed on this cluster's members
@@ -105,7 +105,7 @@ def taken_over(plan: Plan) -> frozenset[str]:
     member_fences = {member.deployment.fenced_by for member in plan.members}
     service_fences = {run for host in plan.hosts for service in host.services for run in service.fences}
     service_fences |= {run for host in plan.hosts for pod in host.pods for run in pod.fences}
-    manual = {run for run in member_fences if run.startswith(BY_HAND)}
+    manual = {run for run in member_fences if run.startswith(MANUAL_FENCE_PREFIX)}
     return frozenset(
         manual | set(filter(is_power_run, member_fences | service_fences)) | (service_fences & set(plan.earlier_runs))
     )
@@ -114,18 +114,18 @@ def taken_over(plan: Plan) -> frozenset[str]:
 def keep_stopped(context: Context, host: PlanHost) -> None:
     """Stop the host's services again if any has been restarted or unfenced since this run stopped them."""
     connection, run = context.connections[host.name], context.plan.run
-    states = connection.call(systemd.show, [service.unit for service in host.services]) if host.services else ()
-    restarted = any(unit.main_pid or run not in unit.fences for unit in states if unit.there)
+    states = connection.call(systemd.show_units, [service.unit for service in host.services]) if host.services else ()
+    restarted = any(unit.main_pid or run not in unit.fences for unit in states if unit.installed)
     if restarted or any(run not in parked_manifests.fences(connection, Path(pod.manifest)) for pod in host.pods):
         stop(context, host)
 
 
 STEP = StepType(
     kind="stop services",
-    does="stops the services on a host that write to etcd, and fences them so that a reboot cannot restart them",
-    by_hand=by_hand,
+    description="stops the services on a host that write to etcd, and fences them so that a reboot cannot restart them",
+    runbook_lines=runbook_lines,
     do=do,
     result=Stopped,
     undo=undo,
-    undoing="restart the stopped services",
+    undo_title="restart the stopped services",
 )

@@ -19,29 +19,29 @@ class Unlocked:
     kept: str
 
 
-def by_hand(_: Plan, member: PlanMember) -> tuple[Line, ...]:
+def runbook_lines(_: Plan, member: PlanMember) -> tuple[Line, ...]:
     return (line("rm", "-f", lock.path_of(member)),)
 
 
 def do(context: Context, member: PlanMember) -> Unlocked:
     """Release the member's lock. Set-aside data is kept until ``requorum cleanup``."""
-    kinds.of(member.deployment).forget(context.host(member), member.deployment)
+    kinds.driver_for(member.deployment).clear_temporary_settings(context.host(member), member.deployment)
     if services := context.plan.host(member.host).services:
-        context.host(member).call(systemd.tidy, [service.unit for service in services])
+        context.host(member).call(systemd.reload_if_stale, [service.unit for service in services])
     if context.plan.kind != "shutdown":
         shutdown_record.close(
             context.host(member), member.place, member.config, context.plan.run, again=context.plan.switches
         )
     lock.release(context.host(member), member, context.plan.run)
-    return Unlocked(kept=str(context.work(member)))
+    return Unlocked(kept=str(context.work_dir(member)))
 
 
 STEP = StepType(
     kind="unlock",
-    does="releases a member's lock and keeps the set-aside data",
-    by_hand=by_hand,
+    description="releases a member's lock and keeps the set-aside data",
+    runbook_lines=runbook_lines,
     do=do,
     result=Unlocked,
-    again="always",
+    repeat="always",
     unlocked=True,
 )

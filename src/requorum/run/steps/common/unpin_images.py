@@ -19,7 +19,7 @@ class Unpinned:
     kept: bool
 
 
-def by_hand(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
+def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
     return tuple(
         line(*CTR, "images", "label", *operands(image, f"{image_pins.PIN}=")) for image in images_of(plan, host)
     )
@@ -31,15 +31,17 @@ def do(context: Context, host: PlanHost) -> Unpinned:
     A fenced member's image is unused until the member is replaced, which may take days, so kubelet could delete it.
     """
     deployments = [member.deployment for member in context.members if member.host == host.name]
-    if any(kinds.of(deployment).fenced_by(context.connections[host.name], deployment) for deployment in deployments):
+    if any(
+        kinds.driver_for(deployment).fenced_by(context.connections[host.name], deployment) for deployment in deployments
+    ):
         return Unpinned(kept=True)
     return Unpinned(kept=not pin_images.release(context, host))
 
 
 STEP = StepType(
     kind="unpin images",
-    does="unpins the images once their pods are back",
-    by_hand=by_hand,
+    description="unpins the images once their pods are back",
+    runbook_lines=runbook_lines,
     do=do,
     result=Unpinned,
 )

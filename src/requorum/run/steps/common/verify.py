@@ -4,37 +4,37 @@ from dataclasses import replace
 
 from requorum.errors import RequorumError
 from requorum.procedures.model import Plan
-from requorum.procedures.recover import seen_warning
+from requorum.procedures.recover import seen_revision_warning
 from requorum.proof import aftercare, limited, prove
 from requorum.proof.prove import Proof
 from requorum.reasons import Reason, add_warnings, reasons_of
 from requorum.run.support import member_api, nospace
 from requorum.run.support.context import Context
-from requorum.run.support.manual_commands import ctl
+from requorum.run.support.manual_commands import etcdctl_argv
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, chain, line
 from requorum.survey.member.endpoint import Denied
 
-ALONE_SECONDS = 15.0
+JOIN_SECONDS = 15.0
 """Seconds to wait for a member with a changed peer URL to join on its own, through its outgoing connections."""
 
-DECIDE = (
+MISMATCH_HINT = (
     "keep every disk; run `requorum fence` to stop all members, then `requorum recover`, which reads every "
     "disk in full and asks you to choose if it cannot determine which is correct"
 )
 
 
-def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
     etcdctl, hash_note = (
-        ctl(plan.started),
+        etcdctl_argv(plan.started),
         f"the hash must match on all members, at revision {plan.least_revision} or later",
     )
     lines = [
         line(*etcdctl, "endpoint", "health"),
         line(*etcdctl, "endpoint", "status", "-w", "table"),
-        line(*ctl(plan.started, slow=True), "endpoint", "hashkv", note=hash_note),
+        line(*etcdctl_argv(plan.started, slow=True), "endpoint", "hashkv", note=hash_note),
         line(*etcdctl, "alarm", "list"),
-        *(_room_by_hand(plan) if plan.full else ()),
+        *(_nospace_commands(plan) if plan.full else ()),
     ]
     for member in plan.started:
         if member.moved:
@@ -46,11 +46,11 @@ def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
     return tuple(lines)
 
 
-def _room_by_hand(plan: Plan) -> tuple[Line, ...]:
-    etcdctl = ctl(plan.started, slow=True)
+def _nospace_commands(plan: Plan) -> tuple[Line, ...]:
+    etcdctl = etcdctl_argv(plan.started, slow=True)
     return (
         line(*etcdctl, "compact", "--physical", "REVISION", note="replace REVISION with the current revision minus 1"),
-        chain(*(line(*ctl((member,), slow=True), "defrag") for member in plan.started)),
+        chain(*(line(*etcdctl_argv((member,), slow=True), "defrag") for member in plan.started)),
         line(
             *etcdctl,
             "alarm",
@@ -66,37 +66,39 @@ def do(context: Context, _: None) -> Proof:
     A resumed run verifies again, because the power may have failed in the meantime. It still returns the first result,
     which a rollback uses as the baseline for counting writes.
     """
-    url_warnings = _make_known(context)
+    url_warnings = _update_peer_urls(context)
     rejoining = [member.rejoins for member in context.plan.members if member.rejoins]
-    first_result = STEP.of(context.journal)
+    first_result = STEP.result_in(context.journal)
     quiet = context.plan.kind != "replace member" and first_result is None
     try:
-        proof = prove.prove(context.asked(), context.least_revision, context.dead, quiet=quiet, later=rejoining)
+        proof = prove.verify_cluster(
+            context.clients(), context.min_revision, context.down_reason, quiet=quiet, joining_later=rejoining
+        )
     except Denied as err:
         if context.plan.kind == "replace member":
             raise
-        proof = limited.verify(context.asked(), context.least_revision, err)
-    except prove.Different as err:
+        proof = limited.verify(context.clients(), context.min_revision, err)
+    except prove.DataMismatch as err:
         if context.plan.kind != "replace member":
             raise
         # The new member is already a voter, so neither a resume nor a rollback can fix this.
-        return prove.unequal(context.asked(), f"{err.message}; {DECIDE}")
+        return prove.mismatch_result(context.clients(), f"{err.message}; {MISMATCH_HINT}")
     if first_result is not None:
         return first_result
-    quota_warnings = nospace.make(context, context.asked(), proof) if proof.hash else ()
+    quota_warnings = nospace.clear_alarm(context, context.clients(), proof) if proof.hash else ()
     if quota_warnings:
-        proof = prove.compare(context.asked(), context.least_revision, quiet=quiet, later=rejoining)
+        proof = prove.compare(context.clients(), context.min_revision, quiet=quiet, joining_later=rejoining)
     if context.plan.kind != "replace member" and proof.hash:
-        proof = replace(proof, notes=(*proof.notes, *aftercare.look(context.asked()[0])))
+        proof = replace(proof, notes=(*proof.notes, *aftercare.kubernetes_notes(context.clients()[0])))
     proof = add_warnings(proof, *url_warnings, *quota_warnings)
     plan = context.plan
     reached = proof.revision - plan.bump
     if reached < plan.seen_revision and not any(reason.code == "seen-revision-lost" for reason in reasons_of(plan)):
-        proof = add_warnings(proof, seen_warning(plan.seen_revision, reached))
+        proof = add_warnings(proof, seen_revision_warning(plan.seen_revision, reached))
     return proof
 
 
-def _make_known(context: Context) -> list[Reason]:
+def _update_peer_urls(context: Context) -> list[Reason]:
     """Update the peer URLs of members that have changed address and do not join on their own.
 
     The update is automatic because the run cannot finish without it. Return a warning for each update. Repeated calls
@@ -104,19 +106,20 @@ def _make_known(context: Context) -> list[Reason]:
     """
     warnings = []
     moved = {member.config.name: member for member in context.plan.started if member.moved}
-    for client in context.asked():
+    for client in context.clients():
         if client.config.name not in moved:
             continue
         try:
-            prove.wait_healthy(client, context.dead, ALONE_SECONDS)
+            prove.wait_healthy(client, context.down_reason, JOIN_SECONDS)
         except RequorumError:
             first_members = [member for member in context.plan.started if member.name in context.plan.first]
             peer = next(
-                (peer for peer in member_api.listed(context, first_members) if peer.name == client.config.name), None
+                (peer for peer in member_api.list_members(context, first_members) if peer.name == client.config.name),
+                None,
             )
             urls = client.config.peer_urls
             if peer is not None and not set(urls) & set(peer.peer_urls):
-                member_api.ctl(
+                member_api.run_etcdctl(
                     context, first_members, "member", "update", f"{peer.id:x}", f"--peer-urls={','.join(urls)}"
                 )
                 warnings.append(
@@ -132,11 +135,11 @@ def _make_known(context: Context) -> list[Reason]:
 
 STEP = StepType(
     kind="prove",
-    does="verifies that all started members are healthy, agree on revision and hash, and have reached the "
+    description="verifies that all started members are healthy, agree on revision and hash, and have reached the "
     "expected revision",
-    by_hand=by_hand,
+    runbook_lines=runbook_lines,
     do=do,
     result=Proof,
-    again="always",
-    waits=f"waiting up to {prove.HEALTH_SECONDS:.0f} s for all members to become healthy",
+    repeat="always",
+    wait_note=f"waiting up to {prove.HEALTH_SECONDS:.0f} s for all members to become healthy",
 )

@@ -13,7 +13,7 @@ from requorum.run.steps.common import begin_snapshot
 from requorum.run.steps.restore import distribute
 from requorum.run.support import power
 from requorum.run.support.context import Context
-from requorum.run.support.manual_commands import below, ctl
+from requorum.run.support.manual_commands import etcdctl_argv, work_path
 from requorum.run.support.power import Outcome
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, line, quote
@@ -22,37 +22,37 @@ from requorum.survey.readers import data_dir
 NAME = "shutdown.db"
 
 
-def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
-    path = below(plan, plan.speaker, NAME)
+def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
+    path = work_path(plan, plan.speaker, NAME)
     return (
-        line(*ctl((plan.speaker,)), "snapshot", "save", path),
+        line(*etcdctl_argv((plan.speaker,)), "snapshot", "save", path),
         line("etcdutl", "snapshot", "status", path, note="then copy the snapshot to every host"),
     )
 
 
 def do(context: Context, _: None) -> Outcome:
     """Save and distribute the snapshot. The result lists each copy as ``HOST:PATH``."""
-    return power.optional(
+    return power.run_optional(
         context,
         Reason(code="snapshot-not-saved", text="no snapshot was saved to the hosts"),
-        lambda: _everywhere(context),
+        lambda: _save_and_distribute(context),
         share=0.6,
     )
 
 
-def _everywhere(context: Context) -> Outcome:
+def _save_and_distribute(context: Context) -> Outcome:
     owner = context.plan.speaker
-    host, path = context.host(owner), context.work(owner) / NAME
-    prove.wait_healthy(context.asked_of(owner), context.dead)
+    host, path = context.host(owner), context.work_dir(owner) / NAME
+    prove.wait_healthy(context.client_of(owner), context.down_reason)
     begin_snapshot.save(context, path)
     db = host.call(data_dir.read_snapshot, str(path), owner.host, in_full=True).sound_db
     if db is None:
         raise RequorumError(
             f"the snapshot from {owner.name} is damaged", hint=f"run `requorum inspect {quote(path)}` for details"
         )
-    copies = [(member, str(context.work(member) / NAME)) for member in context.members]
+    copies = [(member, str(context.work_dir(member) / NAME)) for member in context.members]
     distribute.send(
-        context, owner, str(path), [copy for copy in copies if copy[0] != owner], host.call(files.sha256_of, path)
+        context, owner, str(path), [copy for copy in copies if copy[0] != owner], host.call(files.compute_sha256, path)
     )
     result = Outcome(
         done=tuple(f"{member.host}:{copy}" for member, copy in copies),
@@ -66,16 +66,16 @@ def _everywhere(context: Context) -> Outcome:
 def prune(context: Context, member: PlanMember) -> None:
     """Delete the snapshots of all but the most recent shutdowns. Nightly shutdowns would otherwise fill etcd's disk."""
     host, work = context.host(member), Path(member.place.work)
-    runs = [name for name in host.call(files.names_in, work) if name.endswith(SHUTDOWN) and name != context.plan.run]
-    earlier = [path for run in runs if host.call(files.there, path := work / run / NAME)]
+    runs = [name for name in host.call(files.list_dir, work) if name.endswith(SHUTDOWN) and name != context.plan.run]
+    earlier = [path for run in runs if host.call(files.check_exists, path := work / run / NAME)]
     for path in earlier[: 1 - SNAPSHOTS_KEPT]:
-        host.call(files.remove_made, path)
+        host.call(files.remove_created, path)
 
 
 STEP = StepType(
     kind="back up",
-    does="saves a snapshot, verifies it, and copies it to every member's host",
-    by_hand=by_hand,
+    description="saves a snapshot, verifies it, and copies it to every member's host",
+    runbook_lines=runbook_lines,
     do=do,
     result=Outcome,
 )

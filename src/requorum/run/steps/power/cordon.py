@@ -10,7 +10,7 @@ from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, line
 
 
-def by_hand(_: Plan, __: None) -> tuple[Line, ...]:
+def runbook_lines(_: Plan, __: None) -> tuple[Line, ...]:
     return (
         line("kubectl", "get", "nodes", note="note which nodes are already SchedulingDisabled"),
         line("kubectl", "cordon", "NODE...", note="all the other nodes"),
@@ -21,16 +21,19 @@ def do(context: Context, _: None) -> Outcome:
     """Cordon the nodes. In the result, ``done`` lists those cordoned by a shutdown, and ``left`` those by anyone else."""
 
     def check_deadline() -> None:
-        context.go_on()
-        if power.spare(context) <= 0:
+        context.check_interrupt()
+        if power.spare_seconds(context) <= 0:
             raise TimeoutError("timed out")
 
     def cordon() -> Outcome:
         if (kubectl := power.kubectl(context)) is None:
             return Outcome()
-        all_nodes = nodes.listed(kubectl)
-        cordons.change(
-            kubectl, [node for node in all_nodes if not node.spec.unschedulable], cordon=True, go_on=check_deadline
+        all_nodes = nodes.list_nodes(kubectl)
+        cordons.set_cordoned(
+            kubectl,
+            [node for node in all_nodes if not node.spec.unschedulable],
+            cordon=True,
+            before_batch=check_deadline,
         )
         recorded = set(context.plan.power.cordoned)
         others = dict.fromkeys(
@@ -38,9 +41,13 @@ def do(context: Context, _: None) -> Outcome:
         )
         return Outcome(done=tuple(node.name for node in all_nodes if node.name not in others), left=tuple(others))
 
-    return power.optional(context, Reason(code="nodes-not-cordoned", text="not every node was cordoned"), cordon)
+    return power.run_optional(context, Reason(code="nodes-not-cordoned", text="not every node was cordoned"), cordon)
 
 
 STEP = StepType(
-    kind="cordon", does="cordons the workers, then the control plane nodes", by_hand=by_hand, do=do, result=Outcome
+    kind="cordon",
+    description="cordons the workers, then the control plane nodes",
+    runbook_lines=runbook_lines,
+    do=do,
+    result=Outcome,
 )

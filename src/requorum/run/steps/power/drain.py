@@ -16,23 +16,23 @@ from requorum.run.support.power import Outcome
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, line
 
-AT_ONCE = 16
-TRY_SECONDS = 10.0
+MAX_PARALLEL_DRAINS = 16
+ATTEMPT_SECONDS = 10.0
 """Time limit for one ``kubectl drain`` call, in seconds. Short, repeated calls keep Ctrl-C responsive."""
 
 
-def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
     timeout = f"--timeout={plan.power.drain:.0f}s"
-    return (line("kubectl", "drain", *nodes.DRAIN, timeout, "NODE", note="repeat for each node, workers first"),)
+    return (line("kubectl", "drain", *nodes.DRAIN_FLAGS, timeout, "NODE", note="repeat for each node, workers first"),)
 
 
 def do(context: Context, _: None) -> Outcome:
     """Drain the nodes. Raise RequorumError if pods remain, unless the shutdown is forced or the operator confirms."""
-    if not (cordoned := cordon.STEP.of(context.journal)) or cordoned.warnings:
+    if not (cordoned := cordon.STEP.result_in(context.journal)) or cordoned.warnings:
         # `kubectl drain` would cordon the nodes itself, and they would not be marked as cordoned by requorum.
         return add_warnings(Outcome(), Reason(code="nodes-not-drained", text="no node was drained"))
-    outcome = power.optional(
-        context, Reason(code="nodes-not-drained", text="not every node was drained"), lambda: _all(context)
+    outcome = power.run_optional(
+        context, Reason(code="nodes-not-drained", text="not every node was drained"), lambda: _drain_nodes(context)
     )
     if not outcome.left or context.plan.power.force:
         return outcome
@@ -47,15 +47,17 @@ def do(context: Context, _: None) -> Outcome:
     return outcome
 
 
-def _all(context: Context) -> Outcome:
+def _drain_nodes(context: Context) -> Outcome:
     if (kubectl := power.kubectl(context)) is None:
         return Outcome()
-    deadline = time.monotonic() + min(context.plan.power.drain, power.spare(context) - TRY_SECONDS)
-    ready = [node for node in nodes.listed(kubectl) if node.ready and node.spec.unschedulable]
+    deadline = time.monotonic() + min(context.plan.power.drain, power.spare_seconds(context) - ATTEMPT_SECONDS)
+    ready = [node for node in nodes.list_nodes(kubectl) if node.ready and node.spec.unschedulable]
     errors: dict[str, str] = {}
     for control_plane in (False, True):
         names = [node.name for node in ready if node.control_plane == control_plane]
-        results = parallel_map(lambda name: _one(context, kubectl, name, deadline), names, limit=process_limit(AT_ONCE))
+        results = parallel_map(
+            lambda name: _drain_node(context, kubectl, name, deadline), names, limit=process_limit(MAX_PARALLEL_DRAINS)
+        )
         errors.update(zip(names, results, strict=True))
     result = Outcome(
         done=tuple(name for name, error in errors.items() if not error),
@@ -71,19 +73,19 @@ def _all(context: Context) -> Outcome:
     )
 
 
-def _one(context: Context, kubectl: Kubectl, name: str, deadline: float) -> str:
+def _drain_node(context: Context, kubectl: Kubectl, name: str, deadline: float) -> str:
     if (remaining := deadline - time.monotonic()) <= 0:
         return "the time limit expired before draining started"
-    return power.until(
-        context, lambda: nodes.drain(kubectl, name, min(TRY_SECONDS, remaining)), remaining, lambda error: not error
+    return power.poll(
+        context, lambda: nodes.drain(kubectl, name, min(ATTEMPT_SECONDS, remaining)), remaining, lambda error: not error
     )
 
 
 STEP = StepType(
     kind="drain",
-    does="drains the workers, then the control plane nodes",
-    by_hand=by_hand,
+    description="drains the workers, then the control plane nodes",
+    runbook_lines=runbook_lines,
     do=do,
     result=Outcome,
-    asks=True,
+    interactive=True,
 )

@@ -15,7 +15,7 @@ from requorum.proof.prove import Asked
 from requorum.reasons import Reason, add_warnings
 from requorum.run.support import power
 from requorum.run.support.context import Context
-from requorum.run.support.manual_commands import ctl
+from requorum.run.support.manual_commands import etcdctl_argv
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment, join, line
 from requorum.survey.member.status import port_of
@@ -26,7 +26,7 @@ WRITER_SECONDS = 3.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Settled:
+class Quiesced:
     """The state that all members agreed on before the shutdown.
 
     ``hash`` is the KV hash at ``revision``, and ``compacted`` is the compaction revision. They are unset if the members
@@ -41,59 +41,59 @@ class Settled:
     notes: tuple[str, ...] = ()
 
 
-def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
-    rule = join(["ip", "rule", "add", *machine.rule(port_of(plan.speaker.config.endpoint))])
+def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
+    rule = join(["ip", "rule", "add", *machine.blocking_rule(port_of(plan.speaker.config.endpoint))])
     return (
         comment(f"to block remaining clients, keep this rule on each host until etcd has stopped: {rule}"),
         line(
-            *ctl(plan.started),
+            *etcdctl_argv(plan.started),
             "endpoint",
             "status",
             "-w",
             "table",
             note="repeat until the applied index is the same on all members and stops changing",
         ),
-        line(*ctl(plan.started, slow=True), "endpoint", "hashkv"),
+        line(*etcdctl_argv(plan.started, slow=True), "endpoint", "hashkv"),
     )
 
 
-def do(context: Context, _: None) -> Settled:
+def do(context: Context, _: None) -> Quiesced:
     """Quiesce and compare the members. Raise RequorumError if they differ, unless the shutdown is forced.
 
     If some members have already stopped, reuse the result of an earlier attempt.
     """
-    running = [member for member in context.members if power.runs(context, member)]
-    if len(running) < len(context.members) and (earlier_result := STEP.of(context.journal)):
+    running = [member for member in context.members if power.is_running(context, member)]
+    if len(running) < len(context.members) and (earlier_result := STEP.result_in(context.journal)):
         return earlier_result
     if 2 * len(running) <= len(context.members):
         return add_warnings(
-            Settled(),
+            Quiesced(),
             Reason(
                 code="members-not-compared", text="the members were not compared: too few were running to form a quorum"
             ),
         )
     try:
         seconds = (context.deadline - time.monotonic()) / 3
-        return call_with_timeout(lambda: _settle(context, parallel_map(context.asked_of, running)), seconds)
+        return call_with_timeout(lambda: _quiesce(context, parallel_map(context.client_of, running)), seconds)
     except (RequorumError, OSError) as err:
         if not context.plan.power.force or context.interrupted():
             with contextlib.suppress(RequorumError, OSError):
-                parallel_map(lambda member: power.let_in(context.host(member), member), running)
+                parallel_map(lambda member: power.unblock_clients(context.host(member), member), running)
             raise
         return add_warnings(
-            Settled(),
+            Quiesced(),
             Reason(code="members-not-compared", text=f"could not confirm that the members have the same data: {err}"),
         )
 
 
-def _settle(context: Context, members: Sequence[Asked]) -> Settled:
-    blocked = _shut_out(context, members)
-    parallel_map(lambda member: prove.wait_healthy(member, context.dead, prove.SETTLE_SECONDS), members)
-    responding = prove.without_closed_learners(members)
+def _quiesce(context: Context, members: Sequence[Asked]) -> Quiesced:
+    blocked = _block_clients(context, members)
+    parallel_map(lambda member: prove.wait_healthy(member, context.down_reason, prove.SETTLE_SECONDS), members)
+    responding = prove.queryable_members(members)
     _renew_leases(responding)
-    quiet = power.until(context, lambda: _is_quiet(responding, context.plan), WRITER_SECONDS, bool)
-    proof = prove.compare(members, as_newest=quiet)
-    result = Settled(
+    quiet = power.poll(context, lambda: _is_quiet(responding, context.plan), WRITER_SECONDS, bool)
+    proof = prove.compare(members, try_latest=quiet)
+    result = Quiesced(
         hash=proof.hash,
         revision=proof.revision,
         compacted=proof.compacted,
@@ -105,7 +105,7 @@ def _settle(context: Context, members: Sequence[Asked]) -> Settled:
     return add_warnings(result, Reason(code="client-still-writing", text=text))
 
 
-def _shut_out(context: Context, members: Sequence[Asked]) -> list[str]:
+def _block_clients(context: Context, members: Sequence[Asked]) -> list[str]:
     """Block remote access to the members' client ports, and return the addresses that were still connected.
 
     Clients outside the inventory, such as a CNI or another API server, could otherwise write while the members are
@@ -117,7 +117,11 @@ def _shut_out(context: Context, members: Sequence[Asked]) -> list[str]:
         if context.plan.member(member.name).deployment.supervised
     ]
     return sorted(
-        {address for addresses in parallel_map(lambda port: machine.shut_out(*port), ports) for address in addresses}
+        {
+            address
+            for addresses in parallel_map(lambda port: machine.block_clients(*port), ports)
+            for address in addresses
+        }
     )
 
 
@@ -127,18 +131,18 @@ def _renew_leases(members: Sequence[Asked]) -> None:
     Otherwise the API servers' leases would expire seconds after they stop, and each expiry would add an entry to the
     leader's WAL.
     """
-    rows = parallel_map(prove.row_of, members)
+    rows = parallel_map(prove.endpoint_status, members)
     leader = next((member for member, row in zip(members, rows, strict=True) if row.leader), None)
     follower = next((row for row in rows if not row.leader and not row.learner), None)
     with contextlib.suppress(RequorumError):
-        if leader and follower and not prove.tell(leader, "lease", "list").startswith(output.NO_LEASES):
-            prove.tell(leader, "move-leader", follower.id)
+        if leader and follower and not prove.etcdctl_text(leader, "lease", "list").startswith(output.NO_LEASES):
+            prove.etcdctl_text(leader, "move-leader", follower.id)
 
 
 def _is_quiet(members: Sequence[Asked], plan: Plan) -> bool:
-    first = parallel_map(prove.row_of, members)
+    first = parallel_map(prove.endpoint_status, members)
     time.sleep(QUIET_SECONDS)
-    rows = (*first, prove.row_of(members[0]))
+    rows = (*first, prove.endpoint_status(members[0]))
     if plan.auth_enabled:  # each of our own logins adds an entry
         return len({row.revision for row in rows}) == 1
     return len({index for row in rows for index in (row.index, row.applied)}) == 1
@@ -146,9 +150,9 @@ def _is_quiet(members: Sequence[Asked], plan: Plan) -> bool:
 
 STEP = StepType(
     kind="settle",
-    does="blocks the remaining clients and waits for all members to reach the same index and hash",
-    by_hand=by_hand,
+    description="blocks the remaining clients and waits for all members to reach the same index and hash",
+    runbook_lines=runbook_lines,
     do=do,
-    result=Settled,
-    again="always",
+    result=Quiesced,
+    repeat="always",
 )

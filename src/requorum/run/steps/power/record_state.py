@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from requorum.evidence.model import Survey
-from requorum.evidence.shutdown_record import PowerOff
+from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.parallel import parallel_map
 from requorum.procedures import shutdown
@@ -17,16 +17,16 @@ from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, line
 from requorum.survey.member import shutdown_record
-from requorum.verdict.cluster.shutdown_record import disk_of
-from requorum.verdict.cluster.wal_checks import runs_now
+from requorum.verdict.cluster.shutdown_record import disk_state
+from requorum.verdict.cluster.wal_checks import is_running
 from requorum.verdict.decide import decide
 
-ELSEWHERE = Path("/var/lib/requorum")
+NON_MEMBER_DIRECTORY = Path("/var/lib/requorum")
 """The directory for the shutdown record on hosts that have no etcd member."""
 _UNRELATED_TO_DATA = ("rollout-in-progress", "nodes-not-in-inventory", "worker-unreachable")
 
 
-def by_hand(_: Plan, __: None) -> tuple[Line, ...]:
+def runbook_lines(_: Plan, __: None) -> tuple[Line, ...]:
     return (
         line(
             "requorum",
@@ -37,26 +37,28 @@ def by_hand(_: Plan, __: None) -> tuple[Line, ...]:
     )
 
 
-def do(context: Context, _: None) -> PowerOff:
+def do(context: Context, _: None) -> ShutdownRecord:
     """Write the shutdown record to the hosts and this machine. Raise RequorumError if any member has restarted."""
     plan = context.plan
-    survey = resurvey.survey_again(plan, context.connections, context.programs)
-    resurvey.gate_silent(survey)
-    if running := [member.name for member in survey.members if runs_now(member)]:
-        raise power.restarted(running)
+    survey = resurvey.survey_again(plan, context.connections, context.local_binaries)
+    resurvey.require_reachable(survey)
+    if running := [member.name for member in survey.members if is_running(member)]:
+        raise power.restarted_error(running)
     parallel_map(
-        lambda member: power.gate_restart(context.host(member), plan, member, context.deadline), context.members
+        lambda member: power.require_no_restart(context.host(member), plan, member, context.deadline), context.members
     )
-    record = shutdown.in_place_of(plan.power.certificate, _certificate(context, survey), survey)
-    shutdown_record.write(LocalConnection(), context.journal.folder / shutdown_record.NAME, record)
+    record = shutdown.merge_records(plan.power.certificate, _build_record(context, survey), survey)
+    shutdown_record.write(LocalConnection(), context.journal.directory / shutdown_record.FILE_NAME, record)
     parallel_map(
-        lambda member: shutdown_record.keep(context.host(member), member.place, member.config, record), context.members
+        lambda member: shutdown_record.save(context.host(member), member.place, member.config, record), context.members
     )
     non_member_hosts = {host.name for host in plan.hosts if host.pods or host.services} - {
         member.host for member in plan.members
     }
     for name in non_member_hosts - context.journal.left_out.keys():
-        shutdown_record.write(context.connections[name], ELSEWHERE / f"{plan.cluster}-{shutdown_record.NAME}", record)
+        shutdown_record.write(
+            context.connections[name], NON_MEMBER_DIRECTORY / f"{plan.cluster}-{shutdown_record.FILE_NAME}", record
+        )
     if record.snapshots and not record.doubts and all(map(_allows_pruning, reasons_of(plan))):
         parallel_map(lambda member: back_up.prune(context, member), context.members)
     return record
@@ -70,18 +72,21 @@ def _allows_pruning(warning: Reason) -> bool:
     return warning.code in _UNRELATED_TO_DATA or (warning.code, warning.subject) == ("upgrade-in-progress", "kubelet")
 
 
-def _certificate(context: Context, survey: Survey) -> PowerOff:
+def _build_record(context: Context, survey: Survey) -> ShutdownRecord:
     plan, journal = context.plan, context.journal
-    disks = tuple(disk for member in survey.members if (disk := disk_of(member)))
+    disks = tuple(disk for member in survey.members if (disk := disk_state(member)))
     term, index = max(((disk.term, disk.index) for disk in disks), default=(0, 0))
-    quiesced, nodes = quiesce.STEP.of(journal) or quiesce.Settled(), cordon.STEP.of(journal) or power.Outcome()
-    return PowerOff(
+    quiesced, nodes = (
+        quiesce.STEP.result_in(journal) or quiesce.Quiesced(),
+        cordon.STEP.result_in(journal) or power.Outcome(),
+    )
+    return ShutdownRecord(
         cluster=plan.cluster,
         cluster_id=plan.cluster_id,
         run=plan.run,
         serial=plan.power.serial,
         at=survey.at,
-        by=journals.operator_here(),
+        by=journals.current_operator(),
         term=term,
         index=index,
         revision=max((disk.revision for disk in disks), default=0),
@@ -91,18 +96,18 @@ def _certificate(context: Context, survey: Survey) -> PowerOff:
         disks=disks,
         cordoned=nodes.done,
         cordoned_before=nodes.left,
-        stopped=shutdown.stopped_by(plan),
-        snapshots=(back_up.STEP.of(journal) or power.Outcome()).done,
+        stopped=shutdown.services_stopped_by(plan),
+        snapshots=(back_up.STEP.result_in(journal) or power.Outcome()).done,
         held=plan.power.hold or all(member.deployment.fenced_by for member in plan.members),
-        doubts=tuple(shutdown.doubts(survey, decide(survey))),
+        doubts=tuple(shutdown.record_caveats(survey, decide(survey))),
     )
 
 
 STEP = StepType(
     kind="certify",
-    does="reads every disk in full and saves the shutdown record on every host and on this machine",
-    by_hand=by_hand,
+    description="reads every disk in full and saves the shutdown record on every host and on this machine",
+    runbook_lines=runbook_lines,
     do=do,
-    result=PowerOff,
-    again="always",
+    result=ShutdownRecord,
+    repeat="always",
 )

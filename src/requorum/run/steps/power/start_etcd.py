@@ -10,29 +10,29 @@ from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
-    manual, fence = kinds.by_hand(member.deployment), member.deployment.fenced_by
+def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
+    manual, fence = kinds.manual_commands_for(member.deployment), member.deployment.fenced_by
     return (
-        *(manual.lift(member.deployment, fence, {}, {}, member.config) if fence else ()),
-        *start.by_hand(plan, member),
+        *(manual.lift_fence(member.deployment, fence, {}, {}, member.config) if fence else ()),
+        *start.runbook_lines(plan, member),
     )
 
 
 def do(context: Context, member: PlanMember) -> start.Started:
     """Lift the shutdown's fence and start the member, without waiting for quorum."""
-    driver, host = kinds.of(member.deployment), context.host(member)
+    driver, host = kinds.driver_for(member.deployment), context.host(member)
     if is_power_run(fence := driver.fenced_by(host, member.deployment)):
-        driver.put_back(host, member.deployment, fence)
+        driver.restore_config(host, member.deployment, fence)
     if member.pod_image:
-        host.call(systemd.unfence, [kubelet.UNIT], [context.plan.run, *stop_services.taken_over(context.plan)])
+        host.call(systemd.unfence, [kubelet.UNIT], [context.plan.run, *stop_services.inherited_fences(context.plan)])
     return start.do(context, member)
 
 
 STEP = StepType(
     kind="switch on",
-    does="lifts the shutdown's fence and starts a member as is",
-    by_hand=by_hand,
+    description="lifts the shutdown's fence and starts a member as is",
+    runbook_lines=runbook_lines,
     do=do,
     result=start.Started,
-    spaced=True,
+    staggered=True,
 )

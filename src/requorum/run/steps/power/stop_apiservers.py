@@ -8,20 +8,20 @@ from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line
 
 
-def by_hand(_: Plan, host: PlanHost) -> tuple[Line, ...]:
-    return power.stop_by_hand(host, API_SERVERS)
+def runbook_lines(_: Plan, host: PlanHost) -> tuple[Line, ...]:
+    return power.stop_commands(host, API_SERVERS)
 
 
 def do(context: Context, host: PlanHost) -> power.Outcome:
     """Stop the host's API server. Once all are stopped, Kubernetes no longer writes to etcd."""
-    return power.stop_programs(context.connections[host.name], host, API_SERVERS)
+    return power.stop_components(context.connections[host.name], host, API_SERVERS)
 
 
 STEP = StepType(
     kind="stop apiservers",
-    does="stops the API server on a host",
-    by_hand=by_hand,
+    description="stops the API server on a host",
+    runbook_lines=runbook_lines,
     do=do,
     result=power.Outcome,
-    again="always",
+    repeat="always",
 )

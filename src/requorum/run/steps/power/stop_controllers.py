@@ -8,8 +8,8 @@ from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line
 
 
-def by_hand(_: Plan, host: PlanHost) -> tuple[Line, ...]:
-    return power.stop_by_hand(host, CONTROLLERS)
+def runbook_lines(_: Plan, host: PlanHost) -> tuple[Line, ...]:
+    return power.stop_commands(host, CONTROLLERS)
 
 
 def do(context: Context, host: PlanHost) -> power.Outcome:
@@ -17,14 +17,14 @@ def do(context: Context, host: PlanHost) -> power.Outcome:
 
     They are stopped first, because they would otherwise treat stopped nodes as failed and reschedule their pods.
     """
-    return power.stop_programs(context.connections[host.name], host, CONTROLLERS)
+    return power.stop_components(context.connections[host.name], host, CONTROLLERS)
 
 
 STEP = StepType(
     kind="stop controllers",
-    does="stops the controller manager and scheduler on a host",
-    by_hand=by_hand,
+    description="stops the controller manager and scheduler on a host",
+    runbook_lines=runbook_lines,
     do=do,
     result=power.Outcome,
-    again="always",
+    repeat="always",
 )

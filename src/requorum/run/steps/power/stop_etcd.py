@@ -16,14 +16,17 @@ from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment, line
 from requorum.survey.member import health
 
-ALONE_SECONDS = 2.0
+DISCONNECT_SECONDS = 2.0
 
 
-def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
     def stop(member: PlanMember) -> tuple[Line, ...]:
         host_note = f"on {member.host}"
         if plan.power.hold:
-            return (comment(host_note), *kinds.by_hand(member.deployment).fence(member.deployment, plan.run))
+            return (
+                comment(host_note),
+                *kinds.manual_commands_for(member.deployment).fence(member.deployment, plan.run),
+            )
         if member.deployment.units and not member.pod_image:
             return (line(*systemctl("stop", *member.deployment.units), note=host_note),)
         return (line("fuser", "-k", "-TERM", f"{member.place.snap_dir}/db", note=host_note),)
@@ -39,12 +42,12 @@ def do(context: Context, _: None) -> power.Outcome:
         power.stop_member(context.host(member), context.plan, member)
 
     def is_leader(member: PlanMember) -> bool | Unknown:
-        if not power.runs(context, member):
+        if not power.is_running(context, member):
             return False
-        return health.is_leader(context.host(member), member.config, lambda: context.asked_of(member).tools)
+        return health.is_leader(context.host(member), member.config, lambda: context.client_of(member).binaries)
 
     def is_alone(member: PlanMember) -> bool:
-        metrics = health.measure(context.host(member), member.config)
+        metrics = health.read_metrics(context.host(member), member.config)
         return not isinstance(metrics, Unknown) and not metrics.has_peers  # without metrics, wait the full time
 
     roles = [*zip(context.members, parallel_map(is_leader, context.members), strict=True)]
@@ -54,7 +57,7 @@ def do(context: Context, _: None) -> power.Outcome:
     followers = [member for member in context.members if member not in last]
     parallel_map(stop, followers)
     if followers:
-        power.until(context, lambda: all(map(is_alone, last)), ALONE_SECONDS, bool)
+        power.poll(context, lambda: all(map(is_alone, last)), DISCONNECT_SECONDS, bool)
     parallel_map(stop, last)
     outcome = power.Outcome(done=tuple(member.name for member in (*followers, *last)))
     if len(unknown) < 2:
@@ -66,9 +69,9 @@ def do(context: Context, _: None) -> power.Outcome:
 
 STEP = StepType(
     kind="stop etcd",
-    does="stops the followers, then the leader, and fences them if --hold was given",
-    by_hand=by_hand,
+    description="stops the followers, then the leader, and fences them if --hold was given",
+    runbook_lines=runbook_lines,
     do=do,
     result=power.Outcome,
-    again="always",
+    repeat="always",
 )

@@ -8,15 +8,20 @@ from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line
 
 
-def by_hand(_: Plan, host: PlanHost) -> tuple[Line, ...]:
-    return power.stop_by_hand(host, KUBELETS)
+def runbook_lines(_: Plan, host: PlanHost) -> tuple[Line, ...]:
+    return power.stop_commands(host, KUBELETS)
 
 
 def do(context: Context, host: PlanHost) -> power.Outcome:
     """Stop the host's kubelet, leaving its pods running. Workers keep their kubelet for graceful node shutdown."""
-    return power.stop_programs(context.connections[host.name], host, KUBELETS)
+    return power.stop_components(context.connections[host.name], host, KUBELETS)
 
 
 STEP = StepType(
-    kind="stop kubelets", does="stops kubelet on a host", by_hand=by_hand, do=do, result=power.Outcome, again="always"
+    kind="stop kubelets",
+    description="stops kubelet on a host",
+    runbook_lines=runbook_lines,
+    do=do,
+    result=power.Outcome,
+    repeat="always",
 )

@@ -5,8 +5,8 @@ import time
 from requorum import shellwords
 from requorum.errors import RequorumError
 from requorum.kubernetes import cordons, nodes
-from requorum.kubernetes.kubectl import SECONDS, Kubectl
-from requorum.kubernetes.objects import Object, some
+from requorum.kubernetes.kubectl import KUBECTL_SECONDS, Kubectl
+from requorum.kubernetes.objects import Object, abbreviate_names
 from requorum.procedures.model import Plan
 from requorum.proof import aftercare
 from requorum.reasons import Reason, add_warnings, with_warnings
@@ -22,7 +22,7 @@ MAX_POD_LOOKUPS = 10
 """Maximum number of missing nodes whose pods are listed. Each lookup can make the API server scan all pods."""
 
 
-def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
     names = plan.power.cordoned or ("NODE...",)
     batches = (names[start : start + NAMES_PER_LINE] for start in range(0, len(names), NAMES_PER_LINE))
     return (
@@ -36,15 +36,15 @@ def do(context: Context, _: None) -> Outcome:
 
     Raise RequorumError if nodes listed in the shutdown record cannot be uncordoned.
     """
-    startup_check = verify_startup.STEP.of(context.journal)
+    startup_check = verify_startup.STEP.result_in(context.journal)
     if startup_check is None or startup_check.proof is None:
         return Outcome()
     try:
         kubectl = power.kubectl(context)
         return _uncordon(context, kubectl) if kubectl else Outcome()
     except RequorumError as err:
-        context.go_on()
-        reason = "; ".join([err.message, *aftercare.look(context.asked_of(context.plan.speaker))])
+        context.check_interrupt()
+        reason = "; ".join([err.message, *aftercare.kubernetes_notes(context.client_of(context.plan.speaker))])
         if context.plan.power.cordoned:
             raise RequorumError(
                 f"etcd is running again, but nodes are still cordoned: {reason}", hint=err.hint
@@ -61,14 +61,18 @@ def _uncordon(context: Context, kubectl: Kubectl) -> Outcome:
     all_nodes, missing = _wait_for_nodes(context, kubectl)
     recorded = set(context.plan.power.cordoned)
     to_uncordon = [node for node in all_nodes if node.cordoned_by_us(recorded)]
-    power.until(context, lambda: cordons.change(kubectl, to_uncordon, cordon=False, go_on=context.go_on), SECONDS)
+    power.poll(
+        context,
+        lambda: cordons.set_cordoned(kubectl, to_uncordon, cordon=False, before_batch=context.check_interrupt),
+        KUBECTL_SECONDS,
+    )
     result = Outcome(
         done=tuple(node.name for node in to_uncordon),
         left=tuple(node.name for node in all_nodes if node.spec.unschedulable and not node.cordoned_by_us(recorded)),
         notes=(f"{len(all_nodes) - len(missing)} of {len(all_nodes)} nodes are Ready",),
     )
     pods = {name: _describe_pods(kubectl, name) for name in missing[:MAX_POD_LOOKUPS]}
-    return with_warnings(result, (_not_back(name, pods.get(name, "")) for name in missing))
+    return with_warnings(result, (_missing_node_warning(name, pods.get(name, "")) for name in missing))
 
 
 def _wait_for_nodes(context: Context, kubectl: Kubectl) -> tuple[tuple[Object, ...], list[str]]:
@@ -77,18 +81,18 @@ def _wait_for_nodes(context: Context, kubectl: Kubectl) -> tuple[tuple[Object, .
     A Ready condition may date from before the outage, so it counts only after a new heartbeat. Until the heartbeats
     arrive only the leases are polled, which are much smaller than the nodes.
     """
-    before = power.until(context, lambda: nodes.heartbeats(kubectl), SECONDS)
+    before = power.poll(context, lambda: nodes.heartbeats(kubectl), KUBECTL_SECONDS)
     deadline = time.monotonic() + context.plan.power.ready_seconds
-    names = [node.name for node in power.until(context, lambda: nodes.listed(kubectl), SECONDS)]
+    names = [node.name for node in power.poll(context, lambda: nodes.list_nodes(kubectl), KUBECTL_SECONDS)]
 
     def without_heartbeat() -> set[str]:
         heartbeats = nodes.heartbeats(kubectl)
         return {name for name in names if heartbeats.get(name) == before.get(name)}
 
-    stale = power.until(context, without_heartbeat, max(deadline - time.monotonic(), 0), lambda pending: not pending)
-    all_nodes = power.until(
+    stale = power.poll(context, without_heartbeat, max(deadline - time.monotonic(), 0), lambda pending: not pending)
+    all_nodes = power.poll(
         context,
-        lambda: nodes.listed(kubectl),
+        lambda: nodes.list_nodes(kubectl),
         max(deadline - time.monotonic(), 0),
         lambda current_nodes: all(node.ready for node in current_nodes),
     )
@@ -100,10 +104,10 @@ def _describe_pods(kubectl: Kubectl, name: str) -> str:
         pods = nodes.pods_on(kubectl, name)
     except RequorumError as err:
         return f", and its pods could not be listed ({err.message})"
-    return f", so its pods are also unavailable ({some(pods)})" if pods else ""
+    return f", so its pods are also unavailable ({abbreviate_names(pods)})" if pods else ""
 
 
-def _not_back(name: str, pods: str) -> Reason:
+def _missing_node_warning(name: str, pods: str) -> Reason:
     delete = shellwords.join(["kubectl", "delete", "node", name])
     return Reason(
         code="node-not-ready",
@@ -114,9 +118,9 @@ def _not_back(name: str, pods: str) -> Reason:
 
 STEP = StepType(
     kind="uncordon",
-    does="waits for the nodes and uncordons those that a shutdown cordoned",
-    by_hand=by_hand,
+    description="waits for the nodes and uncordons those that a shutdown cordoned",
+    runbook_lines=runbook_lines,
     do=do,
     result=Outcome,
-    waits="waiting for every kubelet to report",
+    wait_note="waiting for every kubelet to report",
 )

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from requorum.errors import RequorumError
-from requorum.evidence.shutdown_record import PowerOff
+from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.procedures.model import Plan
 from requorum.proof import prove
 from requorum.proof.prove import Asked, Proof
@@ -16,7 +16,7 @@ from requorum.survey.member.endpoint import Denied
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Back:
+class StartupCheck:
     """The result of verifying a cluster after a startup.
 
     - ``proof``: the verification result, or None if etcd denied access.
@@ -29,27 +29,27 @@ class Back:
     warning_reasons: tuple[Reason, ...] = ()
 
 
-def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
-    return proof_step.by_hand(plan, None)
+def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
+    return proof_step.runbook_lines(plan, None)
 
 
-def do(context: Context, _: None) -> Back:
+def do(context: Context, _: None) -> StartupCheck:
     """Verify the started cluster, and raise RequorumError for the first check that fails."""
-    members, record = context.asked(), context.plan.power.certificate
+    members, record = context.clients(), context.plan.power.certificate
     try:
-        proof = prove.prove(members, context.least_revision, context.dead, quiet=False)
+        proof = prove.verify_cluster(members, context.min_revision, context.down_reason, quiet=False)
     except Denied as err:
         cordoned = ", and no node was uncordoned" if context.plan.power.cordoned else ""
         text = f"the members were not compared{cordoned}: {err.message}. Rerun `requorum startup` and {err.hint}"
-        return add_warnings(Back(), Reason(code="members-not-compared", text=text))
+        return add_warnings(StartupCheck(), Reason(code="members-not-compared", text=text))
     voters = {row.member for row in proof.rows if not row.learner}
     voter = next(member for member in members if member.name in voters)
-    matches = record is not None and _as_certified(voter, proof, record)
+    matches = record is not None and _matches_record(voter, proof, record)
     alarm = [Reason(code="alarm-active", text=proof.refuses_writes)] if proof.refuses_writes else []
-    return with_warnings(Back(proof=proof, as_certified=matches), (*reasons_of(proof), *alarm))
+    return with_warnings(StartupCheck(proof=proof, as_certified=matches), (*reasons_of(proof), *alarm))
 
 
-def _as_certified(member: Asked, proof: Proof, record: PowerOff) -> bool:
+def _matches_record(member: Asked, proof: Proof, record: ShutdownRecord) -> bool:
     """Return True if the cluster's hash matches the shutdown record, and raise RequorumError if it differs.
 
     Return False if they cannot be compared, for example because a compaction has changed every hash.
@@ -76,9 +76,9 @@ def _as_certified(member: Asked, proof: Proof, record: PowerOff) -> bool:
 
 STEP = StepType(
     kind="prove return",
-    does="verifies that the members agree on revision and hash, and have the same data as at shutdown",
-    by_hand=by_hand,
+    description="verifies that the members agree on revision and hash, and have the same data as at shutdown",
+    runbook_lines=runbook_lines,
     do=do,
-    result=Back,
-    waits=proof_step.STEP.waits,
+    result=StartupCheck,
+    wait_note=proof_step.STEP.wait_note,
 )

@@ -2,7 +2,7 @@
 
 from requorum.errors import RequorumError
 from requorum.kubernetes import nodes
-from requorum.kubernetes.objects import some
+from requorum.kubernetes.objects import abbreviate_names
 from requorum.procedures.model import Plan
 from requorum.proof import aftercare
 from requorum.reasons import Reason, add_warnings
@@ -14,18 +14,18 @@ from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, line
 
 
-def by_hand(_: Plan, __: None) -> tuple[Line, ...]:
+def runbook_lines(_: Plan, __: None) -> tuple[Line, ...]:
     return (line("kubectl", "get", "deployments,statefulsets,daemonsets", "--all-namespaces"),)
 
 
 def do(context: Context, _: None) -> Outcome:
     """Wait for the workloads to become ready. Do nothing if the uncordon step could not check the nodes."""
-    if not (uncordoned := uncordon.STEP.of(context.journal)) or not uncordoned.notes:
+    if not (uncordoned := uncordon.STEP.result_in(context.journal)) or not uncordoned.notes:
         return Outcome()
     try:
         if (kubectl := power.kubectl(context)) is None:
             return Outcome()
-        not_ready = power.until(
+        not_ready = power.poll(
             context,
             lambda: [
                 f"{workload.title} ({workload.missing} not ready)"
@@ -36,24 +36,24 @@ def do(context: Context, _: None) -> Outcome:
             lambda names: not names,
         )
     except RequorumError as err:
-        context.go_on()
+        context.check_interrupt()
         return add_warnings(
             Outcome(), Reason(code="workloads-not-checked", text=f"the workloads were not checked: {err.message}")
         )
     result = Outcome(
-        notes=aftercare.look(context.asked_of(context.plan.speaker)),
+        notes=aftercare.kubernetes_notes(context.client_of(context.plan.speaker)),
     )
     if not not_ready:
         return result
-    text = f"not all pods are ready: {some(not_ready)}; run `kubectl get events -A` to find out why"
+    text = f"not all pods are ready: {abbreviate_names(not_ready)}; run `kubectl get events -A` to find out why"
     return add_warnings(result, Reason(code="pods-not-ready", text=text))
 
 
 STEP = StepType(
     kind="wait for workloads",
-    does="waits for the pods of Deployments, StatefulSets and DaemonSets, and reports the workloads that are not ready",
-    by_hand=by_hand,
+    description="waits for the pods of Deployments, StatefulSets and DaemonSets, and reports the workloads that are not ready",
+    runbook_lines=runbook_lines,
     do=do,
     result=Outcome,
-    waits="waiting for pods to become ready",
+    wait_note="waiting for pods to become ready",
 )

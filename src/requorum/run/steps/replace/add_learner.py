@@ -6,7 +6,7 @@ from requorum.errors import RequorumError
 from requorum.procedures.model import Plan
 from requorum.run.support import member_api
 from requorum.run.support.context import Context
-from requorum.run.support.manual_commands import ctl
+from requorum.run.support.manual_commands import etcdctl_argv
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, line, operands
 
@@ -18,22 +18,22 @@ class Added:
     id: str
 
 
-def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
     new_member = plan.replaced
     flags = ("--learner", f"--peer-urls={','.join(new_member.config.peer_urls)}")
-    return (line(*ctl((plan.speaker,)), "member", "add", *flags, *operands(new_member.name)),)
+    return (line(*etcdctl_argv((plan.speaker,)), "member", "add", *flags, *operands(new_member.name)),)
 
 
 def do(context: Context, _: None) -> Added:
     """Add the new member as a learner, unless an earlier attempt already added it."""
     new_member = context.plan.replaced
-    peer = member_api.new_member(context)
+    peer = member_api.find_new_member(context)
     if peer is None:
         urls = ",".join(new_member.config.peer_urls)
-        member_api.change(
+        member_api.change_membership(
             context, "member", "add", "--learner", f"--peer-urls={urls}", *operands(new_member.config.name)
         )
-        peer = member_api.new_member(context)
+        peer = member_api.find_new_member(context)
     if peer is None:
         raise RequorumError(f"{new_member.name} was added, but does not appear in the member list")
     return Added(id=f"{peer.id:x}")
@@ -44,20 +44,20 @@ def undo(context: Context, _: None) -> None:
 
     A member that a later recovery or replacement added at the same URL is not removed.
     """
-    response = member_api.ctl(context, member_api.keeping(context), "member", "list")
+    response = member_api.run_etcdctl(context, member_api.kept_members(context), "member", "list")
     if int(response["header"]["cluster_id"]) != context.plan.cluster_id:
         return
-    peer, added = member_api.new_member(context), STEP.of(context.journal)
+    peer, added = member_api.find_new_member(context), STEP.result_in(context.journal)
     if peer is not None and (added is None or added.id == f"{peer.id:x}"):
-        member_api.change(context, "member", "remove", f"{peer.id:x}")
+        member_api.change_membership(context, "member", "remove", f"{peer.id:x}")
 
 
 STEP = StepType(
     kind="add learner",
-    does="adds the new member as a non-voting learner",
-    by_hand=by_hand,
+    description="adds the new member as a non-voting learner",
+    runbook_lines=runbook_lines,
     do=do,
     result=Added,
     undo=undo,
-    undoing="remove the learner",
+    undo_title="remove the learner",
 )

@@ -9,7 +9,7 @@ from requorum.polling import attempts
 from requorum.procedures.model import Plan
 from requorum.run.support import member_api
 from requorum.run.support.context import Context
-from requorum.run.support.manual_commands import ctl
+from requorum.run.support.manual_commands import etcdctl_argv
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, line
 from requorum.survey.member import status as member_status
@@ -27,9 +27,9 @@ class Promoted:
     seconds: float = 0.0
 
 
-def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
     note = "replace ID with the ID of the new member; retry until it has caught up"
-    return (line(*ctl((plan.speaker,)), "member", "promote", "ID", note=note),)
+    return (line(*etcdctl_argv((plan.speaker,)), "member", "promote", "ID", note=note),)
 
 
 def do(context: Context, _: None) -> Promoted:
@@ -37,27 +37,27 @@ def do(context: Context, _: None) -> Promoted:
     learner = context.plan.replaced
     started_at = time.monotonic()
     for _attempt in attempts(CATCH_UP_SECONDS, 0.2):
-        context.go_on()
+        context.check_interrupt()
         try:
-            while (peer := member_api.new_member(context)) and peer.learner:
+            while (peer := member_api.find_new_member(context)) and peer.learner:
                 if learner.role == "left out":
                     raise StoppedMidway(
                         f"{learner.name} was excluded from the run and is not a voter yet",
                         changed="the other members are serving; the old data is kept",
                         hint=f"run `requorum rollback {context.plan.run}` to remove the new member from the cluster",
                     )
-                member_api.change(context, "member", "promote", f"{peer.id:x}")
+                member_api.change_membership(context, "member", "promote", f"{peer.id:x}")
             break
         except (member_api.QuorumLost, StoppedMidway, Denied):
             raise
         except RequorumError as err:
             reason = err.message
-        if time.monotonic() > started_at + START_GRACE_SECONDS and (down_reason := context.dead(learner.config)):
+        if time.monotonic() > started_at + START_GRACE_SECONDS and (down_reason := context.down_reason(learner.config)):
             raise RequorumError(
                 f"{learner.name} is not running: {down_reason}",
                 hint="check the member's server log, then resume the run",
             )
-        _tell(context)
+        _report_progress(context)
     else:
         raise RequorumError(f"{learner.name} has not caught up after {CATCH_UP_SECONDS:.0f} s: {reason}")
     if peer is None:
@@ -68,23 +68,23 @@ def do(context: Context, _: None) -> Promoted:
     return Promoted(id=f"{peer.id:x}", seconds=round(time.monotonic() - started_at, 1))
 
 
-def _tell(context: Context) -> None:
+def _report_progress(context: Context) -> None:
     """Report the learner's applied index relative to that of an existing member."""
     learner = context.plan.replaced
     applied = []
     for member in (learner, context.plan.speaker):
-        status = known(member_status.ask(context.host(member), member.config, context.tools(member)))
+        status = known(member_status.query(context.host(member), member.config, context.binaries_of(member)))
         if status is None:
             return
         applied.append(status.applied_index)
-    context.caught_up(learner.name, *applied)
+    context.on_catch_up(learner.name, *applied)
 
 
 STEP = StepType(
     kind="promote",
-    does="promotes the learner to a voter once it has caught up with the leader",
-    by_hand=by_hand,
+    description="promotes the learner to a voter once it has caught up with the leader",
+    runbook_lines=runbook_lines,
     do=do,
     result=Promoted,
-    waits=f"waiting up to {CATCH_UP_SECONDS / 60:.0f} min for the learner to catch up",
+    wait_note=f"waiting up to {CATCH_UP_SECONDS / 60:.0f} min for the learner to catch up",
 )

@@ -21,7 +21,7 @@ from requorum.shellwords import Line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class JoinedAnew:
+class Rejoined:
     """The result of re-adding a member.
 
     - ``failed``: why the member did not rejoin, or empty on success.
@@ -34,22 +34,22 @@ class JoinedAnew:
     not_ready: tuple[str, ...] = ()
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
-    replacement = _replacement(plan, member)
+def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
+    replacement = _replacement_plan(plan, member)
     new_member = replacement.replaced
     return (
-        *remove_member.by_hand(replacement, None),
-        *set_aside.by_hand(replacement, new_member),
-        *add_learner.by_hand(replacement, None),
-        *configure.by_hand(replacement, new_member),
-        *start.by_hand(replacement, new_member),
-        *promote.by_hand(replacement, None),
+        *remove_member.runbook_lines(replacement, None),
+        *set_aside.runbook_lines(replacement, new_member),
+        *add_learner.runbook_lines(replacement, None),
+        *configure.runbook_lines(replacement, new_member),
+        *start.runbook_lines(replacement, new_member),
+        *promote.runbook_lines(replacement, None),
     )
 
 
-def do(context: Context, member: PlanMember) -> JoinedAnew:
+def do(context: Context, member: PlanMember) -> Rejoined:
     """Remove the member, set its data aside, start it as an empty learner, and promote it once it has caught up."""
-    replacement, failed, proof = _of(context, member), "", None
+    replacement, failed, proof = _replacement_context(context, member), "", None
     try:
         _join(replacement)
     except (RequorumError, OSError) as err:
@@ -57,23 +57,24 @@ def do(context: Context, member: PlanMember) -> JoinedAnew:
     serving = [other for other in replacement.plan.started if not failed or other.name != member.name]
     try:
         order = [other.name for other in context.plan.members]
-        proof = _proven(
-            replacement, sorted([*serving, *_joined_before(context, member)], key=lambda other: order.index(other.name))
+        proof = _verify(
+            replacement,
+            sorted([*serving, *_already_rejoined(context, member)], key=lambda other: order.index(other.name)),
         )
     except RequorumError as err:
         failed = failed or str(err)
     hosts = [host for host in context.plan.hosts if host.name == member.host and not failed]
-    not_ready = [reason for host in hosts for reason in start_services.why_not_ready(context.host(member), host)]
-    return JoinedAnew(failed=failed, proof=proof, not_ready=tuple(not_ready))
+    not_ready = [reason for host in hosts for reason in start_services.wait_for_api_servers(context.host(member), host)]
+    return Rejoined(failed=failed, proof=proof, not_ready=tuple(not_ready))
 
 
-def _joined_before(context: Context, member: PlanMember) -> list[PlanMember]:
+def _already_rejoined(context: Context, member: PlanMember) -> list[PlanMember]:
     """Return the other members that have already rejoined in this run."""
     return [
         other
         for other in context.plan.members
         if other.rejoins and other.name != member.name
-        if (joined := STEP.of(context.journal, other.name)) is not None and not joined.failed
+        if (joined := STEP.result_in(context.journal, other.name)) is not None and not joined.failed
     ]
 
 
@@ -81,24 +82,24 @@ def _join(context: Context) -> None:
     new_member = context.plan.replaced
     if new_member.bring_tools:
         copy_binaries.do(context, new_member)
-    if member_api.new_member(context) is None:
+    if member_api.find_new_member(context) is None:
         preflight.do(context, new_member)
         remove_member.do(context, None)
         set_aside.do(context, new_member)
         add_learner.do(context, None)
-    configure.do(_listed(context), new_member)
+    configure.do(_with_current_members(context), new_member)
     start.do(context, new_member)
     promote.do(context, None)
 
 
-def _proven(context: Context, members: Sequence[PlanMember]) -> Proof:
+def _verify(context: Context, members: Sequence[PlanMember]) -> Proof:
     """Verify the members, and clear any NOSPACE alarm.
 
     A new member can raise the alarm again by replaying a history that exceeds its quota, as observed in testing.
     """
-    clients = [context.asked_of(member) for member in members]
-    proof = prove.prove(clients, 0, context.dead, quiet=False)
-    if quota_warnings := nospace.make(context, clients, proof):
+    clients = [context.client_of(member) for member in members]
+    proof = prove.verify_cluster(clients, 0, context.down_reason, quiet=False)
+    if quota_warnings := nospace.clear_alarm(context, clients, proof):
         proof = prove.compare(clients)
         proof = add_warnings(proof, *quota_warnings)
     return proof
@@ -109,17 +110,17 @@ def undo(context: Context, member: PlanMember) -> None:
 
     The membership change needs no undo, because the other members roll back to copies that predate it.
     """
-    replacement = _of(context, member)
+    replacement = _replacement_context(context, member)
     configure.undo(replacement, replacement.plan.replaced)
     set_aside.undo(replacement, replacement.plan.replaced)
 
 
-def _of(context: Context, member: PlanMember) -> Context:
+def _replacement_context(context: Context, member: PlanMember) -> Context:
     """Return a context in which the run looks like a replacement of ``member``. Its journal must only be read."""
-    return replace(context, journal=replace(context.journal, plan=_replacement(context.plan, member)))
+    return replace(context, journal=replace(context.journal, plan=_replacement_plan(context.plan, member)))
 
 
-def _replacement(plan: Plan, member: PlanMember) -> Plan:
+def _replacement_plan(plan: Plan, member: PlanMember) -> Plan:
     """Return a plan that replaces ``member``, keeps the serving members, and omits any other damaged members."""
     members = [replace(other, role="keep") for other in plan.started]
     initial_cluster = ",".join(
@@ -131,10 +132,10 @@ def _replacement(plan: Plan, member: PlanMember) -> Plan:
     )
 
 
-def _listed(context: Context) -> Context:
+def _with_current_members(context: Context) -> Context:
     """Return the context with an initial cluster that matches the current member list, which etcd requires to join."""
     config = context.plan.replaced.config
-    others = [peer for peer in member_api.listed(context) if not set(peer.peer_urls) & set(config.peer_urls)]
+    others = [peer for peer in member_api.list_members(context) if not set(peer.peer_urls) & set(config.peer_urls)]
     initial_cluster = [f"{peer.name or f'{peer.id:x}'}={url}" for peer in others for url in peer.peer_urls]
     initial_cluster += [f"{config.name}={url}" for url in config.peer_urls]
     return replace(
@@ -144,13 +145,13 @@ def _listed(context: Context) -> Context:
 
 STEP = StepType(
     kind="join anew",
-    does="removes a member that has damaged data, sets the data aside, and adds the member again to sync from "
+    description="removes a member that has damaged data, sets the data aside, and adds the member again to sync from "
     "the others",
-    by_hand=by_hand,
+    runbook_lines=runbook_lines,
     do=do,
-    result=JoinedAnew,
+    result=Rejoined,
     undo=undo,
-    undoing="restore the damaged member's old data",
+    undo_title="restore the damaged member's old data",
     moves_data=True,
-    in_turn=True,
+    sequential=True,
 )

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from requorum.procedures.model import Plan
 from requorum.run.support import live_guard, member_api
 from requorum.run.support.context import Context
-from requorum.run.support.manual_commands import ctl
+from requorum.run.support.manual_commands import etcdctl_argv
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, line
 
@@ -17,24 +17,26 @@ class Removed:
     removed: str
 
 
-def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
-    return (line(*ctl((plan.speaker,)), "member", "remove", f"{plan.replaces:x}"),)
+def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
+    return (line(*etcdctl_argv((plan.speaker,)), "member", "remove", f"{plan.replaces:x}"),)
 
 
 def do(context: Context, _: None) -> Removed:
     """Remove the broken member by ID, if it is still in the member list."""
     member_id = context.plan.replaces
-    peers = member_api.listed(context)
-    live_guard.refuse_answering(context.plan, peers, [context.host(member) for member in member_api.keeping(context)])
+    peers = member_api.list_members(context)
+    live_guard.refuse_if_responding(
+        context.plan, peers, [context.host(member) for member in member_api.kept_members(context)]
+    )
     if any(peer.id == member_id for peer in peers):
-        member_api.change(context, "member", "remove", f"{member_id:x}")
+        member_api.change_membership(context, "member", "remove", f"{member_id:x}")
     return Removed(removed=f"{member_id:x}")
 
 
 STEP = StepType(
     kind="remove member",
-    does="removes the broken member from the cluster by ID",
-    by_hand=by_hand,
+    description="removes the broken member from the cluster by ID",
+    runbook_lines=runbook_lines,
     do=do,
     result=Removed,
 )

@@ -14,19 +14,19 @@ from requorum.hosts import transfer
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.parallel import in_background
 from requorum.hosts.system import files
-from requorum.procedures.model import Plan, PlanMember, work_of
+from requorum.procedures.model import Plan, PlanMember, work_dir_of
 from requorum.run.support import mirrors
-from requorum.run.support.context import Context, still_fenced
-from requorum.run.support.disk_probe import least_room
+from requorum.run.support.context import Context, require_fenced
+from requorum.run.support.disk_probe import min_free_space
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment, line
 from requorum.survey.compare import merge
-from requorum.verdict.recovery.snapshots import WORKBENCH
+from requorum.verdict.recovery.snapshots import TEMPORARY_MEMBER_NAME
 from requorum.workbench import audit, build, remote
-from requorum.workbench.build import Built, Part, Recipe
+from requorum.workbench.build import BuiltSnapshot, Recipe, WalPart
 from requorum.workbench.recipes import recipe_of
 
-PIECES = "pieces"
+SLICES_DIRECTORY = "pieces"
 """The subdirectory of the build host's work directory that temporarily holds other members' WAL entries."""
 
 
@@ -39,12 +39,19 @@ class BuiltSource:
     size: int = 0
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
+def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     source = plan.source
     assert source is not None
-    work, peer = work_of(member, plan.run), "http://127.0.0.1:PORT"
+    work, peer = work_dir_of(member, plan.run), "http://127.0.0.1:PORT"
     restore = ["etcdutl", "snapshot", "restore", source.db or "empty.db", "--data-dir", f"{work}/bench/data"]
-    restore += ["--name", WORKBENCH, "--initial-cluster", f"{WORKBENCH}={peer}", "--initial-advertise-peer-urls", peer]
+    restore += [
+        "--name",
+        TEMPORARY_MEMBER_NAME,
+        "--initial-cluster",
+        f"{TEMPORARY_MEMBER_NAME}={peer}",
+        "--initial-advertise-peer-urls",
+        peer,
+    ]
     if not source.saved_snapshot:
         restore.append("--skip-hash-check")
     notes = [
@@ -60,7 +67,7 @@ def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
             "the temporary etcd (to do this manually, use: requorum rebuild DIR -o FILE)"
         )
     return (
-        *([comment(mirrors.built_by(plan))] if mirrors.builds_here(plan) else []),
+        *([comment(mirrors.builder_note(plan))] if mirrors.builds_locally(plan) else []),
         line(*restore),
         *map(comment, notes),
         line("etcd", "--data-dir", f"{work}/bench/data", "...", note=f"revision must be {source.revision}"),
@@ -75,14 +82,14 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
     during the build, so they read their dbs for that comparison now.
     """
     source, host = context.source, context.host(member)
-    work = context.work(member)
+    work = context.work_dir(member)
     if source.member:
-        still_fenced(context, context.plan.member(source.member))
+        require_fenced(context, context.plan.member(source.member))
     connection = context.connections[source.host] if source.host else LocalConnection()
     on_other_host = connection.name != host.name and not (connection.local and host.local)
-    size = connection.call(files.size_of, source.db) if source.db else 0
-    needed = least_room(size, builds=True) + on_other_host * size
-    free = host.call(files.free_bytes, work)
+    size = connection.call(files.read_size, source.db) if source.db else 0
+    needed = min_free_space(size, builds=True) + on_other_host * size
+    free = host.call(files.measure_free_space, work)
     if free < needed:
         raise RequorumError(
             f"{member.name}: not enough disk space for the temporary etcd: {needed} bytes needed, {free} free in "
@@ -91,31 +98,31 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
         )
     recipe, copied_db = recipe_of(source), work / "brought.db"
     if on_other_host and source.db:
-        digest = connection.call(files.sha256_of, Path(source.db))
-        transfer.copy(connection, source.db, [(host, str(copied_db))], digest, context.moved)
+        digest = connection.call(files.compute_sha256, Path(source.db))
+        transfer.copy(connection, source.db, [(host, str(copied_db))], digest, context.on_transfer)
         recipe = replace(recipe, db=str(copied_db))
-    other_dbs = [db for db in witnesses(context) if db.host is not host]
+    other_dbs = [db for db in reference_dbs(context) if db.host is not host]
     with in_background(lambda: audit.read_ahead(other_dbs, source.revision)) as reading:
         try:
             snapshot = _build(context, member, recipe)
         finally:
-            host.call(files.remove_made, copied_db)
-            host.call(files.remove_made, work / PIECES)
+            host.call(files.remove_created, copied_db)
+            host.call(files.remove_created, work / SLICES_DIRECTORY)
     context.read_ahead[:] = filter(None, [reading.result()])
     return BuiltSource(path=snapshot.path, revision=snapshot.revision, size=snapshot.size)
 
 
-def _build(context: Context, member: PlanMember, recipe: Recipe) -> Built:
+def _build(context: Context, member: PlanMember, recipe: Recipe) -> BuiltSnapshot:
     """Build the source on the member's host. If the host has no Python, control its temporary etcd from this machine."""
-    work, binaries = context.work(member), context.tools(member)
-    if mirror := mirrors.of(context, member.host):
+    work, binaries = context.work_dir(member), context.binaries_of(member)
+    if mirror := mirrors.mirror_of(context, member.host):
         return remote.build(mirror, recipe, _entries(context), work / "source.db", work / "bench", binaries)
     if context.source.pieces or context.source.member != member.name:
-        recipe = replace(recipe, parts=_parts(context, member))
+        recipe = replace(recipe, parts=_collect_slices(context, member))
     return context.host(member).call(build.build, recipe, work / "source.db", work / "bench", binaries, in_full=False)
 
 
-def witnesses(context: Context) -> list[audit.Db]:
+def reference_dbs(context: Context) -> list[audit.Db]:
     """Return the members' dbs whose records the built snapshot must contain."""
     decision, plan = context.journal.decision, context.plan
     names = decision.witnesses if decision is not None else ()
@@ -127,43 +134,43 @@ def witnesses(context: Context) -> list[audit.Db]:
     return [db_of(member) for member in (*plan.members, *plan.only_read) if member.name in names]
 
 
-def built(context: Context) -> BuiltSource:
+def built_snapshot(context: Context) -> BuiltSource:
     """Return the snapshot that this run built. Raise RequorumError if the journal has no record of it."""
-    source = STEP.of(context.journal, context.plan.source_on)
+    source = STEP.result_in(context.journal, context.plan.source_on)
     if source is None:
         raise RequorumError("the journal has no record of the built snapshot")
     return source
 
 
-def _parts(context: Context, member: PlanMember) -> tuple[Part, ...]:
+def _collect_slices(context: Context, member: PlanMember) -> tuple[WalPart, ...]:
     """Return the WAL slices to replay as files on the build host, copying those that are on other hosts."""
-    parts: list[Part] = []
-    directory, host = context.work(member) / PIECES, context.host(member)
-    host.call(files.remove_made, directory)
-    for wal_slice in _pieces(context):
+    parts: list[WalPart] = []
+    directory, host = context.work_dir(member) / SLICES_DIRECTORY, context.host(member)
+    host.call(files.remove_created, directory)
+    for wal_slice in _wal_slices(context):
         owner = context.plan.member(wal_slice.member)
-        still_fenced(context, owner)
+        require_fenced(context, owner)
         connection = context.host(owner)
         if connection.name == host.name or (connection.local and host.local):
             parts.append(
-                Part(wal_dir=wal_slice.wal_dir or owner.place.wal_dir, first=wal_slice.first, last=wal_slice.last)
+                WalPart(wal_dir=wal_slice.wal_dir or owner.place.wal_dir, first=wal_slice.first, last=wal_slice.last)
             )
             continue
         host.call(files.make_dir, directory)
         for batch in _fetch(context, wal_slice):
-            parts.append(host.call(build.bring, directory / str(len(parts)), batch))
+            parts.append(host.call(build.write_entries, directory / str(len(parts)), batch))
     return tuple(parts)
 
 
 def _entries(context: Context) -> Iterator[Entry]:
     """Yield every entry to replay, in order."""
-    for wal_slice in _pieces(context):
-        still_fenced(context, context.plan.member(wal_slice.member))
+    for wal_slice in _wal_slices(context):
+        require_fenced(context, context.plan.member(wal_slice.member))
         for batch in _fetch(context, wal_slice):
             yield from build.decode(batch)
 
 
-def _pieces(context: Context) -> tuple[WalSlice, ...]:
+def _wal_slices(context: Context) -> tuple[WalSlice, ...]:
     """Return the ranges of entries to replay, each with the member whose WAL supplies it."""
     source = context.source
     if source.pieces or source.to_index <= source.from_index or not source.member:
@@ -181,14 +188,14 @@ def _fetch(context: Context, wal_slice: WalSlice) -> Iterator[tuple[bytes, ...]]
     host = mirrors.reader(
         context, owner.host, dirs=[os.path.dirname(wal_dir) if waldir.is_broken_copy(wal_dir) else wal_dir]
     )
-    return merge.fetch([wal_slice], lambda _: (host, wal_dir))
+    return merge.fetch_batches([wal_slice], lambda _: (host, wal_dir))
 
 
 STEP = StepType(
     kind="build source",
-    does="builds the snapshot that every member is restored from, using a temporary etcd on the host with the "
+    description="builds the snapshot that every member is restored from, using a temporary etcd on the host with the "
     "best source",
-    by_hand=by_hand,
+    runbook_lines=runbook_lines,
     do=do,
     result=BuiltSource,
 )

@@ -7,16 +7,16 @@ from requorum.errors import RequorumError
 from requorum.hosts import transfer
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
-from requorum.procedures.model import Plan, PlanMember, parts_of
+from requorum.procedures.model import Plan, PlanMember, dir_pairs
 from requorum.run.steps.restore import stage
-from requorum.run.steps.restore.stage import Restored, own, restored_db
+from requorum.run.steps.restore.stage import Restored, chown_and_sync, restored_db
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import INTO, PIPE, Line, Syntax, comment, join, line, operands
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Shipped:
+class Distributed:
     """The result of distributing the restored db.
 
     - ``sha256``, ``bytes``: the checksum and size of the db.
@@ -30,13 +30,13 @@ class Shipped:
     bytes: int
 
 
-def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
     source = plan.member(plan.source_on)
     others = [member for member in plan.started if member.name != source.name]
 
     def cat(member: PlanMember, *redirect: Syntax) -> list[str]:
         """Return an ssh command that reads or writes the db. scp is avoided because its path quoting varies by version."""
-        db = f"{parts_of(member, plan.run, 'new')[1].kept}/db"
+        db = f"{dir_pairs(member, plan.run, 'new')[1].kept}/db"
         return ["ssh", *operands(member.host, join(["cat", *redirect, db]))]
 
     return (
@@ -45,51 +45,51 @@ def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
     )
 
 
-def do(context: Context, _: None) -> Shipped:
+def do(context: Context, _: None) -> Distributed:
     """Copy the restored db to each member, fsync it and verify its SHA-256. Skip members that already have it."""
     owner = context.plan.member(context.plan.source_on)
-    expected = _restored(context, owner).sha256
-    _same_beginning(context, owner)
+    expected = _staging_result(context, owner).sha256
+    _require_same_wal_start(context, owner)
     source = restored_db(context, owner)
-    size = context.host(owner).call(files.size_of, str(source))
+    size = context.host(owner).call(files.read_size, str(source))
     targets: list[tuple[PlanMember, str]] = []
     for member in context.plan.started:
         host, target = context.host(member), restored_db(context, member)
         if member.name == owner.name or (
-            host.call(files.there, target) and host.call(files.sha256_of, target) == expected
+            host.call(files.check_exists, target) and host.call(files.compute_sha256, target) == expected
         ):
             continue
         targets.append((member, str(target)))
     relayed = send(context, owner, str(source), targets, expected)
     others = [member for member in context.plan.started if member.name != owner.name]
-    parallel_map(lambda member: own(context, member), others)
-    return Shipped(sha256=expected, sent=len(targets), relayed=relayed, bytes=size)
+    parallel_map(lambda member: chown_and_sync(context, member), others)
+    return Distributed(sha256=expected, sent=len(targets), relayed=relayed, bytes=size)
 
 
-def send(context: Context, owner: PlanMember, source: str, wanted: list[tuple[PlanMember, str]], sha256: str) -> int:
+def send(context: Context, owner: PlanMember, source: str, targets: list[tuple[PlanMember, str]], sha256: str) -> int:
     """Copy a file from ``owner``'s host to other members. Return how many copies were relayed through this machine."""
-    if relayed := _straight(context, owner, source, wanted, sha256):
+    if relayed := _send_direct(context, owner, source, targets, sha256):
         destinations = [(context.host(member), target) for member, target in relayed]
-        transfer.copy(context.host(owner), source, destinations, sha256, context.moved)
+        transfer.copy(context.host(owner), source, destinations, sha256, context.on_transfer)
     return len(relayed)
 
 
-def _restored(context: Context, member: PlanMember) -> Restored:
-    restored = stage.STEP.of(context.journal, member.name)
+def _staging_result(context: Context, member: PlanMember) -> Restored:
+    restored = stage.STEP.result_in(context.journal, member.name)
     if restored is None:
         raise RequorumError(f"the journal has no record of the data restored on {member.name}")
     return restored
 
 
-def _same_beginning(context: Context, owner: PlanMember) -> None:
+def _require_same_wal_start(context: Context, owner: PlanMember) -> None:
     """Raise RequorumError unless every member's WAL starts at the term and index at which the restored db ends.
 
     Only the names of the ``.snap`` files are compared, because etcd 3.6 was observed to write the member list in
     arbitrary order.
     """
-    expected = _restored(context, owner).snap
+    expected = _staging_result(context, owner).snap
     for member in context.plan.started:
-        snap = _restored(context, member).snap
+        snap = _staging_result(context, member).snap
         if snap != expected:
             raise RequorumError(
                 f"etcdutl created {snap} on {member.name} but {expected} on {owner.name}; the file names must match",
@@ -97,7 +97,7 @@ def _same_beginning(context: Context, owner: PlanMember) -> None:
             )
 
 
-def _straight(
+def _send_direct(
     context: Context, owner: PlanMember, source: str, targets: list[tuple[PlanMember, str]], sha256: str
 ) -> list[tuple[PlanMember, str]]:
     """Send a file directly between hosts where possible, and return the targets that still need a relayed copy."""
@@ -106,7 +106,7 @@ def _straight(
     direct_targets = [(peer, target) for member, target in targets if (peer := peers[member.name]) is not None]
     if sender is None or not direct_targets:
         return targets
-    failed = transfer.straight(sender, source, direct_targets, sha256, context.moved)
+    failed = transfer.copy_directly(sender, source, direct_targets, sha256, context.on_transfer)
     return [
         (member, target) for member, target in targets if peers[member.name] is None or peers[member.name] in failed
     ]
@@ -122,8 +122,8 @@ def _peer(context: Context, member: PlanMember) -> transfer.Peer | None:
 
 STEP = StepType(
     kind="ship",
-    does="copies the restored db to all other members in parallel, so that all have identical bytes on disk",
-    by_hand=by_hand,
+    description="copies the restored db to all other members in parallel, so that all have identical bytes on disk",
+    runbook_lines=runbook_lines,
     do=do,
-    result=Shipped,
+    result=Distributed,
 )

@@ -5,53 +5,53 @@ from pathlib import Path
 
 from requorum.errors import RequorumError
 from requorum.hosts.system import files
-from requorum.procedures.model import Plan, PlanMember, parts_of
-from requorum.run.steps.restore.stage import own, restored_db
-from requorum.run.support.context import Context, put_in, still_fenced, take_out_written
-from requorum.run.support.manual_commands import moved
+from requorum.procedures.model import Plan, PlanMember, dir_pairs
+from requorum.run.steps.restore.stage import chown_and_sync, restored_db
+from requorum.run.support.context import Context, move_in, require_fenced, set_aside_new_data
+from requorum.run.support.manual_commands import move_commands
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MovedIn:
+class Installed:
     """The data dir into which the restored data was moved."""
 
     data_dir: str
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
-    wal, db = parts_of(member, plan.run, "new")
+def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
+    wal, db = dir_pairs(member, plan.run, "new")
     return (
         line("chown", "-R", f"--reference={member.place.data_dir}", db.kept, wal.kept),
-        *moved((db, wal), back=True),
+        *move_commands((db, wal), back=True),
     )
 
 
-def do(context: Context, member: PlanMember) -> MovedIn:
+def do(context: Context, member: PlanMember) -> Installed:
     """Rename the restored files into place. Files that an interrupted attempt already moved are left there."""
-    still_fenced(context, member)
+    require_fenced(context, member)
     host, data_dir = context.host(member), Path(member.place.data_dir)
-    if host.call(files.there, restored_db(context, member)):
-        own(context, member)  # the data dir's owner may have changed since staging
-    put_in(context, member, "new")
-    if not host.call(files.there, data_dir / "member" / "snap" / "db"):
+    if host.call(files.check_exists, restored_db(context, member)):
+        chown_and_sync(context, member)  # the data dir's owner may have changed since staging
+    move_in(context, member, "new")
+    if not host.call(files.check_exists, data_dir / "member" / "snap" / "db"):
         raise RequorumError(f"{member.name}: the restored db is missing from {data_dir}")
-    return MovedIn(data_dir=str(data_dir))
+    return Installed(data_dir=str(data_dir))
 
 
 def undo(context: Context, member: PlanMember) -> None:
     """Set aside the restored data, including anything that etcd has written since."""
-    take_out_written(context, member)
+    set_aside_new_data(context, member)
 
 
 STEP = StepType(
     kind="move in",
-    does="renames the restored data into a member's directories",
-    by_hand=by_hand,
+    description="renames the restored data into a member's directories",
+    runbook_lines=runbook_lines,
     do=do,
-    result=MovedIn,
+    result=Installed,
     undo=undo,
-    undoing="set the restored data aside",
+    undo_title="set the restored data aside",
     moves_data=True,
 )

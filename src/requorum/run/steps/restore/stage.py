@@ -17,13 +17,13 @@ from requorum.etcdfiles.mvcc import emptydb
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import in_background
 from requorum.hosts.system import commands, files, mounts
-from requorum.hosts.timeouts import seconds_for
-from requorum.procedures.model import Plan, PlanMember, parts_of, snap_work_of, trees_of, work_of
+from requorum.hosts.timeouts import timeout_for_size
+from requorum.procedures.model import Plan, PlanMember, dir_pairs, snap_work_dir_of, stored_trees, work_dir_of
 from requorum.run.state.journal import Journal
 from requorum.run.steps.restore import build_snapshot
 from requorum.run.support import mirrors
 from requorum.run.support.context import Context
-from requorum.run.support.disk_probe import LOG_BYTES
+from requorum.run.support.disk_probe import WAL_FILE_BYTES
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment, line, quote
 from requorum.survey.readers import data_dir
@@ -45,12 +45,12 @@ class Restored:
     audit: Audit = field(default_factory=lambda: Audit(agree=(), differ=(), untold=()))
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
-    restore = line(*command(member.tools.etcdutl, plan, member))
+def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
+    restore = line(*restore_command(member.tools.etcdutl, plan, member))
     if member.name == plan.source_on:
         return (restore, comment("compare the restored db with source.db, page by page"))
     source = plan.member(plan.source_on)
-    snapshot = f"{source.host}:{work_of(source, plan.run)}/source.db"
+    snapshot = f"{source.host}:{work_dir_of(source, plan.run)}/source.db"
     return (
         comment(
             f"for empty.db, use any etcd db, such as {quote(snapshot)}; the next step replaces it with the restored db"
@@ -59,7 +59,7 @@ def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     )
 
 
-def command(etcdutl: str, plan: Plan, member: PlanMember) -> list[str]:
+def restore_command(etcdutl: str, plan: Plan, member: PlanMember) -> list[str]:
     """Return the ``etcdutl snapshot restore`` command that stages a member's data next to its old data.
 
     The build host restores the snapshot. Other hosts restore an empty db, only to create their own WAL.
@@ -67,8 +67,8 @@ def command(etcdutl: str, plan: Plan, member: PlanMember) -> list[str]:
     The hash check is skipped, because it would only confirm the checksum that was just appended. The restored db is
     compared with the snapshot instead.
     """
-    work, is_builder = work_of(member, plan.run), member.name == plan.source_on
-    (staged_dir, _), *wal_trees = trees_of(member, plan.run, "new")
+    work, is_builder = work_dir_of(member, plan.run), member.name == plan.source_on
+    (staged_dir, _), *wal_trees = stored_trees(member, plan.run, "new")
     argv = [
         etcdutl,
         "snapshot",
@@ -95,47 +95,49 @@ def command(etcdutl: str, plan: Plan, member: PlanMember) -> list[str]:
 def do(context: Context, member: PlanMember) -> Restored:
     """Run ``etcdutl snapshot restore`` with the member's name and URLs, discarding any incomplete earlier attempt."""
     host, is_builder = context.host(member), member.name == context.plan.source_on
-    empty = context.work(member) / "empty.db"
-    for tree, _ in trees_of(member, context.plan.run, "new"):
+    empty = context.work_dir(member) / "empty.db"
+    for tree, _ in stored_trees(member, context.plan.run, "new"):
         host.call(files.make_dir, Path(tree).parent)
-        host.call(files.remove_made, Path(tree))
-    _room(context, member)
+        host.call(files.remove_created, Path(tree))
+    _require_space(context, member)
     if not is_builder:
         host.call(files.write_durably, empty, emptydb.content())
-    argv = command(context.tools(member).etcdutl, context.plan, member)
-    limit = seconds_for(build_snapshot.built(context).size if is_builder else 0)
-    source = context.work(member) / "source.db"
-    with in_background(lambda: _audited(context, member, source) if is_builder else Restored().audit) as auditing:
+    argv = restore_command(context.binaries_of(member).etcdutl, context.plan, member)
+    limit = timeout_for_size(build_snapshot.built_snapshot(context).size if is_builder else 0)
+    source = context.work_dir(member) / "source.db"
+    with in_background(
+        lambda: _audit_snapshot(context, member, source) if is_builder else Restored().audit
+    ) as auditing:
         try:
-            host.call(commands.run, argv, seconds=limit, cwd=str(context.work(member)))
+            host.call(commands.run, argv, seconds=limit, cwd=str(context.work_dir(member)))
         except commands.ProgramError as err:
             raise RequorumError(
                 f"{member.name}: the snapshot could not be restored: {err}", hint=f"the command was: {err.command}"
             ) from err
-        with in_background(lambda: _compared(context, member) if is_builder else "") as comparing:
+        with in_background(lambda: _verify_restored_db(context, member) if is_builder else "") as comparing:
             audited, digest = auditing.result(), comparing.result()
-    host.call(files.remove_made, empty)
-    own(context, member)
-    return Restored(sha256=digest, snap=_snap(context, member), audit=audited)
+    host.call(files.remove_created, empty)
+    chown_and_sync(context, member)
+    return Restored(sha256=digest, snap=_snap_file_name(context, member), audit=audited)
 
 
 def audit_of(journal: Journal) -> Audit:
     """Return the result of comparing the built snapshot with the members' dbs. It is empty until staging completes."""
-    restored = STEP.of(journal, journal.plan.source_on)
+    restored = STEP.result_in(journal, journal.plan.source_on)
     return (restored or Restored()).audit
 
 
-def _audited(context: Context, member: PlanMember, built: Path) -> Audit:
+def _audit_snapshot(context: Context, member: PlanMember, built: Path) -> Audit:
     """Read the built snapshot in full, and compare it with the members' dbs (:mod:`requorum.workbench.audit`).
 
     The db that the snapshot was built from has already been read in full, so a page comparison with it serves both
     purposes. Raise Refused if a db has records that the snapshot lacks, unless the operator chose the source
     explicitly.
     """
-    plan, member_dbs = context.plan, build_snapshot.witnesses(context)
+    plan, member_dbs = context.plan, build_snapshot.reference_dbs(context)
     host = _reader(context, member, built)
     base_dbs = [db for db in member_dbs if db.host is host and host.call(data_dir.grown_from, str(built), db.path)]
-    with in_background(lambda: None if base_dbs else host.call(build.read, built)) as reading:
+    with in_background(lambda: None if base_dbs else host.call(build.verify_snapshot, built)) as reading:
         prefetched = next(iter(context.read_ahead), None)  # a resumed run has none
         audited = audit.audit(audit.Db(name="source", host=host, path=str(built)), member_dbs, base_dbs, prefetched)
         reading.result()
@@ -153,7 +155,7 @@ def _audited(context: Context, member: PlanMember, built: Path) -> Audit:
 
 def _reader(context: Context, member: PlanMember, *paths: Path) -> Connection:
     """Return a connection that can read files created by this run. Unlike for old data, read errors are fatal."""
-    mirror = mirrors.of(context, member.host)
+    mirror = mirrors.mirror_of(context, member.host)
     if mirror is None:
         return context.host(member)
     for path in paths:
@@ -161,10 +163,13 @@ def _reader(context: Context, member: PlanMember, *paths: Path) -> Connection:
     return mirror
 
 
-def _room(context: Context, member: PlanMember) -> None:
+def _require_space(context: Context, member: PlanMember) -> None:
     """Raise RequorumError if there is not enough free space for the restored db and its WAL."""
-    needed, directory = build_snapshot.built(context).size + LOG_BYTES, Path(snap_work_of(member, context.plan.run))
-    free = context.host(member).call(files.free_bytes, directory)
+    needed, directory = (
+        build_snapshot.built_snapshot(context).size + WAL_FILE_BYTES,
+        Path(snap_work_dir_of(member, context.plan.run)),
+    )
+    free = context.host(member).call(files.measure_free_space, directory)
     if free < needed:
         raise RequorumError(
             f"{member.name}: not enough disk space for the restored data: {needed} bytes needed, {free} free in "
@@ -175,15 +180,15 @@ def _room(context: Context, member: PlanMember) -> None:
 
 def restored_db(context: Context, member: PlanMember) -> Path:
     """Return the path where the restored db is staged until it is installed."""
-    return Path(parts_of(member, context.plan.run, "new")[1].kept) / "db"
+    return Path(dir_pairs(member, context.plan.run, "new")[1].kept) / "db"
 
 
-def _compared(context: Context, member: PlanMember) -> str:
+def _verify_restored_db(context: Context, member: PlanMember) -> str:
     """Return the SHA-256 of the restored db. Raise RequorumError if its contents differ from the snapshot."""
     host, db = context.host(member), restored_db(context, member)
-    snapshot = str(context.work(member) / "source.db")
+    snapshot = str(context.work_dir(member) / "source.db")
     try:
-        with in_background(lambda: host.call(files.sha256_of, db)) as digest:
+        with in_background(lambda: host.call(files.compute_sha256, db)) as digest:
             reader = _reader(context, member, db, Path(snapshot))
             fault = reader.call(data_dir.fault_of_restored, str(db), snapshot, bump=context.plan.bump)
             sha256 = digest.result()
@@ -197,30 +202,30 @@ def _compared(context: Context, member: PlanMember) -> str:
     return sha256
 
 
-def _snap(context: Context, member: PlanMember) -> str:
+def _snap_file_name(context: Context, member: PlanMember) -> str:
     host, directory = context.host(member), restored_db(context, member).parent
-    names = [name for name in host.call(files.names_in, directory) if name.endswith(".snap")]
+    names = [name for name in host.call(files.list_dir, directory) if name.endswith(".snap")]
     if len(names) != 1:
         raise RequorumError(f"{member.name}: expected one .snap file in {directory}, but etcdutl created {len(names)}")
     return names[0]
 
 
-def own(context: Context, member: PlanMember) -> None:
+def chown_and_sync(context: Context, member: PlanMember) -> None:
     """Give the restored files the same owner as the old ones, and sync them to disk."""
     host = context.host(member)
-    for tree, directory in trees_of(member, context.plan.run, "new"):
+    for tree, directory in stored_trees(member, context.plan.run, "new"):
         reference = next(
-            (path for path in (directory, member.place.data_dir) if host.call(files.there, Path(path))), ""
+            (path for path in (directory, member.place.data_dir) if host.call(files.check_exists, Path(path))), ""
         )
         if reference:
-            host.call(mounts.own_tree_like, Path(tree), Path(reference))
+            host.call(mounts.copy_ownership, Path(tree), Path(reference))
         host.call(mounts.sync_tree, Path(tree))
 
 
 STEP = StepType(
     kind="restore beside",
-    does="restores the snapshot next to the old data on the build host, and creates a new WAL on each other member",
-    by_hand=by_hand,
+    description="restores the snapshot next to the old data on the build host, and creates a new WAL on each other member",
+    runbook_lines=runbook_lines,
     do=do,
     result=Restored,
 )
