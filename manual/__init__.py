@@ -1,1 +1,1 @@
-"""The pages that nobody writes by hand: they come from the code and from real runs (``./dev docs``)."""
+"""Generate documentation pages from the source code and from real runs (``./dev docs``)."""

@@ -1,32 +1,42 @@
-"""``./dev docs``."""
+"""The ``./dev docs`` command."""
 
 from collections.abc import Iterable
 
 import click
 
 from lab import etcds
-from manual import codes, demo, disasters, errors, pages
+from manual import commands, demo, disasters, errors, messages, pages, tutorial
 
-PLAYED = ("demo", *disasters.DISASTERS)
+RECORDINGS = ("demo", "tutorial", *disasters.DISASTERS)
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
-@click.argument("names", nargs=-1, type=click.Choice(["all", *PLAYED]), metavar="[all|demo|DISASTER]...")
-@click.option("--equal", is_flag=True, help="A page that changed alone still says the same as its twin.")
+@click.argument("names", nargs=-1, type=click.Choice(["all", *RECORDINGS]), metavar="[all|demo|tutorial|DISASTER]...")
+@click.option("--equal", is_flag=True, help="Confirm that pages edited in only one language need no new translation.")
 def main(names: tuple[str, ...], equal: bool) -> None:
-    """Write the pages of the errors and the codes, play those that are named, and note that both languages say the same."""
-    _write([*errors.pages(), *disasters.index(), codes.page()])
-    for name in PLAYED if "all" in names else names:
-        click.echo(f"playing {name}", err=True)
-        programs = etcds.directory_for(pages.ETCD)
-        _write([("demo.svg", demo.recorded(programs))] if name == "demo" else disasters.pages(name, programs))
-    if pages.older() and not equal:
-        raise click.ClickException(f"older than their twins: {', '.join(pages.older())}; translate, or say --equal")
-    pages.note_equal()
+    """Regenerate the reference pages, and record the named pages again on a real etcd cluster.
+
+    The command fails if a translated page has changed in only one language.
+    """
+    _write([commands.page(), messages.page(), errors.page(), *disasters.index()])
+    for name in RECORDINGS if "all" in names else names:
+        click.echo(f"recording {name}", err=True)
+        etcd_dir = etcds.folder_of(pages.ETCD)
+        if name == "demo":
+            _write([("demo.svg", demo.recorded(etcd_dir))])
+        elif name == "tutorial":
+            _write([tutorial.page(etcd_dir)])
+        else:
+            _write(disasters.pages(name, etcd_dir))
+    if (stale := pages.stale_translations()) and not equal:
+        raise click.ClickException(
+            f"these translations are out of date: {', '.join(stale)}; update them, or pass --equal if they still match"
+        )
+    pages.save_digests()
 
 
-def _write(made: Iterable[tuple[str, str]]) -> None:
-    for name, text in made:
+def _write(generated: Iterable[pages.Page]) -> None:
+    for name, text in generated:
         path = pages.ROOT / "docs" / name
         path.parent.mkdir(exist_ok=True)
         path.write_text(text)

@@ -1,253 +1,341 @@
-"""Disasters by name: each is done to a real cluster, and its page shows what is typed and what is seen."""
+"""Generate docs/disasters by breaking real clusters and recording their recovery."""
 
 import contextlib
 import re
 import shutil
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
 from lab.programs import run
 from manual import errors
-from manual.pages import LANGUAGES, NOTICE, Both
-from manual.scene import Scene, scene
+from manual.pages import LANGUAGES, Bilingual, Page, join, table
+from manual.scene import Scene, temporary_scene
 from requorum.rehearsal import cluster, damage, wreck
-from requorum.rehearsal.gateway import RequestFailed
+from requorum.rehearsal.gateway import NoAnswer
 
-LOOK = "survey --verify"
+SURVEY = "survey --verify"
 
 
-def power_cut(it: Scene) -> None:
-    it.start()
-    it.cut()
-    it.say(
-        "Every member stopped at once, and none came back. Do not restore anything yet: usually the disks are sound.",
-        "所有成员同时停止，没有一个起来。先不要恢复快照：磁盘通常是完好的。",
+def power_cut(scene: Scene) -> None:
+    scene.start()
+    scene.kill()
+    scene.explain(
+        "All members stopped at once, and none has restarted. Do not restore a backup yet: the disks are usually "
+        "intact.",
+        "所有成员同时停止，且都没有重新启动。先不要从备份恢复：磁盘上的数据通常是完好的。",
     )
-    it.type(LOOK)
-    it.say(
-        "The members are started on their own disks, the highest log first.",
-        "各成员用自己的磁盘启动，日志最新的先启动。",
+    scene.record(SURVEY)
+    scene.explain(
+        "requorum starts the members from their existing data, beginning with the most up-to-date WAL.",
+        "requorum 会用现有数据启动各成员，WAL 最新的成员最先启动。",
     )
-    it.type("recover")
+    scene.record("recover")
 
 
-def corrupt_wal(it: Scene) -> None:
-    it.start()
-    it.cut()
-    for member in it.members:
+def corrupt_wal(scene: Scene) -> None:
+    scene.start()
+    scene.kill()
+    for member in scene.members:
         wreck.flip_entry(member, 50, Random(1))
-    it.say(
-        "No member starts, and each logs `walpb: crc mismatch`. Do not delete the WAL: it holds the newest writes.",
-        "没有成员能启动，日志里都是 `walpb: crc mismatch`。不要删除 WAL：最新的写入就在里面。",
+    scene.explain(
+        "Every member fails to start with `walpb: crc mismatch`. Do not delete the WAL: it contains the newest writes.",
+        "所有成员都启动失败，并报错 `walpb: crc mismatch`。不要删除 WAL：最新的写入就保存在其中。",
     )
-    it.type(LOOK)
-    it.say("The logs can be read past the damage, to their ends.", "日志可以越过损坏处，一直读到末尾。")
-    it.type("recover")
+    scene.record(SURVEY)
+    scene.explain(
+        "requorum can read the entries after the damage, so it rebuilds the cluster from a db and its WAL.",
+        "requorum 能读出损坏位置之后的条目，因此可以用 db 及其 WAL 重建集群。",
+    )
+    scene.record("recover")
 
 
-def torn_db(it: Scene) -> None:
-    it.start()
-    it.cut()
-    for member in it.members:
+def torn_db(scene: Scene) -> None:
+    scene.start()
+    scene.kill()
+    for member in scene.members:
         damage.both_metas_flipped(member.data_dir, Random(1))
-    it.say("No member can open `member/snap/db`.", "没有成员能打开 `member/snap/db`。")
-    it.type(LOOK)
-    it.say(
-        "Here the log goes back to its first entry, so no db is needed. An older cluster needs one sound db, or a backup.",
-        "这里的日志从第一条起都在，所以不需要 db。运行更久的集群需要一个完好的 db，或者一份备份。",
+    scene.explain("No member can open `member/snap/db`.", "所有成员都无法打开 `member/snap/db`。")
+    scene.record(SURVEY)
+    scene.explain(
+        "This cluster's WAL still has every entry, so no db is needed. Once etcd has purged old WAL files, you need"
+        " an intact db or a backup.",
+        "这个集群的 WAL 仍保留着全部条目，因此不需要 db。如果 etcd 已清理过旧的 WAL 文件，则需要一个完好的 db 或一份备份。",
     )
-    it.type("recover")
+    scene.record("recover")
 
 
-def one_member_broken(it: Scene) -> None:
-    it.start()
-    it.cut()
-    wreck.flip_entry(it.members[2], 50, Random(1))
-    it.running += cluster.start(it.members[:2], it.etcd_dir)
-    it.say(
-        "One member does not start, and the others serve. A restore would throw away what they hold.",
-        "一个成员起不来，其余的仍在服务。此时恢复快照会丢掉它们手里的数据。",
+def one_member_broken(scene: Scene) -> None:
+    scene.start()
+    scene.kill()
+    wreck.flip_entry(scene.members[2], 50, Random(1))
+    scene.running += cluster.start(scene.members[:2], scene.etcd_dir)
+    scene.explain(
+        "One member fails to start, but the others still have quorum. Do not restore a backup: that would discard "
+        "their newer writes.",
+        "一个成员无法启动，但其余成员仍满足法定人数（quorum）。不要从备份恢复，否则会丢失备份之后的写入。",
     )
-    it.type("survey")
-    it.say("The new member gets its data from the leader.", "新成员从 leader 那里获得数据。")
-    it.type("member replace m3")
+    scene.record("survey")
+    scene.explain(
+        "Replace the broken member. The new member gets its data from the leader.",
+        "替换损坏的成员即可。新成员会从 leader 同步数据。",
+    )
+    scene.record("member replace m3")
 
 
-def one_host_gone(it: Scene) -> None:
-    it.start()
-    it.cut()
-    with (it.root / "inventory.yaml").open("a") as file:
+def one_host_gone(scene: Scene) -> None:
+    scene.start()
+    scene.kill()
+    with (scene.root / "inventory.yaml").open("a") as file:
         file.write("    address: 127.0.0.1\n    port: 1\n")
-    it.say("The cluster is down, and one host does not answer.", "集群已停止，并且有一台主机没有响应。")
-    it.type(LOOK)
-    it.say(
-        "Bring it back if you can. Otherwise make sure that it is off, and not just cut off from you. Then say so.",
-        "能把它救回来最好。否则先确认它确实已关机，而不只是你连不上，然后告诉 requorum。",
+    scene.explain("The cluster is down, and one host does not respond.", "集群已停止，并且有一台主机没有响应。")
+    scene.record(SURVEY)
+    scene.explain(
+        "Bring the host back if you can. Otherwise, make sure that it is powered off and not merely unreachable, "
+        "then pass `--powered-off`.",
+        "请尽量先恢复这台主机。如果做不到，务必确认它已关机，而不只是网络不通，然后加上 `--powered-off`。",
     )
-    it.type("recover --powered-off m3", 3)
+    scene.record("recover --powered-off m3", exit_code=3)
 
 
-def disk_full(it: Scene) -> None:
-    folder, config = it.members[1].directory, it.members[1].config.read_text()
-    run(["mount", "-t", "tmpfs", "-o", "size=500m,mode=755", "tmpfs", folder])
-    it.members[1].config.write_text(config)
-    it.start()
-    it.cut()
-    run(["fallocate", "-l", str(shutil.disk_usage(folder).free), folder / "old-logs"])
-    it.say(
-        "The cluster is down, and on one host there is `no space left on device`.",
-        "集群已停止，其中一台主机报 `no space left on device`。",
+def disk_full(scene: Scene) -> None:
+    mount_point, config = scene.members[1].folder, scene.members[1].config.read_text()
+    run(["mount", "-t", "tmpfs", "-o", "size=500m,mode=755", "tmpfs", mount_point])
+    scene.members[1].config.write_text(config)
+    scene.start()
+    scene.kill()
+    run(["fallocate", "-l", str(shutil.disk_usage(mount_point).free), mount_point / "old-logs"])
+    scene.explain(
+        "The cluster is down, and one host reports `no space left on device`.",
+        "集群已停止，其中一台主机报错 `no space left on device`。",
     )
-    it.type(LOOK)
-    it.say(
-        "Make room, but never by deleting anything below `member/`. If you cannot, add `--without m2`.",
-        "腾出空间，但绝不要删除 `member/` 下的任何东西。实在腾不出来，就加上 `--without m2`。",
+    scene.record(SURVEY)
+    scene.explain(
+        "Free up space, but never delete anything under `member/`. If you cannot free enough, add `--without m2`. "
+        "In this example, deleting old log files was enough.",
+        "请释放磁盘空间，但绝不要删除 `member/` 下的任何文件。如果无法释放足够的空间，可加上 `--without m2`。本例中删除旧日志文件就够了。",
     )
-    (folder / "old-logs").unlink()
-    it.type("recover")
+    (mount_point / "old-logs").unlink()
+    scene.record("recover")
 
 
-def nospace(it: Scene) -> None:
-    for member in it.members:
+def nospace(scene: Scene) -> None:
+    for member in scene.members:
         member.config.write_text(f"{member.config.read_text()}quota-backend-bytes: {4 << 20}\n")
-    it.start()
-    with contextlib.suppress(RequestFailed):
+    scene.start()
+    with contextlib.suppress(NoAnswer):
         while True:
-            it.put("/large", "x" * 40_000)
-    it.cut()
-    it.say(
-        "Writes failed with `mvcc: database space exceeded`, and now the cluster is down. The alarm outlives every restart. "
-        "(While the cluster still runs, `requorum check` prints the commands that end it.)",
-        "写入报 `mvcc: database space exceeded`，随后集群停止。这个告警重启后依然存在。（如果集群还在运行，`requorum check` 会给出解除告警的命令。）",
+            scene.put("/large", "x" * 40_000)
+    scene.kill()
+    scene.explain(
+        "Writes failed with `mvcc: database space exceeded`, and now the cluster is down. Restarting etcd does not "
+        "clear the NOSPACE alarm. If your cluster is still running, use `requorum maintain` instead of the steps "
+        "below.",
+        "写入时报错 `mvcc: database space exceeded`，随后集群停止。重启 etcd 不会清除 NOSPACE 告警。如果集群仍在运行，请改用 `requorum maintain`，不必执行以下步骤。",
     )
-    it.type(LOOK)
-    it.say(
-        "The recovery makes room, disarms the alarm, and tries a write.", "恢复过程会腾出空间、解除告警，并试写一次。"
+    scene.record(SURVEY)
+    scene.explain(
+        "The recovery frees space in the db, disarms the alarm, and tests a write.",
+        "恢复过程会回收 db 空间、解除告警，并验证能否写入。",
     )
-    it.type("recover", 3)
+    scene.record("recover", exit_code=3)
 
 
-def restored_wrongly(it: Scene) -> None:
-    it.start()
-    backup = it.backup()
-    it.cut()
-    for member in it.members:
+def restored_wrongly(scene: Scene) -> None:
+    scene.start()
+    backup = scene.save_snapshot()
+    scene.kill()
+    for member in scene.members:
         shutil.rmtree(member.data_dir)
-        run([it.etcd_dir / "etcdutl", "snapshot", "restore", backup, "--data-dir", member.data_dir])
-    it.say(
-        "Somebody ran `etcdutl snapshot restore` on every host without `--name` and `--initial-cluster`. Started like that, "
-        "each would be a cluster of its own, and look healthy.",
-        "有人在每台主机上运行了 `etcdutl snapshot restore`，却没加 `--name` 和 `--initial-cluster`。这样启动后每台都会自成一个集群，而且看起来很健康。",
+        run([scene.etcd_dir / "etcdutl", "snapshot", "restore", backup, "--data-dir", member.data_dir])
+    scene.explain(
+        "Someone ran `etcdutl snapshot restore` on every host without `--name` and `--initial-cluster`. If started,"
+        " each member would form a separate cluster that looks healthy.",
+        "有人在每台主机上运行了 `etcdutl snapshot restore`，却没有指定 `--name` 和 `--initial-cluster`。如果就此启动，每个成员都会各自组成一个看似健康的集群。",
     )
-    it.type(LOOK)
-    it.say(
-        "If the data dirs from before that restore still exist, put them back first: they are newer. Else name one to keep.",
-        "如果那次恢复之前的数据目录还在，先把它们放回去：它们更新。否则指定要保留的那一份。",
+    scene.record(SURVEY)
+    scene.explain(
+        "If the data dirs from before that restore still exist, put them back first, because they are newer. "
+        "Otherwise, choose the data to keep with `--source`.",
+        "如果那次恢复之前的数据目录还在，请先将其放回原处，因为其中的数据较新。否则，用 `--source` 指定要保留的数据。",
     )
-    it.type("recover --source 'm1: bare db'", 3)
+    scene.record("recover --source 'm1: bare db'", exit_code=3)
 
 
-def addresses_changed(it: Scene) -> None:
-    it.start()
-    it.cut()
-    for moved in it.members:
-        for member in it.members:
-            new = moved.peer_url.replace("127.0.0.1", "127.0.0.2")
-            member.config.write_text(member.config.read_text().replace(moved.peer_url, new))
-    it.say(
-        "The hosts have new addresses, and the members look for each other at the old ones, which are in their data. First put "
-        "the new ones into each member's configuration and certificates.",
-        "主机换了地址，而成员仍按数据里记录的旧地址互相寻找。先把新地址写进每个成员的配置和证书。",
+def addresses_changed(scene: Scene) -> None:
+    scene.start()
+    scene.kill()
+    for moved in scene.members:
+        for member in scene.members:
+            new_url = moved.peer_url.replace("127.0.0.1", "127.0.0.2")
+            member.config.write_text(member.config.read_text().replace(moved.peer_url, new_url))
+    scene.explain(
+        "The hosts have new addresses, but the members still connect to the old peer URLs stored in their data. "
+        "First update each member's configuration and certificates with the new addresses.",
+        "主机地址已变更，但各成员仍在连接数据中记录的旧 peer URL。请先把每个成员的配置和证书更新为新地址。",
     )
-    it.type(LOOK)
-    it.say("The rebuilt cluster has the addresses of the configuration.", "重建后的集群使用配置里的地址。")
-    it.type("recover")
+    scene.record(SURVEY)
+    scene.explain("The rebuilt cluster uses the addresses in the configuration.", "重建后的集群会使用配置中的地址。")
+    scene.record("recover")
 
 
-def copied_dir(it: Scene) -> None:
-    it.start()
-    it.cut()
-    shutil.rmtree(it.members[2].data_dir)
-    run(["cp", "-a", it.members[0].data_dir, it.members[2].data_dir])
-    it.say(
-        "Somebody copied one member's data dir over another's. Two hosts now claim to be the same member.",
-        "有人用一个成员的数据目录覆盖了另一个成员的。现在两台主机都自称是同一个成员。",
+def copied_dir(scene: Scene) -> None:
+    scene.start()
+    scene.kill()
+    shutil.rmtree(scene.members[2].data_dir)
+    run(["cp", "-a", scene.members[0].data_dir, scene.members[2].data_dir])
+    scene.explain(
+        "Someone copied one member's data dir over another's. Two hosts now have the same member ID.",
+        "有人用一个成员的数据目录覆盖了另一个成员的数据目录，导致两台主机的成员 ID 相同。",
     )
-    it.type(LOOK)
-    it.say("The others are started, and the copy is replaced.", "先启动其余成员，再替换那份拷贝。")
-    it.type("recover", 3)
-    it.type("member replace m3")
+    scene.record(SURVEY)
+    scene.explain(
+        "Recover the other members first, then replace the member whose data was overwritten.",
+        "先恢复其余成员，再替换数据被覆盖的成员。",
+    )
+    scene.record("recover", exit_code=3)
+    scene.record("member replace m3")
 
 
-def only_a_backup(it: Scene) -> None:
-    it.start()
-    it.backup()
-    it.cut()
-    for member in it.members:
+def only_a_backup(scene: Scene) -> None:
+    scene.start()
+    scene.save_snapshot()
+    scene.kill()
+    for member in scene.members:
         shutil.rmtree(member.data_dir)
-    it.say(
-        "Every data dir is gone. Is a disk just not mounted? Look at that first.",
-        "所有数据目录都没了。会不会只是磁盘没挂载？先确认这一点。",
+    scene.explain(
+        "Every data dir is missing. First check that the data disks are mounted.",
+        "所有数据目录都已丢失。请先检查数据盘是否已挂载。",
     )
-    it.type(LOOK)
-    it.say(
-        "All that was written after the backup is lost, and nothing is left that tells how much.",
-        "备份之后写入的内容全部丢失，而且已经无从知道丢了多少。",
+    scene.record(SURVEY)
+    scene.explain(
+        "Restore the backup. All writes made after it are lost, and no data remains to show how many there were.",
+        "从备份恢复。备份之后的写入将全部丢失，而且无法确定丢失的数量。",
     )
-    it.type("recover --snapshot backup.db", 3)
+    scene.record("recover --snapshot backup.db", exit_code=3)
 
 
-DISASTERS: dict[str, tuple[Callable[[Scene], None], Both]] = {
-    "power-cut": (power_cut, ("Power cut", "断电")),
-    "corrupt-wal": (corrupt_wal, ("Every WAL is corrupt", "所有 WAL 损坏")),
-    "torn-db": (torn_db, ("Every db is torn", "所有 db 损坏")),
-    "one-member-broken": (one_member_broken, ("One member is broken", "一个成员损坏")),
-    "one-host-gone": (one_host_gone, ("One host is gone", "一台主机没了")),
-    "disk-full": (disk_full, ("A disk is full", "磁盘已满")),
-    "nospace": (nospace, ("NOSPACE: the quota is used up", "NOSPACE：配额用尽")),
-    "restored-wrongly": (restored_wrongly, ("Restored wrongly", "快照恢复方式有误")),
-    "addresses-changed": (addresses_changed, ("The addresses changed", "地址变了")),
-    "copied-dir": (copied_dir, ("A data dir was copied", "数据目录被拷贝")),
-    "only-a-backup": (only_a_backup, ("Only a backup is left", "只剩一份备份")),
+@dataclass(frozen=True, slots=True)
+class Disaster:
+    """The definition of a disaster page.
+
+    - ``script``: breaks the cluster, recovers it, and records the page's content
+    - ``title``: the page's title
+    - ``symptom``: what the operator observes, for the index
+    """
+
+    script: Callable[[Scene], None]
+    title: Bilingual
+    symptom: Bilingual
+
+
+DISASTERS = {
+    "power-cut": Disaster(
+        power_cut,
+        ("Power failure", "断电"),
+        ("All members stopped at once, and none has restarted.", "所有成员同时停止，且都没有重新启动。"),
+    ),
+    "corrupt-wal": Disaster(
+        corrupt_wal,
+        ("Every WAL is corrupt", "所有 WAL 损坏"),
+        ("etcd exits with `walpb: crc mismatch`.", "etcd 报错 `walpb: crc mismatch` 后退出。"),
+    ),
+    "torn-db": Disaster(
+        torn_db,
+        ("Every db is corrupt", "所有 db 损坏"),
+        ("etcd cannot open `member/snap/db`.", "etcd 无法打开 `member/snap/db`。"),
+    ),
+    "one-member-broken": Disaster(
+        one_member_broken,
+        ("One member is broken", "单个成员损坏"),
+        ("One member fails to start, but the cluster still works.", "一个成员无法启动，但集群仍可用。"),
+    ),
+    "one-host-gone": Disaster(
+        one_host_gone,
+        ("One host is lost", "一台主机失联"),
+        ("The cluster is down, and ssh to one host fails.", "集群已停止，且有一台主机无法通过 ssh 连接。"),
+    ),
+    "disk-full": Disaster(
+        disk_full,
+        ("A disk is full", "磁盘已满"),
+        ("etcd reports `no space left on device`.", "etcd 报错 `no space left on device`。"),
+    ),
+    "nospace": Disaster(
+        nospace,
+        ("The db quota is exceeded (NOSPACE)", "db 配额用尽（NOSPACE）"),
+        ("Writes fail with `mvcc: database space exceeded`.", "写入时报错 `mvcc: database space exceeded`。"),
+    ),
+    "restored-wrongly": Disaster(
+        restored_wrongly,
+        ("A snapshot was restored incorrectly", "快照恢复方式有误"),
+        ("After a manual restore, each member lists only itself.", "手动恢复后，每个成员的成员列表中只有自己。"),
+    ),
+    "addresses-changed": Disaster(
+        addresses_changed,
+        ("The hosts' addresses changed", "主机地址变更"),
+        ("Members connect to old peer addresses and elect no leader.", "成员仍连接旧的 peer 地址，无法选出 leader。"),
+    ),
+    "copied-dir": Disaster(
+        copied_dir,
+        ("A data dir was overwritten with a copy", "数据目录被副本覆盖"),
+        ("Two hosts have the same member ID.", "两台主机的成员 ID 相同。"),
+    ),
+    "only-a-backup": Disaster(
+        only_a_backup,
+        ("Only a backup is left", "只剩备份"),
+        ("Every data dir is missing or empty.", "所有数据目录都已丢失或为空。"),
+    ),
 }
-_HOW = (
+_FOOTER = (
     (
-        "This is a real run on three etcd processes, without its lines of progress. Name your own hosts with `-i INVENTORY` or "
-        "`--hosts A,B,C`, and leave `--yes --confirm` out: you are asked then. [Other disasters](README.md)"
+        "This output is from a real run on three etcd processes, with progress omitted. On your cluster, select the hosts "
+        "with `-i INVENTORY` or `--hosts A,B,C`, and omit `--yes --confirm` so that requorum asks before it acts. "
+        "See also the [other disasters](README.md)."
     ),
     (
-        "以上是在三个真实 etcd 进程上的一次运行，省略了进度输出。用 `-i INVENTORY` 或 `--hosts A,B,C` 指定你自己的主机，"
-        "并去掉 `--yes --confirm`：这样它会先征求你的同意。[其他故障](README.zh-CN.md)"
+        "以上输出来自三个 etcd 进程上的一次真实运行，省略了进度信息。在你的集群上，请用 `-i INVENTORY` 或 `--hosts A,B,C` 指定主机，"
+        "并去掉 `--yes --confirm`，这样 requorum 会在操作前请求确认。另见[其他故障](README.zh-CN.md)。"
     ),
+)
+_INDEX_INTRODUCTION = (
+    "# Disasters\n\nEach page shows a real recovery. If no symptom matches, run `requorum survey`, which changes nothing.",
+    "# 故障速查\n\n每个页面都展示一次真实的恢复过程。如果没有相符的症状，请运行 `requorum survey`，它不会做任何改动。",
 )
 
 
-def pages(name: str, etcd_dir: Path) -> Iterator[tuple[str, str]]:
-    """Play one, and yield its pages by their paths below ``docs``; raises RuntimeError if a write is lost."""
-    story, title = DISASTERS[name]
-    with scene(etcd_dir) as it:
-        story(it)
-        if lost := it.lost():
-            raise RuntimeError(f"{name}: {lost} acknowledged writes are lost")
-    for language, end in LANGUAGES.items():
-        body = "\n\n".join(block[language] for block in (*it.blocks, _HOW))
-        yield f"disasters/{name}{end}", f"{NOTICE}# {title[language]}\n\n{body}\n"
+def pages(name: str, etcd_dir: Path) -> Iterator[Page]:
+    """Run a disaster's script and yield its page in each language. Raises RuntimeError if a write is lost."""
+    disaster = DISASTERS[name]
+    with temporary_scene(etcd_dir) as scene:
+        disaster.script(scene)
+        if lost := scene.count_lost_writes():
+            raise RuntimeError(f"{name}: {lost} acknowledged writes were lost")
+    for language, suffix in LANGUAGES.items():
+        blocks = [block[language] for block in (*scene.blocks, _FOOTER)]
+        yield f"disasters/{name}{suffix}", join(f"# {disaster.title[language]}", *blocks)
 
 
-def index() -> Iterator[tuple[str, str]]:
-    """The list of all disasters and errors."""
-    for language, end in LANGUAGES.items():
-        lines = [f"# {('Disasters by name', '按名称查故障')[language]}", ""]
-        lines += [f"- [{title[language]}]({name}{end})" for name, (_, title) in DISASTERS.items()]
-        lines += ["", f"## {('Errors by exit code', '按退出码查错误')[language]}", ""]
-        lines += [
-            f"- [{kind.exit_code}: {title[language]}](../errors/{name}{end})"
-            for kind, (name, title, _) in errors.KINDS.items()
+def index() -> Iterator[Page]:
+    """Yield the index of disasters and exit codes in each language."""
+    for language, suffix in LANGUAGES.items():
+        symptoms = [
+            (disaster.symptom[language], f"[{disaster.title[language]}]({name}{suffix})")
+            for name, disaster in DISASTERS.items()
         ]
-        yield f"disasters/README{end}", NOTICE + "\n".join(lines) + "\n"
+        exit_codes = [
+            (f"[{error.exit_code}](../reference/errors.md#exit-code-{error.exit_code})", advice[language])
+            for error, advice in errors.ADVICE.items()
+        ]
+        text = join(
+            _INDEX_INTRODUCTION[language],
+            table((("Symptom", "Disaster"), ("症状", "故障"))[language], symptoms),
+            ("## If requorum reports an error", "## 如果 requorum 报错")[language],
+            table((("Exit code", "What to do"), ("退出码", "处理方法"))[language], exit_codes),
+        )
+        yield f"disasters/README{suffix}", text
 
 
 def prose(page: str) -> str:
-    """A page without what was seen."""
+    """Return a page's text without its code blocks."""
     return re.sub("```.*?```", "", page, flags=re.DOTALL)

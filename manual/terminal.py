@@ -1,4 +1,4 @@
-"""A command on a real terminal of 80 columns, and what stays on its screen."""
+"""Run requorum on a pseudo-terminal and capture the final screen."""
 
 import os
 import pty
@@ -12,42 +12,54 @@ from pathlib import Path
 from rich.text import Text
 
 
-def run(words: Sequence[str], folder: Path, *, progress: bool = False, columns: int = 80) -> tuple[int, str]:
-    """The exit code of ``requorum WORDS``, and its screen with colours. Without ``progress`` only an error is kept of that."""
-    ours, theirs = pty.openpty()
-    env = {name: value for name, value in os.environ.items() if not name.startswith(("REQUORUM", "NO_COLOR"))}
-    env |= {"TERM": "xterm", "COLUMNS": str(columns), "REQUORUM_STATE_DIR": str(folder / "state")}
-    argv, told, shown = [sys.executable, "-m", "requorum", *words], folder / "stderr", b""
+def run(
+    args: Sequence[str], directory: Path, etcd_dir: Path, *, progress: bool = False, columns: int = 80
+) -> tuple[int, str]:
+    """Run requorum in ``directory``, and return its exit code and its output with ANSI colors.
+
+    Unless ``progress`` is set, standard error is omitted except for a final error message.
+    """
+    parent_fd, child_fd = pty.openpty()
+    ignored_prefixes = ("REQUORUM", "ANSIBLE", "ETCDCTL", "NO_COLOR")  # never select the developer's own cluster
+    env = {name: value for name, value in os.environ.items() if not name.startswith(ignored_prefixes)}
+    env |= {"TERM": "xterm", "COLUMNS": str(columns), "REQUORUM_STATE_DIR": str(directory / "state")}
+    env["PATH"] = os.pathsep.join([str(etcd_dir), *os.get_exec_path()])
+    argv, stderr_path, output = [sys.executable, "-m", "requorum", *args], directory / "stderr", b""
     with (
-        told.open("w") as err,
+        stderr_path.open("w") as err,
         subprocess.Popen(
-            argv, stdin=subprocess.DEVNULL, stdout=theirs, stderr=theirs if progress else err, cwd=folder, env=env
+            argv,
+            stdin=subprocess.DEVNULL,
+            stdout=child_fd,
+            stderr=child_fd if progress else err,
+            cwd=directory,
+            env=env,
         ) as child,
     ):
-        os.close(theirs)
-        with suppress(OSError):  # how a terminal says that nobody writes any more
-            while block := os.read(ours, 65536):
-                shown += block
-        os.close(ours)
+        os.close(child_fd)
+        with suppress(OSError):  # a pseudo-terminal reports end of file as EIO
+            while block := os.read(parent_fd, 65536):
+                output += block
+        os.close(parent_fd)
     lines = [""]
-    for piece in re.split(r"(\n|\x1b\[1A|\x1b\[2K)", re.sub(r"\r|\x1b\[\?25[hl]", "", shown.decode())):
+    for piece in re.split(r"(\n|\x1b\[1A|\x1b\[2K)", re.sub(r"\r|\x1b\[\?25[hl]", "", output.decode())):
         if piece == "\n":
             lines.append("")
-        elif piece == "\x1b[1A":  # a spinner goes up, and erases what it has drawn
+        elif piece == "\x1b[1A":  # a spinner moves the cursor up to erase its last line
             lines.pop()
         else:
             lines[-1] = "" if piece == "\x1b[2K" else lines[-1] + piece
-    error = re.search(r"^error: .*", told.read_text(), re.MULTILINE | re.DOTALL)
+    error = re.search(r"^error: .*", stderr_path.read_text(), re.MULTILINE | re.DOTALL)
     return child.returncode, "\n".join(lines) + (error[0] if error else "")
 
 
-def plain(screen: str) -> str:
-    """The same without colours."""
+def strip_colors(screen: str) -> str:
+    """Return terminal output without ANSI colors or trailing spaces."""
     return "\n".join(line.rstrip() for line in Text.from_ansi(screen).plain.splitlines())
 
 
 def wording(text: str) -> set[str]:
-    """The words that two runs of one story have in common: no number, id, name of a member, or place."""
+    """Return the words in ``text``, excluding numbers, IDs, member names and paths, which vary between recordings."""
     words = (word for word in text.split() if not re.search(r"[\d/]", word))
     return set(
         re.findall(r"[A-Za-z][A-Za-z-]{2,}", " ".join(word for word in words if not re.fullmatch(r"[a-f]+\W*", word)))

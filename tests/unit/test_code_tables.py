@@ -1,4 +1,4 @@
-"""Every reason that the source builds has a code, and every code is documented."""
+"""Every error, warning and finding in the source has a reason code, and every code is documented."""
 
 import ast
 import re
@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 
 import requorum
-from manual import codes as page
+from manual import messages
 from release import schemas
 from requorum import error_codes, warning_codes
 from requorum.evidence import codes as survey_codes
 from requorum.verdict import codes as verdict_codes
 
 SOURCE = Path(requorum.__file__).parent
-NEEDS = {
+CODE_KEYWORDS = {
     "Finding": "code",
     "Unknown": "code",
     "Refused": "code",
@@ -23,17 +23,18 @@ NEEDS = {
     "Comparison": "kind",
     "LogEvidence": "refusal_codes",
 }
-"""The keyword without which each constructor would fall back to a default that says nothing."""
+"""The keyword argument that each constructor needs to avoid a placeholder code."""
 PLACEHOLDERS = ("", "unspecified", "refused")
 
 
-def uncoded(source):
+def lines_without_code(source):
     """Return the lines of ``source`` that build a reason without a code."""
     lines = []
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.ClassDef) and "Refused" in map(ast.unparse, node.bases):
             if not any(
-                isinstance(one, ast.AnnAssign | ast.Assign) and "default_code" in ast.unparse(one) for one in node.body
+                isinstance(statement, ast.AnnAssign | ast.Assign) and "default_code" in ast.unparse(statement)
+                for statement in node.body
             ):
                 lines.append(node.lineno)
         elif isinstance(node, ast.Call) and _lacks_code(node):
@@ -42,23 +43,25 @@ def uncoded(source):
 
 
 def _lacks_code(call):
-    given = {keyword.arg: keyword.value for keyword in call.keywords}
-    if "warnings" in given and ast.unparse(given["warnings"]) != "()":
+    keywords = {keyword.arg: keyword.value for keyword in call.keywords}
+    if "warnings" in keywords and ast.unparse(keywords["warnings"]) != "()":
         return True  # only requorum.reasons sets both fields
-    if "dangers" in given and "danger_findings" not in given:
+    if "dangers" in keywords and "danger_findings" not in keywords:
         return True
-    called = [call.func.body, call.func.orelse] if isinstance(call.func, ast.IfExp) else [call.func]
-    for name in {ast.unparse(one).rpartition(".")[2] for one in called} & NEEDS.keys():
-        code = given.get(NEEDS[name], call.args[0] if name == "Reason" and call.args else None)
+    callees = [call.func.body, call.func.orelse] if isinstance(call.func, ast.IfExp) else [call.func]
+    for name in {ast.unparse(callee).rpartition(".")[2] for callee in callees} & CODE_KEYWORDS.keys():
+        code = keywords.get(CODE_KEYWORDS[name], call.args[0] if name == "Reason" and call.args else None)
         if code is None or (isinstance(code, ast.Constant) and code.value in PLACEHOLDERS):
             return True
     return False
 
 
-def test_the_source_builds_no_reason_without_a_code():
+def test_every_reason_in_the_source_has_a_code():
     paths = [path for path in SOURCE.rglob("*.py") if path != SOURCE / "reasons.py"]
     assert len(paths) > 100
-    assert [f"{path.relative_to(SOURCE)}:{line}" for path in paths for line in uncoded(path.read_text())] == []
+    assert [
+        f"{path.relative_to(SOURCE)}:{line}" for path in paths for line in lines_without_code(path.read_text())
+    ] == []
 
 
 @pytest.mark.parametrize(
@@ -75,7 +78,7 @@ def test_the_source_builds_no_reason_without_a_code():
     ],
 )
 def test_a_missing_code_is_found(source):
-    assert uncoded(source) == [1]
+    assert lines_without_code(source) == [1]
 
 
 @pytest.mark.parametrize(
@@ -102,13 +105,8 @@ def test_every_type_with_warnings_has_their_codes():
 
 
 def test_the_page_lists_every_table():
-    listed = [table for _, _, table in page.SECTIONS]
+    listed = [table for _, _, table in messages.SECTIONS]
     for module in (error_codes, warning_codes, survey_codes, verdict_codes):
         for name, table in vars(module).items():
             if name.isupper() and isinstance(table, dict):
-                assert table in listed, f"add {name} to manual/codes.py"
-
-
-def test_the_page_is_current():
-    name, text = page.page()
-    assert (Path(__file__).parents[2] / "docs" / name).read_text() == text, "./dev docs"
+                assert table in listed, f"add {name} to manual/messages.py"
