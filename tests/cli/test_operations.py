@@ -16,7 +16,7 @@ from requorum.rehearsal.gateway import b64
 from .clusters import Cluster
 from .process import Requorum
 
-REFERENCE = Path(__file__).parents[2] / "docs/reference.md"
+REFERENCE = Path(__file__).parents[2] / "docs/reference/python-api.md"
 
 
 def _run(requorum: Requorum, folder: Path, text: str) -> str:
