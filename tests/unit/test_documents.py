@@ -1,126 +1,186 @@
-"""What the developers' documents name is there."""
+"""The documentation's links, paths, commands, translations and generated pages match the repository."""
 
 import re
 from pathlib import Path
 
 import pytest
 
-from manual import disasters, errors, pages
-from requorum import __version__
+from manual import commands, disasters, errors, messages, pages
+from requorum import __version__, operations
+from requorum.cli.registry import COMMANDS
+from requorum.errors import exit_codes
+from requorum.run.support import disk_probe
+from tests import suggested
 
 ROOT = Path(__file__).parents[2]
+PACKAGE = ROOT / "src/requorum"
+PAGES = sorted(
+    str(path.relative_to(ROOT))
+    for pattern in ("*.md", "docs/**/*.md", "contrib/**/*.md")
+    for path in ROOT.glob(pattern)
+)
+TRANSLATED = sorted({"README", *(name.partition(".")[0] for name in PAGES if name.startswith("docs/howto/"))})
+CODE_BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
+
+
+def read(name):
+    return (ROOT / name).read_text()
+
+
+def anchors(text):
+    """Return the anchors that GitHub generates for a page's headings."""
+    headings = re.findall(r"(?m)^#+ (.*)$", CODE_BLOCK.sub("", text))
+    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def broken_links(page):
+    """Return the relative links on a page whose file or heading does not exist."""
+    text = re.sub(r"`[^`\n]*`", "", CODE_BLOCK.sub("", page.read_text()))
+    broken = []
+    for link in re.findall(r"\]\(([^):]+)\)", text):
+        path, _, anchor = link.partition("#")
+        target = page.parent / path if path else page
+        if not target.exists() or (anchor and anchor not in anchors(target.read_text())):
+            broken.append(link)
+    return broken
+
+
+def missing_paths(text):
+    """Return the repository paths in backticks that do not exist.
+
+    A path can be relative to the root or to the package. Names in capitals are placeholders.
+    """
+    packages = [path.parent.name for path in PACKAGE.glob("*/__init__.py")]
+    prefixes = "|".join(["src", "tests", "docs", "lab", "manual", "release", "contrib", r"\.ci", *packages])
+    paths = re.findall(rf"`((?:{prefixes})/[\w./-]*)(?::[\w:]+)?`", text)
+    return [
+        path
+        for path in paths
+        if not re.search("[A-Z]{2}", path) and not (ROOT / path).exists() and not (PACKAGE / path).exists()
+        # An example such as inventory/mycluster/hosts.yaml is not a source file.
+        if path.partition("/")[0] not in packages or path.endswith(".py")
+    ]
+
+
+def shell_commands(text):
+    """Return the commands in a page's code blocks, without prompts, comments or output."""
+    lines = []
+    for language, block in CODE_BLOCK.findall(text):
+        for line in map(str.strip, re.sub(r"\\\n\s*", "", block).splitlines()):
+            if language in ("sh", "bash") or (language == "console" and line.startswith(("$ ", "# "))):
+                lines.append(re.sub(r"(^|\s+)#.*", "", line[2:] if language == "console" else line))
+    return [line for line in lines if line]
+
+
+def rejected_commands(text):
+    """Return the requorum commands on a page that the CLI rejects, each with the reason."""
+    mentions = {f"requorum {name}" for group in COMMANDS.values() for name in group}
+    inline = [span for span in re.findall(r"`([^`\n]+)`", CODE_BLOCK.sub("", text)) if span not in mentions]
+    rejected = {}
+    for line in (*shell_commands(text), *inline):
+        match = re.match(r"(?:sudo |\w+=\S+ |\./dev (?:lab )?run )*(requorum [a-z-].*?)(?: \\?[|>&].*)?$", line)
+        if match and not re.search(r"…|\.\.\.", line) and (reason := suggested.rejection(match[1])):
+            rejected[match[1]] = reason
+    return rejected
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_links_and_paths_exist(name):
+    assert broken_links(ROOT / name) + missing_paths(read(name)) == []
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_commands_parse(name):
+    assert rejected_commands(read(name)) == {}
+
+
+def test_broken_links_and_paths_are_detected(tmp_path):
+    page = tmp_path / "a.md"
+    page.write_text("# A `b`\n```sh\n# c\n```\n[1](#a-b) [2](a.md#c) [3](b.md) [4](https://example.org)")
+    assert broken_links(page) == ["a.md#c", "b.md"]
+    assert missing_paths("`cli/main.py` `cli/x.py` `docs/x-y.md` `tests/NAME.py`") == ["cli/x.py", "docs/x-y.md"]
 
 
 @pytest.mark.parametrize(
-    "name",
+    "text",
     [
-        "CONTRIBUTING.md",
-        "docs/architecture.md",
-        "STYLE.md",
-        "README.md",
-        "docs/disasters/README.md",
-        "docs/releasing.md",
-        "docs/testing.md",
+        "Run `requorum restore`.",
+        "运行`requorum survey --deep`。",
+        "```console\n$ requorum resume  # needs a run\n```",
+        "  ```sh\n  sudo requorum check \\\n    -o pdf > page\n  ```",
     ],
 )
-def test_every_path_leads_somewhere(name: str) -> None:
-    """Files, folders, and links; a name in capitals stands for one that is to be written."""
-    document = ROOT / name
-    text = document.read_text()
-    named = {
-        path for path in re.findall(r"`((?:src|tests|docs|lab)/[\w./]+)`", text) if not re.search("[A-Z]{2}", path)
-    }
-    linked = {target for target in re.findall(r"\]\(([^)#]+)", text) if "://" not in target}
-    missing = [path for path in named if not (ROOT / path).exists()]
-    missing += [target for target in linked if not (document.parent / target).exists()]
-    assert not missing
+def test_invalid_commands_are_detected(text):
+    assert len(rejected_commands(text)) == 1
 
 
-def test_every_room_has_its_station() -> None:
-    """A folder under src/requorum that the architecture does not mention is one that nobody finds."""
-    text = (ROOT / "docs/architecture.md").read_text()
-    rooms = {path.parent.name for path in (ROOT / "src/requorum").glob("*/__init__.py")}
-    assert rooms
-    assert not [room for room in sorted(rooms) if f"src/requorum/{room}/" not in text]
+def test_readme_is_under_900_words():
+    assert len([word for word in read("README.md").split() if re.search(r"\w", word)]) < 900
 
 
-def test_every_operation_is_a_module_and_every_command_is_told_how_to_be_added() -> None:
-    """The lists that a new command must be added to name what is there, and nothing else."""
-    from requorum import operations
-    from requorum.cli.registry import COMMANDS
-
-    modules = {path.stem for path in (ROOT / "src/requorum/operations").glob("*.py")} - {"__init__"}
-    assert set(operations.MODULES) == modules == set(dir(operations))
-    commands = {path.stem for path in (ROOT / "src/requorum/cli/commands").glob("*.py")} - {"__init__"}
-    assert {module for group in COMMANDS.values() for module, _ in group.values()} == commands
+def test_architecture_page_mentions_every_package():
+    text = read("docs/development/architecture.md")
+    packages = sorted(path.parent.name for path in PACKAGE.glob("*/__init__.py"))
+    assert packages
+    assert [package for package in packages if not re.search(rf"\b{package}/|`{package}`", text)] == []
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        "README",
-        "docs/howto-kubespray",
-        "docs/howto-kubeadm",
-        "docs/howto-prepare",
-        "docs/howto-shutdown",
-        "docs/howto-authentication",
-        "docs/howto-hooks",
-    ],
-)
-def test_both_languages_say_the_same(name: str) -> None:
-    """The same commands in the same order, the same sections, rows and steps, and every word that is to be typed."""
-    english, chinese = ((ROOT / f"{name}{end}").read_text() for end in (".md", ".zh-CN.md"))
-
-    def commands(text: str) -> list[str]:
-        return [
-            line.partition("  #")[0].partition(" #")[0].rstrip() for line in text.splitlines() if line.startswith("$ ")
-        ]
-
-    assert commands(english) == commands(chinese)
-    for mark in ("#", "|", "- ", "1. ", "5. ", "```"):
-        counts = [sum(line.startswith(mark) for line in text.splitlines()) for text in (english, chinese)]
-        assert counts[0] == counts[1], mark
-    typed = [set(re.findall(r"`(--[a-z-]+|requorum [a-z]+)", text)) for text in (english, chinese)]
-    assert typed[0] == typed[1]
+def test_every_operation_and_command_module_is_registered():
+    operation_modules = {path.stem for path in PACKAGE.glob("operations/*.py")} - {"__init__"}
+    assert set(operations.MODULES) == operation_modules == set(dir(operations))
+    command_modules = {path.stem for path in PACKAGE.glob("cli/commands/*.py")} - {"__init__"}
+    assert {module for group in COMMANDS.values() for module, _ in group.values()} == command_modules
 
 
-@pytest.mark.parametrize("path", sorted(str(path.relative_to(ROOT)) for path in (ROOT / "docs").glob("howto-*.md")))
-def test_links_within_and_between_documents(path: str) -> None:
-    """A heading that a link leads to is there, as GitHub names it."""
-
-    def anchors(text: str) -> set[str]:
-        heads = re.findall(r"^#+ (.*)$", text, re.MULTILINE)
-        return {re.sub(r"[^\w\- ]", "", head.lower()).replace(" ", "-") for head in heads}
-
-    text = (ROOT / path).read_text()
-    for target, anchor in re.findall(r"\]\(([^)#:]*)#([^)]+)\)", text):
-        aim = (ROOT / path).parent / target if target else ROOT / path
-        assert anchor in anchors(aim.read_text()), (target, anchor)
+@pytest.mark.parametrize("name", TRANSLATED)
+def test_translation_has_the_same_commands_and_structure(name):
+    english, chinese = read(f"{name}.md"), read(f"{name}.zh-CN.md")
+    assert shell_commands(english) == shell_commands(chinese)
+    for marker in ("#", r"\|", "- ", r"\d+\. ", "```"):
+        line_start = re.compile(f"(?m)^ *{marker}")
+        assert len(line_start.findall(english)) == len(line_start.findall(chinese)), marker
+    inline = re.compile(r"`(--[a-z-]+|requorum [a-z]+)")
+    assert set(inline.findall(english)) == set(inline.findall(chinese))
 
 
-def test_the_pages_of_the_errors_are_current() -> None:
-    """With every message and hint that the code has today."""
-    stale = [name for name, text in (*errors.pages(), *disasters.index()) if (ROOT / "docs" / name).read_text() != text]
-    assert not stale, "./dev docs"
+def test_translations_are_current():
+    assert pages.stale_translations() == []
+    assert pages.digests_are_current(), "run ./dev docs"
 
 
-def test_no_page_is_older_than_its_twin() -> None:
-    """Neither language is left behind."""
-    assert not pages.older()
-    assert pages.are_noted(), "./dev docs"
-
-
-@pytest.mark.parametrize(("changed", "older"), [("a.md", "a.zh-CN.md"), ("a.zh-CN.md", "a.md")])
-def test_an_older_twin_is_found(changed: str, older: str, tmp_path: Path) -> None:
-    """Whichever of the two was changed."""
+@pytest.mark.parametrize(("changed", "stale"), [("a.md", "a.zh-CN.md"), ("a.zh-CN.md", "a.md")])
+def test_stale_translation_is_detected_in_either_language(changed, stale, tmp_path):
     (tmp_path / "manual").mkdir()
-    for name in (changed, older):
+    for name in (changed, stale):
         (tmp_path / name).write_text("before")
-    pages.note_equal(tmp_path)
+    pages.save_digests(tmp_path)
     (tmp_path / changed).write_text("after")
-    assert pages.older(tmp_path) == [older]
+    assert pages.stale_translations(tmp_path) == [stale]
 
 
-def test_the_changelog_has_this_version() -> None:
-    """It stands in one place, and is told in another."""
-    assert f"## [{__version__}]" in (ROOT / "CHANGELOG.md").read_text()
+def test_generated_pages_are_current():
+    generated = [commands.page(), messages.page(), errors.page(), *disasters.index()]
+    assert [name for name, text in generated if read(f"docs/{name}") != text] == [], "run ./dev docs"
+
+
+def test_every_exit_code_is_documented():
+    text = read("docs/reference/exit-codes.md")
+    assert [code for code, meaning in exit_codes().items() if f"| {code} | {meaning} |" not in text] == []
+
+
+def test_every_schema_is_documented():
+    names = {name for path in PACKAGE.rglob("*.py") for name in re.findall(r"requorum/(\w+)/v1", path.read_text())}
+    assert names
+    assert names <= set(re.findall(r"`(\w+)`", read("docs/reference/json.md")))
+
+
+def test_documented_free_space_matches_the_code():
+    text = read("docs/reference/limits.md")
+    factor, extra = map(int, re.search(r"(\d+) times the db size plus (\d+) MiB", text).groups())
+    assert disk_probe.room_to_build(0) == extra << 20
+    for db_size in (1 << 20, 128 << 20, 8 << 30):
+        assert factor * db_size <= disk_probe.room_to_build(db_size) <= factor * db_size + (extra << 20)
+
+
+def test_changelog_has_the_current_version():
+    assert f"## [{__version__}]" in read("CHANGELOG.md")
