@@ -20,7 +20,7 @@ def install(directory, interpreter="/bin/sh"):
     (directory / "requorum").chmod(0o755)
 
 
-@pytest.mark.parametrize("page", ["howto-prepare.md", "howto-prepare.zh-CN.md"])
+@pytest.mark.parametrize("page", ["howto/prepare.md", "howto/prepare.zh-CN.md"])
 @pytest.mark.parametrize("directory", [".local/bin", "bin"])
 def test_the_documented_cron_lines_run(tmp_path, page, directory):
     install(tmp_path / directory)
