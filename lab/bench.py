@@ -19,7 +19,15 @@ from typing import Any
 
 import click
 
-from lab import benchfiles, benchinventory, benchmemory, benchnodes, benchpower, byhand, filler
+from lab import (
+    files_benchmark,
+    filler,
+    inventory_benchmark,
+    manual_procedure,
+    memory_benchmark,
+    nodes_benchmark,
+    power_benchmark,
+)
 from lab import load as loads
 from lab.kubespray import MAIN
 from lab.lab import Lab
@@ -69,7 +77,7 @@ def bench(context: click.Context, output: str, against: Path | None) -> None:
     """
     if context.invoked_subcommand is not None:
         return
-    measured = benchfiles.measure(Path(Options().validated().etcd_dir), against)
+    measured = files_benchmark.measure(Path(Options().validated().etcd_dir), against)
     if output == "json":
         click.echo(json.dumps({"schema": "requorum/Bench/v1", **measured}, indent=1))
         return
@@ -79,14 +87,14 @@ def bench(context: click.Context, output: str, against: Path | None) -> None:
         click.echo(f"{name.replace('_', ' ')}: {numbers}")
 
 
-bench.add_command(benchinventory.command)
+bench.add_command(inventory_benchmark.command)
 
 
 @bench.command("memory")
-@click.option("--keys", default=benchmemory.KEYS, show_default=True, help="Number of 4 kB keys in the db.")
+@click.option("--keys", default=memory_benchmark.KEYS, show_default=True, help="Number of 4 kB keys in the db.")
 def bench_memory(keys: int) -> None:
     """Measure each process's peak memory while a large db is read in full, both by the CLI and by the host agent."""
-    click.echo(json.dumps(benchmemory.measure(keys), indent=1))
+    click.echo(json.dumps(memory_benchmark.measure(keys), indent=1))
 
 
 @bench.command("nodes")
@@ -103,7 +111,7 @@ def bench_nodes(counts: tuple[int, ...]) -> None:
     """Measure the time and memory of a shutdown and a startup, using a real API server with many nodes."""
     try:
         etcd_dir = Path(Options().validated().etcd_dir)
-        click.echo(json.dumps({"runs": [benchnodes.measure(count, etcd_dir) for count in counts]}, indent=1))
+        click.echo(json.dumps({"runs": [nodes_benchmark.measure(count, etcd_dir) for count in counts]}, indent=1))
     except LabError as err:
         raise click.ClickException(str(err)) from err
 
@@ -157,7 +165,7 @@ def bench_shutdown(mb: int, rounds: int, output: str) -> None:
         try:
             _fill(lab, mb)
             timings = [
-                {"by_hand": benchpower.time_manual(lab), "requorum": benchpower.time_requorum(lab)}
+                {"by_hand": power_benchmark.time_manual(lab), "requorum": power_benchmark.time_requorum(lab)}
                 for _ in range(rounds)
             ]
         finally:
@@ -241,7 +249,9 @@ def _find_outliers(phases: dict[str, float], megabytes: int) -> list[str]:
         name: seconds + SIZE_DEPENDENT_SECONDS.get(name, 0.0) * (megabytes / REFERENCE_MB - 1)
         for name, seconds in REFERENCE.items()
     }
-    expected["start"] += 2 * (byhand.start_interval(megabytes) - byhand.start_interval(REFERENCE_MB))
+    expected["start"] += 2 * (
+        manual_procedure.start_interval(megabytes) - manual_procedure.start_interval(REFERENCE_MB)
+    )
     scale = statistics.median(phases[name] / seconds for name, seconds in expected.items())
     return [
         f"{name} took {phases[name]:.1f} s, expected {seconds * scale:.1f} s"
@@ -327,7 +337,7 @@ def _time_floor(lab: Lab, work: Path, megabytes: int) -> Timing:
 
 def _time_script(lab: Lab, work: Path, megabytes: int, *, parallel: bool) -> Timing:
     path = work / "procedure.sh"
-    path.write_text(byhand.script(lab, megabytes, parallel=parallel, scratch=str(work)))
+    path.write_text(manual_procedure.script(lab, megabytes, parallel=parallel, scratch=str(work)))
     result = lab.operator(["bash", path], capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
     if result.returncode:
         raise LabError(f"the manual procedure failed: {result.stderr[-600:]}")

@@ -21,9 +21,9 @@ def main(names: tuple[str, ...], equal: bool) -> None:
     _write([commands.page(), messages.page(), errors.page(), *disasters.index()])
     for name in RECORDINGS if "all" in names else names:
         click.echo(f"recording {name}", err=True)
-        etcd_dir = etcds.folder_of(pages.ETCD)
+        etcd_dir = etcds.directory_for(pages.ETCD_VERSION)
         if name == "demo":
-            _write([("demo.svg", demo.recorded(etcd_dir))])
+            _write([("demo.svg", demo.record_svg(etcd_dir))])
         elif name == "tutorial":
             _write([tutorial.page(etcd_dir)])
         else:

@@ -66,8 +66,8 @@ def page() -> pages.Page:
 
 def _shared_options() -> dict[str, list[click.Option]]:
     """Return the groups of options that are documented once for all commands, keyed by title."""
-    host_options = _visible_options(click.command()(options.hosts(lambda: None)))
-    all_options = _visible_options(click.command()(options.where(lambda: None)))
+    host_options = _visible_options(click.command()(options.host_selection(lambda: None)))
+    all_options = _visible_options(click.command()(options.cluster_selection(lambda: None)))
     host_keys = set(map(_key, host_options))
     return {
         "host options": host_options,

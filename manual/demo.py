@@ -14,7 +14,7 @@ from manual import terminal
 COLUMNS = 100
 
 
-def recorded(etcd_dir: Path) -> str:
+def record_svg(etcd_dir: Path) -> str:
     """Run a rehearsal and return its output as an animated SVG. Raises RuntimeError if the rehearsal fails."""
     with tempfile.TemporaryDirectory() as directory:
         args = ["rehearse", "--seed", "1", "--etcd-dir", str(etcd_dir)]
@@ -31,6 +31,6 @@ def recorded(etcd_dir: Path) -> str:
     return svg.replace("</style>", f"@keyframes appear {{ from {{ opacity: 0 }} }}\n{animations}</style>")
 
 
-def text_of(svg: str) -> str:
+def svg_text(svg: str) -> str:
     """Return the text displayed in an SVG recording."""
     return html.unescape(" ".join(re.findall(r"<text[^>]*>([^<]*)", svg)))

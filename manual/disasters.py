@@ -13,7 +13,7 @@ from manual import errors
 from manual.pages import LANGUAGES, Bilingual, Page, join, table
 from manual.scene import Scene, temporary_scene
 from requorum.rehearsal import cluster, damage, wreck
-from requorum.rehearsal.gateway import NoAnswer
+from requorum.rehearsal.gateway import RequestFailed
 
 SURVEY = "survey --verify"
 
@@ -100,7 +100,7 @@ def one_host_gone(scene: Scene) -> None:
 
 
 def disk_full(scene: Scene) -> None:
-    mount_point, config = scene.members[1].folder, scene.members[1].config.read_text()
+    mount_point, config = scene.members[1].directory, scene.members[1].config.read_text()
     run(["mount", "-t", "tmpfs", "-o", "size=500m,mode=755", "tmpfs", mount_point])
     scene.members[1].config.write_text(config)
     scene.start()
@@ -124,7 +124,7 @@ def nospace(scene: Scene) -> None:
     for member in scene.members:
         member.config.write_text(f"{member.config.read_text()}quota-backend-bytes: {4 << 20}\n")
     scene.start()
-    with contextlib.suppress(NoAnswer):
+    with contextlib.suppress(RequestFailed):
         while True:
             scene.put("/large", "x" * 40_000)
     scene.kill()

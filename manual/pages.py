@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 ROOT = Path(__file__).parent.parent
-ETCD = "3.5.30"
+ETCD_VERSION = "3.5.30"
 """The etcd version used to record the tutorial, the demo and the disaster pages."""
 Page = tuple[str, str]
 """A page's path relative to ``docs``, and its text."""

@@ -79,7 +79,7 @@ class Scene:
 
     def __init__(self, root: Path, etcd_dir: Path) -> None:
         self.root, self.etcd_dir = root, etcd_dir
-        self.members = cluster.lay_out(root, 3, etcd_dir, "demo")
+        self.members = cluster.write_configs(root, 3, etcd_dir, "demo")
         self.running: list[subprocess.Popen[bytes]] = []
         self.blocks: list[Bilingual] = []
         self.acknowledged = 0
@@ -101,7 +101,7 @@ class Scene:
     def kill(self) -> None:
         """Kill all members, after waiting for their dbs and WALs to converge so that the output is repeatable."""
         for _ in attempts(30, 0.1):
-            disks = [wreck.look(member) for member in self.members]
+            disks = [wreck.read_position(member) for member in self.members]
             if len({index for disk in disks for index in (disk.consistent_index, disk.last_index)}) == 1:
                 break
         cluster.kill_at_once(self.running)
@@ -137,7 +137,7 @@ def scratch_directory() -> Iterator[Path]:
     try:
         yield root
     finally:
-        cluster.end_all_below(root)
+        cluster.kill_processes_under(root)
         for child in root.iterdir():
             if child.is_mount():
                 run(["umount", "-l", child])

@@ -58,7 +58,7 @@ def strip_colors(screen: str) -> str:
     return "\n".join(line.rstrip() for line in Text.from_ansi(screen).plain.splitlines())
 
 
-def wording(text: str) -> set[str]:
+def stable_words(text: str) -> set[str]:
     """Return the words in ``text``, excluding numbers, IDs, member names and paths, which vary between recordings."""
     words = (word for word in text.split() if not re.search(r"[\d/]", word))
     return set(

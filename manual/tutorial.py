@@ -14,7 +14,7 @@ _INTRODUCTION = f"""# Tutorial: break a cluster and recover it
 
 You will start a three-member etcd cluster on your machine, corrupt every member's WAL, and recover without losing a \
 write. You need Linux, bash and [requorum](../README.md), but not root. The output below is from a real run on etcd \
-{pages.ETCD}; your paths, IDs and times will differ.
+{pages.ETCD_VERSION}; your paths, IDs and times will differ.
 
 ## 1. Start a cluster
 

@@ -126,6 +126,7 @@ ALIASES = {
     "operations.workers:describe": "operations.workers:describe_error",
     "procedures.model:Power": "procedures.model:PowerSettings",
     "procedures.values": "procedures.model",
+    "proof.prove:Asked": "proof.prove:Endpoint",
     "proof.prove:Row": "proof.prove:EndpointStatus",
     "reports.plan:Planned": "reports.plan:PlanReport",
     "reports.power:Measured": "reports.power:MaintenanceAction",

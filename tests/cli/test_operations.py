@@ -86,6 +86,6 @@ def test_the_command_that_a_survey_ends_with(requorum: Requorum, one: Cluster) -
     one.save_snapshot()
     one.kill()
     out = requorum("survey", one.root / "old", "--snapshot", one.saved, code=0).out
-    (words,) = [shlex.split(line.split("requorum ", 1)[1]) for line in out.splitlines() if "type: " in line]
+    (words,) = [shlex.split(line.split("requorum ", 1)[1]) for line in out.splitlines() if "next: " in line]
     requorum(*words, "--etcd-dir", one.etcd_dir, code=3)
     assert dbfile.read_facts(str(requorum.state / words[-1])).revision == dbfile.read_facts(str(one.saved)).revision

@@ -4,7 +4,7 @@ import pytest
 
 from lab import etcds
 from manual import demo, disasters, pages
-from manual.terminal import wording
+from manual.terminal import stable_words
 
 pytestmark = [pytest.mark.versions, pytest.mark.etcd, pytest.mark.slow]
 
@@ -30,15 +30,17 @@ BY_CHANCE = {
 @pytest.mark.parametrize("name", disasters.DISASTERS)
 def test_a_disaster(name: str) -> None:
     """It ends with the same exit codes, no write is lost, and the same words are seen."""
-    made = [*disasters.pages(name, etcds.directory_for(pages.ETCD))]
+    made = [*disasters.pages(name, etcds.directory_for(pages.ETCD_VERSION))]
     assert made
     for path, now in made:
         kept = (DOCS / path).read_text()
         assert disasters.prose(now) == disasters.prose(kept), f"./dev docs {name}"
-        assert wording(now) ^ wording(kept) <= BY_CHANCE, f"./dev docs {name}\n{now}"
+        assert stable_words(now) ^ stable_words(kept) <= BY_CHANCE, f"./dev docs {name}\n{now}"
 
 
 def test_the_recording() -> None:
     """The README's."""
-    now, kept = map(demo.text_of, (demo.recorded(etcds.directory_for(pages.ETCD)), (DOCS / "demo.svg").read_text()))
-    assert wording(now) ^ wording(kept) <= BY_CHANCE, f"./dev docs demo\n{now}"
+    now, kept = map(
+        demo.svg_text, (demo.record_svg(etcds.directory_for(pages.ETCD_VERSION)), (DOCS / "demo.svg").read_text())
+    )
+    assert stable_words(now) ^ stable_words(kept) <= BY_CHANCE, f"./dev docs demo\n{now}"

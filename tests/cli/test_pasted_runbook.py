@@ -129,7 +129,7 @@ def test_the_suggested_replacement_works(hostile, requorum):
     cluster.kill_at_once(hostile.running[:1])
     shutil.rmtree(hostile.data / "member" / "wal")
     cluster.wait_ready(hostile.members[1], time.monotonic() + patient(60))
-    command = re.search(r"type: +(requorum member .*)", requorum("survey", "-i", hostile.inventory, code=0).out)[1]
+    command = re.search(r"next: +(requorum member .*)", requorum("survey", "-i", hostile.inventory, code=0).out)[1]
     name = confirmation(hostile.members[1], "生产")
     paste(hostile, f"REQUORUM_MEMBER_REPLACE_YES=1 REQUORUM_MEMBER_REPLACE_CONFIRM={name} {command}")
     assert_serves_every_write(hostile)

@@ -4,7 +4,7 @@ import pytest
 
 from lab import etcds
 from manual import disasters, pages, tutorial
-from manual.terminal import wording
+from manual.terminal import stable_words
 
 pytestmark = [pytest.mark.versions, pytest.mark.etcd, pytest.mark.slow]
 
@@ -12,7 +12,7 @@ TIMING_WORDS = {"min"}
 
 
 def test_tutorial_matches_a_real_run() -> None:
-    path, generated = tutorial.page(etcds.folder_of(pages.ETCD))
+    path, generated = tutorial.page(etcds.folder_of(pages.ETCD_VERSION))
     committed = (pages.ROOT / "docs" / path).read_text()
     assert disasters.prose(generated) == disasters.prose(committed), "run ./dev docs tutorial"
-    assert wording(generated) ^ wording(committed) <= TIMING_WORDS, f"run ./dev docs tutorial\n{generated}"
+    assert stable_words(generated) ^ stable_words(committed) <= TIMING_WORDS, f"run ./dev docs tutorial\n{generated}"

@@ -6,11 +6,12 @@ import pytest
 
 from requorum.errors import NoSource, RequorumError, Unreachable
 from requorum.evidence.model import LiveEvidence, MemberEvidence, Peer, Survey, Unknown
-from requorum.procedures import ahead, gates
+from requorum.procedures import gates
 from requorum.procedures.recover import make_plan
 from requorum.procedures.replace import replace_plan
 from requorum.proof import advice, same_cluster
 from requorum.verdict import model
+from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Verdict
 
@@ -47,7 +48,7 @@ class TestAhead:
     def test_a_member_that_lags_may_be_replaced(self) -> None:
         """It knows less to be committed than the living ones: nothing is in the way, nor are uncommitted ends."""
         for third in (member(3, db(80), log(3, 90)), member(3, db(80), log(3, 105, commit=99)), lost(3)):
-            assert ahead.reason_to_keep_disk(survey(serving(1), serving(2), third), third) == ""
+            assert reason_to_keep_disk(survey(serving(1), serving(2), third), third) == ""
 
     @pytest.mark.parametrize(
         ("third", "told"),
@@ -61,7 +62,7 @@ class TestAhead:
     def test_a_disk_that_proves_more(self, third: MemberEvidence, told: str) -> None:
         """It is kept: neither a plan nor a replacement is made, and check says what it holds."""
         those = survey(serving(1), serving(2), third)
-        assert told in ahead.reason_to_keep_disk(those, third)
+        assert told in reason_to_keep_disk(those, third)
         verdict = decide(those)
         with refuses("stopped-disk-ahead"):
             replace_plan(those, verdict, "m3", run="r1", tools="/opt/etcd")
@@ -77,23 +78,23 @@ class TestAhead:
         rebuilt from it has gone on from its revision; what has not come so far was made of something else."""
         older, rebuilt = (serving(1, revision=n, members=peers(11, 12, 13), cluster=0xABC) for n in (100, 400))
         for third in (member(3, db(250), log(3, 300, commit=290)), member(3, db(250), GONE)):
-            assert ahead.reason_to_keep_disk(survey(rebuilt, third), third) == ""
-            assert "restored from something older" in ahead.reason_to_keep_disk(survey(older, third), third)
+            assert reason_to_keep_disk(survey(rebuilt, third), third) == ""
+            assert "restored from something older" in reason_to_keep_disk(survey(older, third), third)
         alone = member(3, db(250), GONE)
-        assert "entry 250" in ahead.reason_to_keep_disk(survey(serving(1), serving(2), alone), alone)
+        assert "entry 250" in reason_to_keep_disk(survey(serving(1), serving(2), alone), alone)
 
     def test_what_runs_is_not_held_against_the_others(self) -> None:
         """A member that runs and does not answer goes on while the others are asked."""
         third = member(3, db(105), log(3, 105, commit=100))
         assert not isinstance(third.process, Unknown)
         third = replace(third, process=replace(third.process, pids=(7,)))
-        assert ahead.reason_to_keep_disk(survey(serving(1), serving(2), third), third) == ""
+        assert reason_to_keep_disk(survey(serving(1), serving(2), third), third) == ""
 
     def test_a_forced_cluster_of_one(self) -> None:
         """One member was forced out of three: the others' disks are asked about, not replaced."""
         second = member(2, db(80), log(2, 90))
         those = survey(serving(1, members=peers(1)), second)
-        assert "--force-new-cluster" in ahead.reason_to_keep_disk(those, second)
+        assert "--force-new-cluster" in reason_to_keep_disk(those, second)
         assert advised(those) == [("quorum-in-doubt", "cluster"), ("stopped-disk-ahead", "m2")]
         assert advice.members_to_replace(those, decide(those)) == []
 
@@ -101,9 +102,7 @@ class TestAhead:
         """The cluster still has the majority that the disk knows: it was removed by the book."""
         third = member(3, db(80), log(3, 90))
         assert (
-            ahead.reason_to_keep_disk(
-                survey(serving(1, members=peers(1, 2)), serving(2, members=peers(1, 2)), third), third
-            )
+            reason_to_keep_disk(survey(serving(1, members=peers(1, 2)), serving(2, members=peers(1, 2)), third), third)
             == ""
         )
 
@@ -122,7 +121,7 @@ class TestAhead:
         those = survey(serving(1, members=peers(1)), second)
         with refuses("stopped-disk-ahead"):
             replace_plan(those, decide(those), "m2", run="r1", tools="/opt/etcd")
-        assert ahead.reason_to_keep_disk(survey(serving(1, members=peers(1), at=141), second), second) == ""
+        assert reason_to_keep_disk(survey(serving(1, members=peers(1), at=141), second), second) == ""
 
 
 def test_those_that_serve_differ() -> None:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.etcdfiles import forks
+from requorum.etcdfiles import workers
 
 pytestmark = pytest.mark.timeout(60)
 
@@ -53,7 +53,7 @@ def runs(pid: int) -> bool:
 
 def results(*tasks: Callable[[], object], keep: tuple[int, ...] = ()) -> list[object]:
     """What the tasks come to."""
-    with forks.run_forked(tasks, keep=keep) as found:
+    with workers.run_forked(tasks, keep=keep) as found:
         return found()
 
 
@@ -79,10 +79,10 @@ def test_whatever_goes_wrong_there_is_one_failure(monkeypatch: pytest.MonkeyPatc
         os.kill(os.getpid(), signal.SIGKILL)
 
     for task in (broken, killed, lambda: lambda: 0):
-        with pytest.raises(forks.ForkError):
+        with pytest.raises(workers.ForkError):
             results(os.getpid, task)
-    monkeypatch.setattr(forks, "LIMIT_SECONDS", 1)
-    with pytest.raises(forks.ForkError):
+    monkeypatch.setattr(workers, "LIMIT_SECONDS", 1)
+    with pytest.raises(workers.ForkError):
         results(partial(time.sleep, 60))
 
 
@@ -94,7 +94,7 @@ def test_none_is_left_when_the_block_is_left_early(tmp_path: Path) -> None:
         time.sleep(60)
 
     before = set(os.listdir("/proc/self/fd"))
-    with contextlib.suppress(KeyError), forks.run_forked([task, task], keep=()):
+    with contextlib.suppress(KeyError), workers.run_forked([task, task], keep=()):
         wait_for(lambda: len(list(tmp_path.iterdir())) == 2)
         raise KeyError
     for path in tmp_path.iterdir():

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import benchinventory
+from lab import inventory_benchmark
 from requorum.input_files import LimitError
 from requorum.inventory import find, limits
 from requorum.operations import plan, survey
@@ -99,9 +99,9 @@ def test_endless_output_of_ansible(tmp_path):
 
 
 @pytest.mark.parametrize("count", [300, pytest.param(5000, marks=pytest.mark.slow)])
-@pytest.mark.parametrize("form", benchinventory.FORMATS)
+@pytest.mark.parametrize("form", inventory_benchmark.FORMATS)
 def test_a_large_inventory_loads_without_ansible(tmp_path, ansible_ran, form, count):
-    inventory = find.open_inventory(benchinventory.write(tmp_path / "prod", form, count))
+    inventory = find.open_inventory(inventory_benchmark.write(tmp_path / "prod", form, count))
     assert len({host.address.host for host in (*inventory.hosts, *inventory.workers)}) == count
     assert not ansible_ran()
 

@@ -6,7 +6,7 @@ import pytest
 
 from requorum.evidence.leftovers import LeftoverRun, Leftovers
 from requorum.evidence.model import Fork, WalAlignment
-from requorum.procedures import ahead
+from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.decide import decide
 
 from .evidence import GONE, THREE, alive, db, log, lost, member, peers, sound, survey
@@ -28,8 +28,8 @@ def row(third, *others, **fields):
     """Return the verdict's row, after checking that the procedures keep the disk exactly when the verdict does."""
     evidence = replace(survey(*(others or (serving(1), serving(2))), third), **fields)
     verdict = decide(evidence)
-    assert bool(ahead.reason_to_keep_disk(evidence, third)) == (verdict.rule == "B")
-    assert not any(ahead.reason_to_keep_disk(evidence, one) for one in evidence.members[:-1])
+    assert bool(reason_to_keep_disk(evidence, third)) == (verdict.rule == "B")
+    assert not any(reason_to_keep_disk(evidence, one) for one in evidence.members[:-1])
     return verdict.rule_code
 
 
@@ -133,7 +133,7 @@ def test_the_record_of_a_rebuild_replaces_the_estimate(records, expected):
 
 def test_nothing_is_ahead_while_nothing_serves():
     evidence = survey(sound(1), sound(2), sound(3, 300))
-    assert ahead.reason_to_keep_disk(evidence, evidence.members[2]) == ""
+    assert reason_to_keep_disk(evidence, evidence.members[2]) == ""
 
 
 def test_an_estimate_does_not_block_replacing_a_member_that_returned_after_a_rebuild():
@@ -141,5 +141,5 @@ def test_an_estimate_does_not_block_replacing_a_member_that_returned_after_a_reb
     wals = {n: replace(log(n, 53, cluster=0xBAD, near=4), restored_at=3) for n in (1, 2)}
     rebuilt = [member(n, db(53, revision=100), wal, live=alive(n, cluster=0xBAD)) for n, wal in wals.items()]
     old = member(3, db(90), log(3, 90, commit=90))
-    assert ahead.reason_to_keep_disk(survey(*rebuilt, old), old)
-    assert not ahead.reason_to_keep_disk(survey(*rebuilt, running(old)), running(old))
+    assert reason_to_keep_disk(survey(*rebuilt, old), old)
+    assert not reason_to_keep_disk(survey(*rebuilt, running(old)), running(old))

@@ -24,7 +24,7 @@ SOURCE = Path(requorum.__file__).parent
         ("requorum member replace alpha adds it again", ["member replace alpha"]),
         ("requorum shutdown --force tries again (with --hold, nothing restarts)", ["shutdown --force"]),
         ("stop it (requorum fence), or `requorum survey -o json`.", ["fence", "survey -o json"]),
-        ("  type: requorum recover -i 'my hosts, old.ini'   # once", ["recover -i 'my hosts, old.ini'"]),
+        ("  next: requorum recover -i 'my hosts, old.ini'   # once", ["recover -i 'my hosts, old.ini'"]),
         ("requorum shutdown --cluster all --dry-run -o name prints it", ["shutdown --cluster all --dry-run -o name"]),
         ("Try 'requorum resume --help' for help.", ["resume --help"]),
         ("see requorum help inventory", ["help inventory"]),

@@ -5,9 +5,10 @@ from collections.abc import Sequence
 from requorum import shellwords, state
 from requorum.deployments import kinds
 from requorum.evidence.model import Survey
-from requorum.procedures import ahead, gates
+from requorum.procedures import gates
 from requorum.proof import advice
 from requorum.verdict import model
+from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.model import Verdict
 
@@ -48,11 +49,12 @@ def is_shut_down(survey: Survey, verdict: Verdict) -> bool:
 def start_commands(survey: Survey, verdict: Verdict) -> list[str]:
     """Return the start command for each stopped member that can safely rejoin the cluster."""
     return [
-        f"{kinds.manual_commands_for(member.known_deployment).start(member.known_deployment)[-1]}   {shellwords.comment(f'on {member.host}')}"
+        f"{kinds.manual_commands_for(member.known_deployment).start(member.known_deployment)[-1]}  "
+        f" {shellwords.comment(f'on {member.host}')}"
         for member in survey.members
         if member.name in verdict.startable
         and member.known_deployment
-        and not (member.known_deployment.fenced_by or ahead.reason_to_keep_disk(survey, member))
+        and not (member.known_deployment.fenced_by or reason_to_keep_disk(survey, member))
     ]
 
 

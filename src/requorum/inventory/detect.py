@@ -6,7 +6,7 @@ from pathlib import Path
 from requorum import input_files
 from requorum.errors import UsageError
 from requorum.input_files import Malformed
-from requorum.inventory import own_yaml
+from requorum.inventory import native_yaml
 from requorum.inventory.ansible import files
 from requorum.inventory.yaml_tree import ListNode, MapNode, Node, ScalarNode
 
@@ -33,7 +33,7 @@ def parse_if_native(path: Path) -> Node | None:
         return None
     with input_files.parsing(path):
         try:
-            tree = own_yaml.parse(input_files.decode(raw))
+            tree = native_yaml.parse(input_files.decode(raw))
         except Malformed:
             if likely:
                 raise

@@ -29,7 +29,7 @@ from requorum.deployments.values import SPEC_TYPES, AnySpec
 from requorum.errors import UsageError
 from requorum.hosts.location import parse_location
 from requorum.hosts.ssh.address import HERE, Address
-from requorum.inventory import hooks, limits, own_yaml
+from requorum.inventory import hooks, limits, native_yaml
 from requorum.inventory.fields import Field, Invalid, WrongType
 from requorum.inventory.yaml_tree import Node
 
@@ -136,18 +136,18 @@ def other_clusters(inventory: Inventory) -> dict[str, Inventory]:
 def load(path: Path) -> Inventory:
     """Read a ``requorum.yaml`` file. Raises UsageError with the line and key of an invalid value."""
     with input_files.parsing(path):
-        return from_tree(own_yaml.parse(input_files.decode(input_files.read(path))), path)
+        return from_tree(native_yaml.parse(input_files.decode(input_files.read(path))), path)
 
 
 def from_tree(tree: Node | None, path: Path) -> Inventory:
     """Build an Inventory from the YAML tree of ``path``. Raises UsageError with the line and key of an invalid value."""
 
     def located(err: Invalid) -> str:
-        return f"{path}, line {own_yaml.line_of(tree, err.keys)}: {err}"
+        return f"{path}, line {native_yaml.line_of(tree, err.keys)}: {err}"
 
     try:
         with input_files.parsing(path):
-            root = Field(own_yaml.value_of(tree))
+            root = Field(native_yaml.value_of(tree))
             inventory = _inventory(root, path.resolve())
     except Invalid as err:
         raise UsageError(located(err), hint=err.hint) from err

@@ -16,9 +16,9 @@ from requorum.procedures.replace import is_serving_voter
 from requorum.proof import access, renewal, samples, trends
 from requorum.proof import check as checks
 from requorum.proof.check import Check
-from requorum.proof.prove import Asked, DataMismatch, Proof, compare
+from requorum.proof.prove import DataMismatch, Proof, compare
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.survey.member.endpoint import Denied
+from requorum.survey.member.endpoint import Denied, Endpoint
 from requorum.verdict.model import Finding, Level
 
 
@@ -90,10 +90,10 @@ def compare_members(world: ClusterAccess, survey: Survey) -> tuple[Proof | None,
         return None, f"{err.message}; {err.hint}" if err.hint else err.message, "danger", isinstance(err, DataMismatch)
 
 
-def serving_clients(world: ClusterAccess, survey: Survey) -> list[Asked]:
+def serving_clients(world: ClusterAccess, survey: Survey) -> list[Endpoint]:
     """Return an etcdctl client for each serving voter whose binaries and configuration are known."""
     return [
-        Asked(host=world.connections[member.host], binaries=member.binaries, config=member.known_config)
+        Endpoint(host=world.connections[member.host], binaries=member.binaries, config=member.known_config)
         for member in survey.members
         if is_serving_voter(member) and member.binaries and member.known_config
     ]

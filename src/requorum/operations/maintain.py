@@ -31,7 +31,7 @@ from requorum.polling import attempts, wait_until
 from requorum.procedures import recover, shutdown
 from requorum.procedures.model import PlanMember
 from requorum.proof import alarms, prove
-from requorum.proof.prove import Asked, Proof
+from requorum.proof.prove import Proof
 from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.reports.power import DbSize, Maintenance, MaintenanceAction
 from requorum.reports.survey import SurveyAndVerdict
@@ -40,6 +40,7 @@ from requorum.run.support import nospace
 from requorum.run.support.context import member_directories
 from requorum.shellwords import operand
 from requorum.survey.member import binaries, health
+from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import data_dir
 from requorum.verdict import model
 from requorum.verdict.recovery.start_as_is import disk_start_blocker_text
@@ -246,7 +247,7 @@ def _break_crash_loop(access: ClusterAccess, member: PlanMember, stack: contextl
 
 
 def _protect_from_kubelet(
-    access: ClusterAccess, members: Sequence[PlanMember], paused: Sequence[PlanMember], target: Asked
+    access: ClusterAccess, members: Sequence[PlanMember], paused: Sequence[PlanMember], target: Endpoint
 ) -> contextlib.AbstractContextManager[None]:
     """Return a context manager that keeps kubelet from killing etcd while ``target`` is being defragmented.
 
@@ -269,7 +270,7 @@ def _unhealthy_error(assessment: SurveyAndVerdict) -> Refused:
     )
 
 
-def _require_healthy(access: ClusterAccess, assessment: SurveyAndVerdict) -> tuple[list[Asked], Proof]:
+def _require_healthy(access: ClusterAccess, assessment: SurveyAndVerdict) -> tuple[list[Endpoint], Proof]:
     clients = check.serving_clients(access, assessment.survey)
     if assessment.verdict.kind != model.HEALTHY or assessment.verdict.unsurveyed or not clients:
         raise _unhealthy_error(assessment)
@@ -288,14 +289,14 @@ def _lock_members(access: ClusterAccess, members: Sequence[PlanMember]) -> None:
         host.hold(str(path))
 
 
-def _db_size(member: Asked) -> DbSize:
+def _db_size(member: Endpoint) -> DbSize:
     row = prove.endpoint_status(member)
     return DbSize(
         member=member.name, leader=row.leader, size=row.db_size, in_use=row.db_in_use, quota=member.config.quota
     )
 
 
-def _usage(members: Sequence[Asked]) -> tuple[Usage, ...]:
+def _usage(members: Sequence[Endpoint]) -> tuple[Usage, ...]:
     for member in members:
         with contextlib.suppress(RequorumError, EtcdFileError, OSError):
             if member.host.has_python:
@@ -331,7 +332,7 @@ def _prompt(verification: Proof, probed: Sequence[str]) -> str:
 
 
 def _reclaim_space(
-    clients: Sequence[Asked],
+    clients: Sequence[Endpoint],
     members: Sequence[PlanMember],
     actions: Iterator[MaintenanceAction],
     report: Maintenance,
@@ -375,7 +376,7 @@ def _reclaim_space(
     return with_warnings(replace(report, snapshot=snapshot, done=tuple(done), alarms_left=after.alarms), warnings)
 
 
-def _save_snapshot(clients: Sequence[Asked], members: Sequence[PlanMember], report: Maintenance) -> str:
+def _save_snapshot(clients: Sequence[Endpoint], members: Sequence[PlanMember], report: Maintenance) -> str:
     """Save a snapshot, replacing any earlier maintenance snapshot on that host, and return its ``HOST:PATH``.
 
     Return an empty string if no host has space for both the snapshot and the defragmentation.
@@ -390,7 +391,9 @@ def _save_snapshot(clients: Sequence[Asked], members: Sequence[PlanMember], repo
 
 
 def _compact_and_defragment(
-    clients: Sequence[Asked], verification: Proof, guard: Callable[[Asked], contextlib.AbstractContextManager[None]]
+    clients: Sequence[Endpoint],
+    verification: Proof,
+    guard: Callable[[Endpoint], contextlib.AbstractContextManager[None]],
 ) -> Iterator[MaintenanceAction]:
     if (last := verification.revision - 1) > max(verification.compacted, 0):
         before, start = _db_size(clients[0]), time.monotonic()

@@ -9,8 +9,8 @@ from requorum.errors import RequorumError
 from requorum.evidence.model import Survey
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.hosts.system import net
+from requorum.inventory import inventory as inventories
 from requorum.inventory.inventory import Host
-from requorum.inventory.inventory import other_clusters as neighbours
 from requorum.kubernetes import nodes, objects
 from requorum.operations import check, workers
 from requorum.operations.hosts import ClusterAccess, HostSelection
@@ -20,7 +20,7 @@ from requorum.proof.kubernetes import kubectl_for
 from requorum.reasons import Reason
 from requorum.survey import gather
 from requorum.survey.member.tls import kubernetes_certificates
-from requorum.verdict.cluster.wal_checks import is_running as runs_now
+from requorum.verdict.cluster import wal_checks
 
 
 def unsurveyed_running_members(world: ClusterAccess, survey: Survey) -> tuple[str, ...]:
@@ -53,7 +53,7 @@ def other_clusters(world: ClusterAccess, survey: Survey, seconds: float) -> dict
             return False
         connection = world.connections[host.name]
         try:
-            return runs_now(
+            return wal_checks.is_running(
                 call_with_timeout(
                     lambda: gather.survey_member(host, connection, world.programs, in_full=False), seconds
                 )
@@ -63,7 +63,7 @@ def other_clusters(world: ClusterAccess, survey: Survey, seconds: float) -> dict
 
     return {
         name: names
-        for name, other in neighbours(world.inventory).items()
+        for name, other in inventories.other_clusters(world.inventory).items()
         if (
             names := [
                 host.name for host, up in zip(other.hosts, parallel_map(is_running, other.hosts), strict=True) if up

@@ -5,12 +5,13 @@ from collections.abc import Sequence
 from requorum.errors import NoSource, Refused, Unreachable, UsageError
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.model import MemberEvidence, Survey, Unknown
-from requorum.procedures import ahead, names
+from requorum.procedures import names
 from requorum.reasons import Reason
 from requorum.shellwords import operand, quote
 from requorum.verdict import model
 from requorum.verdict.checks import clocks, leftovers, settings
 from requorum.verdict.checks.members import certificate_findings, is_inaccessible
+from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster.wal_checks import majority
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import describe_serving, loss_text
@@ -97,7 +98,7 @@ def fence_hint(verdict: Verdict) -> str:
 def _refuse_live_cluster(survey: Survey, verdict: Verdict) -> None:
     """Raise Refused if the cluster is serving. The operator must stop it explicitly with ``requorum fence``."""
     serving = members_with_leader(survey)
-    disks_ahead = [reason for member in survey.members if (reason := ahead.reason_to_keep_disk(survey, member))]
+    disks_ahead = [reason for member in survey.members if (reason := reason_to_keep_disk(survey, member))]
     if serving and disks_ahead:
         raise Refused(
             f"{', '.join(serving)} {'is' if len(serving) == 1 else 'are'} serving, but another disk may have newer "

@@ -9,7 +9,7 @@ from dataclasses import replace
 from requorum.errors import Refused, UsageError
 from requorum.evidence.majority import could_not_compare
 from requorum.evidence.model import MemberEvidence, Peer, Survey, Unknown
-from requorum.procedures import ahead, gates, names
+from requorum.procedures import gates, names
 from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.outlines import Outline, all_members, hosts_with_images, members_needing_binaries, with_phases
 from requorum.procedures.planning import new_plan, planned_member
@@ -17,6 +17,7 @@ from requorum.reasons import Reason, with_warnings
 from requorum.shellwords import quote
 from requorum.verdict.checks import leftovers, settings
 from requorum.verdict.checks.members import NOT_COMPARED_WARNING
+from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster.wal_checks import is_running, majority
 from requorum.verdict.model import Verdict
 
@@ -45,7 +46,7 @@ def replace_plan(
     survey = _with_listed_names(survey, resolver)
     live = [member for member in survey.members if is_serving_voter(member) and member.name != name]
     for member in survey.members:
-        if member.name == name and (reason := ahead.reason_to_keep_disk(survey, member)):
+        if member.name == name and (reason := reason_to_keep_disk(survey, member)):
             stop_first = (
                 (
                     f"{name} is running, so it may simply have advanced after the other members were queried; stop "

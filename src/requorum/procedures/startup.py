@@ -5,13 +5,14 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.evidence.model import MANUAL_FENCE_PREFIX, MemberEvidence, Survey, is_power_run
-from requorum.procedures import ahead, gates, outlines, shutdown
+from requorum.procedures import gates, outlines, shutdown
 from requorum.procedures.model import Plan, PlanHost, PlanMember, PowerSettings
 from requorum.reasons import Reason, with_warnings
 from requorum.shellwords import operand
 from requorum.verdict import model
 from requorum.verdict.checks import settings, versions
 from requorum.verdict.checks.members import certificate_faults
+from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.identity import identify_members
 from requorum.verdict.cluster.wal_checks import is_running, majority
@@ -138,7 +139,7 @@ def _join_blocker(survey: Survey, member: MemberEvidence) -> str:
     recorded = record.disk(member.name) if record else None
     same_member = recorded is not None and wal is not None and recorded.member_id == wal.member_id
     return (
-        ahead.reason_to_keep_disk(survey, member)
+        reason_to_keep_disk(survey, member)
         or disk_start_blocker_text(member)
         or (shutdown_record.describe_mismatch(member, record) if record and same_member else "")
     )

@@ -7,10 +7,11 @@ writes, or if the serving members are not the original cluster.
 from requorum import shellwords
 from requorum.errors import RequorumError
 from requorum.evidence.model import MemberEvidence, Survey
-from requorum.procedures import ahead, gates
+from requorum.procedures import gates
 from requorum.procedures.replace import replace_plan
 from requorum.verdict import model
 from requorum.verdict.checks.members import is_inaccessible
+from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.wal_checks import majority
 from requorum.verdict.codes import FindingCode
@@ -56,8 +57,8 @@ def quorum_findings(survey: Survey, verdict: Verdict, fault: str) -> tuple[Findi
             Finding(code=code, level="danger", subject="cluster", text=f"{prefix}{verdict.summary}{leader_note}")
         )
     for member in missing:
-        if reason := ahead.reason_to_keep_disk(survey, member) or other_cluster_warning(survey, member):
-            code = "stopped-disk-ahead" if ahead.reason_to_keep_disk(survey, member) else "other-cluster"
+        if reason := reason_to_keep_disk(survey, member) or other_cluster_warning(survey, member):
+            code = "stopped-disk-ahead" if reason_to_keep_disk(survey, member) else "other-cluster"
             findings.append(Finding(code=code, level="danger", subject=member.name, text=reason))
     newest = max((member.status.revision for member in serving if member.status), default=0)
     if serving and newest < survey.seen_revision:
@@ -78,7 +79,7 @@ def members_to_replace(survey: Survey, verdict: Verdict) -> list[str]:
         and not (member.status and member.status.leader)
         and not (
             is_inaccessible(survey, member)
-            or ahead.reason_to_keep_disk(survey, member)
+            or reason_to_keep_disk(survey, member)
             or other_cluster_warning(survey, member)
         )
     ]
@@ -120,7 +121,7 @@ def _summary(
     to_keep = [
         member.name
         for member in missing
-        if ahead.reason_to_keep_disk(survey, member) or other_cluster_warning(survey, member)
+        if reason_to_keep_disk(survey, member) or other_cluster_warning(survey, member)
     ]
     if not fault and not to_keep:
         return verdict.summary

@@ -36,10 +36,6 @@ MISMATCH_POLLS = 4
 KEEP_DISKS_HINT = "do not modify any disk or replace any member until you know which member has the correct data"
 
 
-Asked = Endpoint
-"""An older name for :class:`Endpoint`."""
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EndpointStatus:
     """One member's status, as reported by ``etcdctl endpoint status``. Sizes are in bytes."""

@@ -3,9 +3,8 @@
 from collections.abc import Iterator, Sequence
 
 from requorum.evidence.model import Survey, WalSlice
-from requorum.procedures import ahead
 from requorum.verdict import model
-from requorum.verdict.checks.stopped_disk import MAX_IN_FLIGHT
+from requorum.verdict.checks.stopped_disk import MAX_IN_FLIGHT, reason_to_keep_disk
 from requorum.verdict.loss.quorum_proof import start_loss
 from requorum.verdict.model import Source, Verdict
 
@@ -35,7 +34,7 @@ def _of_running(life: Life, survey: Survey, verdict: Verdict) -> Iterator[str]:
     untouched = not (life.forgetful or life.foreign or life.skipped or life.altered or any(life.shared))
     untouched = untouched and not any(disk.put_there or disk.id for disk in life.disks.values())
     for member, (n, disk) in zip(survey.members, sorted(life.disks.items()), strict=True):
-        kept = ahead.reason_to_keep_disk(survey, member)
+        kept = reason_to_keep_disk(survey, member)
         proven = _proven(disk)
         if all(disk.cluster != other.cluster for other in answering) or disk.restored:
             # Without a common WAL, only dbs can be compared.

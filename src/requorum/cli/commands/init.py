@@ -40,7 +40,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
     """
     from requorum.cli.terminal import console
     from requorum.hosts.system import files
-    from requorum.inventory import hooks, own_yaml
+    from requorum.inventory import hooks, native_yaml
     from requorum.inventory.inventory import SCHEMA, from_tree
     from requorum.operations.hosts import open_cluster
     from requorum.operations.survey import survey_hosts
@@ -79,9 +79,9 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
     }
     if not data["hosts"]:
         raise RequorumError("neither etcd nor an API server was found on any of the hosts")
-    text = own_yaml.dump(data)
+    text = native_yaml.dump(data)
     try:
-        from_tree(own_yaml.parse(text), save)
+        from_tree(native_yaml.parse(text), save)
     except UsageError as err:
         raise UsageError(
             f"the new inventory would be invalid: {err.message}", hint=err.hint, changed="nothing was written"

@@ -236,7 +236,7 @@ class _VerdictPage:
         if self.obstacle:
             screen.print(console.styled("  blocked: ", (self.obstacle, "yellow")))
         if self.command:
-            screen.print(console.styled("  type: ", (self.command, "bold")), soft_wrap=True)
+            screen.print(console.styled("  next: ", (self.command, "bold")), soft_wrap=True)
         return omitted
 
     def _print_members(self, omit: _Detail) -> list[str]:
@@ -347,7 +347,8 @@ def print_verification(verification: Proof, *, wide: bool = False) -> None:
     print_status_table(verification, wide=wide)
     if verification.hash:
         screen.print(
-            f"every member is at revision {verification.revision} with hash {verification.hash}; cluster ID {verification.cluster_id}"
+            f"every member is at revision {verification.revision} with hash {verification.hash}; "
+            f"cluster ID {verification.cluster_id}"
         )
     for warning in verification.warnings:
         screen.print(console.styled(("warning: ", "yellow"), warning))

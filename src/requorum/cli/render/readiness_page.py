@@ -64,7 +64,10 @@ def _box(content: str) -> str:
 
 def _blocks(report: Ready, host_args: Sequence[str]) -> Iterator[str]:
     yield f"# If etcd is down: {_escape(report.cluster)}"
-    yield f"Checked on {report.at[:10]} by {_escape(report.by)} with requorum {__version__}: **{READINESS_LABELS[report.state]}**."
+    yield (
+        f"Checked on {report.at[:10]} by {_escape(report.by)} with requorum {__version__}: "
+        f"**{READINESS_LABELS[report.state]}**."
+    )
     items = [f"A recovery takes about {format_duration(report.seconds)}."] if report.seconds else []
     items += [
         f"Data loss {labels.label(labels.LOSS_SCENARIOS, disaster)}: {loss}."

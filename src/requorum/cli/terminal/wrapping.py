@@ -14,7 +14,7 @@ from requorum.cli.terminal import suggestions, text
 SCRIPT_INDENT = "    "
 """The indentation that marks a runbook line as a shell command."""
 _LABEL = re.compile(r"\s*(?:\$ |[a-z]+: +)")
-_SHELL_LABELS = ("$", "type:")
+_SHELL_LABELS = ("$", "next:")
 """Labels that mark the rest of a line as a shell command."""
 _SHELL_WORD = re.compile(r"""(?:'[^']*'|"(?:\\.|[^"\\])*"|\\.|[^\s'"\\])+""", re.DOTALL)
 _CLOSING = {"`": "`", "(": ")", "'": "'"}

@@ -13,7 +13,7 @@ import hashlib
 from dataclasses import dataclass
 from typing import Callable, Dict, Optional, Sequence, Set, Tuple
 
-from requorum.etcdfiles import forks
+from requorum.etcdfiles import workers
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt, Bucket
 from requorum.etcdfiles.bolt.leaves import Leaves
@@ -118,7 +118,7 @@ class Walk:
     @classmethod
     def verify(cls, bolt: Bolt, wanted: KeyFilter, *, trailer: bool) -> DbScan:
         """Check a db, in parallel if it is large. Fall back to one process if the parallel read fails."""
-        processes = forks.process_count() if bolt.file_size >= MIN_PARALLEL_BYTES else 1
+        processes = workers.process_count() if bolt.file_size >= MIN_PARALLEL_BYTES else 1
         if processes > 1:
             with contextlib.suppress(ParallelReadError):
                 return cls(bolt, wanted, trailer=trailer, processes=processes).run()
@@ -186,7 +186,7 @@ class Walk:
         upper_tree = Tree(self.bolt)
         try:
             first_part, *other_parts = upper_tree.split(bucket, self.processes)
-            with forks.run_forked([self._child_task(part) for part in other_parts], keep=(self.bolt.fd,)) as results:
+            with workers.run_forked([self._child_task(part) for part in other_parts], keep=(self.bolt.fd,)) as results:
                 self._read_part(first_part)
                 if not self.tree.join(bytes(upper_tree.visited)):
                     raise ParallelReadError
@@ -194,7 +194,7 @@ class Walk:
                     self.content.join(content)
                     if not (self.tree.join(visited) and self.records.join(records)):
                         raise ParallelReadError
-        except (BadPage, forks.ForkError) as err:
+        except (BadPage, workers.ForkError) as err:
             raise ParallelReadError from err
 
     def _read_part(self, subtrees: Sequence[Subtree]) -> None:

@@ -4,8 +4,8 @@ import errno
 from collections.abc import Collection, Sequence
 
 from requorum.errors import Unreachable
+from requorum.procedures import skip_host
 from requorum.procedures.model import Plan, Step, host_of
-from requorum.procedures.skip_host import skip_blocker as refusal
 from requorum.run.engine import registry, staging
 from requorum.run.hooks import journal as hooks_journal
 from requorum.run.state import journal as journals
@@ -92,7 +92,7 @@ def skip_blocker(journal: Journal, hosts: Collection[str]) -> str:
     had_leader = any(step.kind in ("wait for a leader", "promote") and step.id in journal.done for step in begun_steps)
     # The outcome of a promotion may be unknown. Resuming without the new member will determine it.
     had_leader = had_leader or any(step.kind == "promote" and plan.replaced.host in hosts for step in begun_steps)
-    return refusal(plan, hosts, moved=moved, established=had_leader)
+    return skip_host.skip_blocker(plan, hosts, moved=moved, established=had_leader)
 
 
 def hint_after_promotion(journal: Journal, unavailable: Collection[str] = ()) -> str:
@@ -118,9 +118,9 @@ def hint_before_changes(plan: Plan, unavailable: Collection[str]) -> str:
     verb = "is" if len(unavailable) == 1 else "are"
     if plan.kind == "replace member" or plan.switches:
         rerun = f"once {', '.join(unavailable)} {verb} back, rerun this command"
-        enough = not refusal(plan, unavailable, moved=False, established=False)
+        enough = not skip_host.skip_blocker(plan, unavailable, moved=False, established=False)
         return f"{rerun}; to continue with the other hosts, add `{flags.lstrip()}`" if enough else rerun
-    if refusal(plan, unavailable, moved=False, established=False):
+    if skip_host.skip_blocker(plan, unavailable, moved=False, established=False):
         return ""
     return (
         f"if you are sure that {', '.join(unavailable)} {verb} powered off, run `requorum recover{flags}` to continue with "

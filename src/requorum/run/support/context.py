@@ -14,11 +14,12 @@ from requorum.hosts.parallel import Task
 from requorum.hosts.system import files, member_files, processes
 from requorum.polling import attempts
 from requorum.procedures.model import DirPair, Plan, PlanMember, Step, dir_pairs, stored_trees, work_dir_of
-from requorum.proof.prove import HEALTH_SECONDS, Asked
+from requorum.proof.prove import HEALTH_SECONDS
 from requorum.run.state.journal import Journal
 from requorum.run.support import stuck_process
 from requorum.survey.member import binaries
 from requorum.survey.member.copies import Copies
+from requorum.survey.member.endpoint import Endpoint
 from requorum.verdict.model import Source
 from requorum.workbench.audit import PrecomputedDigests
 
@@ -102,15 +103,15 @@ class Context:
         is_local = not member.deployment.supervised and self.host(member).local
         return self.local_binaries if is_local and self.local_binaries else member.tools
 
-    def clients(self) -> list[Asked]:
+    def clients(self) -> list[Endpoint]:
         """Return a client for each member that will be running at the end of the run."""
         return [self.client_of(member) for member in self.plan.started]
 
-    def client_of(self, member: PlanMember) -> Asked:
+    def client_of(self, member: PlanMember) -> Endpoint:
         """Return a client that queries a member from its own host, with its own certificates."""
         use_container = self.plan.switches and member.bring_tools and member.deployment.image
         member_binaries = self._container_binaries(member) if use_container else self.binaries_of(member)
-        return Asked(host=self.host(member), binaries=member_binaries, config=member.config)
+        return Endpoint(host=self.host(member), binaries=member_binaries, config=member.config)
 
     def _container_binaries(self, member: PlanMember) -> Binaries:
         """Wait for a member's container to start, and return the binaries inside it. Queries need no copy of them."""
@@ -172,7 +173,9 @@ def require_fenced(context: Context, member: PlanMember) -> None:
     fence = kinds.driver_for(member.deployment).fenced_by(context.host(member), member.deployment)
     if fence != context.plan.run:
         raise RequorumError(
-            f"{member.name}: the fence is gone ({kinds.manual_commands_for(member.deployment).fence_location(member.deployment)} was replaced)",
+            f"{member.name}: the fence is gone "
+            f"({kinds.manual_commands_for(member.deployment).fence_location(member.deployment)} "
+            "was replaced)",
             hint="a person or a configuration management tool overwrote the file; prevent further changes, "
             "then resume the run",
         )

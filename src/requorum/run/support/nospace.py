@@ -15,9 +15,10 @@ from requorum.polling import wait_until
 from requorum.procedures import configuration
 from requorum.procedures.model import PlanMember
 from requorum.proof import alarms, prove
-from requorum.proof.prove import Asked, EndpointStatus, Proof
+from requorum.proof.prove import EndpointStatus, Proof
 from requorum.reasons import Reason
 from requorum.run.support.context import Context, member_directories
+from requorum.survey.member.endpoint import Endpoint
 
 FULL_FRACTION = 0.9
 """The fraction of its quota at which a db counts as full, because it would soon raise the NOSPACE alarm again."""
@@ -29,7 +30,7 @@ LEASE_SECONDS = 5
 _MIB = 1 << 20
 
 
-def clear_alarm(context: Context, members: Sequence[Asked], proof: Proof) -> tuple[Reason, ...]:
+def clear_alarm(context: Context, members: Sequence[Endpoint], proof: Proof) -> tuple[Reason, ...]:
     """Free space, disarm the NOSPACE alarm, and check that etcd accepts writes. Return the actions as a warning.
 
     Return no warning if NOSPACE is not active, CORRUPT is also active, or not enough space can be freed. During a
@@ -71,7 +72,7 @@ def clear_alarm(context: Context, members: Sequence[Asked], proof: Proof) -> tup
     )
 
 
-def disarm(client: Asked) -> None:
+def disarm(client: Endpoint) -> None:
     """Disarm all alarms, and raise RequorumError if etcd still rejects writes."""
     _run_etcdctl(client, "alarm", "disarm")
     # A lease grant goes through raft and the quota check like any write, but creates no key or revision.
@@ -100,7 +101,7 @@ def _full_members(
     return full
 
 
-def compact(client: Asked, revision: int) -> None:
+def compact(client: Endpoint, revision: int) -> None:
     """Compact the history before ``revision``, and wait for the member to finish."""
     try:
         _run_etcdctl(client, "compact", "--physical", str(revision), seconds=DEFRAG_SECONDS)
@@ -109,7 +110,7 @@ def compact(client: Asked, revision: int) -> None:
             raise
 
 
-def _defragment(context: Context, member: Asked, row: EndpointStatus) -> EndpointStatus:
+def _defragment(context: Context, member: Endpoint, row: EndpointStatus) -> EndpointStatus:
     """Defragment a member's db and return its new status. Learners are skipped, because they reject the request."""
     if not row.learner:
         with probes.pause_for_defragmentation(member.host, context.plan.member(member.name).deployment):
@@ -117,7 +118,7 @@ def _defragment(context: Context, member: Asked, row: EndpointStatus) -> Endpoin
     return prove.endpoint_status(member)
 
 
-def _raise_quota(context: Context, client: Asked, quota: int) -> None:
+def _raise_quota(context: Context, client: Endpoint, quota: int) -> None:
     """Restart a member with a larger quota.
 
     The configuration is changed before the stop, so that the new quota also applies if something else restarts the
@@ -149,6 +150,6 @@ def _wait_for_restart(context: Context, member: PlanMember, old_pids: set[int]) 
         )
 
 
-def _run_etcdctl(member: Asked, *args: str, seconds: float = prove.CALL_SECONDS) -> None:
+def _run_etcdctl(member: Endpoint, *args: str, seconds: float = prove.CALL_SECONDS) -> None:
     hint = "the cluster rejects writes until its NOSPACE alarm is cleared; resume the run to try again"
     prove.etcdctl_text(member, *args, seconds=seconds, hint=hint)

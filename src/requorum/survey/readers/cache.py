@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from requorum.etcdfiles.mvcc import verify
-from requorum.etcdfiles.mvcc.content import Fingerprint, fingerprint_of
+from requorum.etcdfiles.mvcc.fingerprint import Fingerprint, fingerprint_of
 from requorum.etcdfiles.mvcc.records import KeyFilter
 from requorum.etcdfiles.mvcc.verify import NO_KEYS, DbScan
 

@@ -208,7 +208,10 @@ def _unfinished_run_findings(survey: Survey) -> Iterator[Finding]:
     for name, records in _runs_holding_data(survey).items():
         paths = _join_abridged([*dict.fromkeys(f"{run.path}/{run.holds[0]}" for _, run in records)])
         subject = ", ".join(dict.fromkeys(member.name for member, _ in records))
-        text = f"run {name} has not finished ({records[0][1].state}) and has set data aside in {paths}; {_unfinished_run_hint(name, records)}"
+        text = (
+            f"run {name} has not finished ({records[0][1].state}) and has set data aside in "
+            f"{paths}; {_unfinished_run_hint(name, records)}"
+        )
         yield Finding(code="run-unfinished", level="danger", subject=subject, text=text)
 
 

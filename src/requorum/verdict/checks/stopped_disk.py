@@ -172,7 +172,8 @@ def _check_other_cluster(member: MemberEvidence, running: _LiveCluster, writes_s
             member,
             "disk may be ahead",
             (
-                f"the disk may have {format_max_writes(writes_since_restore)} that the live cluster lacks; that cluster was restored at "
+                f"the disk may have {format_max_writes(writes_since_restore)} that the live "
+                "cluster lacks; that cluster was restored at "
                 f"revision {running.restored_at}"
             )
             + ("" if running.recorded_restore else " or later (the exact revision is unknown)"),
@@ -322,3 +323,13 @@ def _max_writes_from(member: MemberEvidence, first: int) -> int:
         return 0
     unclassified = max(wal.classified_above - first + 1, 0)
     return count(within(wal.possible_writes, first, wal.last_index)) + unclassified
+
+
+def reason_to_keep_disk(survey: Survey, member: MemberEvidence) -> str:
+    """Return why the member's disk must be kept, or an empty string if it is not ahead of the live cluster.
+
+    A member that was powered off during a rebuild comes back with etcd running, so its db records cannot be compared.
+    An estimate alone must not block its replacement, which sets the data aside and deletes nothing.
+    """
+    ahead = ahead_of_live(survey, member, estimate=not is_running(member))
+    return f"keep {member.name}'s disk: {ahead.detail}" if ahead else ""

@@ -195,7 +195,10 @@ def _check_restored_alone(
     reached = max(map(_unbumped_revision, others), default=0)
     others_empty = all(other.readable_db.revision < 2 for other in others if other.readable_db)
     if reached and others_empty and member.wal is None and _unbumped_revision(member) > 1:
-        return f"the db reaches revision {_unbumped_revision(member)} and has no WAL, while the other members' dbs are still empty"
+        return (
+            f"the db reaches revision {_unbumped_revision(member)} and has no WAL, while the "
+            "other members' dbs are still empty"
+        )
     if not snapshot_revision or not reached or not _check_separate_restore(member, others):
         return ""
     if snapshot_revision > reached:

@@ -44,7 +44,10 @@ class DivergentWrites:
     @property
     def text(self) -> str:
         """A sentence that says where the writes are and how many there can be."""
-        return f"{' and '.join(self.names)} {self.description} from entry {self.fork} on: {revision_bumps.format_max_writes(self.writes)}"
+        return (
+            f"{' and '.join(self.names)} {self.description} from entry {self.fork} on: "
+            f"{revision_bumps.format_max_writes(self.writes)}"
+        )
 
 
 def writes_in_leftover_dirs(cluster: ClusterView, last: int, survey: Survey) -> tuple[DivergentWrites, ...]:

@@ -11,13 +11,13 @@ from requorum.hosts import machine
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.procedures.model import Plan
 from requorum.proof import prove
-from requorum.proof.prove import Asked
 from requorum.reasons import Reason, add_warnings
 from requorum.run.support import power
 from requorum.run.support.context import Context
 from requorum.run.support.manual_commands import etcdctl_argv
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment, join, line
+from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.member.status import port_of
 
 QUIET_SECONDS = 0.2
@@ -86,7 +86,7 @@ def do(context: Context, _: None) -> Quiesced:
         )
 
 
-def _quiesce(context: Context, members: Sequence[Asked]) -> Quiesced:
+def _quiesce(context: Context, members: Sequence[Endpoint]) -> Quiesced:
     blocked = _block_clients(context, members)
     parallel_map(lambda member: prove.wait_healthy(member, context.down_reason, prove.SETTLE_SECONDS), members)
     responding = prove.queryable_members(members)
@@ -105,7 +105,7 @@ def _quiesce(context: Context, members: Sequence[Asked]) -> Quiesced:
     return add_warnings(result, Reason(code="client-still-writing", text=text))
 
 
-def _block_clients(context: Context, members: Sequence[Asked]) -> list[str]:
+def _block_clients(context: Context, members: Sequence[Endpoint]) -> list[str]:
     """Block remote access to the members' client ports, and return the addresses that were still connected.
 
     Clients outside the inventory, such as a CNI or another API server, could otherwise write while the members are
@@ -125,7 +125,7 @@ def _block_clients(context: Context, members: Sequence[Asked]) -> list[str]:
     )
 
 
-def _renew_leases(members: Sequence[Asked]) -> None:
+def _renew_leases(members: Sequence[Endpoint]) -> None:
     """Renew all leases by transferring leadership, because a new leader resets every TTL (lessor.Promote).
 
     Otherwise the API servers' leases would expire seconds after they stop, and each expiry would add an entry to the
@@ -139,7 +139,7 @@ def _renew_leases(members: Sequence[Asked]) -> None:
             prove.etcdctl_text(leader, "move-leader", follower.id)
 
 
-def _is_quiet(members: Sequence[Asked], plan: Plan) -> bool:
+def _is_quiet(members: Sequence[Endpoint], plan: Plan) -> bool:
     first = parallel_map(prove.endpoint_status, members)
     time.sleep(QUIET_SECONDS)
     rows = (*first, prove.endpoint_status(members[0]))

@@ -6,13 +6,13 @@ from requorum.errors import RequorumError
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.procedures.model import Plan
 from requorum.proof import prove
-from requorum.proof.prove import Asked, Proof
+from requorum.proof.prove import Proof
 from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.run.steps.common import verify as proof_step
 from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line
-from requorum.survey.member.endpoint import Denied
+from requorum.survey.member.endpoint import Denied, Endpoint
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +49,7 @@ def do(context: Context, _: None) -> StartupCheck:
     return with_warnings(StartupCheck(proof=proof, as_certified=matches), (*reasons_of(proof), *alarm))
 
 
-def _matches_record(member: Asked, proof: Proof, record: ShutdownRecord) -> bool:
+def _matches_record(member: Endpoint, proof: Proof, record: ShutdownRecord) -> bool:
     """Return True if the cluster's hash matches the shutdown record, and raise RequorumError if it differs.
 
     Return False if they cannot be compared, for example because a compaction has changed every hash.

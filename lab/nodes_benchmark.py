@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from lab import apiserver, benchmemory, benchpower, nodeobjects
+from lab import apiserver, memory_benchmark, nodeobjects, power_benchmark
 from lab.apiserver import LEASES, NODES, ApiServer
 from lab.programs import LabError, path_without_venv, run
 from requorum.evidence.model import SHUTDOWN, STARTUP
@@ -92,7 +92,7 @@ class _Command:
         step = "cordon" if self._name == "shutdown" else "uncordon"
         return {
             "total_seconds": round(total, 1),
-            f"{step}_step_seconds": round(benchpower.phase_durations(self._journals()[0])[step], 1),
+            f"{step}_step_seconds": round(power_benchmark.phase_durations(self._journals()[0])[step], 1),
             "patch_seconds": round(max(self.patch_times, default=0) - min(self.patch_times, default=0), 1),
             **peaks,
             "output_bytes": log.stat().st_size,
@@ -101,12 +101,12 @@ class _Command:
     def _watch(self, child: "subprocess.Popen[bytes]") -> dict[str, int]:
         requorum_peak = kubectl_peak = 0
         while child.poll() is None:
-            requorum_peak = max(requorum_peak, benchmemory.peak_rss(child.pid))
-            for pid in benchmemory.process_tree(child.pid):
+            requorum_peak = max(requorum_peak, memory_benchmark.peak_rss(child.pid))
+            for pid in memory_benchmark.process_tree(child.pid):
                 with suppress(OSError):
                     argv = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
                     if argv[0] == "kubectl":
-                        kubectl_peak = max(kubectl_peak, benchmemory.peak_rss(pid))
+                        kubectl_peak = max(kubectl_peak, memory_benchmark.peak_rss(pid))
                         if "patch" in argv:
                             self.patch_times.append(time.monotonic())
             time.sleep(POLL_SECONDS)

@@ -1,1 +1,0 @@
-"""Substitute for the ``concurrent`` package."""
