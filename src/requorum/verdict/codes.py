@@ -160,7 +160,7 @@ FindingCode = Literal[
 FINDINGS: Final[Mapping[FindingCode, str]] = {
     "host-unreachable": "The host could not be reached.",
     "host-not-inspected": "The host responds, but its services could not be listed.",
-    "no-python": "The host has no usable Python, so its db is read in full only during a recovery.",
+    "no-python": "The host has no usable Python, so its db cannot be fully checked until a recovery is run.",
     "clock-skew": "The hosts' clocks differ enough to affect leases and certificates.",
     "known-etcd-bugs": "This etcd version has known bugs that affect data.",
     "minor-upgrade": "The next start would upgrade the data to a newer minor version of etcd.",
@@ -189,8 +189,8 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "writes-not-confirmed": "The member is so far behind that its newest writes can no longer be found on the other members.",
     "torn-tail": "The end of the WAL is damaged, but no quorum can have acknowledged those entries.",
     "divergent-timeline": "The WAL diverges from the timeline that the verdict is based on.",
-    "wal-recreated": "The WAL was re-created or restored, so it cannot be used to prove the loss.",
-    "disk-rolled-back": "The disk lacks entries that the member once had, so it cannot be used to prove the loss.",
+    "wal-recreated": "The WAL was re-created or restored, so it cannot show which writes were acknowledged.",
+    "disk-rolled-back": "The disk lacks entries that the member once had, so it cannot show which writes were acknowledged.",
     "same-disk": "Two members use the same files.",
     "copied-disk": "The disk has another member's ID.",
     "peer-url-changed": "The member's configured peer URL differs from the one in the cluster's member list.",
@@ -204,7 +204,9 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "revision-ahead": "The cluster once served a higher revision than any disk or snapshot contains.",
     "db-ahead-of-repair": "A db contains writes that etcd's automatic repair truncated from the WAL.",
     "snapshot-ahead": "A snapshot is ahead of every disk.",
-    "snapshot-unconfirmed": "A snapshot has writes that no db confirms, and a member's disk was emptied or rolled back.",
+    "snapshot-unconfirmed": (
+        "A snapshot has writes that are in no db, and the WALs may lack them because a disk was wiped or rolled back."
+    ),
     "snapshot-other-incarnation": "A snapshot is, or may be, from another incarnation of the cluster.",
     "snapshot-other-cluster": "A snapshot was rejected because it is from a cluster with different members.",
     "snapshot-unreadable": "A snapshot cannot be read.",
@@ -222,7 +224,7 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "open-files-displaced": "A running etcd uses files that were moved or deleted.",
     "run-unfinished": "A recovery, replacement or rollback has not finished.",
     "writes-rolled-back": "A rollback set aside writes that no recovery source includes.",
-    "run-keeps-data": "Data from a finished run is kept until you run `requorum cleanup RUN`.",
+    "run-keeps-data": "Data that a finished run set aside stays on disk until you run `requorum cleanup RUN`.",
     "data-moved": "The data dir is empty, but a leftover directory contains data.",
     "leftover-ahead": "A leftover directory is ahead of the data dir.",
     "leftover-directory": "A leftover directory contains etcd data that is not ahead of the data dir.",
@@ -232,13 +234,13 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "leftover-db": "A snapshot or a copy of a db is in or next to the data dir.",
     "foreign-files": "The data dir contains files that do not belong to etcd.",
     "leftovers-not-read": "Some files near the data dir could not be read.",
-    "server-log-not-read": "etcd's server log could not be read, so it was not compared with the disk.",
+    "server-log-not-read": "etcd's server log could not be read, so it was not checked for signs of lost writes.",
     "v2-keys": "The cluster has v2 keys, which no db or snapshot contains.",
     "shutdown-mismatch": "The disk differs from the shutdown record.",
-    "disks-swapped": "Members have each other's disks.",
+    "disks-swapped": "Disks were swapped between members.",
     "shutdown-covers-truncation": "A WAL file is truncated, but every disk matches the shutdown record.",
     "shutdown-snapshot": "A snapshot was saved before the cluster was shut down.",
-    "members-not-compared": "The running members could not be compared.",
+    "members-not-compared": "The data of the running members could not be compared.",
     "member-behind": "A member has not applied all entries.",
     "member-not-serving": "The cluster has quorum, but some members are not serving.",
     "shut-down": "The cluster was shut down and has not been started since.",
@@ -277,7 +279,7 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "certificate-problem": "A TLS certificate is unreadable, expired, about to expire or not valid yet.",
     "image-missing": "A container image is missing, or the container runtime cannot be queried.",
     "disk-pressure": "kubelet may delete images because the disk is nearly full.",
-    "member-not-surveyed": "The inventory lacks a voter, or no member was checked.",
+    "member-not-surveyed": "A voting member is missing from the inventory, or no member was checked.",
     "auth-enabled": "Authentication is enabled, and the credentials are missing, wrong or could not be checked.",
     "no-control-plane": "The inventory names no control-plane host.",
     "hosts-not-checked": "Hosts that were declared powered off were not checked.",
@@ -346,7 +348,7 @@ DoubtCode = Literal[
     "ambiguous",
     "cross-check-disagrees",
 ]
-"""The reason why a loss is unproven or has no known upper bound."""
+"""The reason why the number of lost writes is unproven or has no known upper bound."""
 
 DOUBTS: Final[Mapping[DoubtCode, str]] = {
     "no-voter-set": "No WAL or db shows which members vote.",
@@ -354,7 +356,7 @@ DOUBTS: Final[Mapping[DoubtCode, str]] = {
     "no-wal": "No WAL is left to show what was written after the dbs were saved.",
     "no-disk": "No disk is left to show what was written after the snapshot.",
     "committed-on-other-timeline": "Voters that must have held a committed entry are on another timeline now.",
-    "applied-beyond-wals": "A db has applied entries that too few WALs contain.",
+    "applied-beyond-wals": "A db has applied entries that are in fewer than a quorum of the WALs.",
     "commit-beyond-wals": "A WAL records a commit index that is beyond the end of every WAL.",
     "commit-ahead": "A server log or shutdown record shows a committed entry that no disk has.",
     "removed-member-ahead": "The db of a removed member has a higher revision than any remaining member.",
@@ -370,17 +372,21 @@ DOUBTS: Final[Mapping[DoubtCode, str]] = {
     "other-timeline-unreadable": "The WAL of another timeline or cluster cannot be read to the end.",
     "data-before-restore": "A leftover directory from before a restore may contain writes that the data dirs lack.",
     "db-ahead-of-repair": "A db contains writes that etcd's automatic repair truncated from the WAL.",
-    "db-beyond-wals": "A db that has no WAL contains different records and is ahead of every WAL.",
+    "db-beyond-wals": "A member without a WAL has a db that differs from the other members' data and is ahead of every WAL.",
     "db-other-incarnation": "A db and the WALs are, or may be, from different incarnations of the cluster.",
-    "db-contradicted": "The source's db contradicts its WAL, its own records or the other members.",
-    "db-altered": "The source's db has a record that does not match its WAL.",
-    "merge-unproven": "An entry copied from another member's WAL is not proven to be identical to the missing entry.",
+    "db-contradicted": "The db to rebuild from contradicts its WAL, its own records or the other members.",
+    "db-altered": "The db to rebuild from has a record that does not match its WAL.",
+    "merge-unproven": "A gap in a WAL was filled from another member's WAL, and the entry used may differ from the missing one.",
     "snapshot-ahead": "A snapshot is ahead of every disk.",
-    "snapshot-unconfirmed": "A snapshot has writes that no db confirms, and a member's disk was emptied or rolled back.",
+    "snapshot-unconfirmed": (
+        "A snapshot has writes that are in no db, and the WALs may lack them because a disk was wiped or rolled back."
+    ),
     "snapshot-other-incarnation": "The snapshot is, or may be, from another incarnation of the cluster.",
     "snapshot-bad-checksum": "The snapshot's checksum is wrong.",
     "snapshot-no-checksum": "The snapshot is a plain copy of a db and may be incomplete.",
-    "not-counted": "The source's disk is not counted as part of this cluster.",
+    "not-counted": (
+        "The disk to rebuild from was excluded, for example because it belongs to another cluster or a removed member."
+    ),
     "ambiguous": "It is not known which cluster, timeline or data is the right one.",
     "cross-check-disagrees": "The independent cross-check found a larger loss than the main computation.",
 }
@@ -403,10 +409,10 @@ ExcludedCode = Literal[
 
 EXCLUSIONS: Final[Mapping[ExcludedCode, str]] = {
     "re-bootstrapped": "The WAL contains only its bootstrap entries, while other WALs contain more.",
-    "rejoined": "An initial member's WAL begins in a later term: its disk was emptied and it rejoined.",
+    "rejoined": "The member has existed since bootstrap, but its WAL was created after term 1, so it was wiped and rejoined.",
     "restored": "The disk was restored from a snapshot while the others were not.",
-    "db-not-from-wal": "The member's db was not produced by this WAL.",
-    "copied-disk": "Another disk represents the same member.",
+    "db-not-from-wal": "Replaying this WAL cannot produce the member's db.",
+    "copied-disk": "The disk has the member ID of another disk.",
     "unsafe-no-fsync": "The member runs with `unsafe-no-fsync`.",
     "copy-ahead": "Another member has a more up-to-date copy of this member's disk.",
     "leftover-ahead": "A leftover directory contains a longer copy of this WAL.",
@@ -440,17 +446,17 @@ LEFT_BEHIND: Final[Mapping[LeftBehindCode, str]] = {
     "wal-unreadable": "The WAL is missing or cannot be read.",
     "db-unreadable": "The db is missing or cannot be read.",
     "db-damaged": "The db has damaged pages.",
-    "db-revision-gaps": "The db lacks revisions.",
+    "db-revision-gaps": "The db has gaps in its sequence of revisions.",
     "wal-damaged": "The WAL has a damaged record.",
     "db-ahead-of-wal": "The db is ahead of its WAL, so etcd would skip new entries as already applied.",
-    "wal-refused": "etcd would refuse to start from this WAL, for a reason that has no code of its own.",
+    "wal-refused": "etcd would refuse to start from this WAL. The message gives the reason.",
     "index-mismatch": "The db's consistent index does not match its data.",
     "index-drift": "The db lacks writes that its consistent index marks as applied (etcd#13766).",
     "copied-disk": "The disk has another member's ID.",
     "member-removed": "The member was removed from the cluster.",
     "db-contradicted": "The db contradicts its WAL, its own records or the other members.",
     "data-diverged": "The member's data differs from the majority's.",
-    "not-counted": "The disk is not counted as part of this cluster.",
+    "not-counted": "The disk was excluded, for example because it belongs to another cluster or a removed member.",
 }
 
 NoStartCode = Literal[
@@ -475,7 +481,7 @@ NoStartCode = Literal[
 NO_START: Final[Mapping[NoStartCode, str]] = {
     "no-member-fit": "No member can start.",
     "no-voter-set": "No WAL shows which members vote.",
-    "no-quorum": "Too few voters can start.",
+    "no-quorum": "Too few voters can start to form a quorum.",
     "peer-urls-changed": "The members would try to reach each other at outdated peer URLs.",
     "newest-wal-unfit": "The member with the most up-to-date WAL cannot start.",
     "damaged-beyond-end": "A WAL has damaged entries beyond the end of the other WALs.",
@@ -485,7 +491,9 @@ NO_START: Final[Mapping[NoStartCode, str]] = {
     "unproven": "It is not proven that the disks contain every acknowledged write.",
     "writes-elsewhere": "Another timeline or a leftover directory contains writes that would be lost.",
     "snapshot-ahead": "A snapshot is ahead of every disk.",
-    "snapshot-unconfirmed": "A snapshot has writes that no db confirms, and a member's disk was emptied or rolled back.",
+    "snapshot-unconfirmed": (
+        "A snapshot has writes that are in no db, and the WALs may lack them because a disk was wiped or rolled back."
+    ),
     "revision-ahead": "The cluster once served a higher revision than any disk or snapshot contains.",
 }
 

@@ -43,8 +43,8 @@ from requorum.verdict.timeline_choice import (
 )
 
 _ONLY_UNCOUNTED_DISKS = (
-    "none of the disks with data is counted as part of this cluster (see the findings); you must decide "
-    "whether to rebuild from one of them"
+    "every disk that has data was excluded from the recovery (the findings explain why); you must decide "
+    "whether to rebuild from one anyway"
 )
 _TIMELINES_DIVERGE = (
     "the WALs have diverged, and each timeline has writes that the others lack; you must choose which to keep"
@@ -55,7 +55,7 @@ _WITHOUT_PROOF = ("snapshot", "moved", "no db")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Observed:
-    """The inputs to the rule table, with an explanation for each one that can make the verdict undecided."""
+    """The inputs to the verdict's rule table, together with the messages that explain them to the operator."""
 
     clusters: Reason[Clusters] | None
     live: LiveState
@@ -179,7 +179,7 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
 def _ahead_of_disks(
     case: TimelineCase,
 ) -> Reason[Literal["snapshot-ahead", "revision-ahead", "snapshot-unconfirmed"]] | None:
-    """Return the first evidence, from a snapshot or a served revision, that the disks lack or may lack writes."""
+    """Return the first sign that the disks may lack writes, from a snapshot or a revision that clients saw, or None."""
     for finding in case.findings:
         if finding.code == "snapshot-ahead" or finding.code == "revision-ahead":
             return Reason(finding.code, f"{finding.subject}: {finding.text}")
@@ -190,7 +190,7 @@ def _ahead_of_disks(
 
 
 def _snapshots_ahead(case: TimelineCase) -> list[Source]:
-    """Return the snapshot sources whose path has a ``snapshot-ahead`` finding, excluding last-resort sources."""
+    """Return the trusted snapshots that are ahead of every disk."""
     paths = {finding.subject for finding in case.findings if finding.code == "snapshot-ahead"}
     return [
         source
@@ -200,7 +200,7 @@ def _snapshots_ahead(case: TimelineCase) -> list[Source]:
 
 
 def _append_uncounted(sources: tuple[Source, ...], uncounted: Sequence[Source]) -> tuple[Source, ...]:
-    """Append the sources from uncounted disks, skipping members whose db is already used by a source."""
+    """Append the dbs of excluded disks (``uncounted``) to ``sources``, skipping any that are already listed."""
     listed = {source.member for source in sources if source.db}
     return (*sources, *(source for source in uncounted if source.member not in listed))
 
@@ -216,7 +216,9 @@ def _apply_cross_check(
         if loss.known:
             loss = loss.doubted(Reason("cross-check-disagrees", observed.disagreement))
         if loss.known and extra_writes:
-            reason = f"the cross-check found {extra_writes} more lost writes on other disks"
+            reason = (
+                f"the independent cross-check found {extra_writes} additional writes on other disks that would be lost"
+            )
             loss = replace(loss, at_most=loss.at_most + extra_writes, exact=False, why=(*loss.why, reason))
         adjusted.append(replace(source, loss=loss))
     return _append_uncounted(tuple(adjusted), () if observed.live.serving else uncounted_sources(survey, cases))
@@ -282,8 +284,10 @@ def _explain_rule(
         "D": f"all {len(serving)} members are serving and have a leader"
         if len(serving) > 1
         else "the only member is serving and has a leader",
-        "F": f"{describe_serving(serving)}, and requorum does not stop a running cluster on its own; if it must be stopped, run "
-        "`requorum fence`",
+        "F": (
+            f"{describe_serving(serving)}; requorum never stops a running cluster automatically, so run "
+            "`requorum fence` if you need to stop it"
+        ),
         "G": observed.tie,
         "K": leftovers.NO_USABLE_DATA,
         "L": text_of(observed.unread),

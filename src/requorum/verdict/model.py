@@ -35,7 +35,7 @@ class Finding:
     """An observation about the cluster, a host, a member or a file that the operator should know.
 
     - ``text``: the human-readable message. Program logic uses ``code`` instead.
-    - ``name``: the name under which an inventory can accept a long-lived warning, if any.
+    - ``name``: the name to list in the inventory to accept this warning as known, if any.
     - ``code``: the stable identifier of the type of finding.
     """
 
@@ -67,14 +67,11 @@ class Loss:
 
     @staticmethod
     def unknown(doubt: Doubt) -> "Loss":
-        """Return an unproven loss with no upper bound, with ``doubt`` as the reason."""
+        """Return a loss of an unknown number of writes. ``doubt`` explains why the number is unknown."""
         return Loss(at_most=0, exact=False, why=(), unproven="").unbounded(doubt)
 
     def doubted(self, doubt: Doubt | None) -> "Loss":
-        """Return a copy marked as unproven because of ``doubt``.
-
-        The loss is returned unchanged if it is already unproven or ``doubt`` is None.
-        """
+        """Return a copy marked as unproven for the reason ``doubt``, unless it is None or the loss is already unproven."""
         if doubt is None or self.unproven:
             return self
         return replace(self, unproven=doubt.text, unproven_code=doubt.code)
@@ -149,7 +146,7 @@ class WalSummary:
     - ``to_end``: false if the end of the WAL is damaged or missing.
     - ``unreadable``: the entries that cannot be read.
     - ``agrees_to``: the index up to which this WAL is known to match the most up-to-date WAL, or 0.
-    - ``excluded``, ``excluded_code``: why this WAL does not count toward the proof. Empty if it counts.
+    - ``excluded``, ``excluded_code``: why the proof does not trust this WAL. Empty if it does.
     """
 
     member: str
@@ -175,10 +172,9 @@ class QuorumProof:
     - ``witnesses``: a summary of each WAL.
     - ``unproven``, ``unproven_code``: why the proof fails. Empty if it holds.
     - ``committed``: the highest index that any disk records as committed.
-    - ``may_surface``: the maximum number of later writes that are recovered but may never have been acknowledged.
-    - ``suspects``: the members whose disks contradict ``assumption``.
-    - ``apart``, ``apart_code``: why a disk may have acknowledged writes that no source preserves, which makes the loss
-      unknown. Empty if there is no such disk.
+    - ``may_surface``: the maximum number of writes after ``committed``. They may never have been acknowledged.
+    - ``suspects``: the members whose disks appear to have lost fsynced data.
+    - ``apart``, ``apart_code``: why the number of lost writes has no upper bound. Empty if it has one.
     - ``elsewhere``: descriptions of writes on other timelines or in other clusters, which cannot be kept together with
       this timeline. ``lost_elsewhere`` is an upper bound on their number.
     """
@@ -202,9 +198,9 @@ class QuorumProof:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LeftBehind:
-    """A member that is excluded from a start as is, with the reason.
+    """A member that stays stopped when the others are restarted on their existing data, with the reason.
 
-    ``damaged`` is true if the member's own files are damaged, in which case the operator has nothing to decide.
+    ``damaged`` is true if the cause is damage to the member's own files, rather than a conflict with other members.
     """
 
     member: str
@@ -284,5 +280,5 @@ class Verdict:
 
     @property
     def source(self) -> Source | None:
-        """The best source, or None if there are no sources."""
+        """The best recovery source, or None if there is none."""
         return self.sources[0] if self.sources else None

@@ -125,7 +125,7 @@ RULES = (
         letter="A",
         code="only-uncounted-disks",
         outcome=model.UNDECIDED,
-        why="none of the disks with usable data is counted as part of this cluster",
+        why="every disk with usable data was excluded from the recovery",
         clusters="uncounted",
     ),
     Rule(
@@ -305,7 +305,8 @@ RULES = (
         letter="H",
         code="altered-db-ahead",
         outcome=model.UNDECIDED,
-        why="a db has an altered record, but is ahead of every source that does not use it",
+        why="a db has a record that does not match its WAL, but has newer data than any recovery source "
+        "without that db",
         clusters="one",
         alive="none",
         data="same",
@@ -358,7 +359,7 @@ RULES = (
         letter="J",
         code="rebuild",
         outcome=model.REBUILD,
-        why="the cluster cannot start as is, and the source with the smallest loss is known",
+        why="the cluster cannot start as is, and one recovery source is known to lose the fewest writes",
         clusters="one",
         alive="none",
         data="same",
@@ -452,7 +453,7 @@ _FACT_DESCRIPTIONS = {
         "equal": "several clusters have the same number of disks",
         "minority ahead": "a disk from another cluster may be ahead",
         "lone member": "only a one-member cluster is left",
-        "uncounted": "no disk with data is counted as part of this cluster",
+        "uncounted": "every disk with data was excluded from the recovery",
     },
     "alive": {
         "none": "no member reports a leader",
@@ -462,7 +463,7 @@ _FACT_DESCRIPTIONS = {
         _HAS_LEADER: "at least one member reports a leader",
     },
     "conflict": {
-        "none": "no evidence contradicts the live cluster",
+        "none": "no problem was found with the live cluster's data",
         "other cluster": "another cluster is running",
         "shared disk": "a member is running on another member's disk",
         "disk ahead": "a stopped member is ahead of the live cluster",
@@ -481,7 +482,7 @@ _FACT_DESCRIPTIONS = {
         "restored alone": "only one member was restored from a snapshot",
         "lagging diverged": "a lagging member has diverged",
         "other incarnation": "a db is from another incarnation of the cluster",
-        "altered db": "the most up-to-date db has an altered record",
+        "altered db": "the most up-to-date db has a record that does not match its WAL",
         "moved": "the data was moved out of the data dirs",
         "no db": "the most up-to-date timeline has no db",
         "open": "the WALs have diverged into several timelines",
@@ -499,10 +500,7 @@ _FACT_DESCRIPTIONS = {
 
 
 def describe_facts(code: str) -> list[tuple[str, list[str]]]:
-    """Describe each fact that the rule ``code`` requires.
-
-    Each description is paired with the rule letters that are eliminated once that fact is known.
-    """
+    """Describe each condition of the rule ``code``, paired with the letters of the rules that the condition eliminates."""
     rule, candidates, steps = _rule_by_code(code), list(RULES), []
     for fact, descriptions in _FACT_DESCRIPTIONS.items():
         if value := getattr(rule, fact):

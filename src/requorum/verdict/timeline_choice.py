@@ -18,13 +18,13 @@ from requorum.verdict.recovery.sources import last_resort_source, loss_order, ra
 from requorum.verdict.rules import TimelineState
 
 MAX_EARLY_FORK_INDEX = 32
-"""The highest fork index at which two timelines are considered to share little more than their bootstrap entries."""
+"""Timelines that diverge at or before this raft index are assumed to share little more than their bootstrap entries."""
 _YOU_CHOOSE = "you must choose which data to keep"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TimelineCase:
-    """One timeline of the cluster, with its loss baseline, ranked sources and findings."""
+    """One timeline of the cluster, with its newest state, ranked recovery sources and findings."""
 
     cluster: ClusterView
     baseline: LossBaseline
@@ -33,7 +33,7 @@ class TimelineCase:
 
     @property
     def loss(self) -> tuple[bool, int, bool, bool]:
-        """The sort key for the loss of this timeline's best source. Lower is better."""
+        """A sort key for the number of writes that recovering this timeline would lose. Lower is better."""
         return loss_order(self.sources[0].loss) if self.sources else (True, 1 << 62, True, True)
 
     @property
@@ -43,7 +43,7 @@ class TimelineCase:
 
 
 def evaluate_timeline(survey: Survey, cluster: ClusterView) -> TimelineCase:
-    """Rank the sources of one timeline, and report the members that diverge from it."""
+    """Rank the recovery sources of one timeline, and report the members that diverge from it."""
     merged_wals = usable_merged_wals(survey, cluster)
     baseline = compute_baseline(survey, cluster, merged_wals)
     sources, findings = rank_sources(survey, cluster, merged_wals, baseline)
@@ -53,8 +53,8 @@ def evaluate_timeline(survey: Survey, cluster: ClusterView) -> TimelineCase:
             level="danger",
             subject=" and ".join(divergent.names),
             text=f"diverged from {cluster.head.name if cluster.head else 'the other members'} at entry "
-            f"{divergent.fork}, with at most {divergent.writes} writes since (possibly after --force-new-cluster "
-            "or a re-bootstrap)",
+            f"{divergent.fork} (possibly after --force-new-cluster or a re-bootstrap) and has at most "
+            f"{divergent.writes} divergent writes",
         )
         for divergent in baseline.other_timelines
         if set(divergent.names) & {rival.name for rival in cluster.rivals}
@@ -65,14 +65,12 @@ def evaluate_timeline(survey: Survey, cluster: ClusterView) -> TimelineCase:
 def choose_timeline(
     survey: Survey, cases: Sequence[TimelineCase]
 ) -> tuple[TimelineCase, Literal["one", "decided", "open"]]:
-    """Return the timeline to recover, and how it was chosen.
+    """Return the timeline to recover, and "one" (no alternative), "decided" or "open" (the operator must choose).
 
-    A timeline that contains the writes of all others wins. Otherwise a timeline needs a majority of the voters from
-    before the fork. It must also have the smallest loss, or else be proven and have a late fork point. A late fork
-    suggests ``--force-new-cluster``, whereas an early one may mean that the majority was re-bootstrapped.
-
-    The second value is "one" if there was no choice, "decided" if a timeline won, or "open" if the operator must
-    choose.
+    A timeline that contains the writes of all others is chosen. Otherwise a timeline must be followed by a majority of
+    the voters from before the fork. It must also either lose the fewest writes, or have a proven loss and fork after
+    ``MAX_EARLY_FORK_INDEX``. A late fork suggests that a minority ran ``--force-new-cluster``, whereas an early one may
+    mean that the majority was re-bootstrapped.
     """
     ids = {case.cluster.cluster_id for case in cases}
     if len(cases) == 1 or len(ids) > 1:
@@ -109,7 +107,7 @@ def manual_choice_reason(
     if moved := leftovers.describe_moved_data(survey):
         return Reason("moved", moved)
     if missing_db := describe_missing_db(case, cases):
-        return Reason("no db", f"{missing_db}; the other timelines may lack its writes; {_YOU_CHOOSE}")
+        return Reason("no db", f"{missing_db}; choosing another timeline may lose writes; {_YOU_CHOOSE}")
     return None
 
 
@@ -128,7 +126,7 @@ def _describe_untrusted_snapshot(survey: Survey, case: TimelineCase) -> str:
 
 
 def describe_missing_db(case: TimelineCase, cases: Sequence[TimelineCase]) -> str:
-    """Return a message if the chosen timeline has no source but another timeline has one, or else an empty string."""
+    """Return a message if this timeline has nothing to rebuild from but another one does, or else an empty string."""
     if case.sources or not any(other.sources for other in cases):
         return ""
     holder = f" (on {case.cluster.head.name})" if case.cluster.head else ""
@@ -151,10 +149,10 @@ def all_sources(cases: Sequence[TimelineCase], ambiguity: str) -> tuple[Source, 
 
 
 def _other_incarnation_members(survey: Survey, case: TimelineCase) -> tuple[str, ...]:
-    """Return the members whose db is from another incarnation than the WALs, if no other source has a known loss.
+    """Return the members whose dbs may be from a different incarnation of the cluster than the WALs.
 
-    In that case the dbs and the WALs may each have writes that the other lacks. The result is always empty for a quick
-    survey, which cannot distinguish another incarnation from a damaged record.
+    Such dbs and the WALs may each have writes that the other lacks. The result is empty if the cluster can be rebuilt
+    without these dbs at a known loss. It is also empty for a quick survey, which cannot tell this case from damage.
     """
     other_incarnations = other_incarnation_dbs(case.cluster, case.baseline)
     others = [
@@ -170,7 +168,7 @@ def _other_incarnation_members(survey: Survey, case: TimelineCase) -> tuple[str,
 
 
 def _describe_altered_db(case: TimelineCase) -> str:
-    """Describe a db that has an altered record but is ahead of the best trusted source, or return an empty string.
+    """Describe a db that has a corrupt record but newer data than the best trusted source, or return an empty string.
 
     The operator must then choose between keeping a wrong value and losing the newer writes.
     """
@@ -186,13 +184,13 @@ def _describe_altered_db(case: TimelineCase) -> str:
 
 
 def uncounted_sources(survey: Survey, cases: Sequence[TimelineCase]) -> tuple[Source, ...]:
-    """Return last-resort sources for the intact dbs that are not counted as part of the cluster.
+    """Return the intact dbs on disks that were excluded from the recovery, as recovery sources of last resort.
 
-    Examples are the dbs of removed members, copied disks and accidental one-member clusters. If no timeline has a
-    source, every intact db is returned.
+    Examples are the dbs of removed members, copied disks and accidental one-member clusters. If there is no other
+    recovery source, every intact db is returned.
     """
     counted = {member.name for case in cases if case.sources for member in case.cluster.counted}
-    doubt: Doubt = Reason("not-counted", "the disk is not counted as part of this cluster")
+    doubt: Doubt = Reason("not-counted", "the disk is not a trusted copy of this cluster's data")
     sources = [
         last_resort_source(member, doubt) for member in survey.members if member.sound_db and member.name not in counted
     ]

@@ -1,1 +1,1 @@
-"""Findings and refusals that do not affect the ranking of sources."""
+"""Warnings and refusals that do not affect the choice of data to recover from."""

@@ -11,7 +11,7 @@ MAX_SKEW_SECONDS = 2.0
 def skews(survey: Survey) -> dict[str, float]:
     """Return the skew in seconds of each host whose clock is wrong. A positive skew means that the clock is ahead.
 
-    The reference is the time that most clocks agree on, including the operator's. The operator's clock breaks ties.
+    Skew is measured from the time that most clocks agree on. This machine's clock takes part and breaks ties.
     """
     offsets = {host.name: host.clock_ahead for host in survey.hosts if not host.unreachable}
     if not offsets or max(offsets.values()) - min(offsets.values()) <= MAX_SKEW_SECONDS:
@@ -28,7 +28,7 @@ def skews(survey: Survey) -> dict[str, float]:
 def suspected_error(survey: Survey, host: str) -> float:
     """Return how many seconds a host's clock appears to be ahead.
 
-    The reference is the majority of the clocks, or the operator's clock if all hosts agree with each other.
+    The clock is compared with the majority of the clocks or, if all hosts agree, with this machine's clock.
     """
     if skewed := skews(survey):
         return skewed.get(host, 0.0)

@@ -32,10 +32,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 MAX_LISTED = 5
 PURGE_SECONDS = 30
-"""The interval at which etcd purges old files (``purgeFile`` in etcdserver). It exits if a directory is missing.
-
-``snapshot save`` cannot rescue a deleted db: etcd 3.5.1 opens the db by path, so the request hangs until etcd exits.
-"""
+"""The interval of etcd's file purge (``purgeFile``), which makes etcd exit if its snap or wal directory is gone."""
 _MEMBER_SUBDIRS = ("snap", "wal")
 NO_USABLE_DATA = "no disk or snapshot contains usable data"
 
@@ -47,8 +44,8 @@ def findings(survey: Survey) -> list[Finding]:
         leftovers = member.leftovers
         if renamed_dir := renamed_member_dir(member):
             text = (
-                f"the data is in {renamed_dir}, so etcd would start empty; rename that directory to "
-                f"{member.data_dir}/member first"
+                f"etcd would start empty because its data is in {renamed_dir}; rename that directory to "
+                f"{member.data_dir}/member before starting etcd"
             )
             results.append(Finding(code="member-dir-renamed", level="danger", subject=member.name, text=text))
         if leftovers is None:
@@ -77,7 +74,7 @@ def renamed_member_dir(member: MemberEvidence) -> str:
 
 
 _V2_EXPLANATION = (
-    "v2 keys are not stored in the db, so they survive a start as is, but not a rebuild or a snapshot restore"
+    "v2 keys are stored outside the db, so a restart keeps them, but a rebuild or snapshot restore does not"
 )
 
 
@@ -103,7 +100,7 @@ def _check_member(
         yield (
             "run-keeps-data",
             "info",
-            f"data from run {_join_abridged(kept)} is still on disk; to see where, run `requorum status`",
+            f"data set aside by run {_join_abridged(kept)} is still on disk; `requorum status` lists the paths",
         )
     yield from _check_files(member, leftovers)
     if leftovers.unread:
@@ -113,18 +110,16 @@ def _check_member(
         yield (
             "server-log-not-read",
             "info",
-            f"the server log was not compared with the disk: {leftovers.written.unread}",
+            f"etcd's server log was not checked for signs of lost writes: {leftovers.written.unread}",
         )
 
 
 def _join_abridged(items: Sequence[str]) -> str:
-    """Join the first ``MAX_LISTED`` items with commas, and summarize the rest as "and N more"."""
     more = f" and {len(items) - MAX_LISTED} more" if len(items) > MAX_LISTED else ""
     return ", ".join(items[:MAX_LISTED]) + more
 
 
 def _check_files(member: MemberEvidence, leftovers: Leftovers) -> Iterator[tuple[FindingCode, Level, str]]:
-    """Yield the code, level and text of the findings about stray files in or next to the data dir."""
     for file in leftovers.files:
         if file.kind == CUT_OFF_LOG:
             text = f"etcd truncated the WAL at startup and saved the original as {file.path} ({file.modified})"
@@ -176,13 +171,12 @@ def _ports(urls: Sequence[str]) -> set[str]:
 
 
 def _check_directory(member: MemberEvidence, directory: LeftoverDir) -> tuple[FindingCode, Level, str]:
-    """Return the code, level and text of the finding about a leftover directory that contains etcd data."""
     wal, db = member.wal, member.readable_db
     owner = f"member {directory.member_id:x}" if directory.member_id else "an unknown member"
     if wal is not None and directory.member_id == wal.member_id:
         owner = "this member"
     if wal is not None and directory.cluster_id and directory.cluster_id != wal.cluster_id:
-        owner += f" in another cluster (ID {directory.cluster_id:x})"
+        owner += f" in another cluster, ID {directory.cluster_id:x}"
     extent = f"WAL up to term {directory.last_term}, index {directory.last_index}" if directory.last_index else "no WAL"
     extent += f"; db at revision {directory.revision}" if directory.db and not directory.note else "; no usable db"
     reference = f" (referenced in {directory.named_in})" if directory.named_in else ""
@@ -223,10 +217,10 @@ def _unfinished_run_hint(run: str, records: Sequence[tuple[MemberEvidence, Lefto
 
 
 def describe_moved_data(survey: Survey) -> str:
-    """Describe where the data is if all data dirs are empty, or return an empty string if none needs to be moved back.
+    """Tell the operator to move data back into the data dirs if they are all empty, or return an empty string.
 
-    Data needs to be moved back if an unfinished run has set it aside, or if a leftover directory's WAL is ahead of its
-    db. Restoring that db alone would lose the writes in the WAL.
+    This applies if an unfinished run has set the data aside. It also applies if a nearby directory has a WAL that is
+    ahead of its db, because restoring only that db would lose the newest writes.
     """
     if any(member.readable_db or member.wal for member in survey.members):
         return ""
@@ -241,13 +235,13 @@ def describe_moved_data(survey: Survey) -> str:
         return ""
     locations = ", ".join(f"{name}: {directory.path}" for name, directory in newest_dirs)
     return (
-        f"the data dirs are empty, but data was found nearby ({locations}); move it back into the data dirs and "
-        "rerun the command, because a db alone lacks the last writes in its WAL"
+        f"the data dirs are empty, but data was found nearby ({locations}); restoring only a db would lose the "
+        "newest writes in its WAL, so move the data back into the data dirs and rerun the command"
     )
 
 
 def unread_data_reason(survey: Survey) -> Reason[ReadState] | None:
-    """Return why data may exist even though no source was found, or None if nothing was set aside or left unread."""
+    """Return why usable data may exist although none was found, or None if nothing was set aside or left unread."""
     if run := _describe_set_aside(survey):
         return Reason("not set aside", run)
     if any(has_unread_files(member) for member in survey.members):
@@ -267,7 +261,7 @@ def _describe_set_aside(survey: Survey) -> str:
 def _unfinished_runs(survey: Survey) -> dict[str, list[tuple[MemberEvidence, LeftoverRun]]]:
     """Return the members' records of each unfinished run, keyed by run name.
 
-    A run counts as finished if a majority of the members recorded its end, because a single member may have missed it.
+    A member can miss the end of a run, so a run is considered finished once a majority has recorded its end.
     """
     by_run: dict[str, list[tuple[MemberEvidence, LeftoverRun]]] = {}
     for member in survey.members:
@@ -343,13 +337,17 @@ def _describe_displaced_files(member: MemberEvidence, leftovers: Leftovers) -> s
     deleted = _join_abridged([file.path for file in leftovers.held])
     return (
         f"etcd (pid {pid}) is using deleted files ({deleted}), which will be lost permanently when it stops. If "
-        f"its directories are missing, etcd exits within {PURGE_SECONDS} seconds. Save the files now, as root: "
-        f"{_rescue_instructions(member, leftovers)}"
+        f"the snap or wal directory is gone, etcd will exit within {PURGE_SECONDS} seconds. Save the files now, "
+        f"as root: {_rescue_instructions(member, leftovers)}"
     )
 
 
 def _rescue_instructions(member: MemberEvidence, leftovers: Leftovers) -> str:
-    """Return instructions to copy a running etcd's open db and WAL files, pausing it so that the copy is consistent."""
+    """Return instructions to copy a running etcd's open db and WAL files, pausing it so that the copy is consistent.
+
+    ``snapshot save`` cannot rescue a deleted db: etcd 3.5.1 opens the db by path, so the request hangs until etcd
+    exits.
+    """
     pid = leftovers.held[0].pid
     destination = f"{member.data_dir.rstrip('/').rpartition('/')[0]}/{member.name}-held"
     descriptors = {file.path.rsplit("/", 1)[-1]: file.fd for file in leftovers.held if file.pid == pid}
@@ -414,7 +412,7 @@ def v2_refusal(survey: Survey) -> tuple[str, str]:
     return (
         f"a rebuild would drop {keys}; {_V2_EXPLANATION}",
         (
-            "export the keys that you still need (etcdctl 3.4 with ETCDCTL_API=2), then pass `--source ID` to "
-            "rebuild without them"
+            "export the v2 keys that you still need (etcdctl 3.4 with ETCDCTL_API=2), then pass `--source ID` "
+            "to rebuild without them"
         ),
     )

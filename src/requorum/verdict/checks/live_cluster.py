@@ -30,7 +30,7 @@ class LiveState:
 
     - ``serving``: the members that report a leader.
     - ``alive``: how many members are serving. "led" means some, but fewer than a quorum.
-    - ``conflict``: the kind of evidence that contradicts them, which ``text`` describes.
+    - ``conflict``, ``text``: the code and description of any evidence that the served data is wrong or incomplete.
     - ``advice``: how to resolve the conflict.
     """
 
@@ -42,7 +42,7 @@ class LiveState:
 
     @property
     def findings(self) -> tuple[Finding, ...]:
-        """The conflict as a finding, if there is one."""
+        """A finding that explains why the served data cannot be trusted. Empty if no problem was found."""
         if self.conflict == "none":
             return ()
         code: FindingCode = "live-data-differs" if self.conflict in _DATA_CONFLICTS else "false-quorum"
@@ -50,7 +50,7 @@ class LiveState:
 
 
 def check_live_cluster(survey: Survey, cluster: ClusterView, snapshots: Sequence[Source]) -> LiveState:
-    """Return the state of the running members. ``snapshots`` are the snapshot sources that may be ahead of them."""
+    """Determine which members are serving, and check their data against the stopped members and ``snapshots``."""
     disk_owners = cluster.identities.same_disk
     responding = {member.name for member in survey.members if _has_leader(member)}
     # If two members share a disk and both respond, they are one etcd listed twice. If only one responds, keep it.
@@ -84,9 +84,9 @@ def check_live_cluster(survey: Survey, cluster: ClusterView, snapshots: Sequence
     if borrower := next((member.name for member in serving if member.name in disk_owners), ""):
         owner = disk_owners[borrower]
         text = (
-            f"{borrower} is running on {owner}'s disk with {owner}'s identity, so any change to one affects the "
-            f"other. Stop etcd on {borrower} so that {owner} can open its data, and give {borrower} its own data "
-            "dir"
+            f"{borrower} is running on {owner}'s disk with {owner}'s identity, so changing either member "
+            f"affects both. Stop etcd on {borrower} so that {owner} can open the data. Then give {borrower} a "
+            "separate data dir"
         )
         return LiveState(serving=tuple(serving), alive=alive, conflict="shared disk", text=text)
     stopped = [member for member in members if member not in serving]
@@ -101,7 +101,6 @@ def startable_members(live: LiveState, survey: Survey, cluster: ClusterView) -> 
 
 
 def _intact_down_members(live: LiveState, survey: Survey, cluster: ClusterView) -> list[MemberEvidence]:
-    """Return the members that are not serving but whose data is fit to start on."""
     down = [member for member in survey.members if member not in live.serving]
     return [member for member in down if member in cluster.counted and not start_blocker(member, cluster)]
 
@@ -141,7 +140,7 @@ def _has_leader(member: MemberEvidence) -> bool:
 
 
 def _belongs_to(member: MemberEvidence, cluster: ClusterView) -> bool:
-    """Return whether a running member has the ID of ``cluster``. An unknown ID on either side counts as a match."""
+    """Return whether a running member reports the ID of ``cluster``. Return True if either cluster ID is unknown."""
     return (
         0 in (cluster.cluster_id, _status_of(member).cluster_id) or _status_of(member).cluster_id == cluster.cluster_id
     )
@@ -160,19 +159,18 @@ def _find_data_conflict(serving: Sequence[MemberEvidence]) -> Reason[Conflict] |
             if db.alignment.kind in ("moved", "unclear", "refuted"):
                 return Reason(
                     "db contradicts wal",
-                    f"{member.name} is serving from a db that its WAL cannot have produced: {db.alignment.why}",
+                    f"{member.name} is serving from a db that is inconsistent with its WAL: {db.alignment.why}",
                 )
             if wal.last_index < db.consistent_index - MAX_IN_FLIGHT:
                 return Reason(
                     "db contradicts wal",
-                    f"{member.name} is skipping new writes as already applied: its db is at index "
-                    f"{db.consistent_index}, but its WAL ends at {wal.last_index}",
+                    f"{member.name} is skipping new writes because it considers them already applied: its db is "
+                    f"at index {db.consistent_index}, but its WAL ends at {wal.last_index}",
                 )
     member_lists = {member.name: {peer.id for peer in _status_of(member).members} for member in serving}
     for name, other in itertools.combinations([name for name, ids in member_lists.items() if ids], 2):
-        if (
-            not member_lists[name] & member_lists[other]
-        ):  # --force-new-cluster keeps the cluster ID, so compare the member lists
+        # --force-new-cluster keeps the cluster ID, so compare the member lists.
+        if not member_lists[name] & member_lists[other]:
             return Reason("two clusters", f"{name} and {other} are serving separate clusters with no member in common")
     by_progress = sorted(serving, key=lambda member: (_status_of(member).applied_index, _status_of(member).revision))
     for before, after in itertools.pairwise(by_progress):
@@ -206,10 +204,7 @@ def _find_data_conflict(serving: Sequence[MemberEvidence]) -> Reason[Conflict] |
 def _check_missing_writes(
     survey: Survey, live: LiveState, stopped: Sequence[MemberEvidence], snapshots: Sequence[Source]
 ) -> LiveState:
-    """Check whether a stopped member, a snapshot or ``--seen-revision`` is ahead of the live cluster.
-
-    Return ``live``, updated with the first conflict found.
-    """
+    """Return ``live``, marked with a conflict if a stopped member, a snapshot or ``--seen-revision`` is ahead of it."""
     disks_ahead = [ahead for member in stopped if (ahead := ahead_of_live(survey, member))]
     for ahead in disks_ahead:
         if ahead.code == "disk ahead":
@@ -220,7 +215,7 @@ def _check_missing_writes(
         advice = f"{live.advice}; alternatively, to discard that member's data, move its data dir aside and replace the member"
         return replace(live, conflict=ahead.code, text=ahead.text, advice=advice)
     served = max(_status_of(member).revision for member in live.serving)
-    names = " and ".join(member.name for member in live.serving)
+    names = ", ".join(member.name for member in live.serving)
     for snapshot in snapshots:
         if snapshot.revision > served + MAX_IN_FLIGHT:
             text = (
@@ -229,6 +224,6 @@ def _check_missing_writes(
             )
             return replace(live, conflict="snapshot ahead", text=text)
     if survey.seen_revision > served and live.alive != "led":  # a minority may merely lag
-        text = f"revision {survey.seen_revision} was served earlier, but the live cluster is at revision {served}"
+        text = f"clients have seen revision {survey.seen_revision}, but the live cluster is only at revision {served}"
         return replace(live, conflict="revision ahead", text=text)
     return live

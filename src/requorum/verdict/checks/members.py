@@ -22,8 +22,8 @@ from requorum.verdict.recovery.start_as_is import disk_start_blocker
 
 EXPIRES_SOON_DAYS = 14
 NOT_COMPARED_WARNING = (
-    "the WAL no longer overlaps the other members' WALs, and the dbs could not be compared; back up this "
-    "member's data before you start or replace it"
+    "this member's data could not be compared with the other members' (their WALs no longer overlap); back it "
+    "up before you start or replace the member"
 )
 _CHECK_CLOCK_HINT = "; check the host's clock"
 _NOT_READ: dict[str, FindingCode] = {"WAL": "wal-not-read", "db": "db-not-read"}
@@ -57,7 +57,7 @@ def certificate_findings(member: MemberEvidence, clock_error: float = 0.0) -> li
     if any(finding.level == "danger" for finding in at_actual_time):
         return findings
     clock_hint = (
-        f"; {member.host}'s clock appears to be {clocks.format_skew(clock_error)} the actual time, so correct it first"
+        f"; correct {member.host}'s clock first: it appears to be {clocks.format_skew(clock_error)} the actual time"
     )
     return [
         finding
@@ -90,7 +90,7 @@ def _check_certificates_at(member: MemberEvidence, clock: float) -> list[Finding
                 (
                     "certificate-not-yet-valid",
                     "danger",
-                    f"certificate {name} is not valid for another {hours:.1f} hours{_CHECK_CLOCK_HINT}",
+                    (f"certificate {name} is not valid yet and becomes valid in {hours:.1f} hours{_CHECK_CLOCK_HINT}"),
                 )
             )
         elif days < EXPIRES_SOON_DAYS:
@@ -102,7 +102,6 @@ def _check_certificates_at(member: MemberEvidence, clock: float) -> list[Finding
 
 
 def _host_findings(survey: Survey) -> list[Finding]:
-    """Return findings for hosts that are unreachable, cannot be inspected, lack Python or have a wrong clock."""
     findings = [
         Finding(
             code="host-unreachable",
@@ -128,8 +127,8 @@ def _host_findings(survey: Survey) -> list[Finding]:
             code="no-python",
             level="info",
             subject=host.name,
-            text=f"{host.why_bare or 'Python is not installed'}, so the db is read in full only during a recovery; "
-            "install python3",
+            text=f"{host.why_bare or 'Python is not installed'}, so the db cannot be fully checked until you "
+            "run a recovery; install python3",
         )
         for host in survey.hosts
         if not host.python
@@ -157,7 +156,7 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
                 code="auth-enabled",
                 level="info",
                 subject="cluster",
-                text=f"the members' hashes were not compared: {denied}",
+                text=f"the members' data hashes were not compared: {denied}",
             )
         )
     for member in survey.members:
@@ -198,9 +197,9 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
         if member in cluster.counted and (count := max_unconfirmed_writes(member, survey.untied)):
             last_writes = "last writes" if may_include_bump(count) else f"last {count} writes"
             text = (
-                f"the member is so far behind that its WAL no longer overlaps the others, and its {last_writes} were "
-                "not found on the other members. Either those keys were changed or deleted later, or the other "
-                "members were rolled back. Back up this member's data before you start it"
+                "this member lags so far that its WAL no longer overlaps the other members' WALs, and its "
+                f"{last_writes} were not found in their dbs. Either the affected keys were later changed or "
+                "deleted, or the other members were rolled back. Back up this member's data before you start it"
             )
             findings.append(Finding(code="writes-not-confirmed", level="info", subject=member.name, text=text))
         if member.reachable or not any(host.unreachable for host in survey.hosts if host.name == member.host):
@@ -227,7 +226,7 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
                     code="process-holds-files",
                     level="warning",
                     subject=member.name,
-                    text=f"{text}, so they may change during the survey",
+                    text=f"{text}, so the files may change during the survey",
                 )
             )
     alarms = sorted({alarm for member in survey.members if member.readable_db for alarm in member.readable_db.alarms})

@@ -13,7 +13,7 @@ from requorum.verdict.codes import Refusal
 
 
 def find_refusals(survey: Survey, cluster: ClusterView, kind: str) -> tuple[Refusal, Refusal]:
-    """Return the refusal for the verdict's own action, and the refusal for a rebuild.
+    """Return why the recommended recovery is refused, and why a rebuild is refused.
 
     An empty :class:`Refusal` means that the action is allowed. Both are empty if the cluster needs no recovery.
     """

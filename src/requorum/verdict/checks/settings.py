@@ -107,7 +107,7 @@ def is_unknown_to(setting: Setting, version: str) -> bool:
 
 
 def _release_that_added(setting: Setting, version: str) -> str:
-    """Return the later patch release of ``version`` that added ``setting``.
+    """Return the release that added ``setting`` if it is a newer patch of the same minor version as ``version``.
 
     Return an empty string if there is no such release, or if ``version`` has no patch number.
     """
@@ -119,7 +119,7 @@ def _release_that_added(setting: Setting, version: str) -> str:
 
 
 def _drop_irrelevant_hazards(config: MemberConfig, version: str) -> MemberConfig:
-    """Return ``config`` without the hazards for settings that etcd ``version`` never reads."""
+    """Return ``config`` without the warnings about settings that etcd ``version`` never reads."""
     unread = {setting.name for setting in config.settings if setting.known_in and is_unknown_to(setting, version)}
     return replace(config, hazards=tuple(hazard for hazard in config.hazards if hazard.flag not in unread))
 
@@ -165,7 +165,6 @@ def _check_unknown_settings(member: MemberEvidence, config: MemberConfig, survey
 
 
 def _check_quota(member: MemberEvidence, config: MemberConfig) -> list[Finding]:
-    """Return a finding if the db has reached its quota or is close to it."""
     db = member.readable_db
     if db is None or config.quota <= 0 or db.total_size < config.quota * NEARLY_FULL_RATIO:
         return []

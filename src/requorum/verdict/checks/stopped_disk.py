@@ -1,9 +1,9 @@
 """Decide whether a member that is not serving has data that the live cluster lacks.
 
 A running quorum can lack acknowledged writes if its disks were wiped, rolled back or restored. A stopped member may
-then have the last copy. The verdict and every procedure that would set its data aside share this check.
+then have the last copy, so both the verdict and every procedure that would set that copy aside use this check.
 
-Only committed data counts. An uncommitted WAL tail is normal after a leader crashes.
+Uncommitted entries are ignored, because a crashed leader normally leaves some at the end of its WAL.
 """
 
 from collections.abc import Sequence
@@ -18,7 +18,7 @@ from requorum.evidence.timelines import cluster_restore_revision, find_fork_poin
 from requorum.verdict.cluster.wal_checks import is_running
 
 MAX_IN_FLIGHT = 16
-"""The revision difference that is tolerated between members, because writes continue while they are queried."""
+"""How many revisions apart two members may be merely because clients wrote between the two status requests."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,7 +43,7 @@ class _LiveCluster:
 
     @property
     def names(self) -> str:
-        return " and ".join(member.name for member in self.members)
+        return ", ".join(member.name for member in self.members)
 
     @property
     def revision(self) -> int:
@@ -71,7 +71,8 @@ class _LiveCluster:
     def restored_at(self) -> int:
         """The revision at which this cluster was restored.
 
-        Without a record of the rebuild, this is only a lower bound, and it can decrease after a compaction.
+        If requorum has no record of the restore, this is a lower bound derived from the members' data. Compaction can
+        make that bound less precise.
         """
         return max(self.recorded_restore, cluster_restore_revision(self.members))
 
@@ -84,9 +85,8 @@ class _LiveCluster:
 def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = True) -> DiskAhead | None:
     """Return evidence that ``member``'s disk is ahead of the live cluster, or None if there is none.
 
-    With ``estimate``, also report a disk that has writes after the revision at which the live cluster was restored.
-    Once
-    the rebuild has been cleaned up, only a lower bound on that revision is known, and compaction can decrease it.
+    If ``estimate`` is true, also report a disk with writes after the revision at which the live cluster was restored.
+    This can be a false alarm, because after ``requorum cleanup`` only a lower bound on that revision is known.
     """
     serving = [(peer, peer.status) for peer in survey.members if peer.status and peer.status.leader]
     if not serving or any(peer.name == member.name for peer, _ in serving):
@@ -103,7 +103,10 @@ def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = Tr
     forks = [index for other in running.members if (index := find_fork_point(member, other, survey.forks))]
     ahead = _check_commit(member, running, forks) or _check_revision(member, running)
     if ahead and is_running(member) and member.status is None and not forks:
-        caveat = "its etcd is running but not responding, and may have replicated writes after the others were queried"
+        caveat = (
+            "this member's etcd is running but not responding, and may have received writes after the other "
+            "members were queried"
+        )
         ahead = diverged or _possibly_ahead(
             member, "disk may be ahead", f"{ahead.detail}; {caveat}; stop that etcd and rerun the survey"
         )
@@ -163,8 +166,8 @@ def _committed_revision(member: MemberEvidence, db: DbEvidence) -> int:
 def _check_other_cluster(member: MemberEvidence, running: _LiveCluster, writes_since_restore: int) -> DiskAhead | None:
     """Check whether a disk from another cluster may be ahead of the live one.
 
-    Revisions are compared because the indexes of two clusters are unrelated. A cluster that was rebuilt from this disk
-    does not count as behind it.
+    Revisions are compared because the raft indexes of two clusters are unrelated. The disk is not reported if the live
+    cluster was rebuilt from it.
     """
     revision = _exact_revision(member)
     if writes_since_restore:
@@ -196,14 +199,14 @@ def _exact_revision(member: MemberEvidence) -> int:
 
 
 def _check_forced_fork(member: MemberEvidence, running: _LiveCluster, forks: Sequence[int]) -> DiskAhead | None:
-    """Detect ``--force-new-cluster`` from a WAL that diverges from the live cluster and lists more voters than it has."""
+    """Detect ``--force-new-cluster``: the member's WAL has diverged and lists more voters than the live cluster has."""
     wal, live_size = member.wal, max(len(status.members) for status in running.statuses)
     if not (forks and wal and wal.voter_sets and len(wal.voter_sets[-1].voters) > live_size > 0):
         return None
     text = (
-        f"the live {len(running.ids)}-member cluster ({running.names}) may have been started with --force-new-cluster: "
-        f"{member.name}'s WAL lists more members and diverges at entry {min(forks)}, with at most "
-        f"{_max_writes_from(member, min(forks))} writes since"
+        f"the live {len(running.ids)}-member cluster ({running.names}) may have been started with "
+        f"--force-new-cluster: {member.name}'s WAL lists more members and diverges at entry {min(forks)}, with "
+        f"at most {_max_writes_from(member, min(forks))} writes from that entry on"
     )
     return DiskAhead(code="forced", text=text, detail=text)
 
@@ -305,10 +308,10 @@ def _check_membership(member: MemberEvidence, running: _LiveCluster) -> DiskAhea
     return _possibly_ahead(
         member,
         "forced",
-        f"the WAL lists {len(voters)} voters, but the live cluster has {len(live_ids)} "
-        f"{'member' if len(live_ids) == 1 else 'members'} and does not include this one. That cluster may have "
-        "been started with --force-new-cluster or restored separately. First compare the data dirs with "
-        "`requorum survey DATA-DIR…`",
+        f"this member's WAL lists {len(voters)} voters, but the live cluster has {len(live_ids)} "
+        f"{'member' if len(live_ids) == 1 else 'members'} and does not include this one. The live cluster may "
+        "have been started with --force-new-cluster or restored separately. Before changing anything, compare "
+        "the data dirs with `requorum survey DATA-DIR…`",
     )
 
 
@@ -326,10 +329,8 @@ def _max_writes_from(member: MemberEvidence, first: int) -> int:
 
 
 def reason_to_keep_disk(survey: Survey, member: MemberEvidence) -> str:
-    """Return why the member's disk must be kept, or an empty string if it is not ahead of the live cluster.
-
-    A member that was powered off during a rebuild comes back with etcd running, so its db records cannot be compared.
-    An estimate alone must not block its replacement, which sets the data aside and deletes nothing.
-    """
+    """Return why the member's disk must be kept, or an empty string if it is not ahead of the live cluster."""
+    # A member that was powered off during a rebuild boots with etcd running, so its db cannot be compared. An estimated
+    # restore revision is too weak a reason to block its replacement, which sets the data aside and deletes nothing.
     ahead = ahead_of_live(survey, member, estimate=not is_running(member))
     return f"keep {member.name}'s disk: {ahead.detail}" if ahead else ""

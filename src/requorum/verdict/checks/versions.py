@@ -57,8 +57,8 @@ def upgrade_findings(survey: Survey, members: Sequence[MemberEvidence]) -> list[
         version = binary_version(member, survey)
         if _minors_ahead(data_version, version) == 1 and member.known_deployment:
             text = (
-                f"starting etcd {version} would upgrade the data from {data_version}; once all members have upgraded, "
-                f"etcd {data_version} can no longer open it"
+                f"starting etcd {version} would upgrade the data from {data_version}; once all members have "
+                f"upgraded, etcd {data_version} can no longer open the data"
             )
             if data_version == "3.5":
                 text += (
@@ -72,9 +72,9 @@ def upgrade_findings(survey: Survey, members: Sequence[MemberEvidence]) -> list[
 def refusal(survey: Survey, members: Sequence[MemberEvidence], *, as_is: bool) -> tuple[str, str]:
     """Return the message and hint for refusing incompatible etcd binaries, or two empty strings if they are compatible.
 
-    With ``as_is``, the next minor version is allowed, because that is etcd's normal upgrade. A rebuild needs at least
-    one member with binaries of the data's version, and leaves a partial upgrade as it was. Downgrading and skipping a
-    minor version are always refused.
+    Binaries may be one minor version newer than the data, as in a normal etcd upgrade. For a rebuild (``as_is`` is
+    false), at least one member must still have the data's version. Downgrading and skipping a minor version are always
+    refused.
     """
     data_version = data_minor(members)
     usable = [member for member in members if member.layout and not member.layout.obstacle]
@@ -95,7 +95,6 @@ def refusal(survey: Survey, members: Sequence[MemberEvidence], *, as_is: bool) -
 
 
 def _install_hint(data_version: str, members: Sequence[MemberEvidence]) -> str:
-    """Return a hint on how to provide ``members`` with etcd binaries that match the data's version."""
     instructions = {
         member.name: ""
         if member.known_deployment is None

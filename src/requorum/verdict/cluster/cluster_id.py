@@ -1,6 +1,7 @@
 """Choose the cluster to recover when the surveyed disks have different cluster IDs.
 
-The cluster with the most disks is chosen, unless it looks accidental or a disk of another cluster may be ahead of it.
+The cluster with the most disks is chosen, unless it appears to have been bootstrapped by accident or another cluster's
+disk may have newer data.
 """
 
 from collections import Counter
@@ -57,8 +58,7 @@ def choose_cluster(
             continue
         description = "a new one-member cluster" if wal.cluster_id in lone_clusters else "another cluster"
         text = (
-            f"excluded from the cluster: the WAL belongs to {description} (cluster ID {wal.cluster_id:x}, expected "
-            f"{leading[0]:x})"
+            f"disk excluded: its WAL belongs to {description} (cluster ID {wal.cluster_id:x}, expected {leading[0]:x})"
         )
         findings.append(Finding(code="other-cluster", level="danger", subject=name, text=text))
     if len(leading) > 1:
@@ -66,11 +66,15 @@ def choose_cluster(
         reason = f"the disks belong to different clusters, and {ids} are tied for the most disks"
         return leading[0], Reason("equal", reason), tuple(leading[1:])
     if ahead := _minority_member_ahead(survey, members, leading[0]):
-        origin = f"cluster {cluster_id_of(ahead):x}" if cluster_id_of(ahead) else "no WAL, different members"
+        origin = (
+            f"cluster {cluster_id_of(ahead):x}"
+            if cluster_id_of(ahead)
+            else "which has no WAL and lists different members"
+        )
         reason = (
             f"the disks belong to different clusters: most belong to {leading[0]:x}, but {ahead.name}'s disk "
-            f"({origin}) reaches a higher revision, up to {highest_revision(ahead)}; check whether a backup was "
-            "restored or the cluster was re-bootstrapped"
+            f"({origin}) may have newer data, up to revision {highest_revision(ahead)}; check whether a backup "
+            "was restored or the cluster was re-bootstrapped"
         )
         return leading[0], Reason("minority ahead", reason), (cluster_id_of(ahead),) if cluster_id_of(ahead) else ()
     if leading[0] in lone_clusters and expected > 1:
@@ -100,14 +104,13 @@ def _never_ran(cluster: int, wals: Iterable[LogEvidence]) -> bool:
 
 
 def _minority_member_ahead(survey: Survey, members: Sequence[MemberEvidence], chosen: int) -> MemberEvidence | None:
-    """Return the member whose disk is from another cluster of the same members and may be ahead of cluster ``chosen``.
+    """Return a member whose disk is from another cluster and may have newer data than cluster ``chosen``, or None.
 
-    Return None if there is none, or if the chosen cluster has a leader. If a serving cluster came from a restore, that
-    restore is taken to be intentional. A restored disk counts as belonging to these members whatever its peer URLs are.
+    A disk is considered only if it was restored from a snapshot or lists a member of ``chosen``.
     """
     has_leader = any(member.status and member.status.leader for member in members if cluster_id_of(member) == chosen)
     if has_leader:
-        return None
+        return None  # if a serving cluster came from a restore, assume that the restore was intentional
     names = {member.name for member in members if cluster_id_of(member) == chosen}
     ids = {peer.id for member in members if member.name in names for peer in _peers_on_disk(member)}
     revisions = [_certain_revision(member) for member in members if member.name in names]
@@ -144,13 +147,11 @@ def _lists_only_other_members(member: MemberEvidence, ids: Collection[int]) -> b
 
 
 def _peers_on_disk(member: MemberEvidence) -> tuple[Peer, ...]:
-    """Return the peers listed in the member's WAL and db."""
     wal_peers = member.wal.peers if member.wal else ()
     return (*wal_peers, *(member.readable_db.peers if member.readable_db else ()))
 
 
 def _was_restored(member: MemberEvidence) -> bool:
-    """Return whether the member's WAL shows a restore from a snapshot."""
     return member.wal is not None and bool(member.wal.restored_at)
 
 

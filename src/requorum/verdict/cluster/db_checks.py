@@ -17,16 +17,15 @@ from requorum.verdict.model import Finding
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DbChecks:
-    """The members whose dbs failed a check. Each dict maps a member name to the reason.
+    """The members whose dbs failed a consistency check. Each dict maps a member name to the reason.
 
-    - ``rejected``: the db is not used as evidence, and is at best a source of last resort.
+    - ``rejected``: the db is not trusted, and is offered for a rebuild only as a last resort.
     - ``unstartable``: the records are usable, but etcd must not be started on the db.
-    - ``altered``: unstartable dbs in which a record differs from what was written. A replay onto them may spread the
-      error.
-    - ``redundant``: rejected dbs whose records all exist in a trusted db, so that discarding them loses nothing.
+    - ``altered``: the db is unstartable because a record differs from its WAL entry. A replay may spread the error.
+    - ``redundant``: the db is rejected, but a trusted db has all of its records.
     - ``restored_alone``: the db was restored from a snapshot whose data the other members lack.
     - ``restored_and_joined``: the member was restored separately, and then received entries from the others.
-    - ``forced``: the member was forced into a new cluster, and its WAL does not show what it wrote afterward.
+    - ``forced``: the member ran with ``--force-new-cluster``, and its WAL does not show all writes since then.
     """
 
     rejected: dict[str, str]
@@ -39,7 +38,7 @@ class DbChecks:
 
     @property
     def unbounded(self) -> Doubt | None:
-        """The reason why a member with a failed db may have acknowledged writes that the others lack, or None."""
+        """The reason why a member whose db failed a check may have acknowledged writes that the others lack, or None."""
         for name, reason in self.restored_alone.items():
             return Reason("restored-alone", f"{name}: {reason}")
         if self.restored_and_joined:
@@ -59,7 +58,7 @@ class DbChecks:
 
     @property
     def contradicted(self) -> frozenset[str]:
-        """The names of the members whose dbs are rejected or unstartable."""
+        """The names of the members whose dbs failed a consistency check."""
         return frozenset((*self.rejected, *self.unstartable))
 
     def findings(self) -> tuple[Finding, ...]:
@@ -86,10 +85,10 @@ def check_dbs(
             continue
         alignment = db.alignment
         if alignment is not None and alignment.kind == "refuted":
-            rejected[member.name] = f"the db was not produced by this WAL ({alignment.why})"
+            rejected[member.name] = f"replaying the WAL cannot produce this db ({alignment.why})"
         elif alignment is not None and alignment.kind == "altered":
             altered[member.name] = unstartable[member.name] = (
-                f"the db contains data that differs from what the WAL wrote ({alignment.why})"
+                f"the db's data does not match the WAL entries ({alignment.why})"
             )
         elif alignment is not None and alignment.kind == "moved":
             direction = "behind" if db.consistent_index < alignment.index else "ahead of"
@@ -100,7 +99,7 @@ def check_dbs(
         elif alignment is not None and alignment.kind == "unclear":
             unstartable[member.name] = (
                 f"the db's consistent index {db.consistent_index} does not match its data, which ends at entry "
-                f"{alignment.index} or at a later entry with identical writes ({alignment.why})"
+                f"{alignment.index} or at a later entry that wrote the same values ({alignment.why})"
             )
         elif not (alignment is not None and alignment.kind in ("records", "start")):
             reason = _check_index_beyond_wals(member, db, members)
@@ -114,7 +113,7 @@ def check_dbs(
         if reason and alignment is not None and alignment.kind in ("records", "moved", "unclear"):
             unstartable.setdefault(member.name, reason)
         elif reason:
-            rejected.setdefault(member.name, f"the db was not produced by this WAL ({reason})")
+            rejected.setdefault(member.name, f"replaying the WAL cannot produce this db ({reason})")
         if reason := _check_term(member.wal, db) or _check_storage_version(db):
             unstartable.setdefault(member.name, reason)
     sound = [member for member in members if member.sound_db and member.name not in rejected]
@@ -154,10 +153,10 @@ def check_dbs(
 
 
 def _was_forced(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
-    """Return whether the member's db marks current voters as removed, and its WAL is missing or incomplete.
+    """Return whether a member appears to have run with ``--force-new-cluster`` and has no complete WAL.
 
-    The voters come from the most up-to-date WAL of the other members. A db lags behind the acknowledged writes, so
-    without a complete WAL the member's last writes are unknown.
+    The sign is that its db marks members as removed that are still voters in the other members' most up-to-date WAL. A
+    db is flushed only periodically, so without a complete WAL the member's last acknowledged writes are unknown.
     """
     db, wal = member.readable_db, member.wal
     others = [other.wal for other in members if other is not member and other.wal]
@@ -168,9 +167,9 @@ def _was_forced(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bo
 
 
 def _joined_after_restore(member: MemberEvidence, members: Sequence[MemberEvidence], reason: str) -> bool:
-    """Return whether a member received entries after it was restored separately or given a db of another incarnation.
+    """Return whether a member received raft entries after it alone was restored or given an unrelated db.
 
-    The bootstrap entries, one per member, do not count, because they are not client writes.
+    Bootstrap entries are ignored, because they are not client writes.
     """
     wal, db = member.wal, member.sound_db
     if wal:
@@ -196,15 +195,15 @@ def _check_restored_alone(
     others_empty = all(other.readable_db.revision < 2 for other in others if other.readable_db)
     if reached and others_empty and member.wal is None and _unbumped_revision(member) > 1:
         return (
-            f"the db reaches revision {_unbumped_revision(member)} and has no WAL, while the "
-            "other members' dbs are still empty"
+            f"this member has a db at revision {_unbumped_revision(member)} but no WAL, while the other "
+            "members' dbs are still empty"
         )
     if not snapshot_revision or not reached or not _check_separate_restore(member, others):
         return ""
     if snapshot_revision > reached:
         return (
-            "the db was restored from a snapshot that the other members lack: the snapshot is at revision "
-            f"{snapshot_revision} or later, but they started empty and have only reached revision {reached}"
+            f"the db was restored from a snapshot at revision {snapshot_revision} or later, but the other "
+            f"members started empty and have only reached revision {reached}"
         )
     if others_empty:
         return (
@@ -229,7 +228,7 @@ def _check_restored_alone(
 
 
 def _unbumped_revision(member: MemberEvidence) -> int:
-    """Return the revision after replaying the member's WAL, minus any revision bump, or 0 without a sound db."""
+    """Return the revision after WAL replay, minus any revision bump, or 0 if the db is missing or damaged."""
     db = member.sound_db
     return max(db.revision, member.replay.revision if member.replay else 0) - db.bumped if db else 0
 
@@ -263,7 +262,7 @@ def describe_separate_restore(wal: LogEvidence | Unknown, others: Sequence[LogEv
 
 
 def _check_separate_restore(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str:
-    """Return a message if the member was restored while others started empty. Use its db if it has no WAL."""
+    """Return a message if the member's WAL (or else its db) shows a restore while other members started empty."""
     others = [other.wal for other in members if other is not member and other.wal]
     if member.wal or not member_restore_revision(member, count_bootstrap_entries(members)):
         return describe_separate_restore(member.log, others)
@@ -296,9 +295,9 @@ def _check_index_beyond_wals(member: MemberEvidence, db: DbEvidence, members: Se
 
 
 def _check_compact_revision(member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence]) -> str:
-    """Return a message if the db's compact revision is after its last record and no WAL or other db confirms it.
+    """Return a message if the db's compact revision is after its last record and appears in no WAL or other db.
 
-    etcd would open the store at that revision.
+    etcd would adopt that unconfirmed value as the store's current revision.
     """
     if db.revision == db.last_revision or (db.last_revision < 2 and db.revision < 2):
         return ""
@@ -318,8 +317,8 @@ def _check_compact_revision(member: MemberEvidence, db: DbEvidence, members: Seq
 def _check_member_list(member: MemberEvidence, db: DbEvidence) -> str:
     """Return a message if the member lists of the db and the WAL have no member in common.
 
-    The index cannot distinguish two restores, because every three-member restore ends at entry 3. Also, etcd 3.6 and
-    later crash if the WAL changes a member that the db does not list.
+    This detects a db and a WAL from two different restores. Their indexes would match, because every restore writes one
+    entry per member. etcd 3.6 and later crash if a WAL entry changes a member that the db does not list.
     """
     if member.wal is None:
         return ""
@@ -364,8 +363,8 @@ def _check_storage_version(db: DbEvidence) -> str:
 def _compaction_outliers(members: Sequence[MemberEvidence]) -> list[tuple[str, str]]:
     """Return (member name, reason) for each db with an implausible compact revision.
 
-    A compact revision is implausible if no other db or WAL has it, two other dbs agree on a different one, and no entry
-    between them explains the difference. etcd would resume compacting at the wrong revision.
+    The value is implausible if no other db or WAL has it, two other dbs agree on a different one, and replication lag
+    cannot explain the difference. On such a db, etcd would resume compacting at the wrong revision.
     """
     dbs = {member.name: member.readable_db for member in members if member.readable_db}
     wals = [member.wal for member in members if member.wal]
@@ -387,9 +386,9 @@ def _compaction_outliers(members: Sequence[MemberEvidence]) -> list[tuple[str, s
 def _compactions_conflict(
     db: DbEvidence, other: DbEvidence, wal_compactions: Collection[int], wals: Sequence[LogEvidence]
 ) -> bool:
-    """Return whether no entry between the indexes of two dbs can explain their different compact revisions.
+    """Return whether two dbs' compact revisions differ in a way that replication lag cannot explain.
 
-    The compact revision never decreases, and a WAL that covers all entries between the two lists their compactions.
+    Either the newer db has the lower compact revision, or a WAL that spans both dbs' indexes lacks that compaction.
     """
     first, last = sorted((db.consistent_index, other.consistent_index))
     lower, higher = (db, other) if db.consistent_index <= other.consistent_index else (other, db)
@@ -417,15 +416,15 @@ _SHARED_METADATA: tuple[tuple[str, _Getter, bool], ...] = (
         True,
     ),
 )
-"""The metadata on which the dbs of a cluster agree, unless an entry between their indexes changes it.
+"""The metadata that all dbs of a cluster must agree on when they have applied the same entries.
 
-Each item is (label, getter, whether it concerns membership). A getter returns None if the db lacks the value: etcd 3.4
-stores no raft configuration in its db, and runs alongside 3.5 during an upgrade.
+Each item is (label, getter, whether it concerns membership). A getter returns None if the db lacks the value. For
+example, etcd 3.4 stores no raft configuration, and runs alongside 3.5 during an upgrade.
 """
 
 
 def _metadata_outliers(members: Sequence[MemberEvidence]) -> list[tuple[str, str]]:
-    """Return (member name, reason) for each db whose metadata differs from the majority of three or more dbs."""
+    """Return (member name, reason) for each db whose metadata differs from the majority's. Needs at least three dbs."""
     dbs = {member.name: member.readable_db for member in members if member.readable_db}
     if len(dbs) < 3 or _metadata_may_have_changed(members):
         return []
@@ -444,9 +443,9 @@ def _metadata_outliers(members: Sequence[MemberEvidence]) -> list[tuple[str, str
 
 
 def _lists_extra_members(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
-    """Return whether the member's db is ahead of every WAL and lists a strict superset of their members.
+    """Return whether the member's db is ahead of every WAL and lists a strict superset of the WALs' members.
 
-    The entries that added the extra members were then lost when disks were wiped or rolled back.
+    This happens if the entries that added the extra members were lost when disks were wiped or rolled back.
     """
     wals = [other.wal for other in members if other.wal and other.wal.voter_sets]
     if member.readable_db is None or not wals:

@@ -1,8 +1,8 @@
 """Detect a member that was started with ``--force-new-cluster``, and decide whether it may have dropped writes.
 
 The flag removes all other voters and discards the entries that the member does not know to be committed. A quorum of
-the former voters may have acknowledged those entries. The member is a quorum by itself afterward, but that proves
-nothing about them.
+the former voters may have acknowledged those entries. So although the member is now a quorum by itself, its WAL alone
+cannot prove that no write was lost.
 """
 
 from collections.abc import Iterable, Sequence
@@ -58,7 +58,7 @@ def find_forced_split(member: MemberEvidence, others: Iterable[MemberEvidence]) 
                 and len(voters) > 1
                 and other_wal.last_index < first_set.index
             ):
-                since = f"since before its WAL begins (entry {first_set.index})"
+                since = f"since before its oldest WAL entry ({first_set.index})"
                 return ForcedSplit(
                     former_voters=voters,
                     description=f"has been the only voter {since}, but {other.name} has no record of that change",
@@ -118,7 +118,7 @@ def initial_member_ids(members: Iterable[MemberEvidence]) -> set[int]:
 
 
 def _continues_after_split(member: MemberEvidence, split: ForcedSplit, head: MemberEvidence) -> bool:
-    """Return whether ``member`` is a former voter with entries, from the split on, that ``head`` never received."""
+    """Return whether ``member`` is a former voter that has entries from ``split.index`` on that ``head`` lacks."""
     wal, head_wal = member.wal, head.wal
     if wal is None or head_wal is None or wal.member_id not in split.former_voters:
         return False
@@ -134,10 +134,10 @@ def _continues_after_split(member: MemberEvidence, split: ForcedSplit, head: Mem
 
 
 def check_forced_head(cluster: ClusterView, members: Sequence[MemberEvidence]) -> Doubt | None:
-    """Return a doubt if ``--force-new-cluster`` may have dropped acknowledged writes from the most up-to-date WAL.
+    """Return why ``--force-new-cluster`` may have dropped acknowledged writes from the most up-to-date WAL, or None.
 
-    To rule that out, enough former voters must have complete WALs. Any entries that they have after the split belong to
-    another timeline.
+    To rule that out, at least half of the former voters must have complete WALs. Entries that they wrote after being
+    removed are treated as a separate timeline.
     """
     head = cluster.head
     others = [
@@ -161,8 +161,8 @@ def check_forced_head(cluster: ClusterView, members: Sequence[MemberEvidence]) -
     if len(split.former_voters) - len(lacking) < majority(len(split.former_voters)):
         return Reason(
             "forced-member",
-            f"{head.name} {split.description}; some former voters' disks were rolled back and their earlier contents "
-            f"are unknown: a quorum once had entry {committed}, but the WAL ends before it on "
+            f"{head.name} {split.description}; some former voters' disks were rolled back and their earlier "
+            f"contents are unknown: a quorum once had entry {committed}, but it is now missing from the WAL on "
             f"{' and '.join(lacking)}",
         )
     complete = voters_with_complete_wals(others, split.former_voters, initial_member_ids(members))
@@ -171,23 +171,24 @@ def check_forced_head(cluster: ClusterView, members: Sequence[MemberEvidence]) -
     if ahead and len(split.former_voters) - len(not_ahead) >= majority(len(split.former_voters)):
         return Reason(
             "forced-member",
-            f"{head.name} {split.description}; later entries on {' and '.join(sorted(member.name for member in ahead))} "
-            f"never reached {head.name}, and no quorum elected it in its later terms",
+            f"{head.name} {split.description}; {head.name} then became leader without a quorum of the former "
+            "voters, and never received the newer entries on "
+            f"{' and '.join(sorted(member.name for member in ahead))}",
         )
     required = read_quorum(len(split.former_voters))
     if len(complete) >= required:
         return None
     return Reason(
         "forced-member",
-        f"{head.name} {split.description}; it discarded any entries that it did not know to be committed, and too few "
-        f"former voters have a complete WAL to show which ({len(complete)} found, {required} needed)",
+        f"{head.name} {split.description}; this may have discarded acknowledged writes, and too few former "
+        f"voters have a complete WAL to rule that out ({len(complete)} found, {required} needed)",
     )
 
 
 def describe_forced_live_member(stopped: Sequence[MemberEvidence], serving: Sequence[MemberEvidence]) -> str:
-    """Describe a serving member that may have been forced into a one-member cluster, or return an empty string.
+    """Describe a serving member that may have been started with ``--force-new-cluster``, or return an empty string.
 
-    The member is reported only if a stopped member may have writes that it lacks.
+    Nothing is reported unless a stopped member may have writes that the serving member lacks.
     """
     for member in serving:
         split = find_forced_split(member, stopped)
@@ -196,7 +197,7 @@ def describe_forced_live_member(stopped: Sequence[MemberEvidence], serving: Sequ
         others = [other for other in stopped if other.wal is None or other.wal.member_id in split.former_voters]
         if others:
             return (
-                f"{member.name} is serving as a one-member cluster and may have been forced into it: it "
+                f"{member.name} is serving alone and may have been forcibly split from the cluster: it "
                 f"{split.description}; {' and '.join(other.name for other in others)} may have writes that "
                 f"{member.name} lacks"
             )

@@ -18,7 +18,7 @@ class Identities:
 
     - ``same_disk``: members that use another member's files, each with that member's name.
     - ``copies``: members whose disk has another member's ID, each with an explanation. They must never be started.
-    - ``extra_copies``: the copies that are also excluded from the proof, because they do not represent that member ID.
+    - ``extra_copies``: the copies that the quorum proof ignores, because it uses at most one disk per member ID.
     - ``moved``: members whose configured peer URLs differ from the registered ones, each with the registered URLs.
     """
 
@@ -84,9 +84,9 @@ def _normalize_peer(peer: Peer) -> Peer:
 
 
 def _find_shared_disks(members: Sequence[MemberEvidence], findings: list[Finding]) -> dict[str, str]:
-    """Map each member that uses another member's files to that member's name, and append a finding for it.
+    """Map the name of each member that uses another member's files to the owner's name, and append a finding.
 
-    A shared disk is attributed to the member whose ID it carries.
+    The owner is the member whose ID is stored in the files.
     """
     same_disk: dict[str, str] = {}
     file_owners: dict[str, MemberEvidence] = {}
@@ -95,7 +95,7 @@ def _find_shared_disks(members: Sequence[MemberEvidence], findings: list[Finding
         other = next((file_owners[file] for file in member.disk if file in file_owners), None)
         if other:
             same_disk[member.name] = other.name
-            text = f"this member uses the same files as {other.name}, so the two count as one disk"
+            text = f"this member uses the same files as {other.name}, so the two have only one copy of the data"
             if other.name == member.name:
                 text = (
                     f"hosts {other.host} and {member.host} refer to the same member; correct one of them in the "
@@ -120,9 +120,9 @@ def _owns_disk(member: MemberEvidence, peers: dict[int, Peer]) -> bool:
 def _find_copies(
     members: Sequence[MemberEvidence], peers: dict[int, Peer], findings: list[Finding]
 ) -> tuple[dict[str, str], frozenset[str]]:
-    """Return the members whose disk has another member's ID, and the subset that does not represent that ID.
+    """Return the members whose disk has another member's ID, and those of them that the quorum proof must ignore.
 
-    If the owner of an ID is unknown, the disk with the most up-to-date WAL represents it.
+    For each ID, the proof uses the owner's disk or, if the owner is unknown, the disk with the most up-to-date WAL.
     """
     holders: dict[tuple[int, int], list[MemberEvidence]] = defaultdict(list)
     for member in members:
@@ -154,7 +154,7 @@ def _find_copies(
                 code="copied-disk",
                 level="danger",
                 subject=name,
-                text=f"{reason}; the copies count as one member, and you must never start more than one of them",
+                text=f"{reason}; etcd sees these disks as the same member, so never start more than one of them",
             )
         )
     return copies, frozenset(extra_copies)

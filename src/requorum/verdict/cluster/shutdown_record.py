@@ -10,7 +10,7 @@ from requorum.verdict.model import Finding
 
 
 def latest_record(members: Sequence[MemberEvidence]) -> ShutdownRecord | None:
-    """Return the latest shutdown record for these members, or None. The record is closed if any copy of it is closed."""
+    """Return the latest shutdown record, or None. If copies differ, prefer one that shows that the cluster restarted."""
     copies = [
         copy
         for member in members
@@ -31,10 +31,7 @@ def active_record(members: Sequence[MemberEvidence]) -> ShutdownRecord | None:
 
 
 def _applies_to(record: ShutdownRecord, member: MemberEvidence) -> bool:
-    """Return whether a shutdown record applies to the member.
-
-    It matches by cluster ID, or by peer URLs in case the disk was swapped.
-    """
+    """Return whether a shutdown record matches the member's cluster ID or, in case of a disk swap, its peer URLs."""
     if member.wal and member.wal.cluster_id == record.cluster_id:
         return True
     disk = record.disk(member.name)
@@ -50,9 +47,10 @@ def without_records(survey: Survey) -> Survey:
 
 
 def accept_short_wals(survey: Survey) -> Survey:
-    """Return the survey with short WAL files marked as clean, provided that every disk matches the shutdown record.
+    """Return the survey with undersized WAL files marked as intact, if every disk matches the shutdown record.
 
-    Such a file has lost no entries: etcd was stopped while opening it, before it had preallocated the space again.
+    At startup, etcd trims the last WAL file and preallocates it again. If etcd is stopped in between, the file looks
+    truncated but has lost no entries.
     """
     record = active_record(survey.members)
     if not record or not all(is_unchanged(member, record) for member in survey.members):
@@ -135,7 +133,7 @@ def _describe_damage(wal: LogEvidence, db: DbEvidence) -> str:
     if wal.refusals or not (wal.end_is_read or wal.end == SHORT_END):
         return ": ".join(["the WAL is damaged", *wal.refusals[:1]])
     if db.alignment and db.alignment.kind in ("altered", "refuted"):
-        return "the db contains records that the WAL did not write"
+        return "the db contains records that do not match the WAL entries"
     return ""
 
 
@@ -152,7 +150,8 @@ def swapped_disks_hint(survey: Survey) -> str:
         return ""
     swaps = ", ".join(f"{name} has {owner}'s disk" for name, owner in swapped.items())
     return (
-        f"disks were swapped ({swaps}); return each disk to its member, then try `requorum startup` before a recovery"
+        f"disks were swapped ({swaps}); return each disk to its member, then try `requorum startup` before "
+        "resorting to a recovery"
     )
 
 
@@ -188,7 +187,7 @@ def findings(survey: Survey) -> Iterator[Finding]:
         if accept_short_wals(survey) != survey:
             text = (
                 "a WAL file is truncated, but every disk matches the shutdown record; try `requorum startup` "
-                "before a recovery"
+                "before resorting to a recovery"
             )
             yield Finding(code="shutdown-covers-truncation", level="warning", subject="cluster", text=text)
         if record.snapshots and not any(member.status for member in survey.members):

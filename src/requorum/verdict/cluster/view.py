@@ -39,7 +39,7 @@ class ClusterView:
       acknowledged writes.
     - ``unsurveyed``: the voters that match no surveyed host.
     - ``ambiguous``: why it is unclear which cluster to recover.
-    - ``diverged``: the members whose db was outvoted or rejected. Their WALs can still count.
+    - ``diverged``: the members whose db differs from the majority's or is untrusted. Their WALs may still be used.
     - ``unbounded``: why a member may have acknowledged an unknown number of writes that the others lack.
     - ``with_unique_writes``: the members with writes that the others lack, although no WAL shows a fork.
     - ``head``: the member with the most up-to-date WAL of this timeline.
@@ -85,7 +85,7 @@ class ClusterView:
         return self.voter_sets[-1].voters if self.voter_sets else ()
 
     def fully_read_voters(self, voters: Sequence[int]) -> set[int]:
-        """Return the IDs of the ``voters`` whose WALs were read to the end and count toward the proof."""
+        """Return the IDs of the ``voters`` whose WALs were read to the end and are trusted for the quorum proof."""
         return {
             member_id(member)
             for member in self.counted
@@ -193,8 +193,8 @@ def _members_in_other_clusters(
 ) -> dict[int, str]:
     """Return the names of this cluster's members whose disks now have another cluster's WAL, by original member ID.
 
-    This happens when a snapshot is restored by hand. A disk is identified by its configured peer URLs. A disk without a
-    configuration may have belonged to any voter whose disk is missing.
+    This happens when a snapshot is restored by hand. The original ID is looked up by the configured peer URLs. If the
+    configuration is unknown, the member is assigned the ID of any voter whose disk is missing.
     """
     peers = recorded_peers(cluster_members)
     clusters = {cluster_id_of(member) for member in cluster_members}
@@ -212,7 +212,6 @@ def _members_in_other_clusters(
 
 
 def _restrict_comparisons(compared: Sequence[Comparison], names: Collection[str]) -> list[Comparison]:
-    """Return the comparisons restricted to the members in ``names``."""
     return [
         replace(comparison, stands=tuple(result for result in comparison.stands if result.member in names))
         for comparison in compared
@@ -225,23 +224,22 @@ def _with_verified_dbs(members: Sequence[MemberEvidence]) -> list[MemberEvidence
 
 
 def _rolled_back_doubt(names: Sequence[str]) -> Doubt | None:
-    """Return a doubt about the members, if any, that seem to lag but have writes that the others lack."""
+    """Return why the loss is unknown if any lagging members (``names``) have writes that the others lack, or None."""
     if not names:
         return None
     return Reason(
         "quorum-rolled-back",
-        f"{' and '.join(names)} {'has' if len(names) == 1 else 'have'} writes that the other members lack; "
-        "those members continued after being rolled back or restored, so more acknowledged writes may be "
-        "missing",
+        f"{' and '.join(names)} {'has' if len(names) == 1 else 'have'} writes that the other members lack; the "
+        "others kept running after being rolled back or restored, so more acknowledged writes may be missing",
     )
 
 
 def _divergence_doubt(
     compared: Sequence[Comparison], minority: Sequence[str], counted: Sequence[MemberEvidence]
 ) -> Doubt | None:
-    """Return a doubt if members applied the same WAL with different results (etcd#13766, etcd#17780).
+    """Return why the loss is unknown if members applied the same WAL with different results, or None.
 
-    A db whose records differ only because it was damaged afterward raises no doubt.
+    See etcd#13766 and etcd#17780. Differences caused only by later damage to a db are ignored.
     """
     verified = {member.name for member in counted if member.readable_db and member.readable_db.of_its_log}
     for comparison in compared:
@@ -264,8 +262,8 @@ def _unsurveyed_voters(
 ) -> tuple[str, ...]:
     """Return the voters that match no surveyed host, by name if it is known and otherwise by hexadecimal ID.
 
-    A host with an excluded disk still matches, because it is fenced like the others. So does the host of an initial
-    member that was removed and wiped, because its ID can be derived from its peer URLs and the cluster token.
+    Only the host must be known, so that etcd can be fenced there. Its disk need not be usable. For an initial member
+    whose disk was wiped, the ID is derived from the host's peer URLs and the cluster token.
     """
     if not sets:
         return ()

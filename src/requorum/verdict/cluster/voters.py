@@ -50,7 +50,7 @@ def resolve_membership(
     for member in counted:
         peer_id = member_id(member)
         if current_ids and peer_id and peer_id not in current_ids and _was_ever_member(peer_id, counted):
-            text = f"excluded because this member (ID {peer_id:x}) was removed from the cluster"
+            text = f"disk excluded: this member (ID {peer_id:x}) was removed from the cluster"
             findings.append(Finding(code="member-removed", level="danger", subject=member.name, text=text))
             continue
         if applicable and peer_id in applicable[-1].learners:
@@ -66,7 +66,7 @@ def resolve_membership(
 def _with_db_ahead_of_wal(counted: Sequence[MemberEvidence]) -> set[str]:
     """Return the names of the members whose db is ahead of their WAL.
 
-    They are never started as is, so the outdated voter sets in their WALs cannot take effect.
+    etcd is never restarted on these files, so the outdated voter sets in their WALs cannot take effect.
     """
     return {
         member.name
@@ -78,8 +78,8 @@ def _with_db_ahead_of_wal(counted: Sequence[MemberEvidence]) -> set[str]:
 def _was_ever_member(peer_id: int, counted: Sequence[MemberEvidence]) -> bool:
     """Return whether any db or WAL shows that ``peer_id`` was once a member.
 
-    If none does, the member is unknown rather than removed. Either the others were re-bootstrapped or rolled back after
-    it joined, or its own WAL has lost the entry that added it.
+    An ID that appears nowhere must not be reported as removed. The entry that added it was lost, either from the
+    member's own WAL or because the other members were later re-bootstrapped or rolled back.
     """
     removed = {removed_id for other in counted if other.readable_db for removed_id in other.readable_db.removed}
     wals = [other.wal for other in counted if other.wal]
@@ -89,11 +89,9 @@ def _was_ever_member(peer_id: int, counted: Sequence[MemberEvidence]) -> bool:
 
 
 def _earlier_voter_sets(wals: Sequence[LogEvidence], applicable: Sequence[VoterSet]) -> list[VoterSet]:
-    """Return the voter sets older than ``applicable`` that a member would still start with.
-
-    Such a member does not know that the next change was committed. The most up-to-date WAL can lack these sets: without
-    its .snap file, its first voter set comes from the db, whose member list can be ahead of its index.
-    """
+    """Return the voter sets older than ``applicable`` that a member with an outdated commit index would start with."""
+    # The most up-to-date WAL can lack these sets. Without a .snap file, its first voter set is taken from the db, whose
+    # member list can be newer than its consistent index.
     by_voters: dict[tuple[int, ...], VoterSet] = {}
     for wal in wals:
         for voter_set, next_set in itertools.pairwise(wal.voter_sets):

@@ -1,10 +1,10 @@
-"""Decide which WALs count toward the quorum proof.
+"""Decide which WALs can be trusted to prove that no acknowledged write is missing (the quorum proof).
 
 An acknowledged write is in the WALs of a majority of voters, so any majority of complete WALs includes it. This assumes
-that each disk kept all fsynced data. A WAL therefore does not count if it was re-created, belongs to another member or
+that each disk kept all fsynced data. A WAL is therefore excluded if it was re-created, belongs to another member or
 timeline, or lacks entries that a quorum must have had.
 
-IDs cannot reveal a re-created WAL. They are derived from the configuration, so a wiped member gets the same ones again.
+Cluster and member IDs cannot reveal a re-created WAL, because etcd derives the same IDs from the same configuration.
 """
 
 import itertools
@@ -29,11 +29,10 @@ MAX_TORN_ENTRIES = 4096 // 24
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WalChecks:
-    """The WALs that do not count toward the quorum proof.
+    """The WALs that cannot be trusted to show which writes were acknowledged.
 
-    - ``excluded``: the reason for each exclusion, by member name.
-    - ``suspects``: the excluded members whose disks appear to have lost fsynced data, which the proof assumes cannot
-      happen.
+    - ``excluded``: why each such WAL is untrusted, by member name.
+    - ``suspects``: the members in ``excluded`` whose disks appear to have lost fsynced data.
     """
 
     excluded: dict[str, Exclusion]
@@ -59,15 +58,14 @@ def format_needed(count: int) -> str:
 def was_read_to_end(member: MemberEvidence) -> bool:
     """Return whether the member's WAL was read up to the last entry that the member wrote.
 
-    A WAL that ends before its own commit index or its db is incomplete, even if it ends cleanly. Its tail was lost or
-    never reached the disk.
+    A WAL that ends before its own commit index or the db's applied index is incomplete, even if it looks undamaged.
     """
     wal = member.wal
     return wal is not None and wal.end_is_read and max(wal.commit, _db_index(member)) <= wal.end_index
 
 
 def _db_index(member: MemberEvidence) -> int:
-    """Return the lower of the db's consistent index and the index that its records show, or 0 without a db."""
+    """Return the lower of the db's consistent index and the index of its last applied entry, or 0 without a db."""
     if member.readable_db is None:
         return 0
     return min(member.readable_db.applied_index, member.readable_db.consistent_index)
@@ -80,7 +78,7 @@ def check_wals(
     identities: Identities,
     in_other_cluster: Mapping[int, str],
 ) -> WalChecks:
-    """Find the WALs that do not count toward the proof for the timeline of ``head``.
+    """Find the WALs on the timeline of ``head`` that cannot be trusted to show which writes were acknowledged.
 
     ``in_other_cluster`` maps member IDs to names for the members whose disks now have another cluster's WAL.
     """
@@ -115,7 +113,7 @@ def check_wals(
             )
         elif longer_copy := _member_with_longer_copy(member, with_wals):
             exclusion = Reason(
-                "copy-ahead", f"the disk was rolled back, since {longer_copy} has a longer copy of this member's WAL"
+                "copy-ahead", f"the disk was rolled back ({longer_copy} has a longer copy of this member's WAL)"
             )
             findings.append(
                 Finding(
@@ -155,7 +153,7 @@ def check_wals(
 def _check_recreated(
     member: MemberEvidence, with_wals: Sequence[MemberEvidence], initial_ids: set[int]
 ) -> Exclusion | None:
-    """Return an exclusion if the WAL shows signs of being re-created after its member joined the cluster."""
+    """Return evidence that the WAL was re-created after its member joined the cluster, or None."""
     wal = member.wal
     assert wal
     others = [other.wal for other in with_wals if other is not member and other.wal]
@@ -168,8 +166,8 @@ def _check_recreated(
     if wal.born_term > 1 and member_id(member) in initial_ids:
         return Reason(
             "rejoined",
-            "the member was wiped and rejoined under its old ID (it is an initial member, but its WAL was "
-            f"created in term {wal.born_term})",
+            "the member was wiped and rejoined under its old ID (it has been a member since bootstrap, but its "
+            f"WAL was created in term {wal.born_term})",
         )
     return None
 
@@ -202,12 +200,12 @@ def _dir_with_longer_copy(member: MemberEvidence, min_index: int = 0) -> str:
 
 
 def _check_incarnation(member: MemberEvidence, with_wals: Sequence[MemberEvidence]) -> Exclusion | None:
-    """Return an exclusion if the member was restored separately from the others, or its db was not produced by its WAL."""
+    """Return a reason to distrust the WAL if the member was restored separately or has an unrelated db, or None."""
     if reason := describe_separate_restore(member.log, [other.log for other in with_wals if other is not member]):
         return Reason("restored", reason)
     alignment = member.sound_db.alignment if member.sound_db else None
     if alignment and alignment.kind == "refuted":
-        return Reason("db-not-from-wal", f"the member's db was not produced by this WAL ({alignment.why})")
+        return Reason("db-not-from-wal", f"replaying this WAL cannot produce the member's db ({alignment.why})")
     return None
 
 
@@ -221,11 +219,11 @@ def _check_lost_commit(
     """Find the members that may have lost a committed entry. Return their names and an explanation.
 
     If fewer than a quorum of voters can still have the entry, some disk has lost it. A lagging WAL looks the same as
-    one that lost its tail, so all ``candidates`` whose WALs end before the entry are named. If apparent torn writes are
-    enough to explain the shortfall, only the members with those are named.
+    one that lost its tail, so all ``candidates`` whose WALs end before the entry are returned. If the WALs that end in
+    a torn write would complete the quorum, only their members are returned.
 
-    Some members count as lacking the entry but are not named, because they are already left out of the proof: those in
-    ``recreated`` or ``in_other_cluster``, and those whose WAL ends before its own commit index or db.
+    Members that are already untrusted can lack the entry too, but are never returned. These are the ones in
+    ``recreated`` or ``in_other_cluster``, and those whose WAL is known to be incomplete.
     """
     committed, source = max(((known_commit(member), member.name) for member in with_wals), default=(0, ""))
     if not sets or not committed:
@@ -253,8 +251,8 @@ def _check_lost_commit(
     if torn and len(voters) - len(lacking_ids - {member_id(member) for member in torn}) >= majority(len(voters)):
         names = sorted(member.name for member in torn)
         return tuple(names), (
-            f"{premise} {_format_wals_end(names)} before it in an apparent torn write; the damage may have happened "
-            "after the write, and may hide more entries"
+            f"{premise} {_format_wals_end(names)} before that entry; this looks like a torn write, but may be "
+            "later damage that destroyed more entries"
         )
     suspects = sorted(complete)
     if not suspects:
@@ -265,13 +263,13 @@ def _check_lost_commit(
     )
     if others:
         return tuple(suspects), (
-            f"{premise} {_format_wals_end(suspects)} before it; the re-created, truncated or restored data on "
-            f"{' and '.join(others)} also lacks it; {' and '.join(suspects)} may have either lagged or lost "
-            "entries, and so cannot prove which writes were acknowledged"
+            f"{premise} {_format_wals_end(suspects)} earlier, as does the re-created, truncated or restored "
+            f"data on {' and '.join(others)}; {' and '.join(suspects)} may have lost entries rather than "
+            "lagged, and so cannot prove which writes were acknowledged"
         )
     return tuple(suspects), (
-        f"{premise} {_format_wals_end(suspects)} before it; these disks were rolled back (restored from an older image, or "
-        "truncated) and cannot prove which writes were acknowledged"
+        f"{premise} {_format_wals_end(suspects)} earlier; these disks were rolled back (restored from an older "
+        "image, or truncated) and cannot prove which writes were acknowledged"
     )
 
 
@@ -286,11 +284,10 @@ def _check_elections(
     sets: Sequence[VoterSet],
     head: MemberEvidence,
 ) -> tuple[tuple[str, ...], str]:
-    """Find an election in the WAL of ``head`` that had no valid quorum. Return the suspects and an explanation.
+    """Find an election in the WAL of ``head`` that needed invalid votes. Return those voters and an explanation.
 
-    A member never votes for a log that ends in an earlier term than its own (Raft paper, section 5.4.1). A vote cast by
-    a member with a wiped disk is not valid either. Only members in ``candidates`` are named as suspects, because the
-    rest are already excluded from the proof.
+    A vote is invalid if the voter's log ends in a later term than the candidate's (Raft paper, section 5.4.1), or if
+    the voter's disk was wiped. Only members in ``candidates`` are returned, because the rest are already untrusted.
     """
     if not sets or head.wal is None:
         return (), ""
@@ -313,8 +310,8 @@ def _check_elections(
             continue
         return tuple(sorted(set(ineligible.values()) & {member.name for member in candidates})), (
             "a disk was wiped or rolled back, and writes may have been acknowledged on two timelines: the "
-            f"leader of term {entries.term} had no quorum without {' and '.join(sorted(ineligible.values()))}, "
-            f"whose votes cannot have been valid (their WALs have a later term than {head.name}'s entry "
+            f"leader of term {entries.term} needed votes from {' and '.join(sorted(ineligible.values()))}, "
+            f"which could not validly vote for it (their WALs have a later term than {head.name}'s entry "
             f"{previous.last}, or were re-created in term {entries.term} or later)"
         )
     return (), ""
@@ -325,7 +322,6 @@ def _join_term(member: MemberEvidence) -> int:
 
 
 def _has_term_between(member: MemberEvidence, after: int, before: int) -> bool:
-    """Return whether the member's WAL has an entry with ``after < term < before``."""
     return member.wal is not None and any(after < entries.term < before for entries in member.wal.runs)
 
 
@@ -337,7 +333,7 @@ def is_running(member: MemberEvidence) -> bool:
 def may_have_reached(member: MemberEvidence, index: int) -> bool:
     """Return whether the unreadable tail of the member's WAL could extend to entry ``index``.
 
-    An apparent torn write hides at most one page, because etcd writes its WAL in pages.
+    etcd writes its WAL in pages, so a tail that looks like a torn write can hold at most one page of entries.
     """
     wal = member.wal
     if wal is None or wal.end == "clean":

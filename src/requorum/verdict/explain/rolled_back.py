@@ -1,6 +1,6 @@
-"""Report writes that a rollback set aside.
+"""Report writes that ``requorum rollback`` set aside.
 
-These writes are still on disk but are not part of any source, so every statement of the loss must mention them.
+These writes are still on disk, but a normal recovery does not restore them, so every loss message must mention them.
 """
 
 from collections.abc import Sequence
@@ -21,7 +21,7 @@ def writes_by_run(survey: Survey) -> dict[str, int]:
 
 
 def writes_missing_from(survey: Survey, source: Source | None) -> tuple[RolledBackWrites, ...]:
-    """Return the rolled-back writes that a rebuild from ``source`` would not restore. Pass None for a start as is."""
+    """Return the rolled-back writes that a rebuild from ``source``, or a plain restart if it is None, would omit."""
     lacking = _unrestored_writes(survey, [source.db] if source else [])
     for run in records_of(survey, source.db) if source else ():
         # Without its WAL, a db restores only the writes that it had applied.
@@ -89,8 +89,8 @@ def findings(survey: Survey) -> list[Finding]:
             code="writes-rolled-back",
             level="warning",
             subject="cluster",
-            text=f"the rollback of run {run} set aside {format_writes(count)} that no source includes; to restore "
-            f"that data, run `requorum rollback {quote(run)} --undo`",
+            text=f"the rollback of run {run} set aside {format_writes(count)} that no recovery source includes; "
+            f"to restore that data, run `requorum rollback {quote(run)} --undo`",
         )
         for run, count in writes_by_run(survey).items()
     ]

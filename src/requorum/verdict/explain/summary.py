@@ -33,7 +33,7 @@ class Headline:
 
 
 def summarize(survey: Survey, verdict: Verdict, named: Source | None = None) -> Headline:
-    """Summarize a verdict. If the operator has chosen a source, summarize the rebuild from that source instead."""
+    """Summarize a verdict or, if the operator chose the recovery source ``named``, the rebuild from that source."""
     if source := named or (verdict.source if verdict.kind == model.REBUILD else None):
         description = f"rebuild from {describe_source(source)}" + (f' (you chose "{source.id}")' if named else "")
         return _summarize_recovery(survey, verdict, description, source, source.modified)
@@ -85,7 +85,10 @@ def _describe_age(modified: str, now: str) -> str:
     if not modified:
         return "unknown (WAL entries have no timestamps)"
     elapsed = format_ago(modified, now)
-    return f"db file last modified {modified}{elapsed and f' ({elapsed})'}; copying it or a failed start also updates this time"
+    return (
+        f"db file last modified {modified}{elapsed and f' ({elapsed})'}; a file copy or failed start also updates "
+        "this time"
+    )
 
 
 def format_ago(then: str, now: str) -> str:

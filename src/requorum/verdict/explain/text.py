@@ -21,7 +21,7 @@ def describe_serving(names: Sequence[str]) -> str:
 
 
 def describe_source(source: Source) -> str:
-    """Return a readable name for a source, such as "m1's db and WAL"."""
+    """Return a readable name for a recovery source, such as "m1's db and WAL"."""
     if not source.db:
         return f"the WAL entries of {', '.join(dict.fromkeys(wal_slice.member for wal_slice in source.pieces))}"
     return {
@@ -68,8 +68,8 @@ def explain_quorum_proof(proof: QuorumProof | None) -> tuple[str, ...]:
         )
     if proof.voters and proof.read >= proof.needed and proof.unproven:
         lines.append(
-            f"{proof.read} of {proof.voters} voters' WALs were read to the end, but other evidence invalidates the "
-            "proof"
+            f"{proof.read} of {proof.voters} voters' WALs were read to the end, but other evidence shows that "
+            "acknowledged writes may still be missing"
         )
     elif proof.voters and proof.read >= proof.needed:
         scope = "write acknowledged on this timeline" if proof.elsewhere else "acknowledged write"
@@ -79,12 +79,12 @@ def explain_quorum_proof(proof: QuorumProof | None) -> tuple[str, ...]:
         )
     elif proof.voters:
         lines.append(
-            f"only {proof.read} of {proof.voters} voters' WALs were read to the end, but {format_needed(proof.needed)} "
-            "for a proof; the other voters may have had additional writes"
+            f"{proof.read} of {proof.voters} voters' WALs were read to the end, but "
+            f"{format_needed(proof.needed)} to rule out additional writes on the other voters"
         )
     if proof.may_surface:
         lines.append(
-            f"entry {proof.committed} is known to be committed; later entries may add at most "
+            f"entries up to {proof.committed} are known to be committed; the recovery may also apply up to "
             f"{proof.may_surface} unacknowledged {'write' if proof.may_surface == 1 else 'writes'}, as can "
             "happen after any leader change"
         )
@@ -106,16 +106,19 @@ def explain_start(start: StartAsIs, proof: QuorumProof | None) -> tuple[str, ...
         *unproven,
         *(f"lost: {text}" for text in (proof.elsewhere if proof is not None else ())),
         (
-            "the members to start form a majority of every possible voter set, and one of them has the most "
-            "up-to-date WAL"
+            "the members being started form a quorum in every raft configuration that may apply, and one of "
+            "them has the most up-to-date WAL"
         ),
-        f"starting {', '.join(start.first)} first ensures that an election needs the vote of the most up-to-date member",
+        (
+            f"starting {', '.join(start.first)} first ensures that no leader is elected without the most up-to-date "
+            "member's vote"
+        ),
         f"revision after the start: at least {start.revision}",
     )
 
 
 def explain_source(source: Source, loss_caveat: str = "") -> tuple[str, ...]:
-    """Return lines that explain how a source is built and which writes it loses."""
+    """Return lines that explain how a recovery source is built and which writes it lacks."""
     action = {
         model.OWN_LOG: f"replay entries {source.from_index + 1} to {source.to_index} of {source.member}'s WAL onto its db",
         model.MERGED_LOG: f"replay entries {source.from_index + 1} to {source.to_index} "

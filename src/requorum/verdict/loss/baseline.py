@@ -1,16 +1,15 @@
-"""Find the newest state on the surveyed disks, and count the writes that a source loses relative to it.
+"""Find the newest state on the surveyed disks, and count the writes that a recovery source lacks compared with it.
 
 Raft would continue from the most up-to-date WAL by (term, index), so that WAL defines the newest state. A source
-matches it up to some entry (Log Matching: two logs with the same term at an index are identical up to that index), and
-loses the writes after that entry.
+matches it up to some entry (raft's Log Matching property) and loses the writes after that entry.
 
-As far as a WAL can be replayed onto a db, the loss is the difference in revisions. Each later entry counts as one write
-if it may be a write or is unreadable. If anything is in doubt, the count is an upper bound and comes with the reason.
-Writes made on another timeline after the fork point are added to it.
+For entries that can be replayed onto a db, the loss is the difference in revisions. Each remaining entry adds one write
+unless it is known to write nothing. Writes on other timelines are added too. If the total is not exact, it is reported
+as an upper bound, with the reason.
 
-Every acknowledged write is in the WALs of a majority of voters. If a majority of the WALs were read to the end, no
-other write can therefore be lost. Otherwise the loss is reported as unproven. It then also includes the entries that
-only a deposed leader has, because they may have been acknowledged.
+Every acknowledged write is in the WALs of a majority of voters. So if a majority of the WALs were read to the end, the
+total covers every acknowledged write. Otherwise it is reported as unproven, and also includes the entries that only a
+deposed leader has, because they may have been acknowledged.
 """
 
 from dataclasses import dataclass, replace
@@ -64,9 +63,9 @@ class LossBaseline:
     - ``leftover_dirs``: the writes in leftover directories.
     - ``non_members``: the writes on disks of other clusters and of removed members. If the loss is proven, only the
       clusters that preceded or succeeded this one are included.
-    - ``unbounded``: why a disk may be the only one with an unknown number of acknowledged writes.
-    - ``ahead_of_repair``: the revision of a db that is ahead because etcd's repair truncated its WAL, and the resulting
-      doubt. It is (0, None) if there is no such db.
+    - ``unbounded``: why the number of lost writes has no upper bound.
+    - ``ahead_of_repair``: the revision of a db that is ahead because etcd's repair truncated its WAL, and an
+      explanation. It is (0, None) if there is no such db.
     - ``rebuild``: the members' records of the rebuild that created this cluster.
     - ``maybe_denied``: how many revisions up to ``state`` may not exist, because authentication may have denied the
       writes.
@@ -88,16 +87,15 @@ class LossBaseline:
 
     @property
     def reached_revision(self) -> int:
-        """The newest revision, excluding writes that authentication may have denied.
+        """The newest revision on the disks, excluding WAL writes that etcd may have rejected as unauthorized.
 
-        Snapshots and observed revisions are compared with this value, so that denied writes cannot hide that they are
-        ahead.
+        Including them could overstate the revision, so that a newer snapshot or ``--seen-revision`` would go unnoticed.
         """
         return self.state.revision - self.maybe_denied
 
     @property
     def doubt(self) -> Doubt | None:
-        """The reason why the loss is unproven, or None if it is proven."""
+        """The reason why the number of lost writes is unproven, or None if it is proven."""
         return self.unproven or self.unbounded
 
     @property
@@ -107,7 +105,7 @@ class LossBaseline:
 
 
 def compute_baseline(survey: Survey, cluster: ClusterView, merged_wals: tuple[MergedWal, ...]) -> LossBaseline:
-    """Compute the loss baseline from the cluster's members and from the leftover directories of all surveyed members."""
+    """Find the newest state in the cluster's data dirs and in the leftover directories of all surveyed members."""
     forks, members, compared, disjoint = survey.forks, survey.members, survey.compared, survey.untied
     wals = tuple(member.wal for member in cluster.counted if member.wal)
     head_wal = cluster.head_wal
@@ -259,11 +257,13 @@ def count_writes_after(baseline: LossBaseline, index: int) -> tuple[int, tuple[s
     unreadable = count(minus(later_entries, intact)) + count(baseline.unreadable_tails)
     reasons = []
     if unreadable:
-        reasons.append(f"each entry that is unreadable on every disk counts as one write ({unreadable} in total)")
+        reasons.append(
+            f"each entry that is unreadable on every disk is assumed to be one lost write ({unreadable} in total)"
+        )
     if count(possible_writes) > count(minus(later_entries, intact)):
         reasons.append(
-            "the count after a damaged entry is an upper bound: some transactions, deletes and lease operations "
-            "may not have added a revision"
+            "the number of writes after a damaged entry is an upper bound: some transactions, deletes and "
+            "lease operations may have changed no keys"
         )
     return count(possible_writes) + count(baseline.unreadable_tails), tuple(reasons)
 
@@ -280,7 +280,7 @@ def _uncontradicted_entries(wal: LogEvidence, head_wal: LogEvidence) -> IndexSet
 
 
 def compute_loss(source: StoreState, shared_index: int, baseline: LossBaseline) -> Loss:
-    """Return the loss of a source that is in state ``source`` and matches the baseline up to entry ``shared_index``."""
+    """Return the loss of recovering to state ``source``, which matches ``baseline`` up to entry ``shared_index``."""
     if baseline.wal is None:
         text = "no WAL is left to show what was written after the dbs were last saved"
         return (
@@ -304,9 +304,9 @@ def compute_loss(source: StoreState, shared_index: int, baseline: LossBaseline) 
         span = lost
         lost = revision_bumps.writes_between(baseline.state.revision - span, baseline.state.revision, baseline.rebuild)
         if lost < span:
-            caveats += ("revisions skipped by a later revision bump are not counted as writes",)
+            caveats += ("the number of lost writes excludes the revisions that a revision bump skipped",)
         if lost > baseline.state.index or revision_bumps.may_include_bump(lost):  # an entry adds at most one revision
-            caveats += ("the count is based on revisions, so it includes any unrecorded revision bump",)
+            caveats += ("the loss is computed from revision numbers, so an unrecorded revision bump would inflate it",)
     later_writes, reasons = count_writes_after(baseline, counted_to)
     lost += later_writes
     for divergent in baseline.divergent:

@@ -1,12 +1,12 @@
-"""Compute the loss a second time, with a different method and none of the code of the first computation.
+"""Compute the number of lost writes a second time, with a different method and no shared code.
 
-The first computation follows one timeline and counts the writes that come after a source. This one takes every intact
-entry on any disk and checks whether the chosen recovery includes it. A missing entry must either fit within the stated
-loss or be superseded: the log continued without it in a later term, and its own WAL does not mark it as committed. The
-records of the dbs are checked against the stated revision in the same way.
+The main computation follows one timeline and counts the writes after the recovered data ends. This one checks whether
+the recovery includes each intact entry on any disk. A missing entry must be covered by the reported loss, unless it was
+superseded: the log continued without it in a later term, and its own WAL does not mark it as committed. Each db's
+records are checked against the predicted revision in the same way.
 
-A snapshot's index may be from another incarnation of the cluster, so snapshots are compared by revision. A snapshot
-lacks a db's writes after their last shared revision, plus every entry that the db itself lacks.
+Snapshots are compared by revision, because their raft index may predate a restore or re-bootstrap. A snapshot's loss is
+the writes that the newest db has and the snapshot lacks, plus the WAL writes that this db has not applied.
 """
 
 from bisect import bisect_left, bisect_right
@@ -24,7 +24,7 @@ class _Choice:
     """The data that a proposed recovery would keep.
 
     The db of member ``base`` covers the entries up to index ``floor``. ``spans`` lists the later entries as (first,
-    last, term). ``at_most`` is the loss that the first computation stated.
+    last, term). ``at_most`` is the claimed maximum number of lost writes, which is being checked.
     """
 
     name: str
@@ -37,12 +37,10 @@ class _Choice:
 
     @property
     def end(self) -> int:
-        """The index of the last entry."""
         return max([self.floor, *(last for _, last, _ in self.spans)])
 
     @property
     def last_term(self) -> int:
-        """The term of the last entry."""
         return max(self.spans, key=lambda span: span[1], default=(0, 0, 0))[2]
 
     def term(self, index: int) -> int:
@@ -51,7 +49,7 @@ class _Choice:
 
 
 def cross_check_source(survey: Survey, source: Source, cluster: int = 0) -> str:
-    """Describe how a source loses more than its stated loss. Return an empty string if the two computations agree.
+    """Return a message if a rebuild from ``source`` would lose more than ``source.loss``, or else an empty string.
 
     A snapshot has no cluster ID, so ``cluster`` selects the disks to compare it with. 0 selects all disks.
     """
@@ -59,7 +57,7 @@ def cross_check_source(survey: Survey, source: Source, cluster: int = 0) -> str:
 
 
 def count_missed_writes(survey: Survey, source: Source, cluster: int = 0) -> int:
-    """Return the number of writes by which the cross-check exceeds the source's stated loss."""
+    """Return how many lost writes the cross-check finds beyond those reported in ``source.loss``."""
     count = _check_source(survey, source, cluster)[0]
     return max(count - source.loss.at_most, 0)
 
@@ -116,7 +114,7 @@ def _check_snapshot(survey: Survey, source: Source, cluster: int) -> tuple[int, 
 
 
 def cross_check_start(survey: Survey, start: StartAsIs) -> str:
-    """Describe the writes that a start as is would lose. Return an empty string if there are none."""
+    """Describe the writes that restarting the members on their existing data would lose, or return an empty string."""
     wals = [(member, member.wal) for member in survey.members if member.name in start.members and member.wal]
     if not wals:
         return ""
@@ -147,7 +145,7 @@ def _clip_terms(wal: LogEvidence, first: int, last: int) -> list[tuple[int, int,
 
 
 def _missing_writes(survey: Survey, choice: _Choice) -> tuple[dict[int, list[_Span]], set[str]]:
-    """Return the possible writes that the choice lacks, by term, and the members whose WALs contain them."""
+    """Return the possible writes that the proposed recovery lacks, by term, and the members whose WALs have them."""
     wals = [(member.name, member.wal) for member in survey.members if member.wal]
     base = next((wal for name, wal in wals if name == choice.base), None)
     cluster_wals = [wal for _, wal in wals if choice.cluster in (0, wal.cluster_id)]
@@ -187,8 +185,8 @@ def _check_choice(survey: Survey, choice: _Choice) -> tuple[int, str]:
 def _no_op_indexes(name: str, survey: Survey) -> list[int]:
     """Return the indexes in a member's WAL that wrote nothing, such as transactions whose condition failed.
 
-    Only exact replays onto a db that neither its own WAL nor the majority contradicts are used, and they must all
-    agree. A replay of another member's WAL counts for the entries that both WALs share.
+    An entry is returned only if every exact replay of it onto a trusted db wrote nothing. Replays of other members'
+    WALs are also used, for the entries that those WALs share with this one.
     """
     trusted = {
         member.name for member in survey.members if not (_is_contradicted(member) or _is_outvoted(member, survey))
@@ -234,7 +232,6 @@ def _shared_spans(name: str, other: str, survey: Survey) -> list[_Span]:
 
 
 def _is_contradicted(member: MemberEvidence) -> bool:
-    """Return whether the member's WAL contradicts its db."""
     alignment = member.readable_db.alignment if member.readable_db else None
     return alignment is not None and alignment.kind in ("refuted", "altered", "unclear")
 
@@ -258,17 +255,16 @@ def _missing_spans(
     unacknowledged_from: int,
     covered_to: int,
 ) -> Iterable[tuple[int, int, int]]:
-    """Yield (first, last, term) for the possible writes in ``wal`` that the recovery lacks and that are not superseded.
+    """Yield (first, last, term) for the possible writes in ``wal`` that the recovery lacks and no later term replaced.
 
-    Entries up to ``covered_to`` are skipped, as are those from ``unacknowledged_from`` on if it is not 0. The WAL is
-    split at every index where the outcome can change, so only the first entry of each range needs to be checked.
+    Entries up to ``covered_to`` are skipped, as are those from ``unacknowledged_from`` on if it is not 0.
     """
     edges = {1, choice.floor + 1, fork_index, wal.commit + 1, unacknowledged_from, covered_to + 1}
     for first, last, _ in choice.spans:
         edges |= {first, last + 1}
     for entries in (*(base.runs if base is not None else ()), *(head_wal.runs if head_wal is not None else ())):
         edges |= {entries.first, entries.last + 1}
-    cuts = sorted(edges)
+    cuts = sorted(edges)  # the outcome can change only at these indexes, so one check per range is enough
     for first, last in _possible_writes(wal, no_ops):
         for entries in wal.runs:
             low, high = max(first, entries.first), min(last, entries.last)
@@ -283,10 +279,10 @@ def _missing_spans(
 
 
 def _first_unacknowledged_index(wal: LogEvidence, cluster_wals: Sequence[LogEvidence]) -> int:
-    """Return the index from which a former voter's WAL cannot have been acknowledged, or 0 if there is none.
+    """Return the index from which a removed voter's entries cannot have been acknowledged, or 0 if there is none.
 
-    A removed leader keeps appending for a moment. Those entries had no quorum if the WALs of a majority of the
-    remaining voters end before them.
+    A leader keeps appending entries for a moment after its own removal. Those entries never reached a quorum if a
+    majority of the remaining voters lack them.
     """
     committed_sets = [voter_set for voter_set in wal.voter_sets if voter_set.index <= wal.commit]
     if not committed_sets or wal.member_id in committed_sets[-1].voters or not committed_sets[-1].voters:
@@ -308,7 +304,7 @@ def _first_unacknowledged_index(wal: LogEvidence, cluster_wals: Sequence[LogEvid
 
 
 def _possible_writes(wal: LogEvidence, no_ops: Sequence[int]) -> list[_Span]:
-    """Return the ranges of ``wal`` that may be writes: all unclassified entries, and possible writes not in ``no_ops``."""
+    """Return the index ranges of ``wal`` that may contain writes, omitting the entries known to write nothing."""
     spans = [(1, wal.classified_above)]
     for entries in wal.possible_writes:
         first = entries.first
@@ -353,8 +349,7 @@ def _is_kept_or_superseded(
 def _index_covered_by_base(survey: Survey, name: str, base: str) -> int:
     """Return the index up to which the writes of member ``name`` are also in the db of ``base``, or 0 if unknown.
 
-    This compares records instead of entries, because both members may have been restored and then started different
-    WALs.
+    The dbs' records are compared, because members restored from one snapshot can share data but have different WALs.
     """
     db = next((member.sound_db for member in survey.members if member.name == name), None)
     if name == base or db is None or db.alignment is None:
@@ -390,9 +385,9 @@ def _fork_index(name: str, other: str, forks: Sequence[Fork]) -> int:
 
 
 def _check_revisions(survey: Survey, choice: _Choice) -> tuple[int, str]:
-    """Check whether any db has more writes that the recovery lacks than the stated loss allows.
+    """Check that no db has more than ``choice.at_most`` writes that the proposed recovery lacks.
 
-    Return the number of those writes and a description, or (0, "") if no db does.
+    Return the number of missing writes and a description if one does, or else (0, "").
     """
     if not choice.revision:
         return 0, ""
@@ -426,9 +421,9 @@ def _check_revisions(survey: Survey, choice: _Choice) -> tuple[int, str]:
 
 
 def _count_bumped_revisions(survey: Survey, member: MemberEvidence, after: int, last: int, cluster: int) -> int:
-    """Return how many revisions in (``after``, ``last``] were skipped by the revision bump of the cluster's rebuild.
+    """Return how many revisions in (``after``, ``last``] were skipped by a revision bump when the cluster was rebuilt.
 
-    A revision counts as skipped only if all members' records of that rebuild agree.
+    If the members recorded different ranges for the bump, only the intersection is used.
     """
     cluster = member.wal.cluster_id if member.wal and member.wal.cluster_id else cluster
     records = [
@@ -445,7 +440,7 @@ def _count_bumped_revisions(survey: Survey, member: MemberEvidence, after: int, 
 
 
 def _is_outvoted(member: MemberEvidence, survey: Survey) -> bool:
-    """Return whether ``member`` is the only one that differs in some comparison of three or more."""
+    """Return whether the data of ``member`` differs from that of two or more others, which all agree."""
     for comparison in survey.compared:
         own_values = [result.value for result in comparison.stands if result.member == member.name]
         others = [result.value for result in comparison.stands if result.member != member.name]

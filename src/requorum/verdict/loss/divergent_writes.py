@@ -45,17 +45,17 @@ class DivergentWrites:
     def text(self) -> str:
         """A sentence that says where the writes are and how many there can be."""
         return (
-            f"{' and '.join(self.names)} {self.description} from entry {self.fork} on: "
-            f"{revision_bumps.format_max_writes(self.writes)}"
+            f"{' and '.join(self.names)} {self.description} (from entry {self.fork}, "
+            f"{revision_bumps.format_max_writes(self.writes)})"
         )
 
 
 def writes_in_leftover_dirs(cluster: ClusterView, last: int, survey: Survey) -> tuple[DivergentWrites, ...]:
-    """Return the writes of this cluster that survive only in leftover directories.
+    """Return the writes of this cluster that exist only in leftover directories.
 
     At most two directories are reported: the one with the most writes among those that extend past entry ``last``, and
-    the one with the most overwritten writes. Every surveyed member is checked, because it may have been wiped and
-    re-bootstrapped since its data was moved.
+    the one with the most overwritten writes. Members that now have another cluster ID are searched too, because they
+    may have re-bootstrapped after their data was moved.
     """
     ahead: list[DivergentWrites] = []
     overwritten: list[DivergentWrites] = []
@@ -67,10 +67,10 @@ def writes_in_leftover_dirs(cluster: ClusterView, last: int, survey: Survey) -> 
                 (ahead if directory.last_index > last else overwritten).append(diverged)
             elif directory.last_index > last:
                 first = _first_overwritten_index(member, directory, cluster) or last + 1
-                ahead.append(_writes_in_dir(member, directory, first, "continues this timeline"))
+                ahead.append(_writes_in_dir(member, directory, first, "has newer entries than the data dirs"))
             elif fork := _first_overwritten_index(member, directory, cluster):
                 overwritten.append(
-                    _writes_in_dir(member, directory, fork, "has entries that the cluster later overwrote,")
+                    _writes_in_dir(member, directory, fork, "has entries that the cluster later overwrote")
                 )
     return tuple(
         max(candidates, key=lambda divergent: (divergent.writes, divergent.names))
@@ -82,11 +82,10 @@ def writes_in_leftover_dirs(cluster: ClusterView, last: int, survey: Survey) -> 
 def _writes_in_diverged_dir(
     member: MemberEvidence, directory: LeftoverDir, cluster: ClusterView, survey: Survey
 ) -> DivergentWrites | None:
-    """Return the writes in a leftover directory whose db is, or may be, on a different timeline than the data dirs.
+    """Return the writes in a leftover directory whose db has, or may have, diverged from the data dirs.
 
-    The directory's last term and index cannot show this, because a re-bootstrapped or rolled-back cluster can reuse
-    terms. The directory is ignored once the WAL has been purged past its last entry, since the cluster has long run
-    without it.
+    Records are compared, because a re-bootstrapped or rolled-back cluster can reuse terms and indexes. A directory that
+    ends before the oldest entry of the current WAL is considered obsolete and is ignored.
     """
     head_wal = cluster.head_wal
     matches = (file for file in survey.snapshots if file.path == directory.db and file.host in ("", member.host))
@@ -132,8 +131,8 @@ def _writes_in_dir(member: MemberEvidence, directory: LeftoverDir, fork: int, de
 def _first_overwritten_index(member: MemberEvidence, directory: LeftoverDir, cluster: ClusterView) -> int:
     """Return the first index in a member's leftover directory that a later term has overwritten, or 0.
 
-    The overwritten entries may have been acknowledged, because the member has since voted under the same ID with an
-    empty disk.
+    Raft normally overwrites only unacknowledged entries. But this member rejoined with an empty data dir, so it may
+    have helped to elect a leader that lacked acknowledged ones.
     """
     wal, head_wal = member.wal, cluster.head_wal
     if wal is None or head_wal is None or wal.member_id != directory.member_id:
@@ -151,9 +150,9 @@ def _first_overwritten_index(member: MemberEvidence, directory: LeftoverDir, clu
 def writes_on_other_timelines(
     cluster: ClusterView, forks: Sequence[Fork], compared: Sequence[Comparison], *, deposed: bool
 ) -> tuple[DivergentWrites, ...]:
-    """Return the writes on each of the other timelines, counted on the member that has the most.
+    """Return the writes on each of the other timelines, using the highest count among that timeline's members.
 
-    With ``deposed``, also count the entries that exist only in the WALs of deposed leaders.
+    With ``deposed``, also include the entries that exist only in the WALs of deposed leaders.
     """
     head = cluster.head
     if head is None:
@@ -221,8 +220,8 @@ def _timeline_extent(
 ) -> tuple[int, int]:
     """Return the last WAL index of a member on another timeline, and an upper bound on its writes from ``index`` on.
 
-    Data restored from a snapshot is in no WAL, so it is counted from the db. Records that also exist in a db of the
-    chosen timeline are not lost, whichever entries wrote them.
+    The bound includes data restored from a snapshot, which is only in the db. Records that also exist on the timeline
+    being recovered are not lost, even if different entries wrote them.
     """
     end = wal.end_index
     if db := member.sound_db:
@@ -248,10 +247,7 @@ def _db_writes_after(member: MemberEvidence, cluster: ClusterView, end: int) -> 
 def check_unreadable_timelines(
     cluster: ClusterView, forks: Sequence[Fork], members: Sequence[MemberEvidence]
 ) -> Doubt | None:
-    """Return a doubt if the WAL of another timeline or of a successor cluster cannot be read to the end.
-
-    The number of writes acknowledged there is then unknown.
-    """
+    """Return why the loss is unknown if a diverged or split-off member's WAL cannot be read to the end, or None."""
     for member in successor_members(cluster, members):
         if member.wal is None or not member.wal.end_is_read:
             return Reason(
@@ -305,7 +301,7 @@ def writes_in_other_clusters(
         elif member.wal.restored_at and member.sound_db:
             writes = max_writes_from(member.wal, max(index, member.sound_db.applied_index + 1))
             writes += _unique_db_writes(member, cluster, compared)
-        description = "belongs to another cluster and has that cluster's writes"
+        description = "has writes that were made in another cluster"
         divergent.append(
             DivergentWrites(names=(member.name,), fork=index, last=last, writes=writes, description=description)
         )
@@ -331,9 +327,9 @@ def _differs_up_to(revision: int, member: MemberEvidence, cluster: ClusterView, 
 def successor_members(cluster: ClusterView, members: Sequence[MemberEvidence]) -> tuple[MemberEvidence, ...]:
     """Return the members that served as separate one-member clusters after this cluster stopped.
 
-    Their writes exist nowhere else, even if the loss of this cluster is proven. Only a one-member cluster can serve on
-    its own, so disks of larger clusters are treated as earlier incarnations. So is the cluster that this one was
-    rebuilt from.
+    Their writes are in none of this cluster's WALs, so recovering it will lose them. Disks from larger clusters are not
+    returned, because a single such member cannot serve. Neither are disks of the cluster that this one was rebuilt
+    from.
     """
     head_wal = cluster.head_wal
     with_wals = [member for member in cluster.counted if member.wal] or cluster.counted
@@ -358,11 +354,10 @@ def successor_members(cluster: ClusterView, members: Sequence[MemberEvidence]) -
 def predecessor_members(
     cluster: ClusterView, members: Sequence[MemberEvidence], disjoint: Sequence[Comparison]
 ) -> tuple[MemberEvidence, ...]:
-    """Return the members whose disks belong to an earlier cluster of the same members and count toward the loss.
+    """Return the members with a disk from before the cluster was restored or re-bootstrapped, whose writes may be lost.
 
-    All such disks count while the current cluster's WAL still reaches back to its bootstrap or restore, because the
-    operator who created it may have overlooked them. After that, the current cluster has long been in use, and a disk
-    counts only if a comparison shows writes that the cluster lacks.
+    If the current WAL still contains its first entry, the cluster is recent and the operator may have overlooked these
+    disks, so all are returned. Otherwise a disk is returned only if it is known to have writes that the cluster lacks.
     """
     head_wal = cluster.head_wal
     if head_wal is None:
@@ -399,7 +394,7 @@ def writes_on_removed_members(cluster: ClusterView, compared: Sequence[Compariso
         if db is None or (member in cluster.verified_former_members and db.applied_index <= last):
             continue
         if writes := _unique_db_writes(member, cluster, compared):
-            description = "is no longer a member, but its db may have writes that the other members lack,"
+            description = "is no longer a member, but its db may have writes that the other members lack"
             fork = max(db.applied_index - writes, 0) + 1
             divergent.append(
                 DivergentWrites(
@@ -432,7 +427,7 @@ def _last_shared_revision(member: MemberEvidence, cluster: ClusterView, compared
 
 
 def trusted_db_index(member: MemberEvidence, cluster: ClusterView) -> int:
-    """Return the applied index of the member's db, or 0 if the db is missing, damaged or contradicted."""
+    """Return the applied index of the member's db, or 0 if the db is missing, damaged or failed a consistency check."""
     if member.sound_db is None or member.name in cluster.diverged or member.name in cluster.db_checks.unstartable:
         return 0
     return member.sound_db.applied_index

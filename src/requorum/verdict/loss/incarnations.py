@@ -6,11 +6,11 @@ from requorum.verdict.loss.baseline import LossBaseline
 
 
 def other_incarnation_dbs(cluster: ClusterView, baseline: LossBaseline) -> dict[str, str]:
-    """Return the members whose dbs may have writes that the surviving WALs lack, each with the reason.
+    """Return the members whose dbs may have writes that are in no WAL, each with the reason.
 
-    These dbs were rejected by the db checks, disagree with the most up-to-date WAL on a term, or cannot be matched to a
-    WAL. If the loss is proven, members that were restored separately or forced into a new cluster are omitted, because
-    :class:`DbChecks` reports them.
+    These dbs failed a consistency check, disagree with the most up-to-date WAL on a term, or cannot be matched to a
+    WAL. Unless ``baseline.unproven`` is set, members that were restored separately or ran with ``--force-new-cluster``
+    are omitted, because :class:`DbChecks` already reports them.
     """
     reasons = {}
     accounted_for = {*cluster.db_checks.redundant}

@@ -25,7 +25,7 @@ from requorum.verdict.codes import Doubt, Reason
 
 
 def find_proof_gap(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt | None:
-    """Return a doubt if the voters' WALs do not prove that they contain every acknowledged write."""
+    """Return why the voters' WALs may not contain every acknowledged write, or None if they provably do."""
     if not cluster.voters:
         return Reason("no-voter-set", "no WAL shows which members are voters")
     pre_fork_sets = _pre_fork_voter_sets(cluster, forks)
@@ -38,16 +38,17 @@ def find_proof_gap(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt | None:
             return Reason(
                 "too-few-wals",
                 f"{len(read_ids)} of {len(voter_set.voters)} voters' WALs were read to the end, but "
-                f"{format_needed(read_quorum(len(voter_set.voters)))}: the other voters may have had more writes",
+                f"{format_needed(read_quorum(len(voter_set.voters)))} to rule out more writes on the other "
+                "voters",
             )
     return _check_committed_entries(cluster, forks) or _check_applied_entries(cluster)
 
 
 def _check_applied_entries(cluster: ClusterView) -> Doubt | None:
-    """Return a doubt if a db has applied an entry that this timeline lacks or that too few voters' WALs reach.
+    """Report a db that has applied an entry that is missing from this timeline or is in fewer than a quorum of WALs.
 
-    An applied entry was committed, so disks must have been rolled back or wiped. Only dbs that are ahead of their own
-    WAL, or have no WAL, are checked.
+    An applied entry was once stored by a quorum, so disks must have been rolled back or wiped since. Only dbs that are
+    ahead of their own WAL, or have no WAL, are checked.
     """
     head_wal = cluster.head_wal
     if head_wal is None:
@@ -80,16 +81,16 @@ def _check_applied_entries(cluster: ClusterView) -> Doubt | None:
             return Reason(
                 "applied-beyond-wals",
                 f"some disks were rolled back or wiped: {holder.name}'s db has applied entry "
-                f"{db.applied_index}, so a quorum once had that entry, but the WAL ends before it on "
+                f"{db.applied_index}, so a quorum once had that entry, but it is now missing from the WAL on "
                 f"{' and '.join(sorted(lacking.values()))}",
             )
     return None
 
 
 def _removed_voters_read(cluster: ClusterView, voter_set: VoterSet) -> set[int]:
-    """Return the IDs of the voters in ``voter_set`` that were removed later and whose WALs still count as read.
+    """Return the IDs of the voters in ``voter_set`` that have since been removed but whose WALs are complete.
 
-    Such a WAL was read to the end, includes the member's removal, and is no longer than the most up-to-date WAL.
+    Such a WAL was read to the end, includes the member's removal, and does not extend past the most up-to-date WAL.
     """
     head_wal = cluster.head_wal
     voter_ids = set()
@@ -111,10 +112,10 @@ def _removed_voters_read(cluster: ClusterView, voter_set: VoterSet) -> set[int]:
 
 
 def _check_committed_entries(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt | None:
-    """Return a doubt if an entry can only have been committed by voters that are now wiped or on another timeline.
+    """Report a committed entry whose quorum must have included voters that are now wiped or on another timeline.
 
-    Those disks have lost data, and their earlier contents are unknown. A member started with ``--force-new-cluster`` is
-    exempt, because its WAL shows that it discarded its last entries.
+    Those voters have lost an unknown amount of data. A member started with ``--force-new-cluster`` is not reported,
+    because that flag explains why its last entries are gone.
     """
     members = (*cluster.counted, *cluster.rivals)
     for holder in members:
@@ -171,7 +172,7 @@ def _pre_fork_voter_sets(cluster: ClusterView, forks: Sequence[Fork]) -> tuple[V
 
 
 def has_pre_fork_majority(cluster: ClusterView, forks: Sequence[Fork]) -> bool:
-    """Return whether this timeline is on a majority of the members that were voters before each fork point."""
+    """Return whether a majority of the voters from before each fork point follow this timeline."""
     pre_fork_sets = _pre_fork_voter_sets(cluster, forks)
     return bool(pre_fork_sets) and all(
         len(cluster.fully_read_voters(voter_set.voters)) >= majority(len(voter_set.voters))
@@ -180,9 +181,9 @@ def has_pre_fork_majority(cluster: ClusterView, forks: Sequence[Fork]) -> bool:
 
 
 def check_commit_beyond_wals(cluster: ClusterView, reached: int) -> Doubt | None:
-    """Return a doubt if a WAL records a commit index that no disk reaches and that no damaged WAL tail can hide.
+    """Report a commit index that lies beyond the end of every WAL, even allowing for unreadable tails.
 
-    ``reached`` is the last index known from other evidence.
+    Commit indexes up to ``reached``, the last index for which data is known to exist, are not reported.
     """
     wals = [(member, member.wal) for member in cluster.counted if member.wal]
     end = max([reached, *(wal.end_index for _, wal in wals)])
@@ -198,16 +199,16 @@ def check_commit_beyond_wals(cluster: ClusterView, reached: int) -> Doubt | None
 
 
 def check_db_ahead_of_repair(cluster: ClusterView, trusted_revision: int) -> tuple[int, Doubt | None]:
-    """Find a db that has writes which etcd's own repair truncated from its WAL.
+    """Find a db with writes that etcd's automatic repair truncated from the member's WAL.
 
-    Such a db looks altered when it is compared with the rest of that WAL. Return its revision and a doubt if it is
-    ahead of ``trusted_revision``, the highest revision from all other evidence. Otherwise return (0, None).
+    Return the db's revision and an explanation if it is ahead of ``trusted_revision``, the highest revision from all
+    other evidence. Otherwise return (0, None).
     """
     candidates = [
         (member.readable_db.last_revision, member.name)
         for member in cluster.counted
         if member.readable_db
-        and member.name in cluster.db_checks.altered
+        and member.name in cluster.db_checks.altered  # its newest records match no remaining WAL entry
         and member.leftovers
         and any(file.kind == CUT_OFF_LOG for file in member.leftovers.files)
     ]
@@ -216,15 +217,15 @@ def check_db_ahead_of_repair(cluster: ClusterView, trusted_revision: int) -> tup
         return 0, None
     return revision, Reason(
         "db-ahead-of-repair",
-        f"etcd truncated {name}'s WAL, but the db continues to revision {revision}; the truncated entries "
-        "may have included more writes",
+        f"etcd truncated {name}'s WAL, and the db has newer data, up to revision {revision}; the truncated "
+        "entries may have included further writes",
     )
 
 
 def check_removed_member_ahead(cluster: ClusterView, max_revision: int) -> Doubt | None:
-    """Return a doubt if a removed member's db is ahead of ``max_revision``, the highest on the cluster's own disks.
+    """Report a removed member whose db is ahead of ``max_revision``, the highest revision of the remaining members.
 
-    A member that was removed normally is never ahead, so this one was forced out or ran on different data.
+    This cannot follow from a normal removal, so such a member was forced out or ran on different data.
     """
     for member in cluster.former_members:
         if (db := member.sound_db) and db.last_revision > max_revision:
@@ -237,9 +238,9 @@ def check_removed_member_ahead(cluster: ClusterView, max_revision: int) -> Doubt
 
 
 def check_db_beyond_wals(cluster: ClusterView, last: int, max_revision: int) -> Doubt | None:
-    """Return a doubt if a diverged db without a WAL is ahead of both entry ``last`` and ``max_revision``.
+    """Report a member without a WAL whose db has diverged and is ahead of both entry ``last`` and ``max_revision``.
 
-    Such a db was copied into place and then served clients.
+    This happens if a db from elsewhere was copied into the data dir and then served to clients.
     """
     for member in cluster.counted:
         db = member.sound_db
@@ -248,8 +249,8 @@ def check_db_beyond_wals(cluster: ClusterView, last: int, max_revision: int) -> 
         if member.name in cluster.diverged and db.consistent_index > last and db.revision > max_revision:
             return Reason(
                 "db-beyond-wals",
-                f"{member.name}'s db has different records and is ahead of all other members (entry "
-                f"{db.consistent_index}, revision {db.revision}); no WAL shows which writes that member "
+                f"{member.name}'s db has diverged from the other members and is ahead of them all (entry "
+                f"{db.consistent_index}, revision {db.revision}); no WAL shows which writes {member.name} "
                 "acknowledged",
             )
     return None
@@ -258,10 +259,10 @@ def check_db_beyond_wals(cluster: ClusterView, last: int, max_revision: int) -> 
 def check_data_before_restore(
     cluster: ClusterView, members: Sequence[MemberEvidence], max_revision: int
 ) -> Doubt | None:
-    """Return a doubt if a leftover directory from before a restore may be ahead of ``max_revision``.
+    """Report a leftover directory from before a restore that may be ahead of ``max_revision``.
 
-    A restore assigns new IDs, so the old entries cannot be compared with the current WALs. The peer URLs show whether
-    the directory belonged to the same members.
+    A restore assigns new IDs and restarts the raft log, so the directory is matched by peer URL and compared by
+    revision.
     """
     if not any(member.wal and member.wal.restored_at for member in cluster.counted):
         return None
@@ -289,8 +290,8 @@ def check_data_before_restore(
         return None
     return Reason(
         "data-before-restore",
-        f"{path} on {name} contains these members' data from before a restore, possibly up to revision "
-        f"{revision}, but their data dirs end at revision {max_revision}",
+        f"{path} on {name} contains this cluster's data from before a restore, possibly up to revision "
+        f"{revision}, but the data dirs end at revision {max_revision}",
     )
 
 

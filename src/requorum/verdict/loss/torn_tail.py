@@ -1,8 +1,8 @@
-"""Discard WAL tails that were torn by a power cut and cannot have been acknowledged.
+"""Ignore WAL tails that were torn by a power cut and cannot have been acknowledged.
 
-A disk persists the pages of one write in any order, so intact records may follow a hole. If at least half of the
-voters' WALs were read to the end and stop before those entries, no quorum had them and no client received an
-acknowledgment. They are then neither a loss nor a reason to rebuild a cluster that can start.
+A disk can persist the pages of one write in any order, so intact entries may follow a hole. If at least half of the
+voters have complete WALs without those entries, no quorum stored them and no client received an acknowledgment. Such
+entries are not reported as lost, and do not force a rebuild of a cluster that can start.
 """
 
 from dataclasses import replace
@@ -27,8 +27,8 @@ def drop_torn_tails(survey: Survey, cluster: ClusterView) -> tuple[Survey, tuple
             continue
         if last := _index_before_torn_tail(member, member.wal, cluster):
             text = (
-                f"the WAL is damaged after entry {last}, but those entries were never acknowledged: no other "
-                "voter has any of them"
+                f"the WAL is damaged after entry {last}, but the affected entries never reached a quorum and "
+                "were not acknowledged"
             )
             findings.append(Finding(code="torn-tail", level="info", subject=member.name, text=text))
             members = tuple(_truncate_evidence(other, last) if other is member else other for other in survey.members)

@@ -1,1 +1,1 @@
-"""List the ways to recover: start as is, or rebuild from a ranked source."""
+"""List the ways to recover: restart the members on their existing data, or rebuild from a db, WAL or snapshot."""

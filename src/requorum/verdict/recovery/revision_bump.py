@@ -12,7 +12,7 @@ FALLBACK_BUMP = 1_000_000_000
 
 
 def bump_for(loss: Loss, index: int, baseline: LossBaseline, cluster: ClusterView) -> int:
-    """Return the amount to add to the revision of a source at raft index ``index``, so that no revision is reused.
+    """Return the revision bump that prevents reuse of revisions when restoring data that ends at raft index ``index``.
 
     Return 0 if it is proven that no write is lost.
     """
@@ -29,9 +29,9 @@ def bump_for(loss: Loss, index: int, baseline: LossBaseline, cluster: ClusterVie
 
 
 def cover_earlier_bumps(source: Source, baseline: LossBaseline) -> Source:
-    """Increase a source's bump to cover any earlier bump between the source's revision and the disks' revision.
+    """Increase the revision bump of ``source`` if the cluster's revision was already bumped after that data was saved.
 
-    A bump leaves no WAL entries, so counting entries does not account for it.
+    :func:`bump_for` counts WAL entries, so it misses an earlier bump, which raised the revision without writing any.
     """
     gap = baseline.state.revision - source.revision
     return replace(source, bump=source.bump + gap) if source.bump and gap >= MIN_BUMP else source

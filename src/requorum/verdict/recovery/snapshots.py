@@ -19,7 +19,7 @@ NO_CHECKSUM = (
 )
 BAD_CHECKSUM = "the snapshot's checksum is wrong; all records are readable, but some values may be corrupt"
 _LOST_VOTE_CODES = ("rejoined", "re-bootstrapped", "copy-ahead", "leftover-ahead", "contradicts-quorum")
-"""The WAL exclusion codes that indicate a wiped or rolled-back disk, whose member may have forgotten its vote."""
+"""The codes for a wiped or rolled-back disk. Its member may have lost its raft vote and voted twice in one term."""
 
 
 def evaluate_snapshots(
@@ -45,9 +45,8 @@ def evaluate_snapshots(
             continue
         disk_revision = baseline.state.revision + count_writes_after(baseline, baseline.state.index)[0]
         if db.auth_enabled and baseline.state.doubts and db.applied_index > baseline.last_index:
-            disk_revision = (
-                baseline.state.min_revision
-            )  # denied writes in the WALs must not hide that the snapshot is ahead
+            # Denied writes in the WALs must not hide that the snapshot is ahead.
+            disk_revision = baseline.state.min_revision
         lead = db.revision - disk_revision if baseline.state.revision or baseline.last_index else 0
         shared_revision = _last_shared_revision(snapshot, survey, cluster, baseline)
         records = rolled_back.records_of(survey, snapshot.path)
@@ -71,15 +70,14 @@ def evaluate_snapshots(
                 _ahead_finding(snapshot, f"up to {lead}" if disk_revision < baseline.state.revision else str(lead), run)
             )
             ahead = max(ahead, lead)
-            shared = shared_revision or (
-                1 if survey.verified else disk_revision
-            )  # every store begins empty at revision 1
+            shared = shared_revision or (1 if survey.verified else disk_revision)  # an empty store is at revision 1
             lacking = max(lacking, revision_bumps.writes_between(min(disk_revision, shared), db.revision, records))
         elif double_voter := _possible_double_voter(db, survey, cluster, baseline):
             count = db.revision - max(shared_revision, 1)
             text = (
-                f"no db confirms the snapshot's last {count} writes; because {double_voter}'s disk was wiped or "
-                "rolled back, the WALs may have different writes in the same raft terms"
+                f"the snapshot has {rolled_back.format_writes(count)} not found in any db; because "
+                f"{double_voter}'s disk was wiped or rolled back, the WALs may have different writes in the "
+                "same raft terms"
             )
             findings.append(Finding(code="snapshot-unconfirmed", level="danger", subject=snapshot.path, text=text))
             unconfirmed = max(unconfirmed, count)
@@ -87,7 +85,10 @@ def evaluate_snapshots(
             loss = _snapshot_loss(db, baseline, shared_revision)
             if lead > 0:
                 reason = (
-                    f"the disks were rolled back to before run {run}, so they cannot confirm what was written after it"
+                    (
+                        f"the disks were rolled back to their state before run {run}, so they do not show what was "
+                        "written since"
+                    )
                     if run
                     else "the snapshot is ahead of every disk"
                 )
@@ -121,8 +122,8 @@ def _ahead_finding(snapshot: SnapshotEvidence, revisions: str, run: str) -> Find
     """
     if run:
         text = (
-            f"the snapshot contains the newer data set aside by the rollback of run {run}; rebuild from it to "
-            "restore that data"
+            f"this snapshot contains newer data, which was set aside when run {run} was rolled back; rebuild "
+            "from the snapshot to restore that data"
         )
         return Finding(code="snapshot-ahead", level="info", subject=snapshot.path, text=text)
     text = (
@@ -133,11 +134,10 @@ def _ahead_finding(snapshot: SnapshotEvidence, revisions: str, run: str) -> Find
 
 
 def _possible_double_voter(db: DbEvidence, survey: Survey, cluster: ClusterView, baseline: LossBaseline) -> str:
-    """Return the name of a member that may have voted twice, if the snapshot has writes that no db has applied.
+    """Return a member whose lost raft vote may mean that the WALs lack the snapshot's writes, or an empty string.
 
-    Otherwise return an empty string. Such writes are matched to the WALs only by index and term, which assumes one
-    leader
-    per term. A member that has forgotten its vote can help elect a second leader.
+    Writes that no db has applied can be matched to the WALs only by index and term, which assumes one leader per term.
+    A member whose disk was wiped or rolled back can vote twice in a term and so help to elect a second leader.
     """
     applied = [
         member.sound_db.revision
@@ -163,19 +163,18 @@ def _may_be_torn(snapshot: SnapshotEvidence, db: DbEvidence, survey: Survey, clu
 
 
 def _continues_snapshot(leftover: DivergentWrites, snapshot: SnapshotEvidence, db: DbEvidence) -> bool:
-    """Return whether a leftover directory continues from a snapshot.
+    """Return whether a leftover directory contains the snapshot as its db, or has a WAL that reaches the snapshot.
 
-    It does if the snapshot is the directory's own db, or if its WAL reaches the snapshot's index in the same term.
+    The WAL must end in the snapshot's term, at or after the snapshot's index.
     """
     return leftover.db == snapshot.path or (0 < db.term == leftover.term and db.consistent_index <= leftover.last)
 
 
 def _describe_record_mismatch(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView, *, ahead: bool) -> str:
-    """Return why a snapshot is, or may be, from another incarnation of the cluster, or else an empty string.
+    """Return a message if a snapshot's records match no member's db, or else an empty string.
 
-    A re-bootstrapped cluster restarts at revision 1, so records are compared, and one matching member is enough. Unless
-    the snapshot is ``ahead`` of the disks, dbs that failed their own checks are ignored: the snapshot may be the good
-    copy.
+    Revisions alone prove nothing, because a re-bootstrapped cluster reuses them. Dbs that failed a consistency check
+    may themselves be wrong, so a mismatch with one is ignored unless the snapshot is ``ahead`` of the disks.
     """
     comparisons = _member_comparisons(snapshot, survey, cluster)
     if any(comparison.agreed for comparison in comparisons):
@@ -243,7 +242,7 @@ def _usable_db(
 ) -> DbEvidence | None:
     """Return a snapshot's db if it is usable and belongs to this cluster, or else None.
 
-    Problems are appended to ``findings``. A snapshot whose only fault is a wrong checksum counts as usable.
+    Problems are appended to ``findings``. The db is still returned if its only fault is a wrong checksum.
     """
     db = snapshot.db
     if not isinstance(db, DbEvidence):
@@ -273,7 +272,10 @@ def _usable_db(
     cluster_urls = known_peer_urls(survey, cluster)
     snapshot_urls = {url for peer in db.peers if peer.name != TEMPORARY_MEMBER_NAME for url in peer.peer_urls}
     if cluster_urls and snapshot_urls and not cluster_urls & snapshot_urls:
-        text = f"refused: the snapshot is from a cluster with different members ({', '.join(sorted(snapshot_urls))})"
+        text = (
+            "the snapshot cannot be used: it is from a cluster with different members "
+            f"({', '.join(sorted(snapshot_urls))})"
+        )
         findings.append(Finding(code="snapshot-other-cluster", level="danger", subject=snapshot.path, text=text))
         return None
     return db
@@ -333,7 +335,7 @@ def _snapshot_loss(db: DbEvidence, baseline: LossBaseline, shared_revision: int)
         return compute_loss(
             StoreState(index=0, revision=db.revision, doubts=()), min(0, baseline.state.index - 1), baseline
         )
-    no_db = ("no db is left to compare with the snapshot's revision, so every WAL entry is counted",)
+    no_db = ("no db is left to compare the snapshot with, so every write in the WALs is assumed to be lost",)
     lost, reasons = count_writes_after(baseline, 0)
     return Loss(at_most=lost, exact=False, why=(*no_db, *reasons), unproven="").doubted(baseline.doubt)
 

@@ -19,9 +19,9 @@ _KIND_ORDER = {OWN_LOG: 0, MERGED_LOG: 1, BARE_DB: 2, SNAPSHOT: 3}
 def rank_sources(
     survey: Survey, cluster: ClusterView, merged_wals: tuple[MergedWal, ...], baseline: LossBaseline
 ) -> tuple[tuple[Source, ...], tuple[Finding, ...]]:
-    """Return all sources, smallest loss first, and the findings made while evaluating them.
+    """Return all recovery sources, smallest loss first, and the problems found while evaluating them.
 
-    Ties are broken in favor of a proven loss, and then by the kind of source.
+    Ties are broken in favor of a loss that is proven, and then by the kind of source.
     """
     findings: list[Finding] = []
     sources = [source for member in cluster.counted for source in _member_sources(member, baseline, cluster)]
@@ -47,8 +47,8 @@ def rank_sources(
         shortfall, verb = served_revision - baseline.reached_revision, "may be up to" if baseline.maybe_denied else "is"
         attribution = f" according to {origin}" if logged_revision > survey.seen_revision else ""
         text = (
-            f"revision {served_revision} was served{attribution}, but the usable data on the disks {verb} "
-            f"{shortfall} revisions behind it"
+            f"the cluster once reached revision {served_revision}{attribution}, but the usable data on the "
+            f"disks {verb} {shortfall} revisions behind"
         )
         doubt: Doubt = Reason("revision-ahead", text)
         sources = [_add_loss(source, max(shortfall, lacking), doubt) for source in sources]
@@ -64,9 +64,8 @@ def rank_sources(
         if baseline.maybe_denied:
             text = f"a snapshot has later entries than every disk and is up to {ahead} revisions ahead"
         doubt = Reason("snapshot-ahead", text)
-        leftover_writes = max(
-            (leftover.writes for leftover in baseline.leftover_dirs), default=0
-        )  # already included in each loss
+        # These writes are already included in each loss.
+        leftover_writes = max((leftover.writes for leftover in baseline.leftover_dirs), default=0)
         sources = [_add_loss(source, max(lacking - leftover_writes, 0), doubt) for source in sources]
         top_revision = max(source.revision for source in snapshots if not source.last_resort)
         # A snapshot that is itself ahead of the disks already has some of what they lack.
@@ -79,7 +78,10 @@ def rank_sources(
             for snapshot, count in zip(snapshots, extra_writes, strict=True)
         ]
     if unconfirmed > lacking:
-        text = f"a snapshot has {unconfirmed} writes that no db confirms, and a disk was wiped or rolled back"
+        text = (
+            f"a snapshot has {unconfirmed} writes not found in any db; the WALs may lack them because a disk was "
+            "wiped or rolled back"
+        )
         doubt = Reason("snapshot-unconfirmed", text)
         sources, snapshots = (
             [_add_loss(source, unconfirmed - lacking, doubt) for source in group] for group in (sources, snapshots)
@@ -111,7 +113,7 @@ def rank_sources(
 
 
 def _remove_bound(loss: Loss, doubt: Doubt) -> Loss:
-    """Remove the upper bound from ``loss`` because of ``doubt``. A loss that is already unknown keeps its reason."""
+    """Mark ``loss`` as unknown for the reason ``doubt``. A loss that is already unknown keeps its original reason."""
     return loss.unbounded(doubt) if loss.known else loss
 
 
@@ -129,7 +131,7 @@ def last_resort_source(member: MemberEvidence, doubt: Doubt) -> Source:
 
 
 def _demote_if_altered(source: Source, cluster: ClusterView) -> Source:
-    """Demote a source to a last resort if its db has an altered record.
+    """Mark a recovery source as a last resort if a record in its db does not match the WAL.
 
     Replayed transaction conditions may evaluate differently on such a db, so the result cannot be predicted.
     """
@@ -146,9 +148,9 @@ def _demote_if_altered(source: Source, cluster: ClusterView) -> Source:
 
 
 def _account_for_incarnations(source: Source, other_incarnations: Mapping[str, str]) -> Source:
-    """Turn an unproven loss into an unknown one if any db is from another incarnation of the cluster.
+    """Remove the upper bound from an unproven loss if any db is from another incarnation of the cluster.
 
-    Without the quorum proof, nothing limits the number of acknowledged writes that only such a db contains.
+    Unless the WALs provably contain every acknowledged write, any number of such writes may exist only in that db.
     """
     loss = source.loss
     db_owner = source.member if source.db else ""
@@ -163,7 +165,7 @@ def _account_for_incarnations(source: Source, other_incarnations: Mapping[str, s
 
 
 def loss_order(loss: Loss) -> tuple[bool, int, bool, bool]:
-    """Return a sort key that prefers a known bound, then a smaller loss, then a proven one, then an exact one."""
+    """Return a sort key that puts bounded losses first, smallest first. Ties favor proven counts, then exact ones."""
     return not loss.known, loss.at_most, bool(loss.unproven), not loss.exact
 
 
@@ -234,7 +236,6 @@ def _member_sources(member: MemberEvidence, baseline: LossBaseline, cluster: Clu
 
 
 def _db_only_source(member: MemberEvidence, loss: Loss, bump: int) -> Source:
-    """Return a source that uses a member's db without WAL replay."""
     db = member.readable_db
     assert db
     return Source(

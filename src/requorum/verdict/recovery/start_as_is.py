@@ -46,9 +46,9 @@ _CODE_BY_WAL_REFUSAL: dict[LogRefusalCode, LeftBehindCode] = {
     "db-ahead-of-wal": "db-ahead-of-wal",
 }
 MAX_INDEX_DRIFT = 64
-"""The largest gap, in entries, between a db's data and its consistent index that is attributed to etcd#13766.
+"""The largest number of entries by which a consistent index is assumed to run ahead of the data due to etcd#13766.
 
-That bug affects etcd 3.5.0 to 3.5.2.
+That bug affects etcd 3.5.0 to 3.5.2. A larger gap is reported as a general index mismatch.
 """
 
 
@@ -67,7 +67,7 @@ def start_as_is(
     ]
     counted = {member.name for member in cluster.counted}
     left_behind += [
-        LeftBehind(member=member.name, why="the disk is not counted as part of this cluster", code="not-counted")
+        LeftBehind(member=member.name, why="the disk was excluded from the recovery", code="not-counted")
         for member in survey.members
         if member.name not in counted
     ]
@@ -108,8 +108,8 @@ def start_as_is(
             Reason(
                 "newest-wal-unfit",
                 f"{holder} has the most up-to-date WAL (term {highest[0]}, index {highest[1]}) but cannot "
-                f"start; the other WALs end at term {best[0]}, index {best[1]}, so its newer entries would be "
-                "overwritten",
+                f"start; the members that can start only reach term {best[0]}, index {best[1]}, and would "
+                "overwrite the newer entries",
             )
         )
     damaged_tails = [member.name for member in with_wals if has_unreadable_after(member, best[1])]
@@ -170,11 +170,10 @@ def start_as_is(
 
 
 def _pending_voter_sets(startable: Sequence[MemberEvidence], cluster: ClusterView) -> list[VoterSet]:
-    """Return the voter sets in the startable members' WALs that are newer than the cluster's last known voter set.
+    """Return the voter sets in the startable members' WALs that are newer than those in ``cluster.voter_sets``.
 
-    They take effect once the other members replicate them. For example, a WAL may end with its own member's removal.
-    Such
-    a WAL does not define the timeline, so ``cluster.voter_sets`` does not include that change.
+    Such a change takes effect once it is replicated. For example, a WAL may end with its own member's removal, in which
+    case ``cluster.voter_sets`` was taken from another WAL.
     """
     last = cluster.voter_sets[-1]
     return [
@@ -187,11 +186,10 @@ def _pending_voter_sets(startable: Sequence[MemberEvidence], cluster: ClusterVie
 
 
 def _check_electable(startable: Sequence[MemberEvidence], cluster: ClusterView) -> NoStart | None:
-    """Return a reason not to start if no electable voter has the newest entries, or else None.
+    """Return a reason not to start if only a learner has the newest entries or no voter can be elected, or else None.
 
-    A learner would discard entries that only it has. They may have been acknowledged, because a voter may have lost
-    them
-    to a torn write or a disk rollback.
+    A new leader would overwrite the learner's extra entries. They may have been acknowledged by a voter that then lost
+    them to a torn write or a disk rollback.
     """
     voters = [
         member for member in startable if member_id(member) in cluster.voters and not _considers_itself_learner(member)
@@ -203,7 +201,7 @@ def _check_electable(startable: Sequence[MemberEvidence], cluster: ClusterView) 
     if learner is None or _last_entry(learner) <= voters_end:
         return None
     torn = [member.name for member in voters if may_have_reached(member, voters_end[1] + 1)]
-    torn_note = f"; the WAL of {' and '.join(torn)} ends before them, apparently with a torn write" if torn else ""
+    torn_note = f"; the WAL of {' and '.join(torn)} appears to end in a torn write before those entries" if torn else ""
     return Reason(
         "learner-ahead",
         f"{learner.name} has entries from index {voters_end[1] + 1} onward that no voter has, and would discard them "
@@ -237,8 +235,7 @@ def _first_to_start(startable: list[MemberEvidence], cluster: ClusterView) -> li
     """Return the members to start first: a minimal majority of every voter set, including the most up-to-date WAL.
 
     If no group is a minimal majority of all voter sets at once, return all startable voters. A member whose peer URL
-    has
-    changed starts later, once a leader can record the new URL.
+    has changed starts later, once a leader can record the new URL.
     """
     if len(cluster.voter_sets) == 1:
         return _rank_voters(startable, cluster)[: majority(len(cluster.voters))]
@@ -265,7 +262,7 @@ def _first_to_start(startable: list[MemberEvidence], cluster: ClusterView) -> li
 def _min_revision(first: list[MemberEvidence], cluster: ClusterView) -> int:
     """Return the minimum revision that the cluster can have after it starts.
 
-    The elected leader's WAL is at least as up-to-date as the WALs of a majority, which limits who can win.
+    This is the lowest revision among the members of ``first`` whose WALs are recent enough to win an election.
     """
     lowest = sorted(_last_entry(member) for member in first)[majority(len(cluster.voters)) - 1]
     electable = [member for member in first if _last_entry(member) >= lowest]
@@ -279,7 +276,9 @@ def start_blocker(member: MemberEvidence, cluster: ClusterView) -> StartBlocker 
     if member.name in cluster.identities.copies:
         return Reason("copied-disk", cluster.identities.copies[member.name])
     if cluster.voter_sets and member_id(member) not in (*cluster.voters, *cluster.voter_sets[-1].learners, 0):
-        return Reason("member-removed", "the WAL removes this member from the cluster, so its etcd would exit")
+        return Reason(
+            "member-removed", "a WAL entry removes this member from the cluster, so etcd would exit after starting"
+        )
     if member.wal and member.wal.voter_sets:
         committed = [voter_set for voter_set in member.wal.voter_sets if voter_set.index <= member.wal.commit]
         if committed and member_id(member) not in (*committed[-1].voters, *committed[-1].learners):
