@@ -118,6 +118,8 @@ def describe_mismatch(member: MemberEvidence, record: ShutdownRecord) -> str:
         return f"the {'db' if wal else 'WAL'} is missing or unreadable"
     if wal.member_id != recorded.member_id:
         return f"the disk belongs to another member (ID {wal.member_id:x}, expected {recorded.member_id:x})"
+    if wal.last_term < recorded.term and wal.last_index >= recorded.index:
+        return f"the WAL ends in term {wal.last_term}, but ended in term {recorded.term} at shutdown"
     if wal.last < (recorded.term, recorded.index) or wal.last_index < recorded.commit:
         return f"the WAL ends at entry {wal.last_index}, but ended at entry {recorded.index} at shutdown"
     if db.revision < recorded.revision:

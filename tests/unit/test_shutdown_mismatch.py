@@ -1,0 +1,41 @@
+"""A WAL that is behind the shutdown record is reported with the value that went down."""
+
+from dataclasses import replace
+
+import pytest
+
+from requorum.evidence.shutdown_record import ShutdownRecord
+from requorum.verdict.cluster.shutdown_record import describe_mismatch, disk_state
+from tests.property.lives.past import drawn
+from tests.property.lives.reported import survey_of
+
+
+@pytest.mark.parametrize(
+    ("term", "index", "expected"),
+    [
+        (3, 20, ""),
+        (3, 19, "the WAL ends at entry 19, but ended at entry 20 at shutdown"),
+        (2, 19, "the WAL ends at entry 19, but ended at entry 20 at shutdown"),
+        (2, 20, "the WAL ends in term 2, but ended in term 3 at shutdown"),
+        (2, 21, "the WAL ends in term 2, but ended in term 3 at shutdown"),
+    ],
+)
+def test_the_mismatch_names_the_value_that_went_down(term, index, expected):
+    life = drawn(0, plain=True)
+    life.bare = False  # a shutdown record needs the configuration
+    member = survey_of(life).members[0]
+    disk = replace(disk_state(member), term=3, index=20, commit=20)
+    record = ShutdownRecord(
+        cluster="test",
+        cluster_id=member.wal.cluster_id,
+        run="R-1",
+        serial=1,
+        at="",
+        by="",
+        term=3,
+        index=20,
+        revision=disk.revision,
+        disks=(disk,),
+    )
+    changed = replace(member, log=replace(member.wal, last_term=term, last_index=index))
+    assert describe_mismatch(changed, record) == expected
