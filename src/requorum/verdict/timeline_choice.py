@@ -177,8 +177,8 @@ def _describe_altered_db(case: TimelineCase) -> str:
         reason = case.cluster.db_checks.altered.get(source.member, "") if source.db and source.last_resort else ""
         if reason and best is not None and best.loss.at_most > 0 and source.revision > best.revision:
             return (
-                f"{source.member}'s db reaches revision {source.revision} but was altered ({reason}); the best "
-                f"source without that db ({best.id}) ends at revision {best.revision}"
+                f"{source.member}: {reason}; this db reaches revision {source.revision}, but the best "
+                f"recovery source without it ({best.id}) ends at revision {best.revision}"
             )
     return ""
 

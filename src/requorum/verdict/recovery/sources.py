@@ -140,7 +140,7 @@ def _demote_if_altered(source: Source, cluster: ClusterView) -> Source:
         return source
     return replace(
         source,
-        loss=replace(Loss.unknown(Reason("db-altered", reason)), why=(f"{source.member}'s db: {reason}",)),
+        loss=replace(Loss.unknown(Reason("db-altered", reason)), why=(f"{source.member}: {reason}",)),
         revision_exact=False,
         bump=FALLBACK_BUMP,
         last_resort=True,
