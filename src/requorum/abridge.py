@@ -9,7 +9,7 @@ from requorum.reasons import Reason
 K = TypeVar("K", bound=Hashable)
 FIRST = 10
 LAST = 20
-"""The number of trailing names to show. Control plane and etcd hosts come last and must stay visible."""
+"""The number of names shown at the end of a shortened list, which is where control plane and etcd hosts appear."""
 _PER_WORKER = ("certificate-expiring", "host-not-off", "node-not-ready", "nodes-not-drained", "worker-unreachable")
 
 
@@ -28,7 +28,7 @@ def group_subjects(findings: Iterable[tuple[str, K]]) -> list[tuple[str, K]]:
 
 
 def grouped_warnings(reasons: Iterable[Reason]) -> list[str]:
-    """Return the text of each warning, merging those that differ only in the subject that they start with."""
+    """Return the text of each warning, merging warnings that differ only in their leading host, member or cluster name."""
     groups: dict[Hashable, list[Reason]] = {}
     for position, reason in enumerate(reasons):
         rest = reason.text.removeprefix(reason.subject)
@@ -48,7 +48,7 @@ def _merged_text(group: Sequence[Reason]) -> str:
 
 
 def abridged_warnings(reasons: Iterable[Reason]) -> list[str]:
-    """Return the grouped warnings. For codes that can occur once per worker, keep the first few and count the rest."""
+    """Return :func:`grouped_warnings`, but replace all except the first few of each per-worker warning with a count."""
     counts = Counter[str]()
     shown = []
     for reason in reasons:

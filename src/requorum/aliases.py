@@ -165,7 +165,7 @@ def _resolve(target: str) -> Any:
 
 
 class _MovedModule:
-    """Loads an old module path by substituting the current module."""
+    """An import loader that resolves an old module path to the current module."""
 
     def __init__(self, target: str) -> None:
         self._target = target
@@ -178,7 +178,7 @@ class _MovedModule:
 
 
 class _WithOldNames:
-    """Loads a module with its usual loader, then adds the module's old names."""
+    """An import loader that loads a module as usual, then adds aliases for its renamed attributes."""
 
     def __init__(self, loader: Any, names: "dict[str, str]") -> None:
         self._loader, self._names = loader, names
@@ -193,7 +193,7 @@ class _WithOldNames:
 
 
 class _Finder:
-    """Handles the imports that :data:`ALIASES` mentions, and leaves all others to Python."""
+    """An import finder for the modules in :data:`ALIASES`."""
 
     def find_spec(
         self, fullname: str, path: "Sequence[str] | None", target: "ModuleType | None" = None
@@ -215,5 +215,5 @@ class _Finder:
 
 
 def install() -> None:
-    """Make the old names importable."""
+    """Install the import hook that keeps renamed modules and attributes importable under their old names."""
     sys.meta_path.insert(0, _Finder())

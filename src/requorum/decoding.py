@@ -39,11 +39,11 @@ def from_builtins(data: Any, shape: type[T]) -> T:
 
 
 def build(data: Any, shape: Any, *, upgrade: bool = False) -> Any:
-    """Convert parsed JSON to the type ``shape``, which may contain the unions of dataclasses that msgspec rejects.
+    """Convert parsed JSON to the type ``shape``. Unlike msgspec, this supports untagged unions of dataclasses.
 
-    Only classes that occur in ``shape`` are instantiated, so ``data`` may be untrusted. Use ``upgrade`` for files that
-    another version of requorum may have saved. It fills in missing codes, ignores unknown fields, and reads unknown
-    codes as "unspecified".
+    Only classes that occur in ``shape`` are instantiated, so ``data`` may be untrusted. Pass ``upgrade=True`` for a
+    file that another version of requorum may have saved. Unknown fields are then ignored, missing reason codes are
+    filled in, and unknown codes become "unspecified".
     """
     if type(data) is shape:
         return data
@@ -85,9 +85,10 @@ def _build_dataclass(data: Any, shape: Any, *, upgrade: bool) -> Any:
 
 
 def _select_variant(data: Any, variants: tuple[Any, ...]) -> Any:
-    """Return the type in a union that describes ``data``.
+    """Return the member type of a union that matches ``data``.
 
-    None and ``Unknown`` are recognized by their form. If several other types remain, the ``kind`` field decides.
+    Null selects None, and an object with the fields of ``Unknown`` selects that class. If the union has several other
+    types, the object's ``kind`` field selects one.
     """
     candidates = []
     for variant in variants:

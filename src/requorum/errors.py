@@ -45,7 +45,9 @@ class Refused(RequorumError):
 
 
 class Unreachable(RequorumError):
-    """Hosts are unreachable; nothing was changed. If this fails a safety check, the exit code is 4 instead."""
+    """Hosts are unreachable; nothing was changed. If a safety check refuses to continue without them, the exit code is
+    4.
+    """
 
     exit_code = 5
     default_code: ClassVar[ErrorCode] = "unreachable"
@@ -56,7 +58,7 @@ class Unreachable(RequorumError):
 
 
 class NoSource(RequorumError):
-    """There is no usable source to rebuild from."""
+    """No usable data dir or snapshot was found to rebuild the cluster from."""
 
     exit_code = 6
     default_code: ClassVar[ErrorCode] = "no-source"

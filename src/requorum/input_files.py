@@ -23,11 +23,11 @@ _WIDE_ENCODINGS = {
 
 
 class LimitError(UsageError):
-    """An input that exceeds a limit or may be unbounded. Callers must not retry it with another parser."""
+    """An input exceeds a limit in docs/reference/limits.md, or may be endless. Do not retry it with another parser."""
 
 
 class Malformed(ValueError):
-    """A parse error without a file name. ``line`` starts at 1, and is 0 if unknown."""
+    """A parse error, to which :func:`parsing` adds the file name. ``line`` starts at 1, and is 0 if unknown."""
 
     def __init__(self, message: str, line: int = 0) -> None:
         super().__init__(message)
@@ -36,7 +36,7 @@ class Malformed(ValueError):
 
 
 class OverLimit(Malformed):
-    """A parse error caused by input that exceeds a limit."""
+    """A parse error for input that exceeds a limit, such as the maximum nesting depth."""
 
 
 @contextlib.contextmanager

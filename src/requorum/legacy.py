@@ -10,7 +10,7 @@ from typing import Any
 
 Json = dict[str, Any]
 Patterns = Sequence[tuple[str, str]]
-"""Pairs of a code and a regular expression. The first match wins."""
+"""Pairs of a reason code and a regular expression for the old messages that map to it. The first match wins."""
 
 UNSPECIFIED = "unspecified"
 
@@ -170,13 +170,13 @@ _COMPARISON: Patterns = (
 
 
 def upgrade(type_name: str, data: Json) -> Json:
-    """Add any missing codes to the saved fields of an instance of the class named ``type_name``."""
+    """Add missing reason codes to ``data``, which an older release saved from the class named ``type_name``."""
     convert = _CONVERTERS.get(type_name)
     return convert(data) if convert else data
 
 
 def upgrade_result(result: Any) -> Any:
-    """Add any missing codes to a step result from a journal, and to the objects directly inside it."""
+    """Add missing reason codes to a step result from an older release's journal, and to its direct child objects."""
     if not isinstance(result, dict):
         return result
     nested = {name: _upgrade_warnings(value) if isinstance(value, dict) else value for name, value in result.items()}

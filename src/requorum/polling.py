@@ -1,4 +1,4 @@
-"""Poll until a condition holds. Runs on the hosts too: Python 3.8, standard library only."""
+"""Poll until a condition holds. This module also runs on hosts, so it may use only Python 3.8's standard library."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ T = TypeVar("T")
 
 
 def attempts(timeout: float, interval: float) -> Iterator[float]:
-    """Yield the seconds that remain, at once and then after each pause of ``interval`` seconds.
+    """Yield once per polling attempt, sleeping ``interval`` seconds in between, until ``timeout`` seconds have passed.
 
-    The iteration stops when an attempt ends after ``timeout`` seconds, so there is always at least one attempt. Use this
-    instead of :func:`wait_until` in a loop that keeps state; its ``else`` clause handles the timeout.
+    Each value is the number of seconds left. There is always at least one attempt. Use this instead of
+    :func:`wait_until` if the loop keeps state, and handle the timeout in the loop's ``else`` clause.
     """
     deadline = time.monotonic() + timeout
     while True:
@@ -25,7 +25,7 @@ def attempts(timeout: float, interval: float) -> Iterator[float]:
 
 
 def wait_until(condition: Callable[[], T], timeout: float, interval: float = 0.1) -> T | None:
-    """Return the first true result of ``condition``, or None if there is none within ``timeout`` seconds."""
+    """Poll ``condition`` and return its first truthy result, or None after ``timeout`` seconds."""
     for _ in attempts(timeout, interval):
         if result := condition():
             return result

@@ -49,7 +49,8 @@ _NEVER_DEDUPLICATED: tuple[WarningCode, ...] = ("quota-freed", "unspecified")
 def reasons_of(value: HasWarnings) -> tuple[Reason, ...]:
     """Return the warnings of ``value`` with their codes.
 
-    If ``warnings`` and ``warning_reasons`` differ in length, as after a manual edit, every code is ``unspecified``.
+    If ``warnings`` and ``warning_reasons`` differ in length, for example in a manually edited plan, the codes cannot be
+    matched to the texts. Every warning then gets the code ``unspecified``.
     """
     if len(value.warning_reasons) == len(value.warnings):
         return value.warning_reasons

@@ -15,12 +15,12 @@ from pathlib import PurePath
 from typing import NewType
 
 Line = NewType("Line", str)
-"""A safely quoted runbook line. Only this module creates them, so mypy rejects manually formatted lines."""
+"""A safely quoted shell command or comment. It is a distinct type so that mypy rejects plain strings in a runbook."""
 
 
 @dataclass(frozen=True)
 class Syntax:
-    """Shell syntax that must not be quoted. Never create it from a name or a path."""
+    """Shell syntax, such as a pipe, that is printed unquoted. Never build it from an unquoted name or path."""
 
     text: str
 
@@ -49,7 +49,7 @@ def join(words: Iterable[str | PurePath | Syntax]) -> str:
 
 
 def line(*words: str | PurePath | Syntax, note: str = "") -> Line:
-    """Return a command, with ``note`` as its comment."""
+    """Return a quoted command line, with ``note`` as a trailing shell comment."""
     return Line(join(words) + (f"  {comment(note)}" if note else ""))
 
 
@@ -74,7 +74,7 @@ def operands(*names: str) -> tuple[str, ...]:
 
 
 def operand(name: str) -> str:
-    """Quote the last argument of a command that a message suggests."""
+    """Quote a command's final positional argument, and prefix it with ``--`` if it looks like an option."""
     return join(operands(name))
 
 

@@ -1,4 +1,4 @@
-"""The state directory on the operator's machine, which holds runs, their records and cached names."""
+"""The state directory on the operator's machine, which holds the records of runs and a shell completion cache."""
 
 import contextlib
 import hashlib

@@ -49,7 +49,7 @@ class Connection(Protocol):
 
     @property
     def has_python(self) -> bool:
-        """Whether the host can run the agent. Without it, only the shell fallbacks are available."""
+        """Whether the host can run requorum's Python agent. If not, only functions with a shell fallback can be called."""
 
     @property
     def python_rejection(self) -> str:
@@ -198,7 +198,7 @@ class SshConnection:
             flock.wait(self.name, lambda: channel.call(flock.acquire, (path,), {}), self._notify)
 
     def _hold_without_python(self, shell: Shell, paths: Collection[str]) -> None:
-        """Wait for other connections to release ``paths``, then claim them in the tag of this connection's processes."""
+        """Lock ``paths`` by adding them to this connection's :func:`session_tag`, once no other connection holds them."""
         with activity.waiting(self.name, lambda: _EARLIER_WORK):
             shell.wait_for_others(self._tag, self._notify, paths)
             self._tag = session_tag(self._master_tag, {*self._locked_paths, *paths})
@@ -217,9 +217,9 @@ class SshConnection:
             self._notify(f"warning: {self.name}: {SUDO_UNRESOLVED}")
 
     def _ensure_master(self) -> None:
-        """Ensure that a host without Python has an idle ssh master session, which the other sessions share.
+        """Ensure that an ssh control master is running for a host without Python.
 
-        A new master session first waits for any work that earlier connections left running.
+        After starting a new master, wait for any processes that earlier connections left running on the host.
         """
         if self._master is not None and self._shell is not None and self._shell.timed_out:
             self._master.end()
@@ -332,8 +332,10 @@ class SshConnection:
             yield stream
 
     def _start_session(self, script: str, args: Sequence[str], *, tagged: bool = True) -> client.Session:
-        """Start a script as root. Pass ``tagged=False`` for a persistent shell, so that other connections do not wait
-        for it.
+        """Start a script as root in a new ssh session.
+
+        With ``tagged``, the script holds this connection's locks until it exits. Pass False for a persistent shell,
+        which would otherwise block other connections even while idle.
         """
         argv = client.client_args(self.address, self.control, master=False)
         command = client.as_root(script, args, password=bool(self.password), tag=self._tag if tagged else "")

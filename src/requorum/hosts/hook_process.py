@@ -78,7 +78,7 @@ def run_locally(
 
 
 def _has_exited(child: subprocess.Popen[bytes]) -> bool:
-    """Return whether a child has exited. Avoid reaping it if possible, so that its process group id is not reused."""
+    """Return whether a child has exited. If possible, leave it unreaped so that its process group id cannot be reused."""
     if not hasattr(os, "waitid"):  # macOS before Python 3.13
         return child.poll() is not None
     return os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
@@ -141,7 +141,7 @@ def run_on_host(
 
 
 def _kill_hook(host: Connection, token: str) -> None:
-    """Kill every process on the host that has the hook's token in its environment."""
+    """Kill a hook's processes on the host, which are identified by ``token`` in their environment."""
     with contextlib.suppress(RequorumError, commands.ProgramError, OSError):
         script = shell_scripts.load("hosts/scripts/kill_hook.sh")
         host.call(commands.run, ["sh", "-c", script, token], seconds=GRACE_SECONDS)

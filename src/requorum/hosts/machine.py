@@ -1,4 +1,4 @@
-"""Query a host's boot id and time service, block its clients, and power it off. The host does not need Python."""
+"""Query a host's boot id and time service, block TCP ports, and power the host off. None of this needs Python."""
 
 import re
 from dataclasses import dataclass
@@ -22,8 +22,8 @@ POWER_OFF = (
 )
 """The power-off commands, which are tried in order until one succeeds.
 
-Since systemd 257, a block inhibitor also applies to root, and logind may consult polkit before ignoring it. The last
-command bypasses logind, so it must not run while logind is waiting for kubelet.
+The first can fail: since systemd 257, block inhibitors also apply to root, and overriding them may need polkit. The
+second succeeds if logind is already shutting down, so that kubelet keeps its grace period. The third bypasses logind.
 """
 
 
@@ -80,8 +80,9 @@ def time_service(host: Connection) -> TimeService:
 
 
 def power_off(host: Connection, *, delayed: bool = False) -> None:
-    """Power off a host, ignoring block inhibitors. Raises ProgramError, or ConnectionLost if the host goes down at
-    once.
+    """Power off a host, overriding systemd's inhibitor locks of type "block".
+
+    Raises ProgramError on failure, or ConnectionLost if the host goes down before it responds.
     """
     timer = (
         ["systemd-run", f"--on-active={POWER_OFF_DELAY_SECONDS}", "--timer-property=AccuracySec=1s"] if delayed else []

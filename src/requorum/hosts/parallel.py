@@ -1,4 +1,4 @@
-"""Run work in parallel threads. Runs on the hosts too: Python 3.8, standard library only."""
+"""Run work in parallel threads. This module also runs on hosts, so it may use only Python 3.8's standard library."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ R = TypeVar("R")
 
 MAX_THREADS = 256
 DESCRIPTORS_PER_PROCESS = 8
-"""A child process costs three pipe ends while it runs, and eight while it is being started."""
+"""The peak number of file descriptors needed to start a child process. Three stay open while it runs."""
 SPARE_DESCRIPTORS = 8
 
 
 class Task(Generic[R]):
-    """A function that runs in its own thread, starting at once. The process does not wait for a ``daemon`` task at exit."""
+    """A function call that starts immediately in its own thread. With ``daemon``, it does not delay process exit."""
 
     def __init__(self, function: Callable[[], R], *, daemon: bool = False) -> None:
         self._finished = threading.Event()
@@ -49,7 +49,10 @@ class Task(Generic[R]):
 
 @contextlib.contextmanager
 def in_background(function: Callable[[], R]) -> Iterator[Task[R]]:
-    """Run ``function`` while the block runs, and wait for it at the end. Only :meth:`Task.result` raises its error."""
+    """Run ``function`` in a thread during the ``with`` block, and wait for it when the block exits.
+
+    An exception from ``function`` is raised only if the caller calls :meth:`Task.result`.
+    """
     task = Task(function)
     try:
         yield task
@@ -60,8 +63,8 @@ def in_background(function: Callable[[], R]) -> Iterator[Task[R]]:
 def parallel_map(function: Callable[[T], R], targets: Iterable[T], *, limit: int = MAX_THREADS) -> list[R]:
     """Call ``function`` on each target, at most ``limit`` at a time, and return the results in order.
 
-    If any call fails, the error of the first such target is raised after all have finished. Ctrl-C drops the targets that
-    have not started.
+    If any calls fail, wait for the rest and then raise the error of the first failed target. Ctrl-C cancels the calls
+    that have not started.
     """
     pending = collections.deque(enumerate(targets))
     results: dict[int, R] = {}
@@ -94,7 +97,9 @@ def parallel_map(function: Callable[[T], R], targets: Iterable[T], *, limit: int
 
 
 def process_limit(wanted: int = MAX_THREADS) -> int:
-    """Return how many of ``wanted`` child processes fit the limit on open files. Raises the soft limit if that helps."""
+    """Return how many child processes, up to ``wanted``, can run within RLIMIT_NOFILE. Increase the soft limit if
+    needed.
+    """
     import resource  # python3-minimal on a host lacks it
 
     taken = SPARE_DESCRIPTORS
@@ -111,7 +116,10 @@ def process_limit(wanted: int = MAX_THREADS) -> int:
 
 
 def call_with_timeout(function: Callable[[], R], seconds: float) -> R:
-    """Call ``function``, and raise TimeoutError after ``seconds``, which may be infinite. A late call is not stopped."""
+    """Return the result of ``function``, or raise TimeoutError after ``seconds``, which may be infinite.
+
+    After a timeout, the function keeps running in a background thread.
+    """
     if math.isinf(seconds):
         return function()
     task = Task(function, daemon=True)

@@ -33,9 +33,10 @@ def sweep(
 ) -> dict[str, R | Exception]:
     """Run ``job`` on every host, and return each host's result or error.
 
-    Hosts that have not finished by ``deadline``, on the monotonic clock, get a TimeoutError. If dead hosts could use up
-    the available time, the first pass uses a short connect timeout. Hosts that did not respond are then retried within
-    half of the remaining time. A host keeps its first error if that time runs out.
+    Hosts that have not finished by ``deadline``, on the monotonic clock, get a TimeoutError. If waiting for dead hosts
+    could use up the available time, every host is first tried with a short connect timeout. Up to half of the remaining
+    time is then spent retrying those that did not respond. If a retry runs out of time, the error from the first
+    attempt is returned.
     """
     limit = process_limit()
     settings = _Settings(password=password, deadline=deadline)

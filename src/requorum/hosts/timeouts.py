@@ -51,7 +51,7 @@ def forward_to(host: Any) -> Iterator[None]:
 
 
 def is_forwarding() -> bool:
-    """Return whether primitive calls are currently being forwarded to a remote host."""
+    """Return whether the caller is running inside a :func:`forward_to` block."""
     return _HOST.get() is not None
 
 

@@ -56,7 +56,10 @@ SUBSTITUTES = "hosts/substitutes"
 LIBRARY = "requorum/libcrc32c.so"
 """The archive path of the ``crc32c`` extension. Any Python on the same platform can call its C functions."""
 SUFFIX = "requorum/libcrc32c.suffix"
-"""The archive path of a file with the extension's ABI suffix. A Python with the same suffix can import the extension."""
+"""The path, within the archive, of a file that records the ABI suffix of the bundled ``crc32c`` extension.
+
+A host's Python can import the extension if its own suffix matches.
+"""
 
 
 _BUILD_LOCK = threading.Lock()
@@ -152,8 +155,8 @@ import requorum.hosts.rpc.py38_compat
 from requorum.hosts.rpc import agent
 agent.main()
 """
-"""The bootstrap code that the host's Python runs to load the agent.
+"""The bootstrap code that the host's Python runs to load the agent from standard input.
 
-An unsuitable Python prints the reason and exits with status 97. It does so before reading any input, so that the next
-candidate can still read the archive.
+An unsuitable interpreter prints the reason and exits with status 97. It leaves the input unread for the next
+interpreter that is tried.
 """

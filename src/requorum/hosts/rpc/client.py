@@ -39,8 +39,8 @@ class Channel:
     def call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Run a function on the host and return its result. Raises the function's error, or ConnectionLost.
 
-        A call that exceeds its time limit closes the channel. The next call must then reconnect and wait for the
-        unfinished work, so two copies of it never run at once (see :mod:`requorum.hosts.system.flock`).
+        A timeout closes the channel, but the function may still be running on the host. The next connection waits for
+        it to finish, so a retry never overlaps with it (see :mod:`requorum.hosts.system.flock`).
         """
         seconds = call_timeout(function, kwargs.get("seconds"))
         request_id, pending_call = self._send(function, args, kwargs)

@@ -46,7 +46,7 @@ def encode_arguments(value: Any) -> Any:
 
 
 def decode_arguments(data: Any) -> Any:
-    """Rebuild a call's arguments from their type tags. This imports any class that a tag names: never use it on results."""
+    """Decode the output of :func:`encode_arguments`. This imports classes named in ``data``, which must be trusted."""
     if not isinstance(data, dict):
         return data
     if "class" in data:
@@ -100,7 +100,7 @@ def encode_error(err: BaseException) -> dict[str, Any]:
 
 
 def _underlying_errno(err: BaseException | None) -> int | None:
-    """Return the errno in an error's chain of causes. The survey classifies errors by it, and the chain is not sent."""
+    """Return the errno that caused ``err``, or None. It is sent separately because ``__cause__`` is not serialized."""
     while err is not None and not isinstance(err, OSError):
         if isinstance(err, commands.ProgramError) and commands.reports_denied(err.detail):
             return errno.EACCES
@@ -154,7 +154,7 @@ def _decode_error(kind: str, payload: Any) -> Exception:
 
 
 def _as_requorum_error(kind: type[Exception], *args: Any) -> Exception:
-    """Return an exception that is both a ``kind`` and a RequorumError, which every caller of a host handles."""
+    """Return an exception that inherits from both ``kind`` and RequorumError, so that callers can catch it as either."""
     error: Exception = type(kind.__name__, (kind, RequorumError), {})(*args)
     return error
 

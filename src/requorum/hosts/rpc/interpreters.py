@@ -17,19 +17,19 @@ _MAX_BANNER_LINES = 50
 
 
 class Interpreters:
-    """The remaining Python candidates on one host. ``rejection`` is the reason for the first rejection, if any."""
+    """The Python interpreters left to try on a host. ``rejection`` explains why the first unsuitable one was skipped."""
 
     def __init__(self, configured: str) -> None:
         self.candidates = [*dict.fromkeys(filter(None, (configured, *_DEFAULT_CANDIDATES)))]
         self.rejection = ""
 
     def record_rejection(self, line: str) -> None:
-        """Record the rejection reason if this line of standard error comes from an unsuitable interpreter."""
+        """Set ``rejection`` if this line of standard error reports why a Python interpreter cannot run the agent."""
         if line.startswith(_UNSUITABLE):
             self.rejection = self.rejection or line.removeprefix(_UNSUITABLE)
 
     def drop_broken(self, stderr: str) -> bool:
-        """Remove the candidate that crashed before the agent started. Return False if ``stderr`` shows no such crash."""
+        """Stop trying an interpreter that crashed before the agent started. Return False if ``stderr`` shows no crash."""
         lines = [line.strip() for line in stderr.splitlines() if line.strip()]
         for position, line in enumerate(lines):
             if (match := _EXITED.fullmatch(line)) and match[1] in self.candidates:
@@ -41,9 +41,9 @@ class Interpreters:
 
 
 def read_greeting(stdout: IO[bytes]) -> tuple[dict[str, Any], str]:
-    """Return a session's first JSON object and the last line printed before it, such as a wrapper's banner.
+    """Read the JSON greeting that a host prints when a session starts.
 
-    The object is empty if the session prints none.
+    Return the greeting, which is empty if none arrives, and the last line printed before it, such as a banner.
     """
     banner = ""
     for _ in range(_MAX_BANNER_LINES):

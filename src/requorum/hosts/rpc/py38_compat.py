@@ -1,7 +1,7 @@
 """Make ``dataclass`` accept ``slots`` and ``kw_only`` before Python 3.10. The agent imports this module first.
 
 ``slots`` is ignored. With ``kw_only``, a required field may follow an optional one, which older versions reject.
-Required fields therefore get a default of None. It is never used, because callers always pass those fields.
+Required fields therefore get a dummy default of None; callers always pass a real value.
 """
 
 from __future__ import annotations

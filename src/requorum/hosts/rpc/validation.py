@@ -12,10 +12,13 @@ from typing import IO, Any
 from requorum.hosts.rpc.codec import ProtocolError
 
 MAX_BYTES = 64 << 20
-"""The maximum size of a response. The largest valid one is a db's key hashes: six million keys fit, at 11 bytes each."""
+"""The maximum size of a response from a host.
+
+The largest responses list a hash of every key in a db, at 11 bytes per key, so this allows six million keys.
+"""
 MAX_VALUES = 4_000_000
-"""The maximum number of JSON values in a response. A small value can take hundreds of times more memory once parsed."""
-TOO_LARGE = "the response exceeds the size limit"
+"""The maximum number of JSON values in a response. In memory, a value can be hundreds of times larger than its text."""
+TOO_LARGE = "the host's response exceeds the size limit"
 
 
 def read_line(stream: IO[bytes]) -> bytes:

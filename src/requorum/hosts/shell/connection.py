@@ -1,8 +1,8 @@
 """Run host functions with a POSIX shell and coreutils on a host that has no usable Python.
 
-:data:`SHELL_FALLBACKS` maps each supported function to its shell implementation. A composite function runs on this
-machine and forwards its primitive calls to the host. Any other function raises an error. The fallbacks that parse
-etcd's files are in :mod:`requorum.survey.member.shell_fallback`.
+:data:`SHELL_FALLBACKS` maps each supported function to its shell implementation. A function decorated with
+``@composite`` runs on this machine, and the ``@primitive`` functions that it calls run on the host. Any other function
+raises an error. The fallbacks that parse etcd's files are in :mod:`requorum.survey.member.shell_fallback`.
 """
 
 import contextlib
@@ -53,9 +53,10 @@ MUST_BE_READABLE = shell_scripts.load("hosts/shell/scripts/require_readable.sh")
 
 
 def session_tag(connection: str, locked_paths: Collection[str] = ()) -> str:
-    """Return the tag for a connection's processes: the connection id, a colon, and a digest of each locked path.
+    """Return a tag that identifies a connection and its locks: the connection id, a colon, and a digest of each path.
 
-    Without an agent, no process can keep a file locked. Connections read each other's tags instead.
+    A host without Python has no agent to hold file locks. Instead, a connection puts this tag in the environment of its
+    processes, where other connections can find it through /proc.
     """
     return f"{connection}:{','.join(_digests(locked_paths))}"
 
@@ -68,7 +69,7 @@ class Shell:
     """A thread-safe connection to a host without Python.
 
     Scripts run in the persistent ``shells`` if given, and otherwise in one ssh session each. ``timed_out`` is set if a
-    script timed out and may still be running. The owner must then wait for that script before starting other work.
+    script timed out and may still be running. The caller must then wait for that script before starting other work.
     """
 
     local = False
@@ -147,20 +148,20 @@ class Shell:
         """Do nothing, because the ssh connection that owns this shell handles locking."""
 
     def wait_for_others(self, tag: str, notify: Callable[[str], object] = str, paths: Collection[str] = ()) -> None:
-        """Wait until no process of another connection holds any of ``paths``. ``tag`` identifies this connection.
+        """Wait until no other connection has locked any of ``paths``. ``tag`` is this connection's :func:`session_tag`.
 
-        Tags set by requorum 0.2.0 do not list their paths, so those processes are always waited for.
+        Processes started by requorum 0.2.0 do not record which paths they lock, so they are assumed to lock every path.
         """
         flock.wait(self.name, lambda: self._find_lock_holder(tag, paths), notify)
 
     def keep_tag_visible(self, pid: int) -> None:
-        """Keep a tagged process running as long as ``pid`` runs, so that the locks stay visible between scripts."""
+        """Hold this connection's locks until ``pid`` exits, by starting an idle process with its :func:`session_tag`."""
         self.check_output(
             'sh -c "$1" requorum-hold "$2" </dev/null >/dev/null 2>&1 &', _script("keep_tag_visible"), pid
         )
 
     def _find_lock_holder(self, tag: str, paths: Collection[str]) -> LockHolder | None:
-        """Return a process of another connection that still holds one of ``paths`` after a short wait, or None."""
+        """Wait briefly for other connections to unlock ``paths``. Return a process that still holds a lock, or None."""
         output = self.check_output(
             _script("find_lock_holder"), tag.partition(":")[0], int(flock.TRY_SECONDS), " ".join(_digests(paths))
         ).strip()

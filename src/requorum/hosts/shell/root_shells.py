@@ -1,8 +1,8 @@
 """Keep root shells open on a host without Python, to avoid a login and a sudo call for every script.
 
-Each shell runs one script at a time and writes no files. A request consists of three lines (a random mark, the input
-size and the command), followed by the input. A response consists of the output, the mark, the exit status, the end of
-standard error, and the mark again.
+Each shell runs one script at a time and writes no files. A request consists of three lines (a random delimiter, the
+input size and the command), followed by the input. A response consists of the output, the delimiter, the exit status,
+the end of standard error, and the delimiter again.
 """
 
 import contextlib
@@ -36,9 +36,9 @@ class ScriptTimedOut(ConnectionLost):
 class RootShells:
     """A thread-safe pool of root shells on one host.
 
-    If every shell is busy, a call waits as long as the last shell took to open, and then opens another. This keeps slow
-    sudo calls rare without letting a long script block the others. ``tag`` returns the session tag to set for each
-    script.
+    Opening a shell can be slow because of sudo. If all shells are busy, a call therefore first waits for one to become
+    free, for as long as the last shell took to open. Only then does it open another. ``tag`` returns the value of
+    ``REQUORUM_SESSION`` for each script, which identifies the connection and its locks.
     """
 
     def __init__(self, name: str, opener: Opener, tag: Callable[[], str] = str) -> None:
@@ -178,7 +178,7 @@ def _discard(session: Session) -> None:
 
 
 class _Response(io.RawIOBase):
-    """A stream of a script's output, which ends at the first mark or when the connection drops."""
+    """A stream of one script's output, which ends at the response delimiter or when the connection drops."""
 
     def __init__(self, stream: Any, mark: bytes) -> None:
         self._stream = stream

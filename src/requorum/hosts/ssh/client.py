@@ -39,7 +39,7 @@ _SKIP_TO_MARK = f'while IFS= read -r line; do [ "$line" = "{MARK}" ] && break; d
 
 READ_FROM = 'exec tail -c "+$2" -- "$1"'
 UNRESOLVED = "sudo: unable to resolve host"
-"""The message that sudo prints in the C locale after a failed DNS lookup."""
+"""The message that sudo prints in the C locale if it cannot resolve the host's own name."""
 RESOLVE_HINT = "add the host's own name to its /etc/hosts"
 _BOOT_HINT = "if the host is still booting, add `--wait 10m` to wait for it"
 
@@ -77,14 +77,15 @@ HINTS = (
     ("connection refused|timed out|no route to host", _BOOT_HINT),
     (UNRESOLVED, RESOLVE_HINT),
 )
-"""Pairs of a pattern for the lowercased error output and its hint. The first match wins."""
+"""Hints for ssh and sudo errors, as (pattern, hint) pairs. The first pattern to match the lowercased error wins."""
 _CLOSED = re.compile(r"(kex|ssh)_exchange_identification: |Connection (closed|reset) by \S+ port ")
 _NO_RESPONSE = re.compile(r"connect to host |timed out|stdio forwarding failed")
 _PERMANENT = re.compile(r"not found|no such file|authentication failures|unable to negotiate|prohibited")
 DROP_SECONDS = 2.5
-"""The time within which a closed connection counts as dropped by the server.
+"""The threshold that distinguishes an overloaded sshd from a dead host when a connection closes before login.
 
-A server drops a login immediately. A proxy that closes later was waiting for a dead host, since ARP gives up after 3 s.
+An overloaded sshd closes the connection immediately. A proxy in front of a dead host closes it only after ARP times
+out, which takes 3 s.
 """
 
 
@@ -97,7 +98,7 @@ class NoResponse(Unreachable):
 
 
 class CannotConnect(NoResponse):
-    """ssh could not reach any sshd, including that of a bastion."""
+    """ssh could not open a TCP connection to its first hop, which is either the host or a bastion."""
 
 
 def client_args(address: Address, control: Path, *, master: bool, overrides: Sequence[str] = ()) -> list[str]:
@@ -123,7 +124,6 @@ def client_args(address: Address, control: Path, *, master: bool, overrides: Seq
 
 
 def _host_options(address: Address) -> list[str]:
-    """Return the ssh arguments for a host's port, user, key and extra options."""
     port = ["-p", str(address.port)] if address.port else []
     user = ["-l", address.user] if address.user else []
     key = ["-i", os.path.expanduser(address.key)] if address.key else []
@@ -220,8 +220,8 @@ class Session:
             timer.cancel()
 
     def failure(self, name: str, address: Address, output: str = "") -> Unreachable:
-        """Return the error for a session that ended prematurely. ``output`` is used as the reason if standard error is
-        empty.
+        """Return the error for a session that ended prematurely, based on its stderr or, if that is empty, on
+        ``output``.
         """
         errors = self.stderr_tail() or output
         if self.started:
@@ -276,7 +276,7 @@ def login_error(name: str, address: Address, errors: str, seconds: float) -> Unr
 
 
 def _message(name: str, errors: str) -> str:
-    """Return an error message from the last informative line, skipping ssh's generic "connection closed" lines."""
+    """Return an error message from the last line of ssh's stderr, skipping generic "connection closed" lines."""
     lines = [line.strip() for line in errors.splitlines() if line.strip()]
     causes = [line for line in lines if not _CLOSED.match(line)]
     return f"{name}: {(causes or lines or ['the connection closed without an error message'])[-1]}"
@@ -294,7 +294,10 @@ def login_command(address: Address) -> str:
 
 
 def error_hint(address: Address, errors: str) -> str:
-    """Return a hint for an ssh or sudo error. It uses the host's address, because ssh may not know the inventory name."""
+    """Return a hint for an ssh or sudo error.
+
+    A suggested ssh command uses the host's address, because ssh may not know the name used in the inventory.
+    """
     port = ["-p", str(address.port)] if address.port else []
     command = shlex.join(["ssh", *port, f"{address.user}@{address.host}" if address.user else address.host])
     known_hosts_name = shlex.quote(f"[{address.host}]:{address.port}" if address.port not in (0, 22) else address.host)

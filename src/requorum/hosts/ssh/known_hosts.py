@@ -62,7 +62,7 @@ def confirm_new_keys(addresses: Mapping[str, Address], accept: Callable[[str], b
 
 
 def _prompt_text(fetched: Sequence[_UnknownHost]) -> str:
-    """Return the prompt text, with one short line per host."""
+    """Return the prompt that lists the fingerprints of unknown hosts, one per line."""
     subject = "this host" if len(fetched) == 1 else f"these {len(fetched)} hosts"
     return "\n".join(
         [f"ssh has no recorded key for {subject}:", *(f"  {host.fingerprint}  {host.name}" for host in fetched)]

@@ -26,10 +26,10 @@ _POLL_SECONDS = 0.02
 
 
 class Limiter:
-    """A first-come, first-served limit on concurrent logins.
+    """A first-come, first-served limit on concurrent ssh logins.
 
-    A login loses its slot after twice the typical login time. By then it is probably waiting for a dead host, so it
-    puts no load on any sshd and should not delay other logins.
+    A login that takes more than twice the typical time no longer counts toward the limit. Its host is probably down, so
+    the login puts no load on any sshd and should not delay the others.
     """
 
     def __init__(self) -> None:
@@ -41,12 +41,12 @@ class Limiter:
 
     @property
     def overdue_seconds(self) -> float:
-        """The time after which an unfinished login loses its slot."""
+        """The time after which an unfinished login no longer counts toward the concurrency limit."""
         return min(max(2 * self._usual_seconds, MIN_OVERDUE_SECONDS), client.CONNECT_SECONDS)
 
     @contextlib.contextmanager
     def slot(self, deadline: float = math.inf) -> Iterator[None]:
-        """Wait for a slot and hold it. Raises TimeoutError at ``deadline``, on the monotonic clock."""
+        """Wait for a free login slot, and hold it during the block. Raises TimeoutError at the monotonic ``deadline``."""
         turn = threading.Event()
         with self._changed:
             self._queue.append(turn)
@@ -72,21 +72,21 @@ class Limiter:
                 self._changed.notify()
 
     def record_success(self, seconds: float) -> None:
-        """Record the duration of a successful login, and gradually raise the limit if it was lowered."""
+        """Record the duration of a successful login, and move the concurrency limit back toward its maximum."""
         with self._changed:
             self._usual_seconds += (seconds - self._usual_seconds) / 4
             self._slots = min(self._slots + 1 / SLOTS, SLOTS)
 
     def record_unreachable(self) -> None:
-        """Lower the estimated login time after a login that reached no sshd.
+        """Record a login that reached no sshd, by slightly shortening :attr:`overdue_seconds`.
 
-        This frees slots sooner while all hosts are off and no real login can be timed.
+        If all hosts are off, this lets the queued logins start sooner.
         """
         with self._changed:
             self._usual_seconds *= 0.95
 
     def record_overload(self) -> None:
-        """Halve the number of slots, because the server has a lower limit or is busy with other clients."""
+        """Halve the concurrency limit after a server dropped a login because it had too many pending connections."""
         with self._changed:
             self._slots = max(self._slots / 2, 1)
 
@@ -99,7 +99,10 @@ LIMITER = Limiter()
 
 
 def start(launch: Callable[[], Session], control: Path, deadline: float = math.inf) -> Session:
-    """Wait for a slot, then start a master session. The slot is freed when ssh has logged in and creates ``control``."""
+    """Start an ssh control master once the limit on concurrent logins allows it.
+
+    The login is considered finished when ssh creates the socket ``control``.
+    """
     with contextlib.ExitStack() as slot:
         slot.enter_context(LIMITER.slot(deadline))
         session = launch()

@@ -63,7 +63,7 @@ def _skip(text: str, position: int, pattern: re.Pattern[str] = _SPACE) -> int:
 
 
 def _expect(text: str, position: int, char: str) -> int:
-    """Return the position of the token after ``char``."""
+    """Consume the expected ``char``, and return the position of the next token."""
     if not text.startswith(char, position):
         raise _syntax_error(position)
     return _skip(text, position + 1)

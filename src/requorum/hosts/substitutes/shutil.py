@@ -6,9 +6,7 @@ import os
 
 
 def rmtree(path: str | os.PathLike[str], *, dir_fd: int | None = None, **_handlers: object) -> None:
-    """Remove a directory tree without following symlinks. Failures always raise OSError, because error handlers are
-    ignored.
-    """
+    """Remove a directory tree without following symlinks. Raises OSError even if an error handler is passed."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=dir_fd)
     try:
         for entry in list(os.scandir(fd)):

@@ -20,11 +20,10 @@ TREES = ("old", "copy", "new", "rolled-back")
 
 @time_limit(3600.0)
 def remove_run(directory: Path, data_dir: Path, wal_dir: Path) -> tuple[str, ...]:
-    """Remove a run's directory, except for files that belong to neither etcd nor the run. Return the paths of those
-    files.
+    """Delete a run's directory, except for the operator's own files, and return the paths of the files that remain.
 
-    Such a file is removed too if the member's current directories contain an identical copy. Symlinks are never
-    followed. The function is idempotent.
+    A file is the operator's if neither etcd nor the run created it. It is deleted only if ``data_dir`` or ``wal_dir``
+    has a separate, identical copy. Symlinks in ``directory`` are never followed. The function is idempotent.
     """
     if not directory.is_dir() or directory.is_symlink():
         remove_created(directory)
@@ -44,7 +43,7 @@ def remove_run(directory: Path, data_dir: Path, wal_dir: Path) -> tuple[str, ...
 
 
 def _prune_tree(tree: Path, current_dir: Path, *, in_wal_dir: bool) -> list[str]:
-    """Remove etcd's files, duplicates and empty directories from a set-aside tree. Return the files that remain."""
+    """Delete etcd's files, duplicates of files in ``current_dir``, and empty directories. Return the remaining files."""
     kept = []
     for directory, subdirectories, names in os.walk(tree, topdown=False):
         links = [name for name in subdirectories if os.path.islink(os.path.join(directory, name))]

@@ -77,9 +77,7 @@ def reports_denied(output: str) -> bool:
 
 
 def last_line(text: str) -> str:
-    """Return the last nonblank line of a program's output, which usually states the error, without any "Error: "
-    prefix.
-    """
+    """Return the last nonblank line of a program's output, without any "Error: " prefix."""
     lines = [line for line in text.strip().splitlines() if line.strip()]
     return re.sub("^Error: ", "", lines[-1].strip())[:600] if lines else ""
 

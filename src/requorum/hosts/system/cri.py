@@ -1,7 +1,7 @@
 """Query a host's container runtime through crictl or containerd's ctr, and copy binaries out of images.
 
-This module never stops containers. requorum signals etcd's process instead, which the runtime treats like any other
-exit. That also works while the runtime is down and only its shims are running.
+This module never stops containers. requorum signals the etcd process instead, and the runtime sees an ordinary exit.
+Signals work even while the runtime is down and only its shims are running.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def has_client(socket: str) -> bool:
 
 @primitive
 def is_socket_closed(socket: str) -> bool:
-    """Return whether nothing is listening on a Unix socket. crictl and ctr take 10 to 20 seconds to report this."""
+    """Return whether a Unix socket has no listener. This avoids the 10 to 20 s that crictl and ctr take to give up."""
     with contextlib.closing(_sockets.socket(_sockets.AF_UNIX)) as probe:
         probe.settimeout(COMMAND_SECONDS / 2)
         try:

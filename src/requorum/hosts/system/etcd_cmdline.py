@@ -83,8 +83,8 @@ def _data_dir_from_file(path: str) -> str:
 def parse_data_dir(raw: bytes) -> str:
     """Return the data dir set by an etcd configuration file, or an empty string if none is found.
 
-    Hosts have no YAML parser, so aliases and merge keys are not resolved. That is acceptable because etcd processes are
-    also detected by their open files.
+    Hosts have no YAML parser, so a value set through an alias or merge key is missed. In that case, callers can still
+    match the etcd process to its data dir by its open files.
     """
     text = raw.decode("utf-16" if raw[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8", "replace").lstrip("\ufeff")
     text = "\n".join(line for line in text.splitlines() if line.strip()[:1] not in ("", "#", "%"))
@@ -114,9 +114,7 @@ def shares_mount_namespace(pid: int) -> bool:
 
 
 def uses_data_dir(pid: int, directories: Sequence[Path]) -> bool:
-    """Return whether an etcd process is configured with one of ``directories`` as its data dir, regardless of its open
-    files.
-    """
+    """Return whether an etcd process is configured with one of ``directories`` as its data dir."""
     data_dir = find_data_dir(pid)
     if not data_dir:
         return False

@@ -77,7 +77,10 @@ def read_tail(path: Path, size: int) -> bytes:
 
 
 def trim_to_line_start(tail: bytes, size: int) -> bytes:
-    """Drop the incomplete first line from ``tail``, which holds up to ``size + 1`` bytes from the end of a file."""
+    """Return at most the last ``size`` bytes of ``tail``, starting at a line boundary.
+
+    Pass the last ``size + 1`` bytes of a file. The extra byte shows whether the first line is complete.
+    """
     return tail.partition(b"\n")[2] if len(tail) > size else tail
 
 
@@ -231,7 +234,7 @@ def copy_durably(source: Path, target: Path, mode: int = 0o600) -> None:
 
 
 def xattr_names(path: Path) -> list[str]:
-    """Return the names of a file's extended attributes, without following symlinks. The list is empty except on Linux."""
+    """Return the names of a file's extended attributes, without following symlinks. Outside Linux, return none."""
     return os.listxattr(path, follow_symlinks=False) if hasattr(os, "listxattr") else []
 
 

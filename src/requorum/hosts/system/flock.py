@@ -26,7 +26,7 @@ _LOCK_FDS: dict[str, int] = {}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockHolder:
-    """A process that keeps a host's lock busy. ``pid`` is 0 if unknown, and ``seconds`` is the age of the process."""
+    """The process that holds a lock, or its child. ``pid`` is 0 if unknown, and ``seconds`` is the process's age."""
 
     pid: int
     command: str
@@ -89,9 +89,7 @@ def wait(host: str, try_acquire: Callable[[], LockHolder | None], notify: Callab
 
 
 def _describe_holder(fd: int) -> LockHolder:
-    """Describe the process that holds the lock. If it has a child, describe that instead, since it shows the actual
-    work.
-    """
+    """Describe the process that holds the lock or, if it is running a child process, that child."""
     try:
         pid = int(os.pread(fd, 20, 0) or 0)
     except ValueError:

@@ -1,11 +1,11 @@
 """Protect container images while etcd is fenced, because kubelet deletes unused images when disk space is low.
 
-kubelet keeps images that containerd reports as pinned. Each run adds its own label to a pin, so two runs can share a
-host and existing pins are preserved. Older containerd versions do not support pins (observed with 1.6.20). For those, a
-run can keep a spare: the same image in a namespace that kubelet does not see. A spare takes no extra space.
+kubelet keeps images that containerd reports as pinned. Each run labels the images that it pins, so that it never
+removes a pin that another run or tool still needs. Older containerd versions do not support pins (observed with
+1.6.20). For those, a run can keep a spare copy of the image in a namespace that kubelet does not see. The copy takes no
+extra space.
 
-Pins and spares require containerd and ctr, and are skipped otherwise. The functions raise RequorumError if containerd
-does not respond.
+Without containerd and ctr, images are not protected. The functions raise RequorumError if containerd does not respond.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from requorum.hosts.timeouts import composite, time_limit
 
 PIN = "io.cri-containerd.pinned"
 _RUN_LABEL = "requorum/pinned-by-"
-"""The prefix of the label that records which run holds a pin. The run's name follows it."""
+"""The prefix of the image label that records which run pinned an image. The rest of the label is the run's name."""
 _COPY_SECONDS = 120.0
 
 
@@ -38,10 +38,9 @@ def read_containerd_setting(name: str) -> str:
 @composite
 @time_limit(900.0)
 def find_missing_image(socket: str, image: str) -> str:
-    """Return the name of a missing image that a pod needs: either ``image`` or the sandbox image.
+    """Return the name of ``image`` or the sandbox image if it is known to be missing, and otherwise an empty string.
 
-    Deleted images are first restored from the spares of any run. The result is empty if neither image is known to be
-    missing.
+    Deleted images are first restored from any spare copies that :func:`pin` made.
     """
     ctr = cri.ctr_argv(socket)
     for namespace in cri.query(socket, [*ctr, "namespaces", "list", "--quiet"]).split() if ctr else ():
@@ -79,7 +78,7 @@ def pin(socket: str, images: Sequence[str], run: str, *, spares: bool) -> tuple[
 @composite
 @time_limit(900.0)
 def unpin(socket: str, run: str) -> None:
-    """Remove a run's pins and spare images. An image stays pinned while another run has a pin on it."""
+    """Unpin the images that a run pinned, unless another run has pinned them too, and delete the run's spare copies."""
     ctr = cri.ctr_argv(socket)
     if not ctr:
         return
@@ -113,10 +112,10 @@ def _count_pinning_runs(labels: Sequence[str]) -> int:
 
 
 def _pause_images(present: dict[str, list[str]]) -> list[str]:
-    """Return the sandbox images that are present.
+    """Return the pod sandbox images in ``present``.
 
-    The conventional name "pause" is tried first, because containerd's running configuration may differ from the one it
-    prints.
+    Look for images named "pause" first. containerd's sandbox image setting is only a fallback, because the running
+    daemon may use a different value from the configured one.
     """
     by_name = [name for name in present if re.search(r"pause[^/@]*:[^/@]*$", name)]
     return by_name or [

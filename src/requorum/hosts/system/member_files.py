@@ -125,7 +125,7 @@ def _copy_file(path: Path, target: Path) -> None:
 def _make_matching_dir(directory: Path, reference: Path, work: Path, names: Sequence[str] = ()) -> None:
     """Create a directory and its missing parents, with the metadata of ``reference`` and its parents.
 
-    The directory appears atomically, already containing copies of the files in ``names``.
+    The directory appears atomically, already containing copies of the files in ``reference`` that ``names`` lists.
     """
     if directory.is_dir():
         return
@@ -163,9 +163,9 @@ def find_difference(source: Path, copied: Path, *, wal: bool) -> str:
 def install_tree(tree: Path, directory: Path, displaced: Path | None = None) -> None:
     """Durably move the contents of ``tree`` into a member's directory, and remove the emptied tree.
 
-    Existing directories, and symlinks to directories, are merged into. A file that is in the way is moved to
-    ``displaced``, without overwriting files from earlier attempts. If ``displaced`` is None, such a file raises
-    FileExistsError.
+    Subdirectories are merged with existing ones, even through symlinks. If a destination file already exists, it is
+    first moved into the directory ``displaced`` under an unused name. If ``displaced`` is None, FileExistsError is
+    raised instead.
     """
     if not tree.is_dir():
         return
@@ -220,8 +220,8 @@ def find_immutable(paths: Sequence[Path]) -> str:
 def probe_set_aside(directory: Path, aside_dir: Path, size: int) -> str:
     """Test that a file can be moved from ``directory`` to ``aside_dir``, and that ``size`` bytes fit there.
 
-    Return the reason for a failure, or an empty string on success. The test file is removed afterward. It has no name
-    in ``directory`` (``O_TMPFILE``), so a running etcd cannot see it and a crash cannot leave it there.
+    Return the reason for a failure, or an empty string on success. The test file is created with ``O_TMPFILE``, so it
+    never appears in ``directory``, even after a crash. It is removed from ``aside_dir`` afterward.
     """
     while not directory.is_dir():
         directory = directory.parent
@@ -244,7 +244,7 @@ def probe_set_aside(directory: Path, aside_dir: Path, size: int) -> str:
 
 
 def _link_probe(directory: Path, probe: Path) -> None:
-    """Create an unnamed file in ``directory`` and link it at ``probe``. This fails whenever a rename would."""
+    """Test whether files in ``directory`` can be renamed to ``probe``, by linking an ``O_TMPFILE`` file to that path."""
     try:
         # Without the flag, opening a directory for writing fails with EISDIR.
         fd = os.open(directory, getattr(os, "O_TMPFILE", 0) | os.O_WRONLY | os.O_CLOEXEC, 0o600)

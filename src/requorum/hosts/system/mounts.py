@@ -41,9 +41,7 @@ def sync_tree(path: Path) -> None:
 
 
 def list_mounts() -> list[Path]:
-    """Return this host's mount points. The list is empty on macOS, where requorum never changes a member. Raises
-    OSError.
-    """
+    """Return this host's mount points, or an empty list on macOS. Raises OSError if they cannot be read."""
     try:
         lines = Path("/proc/self/mounts").read_bytes().splitlines()
     except FileNotFoundError:

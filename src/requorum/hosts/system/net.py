@@ -101,9 +101,9 @@ ALARMS = ("NOSPACE", "CORRUPT")
 def probe_health(url: str, ca: str, cert: str, key: str) -> bool:
     """Return whether a member's ``/health`` endpoint reports it as healthy, or False if the connection is refused.
 
-    Raises OSError if the probe fails in any other way. Alarms are excluded, because an active alarm causes status 503
-    even if the member is serving (observed on 3.4 to 3.7). The probe costs about 1% of an etcdctl call, so it is useful
-    for deciding when to run etcdctl.
+    Raises OSError if the probe fails in any other way. The request tells etcd to ignore alarms, which would otherwise
+    cause status 503 even if the member is serving (observed on 3.4 to 3.7). The probe suits polling, because it costs
+    about 1% of an etcdctl call.
     """
     try:
         path = "/health?" + "&".join(f"exclude={alarm}" for alarm in ALARMS)
@@ -123,7 +123,7 @@ def fetch_metrics(url: str, ca: str, cert: str, key: str) -> str:
 
 
 def probe_error(url: str, reason: str) -> OSError:
-    """Return the error for a failed probe. Unprintable characters, such as those from a gRPC port, are removed."""
+    """Return the error for a failed HTTP probe, without any binary data that a gRPC port may have put in ``reason``."""
     return OSError(errno.EPROTO, f"GET {url} failed: {''.join(filter(str.isprintable, reason[:300]))}")
 
 

@@ -117,7 +117,7 @@ def _receive_exactly(peer: ssl.SSLSocket, size: int) -> bytes:
     while len(data) < size:
         chunk = peer.recv(size - len(data))
         if not chunk:
-            raise ValueError("the request is incomplete")
+            raise ValueError("the peer sent an incomplete file transfer request")
         data += chunk
     return data
 
@@ -136,7 +136,7 @@ def _fill(peer: ssl.SSLSocket, view: memoryview) -> int:
 def _write_back(fd: int, offset: int, count: int) -> None:
     """Start writing a range to disk in the background, so that the final fsync is fast.
 
-    On Linux, DONTNEED starts the writeback of dirty pages and drops only clean ones (posix_fadvise(2)).
+    On Linux, POSIX_FADV_DONTNEED starts the writeback of dirty pages without discarding them (posix_fadvise(2)).
     """
     advise(fd, "DONTNEED", offset, count)
 

@@ -16,10 +16,10 @@ _LINES = 400
 _STAMP = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.\d+)?(Z|[+-]\d\d:\d\d) ")
 _NAME_RESERVED = re.compile(r'is reserved for \\*"(\w+)')
 RESTART_THRESHOLD = 2
-"""The number of restarts that indicates a problem.
+"""The number of restarts at which an etcd pod is reported as failing.
 
-A pod may be killed once while it waits for its peers. More restarts mean that its probe is wrong or that it never
-becomes healthy.
+One restart is normal, because kubelet may kill etcd while it waits for its peers. More suggest a misconfigured probe,
+or an etcd that never becomes healthy.
 """
 _BYTES = 65536
 
@@ -69,10 +69,7 @@ def read_log_tail(path: Path, since: float = 0.0) -> str:
 
 
 def _line_timestamp(line: str) -> float:
-    """Return a log line's timestamp, rounded up to a whole second.
-
-    Return infinity if the line has none, so that only the file's modification time decides whether it is recent.
-    """
+    """Return a log line's Unix time, rounded up. A line without a timestamp gets infinity, so it is treated as recent."""
     match = _STAMP.match(line)
     if match is None:
         return float("inf")

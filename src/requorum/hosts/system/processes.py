@@ -330,9 +330,9 @@ def stop_processes(
 ) -> tuple[int, ...]:
     """Stop the matching processes, wait for them to exit, and return their pids. Raises RequorumError on timeout.
 
-    A process matches if its command line equals one of ``lines``. Because command lines can change, it also matches if
-    it runs one of ``programs`` in the host's network namespace. The same program in another namespace belongs to an
-    unrelated workload.
+    A process matches if its command line equals one of ``lines``, or if it runs one of ``programs`` in the host's
+    network namespace. The second rule finds a service whose arguments have changed, but not an unrelated pod that runs
+    the same program in its own namespace.
     """
     command_lines = {tuple(line) for line in lines}
     signaled_at: dict[int, float] = {}

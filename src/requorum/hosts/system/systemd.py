@@ -4,12 +4,12 @@ A fence is a drop-in whose start condition requires that the drop-in itself does
 start while the file exists, even after a reboot. Masking is not an alternative: if the unit file is in
 /etc/systemd/system, ``mask`` fails and ``mask --runtime`` has no effect (observed with systemd 252).
 
-A unit that several clusters share, such as kubelet, gets one drop-in for each run that needs it stopped. It can start
-again once the last one is removed.
+A unit that several clusters share, such as kubelet, gets one drop-in for each run that needs it stopped. The unit can
+start again once all of them are removed.
 
-``daemon-reload`` rereads every unit, so a run's fences share one reload. That reload registers the paths of a member's
-fence and first-start settings (:func:`prepare`), and each then applies whenever its file exists. A final reload cleans
-up once the cluster is running again (:func:`clear_overrides`, :func:`reload_if_stale`).
+``daemon-reload`` is slow because it rereads every unit. :func:`prepare` therefore points a member's unit at its fence
+file and a temporary environment file in advance. After one reload, creating or deleting either file takes effect
+without another. :func:`clear_overrides` and :func:`reload_if_stale` clean up once the cluster is running again.
 """
 
 from __future__ import annotations
@@ -108,9 +108,8 @@ def drop_in_dir(unit: str) -> Path:
 
 
 def _systemctl(*words: str, seconds: float = 30.0) -> str:
-    """Run systemctl and return its output. It may outlive this process, since killing it would not cancel systemd's
-    job.
-    """
+    """Run systemctl and return its output."""
+    # Let systemctl outlive this process, because killing it would not cancel systemd's job anyway.
     return commands.run(["systemctl", *words], seconds=seconds, env={"LC_ALL": "C"}, tied=False).out
 
 
@@ -176,8 +175,9 @@ def _parse_unit(name: str, block: str) -> Unit:
 
 
 def _is_exportable(name: str, command: str) -> bool:
-    """Return whether a variable may be sent off the host. It must configure etcd or the unit's command, and not be a
-    secret.
+    """Return whether a unit's environment variable may be sent to the operator's machine.
+
+    The variable must not be a secret, and must either configure etcd or appear in ``command``.
     """
     return (name.startswith("ETCD_") or name in _USED.findall(command)) and not _SECRET.search(name)
 
@@ -253,10 +253,7 @@ def _read_fences(unit: str) -> list[_Fence]:
 
 @composite
 def find_fencing_run(name: str) -> str:
-    """Return the run that has fenced a unit, or an empty string.
-
-    This reads only the drop-in files, because systemd loaded them when they were written.
-    """
+    """Return the run that has fenced a unit, or an empty string. This reads the drop-in files without querying systemd."""
     return next((fence.run for fence in _read_fences(name)), "")
 
 
@@ -272,9 +269,9 @@ def _reload() -> None:
 def fence(names: Sequence[str], run: str, *, shared: bool = False) -> tuple[Unit, ...]:
     """Fence units, then stop them in order, and return their previous states. The function is idempotent.
 
-    Units that are not installed are skipped. If the units are ``shared`` with other clusters, the fences of other runs
-    are kept. Otherwise they are members' units: another run's fence is replaced, and :func:`prepare` is called for
-    each.
+    Units that are not installed are skipped. Pass ``shared=True`` for units that several clusters use, such as kubelet,
+    to keep the fences of other runs. By default, each unit is treated as an etcd member: any existing fence is
+    replaced, and :func:`prepare` is called.
     """
     units = [unit for unit in show_units(names) if unit.installed]
     needs_reload = False
@@ -315,8 +312,12 @@ def verify_fence(name: str) -> str:
         _systemctl("start", name, seconds=20.0)
     (unit,) = show_units([name])
     if unit.active in ("active", "activating", "reloading") or unit.main_pid:
-        raise RequorumError(f"{name} is {unit.active} ({unit.sub}) despite its fence")
-    return f"{name} is {unit.active}; its start condition failed" if not unit.condition else f"{name} is {unit.active}"
+        raise RequorumError(f"the fence is not effective: {name} is {unit.active} ({unit.sub})")
+    return (
+        f"{name} is {unit.active}; its start condition prevented it from starting"
+        if not unit.condition
+        else f"{name} is {unit.active}"
+    )
 
 
 @composite
@@ -331,14 +332,14 @@ def unfence(names: Sequence[str], runs: Sequence[str] = (), *, reload: bool = Tr
 
 @composite
 def reload_if_stale(names: Sequence[str]) -> None:
-    """Reload systemd if it still has a deleted fence loaded. Until then, systemd warns that the unit changed on disk."""
+    """Reload systemd if a deleted fence drop-in is still loaded, to clear its "changed on disk" warning."""
     loaded = [Path(path) for unit in show_units(names) for path in unit.drop_ins]
     if any(path.name.startswith(_FENCE_PREFIX) and not files.check_exists(path) for path in loaded):
         _reload()
 
 
 def _remove_fences(names: Sequence[str], runs: Sequence[str] = ()) -> bool:
-    """Remove the fence files of ``runs``, or of all runs if it is empty. Return whether any were removed."""
+    """Remove the fence files of ``runs``, or all fence files if no runs are given. Return whether any were removed."""
     changed = False
     for name in names:
         for fence in _read_fences(name):
@@ -394,7 +395,7 @@ def release(names: Sequence[str], temporary_env: str = "") -> None:
 
 @composite
 def clear_overrides(name: str) -> None:
-    """Remove the runtime drop-in and the temporary variables of a unit. Any remaining fence stays in effect."""
+    """Remove the drop-in from :func:`prepare` and the variables from :func:`release`. Any fence stays in effect."""
     drop_in, env = _runtime_paths(name)
     for path in (env, _invocation_path(name)):  # remove these first, or a later drop-in could reactivate stale settings
         if files.check_exists(path):
