@@ -2,11 +2,14 @@
 # Arguments: RUN_DIRECTORY DATA_DIR WAL_DIR TREE_NAMES FILE_REGEX DIRECTORY_REGEX WAL_REGEX
 data_dir=$2 wal_dir=$3 trees=$4 file_regex=$5 directory_regex=$6 wal_regex=$7
 
-# Remove each file below $1 whose content equals that of the same relative path below $2.
+# Remove each file below $1 that has a separate, identical copy at the same relative path below $2.
+# A symlinked directory below $2 can lead back to the file itself, which is then the only copy.
 remove_duplicates() {
     find "$1" -type f -exec sh -c '
         for file; do
-            [ -L "$0/${file#*/}" ] || ! cmp -s -- "$file" "$0/${file#*/}" || rm -f -- "$file"
+            other="$0/${file#*/}"
+            [ -f "$other" ] && [ ! -L "$other" ] && [ ! "$file" -ef "$other" ] || continue
+            ! cmp -s -- "$file" "$other" || rm -f -- "$file"
         done' "$2" {} +
 }
 

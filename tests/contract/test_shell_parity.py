@@ -1,0 +1,37 @@
+"""The shell fallbacks handle unusual files and disk errors in the same way as the Python functions."""
+
+import pytest
+
+from requorum.hosts.connection import LocalConnection
+from requorum.hosts.shell.connection import Shell
+from requorum.hosts.ssh import client
+from requorum.hosts.system import cleanup
+
+
+def local_shell(setup: str = "") -> Shell:
+    """Return a shell connection to this machine that runs ``setup`` before each script."""
+    return Shell(
+        "m1",
+        lambda script, args: client.Session(
+            ["sh", "-c"], client.as_root(f"{setup}\n{script}", args, password=False), ""
+        ),
+    )
+
+
+@pytest.fixture(params=["python", "shell"])
+def host(request):
+    return LocalConnection() if request.param == "python" else local_shell()
+
+
+def test_cleanup_keeps_an_only_copy_that_the_data_dir_links_to(host, tmp_path):
+    run, data_dir = tmp_path / "run", tmp_path / "data"
+    backup = run / "old/backups/monday.db"
+    backup.parent.mkdir(parents=True)
+    backup.write_text("only copy")
+    data_dir.mkdir()
+    (data_dir / "backups").symlink_to(backup.parent)
+    for directory in (run / "old", data_dir):
+        (directory / "notes").write_text("duplicate")
+
+    assert host.call(cleanup.remove_run, run, data_dir, data_dir / "member/wal") == (str(backup),)
+    assert backup.read_text() == "only copy"
