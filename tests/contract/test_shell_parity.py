@@ -5,7 +5,7 @@ import pytest
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.shell.connection import Shell
 from requorum.hosts.ssh import client
-from requorum.hosts.system import cleanup
+from requorum.hosts.system import cleanup, files
 
 
 def local_shell(setup: str = "") -> Shell:
@@ -35,3 +35,17 @@ def test_cleanup_keeps_an_only_copy_that_the_data_dir_links_to(host, tmp_path):
 
     assert host.call(cleanup.remove_run, run, data_dir, data_dir / "member/wal") == (str(backup),)
     assert backup.read_text() == "only copy"
+
+
+def test_exclusive_creation_leaves_no_file_after_a_failed_write(tmp_path):
+    with pytest.raises(OSError, match="File too large"):
+        local_shell("trap '' XFSZ; ulimit -f 1").call(files.create_exclusively, tmp_path / "lock", bytes(4096))
+    assert not list(tmp_path.iterdir())
+
+
+def test_exclusive_creation_returns_false_only_if_the_file_exists(host, tmp_path):
+    assert host.call(files.create_exclusively, tmp_path / "lock", b"first")
+    assert not host.call(files.create_exclusively, tmp_path / "lock", b"second")
+    assert [path.read_bytes() for path in tmp_path.iterdir()] == [b"first"]
+    with pytest.raises(OSError, match="missing"):
+        host.call(files.create_exclusively, tmp_path / "missing/lock", b"")

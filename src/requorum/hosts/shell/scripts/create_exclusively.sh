@@ -2,8 +2,12 @@
 # Arguments: PATH
 umask 077
 part="${1%/*}/.${1##*/}.$$.part"
-cat > "$part" && sync "$part"
-if ln -- "$part" "$1" 2>/dev/null; then created=yes; else created=no; fi
-rm -f -- "$part"
-sync "${1%/*}"
-echo "$created"
+{ cat > "$part" && sync "$part"; } || { rm -f -- "$part"; exit 1; }
+if ln -T -- "$part" "$1"; then
+    rm -f -- "$part"
+    sync "${1%/*}/" && echo yes
+else
+    rm -f -- "$part"
+    [ -e "$1" ] || [ -L "$1" ] || exit 1
+    echo no
+fi
