@@ -1,5 +1,7 @@
 """The shell fallbacks handle unusual files and disk errors in the same way as the Python functions."""
 
+import os
+
 import pytest
 
 from requorum.hosts.connection import LocalConnection
@@ -49,3 +51,9 @@ def test_exclusive_creation_returns_false_only_if_the_file_exists(host, tmp_path
     assert [path.read_bytes() for path in tmp_path.iterdir()] == [b"first"]
     with pytest.raises(OSError, match="missing"):
         host.call(files.create_exclusively, tmp_path / "missing/lock", b"")
+
+
+@pytest.mark.parametrize(("mode", "writable"), [(0o1777, True), (0o2773, True), (0o2775, False), (0o755, False)])
+def test_special_mode_bits_do_not_affect_write_access(host, tmp_path, mode, writable):
+    tmp_path.chmod(mode)
+    assert host.call(files.check_writable, tmp_path, str(os.geteuid() + 54321)) is writable

@@ -7,7 +7,8 @@ esac
 [ "$uid" = 0 ] && { echo yes; exit 0; }
 # shellcheck disable=SC2046 # each number becomes one argument
 set -- $(stat -c "%u %g %a" -- "$1") $(id -G "$2" 2>/dev/null)
-owner=$1 group=$2 mode=$(printf %03d "$3")
+# Keep only the last three digits of the mode, without the setuid, setgid and sticky bits.
+owner=$1 group=$2 mode=$(printf %03d "$(($3 % 1000))")
 shift 3
 access=${mode#??}
 [ "$owner" = "$uid" ] && access=${mode%??}
