@@ -7,7 +7,7 @@ import pytest
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.shell.connection import Shell
 from requorum.hosts.ssh import client
-from requorum.hosts.system import cleanup, files
+from requorum.hosts.system import cleanup, files, member_files
 
 
 def local_shell(setup: str = "") -> Shell:
@@ -57,3 +57,21 @@ def test_exclusive_creation_returns_false_only_if_the_file_exists(host, tmp_path
 def test_special_mode_bits_do_not_affect_write_access(host, tmp_path, mode, writable):
     tmp_path.chmod(mode)
     assert host.call(files.check_writable, tmp_path, str(os.geteuid() + 54321)) is writable
+
+
+@pytest.mark.parametrize(
+    "operation",
+    [
+        lambda host, root: host.call(member_files.move, root / "source", root / "target", root, wal=False),
+        lambda host, root: host.call(member_files.install_tree, root / "source", root / "target"),
+        lambda host, root: host.call(member_files.break_hard_links, root / "target", root, wal=False),
+    ],
+    ids=["move", "install_tree", "break_hard_links"],
+)
+def test_a_failed_directory_sync_is_an_error(tmp_path, operation):
+    for name in ("source", "target"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "source/db").touch()
+    host = local_shell('sync() { case $1 in */target) echo "Input/output error" >&2; return 1;; esac; }')
+    with pytest.raises(OSError, match="Input/output error"):
+        operation(host, tmp_path)

@@ -9,5 +9,5 @@ for name in $(list_names "$1" "$3"); do
     sync "$part" && mv -fT -- "$part" "$1/$name" || exit 1
     count=$((count + 1))
 done
-sync "$1"
+[ ! -d "$1" ] || sync "$1" || exit 1
 echo "$count"

@@ -27,7 +27,7 @@ install_tree() {
         fi
         mv -nT -- "$entry" "$target" && [ ! -e "$entry" ] || exit 1
     done
-    sync "$2"
+    sync "$2" || exit 1
     rmdir -- "$1" && sync "${1%/*}" || exit 1
 }
 install_tree "$1" "$2" "$3"

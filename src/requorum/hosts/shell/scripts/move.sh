@@ -12,6 +12,6 @@ list_names "$1" "$4" | {
         mv -nT -- "$1/$name" "$2/$name" && [ ! -e "$1/$name" ] || exit 1
         count=$((count + 1))
     done
-    sync "$2" "$1"
+    sync "$2" "$1" || exit 1
     echo "$count"
 }
