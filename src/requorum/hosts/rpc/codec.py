@@ -116,7 +116,7 @@ def raise_error(data: Any) -> None:
     """Raise the exception that :func:`encode_error` encoded. Raises ProtocolError if ``data`` is not recognized."""
     try:
         err = _decode_error(*next(iter(data.items())))
-    except (AttributeError, StopIteration, TypeError, ValueError, IndexError) as fault:
+    except (AttributeError, StopIteration, TypeError, ValueError, IndexError, OverflowError) as fault:
         raise ProtocolError("the host sent a malformed error response") from fault
     raise err
 
