@@ -86,8 +86,8 @@ WARNINGS: dict[WarningCode, str] = {
     "loss-unproven": "The cluster may have acknowledged writes that are not on any surveyed disk.",
     "divergent-writes-lost": "The recovery discards writes that exist only on a diverged timeline or in another cluster.",
     "seen-revision-lost": "The recovered revision is lower than the one given with `--seen-revision`.",
-    "source-chosen-undecided": "The operator chose the recovery source, because requorum could not determine which data is correct.",
-    "source-chosen-over-start": "The operator chose to rebuild the cluster, although the members could start from their existing data.",
+    "source-chosen-undecided": "The operator chose the recovery source, because it is unclear which data is correct.",
+    "source-chosen-over-start": "The operator chose a rebuild, although the members could start from their existing data.",
     "source-chosen-over-best": "The operator chose a recovery source other than the one that requorum ranks highest.",
     "rebuilt-after-rollback": (
         "The cluster is rebuilt with a new cluster ID, because a member that an earlier rollback did not reach "

@@ -18,7 +18,7 @@ The largest responses list a hash of every key in a db, at 11 bytes per key, so 
 """
 MAX_VALUES = 4_000_000
 """The maximum number of JSON values in a response. In memory, a value can be hundreds of times larger than its text."""
-TOO_LARGE = "the host's response exceeds the size limit"
+TOO_LARGE = "the response exceeds the size limit"
 
 
 def read_line(stream: IO[bytes]) -> bytes:
