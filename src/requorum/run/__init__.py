@@ -1,1 +1,1 @@
-"""Execute a plan as a journaled run, which can be resumed, or rolled back until ``cleanup``."""
+"""Execute a plan as a journaled run. A run can be resumed, and can be rolled back until it is cleaned up."""

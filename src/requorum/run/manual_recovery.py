@@ -57,7 +57,7 @@ def runbook(
         ),
         "Set the old data aside and move the new data into place": per_host(lambda member: _swap_commands(member, run)),
         (
-            "Run these lines one at a time, make the edits described in the comments, and remove any "
+            "Update etcd's configuration line by line as the comments describe, and remove any "
             "force-new-cluster setting"
         ): per_host(lambda member: _configure_commands(member, run, cluster)),
         "Start etcd on all hosts": per_host(
@@ -126,7 +126,7 @@ def _swap_commands(member: PlanMember, run: str) -> Iterable[Line]:
         line(Syntax("!"), "ls", f"{snap}/db", matching(wal, "*.wal"), Syntax("2>/dev/null"), PIPE, "grep", "."),
         *manual_commands.move_commands(dir_pairs(member, run, "new"), back=True),
         line("chown", f"--reference={data}", f"{data}/member", snap, wal),
-        line("echo", "swapped", note="stop here unless this prints: swapped"),
+        line("echo", "swapped", note="continue only if this command prints the word swapped"),
     )
 
 

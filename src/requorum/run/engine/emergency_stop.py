@@ -1,4 +1,4 @@
-"""Stop every host independently when a shutdown runs out of time, or a step fails while on battery power.
+"""Stop Kubernetes and etcd on all hosts at once if a shutdown runs out of time or fails while on battery power.
 
 No locks are checked and no journals are written on the hosts, because a hung host would delay the others. This is safe
 because the run was about to stop the same processes anyway.
@@ -58,8 +58,8 @@ def stop_everything(plan: Plan, connections: Connections, seconds: float) -> dic
 def _stop_etcd(host: Connection, plan: Plan, member: PlanMember, seconds: float) -> None:
     """Stop a member's etcd, and signal the process directly if a normal stop takes longer than ``seconds``.
 
-    A normal stop can stall because systemd waits for a hung unit, or because a leader waits for stopped followers. Even
-    SIGKILL cannot cause a torn write while the kernel is running, but a power cut can.
+    A normal stop can stall because systemd waits for a hung unit, or because a leader waits for stopped followers.
+    Killing etcd is safer than leaving it running until the power fails, because only a power cut can tear a write.
     """
     try:
         call_with_timeout(lambda: power.stop_member(host, plan, member), seconds)

@@ -177,10 +177,10 @@ def _run_phase(context: Context, steps: list[Step], progress: Progress) -> list[
 
 
 def _keep_stopped(context: Context, phase: Phase) -> list[tuple[Step, Exception]]:
-    """Before a phase that moves data, stop any Kubernetes services that a person or tool has restarted.
+    """Before a phase that moves data, stop any Kubernetes services that were restarted and could write to etcd.
 
-    Nothing may write to etcd while data is being moved. The check is skipped once a member has been started, because
-    kubelet is allowed to run from then on. Return the steps that could not be reapplied, with their errors.
+    Return the "stop services" step and the error for each host on which this fails. Do nothing once a member has been
+    started, because kubelet is allowed to run from then on.
     """
     begun_steps = context.begun_steps()
     if not registry.type_of(phase.steps[0]).moves_data or any(step.kind == "start" for step in begun_steps):
@@ -260,10 +260,7 @@ def _phase_error(context: Context, phase: Phase, failures: list[tuple[Step, Exce
 
 
 def _unreachable_hosts(context: Context, known: Sequence[str]) -> dict[str, str]:
-    """Return the unreachable hosts that are not already in ``known``, with the reasons.
-
-    A step can fail because of a host that it never contacted.
-    """
+    """Probe the hosts that are not in ``known``, and return the connection error of each unreachable one."""
 
     def probe(name: str) -> str:
         try:

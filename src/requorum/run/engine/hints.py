@@ -1,4 +1,4 @@
-"""Suggest the next command for a run. Every state has a command that works, whatever has failed."""
+"""Build the hints that tell the operator how to continue, undo or clean up a run in its current state."""
 
 import errno
 from collections.abc import Collection, Sequence
@@ -19,8 +19,8 @@ UNWRITABLE_ERRNOS = (errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.EIO)
 def hosts_at_fault(plan: Plan, failures: Sequence[tuple[Step, Exception]]) -> list[str]:
     """Return the hosts whose outage caused these step failures.
 
-    A host counts if it is unreachable (even if the step targeted another host), its disk is not writable, or its etcd
-    is down and needed for quorum.
+    An outage is an unreachable host, an unwritable disk, or a stopped etcd that is needed for quorum. The host at fault
+    may differ from the one that the step targeted.
     """
     hosts = (host for step, err in failures for host in _hosts_blamed_for(plan, step, err))
     return [host for host in dict.fromkeys(hosts) if host]
@@ -68,7 +68,7 @@ def describe_changes(journal: Journal) -> str:
     if journal.state == journals.ROLLING_BACK:
         return "nothing is lost: both the old and the new data are kept"
     if journal.state == journals.FINISHED:
-        return "the run is still marked as finished; the old data is kept"
+        return "the run has finished and was not rolled back; the old data has not been deleted"
     if journal.plan.lost:
         begun_kinds = {step.kind for phase in journal.plan.phases for step in phase.steps if step.id in journal.begun}
         state = "may already have been removed" if "remove member" in begun_kinds else "is still a member"
@@ -87,7 +87,8 @@ def skip_blocker(journal: Journal, hosts: Collection[str]) -> str:
     begun_steps = [step for phase in plan.phases for step in phase.steps if step.id in journal.begun]
     if not moved and staging.lacks_record(journal, hosts):
         return (
-            "only the host that built the source and the machine that started the run have a record of what was built"
+            "the record of the built snapshot exists only on the host that built it and on the machine that "
+            "started the run"
         )
     had_leader = any(step.kind in ("wait for a leader", "promote") and step.id in journal.done for step in begun_steps)
     # The outcome of a promotion may be unknown. Resuming without the new member will determine it.
@@ -137,7 +138,7 @@ def hint(journal: Journal, unavailable: Collection[str] = (), unwritable: Collec
     run, names = journal.plan.run, ", ".join(unavailable)
     hooks_left = journal.state == journals.FINISHED and not journal.successor and hooks_journal.pending(journal)
     hooks = (
-        f"use `requorum hooks {run}` to run the hooks that have not yet succeeded from this machine; "
+        f"use `requorum hooks {run}` to run the hooks that this machine has not yet run successfully; "
         if hooks_left
         else ""
     )
@@ -157,8 +158,8 @@ def hint(journal: Journal, unavailable: Collection[str] = (), unwritable: Collec
         )
     if journal.state == journals.ROLLED_BACK:
         return (
-            f"run `requorum recover` to start a new recovery, or `requorum cleanup {run}` to delete the data that "
-            "this run kept"
+            f"run `requorum recover` to start a new recovery, or `requorum cleanup {run}` to delete this run's "
+            "set-aside data"
         )
     if any(step.kind == "promote" and step.id in journal.done for phase in journal.plan.phases for step in phase.steps):
         return hint_after_promotion(journal, unavailable)
@@ -202,4 +203,7 @@ def _power_hint(journal: Journal, unavailable: Collection[str]) -> str:
     skip_note = f" (add `{flags}` to use only the other hosts)" if unavailable else ""
     if journal.plan.kind == "startup":
         return f"run `requorum resume {run}` to recheck the disks and continue{skip_note}"
-    return f"run `requorum resume {run}` to continue{skip_note}, or `requorum rollback {run}` to start everything again"
+    return (
+        f"run `requorum resume {run}` to continue{skip_note}, or `requorum rollback {run}` to cancel the shutdown "
+        "and restart the cluster"
+    )

@@ -1,8 +1,8 @@
-"""Find data that a run has kept and the cluster may lack. Deleting such data could lose writes permanently.
+"""Check whether a run's set-aside data or snapshots may contain writes that the current cluster lacks.
 
-Revisions are comparable only within one timeline. The cluster therefore counts as containing the kept data only if
-every later run preserved that timeline up to the data's revision, and the last of those runs started the current
-cluster.
+Deleting such data could lose writes permanently. A higher revision does not prove that the cluster has those writes,
+because its history may have diverged. Every subsequent run must also have preserved the history up to the data's
+revision, and the last of those runs must have started the current cluster.
 """
 
 from collections.abc import Sequence
@@ -28,12 +28,10 @@ _DATA_DROPPED_CODES = ("divergent-writes-lost", "source-chosen-undecided", "v2-k
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewerData:
-    """Data kept by a run that the cluster lacks or may lack.
+    """Set-aside data or snapshots that may contain writes that the current cluster lacks.
 
-    - ``cause``: the machine-readable reason.
-    - ``why``: the human-readable reason.
-    - ``locations``: where the data is kept.
-    - ``writes``: the number of missing writes, or None if they were not counted.
+    ``cause`` is the machine-readable reason, and ``why`` is the same reason as text. ``writes`` is the number of
+    missing writes, or None if they were not counted.
     """
 
     cause: Cause
@@ -43,7 +41,7 @@ class NewerData:
 
 
 def kept_data(context: Context) -> tuple[Location, ...]:
-    """Return every data dir and snapshot that the run keeps on the reachable hosts."""
+    """Return every data dir and snapshot that is stored in the run's work directories on the reachable hosts."""
     members = data_extent.reachable_members(context)
     snapshots = [
         Location(host=member.host, path=str(context.work_dir(member) / name))
@@ -55,7 +53,10 @@ def kept_data(context: Context) -> tuple[Location, ...]:
 
 
 def find(context: Context, current: Sequence[DataExtent], later: Sequence[LaterRun]) -> NewerData | None:
-    """Return the run's kept data that the cluster may lack, or None. ``current`` describes the members' current data."""
+    """Return the run's set-aside data and snapshots that may contain writes missing from the cluster, or None.
+
+    ``current`` describes the members' current data, and ``later`` lists the runs that came after this one.
+    """
     journal, plan, kept = context.journal, context.plan, kept_data(context)
     if not kept:
         return None
@@ -76,7 +77,7 @@ def find(context: Context, current: Sequence[DataExtent], later: Sequence[LaterR
 
 
 def restored_by(run: str, revision: int, current: Sequence[DataExtent], later: Sequence[LaterRun]) -> str:
-    """Return the later run that restored the data set aside by the rollback of ``run``.
+    """Return the name of the run that undid the rollback of ``run`` by putting the set-aside data back into service.
 
     Return an empty string unless the current cluster contains that data up to ``revision``.
     """
@@ -105,9 +106,9 @@ def _newer_after_rollback(
             return None
         locations = data_extent.locations(context, (data_extent.ROLLED_BACK,), members)
         if counted.writes == writes.UNKNOWN:
-            reason = "the rollback took this data out of service, and the writes in it cannot be counted"
+            reason = "the rollback set aside data that contains an unknown number of new writes"
             return NewerData(cause="undetermined", why=reason, locations=locations)
-        reason = f"the rollback took {counted} out of service"
+        reason = f"the rollback set aside data that contains {counted} made after the recovery"
         return NewerData(cause="rolled-back-writes", why=reason, locations=locations, writes=counted.writes)
     # Nothing was written, so the kept data is a copy of the old data or a backup. It matters only if the original is
     # gone.
@@ -117,7 +118,7 @@ def _newer_after_rollback(
 
 
 def _unrecovered_data(context: Context) -> NewerData | None:
-    """Return the old data of a finished run, unless the run provably kept every write in it."""
+    """Return the data that a finished run set aside, or None if the run provably recovered every write in it."""
     plan = context.plan
     old = data_extent.locations(context, ("old", "copy"), data_extent.reachable_members(context))
     dropped = stage.audit_of(context.journal).differ or any(
@@ -137,24 +138,29 @@ def _unrecovered_data(context: Context) -> NewerData | None:
 def _missing_from_cluster(
     kept: tuple[Location, ...], cluster_id: int, revision: int, current: Sequence[DataExtent], later: Sequence[LaterRun]
 ) -> NewerData | None:
-    """Report the ``kept`` data as possibly newer, or return None if the current cluster contains it.
+    """Return why the current cluster may lack the data at the ``kept`` locations, or None if it has that data.
 
-    The kept data belongs to cluster ``cluster_id`` and ends at ``revision``.
+    ``cluster_id`` and ``revision`` are the cluster ID and the latest revision of that data.
     """
     current_id = data_extent.dominant_cluster_id(current)
     reached = _current_revision(current_id, current)
     if not revision:
-        reason = "the revision of the kept data cannot be read"
+        reason = "cannot read the revision of the data that this run saved"
     elif not reached:
-        reason = "no member is serving or has a readable db and WAL, so the kept data may be the only usable copy"
-    elif _trace_revision(cluster_id, revision, later) != current_id:
-        replaced_by = f"run {later[0].run}" if later else "a restore that left no record"
         reason = (
-            f"the cluster's data was later replaced by {replaced_by}, and there is no proof that it still includes the "
-            "kept data"
+            "no member is serving or has a readable db and WAL, so the data that this run saved may be the only "
+            "usable copy"
+        )
+    elif _trace_revision(cluster_id, revision, later) != current_id:
+        replaced_by = f"run {later[0].run}" if later else "a restore that requorum has no record of"
+        reason = (
+            f"the cluster's data has since been replaced by {replaced_by}, and may no longer include the data "
+            "that this run saved"
         )
     elif reached < revision:
-        reason = f"the kept data reaches revision {revision}, but the cluster is at revision {reached}"
+        reason = (
+            f"the data that this run saved is at revision {revision}, but the cluster is only at revision {reached}"
+        )
         return NewerData(cause="cluster-behind", why=reason, locations=kept)
     else:
         return None
@@ -162,9 +168,9 @@ def _missing_from_cluster(
 
 
 def _trace_revision(cluster_id: int, revision: int, later: Sequence[LaterRun]) -> int | None:
-    """Trace a revision through the ``later`` runs, and return the ID of the cluster that inherited it.
+    """Return the ID that cluster ``cluster_id`` has after the ``later`` runs, each of which may have rebuilt it.
 
-    Return None if any of those runs may have lost the revision.
+    Return None if any of those runs may have lost writes at or below ``revision``.
     """
     remaining = [*later]
     if any(not run.after for run in remaining):

@@ -147,10 +147,9 @@ def _available_members(journal: Journal, skipped: dict[str, str]) -> list[PlanMe
 
 
 def _lock(context: Context, member: PlanMember, skipped: dict[str, str]) -> bool:
-    """Lock a member for the rollback, and return whether the lock was inherited instead of written.
+    """Lock a member for the rollback. Return True if the lock file could not be written because the disk has failed.
 
-    A rollback must not depend on writing to a failed disk. If the disk is not writable, the lock that a dead process
-    left is used unchanged.
+    The rollback then continues under the existing lock file that the run's previous process left.
     """
     host, inherited = context.host(member), False
     try:
@@ -178,10 +177,10 @@ def _unlock(context: Context, member: PlanMember, skipped: dict[str, str], *, in
 
 
 def _require_strays_stopped(context: Context, skipped: dict[str, str]) -> None:
-    """Raise StoppedMidway if a member that was started as is could not be rolled back and still responds.
+    """Raise StoppedMidway if a member that the run started on its existing data still responds and was not rolled back.
 
-    The rolled-back members have forgotten their votes. If they restarted now, a second leader could be elected for the
-    same term, and the timeline would fork.
+    The other members are back on their old WALs, which lack the votes that they cast during the run. If they restarted
+    now, they could elect a second leader for the same term, and the members' data would diverge.
     """
     plan, journal = context.plan, context.journal
     if plan.kind != "start as is":

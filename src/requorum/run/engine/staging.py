@@ -1,7 +1,7 @@
-"""Decide which steps a rebuild repeats if the host that built its source is lost before any data is moved.
+"""Decide which steps a rebuild repeats if the host that built the snapshot is lost before any data is moved.
 
 If the restored db has reached every member, the run uses it, because it may contain writes that only the lost disk had.
-Otherwise the remaining disks are surveyed again, and another host builds the source.
+Otherwise the remaining disks are surveyed again, and another host builds the snapshot.
 """
 
 from collections.abc import Collection
@@ -12,28 +12,29 @@ from requorum.run.steps.restore import build_snapshot, distribute, stage
 
 
 def builds_on(journal: Journal, hosts: Collection[str]) -> bool:
-    """Return whether the effective plan builds its source on one of ``hosts``."""
+    """Return whether the run builds its recovery snapshot on one of ``hosts``."""
     plan = journal.plan
     return plan.kind == "rebuild" and plan.member(plan.source_on).host in hosts
 
 
 def outlives_builder(journal: Journal, hosts: Collection[str]) -> bool:
-    """Return whether the source was built on one of ``hosts``, and every other member has the restored db."""
+    """Return whether the recovery snapshot was built on one of ``hosts``, and all members already have the restored db."""
     return builds_on(journal, hosts) and distribute.STEP.result_in(journal) is not None
 
 
 def lacks_record(journal: Journal, hosts: Collection[str]) -> bool:
-    """Return whether the source was built on one of ``hosts`` and distributed, but its build record is unavailable.
+    """Return whether a snapshot was built on one of ``hosts`` and distributed, but the journal lacks the build's
+    result.
 
-    Without that record, this machine cannot show the operator what was built.
+    That result is needed to describe the snapshot in the confirmation prompt.
     """
     return outlives_builder(journal, hosts) and build_snapshot.STEP.result_in(journal, journal.plan.source_on) is None
 
 
 def is_stale(journal: Journal, step: Step) -> bool:
-    """Return whether a completed staging step must be repeated because its host now builds the source.
+    """Return whether a completed staging step must be repeated because its host has taken over building the snapshot.
 
-    While another host was the builder, the step created only the member's WAL and no restored db.
+    Staging creates the restored db only on the build host, so the first attempt created only the member's WAL.
     """
     if step.kind != "restore beside" or step.member != journal.plan.source_on:
         return False

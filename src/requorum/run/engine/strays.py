@@ -1,8 +1,9 @@
-"""Protect a partly rolled-back cluster from strays: members started as is that the rollback could not fence again.
+"""Keep rolled-back members fenced while a member that missed the rollback (a stray) could still start.
 
-A stray starts when its host boots, with the newer WAL and the same cluster ID. The rolled-back members have forgotten
-their votes, so they would elect another leader for the same term and write different entries at the same indexes. Raft
-compares logs only by term and index, so the stray would join and silently serve different data.
+This applies to runs that start members on their existing data. A stray starts when its host boots, with a newer WAL and
+the same cluster ID. The rolled-back members' WALs lack the votes cast during the run, so they would elect another
+leader for the same term and write different entries at the same indexes. Raft compares logs only by term and index, so
+the stray would join and silently serve different data.
 
 The rolled-back members are therefore put on hold: their data and configuration are restored and their locks are
 released, but etcd stays fenced. The hold ends when the stray is rolled back, or when a recovery rebuilds the others
@@ -22,12 +23,14 @@ from requorum.run.steps.common import fence
 from requorum.run.support.context import Context
 
 HOLD = "hold"
-"""The journal step ID for keeping rolled-back members fenced. It begins once per cluster and is undone per member."""
+"""The step ID under which the journal records that a partial rollback keeps the rolled-back members fenced."""
 _UNFENCING = ("configure", "join anew")
 
 
 def on_hosts(journal: Journal, hosts: Collection[str]) -> list[PlanMember]:
-    """Return the members on ``hosts`` that a start-as-is run may have unfenced and its rollback has not fenced again."""
+    """Return the members on ``hosts`` that may still be unfenced after a run that starts members on their existing
+    data.
+    """
     members = journal.plan.members if journal.plan.kind == "start as is" else ()
     return [member for member in members if member.host in hosts and _may_be_unfenced(journal, member)]
 
@@ -60,15 +63,15 @@ def fence_name(journal: Journal) -> str:
 
 
 def begin_hold(journal: Journal) -> None:
-    """Record in the journal that rolled-back members will stay fenced. Call this before the first is put on hold."""
+    """Record in the journal that rolled-back members will stay fenced. Call this before restoring their configuration."""
     if HOLD not in journal.begun:
         journal.write(journals.BEGIN, HOLD)
 
 
 def members_on_hold(journal: Journal) -> list[PlanMember]:
-    """Return the members that a partial rollback may have left fenced.
+    """Return the members that a partial rollback may have left fenced, and that completing the rollback should unfence.
 
-    Return an empty list after a later recovery, because the released members could then form a second cluster.
+    The list is empty if another recovery has finished since, because unfencing them could then create a second cluster.
     """
     if HOLD not in journal.begun or run_order.later_runs(journal):
         return []

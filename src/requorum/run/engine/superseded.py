@@ -1,4 +1,4 @@
-"""Detect whether a later change has superseded a run, so that a rollback would take newer data out of service."""
+"""Detect whether the cluster was recovered or changed again after a run, which makes rolling that run back unsafe."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -43,16 +43,16 @@ def by_run(context: Context, later: Sequence[LaterRun]) -> Superseded | None:
 
 
 def by_data(context: Context, current: Sequence[DataExtent]) -> Superseded | None:
-    """Check the current cluster and member IDs for a later change that left no record. Return the details, or None.
+    """Detect from the current cluster and member IDs whether the run was superseded. Return the details, or None.
 
-    An example is a later run that was cleaned up by requorum 0.2.0.
+    This finds changes that no journal records, such as a newer run whose journal requorum 0.2.0 deleted during cleanup.
     """
     journal, current_id = context.journal, data_extent.dominant_cluster_id(current)
     if current_id not in (0, context.plan.cluster_id, writes.cluster_id_after(journal)):
         name = data_extent.current_name(context.plan, current)
         hosts = {extent.member.host for extent in current if extent.cluster_id == current_id}
         return _superseded_on(
-            context, hosts, f"was superseded: its members now belong to cluster {name}, which it did not start"
+            context, hosts, f"was superseded: the members now belong to cluster {name}, which this run did not create"
         )
     proof = verify.STEP.result_in(journal)
     if proof is None or journal.state != journals.FINISHED:
@@ -73,7 +73,7 @@ def refusal(run: str, superseded: Superseded) -> Refused:
         flags = "".join(f" --without {quote(host)}" for host in superseded.hosts)
         hint = f"run `requorum rollback {run}{flags}` to roll back only {', '.join(superseded.remaining_hosts)}"
     elif superseded.first and not superseded.hosts:
-        hint = f"if you also want to undo the later run, start with `requorum rollback {quote(superseded.first)}`"
+        hint = f"to undo the newer run as well, first run `requorum rollback {quote(superseded.first)}`"
     else:
         hint = (
             f"this run can no longer be rolled back; use `requorum cleanup {run}` to delete the data that it set aside"

@@ -1,4 +1,4 @@
-"""Read the latest revision of a member's data: live, in its data dir, or as kept by a run. Changes nothing."""
+"""Read the IDs and latest revision of a member's data from a running etcd, a data dir or a set-aside copy."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -41,8 +41,8 @@ class DataExtent:
     """The identity and latest revision of one member's data. The IDs and the revision are 0 if they cannot be read.
 
     - ``revision``: the latest revision, including writes that are only in the WAL.
-    - ``complete``: the WAL was read to its end, so there is no later write.
-    - ``exact``: ``complete`` is true, and every counted entry is known to add a revision.
+    - ``complete``: the WAL was read to its end, so no write was missed.
+    - ``exact``: ``complete`` is true, and ``revision`` is exact rather than estimated from the number of WAL entries.
     - ``db``: the db, or None if it is damaged or unreadable.
     """
 
@@ -158,7 +158,10 @@ def _read_disk(
 
 
 def _with_wal(extent: DataExtent, db: DbEvidence, wal: LogEvidence) -> DataExtent:
-    """Add the WAL's unapplied writes to the revision. Without a replay result, count every entry that may be a write."""
+    """Return ``extent`` with its revision advanced past the WAL entries that the db has not applied.
+
+    If the WAL could not be replayed, assume that every entry that may be a write adds one revision.
+    """
     if (replay := extent.replay) is not None:
         complete = wal.end_is_read and replay.to_index >= wal.last_index
         return replace(extent, revision=replay.revision, complete=complete, exact=complete and not replay.doubts)

@@ -122,7 +122,7 @@ def _summary(journal: Journal) -> LaterRun:
 
 
 def _restored_run(snapshot: str) -> str:
-    """Return the run whose rolled-back data is at the path ``snapshot``, or an empty string."""
+    """If ``snapshot`` is the path of data that a rollback set aside, return the rolled-back run's name, otherwise ""."""
     for end in (f"/{REPLAYED_SNAPSHOT}", f"/{data_extent.ROLLED_BACK}/member/snap/db"):
         if snapshot.endswith(end):
             return Path(snapshot.removesuffix(end)).name
@@ -130,9 +130,9 @@ def _restored_run(snapshot: str) -> str:
 
 
 def _read_summary(journal: Journal, plan: Plan) -> LaterRun:
-    """Summarize another run from its journal.
+    """Summarize the run of ``plan`` from its journal.
 
-    Its plan came from an untrusted host, so only the work directories of the current run's members are read.
+    ``plan`` came from a host and is untrusted, so work directories that the current run does not use are ignored.
     """
     own_directories = {(member.host, member.place.work) for member in journal.plan.members}
     foreign = {
@@ -152,9 +152,9 @@ def _decode_summary(run: str, facts: object) -> LaterRun:
 
 
 def _other_runs(journal: Journal) -> list[_OtherRun]:
-    """Return the other runs on the hosts.
+    """Return all runs stored on the members' hosts, except the run of ``journal``.
 
-    A run counts as finished if at least half of the reachable hosts with a record of it report it as finished.
+    A run is marked as finished if at least half of the reachable copies of its journal say so.
     """
     reached = [(host, member) for member in journal.plan.members if (host := journal.connection_to(member))]
     host_runs = [
@@ -177,7 +177,7 @@ def _local_plan(run: str) -> Plan | None:
 
 
 def _runs_on(host: Connection, member: PlanMember, excluded_run: str) -> list[_OtherRun]:
-    """Return the other runs that keep data in a member's work directory. A shutdown counts only if it has a snapshot."""
+    """Return the runs in a member's work directory, omitting ``excluded_run``, startups and shutdowns with no snapshot."""
     runs, work = [], Path(member.place.work)
     try:
         names = [

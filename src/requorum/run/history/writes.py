@@ -20,7 +20,7 @@ UNKNOWN = -1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Count:
-    """A number of writes, or :data:`UNKNOWN`. ``exact`` is false for an estimate from a WAL that could not be replayed."""
+    """A number of writes, or :data:`UNKNOWN`. ``exact`` is false if the number was only estimated from the WAL entries."""
 
     writes: int = 0
     exact: bool = True
@@ -63,7 +63,7 @@ def may_have_served(context: Context) -> bool:
 def first_revision(context: Context) -> int:
     """Return the revision at which the run's members started.
 
-    This can be lower than the verified revision, because clients may have written before the verification.
+    The cluster verification may have seen a higher revision, because clients can write as soon as etcd has started.
     """
     plan, proof = context.plan, verify.STEP.result_in(context.journal)
     if not may_have_served(context) or (proof and proof.revision == plan.least_revision):
@@ -87,7 +87,10 @@ def count_in_service(context: Context, first: int, current: Sequence[DataExtent]
 
 
 def count_set_aside(context: Context, first: int, kept: Sequence[DataExtent]) -> Count:
-    """Count the writes after revision ``first`` in the data that a rollback set aside. A count of zero is certain."""
+    """Count the writes after revision ``first`` in the data that a rollback set aside.
+
+    If no write is found but too few WALs were fully readable to be sure, the count is :data:`UNKNOWN` instead of zero.
+    """
     if not kept or not may_have_served(context):
         return Count()
     if data_extent.dominant_cluster_id(kept) not in (0, cluster_id_after(context.journal)):
@@ -108,10 +111,10 @@ def _count(extents: Sequence[DataExtent], first: int) -> Count:
 
 
 def _restored_revision(context: Context) -> int:
-    """Return the revision of the restored db, including the bump.
+    """Return the revision of the restored db, including the revision bump.
 
-    etcdutl adds the bump to the revision of the last record. That can be lower than the db's revision if the db was
-    compacted at its latest revision.
+    etcdutl adds the bump to the revision of the snapshot's last key-value record. If the snapshot was compacted at its
+    latest revision, that record can be older than the snapshot's own revision.
     """
     plan = context.plan
     builder = next((member for member in data_extent.reachable_members(context) if member.name == plan.source_on), None)

@@ -23,7 +23,7 @@ _UNCOUNTED: tuple[WarningCode, ...] = (
     "seen-revision-lost",
     "v2-keys-dropped",
 )
-"""Codes of warnings about lost writes that the plan's upper bound on the loss may not include."""
+"""The warning codes that mean that more writes may be lost than the plan's ``loss_at_most`` says."""
 
 
 def environment(journal: Journal, hook: str) -> dict[str, str]:
@@ -51,7 +51,7 @@ def environment(journal: Journal, hook: str) -> dict[str, str]:
 
 
 def _loss(journal: Journal) -> tuple[str, str]:
-    """Return the kind of loss and its upper bound in writes. The bound is given only if it is proven."""
+    """Return the values of the LOSS and LOST_MAX hook variables. LOST_MAX is empty unless the bound is proven."""
     plan = journal.plan
     if plan.switches:
         return "", ""  # a startup computes no loss, and may follow a recovery that had one

@@ -35,7 +35,7 @@ def has_succeeded(journal: Journal, hook: Hook) -> bool:
 
 
 def pending(journal: Journal) -> tuple[str, ...]:
-    """Return the names of the hooks in the run's plan that have not succeeded from this machine."""
+    """Return the names of the planned hooks that this machine has not yet run successfully."""
     succeeded = _successes(journal)
     return tuple(hook.name for hook in journal.plan.hooks if hook.name not in succeeded)
 

@@ -16,10 +16,9 @@ API_SERVER = controlplane.COMPONENTS[0]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Readiness:
-    """The result of a readiness probe.
+    """Whether the cluster is ready for hooks to run.
 
-    - ``obstacle``: why the hooks must wait, or empty if they can run.
-    - ``ready``: the hosts whose API server is ready.
+    ``obstacle`` says why it is not ready, and is empty if it is. ``ready`` lists the hosts whose API server is ready.
     """
 
     obstacle: str = ""

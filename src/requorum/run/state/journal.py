@@ -123,15 +123,15 @@ class Journal:
         self._apply(line)
 
     def record_takeover(self, earlier: str, member: PlanMember) -> None:
-        """Record in the journal of an earlier shutdown or startup that this run took over from it.
+        """Mark the interrupted shutdown or startup ``earlier`` as finished, with this run as its successor.
 
-        The line is identical on every host, so that the copies can form a majority.
+        Every host gets an identical journal line, because a line is trusted only if a majority of the copies match.
         """
         line = {"at": self.plan.made, "event": FINISHED, "step": "", "member": "", "successor": self.plan.run}
         self._append_to_run(earlier, [member], line)
 
     def supersede(self, earlier: Plan, facts: Any) -> None:
-        """Record in the journal of an earlier run that this run came after it. The line is identical on every host."""
+        """Append ``facts``, a summary of this run, to every copy of the journal of the run ``earlier``."""
         line = {"at": earlier.made, "event": SUPERSEDED, "step": "", "member": "", "run": self.plan.run, "facts": facts}
         self._append_to_run(earlier.run, self.plan.members, line)
 
@@ -143,7 +143,7 @@ class Journal:
         append_only.append_if_dir_exists(self.directory.with_name(run) / self.path.name, raw)
 
     def connection_to(self, member: PlanMember) -> Connection | None:
-        """Return the connection to a member's host, or None if the host is unavailable, or remote and not connected."""
+        """Return the connection to a member's host, or None if the host is unavailable or no connection was set up."""
         if member.host in self.absent:
             return None
         if self.connections is not None and member.host in self.connections.names():
@@ -153,7 +153,7 @@ class Journal:
     def leave_out(self, hosts: Mapping[str, str]) -> None:
         """Exclude hosts from the run. ``hosts`` maps each name to the reason.
 
-        The exclusion is written to the journal later, once the remaining members are locked.
+        This changes only the in-memory state. The hosts are recorded on disk after the remaining members are locked.
         """
         self.left_out.update(hosts)
         self._update_plan()
@@ -221,7 +221,7 @@ class Journal:
 
     @property
     def decision(self) -> Decision | None:
-        """The decision of the re-survey, or None if it has not run or an older version did not record it."""
+        """The changes that the survey after fencing made to the plan, or None if the journal has no record of them."""
         resurvey = self.result("look again", "", ResurveyResult)
         return resurvey.decision if resurvey is not None else None
 
@@ -361,8 +361,7 @@ def load_for_plan(
 def _read_error(path: Path | str, reason: str) -> UsageError:
     return UsageError(
         f"{path} cannot be read: {reason}",
-        hint="none of the data that the run set aside is lost; it is kept next to each member's data dir, in "
-        "DATA-DIR.requorum",
+        hint="any data that the run set aside is still in DATA-DIR.requorum, next to each member's data dir",
     )
 
 

@@ -4,8 +4,8 @@ Locks do not expire, because clocks are unreliable after a power cut. A run may 
 provably dead: the process no longer exists in this machine's PID namespace, or this machine has rebooted. Otherwise
 ``--take-over`` is required. Each takeover increments the lock's epoch, and steps check the lock before they act.
 
-A shutdown or startup moves no data, and must not need an operator if a power cut interrupts it. Any run may therefore
-take its lock once it has no connection left on the host.
+The lock of a shutdown or startup is an exception: any run may take it once the holder has disconnected from the host.
+Those runs move no data, and the cluster must be able to start unattended if a power cut interrupts one.
 """
 
 import getpass
@@ -167,10 +167,10 @@ def acquire(
     command: str = "resume",
     over: Callable[[str], bool] = lambda _run: False,
 ) -> str:
-    """Acquire a member's lock. Return the name of the shutdown or startup that it was taken from, if any.
+    """Acquire a member's lock. If it is taken over from a shutdown or startup, return that run's name.
 
-    ``command`` is the subcommand to suggest in hints. ``has_ended`` reports whether a given run has ended; a run leaves
-    a stale lock on any host that was down at its end.
+    ``command`` is the subcommand to suggest in hints. ``over`` returns whether a given run has ended, in which case
+    that run's lock is stale and is replaced.
 
     Raise Locked if another run, or another process of this run, holds the lock. Raise OSError if the lock is available
     but the disk is not writable.
@@ -205,7 +205,7 @@ def acquire(
 
 
 def require_acquirable(host: Connection, member: PlanMember, run: str, *, take_over: bool, command: str) -> None:
-    """Raise Locked if :func:`acquire` is certain to raise it. The lock is only read."""
+    """Raise Locked if :func:`acquire` would certainly fail because the lock is held. Do not modify the lock file."""
     lock = read(host, member)
     if lock.get("run") == run and not _is_held_by_this_process(lock):
         _require_holder_dead(lock, run, take_over=take_over, command=command)
@@ -261,15 +261,15 @@ def _require_holder_dead(lock: dict[str, Any], run: str, *, take_over: bool, com
 
 
 def _unlock_hint(host: Connection, member: PlanMember, run: str) -> str:
-    """Return a hint for clearing another run's lock. A run that left only its lock cannot be resumed from this host."""
+    """Return a hint for clearing the lock that ``run`` holds on a member."""
     if not (journal.is_run_name(run) and host.call(files.check_exists, path_of(member).with_name(run) / "plan.json")):
         resume, remove = (
             shellwords.join(("requorum", "resume", run, "-i")),
             shellwords.join(("rm", str(path_of(member)))),
         )
         return (
-            f"only the lock of that run remains on {member.host}; try `{resume} INVENTORY`; if no host has a "
-            f"record of the run and its process has exited, run `{remove}` on {member.host}"
+            f"{member.host} has the run's lock file but not its plan; try `{resume} INVENTORY`. If no host has "
+            f"a record of the run and its process has exited, run `{remove}` on {member.host}"
         )
     if is_power_run(run):
         return (
@@ -281,7 +281,6 @@ def _unlock_hint(host: Connection, member: PlanMember, run: str) -> str:
 
 
 def _is_held_by_this_process(lock: dict[str, Any]) -> bool:
-    """Return whether the current process holds the lock."""
     return (
         lock.get("pid") == os.getpid()
         and lock.get("started") == _start_time(os.getpid())
@@ -302,7 +301,7 @@ def check(host: Connection, member: PlanMember, run: str) -> None:
 
 
 def release(host: Connection, member: PlanMember, run: str, *, inherited: bool = False) -> None:
-    """Release the run's lock if this process holds it. With ``inherited``, also release it if a dead process left it."""
+    """Release the run's lock if this process holds it or, with ``inherited``, if any process of the run does."""
     lock = read(host, member)
     if lock.get("run") == run and (inherited or _is_held_by_this_process(lock)):
         host.call(files.remove_created, path_of(member))

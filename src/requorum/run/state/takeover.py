@@ -44,7 +44,7 @@ class HostReport:
 
 
 def fetch(run: str, inventory: Inventory, connections: Connections, binaries_dir: str = "") -> None:
-    """Fetch a run's plan from the hosts and store it on this machine. The journal is read from the members as usual.
+    """Fetch a run's plan, but not its journal, from the hosts and store it on this machine.
 
     ``binaries_dir`` is the local directory of the etcd binaries. Raise UsageError if no host has the plan. Raise
     Refused if no majority has the same plan, or if the plan does not match these hosts.

@@ -21,7 +21,7 @@ ORIGINAL_SEPARATOR = ".requorum-"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fence:
-    """A run's fences on one host. ``programs`` are the units and pods that they keep stopped."""
+    """The fences that one run has placed on one host. ``programs`` lists the fenced systemd units and static pods."""
 
     host: str
     run: str

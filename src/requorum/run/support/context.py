@@ -71,9 +71,9 @@ class Context:
 
     @property
     def source(self) -> Source:
-        """The source as of the re-survey after fencing. Its WAL may have grown since the plan was made."""
+        """The recovery source, as updated by the survey after fencing. Raise RequorumError if the plan has none."""
         if self.plan.source is None:
-            raise RequorumError("this plan has no source")
+            raise RequorumError("this plan has no recovery source")
         return self.plan.source
 
     @property
@@ -99,7 +99,9 @@ class Context:
         return self.connections[member.host]
 
     def binaries_of(self, member: PlanMember) -> Binaries:
-        """Return the etcd binaries for a member. Local, unsupervised members use those that the operator supplied."""
+        """Return a member's etcd binaries, preferring the operator's own if etcd runs on this machine with no
+        supervisor.
+        """
         is_local = not member.deployment.supervised and self.host(member).local
         return self.local_binaries if is_local and self.local_binaries else member.tools
 
@@ -114,7 +116,7 @@ class Context:
         return Endpoint(host=self.host(member), binaries=member_binaries, config=member.config)
 
     def _container_binaries(self, member: PlanMember) -> Binaries:
-        """Wait for a member's container to start, and return the binaries inside it. Queries need no copy of them."""
+        """Wait for a member's container to start, and return the etcd binaries inside it."""
         reason = ""
         for attempt, _ in enumerate(attempts(HEALTH_SECONDS, 1)):
             if attempt and (reason := self.down_reason(member.config)):  # give the container a second to appear
@@ -126,7 +128,7 @@ class Context:
     def down_reason(self, config: MemberConfig) -> str:
         """Return why a started member is no longer running, or an empty string if it is running.
 
-        Loops that wait for a member call this, so it also raises RequorumError after Ctrl-C or if etcd is hung.
+        Raise RequorumError after Ctrl-C or if etcd is hung, so that callers stop waiting for the member.
         """
         self.check_interrupt()
         member = self.plan.member(config.name)
@@ -213,7 +215,7 @@ def move_in(context: Context, member: PlanMember, name: str, displaced: str = ""
 
 
 def set_aside_new_data(context: Context, member: PlanMember) -> None:
-    """Set aside the files that the run installed and that etcd has written since. Remove directories the run created."""
+    """Set aside a member's current WAL and db during a rollback, and remove the empty directories that the run created."""
     move_out(context, member, "rolled-back")
     host = context.host(member)
     created = [

@@ -1,4 +1,4 @@
-"""Test renames and free space on a member's disk before the run depends on them."""
+"""Check that a member's disk has enough free space and that its files can be renamed, before a run changes them."""
 
 from pathlib import Path
 
@@ -43,7 +43,7 @@ def probe_disk(context: Context, member: PlanMember, needed_bytes: int) -> None:
 
 
 def space_needed(context: Context, member: PlanMember) -> int:
-    """Return the additional disk space, in bytes, that a run needs on a member's disk up to and including its start."""
+    """Return the free disk space, in bytes, that the run needs to prepare a member's data and start its etcd."""
     plan = context.plan
     if member.role in ("leave fenced", "keep") or plan.switches:
         return 0

@@ -19,8 +19,8 @@ IsFinished = Callable[[str], bool]
 def finished_on(connections: Connections, layouts: Sequence[tuple[str, DiskLayout]]) -> IsFinished:
     """Return a predicate that checks whether a majority of members report a recovery or replacement as finished.
 
-    ``layouts`` gives each member's host and disk layout. These members have no record of another cluster's runs on the
-    same hosts, so that cluster's fences are never mistaken for leftovers.
+    ``layouts`` gives each member's host and disk layout. The predicate is false for the runs of another cluster on the
+    same hosts, which keeps that cluster's fences from being lifted.
     """
 
     return lambda run: not is_power_run(run) and takeover.majority_state(connections, layouts, run) == journal.FINISHED
@@ -37,10 +37,10 @@ def runs_fencing(fenced: Iterable[Service | ControlPod], is_finished: IsFinished
 
 
 def release(connection: Connection, is_finished: IsFinished) -> list[str]:
-    """Lift finished runs' fences from kubelet and the control plane, and return the names of the unfenced services.
+    """Lift the fences that finished runs left on kubelet and the control plane, and return the services' names.
 
-    Services that were running before are started. The run would have done this on every host, whether or not its etcd
-    member is serving. The fence on etcd itself stays.
+    Services that were running before they were fenced are started, even if the host's etcd member is not serving. The
+    fence on etcd itself is not lifted.
     """
     services, pods = gather.services_of(connection), gather.pods_of(connection)
     runs = runs_fencing([*services, *pods], is_finished)

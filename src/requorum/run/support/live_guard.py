@@ -1,6 +1,6 @@
 """Prevent a recovery from stopping a live cluster, by checking for a leader before locking, fencing or stopping.
 
-The survey checks this too, but quorum can return between the survey and the fence, and the voter count can be wrong. To
+The initial survey is not enough: it may have miscounted the voters, or the cluster may have regained quorum since. To
 stop a live cluster, the operator must run ``requorum fence``.
 """
 
@@ -39,10 +39,10 @@ def refuse_if_live(context: Context, members: Sequence[PlanMember], changed: str
             f" (run `requorum rollback {context.plan.run}` to undo the changes made so far)" if has_changes else ""
         )
         raise (Refused if has_changes else ClusterLive)(
-            f"{describe_serving(alive)}; a recovery does not stop a live cluster",
+            f"{describe_serving(alive)}; refusing to stop a live cluster for a recovery",
             code="cluster-live",
             changed=changed or "nothing was stopped or changed",
-            hint="run `requorum check` to inspect the live cluster; to recover anyway and give up its current "
+            hint="run `requorum check` to inspect the live cluster. To recover anyway and give up its current "
             f"state, stop it with `requorum fence` and make a new plan{rollback_hint}",
         )
 
@@ -61,13 +61,13 @@ def responding_url(context: Context, members: Sequence[PlanMember]) -> str:
 
 
 def refuse_if_responding(plan: Plan, peers: Sequence[Peer], hosts: Sequence[Connection]) -> None:
-    """Raise Refused if the member that the plan treats as lost responds to any of ``hosts`` on a registered peer URL."""
+    """Raise Refused if any of ``hosts`` can connect to a peer URL of the supposedly lost member that the plan removes."""
     urls = {url for peer in peers if plan.lost and peer.id == plan.replaces for url in peer.peer_urls}
     probes = [(host, url) for url in sorted(urls) for host in hosts]
     for (host, url), responded in zip(probes, _probe_urls(probes), strict=True):
         if responded:
             raise Refused(
-                f"{plan.lost} is not lost: {url} responded to a probe from {host.name}",
+                f"refusing to remove {plan.lost}: its peer URL {url} still responds to {host.name}",
                 code="member-running",
                 changed="no member was removed",
                 hint="check the member name; to remove this member anyway, stop its etcd first",
@@ -98,7 +98,7 @@ def _probe_urls(probes: Sequence[tuple[Connection, str]]) -> list[bool]:
 
 
 def _has_leader(context: Context, member: PlanMember) -> bool:
-    """Return whether a member has a leader. Try the health check first, which needs no etcdctl, and then the status."""
+    """Return whether a member reports a leader, in its health check or in its endpoint status."""
     host, config = context.host(member), member.config
     try:
         if health.check(host, config, lambda: context.binaries_of(member)).serving:

@@ -74,8 +74,8 @@ def fence_pod(pod: ControlPod, run: str) -> Line:
 
 
 def stop_pod(pod: ControlPod) -> Line:
-    """Return the command that terminates a pod's processes. Linux truncates process names to 15 characters."""
-    pattern = literal_pattern(pod.program[:15])
+    """Return the ``pkill`` command that terminates a pod's processes."""
+    pattern = literal_pattern(pod.program[:15])  # Linux truncates process names to 15 characters
     return line(
         "pkill",
         "-TERM",

@@ -28,7 +28,7 @@ etcd rejects changes until it considers the members to have been connected for 5
 
 
 _REFUSALS = output.LEARNER_BEHIND, output.NOT_A_LEARNER, output.UNHEALTHY_CLUSTER
-"""Errors that come from the leader, so retrying through another member would not help."""
+"""The etcdctl errors that originate from the leader, and would be the same through any other member."""
 
 
 class QuorumLost(RequorumError):
@@ -94,9 +94,9 @@ def kept_members(context: Context) -> list[PlanMember]:
 
 
 def change_membership(context: Context, *args: str) -> Any:
-    """Run an etcdctl membership change, retrying while etcd reports an unhealthy cluster.
+    """Change the cluster's membership with etcdctl. Raise QuorumLost if the cluster has lost quorum.
 
-    etcd does that briefly after a start or another change. Raise QuorumLost if the cluster has lost quorum.
+    Retry on "unhealthy cluster", which etcd reports briefly after a member starts or the membership changes.
     """
     for _ in attempts(CHANGE_RETRY_SECONDS, 0.5):
         try:

@@ -1,4 +1,4 @@
-"""Manage the local copies that a run makes of files on hosts without Python.
+"""Copy files from hosts without Python to this machine, so that a run can read them here.
 
 The copies are disposable: any step can recreate them, on any machine.
 """
@@ -20,17 +20,20 @@ from requorum.verdict.model import Verdict
 
 
 def directory(plan: Plan) -> Path:
-    """Return the directory for a run's local copies. The path is computed locally, because a plan may come from a host."""
+    """Return the directory on this machine for a run's copies of host files.
+
+    The path is not stored in the plan, because a plan that is fetched from a host is untrusted.
+    """
     return state_directory().absolute() / "runs" / plan.run / "copies"
 
 
 def remove(plan: Plan) -> None:
-    """Remove the copies directory that a killed process left. It contains dangling links on Linux, and data on macOS."""
+    """Remove any local copies of host files that a killed process left behind (on Linux, only dangling symlinks)."""
     shutil.rmtree(directory(plan), ignore_errors=True)
 
 
 def builds_locally(plan: Plan) -> bool:
-    """Return whether this machine builds the source, because the host that holds it has no Python."""
+    """Return whether this machine builds the recovery snapshot, because the host with the data has no Python."""
     return bool(plan.source_on) and plan.member(plan.source_on).host in plan.without_python
 
 
@@ -47,16 +50,19 @@ def note(plan: Plan) -> str:
 
 
 def builder_note(plan: Plan) -> str:
-    """Return a notice that this machine builds the source, or an empty string if a host builds it."""
+    """Return a notice that this machine builds the recovery snapshot, or an empty string if a host builds it."""
     if not builds_locally(plan):
         return ""
-    return f"This machine builds and checks the source; etcd itself runs only on {plan.member(plan.source_on).host}."
+    return (
+        "This machine builds and checks the recovery snapshot, using a temporary etcd on "
+        f"{plan.member(plan.source_on).host}."
+    )
 
 
 def replan_hint(plan: Plan, verdict: Verdict) -> str:
-    """Return the hint for when reading the local copies in full contradicts the plan.
+    """Return the hint for a plan that proved wrong once the data of hosts without Python was copied and read in full.
 
-    Just planning again would not help, because without Python the same plan would result.
+    Planning cannot read those hosts' dbs in full, so simply planning again would produce the same plan.
     """
     rollback_hint = f"run `requorum rollback {plan.run}` to lift the fences"
     python_hint = f"install python3 on {', '.join(plan.without_python)} so that a new plan can read the dbs in full"

@@ -1,7 +1,7 @@
 """Clear a NOSPACE alarm. A cluster that has exceeded its quota rejects writes until the alarm is disarmed.
 
-The history is compacted and the full dbs are defragmented first, which preserves all current keys. Only if that is not
-enough is the quota raised in the member's configuration.
+Compaction and defragmentation are tried first; both preserve the current value of every etcd key. A member's quota is
+raised only if they do not free enough space.
 """
 
 from collections.abc import Sequence
@@ -21,7 +21,7 @@ from requorum.run.support.context import Context, member_directories
 from requorum.survey.member.endpoint import Endpoint
 
 FULL_FRACTION = 0.9
-"""The fraction of its quota at which a db counts as full, because it would soon raise the NOSPACE alarm again."""
+"""The fraction of its quota at which a db is treated as full, because it would soon trigger NOSPACE again."""
 QUOTA_FACTOR = 2
 """The size of a raised quota, as a multiple of the db size."""
 DEFRAG_SECONDS = 1800.0
@@ -31,11 +31,11 @@ _MIB = 1 << 20
 
 
 def clear_alarm(context: Context, members: Sequence[Endpoint], proof: Proof) -> tuple[Reason, ...]:
-    """Free space, disarm the NOSPACE alarm, and check that etcd accepts writes. Return the actions as a warning.
+    """Free space, disarm the NOSPACE alarm, and check that etcd accepts writes. Return a warning that lists what was
+    done.
 
-    Return no warning if NOSPACE is not active, CORRUPT is also active, or not enough space can be freed. During a
-    replacement, clients are using the other members, so the history is not compacted and those members are not
-    restarted.
+    Return no warning if NOSPACE is not active, CORRUPT is also active, or not enough space can be freed. A member
+    replacement must not disturb clients, so it skips compaction and restarts only the new member.
     """
     if proof.alarms != (alarms.NOSPACE,) and not _is_alarm_imminent(context, proof):
         return ()
@@ -46,7 +46,7 @@ def clear_alarm(context: Context, members: Sequence[Endpoint], proof: Proof) -> 
         if context.plan.kind != "replace member":
             revision = proof.revision - 1  # some versions cannot compute a hash at exactly the compaction revision
             compact(voter, revision)
-            actions.append(f"the history was compacted up to revision {revision}")
+            actions.append(f"etcd's key history was compacted up to revision {revision}")
         after = [_defragment(context, clients[row.member], row) for row in full]
         actions += [
             f"{row.member}'s db was defragmented from {old.db_size // _MIB} to {row.db_size // _MIB} MiB"
@@ -66,7 +66,7 @@ def clear_alarm(context: Context, members: Sequence[Endpoint], proof: Proof) -> 
     return (
         Reason(
             code="quota-freed",
-            text="etcd was rejecting all writes because a db had reached its quota; writes are accepted "
+            text="etcd was rejecting all writes because a db had reached its quota, and now accepts them "
             f"again{details}; find out what filled the db",
         ),
     )

@@ -31,12 +31,12 @@ T = TypeVar("T")
 RESERVED_SECONDS = 30.0
 """Seconds of a shutdown's time limit that are reserved for stopping Kubernetes and etcd."""
 RESTART_SECONDS = 2.0
-"""Seconds to watch for a restart after stopping a plain process. runit and supervisord restart it after one second."""
+"""Seconds to watch for etcd being restarted by an undetected supervisor. runit and supervisord take one second."""
 GRACE_SECONDS = 5.0
 """Seconds that an API server gets to exit before it is killed.
 
-It would otherwise wait a minute for watchers to disconnect. It is stateless and accepts no new requests during that
-time.
+A graceful exit waits a minute for watchers to disconnect. Killing the server is safe, because it is stateless and has
+already stopped accepting requests.
 """
 
 
@@ -68,9 +68,9 @@ def spare_seconds(context: Context) -> float:
 
 
 def run_optional(context: Context, omitted: Reason, action: Callable[[], Outcome], share: float = 1.0) -> Outcome:
-    """Run an action that a forced shutdown can skip, allowing it the fraction ``share`` of the spare time.
+    """Run an optional shutdown action, with a timeout of ``share`` times :func:`spare_seconds`.
 
-    If no time is left, or the action fails during a forced shutdown, return the warning ``omitted``.
+    If no time is left, or the action fails during a forced shutdown, return an outcome with the warning ``omitted``.
     """
     try:
         if (seconds := share * spare_seconds(context)) < 1:
@@ -166,7 +166,7 @@ def stop_member(host: Connection, plan: Plan, member: PlanMember) -> None:
 def require_no_restart(host: Connection, plan: Plan, member: PlanMember, deadline: float) -> None:
     """Raise RequorumError if a stopped member is running again.
 
-    A plain process is watched for a short time, because an unknown supervisor may restart it.
+    If etcd is unfenced and has no known supervisor, wait briefly first, in case an undetected one restarts it.
     """
     if not member.deployment.supervised and not plan.power.hold:
         time.sleep(max(min(RESTART_SECONDS, (deadline - time.monotonic()) / 2), 0))

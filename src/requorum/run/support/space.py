@@ -57,7 +57,7 @@ def space_for_copies(survey: Survey, hosts: tuple[str, ...], *, built: int) -> i
 
 
 def _source_size(plan: Plan, survey: Survey) -> int:
-    """Return the total size in bytes of the pages in the source's base db, or 0 if the source has no db."""
+    """Return the size in bytes of all pages in the recovery source's db, or 0 if it has no db."""
     source = plan.source
     dbs = [(member.host, member.readable_db) for member in survey.members]
     dbs += [(snapshot.host, snapshot.readable_db) for snapshot in survey.snapshots]

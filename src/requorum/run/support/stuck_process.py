@@ -9,7 +9,7 @@ from requorum.hosts.connection import Connection
 from requorum.hosts.system import processes
 
 BLOCKED_SECONDS = 40.0
-"""Seconds of blocked disk I/O after which etcd counts as hung. Linux retries a SCSI request after 30 s."""
+"""Seconds of blocked disk I/O after which etcd is considered hung. This exceeds Linux's 30 s SCSI timeout."""
 
 
 def raise_if_hung(host: Connection, name: str, directories: Sequence[Path], blocked_since: dict[str, float]) -> None:

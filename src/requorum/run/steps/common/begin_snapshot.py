@@ -23,12 +23,15 @@ from requorum.survey.member.endpoint import Denied
 
 FIRST_BYTE_SECONDS = 60.0
 UNWRITABLE_MESSAGES = ("no space left on device", "read-only file system", "disk quota exceeded")
-"""Disk errors that let a verified recovery finish without its snapshot. Other errors may mean an unhealthy cluster."""
+"""The disk errors that do not fail a recovery if they occur while its final snapshot is being saved.
+
+Any other snapshot error may mean that the cluster is unhealthy.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotStarted:
-    """The path where the snapshot will be saved, if there is enough disk space."""
+    """The path to which the background snapshot is being written."""
 
     path: str
 

@@ -1,4 +1,4 @@
-"""Write the cluster token and state to a member's configuration before its first start. This lifts the fence."""
+"""Write the initial-cluster settings to a member's configuration and lift its fence, so that etcd can start."""
 
 from dataclasses import dataclass, field
 
@@ -29,7 +29,7 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
 
 
 def do(context: Context, member: PlanMember) -> Configured:
-    """Change only the required settings, and lift the fence. The original configuration stays set aside."""
+    """Write the settings that the member needs to start, and lift its fence. The original configuration is preserved."""
     driver, host = kinds.driver_for(member.deployment), context.host(member)
     if driver.fenced_by(host, member.deployment):
         require_stopped(context, member)
@@ -58,7 +58,7 @@ def undo(context: Context, member: PlanMember) -> None:
 
 STEP = StepType(
     kind="configure",
-    description="writes the cluster token and state to a member's configuration, which lifts the fence",
+    description="writes the initial-cluster settings that a member needs, and lifts its fence",
     runbook_lines=runbook_lines,
     do=do,
     result=Configured,

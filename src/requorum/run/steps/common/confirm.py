@@ -19,7 +19,7 @@ from requorum.verdict.explain.text import loss_text
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Confirmed:
-    """The name of the cluster that was confirmed."""
+    """The cluster name with which the operator confirmed the run."""
 
     confirmed: str
 
@@ -67,7 +67,7 @@ def prompt_text(context: Context) -> str:
     if plan.kind == "start as is":
         loss = f"no write is lost{exception}"
         if plan.loss_at_most < 0:
-            loss = f"the loss cannot be determined{exception}: {plan.unproven}"
+            loss = f"the number of lost writes cannot be determined{exception}: {plan.unproven}"
         elif plan.unproven:
             loss = (
                 f"no write that is still on the disks is lost{exception}; other writes may have been lost: "
@@ -80,13 +80,24 @@ def prompt_text(context: Context) -> str:
             )
         return f"{preamble}All checks are complete. {names} will be started on the existing data (copies are kept): {loss}."
     built, audit = built_in(context), audit_of(context.journal)
-    modified = f" Its db file was last modified {context.source.modified}." if context.source.modified else ""
+    modified = (
+        f" The recovery source's db file was last modified {context.source.modified}."
+        if context.source.modified
+        else ""
+    )
     agreement = (
-        f" Up to that revision, it contains every db record from {', '.join(audit.agree)}." if audit.agree else ""
+        f" Up to that revision, the recovery source contains every db record from {', '.join(audit.agree)}."
+        if audit.agree
+        else ""
     )
     mismatches = "".join(f"\nMismatch: {difference}." for difference in audit.differ)
     bump_note = (
-        f" Revisions will continue after {built.revision + plan.bump}, so that none is reused." if plan.bump else ""
+        (
+            f" The revision will be bumped to {built.revision + plan.bump}, so that clients never see a revision "
+            "number reused."
+        )
+        if plan.bump
+        else ""
     )
     return (
         f"{preamble}All checks are complete. Source {context.source.id} reached revision {built.revision} in a "
@@ -99,7 +110,7 @@ def prompt_text(context: Context) -> str:
 def _local_copies_note(plan: Plan) -> str:
     if not plan.without_python:
         return ""
-    built = " and built the source" if mirrors.builds_locally(plan) else ""
+    built = " and built the recovery snapshot" if mirrors.builds_locally(plan) else ""
     return (
         f"No usable Python on {', '.join(plan.without_python)}, so this machine read the data{built}. The local "
         f"copies in {mirrors.directory(plan)} have been removed.\n"

@@ -53,8 +53,8 @@ def do(context: Context, member: PlanMember) -> CopiedBinaries:
 def _extract_from_image(context: Context, member: PlanMember) -> CopiedBinaries:
     """Extract the binaries from the member's own image, so that the version matches exactly.
 
-    A 3.5 image may lack etcdutl, but its etcdctl can also restore snapshots. In that case etcdctl is hard-linked as
-    etcdutl, because a killed run could leave a copy incomplete.
+    A 3.5 image may lack etcdutl. Its etcdctl can also restore snapshots, and is then hard-linked as etcdutl. Unlike a
+    copy, a link cannot be left half-written if the run is killed.
     """
     host, directory = context.host(member), Path(member.tools.folder)
     image = member.deployment.image

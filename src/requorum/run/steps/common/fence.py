@@ -33,7 +33,9 @@ def do(context: Context, member: PlanMember) -> Fenced:
     The fence comes first because a supervisor may be restarting etcd every few seconds.
     """
     others = [other.name for other in context.plan.members if other.name != member.name]
-    changed = f"{member.name} is still running, unchanged" + (f"; {', '.join(others)} may be fenced" if others else "")
+    changed = f"{member.name} is still running and was not changed" + (
+        f"; {', '.join(others)} may be fenced" if others else ""
+    )
     refuse_if_live(context, [member], changed)
     driver, host, deployment = kinds.driver_for(member.deployment), context.host(member), member.deployment
     driver.fence(host, deployment, context.plan.run)
@@ -49,11 +51,11 @@ def undo(context: Context, member: PlanMember) -> None:
 
 
 def restore_config(context: Context, member: PlanMember, fence: str) -> None:
-    """Replace the named fence with the member's original configuration, and restart etcd if it ran before the run.
+    """Lift the named fence, restore the member's original configuration, and start etcd if it was originally running.
 
-    A member that was already fenced before the run stays fenced, with no window in which it could start. A member that
-    was removed from the cluster is not restarted either. If that member is a static pod, it stays fenced, because
-    kubelet would start it as soon as its manifest returned.
+    A member that was already fenced before the run stays fenced throughout. A member that was removed from the cluster
+    is not started. A removed member that runs as a static pod also stays fenced, because kubelet would otherwise start
+    it.
     """
     driver, host, run = kinds.driver_for(member.deployment), context.host(member), context.plan.run
     removed = any(step.kind == "remove member" and step.id in context.journal.begun for step in context.steps())

@@ -65,11 +65,11 @@ def do(context: Context, member: PlanMember) -> Locked:
 
 
 def _is_lock_stale(context: Context, member: PlanMember, run: str) -> bool:
-    """Return whether the run that holds a member's lock can no longer act.
+    """Return whether the lock that ``run`` holds on a member is stale.
 
-    This is true if that run has ended, or if it is inactive and the current run has locked a majority that has no
-    record of it. The second case arises if the member's host was down when that run was cleaned up or failed to acquire
-    its locks.
+    The lock is stale if ``run`` has ended. It is also stale if its holder is inactive, and the members locked so far
+    form a majority and have no record of ``run``. That happens if this member's host was down while ``run`` was being
+    cleaned up or discarded.
     """
     if takeover.has_ended(context.connections, context.members, run):
         return True
@@ -89,7 +89,7 @@ def require_binaries_and_image(context: Context, member: PlanMember) -> None:
 
 
 def _require_image(context: Context, member: PlanMember) -> None:
-    """Raise Refused if a pod that will be started has no local image. The registry may be down along with the cluster."""
+    """Raise Refused if a member's pod image is missing from its host, since the registry may be down with the cluster."""
     if not member.pod_image or member.role in ("keep", "leave fenced"):
         return
     if reason := kubelet.missing_image_problem(context.host(member), member.pod_image):
@@ -102,7 +102,7 @@ def _require_image(context: Context, member: PlanMember) -> None:
 
 
 def _require_binaries(context: Context, member: PlanMember) -> None:
-    """Raise Refused if the source would be opened with operator-supplied binaries of the wrong minor version."""
+    """Raise Refused if the recovery snapshot would be built with operator-supplied binaries of the wrong minor version."""
     supplied, opens_source = context.local_binaries, member.name == context.plan.source_on and member.bring_tools
     if supplied and opens_source and member.deployment.sealed_by and supplied.minor != member.tools.minor:
         raise Refused(

@@ -1,4 +1,4 @@
-"""Prevent kubelet from deleting the images of fenced pods, which could not restart if the registry is down."""
+"""Pin the images of fenced pods, so that kubelet does not delete them and the pods can restart without a registry."""
 
 import contextlib
 from collections.abc import Iterator
@@ -51,8 +51,8 @@ def renew(context: Context, host: PlanHost) -> None:
 def release(context: Context, host: PlanHost) -> bool:
     """Unpin the images unless the host is under disk pressure, and return whether they were unpinned.
 
-    Under pressure the pins must stay: kubelet may not have created the containers yet, and the space is not freed until
-    ``requorum cleanup``.
+    Under disk pressure, kubelet could delete an unpinned image before it has created the container. The pins then stay
+    until ``requorum cleanup`` frees the run's disk space.
     """
     if _pressure(context.journal, host):
         renew(context, host)
@@ -110,8 +110,8 @@ def _pin(context: Context, host: PlanHost, pressure: str) -> tuple[str, ...]:
 def _ignore_runtime_errors() -> Iterator[None]:
     """Suppress container runtime errors, but still raise if the host is unreachable.
 
-    A stopped runtime deletes no images. It is not started just for pinning, because kubelet would then start etcd on
-    the old data.
+    No image can be deleted while the runtime is down. Starting the runtime just to pin images would be unsafe, because
+    kubelet would then start etcd on the old data.
     """
     try:
         yield

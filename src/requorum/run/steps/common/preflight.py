@@ -27,7 +27,7 @@ def runbook_lines(_: Plan, member: PlanMember) -> tuple[Line, ...]:
     return (
         line("df", member.place.data_dir),
         comment(
-            "check the owner, mode and free space, that no process has the files open, and that they can be renamed"
+            "check the data dir's owner, mode and free space; its files must be renamable and not open in any process"
         ),
     )
 

@@ -1,7 +1,7 @@
-"""Read every disk in full after fencing, when the data can no longer change, and make the final decision.
+"""Read every disk in full after fencing, when the data can no longer change, and update the recovery plan to match.
 
-If the result is worse than the approved plan, the operator must confirm it before any data is moved. A non-interactive
-run stops instead.
+If the updated plan is worse than the approved one, for example because it loses more writes, the operator must confirm
+it before any data is moved. A non-interactive run stops instead.
 """
 
 from collections.abc import Sequence
@@ -40,10 +40,10 @@ def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
 
 
 def do(context: Context, _: None) -> ResurveyResult:
-    """Survey the fenced disks, and return the decision that the rest of the run follows.
+    """Survey the fenced members' disks again, and return the resulting updates to the plan.
 
-    Raise Refused if no plan is possible anymore, or if the result is worse than the approved plan and ``--yes`` rules
-    out a prompt.
+    Raise Refused if recovery is no longer possible, or if the updated plan is worse than the approved one and the
+    operator cannot be asked because of ``--yes``.
     """
     agreed = skip_hosts(context.journal.agreed, context.journal.left_out)
     readers = mirrors.survey_readers(context)
@@ -77,8 +77,7 @@ def do(context: Context, _: None) -> ResurveyResult:
         agreed, effective_plan.apply_decision(agreed, decision)
     ):
         raise Refused(
-            f"no etcd binaries are available for {', '.join(missing_binaries)}, which can now be started but could not be "
-            "when the plan was made",
+            f"the updated plan also starts {', '.join(missing_binaries)}, for which no etcd binaries are available",
             code="binaries-missing",
             changed=changed,
             hint=hint,
@@ -102,7 +101,7 @@ def do(context: Context, _: None) -> ResurveyResult:
 
 
 def require_reachable(survey: Survey) -> None:
-    """Raise Unreachable if a member's host has stopped responding, so that this is not mistaken for lost data."""
+    """Raise Unreachable if the survey could not reach a member's host, so that an outage is not mistaken for lost data."""
     errors = {host.name: host.unreachable for host in survey.hosts}
     unreachable = [member.host for member in survey.members if not member.reachable]
     if unreachable:
@@ -174,7 +173,7 @@ def reference_members(verdict: Verdict) -> tuple[str, ...]:
 def survey_again(
     plan: Plan, connections: Connections, binaries: Binaries | None, readers: Connections | None = None
 ) -> Survey:
-    """Read every disk in a plan in full. Hosts keep their original order, so that findings list members the same way."""
+    """Survey the plan's members again, reading every disk in full and listing the hosts in their original order."""
     order = [host.name for host in plan.hosts]
     included = [*(member for member in plan.members if member.role != "left out"), *plan.only_read]
     hosts = tuple(
@@ -232,13 +231,13 @@ def describe_plan_change(agreed: Plan, current: Plan) -> str:
         return f"the members to start first are now {', '.join(current.first)}"
     before, after = agreed.source, current.source
     if before and after and (before.id, before.to_index, before.revision) != (after.id, after.to_index, after.revision):
-        return f"source {after.id} now ends at entry {after.to_index}, revision {after.revision}"
+        return f"recovery source {after.id} now ends at entry {after.to_index}, revision {after.revision}"
     return ""
 
 
 STEP = StepType(
     kind="look again",
-    description="reads every disk in full after fencing and makes the final decision",
+    description="reads every disk in full after fencing, and updates the recovery plan to match",
     runbook_lines=runbook_lines,
     do=do,
     result=ResurveyResult,

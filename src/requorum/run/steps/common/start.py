@@ -31,7 +31,7 @@ def runbook_lines(_: Plan, member: PlanMember) -> tuple[Line, ...]:
 
 
 def do(context: Context, member: PlanMember) -> Started:
-    """Start the member without waiting for quorum. The verification step waits once all members are started."""
+    """Start the member's etcd without waiting for quorum, which needs the other members to start too."""
     host = context.host(member)
     if host.call(processes.find_holders, member_directories(member)):
         return Started(already=True)

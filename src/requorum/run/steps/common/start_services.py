@@ -44,10 +44,10 @@ def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
 
 
 def do(context: Context, host: PlanHost) -> StartedServices:
-    """Lift this run's fences, start the units, and restore the static pod manifests.
+    """Lift this run's fences, start the systemd units, and restore the static pod manifests.
 
-    The API server pod is restored first, and the other pods once it is ready. A service that several runs fence starts
-    only when the last fence is lifted.
+    The API server is restored first, and the other pods follow once it is ready. A service that is also fenced by
+    another run stays stopped until that fence is lifted too.
     """
     connection = context.connections[host.name]
     own_fences = [context.plan.run, *stop_services.inherited_fences(context.plan)]
@@ -71,7 +71,7 @@ def do(context: Context, host: PlanHost) -> StartedServices:
         started=tuple(started),
         not_ready=not_ready,
         held=tuple(
-            f"{name} on {host.name} stays stopped until run {' and '.join(runs)} also ends"
+            f"{name} on {host.name} stays stopped because it is still fenced by run {' and '.join(runs)}"
             for name, runs in fenced.items()
             if not set(runs) <= set(context.following_runs)
         ),
@@ -126,7 +126,8 @@ def undo(context: Context, host: PlanHost) -> None:
 
 STEP = StepType(
     kind="start services",
-    description="restarts the stopped services on a host: the units in reverse order, then the control plane pods",
+    description="restarts the Kubernetes services that were stopped on a host: first the systemd units, then "
+    "the static pods",
     runbook_lines=runbook_lines,
     do=do,
     result=StartedServices,

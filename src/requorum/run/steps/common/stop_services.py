@@ -1,4 +1,4 @@
-"""Stop and fence the services on a host that write to etcd. Only running or enabled services are restarted later."""
+"""Stop and fence the Kubernetes services on a host, so that they cannot write to etcd."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -27,7 +27,6 @@ class Stopped:
 
 
 def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
-    """Return the commands that stop the host's static pods and units, in order."""
     names = [service.unit for service in host.services]
     lines = [fence_pod(pod, plan.run) for pod in host.pods]
     lines += [line(*systemctl("stop", *names), note="also fence each unit in the same way as etcd")] if names else []
@@ -37,13 +36,13 @@ def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
 def do(context: Context, host: PlanHost) -> Stopped:
     """Stop the host's services in order, and fence them so that a reboot cannot restart them.
 
-    kubelet is stopped before its containers, so that it cannot restart them. The control plane gets only a short grace
-    period, because this step runs only if etcd has no leader or the control plane has already exited.
+    kubelet is stopped first, so that it cannot restart its containers. The control plane pods get only a short grace
+    period: at this point they have either exited already, or cannot finish their work because etcd has no leader.
     """
     refuse_if_live(
         context,
         context.members,
-        "etcd is still running, unchanged; the services that write to it may have been stopped",
+        "etcd is still running and was not changed; the services that write to it may have been stopped",
     )
     for member in _members_to_fence(context, host):
         kinds.driver_for(member.deployment).prepare_fence(context.host(member), member.deployment)
@@ -71,7 +70,7 @@ def fence(connection: Connection, host: PlanHost, run: str, grace: float = contr
 
 
 def undo(context: Context, host: PlanHost) -> None:
-    """Return the host's services to their state before the run, including any fence that the run took over."""
+    """Return the host's services to their state before the run, restoring any earlier fence that the run lifted."""
     connection, inherited = context.connections[host.name], inherited_fences(context.plan)
     for member in _members_to_fence(context, host):
         kinds.driver_for(member.deployment).clear_temporary_settings(connection, member.deployment)

@@ -1,4 +1,4 @@
-"""Unpin the images once their pods are back, so that kubelet can garbage-collect them as usual."""
+"""Unpin the container images once their pods are unfenced, so that kubelet can garbage-collect images as usual."""
 
 from dataclasses import dataclass
 
@@ -40,7 +40,7 @@ def do(context: Context, host: PlanHost) -> Unpinned:
 
 STEP = StepType(
     kind="unpin images",
-    description="unpins the images once their pods are back",
+    description="unpins the container images once their pods are no longer fenced",
     runbook_lines=runbook_lines,
     do=do,
     result=Unpinned,

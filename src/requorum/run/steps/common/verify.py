@@ -19,8 +19,8 @@ JOIN_SECONDS = 15.0
 """Seconds to wait for a member with a changed peer URL to join on its own, through its outgoing connections."""
 
 MISMATCH_HINT = (
-    "keep every disk; run `requorum fence` to stop all members, then `requorum recover`, which reads every "
-    "disk in full and asks you to choose if it cannot determine which is correct"
+    "do not wipe any disk; run `requorum fence` to stop all members, then `requorum recover`. The recovery "
+    "reads every disk in full, and asks you if it cannot determine which one has the correct data"
 )
 
 
@@ -40,7 +40,7 @@ def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
         if member.moved:
             urls, note = (
                 ",".join(member.config.peer_urls),
-                f"only if {member.name} does not join; replace ID with its member ID",
+                f"run this only if {member.name} does not join; replace ID with its member ID",
             )
             lines.append(line(*etcdctl, "member", "update", "ID", f"--peer-urls={urls}", note=note))
     return tuple(lines)
@@ -63,8 +63,8 @@ def _nospace_commands(plan: Plan) -> tuple[Line, ...]:
 def do(context: Context, _: None) -> Proof:
     """Verify the cluster, and raise RequorumError for the first check that fails.
 
-    A resumed run verifies again, because the power may have failed in the meantime. It still returns the first result,
-    which a rollback uses as the baseline for counting writes.
+    A resumed run repeats the checks, because the power may have failed in the meantime. It returns the result of the
+    original verification, because a rollback counts new writes from the revision in that result.
     """
     url_warnings = _update_peer_urls(context)
     rejoining = [member.rejoins for member in context.plan.members if member.rejoins]

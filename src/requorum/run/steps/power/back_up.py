@@ -64,7 +64,7 @@ def _save_and_distribute(context: Context) -> Outcome:
 
 
 def prune(context: Context, member: PlanMember) -> None:
-    """Delete the snapshots of all but the most recent shutdowns. Nightly shutdowns would otherwise fill etcd's disk."""
+    """Delete the snapshots of older shutdowns from a member's host, so that nightly shutdowns do not fill its disk."""
     host, work = context.host(member), Path(member.place.work)
     runs = [name for name in host.call(files.list_dir, work) if name.endswith(SHUTDOWN) and name != context.plan.run]
     earlier = [path for run in runs if host.call(files.check_exists, path := work / run / NAME)]

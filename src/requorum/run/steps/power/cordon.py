@@ -13,12 +13,15 @@ from requorum.shellwords import Line, line
 def runbook_lines(_: Plan, __: None) -> tuple[Line, ...]:
     return (
         line("kubectl", "get", "nodes", note="note which nodes are already SchedulingDisabled"),
-        line("kubectl", "cordon", "NODE...", note="all the other nodes"),
+        line("kubectl", "cordon", "NODE...", note="list every node that is not cordoned yet"),
     )
 
 
 def do(context: Context, _: None) -> Outcome:
-    """Cordon the nodes. In the result, ``done`` lists those cordoned by a shutdown, and ``left`` those by anyone else."""
+    """Cordon all schedulable nodes.
+
+    In the result, ``done`` lists the nodes that requorum cordoned, and ``left`` those that someone else had cordoned.
+    """
 
     def check_deadline() -> None:
         context.check_interrupt()

@@ -69,7 +69,8 @@ def do(context: Context, _: None) -> Quiesced:
         return add_warnings(
             Quiesced(),
             Reason(
-                code="members-not-compared", text="the members were not compared: too few were running to form a quorum"
+                code="members-not-compared",
+                text="the members' data was not compared, because too few members were running to form a quorum",
             ),
         )
     try:
@@ -97,7 +98,7 @@ def _quiesce(context: Context, members: Sequence[Endpoint]) -> Quiesced:
         hash=proof.hash,
         revision=proof.revision,
         compacted=proof.compacted,
-        notes=(f"clients that were still connected were blocked: {', '.join(blocked)}",) if blocked else (),
+        notes=(f"blocked the clients that were still connected: {', '.join(blocked)}",) if blocked else (),
     )
     if quiet:
         return result

@@ -65,10 +65,7 @@ def do(context: Context, _: None) -> ShutdownRecord:
 
 
 def _allows_pruning(warning: Reason) -> bool:
-    """Return whether old snapshots may be pruned despite a warning, because it does not affect the new snapshot.
-
-    Some clusters get such a warning at every shutdown.
-    """
+    """Return whether a shutdown warning is unrelated to etcd's data, so that older snapshots can still be deleted."""
     return warning.code in _UNRELATED_TO_DATA or (warning.code, warning.subject) == ("upgrade-in-progress", "kubelet")
 
 

@@ -30,7 +30,7 @@ def do(context: Context, member: PlanMember) -> start.Started:
 
 STEP = StepType(
     kind="switch on",
-    description="lifts the shutdown's fence and starts a member as is",
+    description="lifts the shutdown's fence and starts a member on its existing data",
     runbook_lines=runbook_lines,
     do=do,
     result=start.Started,

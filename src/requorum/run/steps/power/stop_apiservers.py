@@ -13,7 +13,7 @@ def runbook_lines(_: Plan, host: PlanHost) -> tuple[Line, ...]:
 
 
 def do(context: Context, host: PlanHost) -> power.Outcome:
-    """Stop the host's API server. Once all are stopped, Kubernetes no longer writes to etcd."""
+    """Stop the host's API server, so that it no longer writes to etcd."""
     return power.stop_components(context.connections[host.name], host, API_SERVERS)
 
 

@@ -13,7 +13,10 @@ def runbook_lines(_: Plan, host: PlanHost) -> tuple[Line, ...]:
 
 
 def do(context: Context, host: PlanHost) -> power.Outcome:
-    """Stop the host's kubelet, leaving its pods running. Workers keep their kubelet for graceful node shutdown."""
+    """Stop the host's kubelet, leaving its pods running.
+
+    This step does not run on worker nodes, which need kubelet for graceful node shutdown.
+    """
     return power.stop_components(context.connections[host.name], host, KUBELETS)
 
 

@@ -53,10 +53,10 @@ def do(context: Context, _: None) -> Outcome:
 
 
 def _uncordon(context: Context, kubectl: Kubectl) -> Outcome:
-    """Wait for the nodes, then uncordon them, including those that have not come back.
+    """Wait for the nodes to become Ready, then uncordon them even if some are still not Ready.
 
-    A taint keeps ordinary pods off a missing node, and its networking may depend on a pod that cannot be scheduled
-    until then.
+    A node may need a network pod to become Ready, and a cordon can block that pod. Uncordoning such a node is safe,
+    because a taint keeps ordinary pods off it.
     """
     all_nodes, missing = _wait_for_nodes(context, kubectl)
     recorded = set(context.plan.power.cordoned)
@@ -76,10 +76,10 @@ def _uncordon(context: Context, kubectl: Kubectl) -> Outcome:
 
 
 def _wait_for_nodes(context: Context, kubectl: Kubectl) -> tuple[tuple[Object, ...], list[str]]:
-    """Return all nodes, and the names of those that did not come back in time.
+    """Return all nodes, and the names of those that did not become Ready in time.
 
-    A Ready condition may date from before the outage, so it counts only after a new heartbeat. Until the heartbeats
-    arrive only the leases are polled, which are much smaller than the nodes.
+    A Ready condition may date from before the outage, so each node must also renew its lease. The wait polls Lease
+    objects first, because they are much smaller than Node objects.
     """
     before = power.poll(context, lambda: nodes.heartbeats(kubectl), KUBECTL_SECONDS)
     deadline = time.monotonic() + context.plan.power.ready_seconds
@@ -122,5 +122,5 @@ STEP = StepType(
     runbook_lines=runbook_lines,
     do=do,
     result=Outcome,
-    wait_note="waiting for every kubelet to report",
+    wait_note="waiting for a heartbeat from every kubelet",
 )

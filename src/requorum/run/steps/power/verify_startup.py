@@ -68,7 +68,7 @@ def _matches_record(member: Endpoint, proof: Proof, record: ShutdownRecord) -> b
         raise RequorumError(
             f"the cluster's hash at revision {record.hash_revision} is {current_hash}, but it was "
             f"{record.hash} at shutdown",
-            hint="keep every disk; if the cluster was deliberately restored or upgraded, run "
+            hint="do not wipe any disk; if the cluster was deliberately restored or upgraded, run "
             "`requorum startup --force`",
         )
     return True

@@ -1,7 +1,7 @@
 """Re-add a member that has damaged data, once the other members are verified and serving.
 
-This does the same as ``requorum member replace``, but within the recovery, so a rollback undoes it too. A failure does
-not fail the recovery: if the disk or host is permanently broken, the member is left as it is and reported.
+This is ``requorum member replace`` as a step of the recovery, so rolling back the recovery undoes it too. If the member
+cannot rejoin, for example because its disk is broken, the recovery reports the error and continues.
 """
 
 from collections.abc import Sequence
@@ -69,7 +69,6 @@ def do(context: Context, member: PlanMember) -> Rejoined:
 
 
 def _already_rejoined(context: Context, member: PlanMember) -> list[PlanMember]:
-    """Return the other members that have already rejoined in this run."""
     return [
         other
         for other in context.plan.members
@@ -116,7 +115,7 @@ def undo(context: Context, member: PlanMember) -> None:
 
 
 def _replacement_context(context: Context, member: PlanMember) -> Context:
-    """Return a context in which the run looks like a replacement of ``member``. Its journal must only be read."""
+    """Return a context whose plan replaces ``member``, for reusing the replacement steps. Do not write to its journal."""
     return replace(context, journal=replace(context.journal, plan=_replacement_plan(context.plan, member)))
 
 
@@ -133,7 +132,7 @@ def _replacement_plan(plan: Plan, member: PlanMember) -> Plan:
 
 
 def _with_current_members(context: Context) -> Context:
-    """Return the context with an initial cluster that matches the current member list, which etcd requires to join."""
+    """Return the context with ``initial-cluster`` set to the current member list. etcd refuses to join if they differ."""
     config = context.plan.replaced.config
     others = [peer for peer in member_api.list_members(context) if not set(peer.peer_urls) & set(config.peer_urls)]
     initial_cluster = [f"{peer.name or f'{peer.id:x}'}={url}" for peer in others for url in peer.peer_urls]

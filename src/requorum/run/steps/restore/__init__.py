@@ -1,1 +1,1 @@
-"""The steps that preserve, rebuild and install data."""
+"""The steps that copy a member's old data, build a snapshot, and restore the members from it."""

@@ -1,4 +1,4 @@
-"""Build the snapshot that every member is restored from, using a temporary etcd on the host with the best source."""
+"""Build the snapshot that every member is restored from, by replaying the recovery source in a temporary etcd."""
 
 import os
 from collections.abc import Iterator
@@ -76,10 +76,9 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
 
 
 def do(context: Context, member: PlanMember) -> BuiltSource:
-    """Replay the source in a temporary etcd, save a snapshot, and check it against the predicted result.
+    """Replay the recovery source in a temporary etcd, save a snapshot, and check that it matches the plan's prediction.
 
-    The staging step later reads the snapshot in full and compares it with the members' dbs. The other hosts are idle
-    during the build, so they read their dbs for that comparison now.
+    Meanwhile, the other hosts read their own dbs, which the staging step will compare with the snapshot.
     """
     source, host = context.source, context.host(member)
     work = context.work_dir(member)
@@ -113,7 +112,7 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
 
 
 def _build(context: Context, member: PlanMember, recipe: Recipe) -> BuiltSnapshot:
-    """Build the source on the member's host. If the host has no Python, control its temporary etcd from this machine."""
+    """Build the snapshot on the member's host. Without Python there, control the temporary etcd from this machine."""
     work, binaries = context.work_dir(member), context.binaries_of(member)
     if mirror := mirrors.mirror_of(context, member.host):
         return remote.build(mirror, recipe, _entries(context), work / "source.db", work / "bench", binaries)
@@ -193,8 +192,8 @@ def _fetch(context: Context, wal_slice: WalSlice) -> Iterator[tuple[bytes, ...]]
 
 STEP = StepType(
     kind="build source",
-    description="builds the snapshot that every member is restored from, using a temporary etcd on the host with the "
-    "best source",
+    description="builds the snapshot that every member is restored from, by replaying the recovery source in a "
+    "temporary etcd",
     runbook_lines=runbook_lines,
     do=do,
     result=BuiltSource,

@@ -1,4 +1,4 @@
-"""Copy a member's WAL and db before starting it as is, because etcd repairs and overwrites its files on startup."""
+"""Back up a member's WAL and db before etcd starts on them, because etcd repairs and overwrites its files on startup."""
 
 import os
 from dataclasses import dataclass
@@ -14,11 +14,7 @@ from requorum.shellwords import Line, chain, line
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Copied:
-    """The result of copying a member's data.
-
-    - ``files``: the number of files copied.
-    - ``parted``: the number of hard-linked files that were replaced with independent copies.
-    """
+    """The number of files copied (``files``), and of hard links that were replaced with separate files (``parted``)."""
 
     files: int
     parted: int = 0
@@ -47,7 +43,7 @@ def do(context: Context, member: PlanMember) -> Copied:
 
 
 def verify_copies(context: Context, member: PlanMember) -> None:
-    """Check that a member's copies match the originals, because they may later be the only surviving data.
+    """Check that the backup copies of a member's WAL and db match the originals, which etcd is about to modify.
 
     A copy that differs is redone once. Raise RequorumError if it still differs.
     """

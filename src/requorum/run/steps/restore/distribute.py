@@ -84,8 +84,8 @@ def _staging_result(context: Context, member: PlanMember) -> Restored:
 def _require_same_wal_start(context: Context, owner: PlanMember) -> None:
     """Raise RequorumError unless every member's WAL starts at the term and index at which the restored db ends.
 
-    Only the names of the ``.snap`` files are compared, because etcd 3.6 was observed to write the member list in
-    arbitrary order.
+    The name of each member's ``.snap`` file encodes both numbers. The files' contents cannot be compared, because etcd
+    3.6 was observed to write the member list in arbitrary order.
     """
     expected = _staging_result(context, owner).snap
     for member in context.plan.started:

@@ -47,7 +47,7 @@ def undo(context: Context, member: PlanMember) -> None:
 
 STEP = StepType(
     kind="move in",
-    description="renames the restored data into a member's directories",
+    description="moves the restored db and the new WAL into a member's directories",
     runbook_lines=runbook_lines,
     do=do,
     result=Installed,

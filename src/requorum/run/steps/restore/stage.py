@@ -1,11 +1,11 @@
 """Stage the restored data next to each member's old data.
 
-The snapshot is restored only once, on the build host. In parallel, it is read in full and compared with the members'
-dbs. The restored db is then compared with the snapshot.
+The snapshot is restored only once, on the host that built it. In parallel, it is read in full and compared with the
+members' dbs. The restored db is then compared with the snapshot.
 
 The WAL and ``.snap`` file that ``etcdutl snapshot restore`` creates depend only on the membership. The other members
-therefore create theirs from an empty db and receive the restored db afterward. This gives them identical bytes with
-half the writes and half the disk space.
+therefore create theirs from an empty db and receive the restored db afterward. All members get an identical db, with
+half the disk writes and space that copying and restoring the snapshot on each host would take.
 """
 
 from dataclasses import dataclass, field
@@ -62,10 +62,9 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
 def restore_command(etcdutl: str, plan: Plan, member: PlanMember) -> list[str]:
     """Return the ``etcdutl snapshot restore`` command that stages a member's data next to its old data.
 
-    The build host restores the snapshot. Other hosts restore an empty db, only to create their own WAL.
-
-    The hash check is skipped, because it would only confirm the checksum that was just appended. The restored db is
-    compared with the snapshot instead.
+    The host that built the snapshot restores it. Other hosts restore an empty db, only to create their own WAL.
+    etcdutl's hash check is skipped, because the run has just computed that hash, and compares the restored db with the
+    snapshot anyway.
     """
     work, is_builder = work_dir_of(member, plan.run), member.name == plan.source_on
     (staged_dir, _), *wal_trees = stored_trees(member, plan.run, "new")
@@ -128,10 +127,10 @@ def audit_of(journal: Journal) -> Audit:
 
 
 def _audit_snapshot(context: Context, member: PlanMember, built: Path) -> Audit:
-    """Read the built snapshot in full, and compare it with the members' dbs (:mod:`requorum.workbench.audit`).
+    """Check the integrity of the built snapshot, and compare it with the members' dbs.
 
-    The db that the snapshot was built from has already been read in full, so a page comparison with it serves both
-    purposes. Raise Refused if a db has records that the snapshot lacks, unless the operator chose the source
+    If the snapshot was built from an already verified db on the same host, comparing their pages replaces the integrity
+    check. Raise Refused if a db has records that the snapshot lacks, unless the operator chose the recovery source
     explicitly.
     """
     plan, member_dbs = context.plan, build_snapshot.reference_dbs(context)
@@ -147,14 +146,17 @@ def _audit_snapshot(context: Context, member: PlanMember, built: Path) -> Audit:
             f"{'; '.join(audited.differ)}",
             code="source-differs",
             changed=f"etcd is fenced on {', '.join(member.name for member in plan.members)}; no member's data was changed",
-            hint=f"keep every disk; run `requorum rollback {plan.run}` to lift the fences; to use a source "
-            "despite the differences, choose it explicitly with `requorum plan --source ID`",
+            hint=f"do not wipe any disk; run `requorum rollback {plan.run}` to lift the fences. To use a "
+            "recovery source despite the differences, choose it explicitly with "
+            "`requorum plan --source ID`",
         )
     return audited
 
 
 def _reader(context: Context, member: PlanMember, *paths: Path) -> Connection:
-    """Return a connection that can read files created by this run. Unlike for old data, read errors are fatal."""
+    """Return a connection that can read ``paths``, copying them locally if the host has no Python. Copy errors
+    propagate.
+    """
     mirror = mirrors.mirror_of(context, member.host)
     if mirror is None:
         return context.host(member)
@@ -164,7 +166,6 @@ def _reader(context: Context, member: PlanMember, *paths: Path) -> Connection:
 
 
 def _require_space(context: Context, member: PlanMember) -> None:
-    """Raise RequorumError if there is not enough free space for the restored db and its WAL."""
     needed, directory = (
         build_snapshot.built_snapshot(context).size + WAL_FILE_BYTES,
         Path(snap_work_dir_of(member, context.plan.run)),
