@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from requorum import shell_scripts
 from requorum.deployments import kubelet, parked_manifests
 from requorum.errors import RequorumError
 from requorum.evidence.model import DiskLayout, MemberEvidence, Survey
@@ -185,7 +186,7 @@ def _measure(connection: Connection, paths: Sequence[Path]) -> Iterator[Entry]:
     """Yield the size and modification time of each path. Paths that an active run deletes in the meantime are skipped."""
     if not paths:
         return
-    script = 'du -0sbl --time --time-style=+%s -- "$@"; [ $? -le 1 ]'
+    script = shell_scripts.load("run/state/scripts/measure_paths.sh")
     output = connection.call(commands.run, ["sh", "-c", script, "du", *map(str, paths)], seconds=DU_SECONDS).out
     for row in output.split("\0"):
         size, modified, path = [*row.split("\t", 2), "", ""][:3]
