@@ -146,6 +146,8 @@ def hint(journal: Journal, unavailable: Collection[str] = (), unwritable: Collec
         return hooks + _power_hint(journal, unavailable)
     if journal.state == journals.ROLLING_BACK:
         return f"run `requorum rollback {run}` to continue the rollback"
+    if journal.state == journals.FINISHED and journal.plan.kind == "replace member":
+        return f"{hooks}run `requorum cleanup {run}` to delete the run's snapshot and any set-aside data"
     if journal.state == journals.FINISHED:
         return (
             f"{hooks}run `requorum rollback {run}` to undo all changes, or `requorum cleanup {run}` to delete the "

@@ -1,0 +1,48 @@
+"""Errors about a member replacement describe its real state and suggest only commands that work."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from requorum.deployments.staticpod.values import StaticPodDeployment
+from requorum.errors import Refused
+from requorum.hosts.connection import Connections
+from requorum.hosts.ssh.address import HERE
+from requorum.procedures.replace import replace_plan
+from requorum.run.engine import hints, rollback
+from requorum.run.state.journal import FINISHED, Journal
+from requorum.run.support.context import Context
+from requorum.verdict.decide import decide
+
+from .clusters import cluster, serving, stopped
+
+
+def plan_for(*members, **options):
+    survey = cluster(*members)
+    return replace_plan(survey, decide(survey), "m3", run="r1", tools="/opt", **options)
+
+
+def replacement():
+    return plan_for(serving(1), serving(2), stopped(3))
+
+
+def removal():
+    pod = StaticPodDeployment(image="etcd:3.5.30-0")
+    return plan_for(*(replace(serving(n), deployment=pod) for n in (1, 2)), powered_off=["m3"])
+
+
+def context_for(plan):
+    connections = Connections({member.host: HERE for member in plan.members})
+    return Context(journal=Journal(directory=Path("none"), plan=plan), connections=connections, ask=lambda _: False)
+
+
+@pytest.mark.parametrize("make_plan", [replacement, removal])
+def test_finished_run_suggests_cleanup_but_not_rollback(make_plan):
+    context = context_for(make_plan())
+    context.journal.state = FINISHED
+    context.journal.done = {step.id: None for step in context.steps()}
+    with pytest.raises(Refused):
+        rollback.require_reversible(context)
+    assert "rollback" not in hints.hint(context.journal)
+    assert "requorum cleanup r1" in hints.hint(context.journal)
