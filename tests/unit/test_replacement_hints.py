@@ -6,12 +6,13 @@ from pathlib import Path
 import pytest
 
 from requorum.deployments.staticpod.values import StaticPodDeployment
-from requorum.errors import Refused
+from requorum.errors import Refused, StoppedMidway
 from requorum.hosts.connection import Connections
 from requorum.hosts.ssh.address import HERE
 from requorum.procedures.replace import replace_plan
 from requorum.run.engine import hints, rollback
 from requorum.run.state.journal import FINISHED, Journal
+from requorum.run.steps.common import confirm
 from requorum.run.support.context import Context
 from requorum.verdict.decide import decide
 
@@ -46,3 +47,13 @@ def test_finished_run_suggests_cleanup_but_not_rollback(make_plan):
         rollback.require_reversible(context)
     assert "rollback" not in hints.hint(context.journal)
     assert "requorum cleanup r1" in hints.hint(context.journal)
+
+
+@pytest.mark.parametrize(
+    ("make_plan", "state"), [(replacement, "etcd is fenced on m3;"), (removal, "m3 is still a member;")]
+)
+def test_declined_confirmation_reports_only_existing_fences(make_plan, state):
+    with pytest.raises(StoppedMidway) as caught:
+        confirm.do(context_for(make_plan()), None)
+    assert caught.value.changed.startswith(state)
+    assert ("fence" in caught.value.hint) == ("fence" in state)

@@ -32,12 +32,18 @@ def do(context: Context, _: None) -> Confirmed:
     """Ask for confirmation. If the operator declines, stop the run and leave the fences and staged data in place."""
     warnings = "".join(f"{warning.text}.\n" for warning in pin_images.warnings(context.journal))
     if not context.ask(warnings + prompt_text(context)):
+        if context.plan.lost:
+            state, undo = f"{context.plan.lost} is still a member", "cancel the removal"
+        elif context.plan.adds_member:
+            state, undo = f"etcd is fenced on {context.plan.replaced.name}", "lift the fence"
+        else:
+            state, undo = "etcd is fenced and all preparation is complete", "lift the fences"
         raise StoppedMidway(
             "the operation was not confirmed",
             code="not-confirmed",
-            changed="etcd is fenced and all preparation is complete; no member's data was changed",
+            changed=f"{state}; no member's data was changed",
             hint=f"run `requorum resume {context.plan.run}` to be asked again, or "
-            f"`requorum rollback {context.plan.run}` to lift the fences",
+            f"`requorum rollback {context.plan.run}` to {undo}",
         )
     return Confirmed(confirmed=context.plan.cluster)
 
