@@ -13,10 +13,12 @@ from requorum.procedures.replace import replace_plan
 from requorum.run.engine import hints, rollback
 from requorum.run.state.journal import FINISHED, Journal
 from requorum.run.steps.common import confirm
+from requorum.run.steps.replace import promote
 from requorum.run.support.context import Context
 from requorum.verdict.decide import decide
 
 from .clusters import cluster, serving, stopped
+from .evidence import TOOLS
 
 
 def plan_for(*members, **options):
@@ -57,3 +59,17 @@ def test_declined_confirmation_reports_only_existing_fences(make_plan, state):
         confirm.do(context_for(make_plan()), None)
     assert caught.value.changed.startswith(state)
     assert ("fence" in caught.value.hint) == ("fence" in state)
+
+
+def test_removed_learner_suggests_rollback_and_new_replacement(tmp_path):
+    etcdctl = tmp_path / "etcdctl"
+    etcdctl.write_text("""#!/bin/sh\necho '{"members": [{"ID": 1}, {"ID": 2}]}'\n""")
+    etcdctl.chmod(0o755)
+    plan, tools = replacement(), replace(TOOLS, etcdctl=str(etcdctl))
+    context = context_for(replace(plan, members=tuple(replace(member, tools=tools) for member in plan.members)))
+    context.journal.begun = {step.id for step in context.steps()}
+    with pytest.raises(StoppedMidway) as caught:
+        promote.do(context, None)
+    assert "resume" not in caught.value.hint
+    assert "`requorum rollback r1`, then `requorum member replace m3`" in caught.value.hint
+    rollback.require_reversible(context)

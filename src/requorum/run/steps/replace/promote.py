@@ -11,7 +11,7 @@ from requorum.run.support import member_api
 from requorum.run.support.context import Context
 from requorum.run.support.manual_commands import etcdctl_argv
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line, line
+from requorum.shellwords import Line, line, operand
 from requorum.survey.member import status as member_status
 from requorum.survey.member.endpoint import Denied
 
@@ -61,9 +61,11 @@ def do(context: Context, _: None) -> Promoted:
     else:
         raise RequorumError(f"{learner.name} has not caught up after {CATCH_UP_SECONDS:.0f} s: {reason}")
     if peer is None:
-        raise RequorumError(
+        raise StoppedMidway(
             f"{learner.name} is no longer a member: it was removed outside this run",
-            hint="resume the run to add the member again",
+            changed="the member's old data was set aside and has not been deleted",
+            hint=f"to add the member again, run `requorum rollback {context.plan.run}`, then "
+            f"`requorum member replace {operand(learner.name)}`",
         )
     return Promoted(id=f"{peer.id:x}", seconds=round(time.monotonic() - started_at, 1))
 
