@@ -1,5 +1,6 @@
 """Drain the workers, then the control plane nodes. If pods remain at the timeout, ask whether to continue."""
 
+import threading
 import time
 
 from requorum.abridge import abridged_warnings
@@ -55,10 +56,7 @@ def _drain_nodes(context: Context) -> Outcome:
     errors: dict[str, str] = {}
     for control_plane in (False, True):
         names = [node.name for node in ready if node.control_plane == control_plane]
-        results = parallel_map(
-            lambda name: _drain_node(context, kubectl, name, deadline), names, limit=process_limit(MAX_PARALLEL_DRAINS)
-        )
-        errors.update(zip(names, results, strict=True))
+        errors |= drain_in_parallel(context, kubectl, names, deadline)
     result = Outcome(
         done=tuple(name for name, error in errors.items() if not error),
         left=tuple(name for name, error in errors.items() if error),
@@ -71,6 +69,20 @@ def _drain_nodes(context: Context) -> Outcome:
             if error
         ),
     )
+
+
+def drain_in_parallel(context: Context, kubectl: Kubectl, names: list[str], deadline: float) -> dict[str, str]:
+    """Drain the nodes, and return each one's error message (empty on success). An exception cancels the queued nodes."""
+    failed = threading.Event()
+
+    def drain(name: str) -> str:
+        try:
+            return "canceled" if failed.is_set() else _drain_node(context, kubectl, name, deadline)
+        except BaseException:
+            failed.set()
+            raise
+
+    return dict(zip(names, parallel_map(drain, names, limit=process_limit(MAX_PARALLEL_DRAINS)), strict=True))
 
 
 def _drain_node(context: Context, kubectl: Kubectl, name: str, deadline: float) -> str:
