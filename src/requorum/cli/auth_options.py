@@ -60,7 +60,7 @@ def pop_credentials(values: dict[str, Any]) -> EtcdAuth:
 
 
 def credential_args(auth: EtcdAuth) -> list[str]:
-    """Return the options that supply the same credentials to another command."""
+    """Return the command-line arguments that pass the credentials in ``auth`` to another command."""
     values = (auth.user, auth.password_file, auth.cert, auth.key)
     words = [word for name, value in zip(NAMES, values, strict=False) if value for word in (name, str(value))]
     return [*words, PROMPT_FLAG] if auth.ask else words

@@ -21,7 +21,7 @@ def members(_ctx: click.Context, _param: click.Parameter, prefix: str) -> list[s
 
 
 def sources(_ctx: click.Context, _param: click.Parameter, prefix: str) -> list[str]:
-    """Complete source IDs from the last survey."""
+    """Complete the IDs of the recovery sources that the last survey found."""
     return _matching(cached_names("sources"), prefix)
 
 

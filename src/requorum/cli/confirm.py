@@ -60,7 +60,7 @@ def make_operator(yes: bool, confirm: str, output: str = "json", *, explain: boo
 
 
 def ask_to_begin(text: str, name: str) -> bool:
-    """Print ``text``, and return whether the operator agrees to begin. Typing the cluster name counts as yes."""
+    """Print ``text``, and return whether the operator agrees to begin by typing "yes" or the cluster name."""
     from requorum.cli.terminal import console
 
     console.console(err=True).print("", *text.split("\n"), sep="\n")

@@ -24,7 +24,7 @@ class _Option(click.Option):
 
 
 def enable(command: click.Command) -> None:
-    """Make every option of a command read all of its environment variables."""
+    """Make each option of ``command`` accept its environment variable under both its current and its former name."""
     for param in command.params:
         if type(param) is click.Option:
             param.__class__ = _Option  # avoids having to pass cls= to every option

@@ -24,7 +24,7 @@ _ENVIRONMENT_ERRNOS = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, err
 class _Pipe(io.FileIO):
     """An output stream that discards writes once the pipe is closed or the terminal hangs up.
 
-    Losing the reader must not stop a run or change its exit code.
+    This keeps a broken pipe from stopping a run or changing its exit code.
     """
 
     def write(self, data: Any, /) -> int:
@@ -38,7 +38,7 @@ class _Pipe(io.FileIO):
 
 
 class _HelpFormatter(click.HelpFormatter):
-    """A help formatter that wraps only at spaces. It masks hyphens, because click would break options at them."""
+    """A help formatter that wraps only at spaces. By default, click would split an option name at a hyphen."""
 
     _HYPHEN = "\u2011"
 

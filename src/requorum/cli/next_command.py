@@ -59,7 +59,9 @@ def start_commands(survey: Survey, verdict: Verdict) -> list[str]:
 
 
 def can_choose_source(survey: Survey, verdict: Verdict) -> bool:
-    """Return whether ``--source`` can resolve an undecided verdict. It cannot while any member is serving."""
+    """Return whether the verdict is undecided and ``--source`` can resolve it, which requires that no member is
+    serving.
+    """
     return verdict.kind == model.UNDECIDED and bool(verdict.sources) and not gates.members_with_leader(survey)
 
 

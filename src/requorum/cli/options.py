@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound=Callable[..., Any])
 JSONPATH = "jsonpath="
 _EXCLUDE_FROM_RECOVERY = (
-    "Exclude a host from the recovery and change nothing on it. Its disk is still read as evidence. "
-    "Its etcd must be stopped, and a majority of the members must remain."
+    "Exclude a host from the recovery and change nothing on it. The survey still reads its disk. etcd must be "
+    "stopped on the host, and a majority of the members must remain."
 )
 
 
@@ -66,8 +66,8 @@ def run(func: F) -> F:
 def source(func: F) -> F:
     """Add ``--source`` to a command."""
     text = (
-        "Rebuild from this source, using its ID as `requorum survey` lists it. Use this option to resolve an "
-        "undecided verdict or to override the best source."
+        "Rebuild from the recovery source with this ID, as listed by `requorum survey`. Use this option to "
+        "resolve an undecided verdict or to override the recommended source."
     )
     return click.option("--source", default="", metavar="ID", shell_complete=completion.sources, help=text)(func)
 
@@ -114,7 +114,7 @@ def _parse_seconds(
 
 
 def selection_args(where: HostSelection, powered_off: Sequence[str] = ()) -> list[str]:
-    """Return the arguments that give another command the same hosts and credentials.
+    """Return the command-line arguments that pass the hosts and credentials in ``where`` to another command.
 
     ``-i`` is included only if it was given on the command line.
     """
@@ -134,7 +134,7 @@ def selection_args(where: HostSelection, powered_off: Sequence[str] = ()) -> lis
 def source_args(
     *, snapshots: Sequence[str] = (), source: str = "", without: Sequence[str] = (), seen_revision: int = 0
 ) -> list[str]:
-    """Return the arguments that give another command the same sources, excluded hosts and seen revision."""
+    """Return the ``--snapshot``, ``--source``, ``--without`` and ``--seen-revision`` arguments for the given values."""
     return _nonempty_args(
         *(("--snapshot", name) for name in snapshots),
         ("--source", source),
@@ -227,9 +227,7 @@ def host_selection(func: F) -> F:
             metavar="FILE",
             help="The ssh private key to use if the inventory does not specify one.",
         ),
-        click.option(
-            "-u", "--user", default="", help="The ssh user to log in as if the inventory does not specify one."
-        ),
+        click.option("-u", "--user", default="", help="The ssh user for hosts that have no user in the inventory."),
         click.option(
             "--hosts",
             default="",
@@ -284,8 +282,8 @@ def snapshots(func: F) -> F:
         "snapshots",
         metavar="FILE",
         multiple=True,
-        help="A snapshot to consider as a source: a file on this machine, or HOST:/PATH for a host in the "
-        "inventory. Can be repeated.",
+        help="A snapshot to consider as a recovery source: a file on this machine, or HOST:/PATH for a host in "
+        "the inventory. Can be repeated.",
     )(func)
 
 

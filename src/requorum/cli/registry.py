@@ -26,7 +26,7 @@ COMMANDS = {
         "member replace": ("member", "Replace a broken member while the others still have quorum."),
         "fence": ("fence", "Stop etcd on every host, and keep it stopped."),
         "harden": ("harden", "Prevent a wiped member from bootstrapping a new cluster."),
-        "cleanup": ("runs", "Delete the old data that a run kept. This cannot be undone."),
+        "cleanup": ("runs", "Permanently delete the old data that a run set aside."),
     },
     "Prevent (CHANGES the hosts)": {
         "shutdown": ("power", "Stop Kubernetes and etcd in order; record the disks' state."),

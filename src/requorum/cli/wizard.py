@@ -34,7 +34,7 @@ class _Answers:
     powered_off: list[str] = field(default_factory=list)
     snapshots: list[str] = field(default_factory=list)
     off_hosts: list[str] = field(default_factory=list)
-    """The inventory hosts in ``powered_off``. Member names and IDs may no longer be valid after a rebuild."""
+    """The host names of the ``powered_off`` entries. Unlike member names and IDs, they stay valid after a rebuild."""
     login_offered: bool = False
 
     @property
@@ -159,7 +159,7 @@ def _ask_about_unfinished_runs(answers: _Answers) -> list[str]:
     for run in reversed(unfinished):
         _print(f"Run {run.run} is unfinished. Check whether a colleague is still working on it.")
         if is_power_run(run.run):
-            if _ask_yes_no("That run was a shutdown or startup. Start the cluster?"):
+            if _ask_yes_no("The unfinished run is a shutdown or startup. Start the cluster?"):
                 return ["startup", *options.selection_args(where)]
             continue
         if not run.state and _ask_yes_no("Resume the run?"):
@@ -179,7 +179,7 @@ def _ask_about_unfinished_runs(answers: _Answers) -> list[str]:
 
 
 def _hosts_in_run(run: str, off: list[str]) -> list[str]:
-    """Return the hosts in ``off`` that are part of the run, or all of them if this machine lacks its plan."""
+    """Return the hosts in ``off`` that are in the run's plan, or all of ``off`` if the plan is not on this machine."""
     return [*filter(names.from_plan(journal.load_plan(run)).knows, off)] if journal.exists_locally(run) else off
 
 
@@ -198,7 +198,7 @@ def _choose_action(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
         )
         for name in advice.members_to_replace(judged.survey, judged.verdict):
             if _can_replace(answers, name) and _ask_yes_no(
-                f"{name} cannot start from its data. Replace it? Its old data is kept."
+                f"{name} cannot start from its data. Replace the member? Its old data will be set aside, not deleted."
             ):
                 return ["member", "replace", name, *answers.host_args]
         return []
@@ -211,11 +211,11 @@ def _choose_action(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
     verdict, args = judged.verdict, ["recover", *answers.recovery_args]
     if next_command.can_choose_source(judged.survey, verdict):
         _print(
-            "The disks do not show which source is correct. The recovered cluster will lack any writes that exist "
-            "only in the other sources. If in doubt, cancel and ask for help."
+            "requorum cannot determine which recovery source is correct. Writes that are missing from the "
+            "source you choose will not be recovered. If in doubt, cancel and ask for help."
         )
         sources = {str(number): source.id for number, source in enumerate(verdict.sources, 1)}
-        if chosen := sources.get(_ask("Number of the source to keep (press Enter to cancel)")):
+        if chosen := sources.get(_ask("Number of the source to rebuild from (press Enter to cancel)")):
             _check_recovery(answers, judged, chosen)
             return [*args, "--source", chosen]
         raise _canceled_error("survey", "--explain", *answers.recovery_args)

@@ -15,11 +15,11 @@ RESTART_CLIENTS = Reason(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UserStore:
-    """The db that contains the etcd users that the cluster will start with.
+    """The location of the db whose etcd user accounts the cluster will have when it starts.
 
-    - ``host``: empty for the operator's machine.
-    - ``path``: empty if there is no db.
-    - ``final``: whether the db's users are current, meaning that no unapplied WAL entry changes a user.
+    - ``host``: the host that has the db, or empty for the operator's machine.
+    - ``path``: the path of the db, or empty if there is none.
+    - ``final``: whether the accounts are current, meaning that no unapplied WAL entry changes a user.
     """
 
     enabled: bool
@@ -29,7 +29,7 @@ class UserStore:
 
 
 def user_store(survey: Survey, source: Source | None = None) -> UserStore:
-    """Return the user store for a rebuild from ``source``, or that of the most up-to-date member if it is None."""
+    """Locate the db with the etcd users for a rebuild from ``source``, or else the most up-to-date member's db."""
     dbs = [
         (holder.host, holder.sound_db)
         for holders in (survey.members, survey.snapshots if source else ())

@@ -24,11 +24,11 @@ def permanent_settings(plan: Plan, member: PlanMember) -> dict[str, str]:
 def first_start_settings(plan: Plan, member: PlanMember) -> dict[str, str]:
     """Return the temporary settings that disable the initial corruption check for the first start after a rebuild.
 
-    The check is redundant then, because the members' dbs have the same SHA-256. It also makes members that start
-    simultaneously wait 15 s for each other.
+    The check is redundant after a rebuild, because the members' dbs have the same SHA-256. It is also slow: members
+    that start simultaneously wait 15 s for each other.
 
-    Since etcd 3.6 the check is a feature gate, and etcd refuses to start if the gate and the old variable disagree. In
-    those versions the check stays enabled and the starts are staggered.
+    Since etcd 3.6 the check is a feature gate, and etcd refuses to start if the gate conflicts with the 3.5 setting. On
+    those versions the check stays enabled, and the members' starts are staggered instead.
     """
     if not has_corruption_check(plan, member) or not member.deployment.takes_variables:
         return {}

@@ -1,8 +1,8 @@
 """Update the approved plan with the result of the re-survey that follows fencing.
 
-An etcd crash or a failing disk can invalidate the first survey. The rest of the run therefore takes its loss, revision
-bump, warnings, member roles and exit code from the re-survey. The journal stores the decision, so a resumed run follows
-it too.
+An etcd crash or a failing disk can invalidate the first survey. The run therefore takes the predicted data loss,
+revision bump, warnings, member roles and exit code from the re-survey. The updates are stored in the journal, so that a
+resumed run uses them too.
 """
 
 from dataclasses import dataclass, replace
@@ -14,15 +14,15 @@ from requorum.verdict.model import Finding, RolledBackWrites, Source
 from requorum.warning_codes import WarningCode
 
 _CARRIED_OVER: tuple[WarningCode, ...] = ("control-plane-not-stopped", "unspecified")
-"""Warnings that stay in the plan even if the re-survey does not repeat them.
+"""The codes of warnings that stay in the plan after the re-survey, because it cannot recheck them.
 
-The re-survey does not visit control-plane hosts, and a warning without a code could be about anything.
+The re-survey does not visit control-plane hosts, and the cause of an ``unspecified`` warning is unknown.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Role:
-    """The role that the re-survey assigns to a member. The other fields are those of ``PlanMember``."""
+    """The role that the re-survey assigns to a member. See ``PlanMember`` for the meaning of the fields."""
 
     member: str
     role: MemberRole
@@ -32,10 +32,10 @@ class Role:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Decision:
-    """The plan fields that the re-survey decides.
+    """The new values of the plan fields that the re-survey can change.
 
-    - ``weaker``: the ways in which this decision is worse than the approved plan.
-    - ``witnesses``: the members whose dbs the built source must match.
+    - ``weaker``: a description of each way in which the updated plan is worse than the approved plan.
+    - ``witnesses``: the members whose dbs the rebuilt snapshot is checked against.
     """
 
     kind: PlanKind
@@ -79,10 +79,9 @@ class ResurveyResult:
 def make_decision(
     approved: Plan, current: Plan, weaker: tuple[str, ...] = (), witnesses: tuple[str, ...] = ()
 ) -> Decision:
-    """Return the decision that updates the ``approved`` plan to match the ``current`` plan from the re-survey.
+    """Return the updates that bring the ``approved`` plan in line with ``current``, the plan from the re-survey.
 
-    ``witnesses`` are the members whose dbs the built source must match. Warnings about control-plane hosts are carried
-    over, because the re-survey visits only the members.
+    See :class:`Decision` for ``weaker`` and ``witnesses``.
     """
     carried_over = [reason for reason in reasons_of(approved) if reason.code in _CARRIED_OVER]
     left_out = [member for member in approved.members if member.role == "left out"]
@@ -123,7 +122,7 @@ def apply_resurvey(approved: Plan, resurvey: ResurveyResult) -> Plan:
 
 
 def apply_decision(approved: Plan, decided: Decision) -> Plan:
-    """Return the approved plan with the fields, member roles and remaining phases that the re-survey decided."""
+    """Return the approved plan with its fields, member roles and remaining phases updated from ``decided``."""
     roles = {role.member: role for role in decided.roles}
     members = tuple(
         replace(member, role=roles[member.name].role, why=roles[member.name].why, rejoins=roles[member.name].rejoins)
@@ -157,7 +156,7 @@ def apply_decision(approved: Plan, decided: Decision) -> Plan:
 
 
 def _updated_phases(approved: Plan, plan: Plan) -> tuple[Phase, ...]:
-    """Return the phases of the updated plan. Those after the re-survey are regenerated if their inputs changed."""
+    """Return the updated plan's phases, regenerating those after the re-survey if the update affects their steps."""
     if _step_inputs(approved) == _step_inputs(plan):
         return approved.phases
     outline = outlines.START if plan.kind == "start as is" else outlines.REBUILD
@@ -186,6 +185,6 @@ def _resurvey_position(plan: Plan) -> int:
 
 
 def members_without_binaries(approved: Plan, plan: Plan) -> tuple[str, ...]:
-    """Return the members that ``plan`` starts but that lack etcd binaries, because ``approved`` did not start them."""
+    """Return the members that need etcd binaries in the updated ``plan``, but got none under the ``approved`` plan."""
     supplied = {member.name for member in outlines.members_needing_binaries(approved)}
     return tuple(member.name for member in outlines.members_needing_binaries(plan) if member.name not in supplied)

@@ -29,8 +29,8 @@ def check_all(
 ) -> None:
     """Run the safety checks for a recovery, and raise Refused at the first one that fails.
 
-    ``without`` lists members that the run must not touch. An explicit ``source_id`` resolves an undecided verdict and
-    accepts the loss of v2 keys, but bypasses no other check.
+    ``without`` lists members that the run must not touch. Choosing a recovery source with ``source_id`` bypasses only
+    two refusals: for an undecided verdict, and for the loss of etcd v2 keys.
     """
     if verdict.refusal:
         raise Refused(verdict.refusal, code=verdict.refusal_code, hint=verdict.refusal_hint)
@@ -66,7 +66,7 @@ def _unread_files_hint(survey: Survey) -> str:
 
 
 def undecided_hint(verdict: Verdict) -> str:
-    """Return advice on how to choose a source when the verdict is undecided."""
+    """Return advice on how to choose a recovery source when the verdict is undecided."""
     if not verdict.sources:
         return (
             "restore a snapshot with `--snapshot FILE --source 'snapshot FILE'`; writes that are only on the disks "
@@ -77,8 +77,9 @@ def undecided_hint(verdict: Verdict) -> str:
         for source in verdict.sources
     )
     return (
-        f"choose the data to keep with `--source ID` (available: {available}), or with "
-        "`--snapshot FILE --source 'snapshot FILE'`; writes that are only in the other sources will be lost"
+        f"choose a recovery source with `--source ID` (available: {available}), or with "
+        "`--snapshot FILE --source 'snapshot FILE'`; writes that are missing from the chosen source will be "
+        "lost"
     )
 
 
@@ -104,14 +105,14 @@ def _refuse_live_cluster(survey: Survey, verdict: Verdict) -> None:
             f"{', '.join(serving)} {'is' if len(serving) == 1 else 'are'} serving, but another disk may have newer "
             f"data; {'; '.join(disks_ahead)}",
             code="stopped-disk-ahead",
-            hint="decide which data is correct before anything is replaced or restored; "
-            f"{fence_hint(verdict)}, which reads every disk in full",
+            hint="do not replace or restore anything until you know which data is correct; "
+            f"{fence_hint(verdict)} (planning reads every disk in full)",
         )
     if verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS):
         raise NothingToRecover(f"nothing to recover: {verdict.summary}", hint=_live_cluster_hint(survey, verdict))
     if serving:
         raise Refused(
-            f"{describe_serving(serving)}, and a recovery never stops a live cluster ({verdict.summary})",
+            f"cannot recover a live cluster: {describe_serving(serving)} ({verdict.summary})",
             code="cluster-live",
             hint=f"run `requorum check` to inspect the running members; {fence_hint(verdict)}",
         )
@@ -150,20 +151,20 @@ def require_separate_data_dirs(survey: Survey) -> None:
 
 
 def _check_exclusions(survey: Survey, without: Sequence[str]) -> None:
-    """Raise Refused if the members excluded with ``--without`` are running or could form a quorum. They are not fenced."""
+    """Raise Refused if the members named by ``--without``, which stay unfenced, are running or could form a quorum."""
     if without and len(without) >= majority(len(survey.members)):
         raise Refused(
-            f"cannot exclude {', '.join(without)}: excluded members are not fenced, and these are enough to "
-            "form a separate cluster",
+            f"cannot exclude {', '.join(without)}: these members would stay unfenced, and as a majority they "
+            "could form a separate cluster",
             code="too-few-members",
-            hint="repair some of these members' disks, then exclude fewer members with `--without`",
+            hint="repair the disks of some excluded members, so that `--without` names only a minority",
         )
     for member in survey.members:
         if member.name in without and member.known_process and member.known_process.running:
             raise Refused(
                 f"etcd is running on {member.name}, and `--without {quote(member.name)}` would leave it running",
                 code="member-running",
-                hint="stop etcd on that member manually, then rerun the command",
+                hint="stop etcd on the excluded member manually, then rerun the command",
             )
 
 
@@ -190,7 +191,7 @@ def _check_members(survey: Survey, without: Sequence[str]) -> None:
             raise Refused(
                 f"{member.name}: {member.deployment.unknown}",
                 code="deployment-unknown",
-                hint="describe the member's deployment in an inventory",
+                hint="specify how etcd is deployed on this host in a requorum inventory",
             )
         if isinstance(member.place, Unknown):
             raise Refused(
@@ -201,7 +202,7 @@ def _check_members(survey: Survey, without: Sequence[str]) -> None:
         if member.name in without:
             continue
         if member.place.obstacle:
-            disk_note = "" if member.wal is None else " (its disk is still read and taken into account)"
+            disk_note = "" if member.wal is None else " (the survey will still read its disk)"
             alternative = f"; or add `--without {quote(member.name)}` to recover without this member{disk_note}"
             can_exclude = len(without) + 1 < majority(len(survey.members))
             raise Refused(
@@ -214,14 +215,14 @@ def _check_members(survey: Survey, without: Sequence[str]) -> None:
                 f"{member.host} cannot resolve {', '.join(unresolved)}, so the members would not be able to reach each "
                 "other",
                 code="unresolved-name",
-                hint="first fix name resolution on the hosts (/etc/hosts or DNS); this does not affect the data",
+                hint="fix name resolution on the hosts (/etc/hosts or DNS) first; doing so does not affect etcd's data",
             )
         for finding in certificate_findings(member, clocks.suspected_error(survey, member.host)):
             if finding.level == "danger":
                 raise Refused(
                     f"{member.host}: {finding.text}; etcd would not be able to serve after a recovery",
                     code="certificate-invalid",
-                    hint="first renew the certificate or correct the clock; this does not affect the data",
+                    hint="renew the certificate or correct the clock first; doing so does not affect etcd's data",
                 )
 
 
@@ -244,9 +245,9 @@ def _require_voters_surveyed(survey: Survey, verdict: Verdict, powered_off: Sequ
 
 
 def choose_source(survey: Survey, verdict: Verdict, source_id: str, powered_off: Sequence[str] = ()) -> Source:
-    """Return the source called ``source_id``, or the best source if ``source_id`` is empty.
+    """Return the recovery source with the ID ``source_id``, or the best one if ``source_id`` is empty.
 
-    Raises UsageError for an unknown ID. See :func:`raise_no_source` for a verdict without sources.
+    Raises UsageError for an unknown ID. Calls :func:`raise_no_source` if there is nothing to rebuild from.
     """
     if not verdict.sources:
         raise_no_source(survey, verdict, powered_off)
@@ -260,7 +261,7 @@ def choose_source(survey: Survey, verdict: Verdict, source_id: str, powered_off:
 
 
 def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str] = ()) -> None:
-    """Raise the error that explains why the verdict has no source. It is NoSource only if every disk was read."""
+    """Raise an error that explains why there is nothing to rebuild from. NoSource means that every disk was read."""
     for finding in verdict.findings:
         if finding.code == "snapshot-other-cluster":
             text = f"{finding.subject}: {finding.text}"
@@ -268,7 +269,7 @@ def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str]
     off = [*powered_off, *(member.name for member in survey.members if not member.reachable)]
     if off:
         raise Unreachable(
-            f"found no usable source, but the disks of {', '.join(dict.fromkeys(off))} were not read",
+            f"found no usable data to rebuild from, but the disks of {', '.join(dict.fromkeys(off))} were not read",
             hint="bring one of these hosts back (etcd need not be running) and rerun the command, or supply a "
             "snapshot with `--snapshot FILE`",
             changed="nothing was changed",
@@ -276,10 +277,10 @@ def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str]
     unread = unread_files(survey)
     if unread:
         raise Refused(
-            f"found no usable source, but these files could not be read in full: {'; '.join(unread)}",
+            f"found no usable data to rebuild from, but these files could not be read in full: {'; '.join(unread)}",
             code="disks-not-read",
-            hint="do not modify these disks; make the files readable (run as root, or copy them off a failing "
-            "disk) and rerun the command, or supply a snapshot with `--snapshot FILE`",
+            hint="do not modify these disks. Rerun the command once the files are readable (as root, or copied "
+            "off a failing disk). Alternatively, supply a snapshot with `--snapshot FILE`",
             changed="nothing was changed",
         )
     snapshot_faults = [
@@ -296,7 +297,7 @@ def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str]
 def unread_files(survey: Survey) -> tuple[str, ...]:
     """Describe each db, WAL and snapshot that was not read in full because of permissions, I/O errors or damage.
 
-    A supplied file that turned out not to be a snapshot counts as read.
+    A file that was supplied as a snapshot but is not one is omitted.
     """
     unread = []
     for member in survey.members:
@@ -315,15 +316,16 @@ def unread_files(survey: Survey) -> tuple[str, ...]:
 
 
 def source_choice_warnings(verdict: Verdict, source: Source) -> tuple[Reason, ...]:
-    """Return warnings for a source that the operator chose, unless the verdict recommends the same source."""
+    """Return warnings about the operator's choice of recovery source, unless it is the recommended one."""
     warnings = []
     if verdict.kind == model.UNDECIDED:
         warnings.append(
             Reason(
                 code="source-chosen-undecided",
                 subject=source.id,
-                text=f"you chose {source.id}, so writes that are only in the other sources are lost; requorum "
-                f"cannot determine which source is correct ({verdict.summary})",
+                text=f"you chose to rebuild from {source.id}, which loses any writes that only the other "
+                "recovery sources have; requorum cannot determine which source is correct "
+                f"({verdict.summary})",
             )
         )
     best = verdict.sources[0]

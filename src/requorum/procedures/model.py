@@ -54,7 +54,7 @@ StepKind = Literal[
     "uncordon",
     "wait for workloads",
 ]
-"""The kind of a step, as stored in plans and journals. The outlines in this package give each kind a readable title."""
+"""The kind of a step, as stored in plans and journals. Screens show the title of the step's phase instead."""
 
 
 MemberRole = Literal["restore", "start", "leave fenced", "keep", "replace", "left out"]
@@ -117,12 +117,12 @@ class PowerSettings:
 class PlanMember:
     """An etcd member in a plan.
 
-    - ``role``: what the run does with the member. ``restore`` rebuilds it from the source, ``start`` starts it as is,
+    - ``role``: what the run does with the member. ``restore`` rebuilds it, ``start`` starts it on its existing data,
       and ``keep`` leaves it running. ``left out`` means that the run was resumed without its host.
     - ``tools``: the etcd binaries on its host.
     - ``bring_tools``: whether the run must first copy those binaries to the host.
-    - ``moved``: whether the cluster lists outdated peer URLs for it. They are updated if it cannot join otherwise.
-    - ``rejoins``: its member ID if it has a damaged disk and will rejoin empty once the others are serving, else 0.
+    - ``moved``: whether the cluster lists outdated peer URLs for it. The run updates them if the member cannot join.
+    - ``rejoins``: its member ID if its disk is damaged and it will rejoin with an empty data dir, otherwise 0.
     - ``member_id``: its ID at planning time, or 0 if unknown.
     - ``stopped``: whether its etcd was known to be stopped at planning time.
     """
@@ -194,10 +194,10 @@ class Plan:
 
     - ``run``, ``made``: the run ID and the time of the survey.
     - ``proof``: the reasoning for the verdict.
-    - ``source_on``: the member on whose host the source is built.
+    - ``source_on``: the member on whose host the snapshot for a rebuild is built.
     - ``token``: the new cluster token of a rebuild.
     - ``least_revision``: the minimum revision that the cluster must have at the end.
-    - ``first``: the members that a start as is starts first.
+    - ``first``: the initial quorum, which starts before the other members in a "start as is" plan.
     - ``highest``: the members with the most up-to-date WAL.
     - ``spares``: substitutes for ``first`` members whose hosts are lost. One of ``highest`` must still start first.
     - ``warnings``: if there are any, a finished run exits with code 3.
@@ -205,11 +205,11 @@ class Plan:
     - ``warning_reasons``, ``danger_findings``: the code and subject of each warning and each danger.
     - ``replaces``: the ID of the member that a replacement removes, or 0 if the cluster no longer lists it.
     - ``joins``: the ``initial-cluster`` value for the new member of a replacement.
-    - ``lost``: the member that a replacement removes without adding one, because kubeadm adds the successor.
-    - ``named``: whether the operator chose the source, and so knows that other disks may disagree with it.
-    - ``unproven``: why there may be acknowledged writes that no disk shows, or empty if there are none.
-    - ``seen_revision``: a revision that the operator knows was served.
-    - ``only_read``: members whose disks count as evidence but which the run never touches, whatever their role.
+    - ``lost``: the member to remove if the run adds no replacement, because ``kubeadm join`` must do that.
+    - ``named``: whether the operator chose the recovery source, accepting that other disks may disagree with it.
+    - ``unproven``: why acknowledged writes may be missing from every disk, or empty if that is ruled out.
+    - ``seen_revision``: the value of ``--seen-revision``, a revision that the cluster is known to have reached.
+    - ``only_read``: members whose disks are surveyed but which the run never changes, whatever their role.
     - ``full``: whether a db has reached its quota, so that the run must free space.
     - ``earlier_runs``: the runs that still had files on the members at planning time.
     - ``without_python``: the hosts whose dbs and WALs are copied to the operator's machine to be read.
@@ -262,7 +262,7 @@ class Plan:
 
     @property
     def switches(self) -> bool:
-        """Whether the plan is a shutdown or a startup. Neither moves data or changes configuration."""
+        """Whether the plan is a shutdown or a startup, which move no data and change no configuration."""
         return self.kind in ("shutdown", "startup")
 
     @property
@@ -282,7 +282,7 @@ class Plan:
 
     @property
     def speaker(self) -> PlanMember:
-        """The member that receives cluster-wide requests, preferably one that keeps running throughout the run."""
+        """The member to send cluster-wide requests to, preferably one that keeps running throughout the run."""
         return next((member for member in self.members if member.role == "keep"), self.started[0])
 
     def host(self, name: str) -> PlanHost:
@@ -290,7 +290,7 @@ class Plan:
         return next((host for host in self.hosts if host.name == name), PlanHost(name=name))
 
     def member(self, name: str) -> PlanMember:
-        """Return the member called ``name``, which may be one of ``only_read``."""
+        """Return the member called ``name``, searching both ``members`` and ``only_read``."""
         return next(member for member in (*self.members, *self.only_read) if member.name == name)
 
     @property
@@ -374,9 +374,9 @@ def dir_pairs(member: PlanMember, run: str, name: str) -> tuple[DirPair, DirPair
 
 
 def stored_trees(member: PlanMember, run: str, name: str) -> tuple[tuple[str, str], ...]:
-    """Return the trees that a run stores under ``name``, as (stored tree, original directory) pairs.
+    """Return (path in the run's work directory, path that etcd uses) for the data dir and any separate WAL dir.
 
-    There is one pair for the data dir, and a second if the WAL dir is separate.
+    ``name`` selects the subdirectory of the work directory, as in :func:`dir_pairs`.
     """
     data = (f"{snap_work_dir_of(member, run)}/{name}", member.place.data_dir)
     return (data, (f"{wal_work_dir_of(member, run)}/{name}-wal", member.place.wal_dir))[: 1 + member.place.wal_apart]

@@ -1,8 +1,7 @@
 """Resolve a host name, member name or hexadecimal member ID that the operator entered.
 
-Every option and argument that takes such a name uses :class:`NameResolver`. A voter whose disk was not read is matched
-to a host only if there is evidence for the match, because ``--powered-off HOST`` then also declares that voter to be
-off.
+Every option and argument that takes such a name uses :class:`NameResolver`. The host of a voter whose disk was not read
+is never guessed. After a wrong guess, ``--powered-off HOST`` would mark a voter as off that may still be running.
 """
 
 from collections import Counter
@@ -61,9 +60,9 @@ class Node:
 class NameResolver:
     """A lookup of one cluster's hosts and members by name or ID.
 
-    A failed lookup raises UsageError, which is built from the ``option`` and ``code`` arguments. If a name is both one
-    node's host name and another's member name, :meth:`host` picks the former and :meth:`member` the latter. Suggested
-    commands rely on this.
+    A failed lookup raises a UsageError that names the command-line ``option`` and has the error ``code``. If a host and
+    a member on another host share a name, :meth:`host` picks the host and :meth:`member` picks the member. The commands
+    that requorum suggests depend on this precedence.
     """
 
     nodes: tuple[Node, ...]
@@ -147,7 +146,7 @@ def from_plans(plans: Sequence[Plan], inventory: Mapping[str, str]) -> NameResol
 
 
 def from_survey(survey: Survey) -> NameResolver:
-    """Return a resolver for the surveyed hosts, the powered-off hosts, and all members that the disks list."""
+    """Return a resolver for the surveyed hosts, the powered-off hosts, and all members recorded in their dbs and WALs."""
     nodes = _host_nodes(survey)
     read = [member for member in survey.members if member.known_config]
     unread = _unread_hosts(survey, read)
@@ -171,7 +170,7 @@ def from_survey(survey: Survey) -> NameResolver:
 
 
 def voters_at(survey: Survey, members: Sequence[PlanMember]) -> list[str]:
-    """Return the entries of ``Verdict.unsurveyed`` that share a peer URL with any of ``members``."""
+    """Return the unsurveyed voters that share a peer URL with any of ``members``, named as in ``Verdict.unsurveyed``."""
     urls = {url for member in members for url in member.config.peer_urls}
     nodes = from_survey(survey).nodes if urls else ()
     return [voter for node in nodes if urls & set(node.peer_urls) for voter in node.voters]
@@ -199,7 +198,7 @@ def addresses_of(urls: Iterable[str]) -> set[str]:
 
 
 def _host_nodes(survey: Survey) -> dict[str, Node]:
-    """Return a node for each host, using the host's own evidence if available and the inventory otherwise."""
+    """Return a node for each host, built from its survey results if available and from the inventory otherwise."""
     nodes = {host.name: Node(host=host.name, reachable=not host.unreachable) for host in survey.hosts}
     for member in survey.members:
         configured = member.known_config is not None
@@ -232,7 +231,6 @@ def _unread_hosts(survey: Survey, read: Sequence[MemberEvidence]) -> dict[str, s
 
 
 def _node_for_id(peer_id: int, records: Sequence[Peer], read: Sequence[MemberEvidence], unsurveyed: set[str]) -> Node:
-    """Build the node for one member ID from the cluster's membership records."""
     matching = [peer for peer in records if peer.id == peer_id]
     urls = next((peer.peer_urls for peer in matching if peer.peer_urls), ())
     names = _distinct(peer.name for peer in matching)
@@ -257,7 +255,7 @@ def _configured_name(urls: Sequence[str], records: Sequence[Peer], read: Sequenc
 
 
 def _host_of(voter: Node, nodes: dict[str, Node], read: Sequence[MemberEvidence], unread: dict[str, set[str]]) -> str:
-    """Return the voter's host according to the strongest evidence, or an empty string if no single host matches."""
+    """Return the host that best matches the voter, or an empty string if there is no unique match."""
     surveyed = [nodes[member.host] for member in read]
     for hosts in (
         [node.host for node in surveyed if set(node.ids) & set(voter.ids) and _overlap(node, voter)],
@@ -278,7 +276,7 @@ def _overlap(first: Node, second: Node) -> bool:
 
 
 def _merge(node: Node, voter: Node, *, read: bool) -> Node:
-    """Merge ``voter`` into ``node``. If the node's configuration was ``read``, its name and peer URLs are kept."""
+    """Merge ``voter`` into ``node``. With ``read``, keep the name and peer URLs from the node's etcd configuration."""
     return replace(
         node,
         members=node.members if read else _distinct([*voter.members, *node.members]),

@@ -6,7 +6,7 @@ from requorum.procedures.model import Plan, PlanMember
 from requorum.verdict.explain.summary import format_duration
 
 FIXED_SECONDS, POD_SECONDS, BYTES_PER_SECOND = 15, 30, 25e6
-"""A recovery's fixed time, extra time for static pods, and throughput. Conservative figures from ``./dev bench lab``."""
+"""Conservative inputs for estimating a recovery's duration, based on measurements with ``./dev bench lab``."""
 
 
 def estimate_seconds(members: Sequence[PlanMember]) -> int:
@@ -47,7 +47,7 @@ def announcement(plan: Plan) -> str:
 def _services_to_fence(plan: Plan, name: str) -> dict[str, bool]:
     """Map each service that a recovery fences on a host to whether it may be running.
 
-    An unfenced static pod always counts as running, because pods keep running when kubelet stops.
+    An unfenced static pod is assumed to be running even if kubelet is stopped, because pods outlive kubelet.
     """
     host = plan.host(name)
     services = {pod.program: not pod.fenced_by for pod in host.pods}

@@ -1,6 +1,6 @@
-"""Generate a plan's phases from an outline, and define the outlines of the two kinds of recovery.
+"""Generate a plan's phases from a template, and define the templates for "start as is" and "rebuild".
 
-The order is a safety guarantee: no data is moved until the re-survey, the preflight checks and the confirmation pass.
+The phase order guarantees that no data is moved before the re-survey, the preflight checks and the final confirmation.
 """
 
 from collections.abc import Sequence
@@ -100,7 +100,7 @@ START: Outline = [
     ("back up the WALs and dbs", "copy aside", _started_members),
     ("run preflight checks", "preflight", _started_members),
     ("get final confirmation (no data has been moved yet)", "the operator's word", None),
-    ("configure and unfence a quorum with the most up-to-date WAL", "configure", _initial_quorum),
+    ("configure and unfence a quorum that has the most up-to-date WAL", "configure", _initial_quorum),
     ("start the initial quorum", "start", _initial_quorum),
     ("wait for the initial quorum to elect an up-to-date leader", "wait for a leader", None),
     ("configure and unfence the remaining members", "configure", _remaining_members),
@@ -113,7 +113,7 @@ START: Outline = [
 
 REBUILD: Outline = [
     *_PREPARE,
-    ("build a snapshot from the source and test it in a temporary etcd", "build source", _builder),
+    ("build the recovery snapshot and test it in a temporary etcd", "build source", _builder),
     ("stage a new data dir next to each member's old data", "restore beside", _started_members),
     ("copy the restored db to the other members", "ship", _once_if_several_members),
     ("run preflight checks", "preflight", _started_members),

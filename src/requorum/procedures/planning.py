@@ -71,7 +71,7 @@ def new_plan(
 
 def planned_member(evidence: MemberEvidence, role: str, why: str, survey: Survey, tools: str, run: str) -> PlanMember:
     """Return the plan entry for a member. Raises Refused if the survey could not determine how it is set up."""
-    hint = "fix the cause, run `requorum survey` to check the fix, then rerun the command"
+    hint = "fix the reported problem and rerun the command; you can check the fix with `requorum survey`"
     if isinstance(evidence.config, Unknown):
         text = f"{evidence.name}: cannot read the etcd configuration: {evidence.config.unknown}"
         raise Refused(text, code="config-unknown", hint=hint)
@@ -98,7 +98,7 @@ def planned_member(evidence: MemberEvidence, role: str, why: str, survey: Survey
 
 
 def _binaries_for(evidence: MemberEvidence, survey: Survey, directory: str, run: str) -> Binaries:
-    """Return the etcd binaries on the member's host or, if it has none, the paths at which the run supplies them."""
+    """Return the etcd binaries on the member's host or, if it has none, the paths that the run will copy them to."""
     if evidence.binaries and not evidence.binaries.in_container:
         return evidence.binaries
     assert evidence.layout
@@ -123,7 +123,7 @@ def _members_without_binaries(survey: Survey) -> set[str]:
 
 
 def _was_running(evidence: MemberEvidence) -> bool:
-    """Return whether a rollback should restart etcd. A crash-looping etcd counts as running, even between restarts."""
+    """Return whether etcd is running or crash-looping, in which case a rollback must start it again."""
     if evidence.known_process and evidence.known_process.running:
         return True
     return evidence.known_deployment is not None and evidence.known_deployment.wanted
@@ -135,10 +135,11 @@ def _earlier_runs(survey: Survey) -> tuple[str, ...]:
 
 
 def _is_at_quota(member: MemberEvidence) -> bool:
-    """Return whether the member's db has reached its quota. The size is checked too: the alarm may be only in the WAL."""
+    """Return whether the member's db has a NOSPACE alarm or has reached its quota."""
     if (db := member.readable_db) is None:
         return False
     quota = member.known_config.quota if member.known_config else 0
+    # The size is checked as well, because the alarm may be in a WAL entry that has not been applied to the db.
     return any("NOSPACE" in alarm for alarm in db.alarms) or 0 < quota <= db.total_size
 
 

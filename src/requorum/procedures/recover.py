@@ -1,4 +1,4 @@
-"""Plan a recovery, which either starts the members as is or rebuilds them from a source."""
+"""Plan a recovery, which either starts the members on their existing data or rebuilds the cluster."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -67,8 +67,9 @@ def make_plan(
     plan = _start_or_rebuild_plan(survey, verdict, run, tools, powered_off, source_id, named, unsurveyed)
     if holding_run_id:
         text = (
-            "the recovery rebuilds the members with a new cluster ID instead of starting them as is: otherwise "
-            f"a member that the rollback of run {holding_run_id} did not reach could join them with different data"
+            "the members will be rebuilt with a new cluster ID instead of started as is, because run "
+            f"{holding_run_id} is only partly rolled back; with the old ID, a member that was not rolled back "
+            "could rejoin with different data"
         )
         plan = replace(plan, summary=f"rebuild from {source_id}")
         plan = add_warnings(plan, Reason(code="rebuilt-after-rollback", text=text))
@@ -94,7 +95,7 @@ def _unsurveyed_labels(survey: Survey, verdict: Verdict) -> dict[str, str]:
 
 
 def holding_run(deployments: Iterable[Deployment | Unknown]) -> str:
-    """Return the run whose partial rollback left any of ``deployments`` fenced, or an empty string."""
+    """Return the ID of the run whose unfinished rollback left any of ``deployments`` fenced, or an empty string."""
     runs = (held_by(deployment.fenced_by) for deployment in deployments if not isinstance(deployment, Unknown))
     return next(filter(None, runs), "")
 
@@ -196,18 +197,18 @@ def seen_revision_warning(seen_revision: int, revision: int) -> Reason:
     """Return the warning for a recovery that ends at ``revision``, below a revision known to have been served."""
     return Reason(
         code="seen-revision-lost",
-        text=f"{seen_revision - revision} revisions are lost and are on no surveyed disk: the cluster once served "
-        f"revision {seen_revision}, but the recovery reaches only revision {revision}",
+        text=f"{seen_revision - revision} revisions are lost and were not found on any surveyed disk: the "
+        f"cluster once served revision {seen_revision}, but the recovery reaches only revision {revision}",
     )
 
 
 def unproven_warning(unproven: str) -> tuple[Reason, ...]:
-    """Return a warning that the loss is not proven, or no warning if the reason ``unproven`` is empty."""
+    """Return a warning that more writes may be lost than reported, if ``unproven`` gives a reason."""
     return (
         (
             Reason(
                 code="loss-unproven",
-                text=f"the reported loss is not proven, so more writes may have been lost: {unproven}",
+                text=f"more writes may have been lost than reported (the loss is not proven): {unproven}",
             ),
         )
         if unproven
@@ -216,22 +217,20 @@ def unproven_warning(unproven: str) -> tuple[Reason, ...]:
 
 
 def _min_revision(survey: Survey, source: Source, bump: int) -> int:
-    """Return the minimum revision that the rebuilt cluster is guaranteed to reach.
-
-    A bump is added to the revision of the db's last record. That can be lower than the db's own revision if the db was
-    compacted at its latest revision.
-    """
+    """Return the minimum revision that the rebuilt cluster is guaranteed to reach."""
     if not source.revision_exact:
         return bump
     if not bump:
         return source.revision
+    # etcdutl adds the bump to the revision of the db's last record. Compacting at the latest revision can remove the
+    # newest records, so the last remaining record may be below the db's revision.
     dbs = [*(member.readable_db for member in survey.members), *(snapshot.readable_db for snapshot in survey.snapshots)]
     last = [db.last_revision for db in dbs if db and db.path == source.db]
     return min([source.revision, *last]) + bump
 
 
 def _divergence_warnings(verdict: Verdict) -> tuple[Reason, ...]:
-    """Return warnings for the writes that exist only on a timeline that the recovery discards."""
+    """Return warnings about the writes that are lost when the WALs have diverged and the recovery discards a branch."""
     return tuple(
         Reason(code="divergent-writes-lost", text=f"lost: {text}")
         for text in (verdict.basis.elsewhere if verdict.basis else ())
@@ -252,8 +251,8 @@ def _rebuild_plan(
         Reason(
             code="member-dropped",
             subject=voter,
-            text=f"{name} is powered off and is not part of the rebuilt cluster, which it cannot join with its "
-            f"old data; when its host is back, run `requorum member replace {operand(name)}` to add it",
+            text=f"{name} is powered off and cannot join the rebuilt cluster with its old data; when its host "
+            f"is back, run `requorum member replace {operand(name)}` to add it to the cluster",
         )
         for voter, name in unsurveyed.items()
     ]
@@ -304,10 +303,11 @@ def _rebuild_plan(
 
 
 def _choose_builder(survey: Survey, members: Sequence[PlanMember], source: Source) -> PlanMember:
-    """Choose the member on whose host the source is built.
+    """Choose the member on whose host the recovery snapshot is built.
 
-    Prefer a host with Python, then the host that has the source, then the most free space. During an upgrade, use the
-    data's minor version or else the oldest one, because older binaries cannot open a db that newer ones restored.
+    Older etcd binaries cannot open a db that newer ones restored. In a mixed-version cluster, the candidates are
+    therefore the members whose minor version matches the data, or else those with the oldest version. Among them,
+    prefer a host with Python, then the host that has the source's files, then the host with the most free space.
     """
     without_python = {host.name for host in survey.hosts if not host.python}
     data_minor = versions.data_minor([member for member in survey.members if member.name == source.member])
@@ -322,7 +322,6 @@ def _choose_builder(survey: Survey, members: Sequence[PlanMember], source: Sourc
 
 
 def _on_host_or_most_free(members: Sequence[PlanMember], host: str) -> PlanMember:
-    """Return the member on ``host`` if there is one, otherwise the member with the most free space."""
     return next(
         (member for member in members if member.host == host), max(members, key=lambda member: member.place.free)
     )

@@ -1,6 +1,6 @@
 """Find the ways in which a new plan is worse than the plan that the operator approved.
 
-Any such regression needs a new confirmation. An unattended run is refused instead.
+If there are any, an interactive run asks for confirmation again, and an unattended run stops with a refusal.
 """
 
 from collections import Counter
@@ -14,7 +14,7 @@ from requorum.warning_codes import WarningCode
 
 _RANK = {"start as is": 0, "rebuild": 1}
 _COMPARED_ELSEWHERE: tuple[WarningCode, ...] = ("loss-unproven", "member-stays-fenced")
-"""Warnings that only restate a plan field. The field is compared instead of the warning."""
+"""Warning codes to ignore when two plans are compared, because they restate a field that is compared directly."""
 
 
 def find_regressions(approved: Plan, current: Plan) -> tuple[str, ...]:
@@ -48,16 +48,18 @@ def _compare_source(approved: Plan, current: Plan) -> tuple[str, ...]:
         loses_less = current.loss_at_most >= 0 and (
             current.loss_at_most < approved.loss_at_most or approved.loss_at_most < 0
         )
-        return () if loses_less else (f"the source changed from {before.id} to {after.id}",)
+        return () if loses_less else (f"the recovery source changed from {before.id} to {after.id}",)
     if after.db != before.db:
-        return (f"the file of source {after.id} changed from {before.db} to {after.db}",)
+        return (f"recovery source {after.id} now uses the file {after.db} instead of {before.db}",)
     changes = []
     if after.to_index < before.to_index:
-        changes.append(f"source {after.id} now ends at entry {after.to_index} instead of {before.to_index}")
+        changes.append(f"recovery source {after.id} now ends at entry {after.to_index} instead of {before.to_index}")
     if before.revision_exact and after.revision < before.revision:  # an inexact revision is only a bound
-        changes.append(f"source {after.id} now reaches only revision {after.revision} instead of {before.revision}")
+        changes.append(
+            f"recovery source {after.id} now reaches only revision {after.revision} instead of {before.revision}"
+        )
     if before.revision_exact and not after.revision_exact:
-        changes.append(f"the exact revision that source {after.id} reaches is no longer known")
+        changes.append(f"the exact revision of recovery source {after.id} is no longer known")
     return tuple(changes)
 
 
@@ -106,9 +108,9 @@ def _compare_members(approved: Plan, current: Plan) -> tuple[str, ...]:
 
 
 def _new_warnings(approved: Plan, current: Plan) -> tuple[str, ...]:
-    """Return the warnings that the operator has not approved.
+    """Return the warnings that are in the ``current`` plan but not in the ``approved`` plan.
 
-    Warnings are matched by code and subject, never by text. A warning without a code always counts as new.
+    Warnings are matched by code and subject, never by text. A warning without a code is always treated as new.
     """
     before, after = (Counter(reason.key for reason in reasons_of(plan)) for plan in (approved, current))
     return tuple(
@@ -120,9 +122,9 @@ def _new_warnings(approved: Plan, current: Plan) -> tuple[str, ...]:
 
 
 def _new_dangers(approved: Plan, current: Plan) -> tuple[str, ...]:
-    """Return the dangers that the operator has not approved, ignoring disks that neither plan uses.
+    """Return the danger-level findings that are new in ``current``, except for members that both plans leave fenced.
 
-    Release 0.1.0 did not record dangers, so nothing counts as new against one of its plans.
+    The result is empty if ``approved`` was saved by requorum 0.1.0, which did not record these findings.
     """
     if approved.dangers is None:
         return ()
@@ -138,5 +140,6 @@ def _new_dangers(approved: Plan, current: Plan) -> tuple[str, ...]:
 
 
 def _danger_key(danger: Finding) -> tuple[str, str, str]:
-    """Return a key for a danger that does not depend on its text. Hazardous settings share a code, so add the name."""
+    """Return a key that identifies a finding regardless of its text."""
+    # All hazardous settings share one code, so only the name tells them apart.
     return danger.code, danger.subject, danger.name if danger.code == "hazardous-setting" else ""

@@ -6,9 +6,9 @@ from requorum.verdict.model import StartAsIs
 
 
 def voter_ids(survey: Survey, start: StartAsIs) -> dict[str, int]:
-    """Map each member that can rejoin automatically to its voter ID.
+    """Map each damaged member that can rejoin automatically to its member ID.
 
-    A member qualifies if disk damage is the only reason not to start it, and an empty etcd can use its directories.
+    A member qualifies if disk damage is the only reason not to start it, and etcd can start afresh in its directories.
     Removed, cloned and diverged members are left for the operator to inspect.
     """
     wals = [member.wal for member in survey.members if member.name in start.first and member.wal]

@@ -49,8 +49,8 @@ def replace_plan(
         if member.name == name and (reason := reason_to_keep_disk(survey, member)):
             stop_first = (
                 (
-                    f"{name} is running, so it may simply have advanced after the other members were queried; stop "
-                    "it and rerun the command; if the command is refused again, "
+                    f"{name} is running, so it may appear to be ahead only because it was queried after the "
+                    "other members. Stop it and rerun the command. If the command is refused again, "
                 )
                 if is_running(member)
                 else ""
@@ -58,9 +58,9 @@ def replace_plan(
             raise Refused(
                 f"cannot replace {name}: {reason}",
                 code="stopped-disk-ahead",
-                hint=f"{stop_first}decide whether this disk or the live cluster has the correct data, and keep "
-                f"the disk until then; {gates.fence_hint(verdict)}, which reads every disk in full; to "
-                "abandon the disk instead, move its data dir aside and rerun the command",
+                hint=f"{stop_first}keep the disk until you know whether it or the live cluster has the correct "
+                "data. To abandon the disk, move its data dir aside and rerun the command. Alternatively, "
+                f"{gates.fence_hint(verdict)} (planning reads every disk in full)",
             )
     listed = _member_list(live)
     unreachable_ids = {
@@ -124,7 +124,10 @@ def resolve_member(
 
 
 def _with_listed_names(survey: Survey, resolver: names.NameResolver) -> Survey:
-    """Return the survey with members renamed from host name to listed name if their configuration was not read."""
+    """Return the survey with names from the cluster's member list for members whose configuration was not read.
+
+    The survey initially names such members after their hosts.
+    """
     listed = {node.host: node.member for node in resolver.nodes}
     taken = {member.name for member in survey.members}
     members = (
@@ -143,8 +146,8 @@ def _highest_revision(live: Sequence[MemberEvidence]) -> int:
 def _lost_kubeadm_host(survey: Survey, name: str, powered_off: Sequence[str]) -> str:
     """Return the member's host if it is powered off or has no control plane left, otherwise an empty string.
 
-    kubeadm names a member after its host. Only ``kubeadm join`` can recreate the certificates and manifests, and it
-    fails while the cluster lists a member that is down.
+    Only ``kubeadm join`` can recreate such a host's certificates and manifests. The member must be removed first,
+    because ``kubeadm join`` fails while a member is down. kubeadm uses the host name as the member name.
     """
     empty_hosts = {host.name for host in survey.hosts if not (host.pods or host.fault or host.unreachable)}
     evidence = next((member for member in survey.members if name in (member.name, member.host)), None)
@@ -156,13 +159,14 @@ def _lost_kubeadm_host(survey: Survey, name: str, powered_off: Sequence[str]) ->
 def _removal_plan(plan: Plan, name: str, old: Peer | None, listed: Sequence[Peer]) -> Plan:
     """Return a plan that only removes the member, so that ``kubeadm join`` can add its successor."""
     join_hint = (
-        f"run `kubectl delete node {quote(name)}`; on {plan.speaker.host}, run `kubeadm token create --print-join-command "
-        "--certificate-key $(kubeadm init phase upload-certs --upload-certs | tail -1)`; "
-        "then run the printed `kubeadm join` command on the new host"
+        f"first run `kubectl delete node {quote(name)}`. Next, on {plan.speaker.host}, run "
+        "`kubeadm token create --print-join-command "
+        "--certificate-key $(kubeadm init phase upload-certs --upload-certs | tail -1)`. "
+        "Finally, run the printed `kubeadm join` command on the new host"
     )
     if old is None:
         raise Refused(
-            f"the cluster has no member {name} to remove, and only kubeadm can set up its host",
+            f"cannot replace {name}: it is not a member of the cluster, and only kubeadm can set up its host",
             code="not-a-member",
             hint=join_hint,
         )
@@ -190,7 +194,7 @@ def _removal_plan(plan: Plan, name: str, old: Peer | None, listed: Sequence[Peer
 
 
 def _not_compared_warning(survey: Survey, name: str) -> tuple[Reason, ...]:
-    """Return a warning if the member's data could not be compared, because it may hold the only copy of some writes."""
+    """Return a warning if the member's data could not be compared with the cluster's, and so may have unique writes."""
     return tuple(
         Reason(code="data-not-compared", subject=name, text=f"{name}: {NOT_COMPARED_WARNING}")
         for member in survey.members
@@ -207,7 +211,7 @@ def _initial_cluster_warning(name: str, new_host: str, target: MemberEvidence) -
         Reason(
             code="initial-cluster-outdated",
             subject=name,
-            text=f"{text}; change it to {target.name} the next time you edit their configuration",
+            text=f"{text}; replace {name} with {target.name} the next time you edit that setting",
         ),
     )
 
@@ -223,8 +227,8 @@ def _others_needing_binaries(plan: Plan) -> tuple[PlanMember, ...]:
 def _new_member_needing_binaries(plan: Plan) -> tuple[PlanMember, ...]:
     """Select the new member if its host lacks etcd binaries.
 
-    This step must follow the fence. Extracting binaries from an image may start the container runtime, and kubelet
-    would then start etcd on the old data.
+    The member must be fenced before it gets the binaries. Extracting them from an image may start the container
+    runtime, and kubelet would then start an unfenced etcd on the old data.
     """
     return tuple(member for member in members_needing_binaries(plan) if member.role == "replace")
 
@@ -274,7 +278,7 @@ def _member_list(live: Sequence[MemberEvidence]) -> tuple[Peer, ...]:
 
 
 def _find_target(survey: Survey, name: str, new_host: str) -> MemberEvidence:
-    """Return the evidence from the host that will run the new member."""
+    """Return the survey results for the host that will run the new member."""
     if new_host:
         member = next((member for member in survey.members if member.host == new_host), None)
         if member is None:
@@ -293,7 +297,8 @@ def _find_target(survey: Survey, name: str, new_host: str) -> MemberEvidence:
 def _find_by_peer_url(survey: Survey, listed: Sequence[Peer], target: MemberEvidence, name: str) -> Peer | None:
     """Find the member to replace by its peer URL, in case it was renamed, or was added but never started.
 
-    Peers that match another surveyed member are skipped, because a copied configuration has the same URL.
+    Other surveyed members are never returned. Otherwise, a configuration file that was copied from one of them would
+    select the wrong member for removal.
     """
     others = [member for member in survey.members if member.name != name]
     taken = {member.name for member in others}
@@ -305,7 +310,7 @@ def _find_by_peer_url(survey: Survey, listed: Sequence[Peer], target: MemberEvid
 
 
 def _check_identity(listed: Sequence[Peer], old: Peer | None, target: MemberEvidence, name: str) -> None:
-    """Raise Refused if the target is configured as a different cluster member, whose data the run would set aside."""
+    """Raise Refused if the target host is configured as another member. The run would set that member's data aside."""
     if target.known_config is None:
         return
     for peer in listed:

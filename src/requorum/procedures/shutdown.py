@@ -1,4 +1,4 @@
-"""Check whether an orderly shutdown is safe, plan it, and decide what its shutdown record can state."""
+"""Check whether an orderly shutdown is safe, plan it, and determine the contents of its shutdown record."""
 
 import datetime
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -106,7 +106,7 @@ def check_other_clusters(others: Mapping[str, Sequence[str]], power: PowerSettin
             subject=name,
             text=f"cluster {name} is also on {', '.join(hosts)} and may still be running; "
             + (
-                "powering off the hosts stops it without a shutdown record"
+                "powering off the hosts will stop that cluster without writing a shutdown record"
                 if power.poweroff and power.force
                 else f"run `requorum shutdown --cluster {quote(name)}` to stop it"
             ),
@@ -127,7 +127,7 @@ def sequence_plans(plans: Sequence[Plan], skipped: Sequence[str]) -> list[Plan]:
     """Adjust the shutdown plans of clusters that share hosts, so that they can run in sequence.
 
     Only the last plan powers hosts off or reports them as safe to power off. ``skipped`` has a reason for each cluster
-    without a plan. If there is any, no host is reported as safe.
+    that will not be shut down. If any cluster is skipped, no host is reported as safe to power off.
     """
 
     def shared(plan: Plan) -> PowerSettings:
@@ -141,7 +141,7 @@ def sequence_plans(plans: Sequence[Plan], skipped: Sequence[str]) -> list[Plan]:
 
 
 def has_snapshot_space(member: MemberEvidence) -> bool:
-    """Return whether the member's disk has space for a snapshot plus the reserve. An unknown layout counts as enough."""
+    """Return whether the member's disk has space for a snapshot plus ``SPARE_BYTES``. Return True if that is unknown."""
     db_size = member.readable_db.total_size if member.readable_db else 0
     return member.layout is None or member.layout.free >= db_size + SPARE_BYTES
 
@@ -196,7 +196,7 @@ def pending_changes(survey: Survey) -> Iterator[Reason]:
 
 
 def is_shut_down(survey: Survey, power: PowerSettings) -> bool:
-    """Return whether an earlier shutdown already satisfies this request and nothing has run since."""
+    """Return whether the cluster is already shut down in the way that ``power`` requests, and has not run since."""
     record = shutdown_record.active_record(survey.members)
     if record is None or (power.hold and not record.held):
         return False
@@ -275,9 +275,9 @@ def shutdown_plan(
             f"shutdown refused: {'; '.join(abridged_warnings(risks)) or 'no member was found'}",
             code="shutdown-unsafe",
             changed="nothing was changed",
-            hint="run `requorum check` for advice; add `--powered-off HOST` for a host that is already off; or "
-            "add `--force` to stop as much as possible, in which case the cluster may not come back on "
-            "its own",
+            hint="run `requorum check` for advice. If a host is already off, add `--powered-off HOST`. To shut "
+            "down anyway, as far as possible, add `--force`; the cluster may then fail to restart on its "
+            "own",
         )
     last = shutdown_record.latest_record(survey.members)
     snapshot = any(map(is_serving_voter, survey.members)) and all(map(has_snapshot_space, survey.members))
@@ -301,9 +301,9 @@ def shutdown_plan(
 
 
 def _open_record(survey: Survey) -> ShutdownRecord | None:
-    """Return the shutdown record that no startup has closed yet, or None.
+    """Return the record of the last shutdown, or None if there is none or a startup has followed it.
 
-    The disks of members that have since been replaced and are serving are omitted.
+    The result omits the old disks of members whose replacements are now serving.
     """
     if (record := shutdown_record.active_record(survey.members)) is None:
         return None
@@ -316,7 +316,7 @@ def _open_record(survey: Survey) -> ShutdownRecord | None:
 
 
 def record_caveats(survey: Survey, verdict: Verdict) -> Iterator[str]:
-    """Yield each reason why the shutdown record cannot state that all WALs end at one entry and all dbs are intact."""
+    """Yield each reason why the shutdown record cannot confirm that all dbs are intact and all WALs end together."""
     disks = [disk for member in survey.members if (disk := shutdown_record.disk_state(member))]
     if verdict.start is None:
         yield f"cannot confirm that the members can start as is: {verdict.summary}"
@@ -329,10 +329,10 @@ def record_caveats(survey: Survey, verdict: Verdict) -> Iterator[str]:
 
 
 def merge_records(previous: ShutdownRecord | None, new_record: ShutdownRecord, survey: Survey) -> ShutdownRecord:
-    """Merge a new shutdown record with the previous one, which no startup has closed.
+    """Merge the records of two shutdowns that had no startup between them.
 
-    A disk that contradicts the previous record keeps its old entry, so a second shutdown cannot hide a swapped disk.
-    Details that the new record lacks are carried over if they are still valid.
+    If a disk no longer matches the previous record, the result keeps its previously recorded state. A startup can then
+    still detect that the disk was swapped. Details that the new record lacks are carried over if they are still valid.
     """
     if previous is None:
         return new_record

@@ -14,7 +14,7 @@ from requorum.shellwords import operand
 
 
 def skip_hosts(plan: Plan, hosts: Mapping[str, str]) -> Plan:
-    """Return the plan with the members on ``hosts`` marked as left out. ``hosts`` maps each name to the reason."""
+    """Return the plan with the members on ``hosts`` marked as skipped. ``hosts`` maps each host to why it is skipped."""
     skipped = [member for member in plan.members if member.host in hosts and member.role != "leave fenced"]
     members = tuple(
         replace(member, role="left out", why=hosts[member.host]) if member in skipped else member
@@ -30,9 +30,9 @@ def skip_hosts(plan: Plan, hosts: Mapping[str, str]) -> Plan:
 
 
 def _choose_substitutes(plan: Plan, hosts: Collection[str]) -> dict[str, str]:
-    """Map each lost member of the initial quorum (``plan.first``) to a spare that can start in its place.
+    """Map each skipped member of the initial quorum (``plan.first``) to another member that can start in its place.
 
-    The result is empty if there are too few spares, or if the new quorum would lack the most up-to-date WAL.
+    The result is empty if ``plan.spares`` has too few members, or if the new quorum would lack the most up-to-date WAL.
     """
     skipped = {member.name for member in plan.members if member.host in hosts or member.role == "left out"}
     lost = [name for name in plan.first if name in skipped]
@@ -43,9 +43,10 @@ def _choose_substitutes(plan: Plan, hosts: Collection[str]) -> dict[str, str]:
 
 
 def _with_spares(plan: Plan, hosts: Collection[str]) -> Plan:
-    """Return the plan with spares substituted for the lost members of the initial quorum.
+    """Return the plan with other members substituted for the skipped members of the initial quorum.
 
-    Their steps swap phases but keep their IDs, so the journal stays valid.
+    Each skipped member and its substitute swap places in the start order. Step IDs are kept, so the journal stays
+    valid.
     """
     substitutes = _choose_substitutes(plan, hosts)
     if not substitutes:
@@ -78,17 +79,17 @@ def _skip_warning(member: PlanMember) -> Reason:
     return Reason(
         code="member-left-out",
         subject=member.name,
-        text=f"{member.name} was skipped and is still a member, but is not running; when {member.host} is back "
-        f"or has been replaced, run `requorum member replace {operand(member.name)}`; if the member "
-        "rejoins on its own, run `requorum fence --lift`",
+        text=f"{member.name} was skipped; it is still a member, but is not running. When {member.host} is back "
+        f"or has been replaced, run `requorum member replace {operand(member.name)}`. If the member "
+        "rejoins on its own, run `requorum fence --lift` instead",
     )
 
 
 def skip_blocker(plan: Plan, hosts: Collection[str], *, moved: bool, established: bool) -> str:
     """Return why the run cannot continue without ``hosts``, or an empty string if it can.
 
-    - ``moved``: whether data was moved or a member was started. Until then, the remaining disks are re-surveyed.
-    - ``established``: whether the initial quorum has elected a leader or, in a replacement, the new member votes.
+    - ``moved``: whether the run has moved data or started a member, and so can no longer re-survey the disks.
+    - ``established``: whether the initial quorum has elected a leader or, in a replacement, the new member is a voter.
     """
     participants = [
         member for member in plan.members if member.role != "leave fenced" and (established or member.role != "replace")

@@ -93,9 +93,9 @@ def decide(survey: Survey, verdict: Verdict, *, interrupted: bool, forced: bool)
     if undisturbed and all_can_start and (interrupted or forced):
         return Decision(action="start", reason="the members can start as is", start=all_names)
     record_problem = (
-        "the shutdown record does not cover the current state of the disks"
+        "the shutdown record is not sufficient to verify the current state of the disks"
         if record
-        else "`--force` ignores any shutdown record"
+        else "any shutdown record is ignored because of `--force`"
         if forced
         else "no shutdown record was found"
     )
@@ -110,7 +110,7 @@ def decide(survey: Survey, verdict: Verdict, *, interrupted: bool, forced: bool)
 
 
 def _blocking_fence(member: MemberEvidence) -> str:
-    """Return the owner of the member's fence, or an empty string if there is no fence or a startup may lift it."""
+    """Return the ID of the run that fenced the member, or an empty string if no fence blocks a startup."""
     fence_owner = member.known_deployment.fenced_by if member.known_deployment else ""
     return "" if is_power_run(fence_owner) else fence_owner
 
@@ -133,7 +133,7 @@ def _join_blocker(survey: Survey, member: MemberEvidence) -> str:
     }
     wal = member.wal
     if listed and wal is not None and (wal.cluster_id, wal.member_id, member.name) not in listed:
-        return "the IDs in the member's WAL do not match any cluster member of that name"
+        return "the cluster ID or member ID in the member's WAL does not match the live cluster's member list"
     # An earlier startup that skipped this member closed the shutdown record, but the disk must still match it.
     record = shutdown_record.latest_record(survey.members)
     recorded = record.disk(member.name) if record else None
@@ -148,7 +148,7 @@ def _join_blocker(survey: Survey, member: MemberEvidence) -> str:
 def is_starting_up(survey: Survey) -> bool:
     """Return whether a majority is starting on its own, as after a reboot, and some members have no leader yet.
 
-    In that case the caller should wait before it evaluates the disks.
+    If so, the caller should wait for the election before it evaluates the disks.
     """
     kubelets = {
         host.name
@@ -182,7 +182,9 @@ def wrong_clocks(survey: Survey) -> dict[str, str]:
     for member in survey.members:
         recorded = record and record.disk(member.name)
         if recorded and member.clock and (seconds_back := recorded.clock - member.clock) > MAX_CLOCK_ERROR_SECONDS:
-            wrong[member.host] = f"the clock is {format_duration(seconds_back)} earlier than it was at shutdown"
+            wrong[member.host] = (
+                f"the clock has gone back: it shows a time {format_duration(seconds_back)} before the shutdown"
+            )
     return wrong
 
 
@@ -214,7 +216,7 @@ def startup_plan(
     tools: str,
     stopped_units: Collection[str],
 ) -> Plan:
-    """Return the plan that carries out a decision to start.
+    """Return the plan that starts the members listed in ``decision``.
 
     The host of a skipped member is left untouched, because starting its kubelet could start the member too.
     """
@@ -241,9 +243,9 @@ def startup_plan(
                 Reason(
                     code="member-not-started",
                     subject=name,
-                    text=f"{name} and the services on its host were not started ({reason}); run `requorum survey` "
-                    f"to see whether it needs `requorum member replace {operand(name)}`, then rerun "
-                    "`requorum startup`",
+                    text=f"{name} and the services on its host were not started ({reason}). Run "
+                    "`requorum survey` to see whether the member needs "
+                    f"`requorum member replace {operand(name)}`. Then rerun `requorum startup`",
                 )
                 for name, reason in skipped.items()
             ),

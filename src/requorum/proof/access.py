@@ -1,4 +1,4 @@
-"""Check the operator's etcd credentials against a serving member or a db's users, before anything is changed."""
+"""Check the operator's etcd credentials before anything is changed, using a running member or a db file."""
 
 import datetime
 import os
@@ -22,9 +22,9 @@ from requorum.survey.member.endpoint import CREDENTIALS_HINT, Denied, Endpoint
 from requorum.verdict.model import Source
 
 MAX_BCRYPT_COST = 16
-"""The highest accepted bcrypt cost. Hashes come from untrusted hosts, and each increment doubles the work.
+"""The highest bcrypt cost that is accepted in a password hash. etcd's default is 10.
 
-etcd's default cost is 10.
+Each increment doubles the time to check a password, so a hash from an untrusted host could otherwise hang the check.
 """
 _BCRYPT_BYTES = 72
 
@@ -50,9 +50,9 @@ def require_root(members: Iterable[Endpoint]) -> None:
 
 
 def check_for_recovery(plan: Plan, survey: Survey, connections: Connections) -> Plan:
-    """Check the credentials for a recovery and return the plan. Raises Refused if they are wrong.
+    """Check the etcd credentials for a recovery, and return the plan. Raises Refused if the credentials are wrong.
 
-    Missing or unverifiable credentials only add a warning, because a lost password must not keep a cluster down.
+    Missing or unverifiable credentials only add a warning to the plan, so that a lost password cannot block a recovery.
     """
     problem = check_on_disk(survey, connections, plan.source)
     if problem is None:
@@ -62,9 +62,9 @@ def check_for_recovery(plan: Plan, survey: Survey, connections: Connections) -> 
             problem.text,
             code="auth-failed",
             changed="nothing was changed",
-            hint="correct the credentials (a backup contains the passwords from when it was taken); or omit "
-            "them, including ETCDCTL_USER and ETCDCTL_PASSWORD, to recover without comparing the members' "
-            "hashes",
+            hint="correct the credentials; note that a backup has the passwords that were valid when it was "
+            "taken. To recover without comparing the members' hashes, omit the credentials and unset "
+            "ETCDCTL_USER and ETCDCTL_PASSWORD",
         )
     blocked_actions = ["compare the members' hashes", "save a snapshot"]
     blocked_actions += ["clear the NOSPACE alarm"] if plan.full else []
@@ -76,17 +76,18 @@ def check_for_recovery(plan: Plan, survey: Survey, connections: Connections) -> 
 
 
 def warn_if_missing(plan: Plan, connections: Connections, notify: Callable[[str], object]) -> None:
-    """Warn if a saved recovery plan needs credentials and none were given, even if they were given at planning time."""
+    """Warn if a saved recovery plan needs etcd credentials and the current command was given none."""
     if plan.auth_enabled and plan.kind != "replace member" and connections[plan.members[0].host].credentials is None:
         notify(
-            "warning: authentication is enabled and no credentials were given, so the hash comparison may be skipped"
+            "warning: authentication is enabled and no credentials were given, so the recovery may be unable "
+            "to compare the members' hashes"
         )
 
 
 def check_on_disk(survey: Survey, connections: Connections, source: Source | None = None) -> Problem | None:
-    """Check the credentials against the users that the cluster will start with.
+    """Check the etcd credentials against the user accounts in the db that the cluster will start from.
 
-    Return None if the credentials are valid or are not needed.
+    Return the problem, or None if the credentials are valid or are not needed.
     """
     store = user_store(survey, source)
     members = [(member.host, member.known_config) for member in survey.members if member.known_config]
@@ -107,7 +108,8 @@ def _check_login(
     subject = f"authentication is enabled, and {login.label}"
     if not store.final:
         return Problem(
-            kind="unchecked", text=f"{subject} cannot be checked yet: unapplied WAL entries may change the users"
+            kind="unchecked",
+            text=f"{subject} cannot be checked yet: unapplied WAL entries may change etcd's user accounts",
         )
     try:
         name, fault = (login.user, "") if login.password else _certificate_user(login, host, config)
@@ -135,7 +137,7 @@ def _password_matches(password: str, password_hash: bytes) -> bool:
 
     cost = password_hash[4:6]
     if not cost.isdigit() or int(cost) > MAX_BCRYPT_COST:
-        raise ValueError(f"the stored hash is not bcrypt with a cost of at most {MAX_BCRYPT_COST}")
+        raise ValueError(f"the stored password hash is not a bcrypt hash, or its cost exceeds {MAX_BCRYPT_COST}")
     return bcrypt.checkpw(os.fsencode(password)[:_BCRYPT_BYTES], password_hash)
 
 

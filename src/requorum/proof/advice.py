@@ -71,7 +71,7 @@ def quorum_findings(survey: Survey, verdict: Verdict, fault: str) -> tuple[Findi
 
 
 def members_to_replace(survey: Survey, verdict: Verdict) -> list[str]:
-    """Return the members of a cluster with quorum that cannot start from their disks and hold no unique data."""
+    """Return the members to replace in a cluster with quorum: those that cannot start and hold no unique data."""
     return [
         member.name
         for member in (survey.members if verdict.kind == model.REPLACE_MEMBERS else ())
@@ -128,15 +128,16 @@ def _summary(
     names = ", ".join(member.name for member in missing)
     overview = f"{len(serving)} members are serving and have a leader (not serving: {names or 'none'})"
     return f"{overview}; " + (
-        "the serving members disagree with each other" if fault else f"inspect the data on {', '.join(to_keep)} first"
+        "the serving members disagree with each other"
+        if fault
+        else f"inspect the data on {', '.join(to_keep)} before replacing any member"
     )
 
 
 def other_cluster_warning(survey: Survey, member: MemberEvidence) -> str:
     """Return a warning if a single-member cluster is serving and this member's disk is from another, larger cluster.
 
-    Only the operator knows whether the live cluster was created deliberately. Return an empty string in all other
-    cases.
+    Otherwise, return an empty string.
     """
     serving = [other.status for other in survey.members if other.status and other.status.leader]
     wal = member.wal
@@ -152,8 +153,8 @@ def other_cluster_warning(survey: Survey, member: MemberEvidence) -> str:
         return ""
     return (
         f"the disk belongs to a cluster of {len(voters)} voters (ID {wal.cluster_id:x}), but a different "
-        f"single-member cluster is serving (ID {serving[0].cluster_id:x}). If you rebuilt that cluster "
-        "deliberately, add the other members to it one at a time. Otherwise it was bootstrapped or restored by "
-        "mistake. First run `requorum survey DATA-DIR…` to compare the data dirs, and keep every disk until "
-        "you are sure"
+        f"single-member cluster is serving (ID {serving[0].cluster_id:x}). The serving cluster may have been "
+        "bootstrapped or restored by mistake, so keep every disk. First run `requorum survey DATA-DIR…` to "
+        "compare the data dirs. If you created the serving cluster deliberately, add the other members to it "
+        "one at a time"
     )

@@ -7,7 +7,7 @@ from typing import Any
 NOSPACE, CORRUPT = "NOSPACE", "CORRUPT"
 _KINDS = {1: NOSPACE, 2: CORRUPT}
 LONG_TIMEOUT = "--command-timeout=1h"
-"""The etcdctl flag for slow requests. By default etcdctl gives up after 5 s, although the member keeps working."""
+"""The etcdctl timeout flag for slow requests. The default of 5 s can expire while etcd is still working."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -19,13 +19,13 @@ from requorum.warning_codes import WarningCode
 State = Literal["ok", "warning", "critical"]
 QUOTA_WARNING_RATIO = 0.8
 DB_COPIES = 3
-"""The number of db copies that a recovery needs space for: the temporary etcd's, the snapshot and the restored db."""
+"""The number of db copies that a recovery needs space for: a working copy, the snapshot and the restored db."""
 CLOCK_HINT = " (run `chronyc tracking` to diagnose the clock, or `chronyc makestep` to set it)"
 _FINDING_CODES: dict[WarningCode, FindingCode] = {
     "member-behind": "member-behind",
     "peer-url-changed": "peer-url-changed",
 }
-"""The finding code for each warning code that comparing the running members can produce."""
+"""A map from the warning codes of cluster verification to the finding codes that ``requorum check`` reports."""
 STATE_NEW_WARNING = (
     "initial-cluster-state is 'new', so a member whose data dir is wiped or not mounted may bootstrap an empty "
     "cluster instead of refusing to start; run `requorum harden` to set it to 'existing'"
@@ -161,7 +161,10 @@ def bootstrapping_members(survey: Survey) -> list[MemberEvidence]:
 def without_accepted(
     findings: Sequence[Finding], accepted: Sequence[Accepted]
 ) -> tuple[list[Finding], tuple[Accepted, ...]]:
-    """Return the findings without the accepted warnings, and the entries that matched. Dangers are never silenced."""
+    """Remove the warnings that the inventory silences, and return the remaining findings and the entries that matched.
+
+    Danger-level findings are never removed.
+    """
     names = {entry.name for entry in accepted if entry.name}
     silenced = [finding for finding in findings if finding.level == "warning" and finding.name in names]
     used = tuple(entry for entry in accepted if any(finding.name == entry.name for finding in silenced))

@@ -46,7 +46,7 @@ def findings(survey: Survey, verdict: Verdict | None = None) -> Iterator[Finding
 
 
 def not_serving_findings(survey: Survey, proof: Proof | None) -> Iterator[Finding]:
-    """Yield a finding for listed members that are not serving. Members outside the inventory are ignored."""
+    """Yield a finding that names the cluster members that are not serving, except those outside the inventory."""
     warnings = [reason for reason in (reasons_of(proof) if proof else ()) if reason.code == "member-not-serving"]
     listed = _member_list(survey)
     if warnings and (unchecked := _not_in_inventory(survey, listed)):
@@ -60,15 +60,12 @@ def not_serving_findings(survey: Survey, proof: Proof | None) -> Iterator[Findin
 
 
 def _unstarted_hint(survey: Survey, verdict: Verdict, peer: Peer) -> str:
-    """Return advice for a member that was added but never started.
-
-    The advice matches that of ``requorum status``. A member without a host needs etcdctl instead.
-    """
+    """Return advice for a member that was added but never started, consistent with ``requorum status``."""
     host = next((node.host for node in names.from_survey(survey).nodes if peer.id in node.ids), "")
     member = next((member for member in survey.members if member.host == host), None)
     if not host or (member is not None and is_serving_voter(member)):
         return (
-            "no host in the inventory is configured for this member; start it, or run "
+            "no host in the inventory is configured for this member; start the member manually, or run "
             f"`etcdctl member remove {peer.id:x}` to remove it"
         )
     if member is None or not member.reachable:
@@ -86,9 +83,9 @@ def _serving_ids(survey: Survey) -> set[int]:
 
 
 def _not_in_inventory(survey: Survey, listed: Sequence[Peer]) -> list[Peer]:
-    """Return the started members that have no host in the inventory.
+    """Return the cluster members that have no host in the inventory, except members that have never started.
 
-    The result is empty if any etcd host has no known peer URL, because that host could belong to any member.
+    The result is empty if the peer URL of an etcd host is unknown, because any member could be running on that host.
     """
     nodes = names.from_survey(survey).nodes
     etcd_hosts = {*(member.host for member in survey.members), *(host.name for host in survey.powered_off)}
@@ -128,7 +125,8 @@ def _tolerance_finding(listed: Sequence[Peer], serving: set[int], not_checked: s
 def _membership_mismatch(member: MemberEvidence, listed: Sequence[Peer]) -> str:
     """Describe a mismatch between the member's IDs and the cluster's member list, or return an empty string.
 
-    This detects a different etcd at the member's endpoint, and removed members that still run or remain in its db.
+    Three cases are detected: a different etcd responds at the member's endpoint, the member was removed but is still
+    running, or its db still lists a removed member.
     """
     ids = {peer.id for peer in listed}
     status, disk_id = member.status, member.wal.member_id if member.wal else 0

@@ -1,4 +1,4 @@
-"""Find a kubectl for the Kubernetes cluster stored in this etcd. The default context may point to another cluster."""
+"""Find a kubectl that connects to the Kubernetes cluster backed by this etcd, and not to some other cluster."""
 
 import base64
 from collections.abc import Sequence

@@ -40,16 +40,18 @@ def verify(members: Sequence[Endpoint], min_revision: int, denied: Denied) -> Pr
         refuses_writes=refusal if alarms else "",
     )
     text = (
-        f"the members' hashes and member lists were not compared: {denied.message}. Every started member has a leader and has "
-        f"reached revision {proof.revision}. To compare them, run `requorum check` and {denied.hint}"
+        f"the members' hashes and member lists were not compared: {denied.message}. Every started member has a "
+        f"leader and has reached revision {proof.revision}. To complete the verification, run `requorum check` "
+        f"and {denied.hint}"
     )
     return add_warnings(proof, Reason(code="members-not-compared", text=text))
 
 
 def _wait_for_revision(members: Sequence[Endpoint], min_revision: int) -> list[_State]:
-    """Wait until every member has a leader and has reached the highest revision from the first poll.
+    """Wait until every member has a leader and has reached a target revision.
 
-    The target is fixed, because clients may be writing. It is never below ``min_revision``.
+    The target is the highest revision in the first poll, or ``min_revision`` if that is higher. It is not updated
+    later, because the members might never catch up with a moving target while clients are writing.
     """
     target = 0
     for _ in attempts(prove.SETTLE_SECONDS, 0.3):

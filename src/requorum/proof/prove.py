@@ -32,7 +32,10 @@ SETTLE_SECONDS = 30.0
 GRACE_SECONDS = 1.0
 CALL_SECONDS = endpoint.CALL_SECONDS
 MISMATCH_POLLS = 4
-"""The number of polls that must show a mismatch before it is reported, because etcd's status is not atomic."""
+"""The number of polls that must show a revision mismatch before it is reported.
+
+One poll can mislead, because etcd does not read the revision and the applied index atomically.
+"""
 KEEP_DISKS_HINT = "do not modify any disk or replace any member until you know which member has the correct data"
 
 
@@ -117,7 +120,7 @@ def compare(
     - ``quiet``: whether clients are stopped, so that all revisions must become equal. Otherwise the members are
       compared at a revision that all have reached.
     - ``joining_later``: the IDs of members that join after this check, and so are not reported as missing.
-    - ``try_latest``: see :func:`hash_at`. It causes each db to be read twice if a client is writing.
+    - ``try_latest``: passed to :func:`hash_at`. If clients are writing, this option makes etcd hash each db twice.
     """
     all_members, members = members, queryable_members(members)
     skipped = [member.name for member in all_members if member not in members]
@@ -164,7 +167,7 @@ def compare(
 
 
 def queryable_members(members: Sequence[Endpoint]) -> list[Endpoint]:
-    """Return the members, except learners whose status requires a password. Learners do not accept password logins."""
+    """Return the members whose status can be queried. A learner cannot be queried if that needs a password login."""
     return [
         member
         for member, inaccessible in zip(members, parallel_map(_is_inaccessible_learner, members), strict=True)
@@ -182,7 +185,7 @@ def _is_inaccessible_learner(member: Endpoint) -> bool:
 
 
 def mismatch_result(members: Sequence[Endpoint], reason: str) -> Proof:
-    """Return a result without a hash that reports differing data as a warning, for runs that cannot be rolled back."""
+    """Return a verification result that reports a data mismatch as a warning, for runs that cannot be rolled back."""
     statuses = parallel_map(_query_status, members)
     rows = tuple(_parse_status(member, status) for member, status in zip(members, statuses, strict=True))
     cluster_id = f"{int(statuses[0]['header']['cluster_id']):x}"
@@ -229,13 +232,11 @@ def _query_status(member: Endpoint, *, log_in: bool = True) -> dict[str, Any]:
 
 
 def hash_at(member: Endpoint, revision: int, size: int, *, try_latest: bool = False) -> tuple[int, int]:
-    """Return the member's hash at ``revision`` and its compact revision.
+    """Return the member's hash at ``revision`` and its compact revision. The db's ``size`` in bytes sets the timeout.
 
-    etcd reads the whole db for this, so the db's ``size`` in bytes determines the timeout.
-
-    In tests, a request for exactly the compact revision fails on older etcd versions. Newer versions return the hash
-    from before the compaction until they restart. A request for the latest revision works on both, and ``try_latest``
-    sends that first.
+    With ``try_latest``, first request the hash of the latest revision, and use it if that revision is ``revision``.
+    This avoids a problem seen when the compact revision is requested by number: older etcd versions fail, and newer
+    ones return the pre-compaction hash until they restart.
     """
     response = etcdctl_json(
         member, ["endpoint", "hashkv", f"--rev={0 if try_latest else revision}"], timeout_for_size(size)
@@ -274,8 +275,8 @@ def wait_healthy(member: Endpoint, exit_reason: ExitReason, seconds: float = HEA
 def _serves_despite_health(member: Endpoint) -> bool:
     """Return whether the member is serving even though its /health endpoint reports a failure.
 
-    A learner always fails /health, which does a linearizable read. In tests, etcd 3.5.1 also fails it if two alarms of
-    the same type are active, because it excludes only one of them.
+    A learner always fails /health, because it cannot serve a linearizable read. etcd 3.5.1 was also seen to fail if two
+    alarms of the same type are active, because the ``exclude`` parameter of /health ignores only one of them.
     """
     with contextlib.suppress(RequorumError):
         try:
@@ -346,7 +347,7 @@ def _wait_for_revision(
     """Wait until every member reaches the highest revision in the ``initial`` statuses, while clients keep writing.
 
     Return the latest statuses and a warning for each member that still lags at the timeout. Raises DataMismatch if a
-    member has applied the entry that produced that revision but is at a lower one.
+    member has applied enough raft entries to reach that revision but reports a lower revision.
     """
     furthest = max(initial, key=lambda status: int(status["header"]["revision"]))
     target, entry = int(furthest["header"]["revision"]), int(furthest.get("raftAppliedIndex", 0))

@@ -70,7 +70,10 @@ def check_host(survey: Survey, host: HostEvidence, *, local_binaries: bool) -> I
 
     ``local_binaries`` is whether the operator's machine has etcd binaries to supply.
     """
-    slower = "a recovery will be slower, because it must copy the db and WAL to this machine; install python3"
+    slower = (
+        "without Python on this host, a recovery must copy the db and WAL to the operator's machine, which is "
+        "slower; install python3"
+    )
     yield "python", "warning", "" if host.python else f"{host.why_bare or 'the host has no python3'}: {slower}"
     yield "settings", "danger", host.fault
     for member in (member for member in survey.members if member.host == host.name):
@@ -153,7 +156,7 @@ def cluster_findings(survey: Survey, verdict: Verdict, powered_off: Sequence[str
 
 
 def loss_by_disaster(survey: Survey, verdict: Verdict) -> dict[str, str]:
-    """Map each kind of disaster to the data that it would lose. The keys appear in JSON and must not change."""
+    """Map each kind of disaster to a description of the data loss. The disaster names are part of the JSON output."""
     if verdict.kind not in (model.HEALTHY, model.REPLACE_MEMBERS):
         return {
             "as it stands": f"{verdict.summary} (based on a quick survey; run `requorum survey --verify` for a full one)"
@@ -169,7 +172,7 @@ def loss_by_disaster(survey: Survey, verdict: Verdict) -> dict[str, str]:
 
 
 def _loss_since_backup(survey: Survey) -> str:
-    """Describe the loss if all disks fail. Only this cluster's backups that are not on a member's host count."""
+    """Describe the data loss if all disks fail, based on the cluster's newest backup outside the etcd hosts."""
     dbs = [member.readable_db for member in survey.members if member.readable_db]
     ids, hosts = {peer.id for db in dbs for peer in db.peers}, {member.host for member in survey.members}
     if any(host.address.local and host.name in hosts for host in survey.hosts):
@@ -189,6 +192,7 @@ def _loss_since_backup(survey: Survey) -> str:
     if lost_revisions < 0:
         return f"unknown, because {newest.path} has a higher revision than the disks; it may be from an earlier cluster"
     return (
-        f"about {lost_revisions} revisions written since backup {newest.path} (last modified {newest.modified}), "
-        "provided that it is intact and from this cluster; run `requorum survey --verify` to check it"
+        f"about {lost_revisions} revisions written since backup {newest.path} (last modified "
+        f"{newest.modified}), provided that the backup is intact and from this cluster; run "
+        "`requorum survey --verify` to check the backup"
     )

@@ -19,7 +19,7 @@ MemberLists = Sequence[tuple[Peer, ...] | None]
 
 
 class QueriedMember(Protocol):
-    """The attributes of a queried member that these checks need."""
+    """The attributes of a member that the membership checks need."""
 
     @property
     def name(self) -> str:
@@ -43,8 +43,8 @@ def check_ids(members: Sequence[QueriedMember], statuses: Sequence[Mapping[str, 
         )
         raise RequorumError(
             f"{names} report the same member ID ({duplicates[0]:x}), so they do not form one cluster",
-            hint="either each member is a separate cluster or a data dir was copied, and writes are not "
-            "replicated between them; stop all but one, and keep every disk",
+            hint="writes are not replicated between these members: either each is a separate cluster, or a "
+            "data dir was copied. Stop all but one of them, and keep every disk",
         )
 
 
@@ -81,7 +81,7 @@ def _unlisted_names(members: Sequence[QueriedMember], ids: Sequence[int], listed
 def not_serving_warning(
     statuses: Sequence[Mapping[str, Any]], member_lists: MemberLists, joining_later: Collection[int] = ()
 ) -> tuple[Reason, ...]:
-    """Return a warning about listed members that have no status, except those whose IDs are in ``joining_later``."""
+    """Return a warning about cluster members that are missing from ``statuses``, except the IDs in ``joining_later``."""
     ids = {int(status["header"]["member_id"]) for status in statuses}
     missing = sorted(
         {
@@ -103,8 +103,8 @@ def peer_url_warnings(
 ) -> tuple[Reason, ...]:
     """Return a warning for each member whose configured peer URLs differ from those in the member list.
 
-    The other members keep dialing the listed URLs, so the member receives messages only on connections that it opens
-    itself. A disk that is restored or started later also uses the old address.
+    The other members keep dialing the outdated URLs, so the member receives messages only on connections that it opens
+    itself. The outdated URLs are stored on disk, so they also affect a later restart or restore.
     """
     listed = next((peers for peers in member_lists if peers), ())
     peers = {peer.id: peer for peer in listed}

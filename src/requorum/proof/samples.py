@@ -1,4 +1,4 @@
-"""Store a sample of each member on this machine at every check, to detect db growth and suspended hosts."""
+"""Record each member's db size and clocks at every check, to detect db growth and suspended hosts."""
 
 import contextlib
 import time
@@ -22,11 +22,11 @@ SERVER_LOG_LINES = 2000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sample:
-    """A measurement of a member and its host. The host's three clocks are 0 if it has no Python.
+    """A measurement of a member and its host. ``wall``, ``awake`` and ``asleep`` are 0 if the host has no Python.
 
     - ``at``: the Unix time on the operator's machine.
     - ``wall``: the Unix time on the host.
-    - ``awake``, ``asleep``: the seconds since boot that the host's kernel counts as running and as suspended.
+    - ``awake``, ``asleep``: the seconds that the host has spent running and suspended since it booted.
     - ``db_in_use``: the used size of the db, in bytes.
     """
 
@@ -73,7 +73,7 @@ def take_sample(host: Connection, member: MemberEvidence, db_in_use: int) -> His
 
 
 def _downsample(samples: Sequence[Sample]) -> list[Sample]:
-    """Drop expired samples. Of the rest, keep the first per hour and etcd process, plus the latest."""
+    """Drop expired samples. Keep the latest sample, and the first sample of each hour for each etcd process."""
     recent = [sample for sample in samples if 0 <= time.time() - sample.at < RETENTION_SECONDS]
     firsts = {(sample.at // HOUR, sample.pids): sample for sample in reversed(recent)}
     return sorted({*firsts.values(), *recent[-1:]}, key=lambda sample: sample.at)

@@ -15,10 +15,11 @@ from requorum.verdict.model import Finding
 DAY = 86400
 QUOTA_WARNING_DAYS = 14
 MIN_PAUSE_SECONDS = 10.0
-"""The shortest pause to report, in seconds. Shorter ones are usually a slow disk or a clock adjustment."""
+"""The shortest host pause to report, in seconds. Shorter gaps usually come from a slow disk or a clock adjustment."""
 SUSPEND_ADVICE = (
-    "Suspending hosts can trigger elections and expire leases, which restarts controllers. A host that never "
-    "resumes has in effect lost power. Next time, run `requorum shutdown --suspend` first"
+    "Suspending hosts can trigger elections and expire leases, which restarts Kubernetes controllers. If a "
+    "host fails to resume, the effect is that of a power failure. Run `requorum shutdown --suspend` before you "
+    "suspend the hosts"
 )
 _UNITS = {"h": 3600, "m": 60, "s": 1}
 _PLAIN_LOG_LINE = re.compile(r"^(\S+ \S+) W \| .*(?:heartbeat on time \(exceeded the \S+ timeout for ([\w.]+))")
@@ -27,7 +28,8 @@ _PLAIN_LOG_LINE = re.compile(r"^(\S+ \S+) W \| .*(?:heartbeat on time \(exceeded
 def growth_findings(member: str, samples: Sequence[Sample], quota: int) -> Iterator[Finding]:
     """Yield a finding if the db will reach its quota within a year at its current growth rate.
 
-    Every db grows between compactions, so the rate compares the smallest size in each half of the sampled period.
+    A db's size rises and falls with each compaction cycle. To ignore that, the growth is measured from the smallest
+    size in the first half of the sampled period to the smallest size in the second half.
     """
     sized = [sample for sample in samples if sample.db_in_use]
     if quota <= 0 or not sized or (span := sized[-1].at - sized[0].at) < HOUR:

@@ -76,7 +76,7 @@ def check(
         if nagios or textfile or seen_revision:
             raise UsageError(
                 "--ready cannot be combined with --nagios, --textfile or --seen-revision",
-                hint="omit --ready; a regular check also reports the result of the last readiness check",
+                hint="omit --ready; without it, the command still reports the result of the last readiness check",
             )
         return _check_readiness(where, powered_off, output)
     cluster = where.cluster

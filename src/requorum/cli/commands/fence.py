@@ -21,17 +21,17 @@ if TYPE_CHECKING:
 @click.option(
     "--lift",
     is_flag=True,
-    help="Lift the fences set by `requorum fence`, and start the services that systemd or kubelet ran before. On a "
-    "host that missed the end of a run, also remove that run's lock and its fences on kubelet and the control "
-    "plane; etcd stays fenced on that host.",
+    help="Lift the fences set by `requorum fence`, and restart the services that systemd or kubelet was "
+    "running. If a run ended without cleaning up a host, also remove the run's lock from that host and "
+    "unfence its kubelet and control plane. In that case, etcd stays fenced on the host.",
 )
 @click.option(
     "--run",
     default="",
     metavar="RUN",
-    help="With --lift, remove only this run's lock, image pins, and fences on kubelet and the control plane, "
-    "even if no member has a record of the run. Refused if the run is unfinished or belongs to another "
-    "cluster in the inventory.",
+    help="With --lift, clean up only after this run: remove its lock, unpin its container images, and unfence "
+    "kubelet and the control plane. Works even if no member has a record of the run. Refused if the run "
+    "is unfinished or belongs to another cluster in the inventory.",
 )
 @options.powered_off
 @cli_confirm.options
@@ -71,11 +71,12 @@ def fence(
         if kept := [row for row in report.hosts if row.kept_by]:
             changes = [f"released {', '.join(row.released)} on {row.host}" for row in kept if row.released]
             raise RequorumError(
-                f"etcd stays fenced on {', '.join(row.host for row in kept)}, and no host was fully released",
+                "the fences were not fully lifted on any host; etcd stays fenced on "
+                f"{', '.join(row.host for row in kept)}",
                 changed="; ".join(changes),
                 hint=f"run `{kept[0].command}` to return the member to service",
             )
-        raise RequorumError("no host could be " + ("released" if lift else "fenced"))
+        raise RequorumError("the fences could not be lifted on any host" if lift else "no host could be fenced")
     return errors.DONE_WITH_WARNINGS if report.failed else errors.DONE
 
 

@@ -24,10 +24,8 @@ if TYPE_CHECKING:
 def hooks(run: str, where: HostSelection, repeat: bool, ready_timeout: float, output: str) -> int:
     """Run the inventory's after_recovery hooks for RUN, a finished recovery or startup.
 
-    The hooks run in order, starting with the first one that has not succeeded on this machine. The command does not ask
-    for confirmation.
-
-    Exits with 3 if a hook fails or cannot run.
+    The hooks run in order, starting with the first one that this machine has not recorded as successful. The command
+    does not ask for confirmation. Exits with 3 if a hook fails or cannot run.
     """
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console

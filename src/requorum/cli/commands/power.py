@@ -74,9 +74,9 @@ _take_over = click.option(
 @options.duration(
     "--within",
     None,
-    "The time limit for the shutdown, for example on UPS power (90s, 5m). Steps are skipped to meet it, but the "
-    "command overruns rather than leave etcd running. Implies --force, requires --yes, and ignores SIGHUP and "
-    "SIGTERM.",
+    "The time limit for the shutdown, for example on UPS power (90s, 5m). Steps are skipped to meet the limit, "
+    "but stopping etcd is never skipped, even if it takes longer. Implies --force, requires --yes, and ignores "
+    "SIGHUP and SIGTERM.",
 )
 @click.option(
     "--force",
@@ -194,7 +194,8 @@ def shutdown(
 @click.option(
     "--force",
     is_flag=True,
-    help="Ignore wrong clocks and the shutdown record. The verdict must still be 'start as is'.",
+    help="Ignore clock errors, and do not compare the disks with the shutdown record. The verdict must still "
+    "be 'start as is'.",
 )
 @_take_over
 @cli_confirm.options

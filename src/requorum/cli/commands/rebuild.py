@@ -103,13 +103,13 @@ def _print_report(rebuilt: RebuildResult) -> None:
     if rebuilt.report.audit.agree:
         names = ", ".join(rebuilt.report.audit.agree)
         screen.print(
-            f"the snapshot contains every record in the dbs of {names}; each db was compared up to its own revision "
-            "or the snapshot's, whichever is lower"
+            f"the snapshot was compared with the dbs of {names}, and contains all of their records up to the "
+            "snapshot's revision"
         )
     if source.bump:
         screen.print(
-            f"restore the snapshot with `--bump-revision {source.bump} --mark-compacted`, because clients may have "
-            "seen revisions that it lacks"
+            f"restore the snapshot with `--bump-revision {source.bump} --mark-compacted`, because clients may "
+            "have seen revisions that are not in the snapshot"
         )
     if authentication.user_store(rebuilt.judged.survey, source).enabled:
         screen.print(f"note: {authentication.RESTART_CLIENTS.text}", soft_wrap=True)

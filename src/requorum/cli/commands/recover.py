@@ -110,8 +110,8 @@ def recover(
 @options.run
 @options.cluster_selection
 @options.without(
-    "Finish the run without a host, whose member you can replace later. "
-    "Its etcd ports must not respond, and a majority of the members must remain."
+    "Finish the run without this host. You can replace its member later. Nothing may respond on the host's "
+    "etcd ports, and a majority of the members must remain."
 )
 @click.option(
     "--take-over",

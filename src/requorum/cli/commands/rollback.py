@@ -42,8 +42,9 @@ if TYPE_CHECKING:
 @click.option(
     "--undo",
     is_flag=True,
-    help="Undo this run's rollback by recovering from the newer data that it set aside. If the cluster is serving, "
-    "run `requorum fence` first. Writes accepted after the rollback are set aside, not merged.",
+    help="Undo the rollback of RUN, by recovering the cluster from the data that the rollback set aside. If "
+    "the cluster is serving, run `requorum fence` first. Writes accepted after the rollback are set "
+    "aside, not merged.",
 )
 @options.powered_off
 @options.output()

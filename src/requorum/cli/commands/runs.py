@@ -1,4 +1,4 @@
-"""``requorum runs`` and ``requorum cleanup``: list runs, and delete the data that they kept."""
+"""``requorum runs`` and ``requorum cleanup``: list runs, and delete their set-aside data and backups."""
 
 from __future__ import annotations
 
@@ -88,11 +88,11 @@ def cleanup(
     confirm: str,
     output: str,
 ) -> int:
-    """Delete the data that a finished or rolled-back run kept. This cannot be undone.
+    """Permanently delete the files that a finished or rolled-back run left on the hosts.
 
-    The command deletes the run's set-aside data, snapshots, configuration backups and journals from the hosts. The run
-    can no longer be rolled back afterward. Its record stays on this machine. Files that neither etcd nor requorum
-    created are kept and listed.
+    The command deletes the run's set-aside data, snapshots, configuration backups and journals. The run can no longer
+    be rolled back afterward, but its record stays on this machine. Files that neither etcd nor requorum created are
+    listed instead of deleted.
 
     Cleanup is refused while a member is locked or still fenced by the run. It is also refused if the data may contain
     writes that the cluster lacks, unless you pass --delete-newer-data. With --all or --older-than, such runs are
@@ -100,7 +100,7 @@ def cleanup(
     """
     if bool(run) == (every or older_than is not None):
         raise UsageError(
-            "specify either a single run, or a selection with --all or --older-than",
+            "either name one run, or select runs with --all or --older-than",
             hint="run `requorum runs` to list the known runs",
         )
     from requorum.cli.render import common as render

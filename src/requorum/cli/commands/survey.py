@@ -1,4 +1,4 @@
-"""The ``requorum survey`` command, which reads every disk and reports the recovery options."""
+"""``requorum survey``: read every member's disk and report the recovery options."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def survey(
                 "rebuild", *map(str, dirs), *options.selection_args(where), *source_options, "-o", "rebuilt.db"
             )
         elif report.verdict.start:
-            command = "requorum recover --hosts A,B,C   # the hosts of these data dirs"
+            command = "requorum recover --hosts A,B,C   # the hosts that these dirs came from"
     else:
         with hosts.open_cluster(where, powered_off) as access:
             report = operation.assess(

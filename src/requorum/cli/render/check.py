@@ -16,7 +16,7 @@ _RESULTS = {
     "warning": "no critical problems were found; review the warnings above",
     "critical": "fix the problems marked 'danger' above",
 }
-"""The closing line for each state whose summary would only repeat a finding that was already printed."""
+"""The last line of the check report, by state. It replaces a summary that would repeat one of the findings."""
 READINESS_LABELS = {"ok": "ready", "warning": "ready, with warnings", "critical": "not ready"}
 
 
@@ -59,7 +59,9 @@ def _print_findings(findings: Sequence[Finding], accepted: Sequence[Accepted]) -
     render.print_findings(findings, named=True)
     if any(finding.name and finding.level == "warning" for finding in findings):
         console.console().print(
-            "to silence a warning, accept its [name] in the inventory; see `requorum help inventory`"
+            "to silence a warning, list its [name] under `accepted` in the inventory; see `requorum help inventory`"
         )
     for warning in accepted:
-        console.console().print(f"warning {warning.name} was accepted on {warning.date}: {warning.reason}")
+        console.console().print(
+            f"warning {warning.name} is silenced in the inventory (accepted on {warning.date}): {warning.reason}"
+        )

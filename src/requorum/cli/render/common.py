@@ -27,7 +27,7 @@ from requorum.verdict.model import Finding, Source, Verdict
 from requorum.verdict.rules import describe_facts, rule_reason
 
 MAX_SOURCES = 3
-"""The number of sources listed by default when the verdict already recommends one."""
+"""The number of recovery sources to list when the verdict recommends one and ``--explain`` is not given."""
 MAX_ROWS = 23
 """The height of a standard 24-row terminal, minus one row for the shell prompt."""
 _LEVEL_STYLES = {"danger": "bold red", "warning": "yellow", "info": ""}
@@ -35,9 +35,7 @@ _VERDICT_COLORS = {"healthy": "green", "start as is": "green", "rebuild": "yello
 
 
 class _Representer(RoundTripRepresenter):
-    """A YAML representer that quotes strings such as ``no``, ``1:30`` and ``0755``, which YAML 1.1 reads as other
-    types.
-    """
+    """A YAML representer that quotes strings that YAML 1.1 would misread, such as ``no``, ``1:30`` and ``0755``."""
 
     def represent_scalar(self, tag: Any, value: Any, style: Any = None, anchor: Any = None) -> Any:
         if str(tag).endswith(":str") and re.fullmatch(r"(?i)y|n|yes|no|on|off|[-+]?[\d_:.]+", value):
@@ -120,7 +118,7 @@ def print_verdict(
 def print_findings(items: Sequence[Finding], *, named: bool = False) -> None:
     """Print findings, merging those that several members share.
 
-    With ``named``, append the name under which an inventory can accept each warning.
+    With ``named``, append each warning's name, which the operator can list in the inventory to silence the warning.
     """
     labeled = [
         replace(item, text=f"{item.text} [{item.name}]") if named and item.name and item.level == "warning" else item

@@ -10,12 +10,12 @@ from requorum.verdict.model import Finding
 _MISSING_FILE_CODES = ("wal-missing", "wal-not-read", "db-missing", "db-not-read")
 _DAMAGE_CODES = ("wal-damaged", "wal-truncated", "db-damaged")
 _BROAD_CODES = ("hazardous-setting", "wal-recreated")
-"""Codes that cover several causes, so that their description cannot replace the text of a finding."""
+"""Finding codes with several possible causes. Their generic description is too vague to replace a finding's text."""
 _DATA_AT_RISK_CODES = ("data-not-compared", "writes-not-confirmed", "writes-rolled-back")
 
 
 def is_essential(finding: Finding) -> bool:
-    """Return whether a finding must be printed in full, because it is a danger or explains how to preserve data."""
+    """Return whether a finding must be printed in full: its level is "danger", or it explains how to preserve data."""
     return finding.level == "danger" or finding.code in _DATA_AT_RISK_CODES
 
 
@@ -28,7 +28,7 @@ def merge_identical(findings: Iterable[Finding]) -> list[Finding]:
 
 
 def generalize_paths(survey: Survey, findings: Sequence[Finding]) -> list[Finding]:
-    """Replace the data dir with a placeholder in findings about missing files that differ only in that path."""
+    """Replace data dir paths with ``<data dir>`` where that makes several findings about missing files identical."""
     data_dirs = {member.name: member.data_dir for member in survey.members if member.data_dir}
 
     def generic_text(finding: Finding) -> str:
@@ -44,9 +44,10 @@ def generalize_paths(survey: Survey, findings: Sequence[Finding]) -> list[Findin
 
 
 def abridge(findings: Sequence[Finding], *, only_damage: bool) -> list[Finding]:
-    """Replace the text of non-essential findings with the description of their code, if that is shorter.
+    """Shorten non-essential findings by replacing their text with the generic description of their finding code.
 
-    With ``only_damage``, do this only for file damage that several members have at different positions.
+    A text is replaced only if that saves space. With ``only_damage``, shorten only reports of file damage that several
+    members have at different offsets.
     """
     abridged: list[Finding] = []
     for group in _group_by(findings, lambda finding: (finding.level, finding.code)):

@@ -63,7 +63,10 @@ def _rows(report: dict[str, Any]) -> list[tuple[str, str]]:
         rows.append(
             (
                 "unapplied WAL entries",
-                f"entries {replay.from_index + 1} to {replay.to_index}, which reach {qualifier} revision {replay.revision}"
+                (
+                    f"entries {replay.from_index + 1} to {replay.to_index}; the revision after replay is "
+                    f"{qualifier} {replay.revision}"
+                )
                 if replay.to_index > replay.from_index
                 else "none",
             )
@@ -122,5 +125,5 @@ def _wal_rows(wal: dict[str, Any]) -> list[tuple[str, str]]:
         ("end of WAL", labels.label(labels.WAL_ENDS, wal["end"])),
     ]
     for reason in wal.get("refusals", ()):
-        rows.append(("etcd must not start", reason))
+        rows.append(("unsafe to start etcd", reason))
     return rows

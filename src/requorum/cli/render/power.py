@@ -84,7 +84,7 @@ def _print_shutdown(report: Shutdown) -> None:
         {
             "power off": f"{abridged(report.off)} (no longer responding)" if report.off else "",
             "last host": report.last and f"{report.last} (this machine) powers off in a few seconds",
-            "on resume": "the cluster does not start automatically" if report.suspend else "",
+            "on resume": "the cluster will not start automatically" if report.suspend else "",
             "next boot": boot if record and not report.suspend else "",
         }
     )
@@ -141,7 +141,7 @@ def report_startup(report: Startup, output: str) -> int:
                 "cordoned": f"{abridged(report.left_cordoned)} (unrelated to the shutdown)"
                 if report.left_cordoned
                 else "",
-                "kept": f"copies of the data; run `requorum cleanup {report.recovery.run}` to delete them"
+                "kept": f"backups of the members' data; run `requorum cleanup {report.recovery.run}` to delete them"
                 if report.recovery
                 else "",
             }

@@ -50,7 +50,7 @@ class TextProgress:
         return self.asked_to_stop.is_set()
 
     def pause(self) -> None:
-        """Hide the live rows until the next phase, so that they do not overwrite a prompt."""
+        """Hide the progress rows until the next phase, so that they do not overwrite a prompt."""
         waiting.DISPLAY.rows = None
 
     def phase(self, number: int, of: int, title: str) -> None:
@@ -76,7 +76,7 @@ class TextProgress:
             del self.transfers[member]
 
     def step(self, step: Step, state: str, detail: str) -> None:
-        """Add a live row when a step begins, and print its result when it ends."""
+        """Add a progress row when a step begins, and print the step's result when it ends."""
         name = step.who or "all"
         if state == "begins":
             self.rows[step.id] = (time.monotonic(), name, step.host or name, detail)
@@ -91,7 +91,7 @@ class TextProgress:
         )
 
     def _lines(self, actions: Mapping[str, str]) -> list[str]:
-        """Return a line for each step and transfer in progress, followed by the ``actions`` of the other hosts."""
+        """Return a status line for each running step and transfer, then for the current action of each remaining host."""
         now, remaining = time.monotonic(), dict(actions)
         lines = [
             f"{name:<12} {now - started:.0f} s  {'; '.join(filter(None, [detail, remaining.pop(host, '')]))}".rstrip()

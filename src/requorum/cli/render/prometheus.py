@@ -54,7 +54,7 @@ def _gauges(checked: CheckResult | None) -> list[tuple[str, str, str, Mapping[st
     }
     return [
         *basic,
-        ("findings", "Number of findings, excluding accepted warnings.", "level", levels),
+        ("findings", "Number of findings, excluding warnings silenced in the inventory.", "level", levels),
         (
             "ready_state",
             "Result of the last readiness check: 0 ok, 1 warning, 2 critical, 3 never run.",

@@ -1,4 +1,4 @@
-"""Render the readiness report as a printable page for use in an outage. It shows key paths, never key contents."""
+"""Render the readiness report as a printable page for use in an outage. The page contains no private keys."""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -109,7 +109,7 @@ def _blocks(report: Ready, host_args: Sequence[str]) -> Iterator[str]:
 
 
 def _host_rows(hosts: Sequence[ReadyHost]) -> Iterator[str]:
-    """Yield a row for each distinct value of each fact, with the hosts that have it."""
+    """Yield the Markdown table rows for the hosts' properties. Hosts with the same value share a row."""
     for fact in dict.fromkeys(fact for host in hosts for fact in host.facts):
         by_value: dict[str, list[str]] = {}
         for host in hosts:
@@ -128,7 +128,8 @@ def _escape(text: str) -> str:
 def _code_block(*lines: str) -> str:
     """Return shell lines as a fenced code block.
 
-    An indented block would add spaces inside continued words when they are copied from the Markdown source.
+    An indented block would break commands that are copied from the Markdown source. If a backslash splits a long
+    argument across lines, the indentation would end up inside that argument.
     """
     indent = wrapping.SCRIPT_INDENT
     script = [indent + console.printable(line) for line in lines]

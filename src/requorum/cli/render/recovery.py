@@ -80,10 +80,11 @@ def _print_recovery(report: Recovery, *, wide: bool) -> None:
             f"a snapshot {description} is on {snapshot.host}: {snapshot.path} ({render.format_size(snapshot.size)})",
             soft_wrap=True,
         )
-    lines = [f"run {report.run} is done; the {'snapshot' if report.removed else 'old data'} is kept:"]
+    retained = "snapshot" if report.removed else "old data"
+    lines = [f"run {report.run} is done; the {retained} is still on disk:"]
     if not replaced:
         lines.append(f"  run `requorum rollback {report.run}` to restore the old data")
-    lines.append(f"  run `requorum cleanup {report.run}` to delete it permanently")
+    lines.append(f"  run `requorum cleanup {report.run}` to delete the {retained} permanently")
     lines += [
         f"  run `requorum member replace {operand(fenced.member)}` to return {fenced.member} to the cluster"
         for fenced in report.left_fenced

@@ -18,9 +18,9 @@ def suppressed() -> Iterator[None]:
 
 
 def should_print(part: Hashable, content: object = None) -> bool:
-    """Record ``content`` for ``part``, and return whether it should be printed.
+    """Return whether to print the report section ``part``, and remember its ``content``.
 
-    Return False only if repeats are suppressed and the part was last printed with the same content.
+    The result is False only inside :func:`suppressed`, if the section was last printed with the same content.
     """
     shown = _SHOWN.get()
     if shown is None:

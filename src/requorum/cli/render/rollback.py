@@ -33,7 +33,7 @@ def print_rollback(report: Rollback, host_args: Sequence[str]) -> None:
         )
     if report.fenced_by_hand:
         console.print_lines(
-            f"the manual fence from before the run is in place again on {', '.join(report.fenced_by_hand)}"
+            f"the fence that `requorum fence` set before the run was restored on {', '.join(report.fenced_by_hand)}"
         )
         if not report.left:
             console.print_lines("to lift the fence, run:", f"  {shellwords.requorum('fence', '--lift', *host_args)}")
@@ -78,12 +78,13 @@ def _print_still_fenced(report: Rollback) -> None:
 
 def _print_set_aside(report: Rollback, host_args: Sequence[str]) -> None:
     count = Count(writes=report.set_aside_writes or UNKNOWN, exact=report.writes_exact)
-    console.print_lines(f"the rollback set aside {count}; the newer data is kept in:")
+    console.print_lines(f"the rollback set aside {count}; the pre-rollback data is in:")
     console.print_lines(*(f"  {location}" for location in report.set_aside))
-    console.print_lines("to restore the newer data, run:", f"  {report.bring_back}")
+    console.print_lines("to undo the rollback and restore that data, run:", f"  {report.bring_back}")
     if report.running:
         fence = shellwords.requorum("fence", *host_args)
         console.print_lines(
-            "if the cluster is serving by then, stop it first (writes accepted after the rollback will be set aside):",
+            "if the cluster is serving, stop it before you undo the rollback (writes accepted since the "
+            "rollback will be set aside):",
             f"  {fence}",
         )

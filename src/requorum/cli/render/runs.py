@@ -50,7 +50,7 @@ def print_cleanup(report: Cleaned, host_args: Sequence[str]) -> None:
     else:
         console.print_lines(f"run {report.run} is cleaned up: {deleted} and the run's snapshots were deleted")
     if report.newer is not None:
-        console.print_lines(f"the cleanup deleted data that the cluster may lack: {report.newer.why}")
+        console.print_lines(f"the deleted data may have contained writes that the cluster lacks: {report.newer.why}")
         console.print_lines(*(f"  {location}" for location in report.newer.locations))
     if report.kept:
         console.print_lines(
@@ -66,7 +66,7 @@ def print_cleanup(report: Cleaned, host_args: Sequence[str]) -> None:
 
 
 def print_bulk_cleanup(report: Cleanup, host_args: Sequence[str]) -> None:
-    """Print the outcome of a bulk cleanup, including the reason why each skipped run was kept."""
+    """Print the outcome of cleaning up several runs, with the reason for each run that was skipped."""
     for result in report.cleaned:
         print_cleanup(result, host_args)
     for skipped in report.skipped:
@@ -119,9 +119,9 @@ def _state(row: RunRow) -> str:
 def _describe_remote_run(run_on_hosts: RunOnHosts, host_args: Sequence[str]) -> str:
     """Describe the state of a run that was started on another machine, and the command to run next."""
     state, command, effect = {
-        "rolled back": ("was rolled back", "cleanup", "to delete the data that it kept"),
+        "rolled back": ("was rolled back", "cleanup", "to delete its leftover files"),
         "rolling back": ("is being rolled back", "rollback", "to continue"),
-        "finished": ("is finished", "cleanup", "to delete the data that it kept"),
+        "finished": ("is finished", "cleanup", "to delete its leftover files"),
     }.get(run_on_hosts.state, ("is unfinished", "resume", "to continue"))
     return f"{state}; run `{shellwords.requorum(command, run_on_hosts.run, *host_args)}` {effect}"
 

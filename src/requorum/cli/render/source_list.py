@@ -18,7 +18,7 @@ _KIND_LABELS = {
 
 
 def without_redundant(sources: Sequence[Source]) -> list[Source]:
-    """Drop each db-only source that ranks below the same db with WAL replay. Every timeline keeps a source."""
+    """Return ``sources`` without each db-only source that ranks below the same member's db plus WAL."""
     return [
         source
         for rank, source in enumerate(sources)
@@ -28,16 +28,17 @@ def without_redundant(sources: Sequence[Source]) -> list[Source]:
 
 
 def needs_reason(verdict: Verdict, source: Source) -> bool:
-    """Return whether a source's loss is unknown for a reason that the verdict's summary does not give."""
+    """Return whether a recovery source's data loss is unknown and the verdict's summary does not already say why."""
     return not source.loss.known and any(reason not in verdict.summary for reason in source.loss.why[:1])
 
 
 def print_sources(
     screen: console.Screen, survey: Survey, verdict: Verdict, sources: Sequence[Source], *, reasons: bool
 ) -> None:
-    """Print ``sources`` with their rank in ``verdict``.
+    """Print a table of recovery sources, numbered by their rank in ``verdict``.
 
-    A loss that does not fit its column gets a footnote. With ``reasons``, so does an unknown loss.
+    If a source's data loss needs more explanation than fits the column, it is described in a footnote. With
+    ``reasons``, a footnote also explains why a loss is unknown.
     """
     lines = [("", "source", "revision", "writes lost", "ID for --source")]
     footnotes: dict[str, list[str]] = {}

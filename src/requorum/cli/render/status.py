@@ -12,14 +12,14 @@ _STYLES = {"unfinished-run": "bold red", "fence": "bold red", "lock": "yellow", 
 
 
 def print_status(report: Status, *, wide: bool) -> None:
-    """Print one line for each item. Unless ``wide``, items that differ only in their host share a line."""
+    """Print a line for each leftover item. Unless ``wide`` is set, equal items on several hosts share a line."""
     screen = console.console()
     groups: dict[object, list[Item]] = {}
     for item in report.items:
         groups.setdefault(item if wide else (item.kind, item.run, item.what, item.command), []).append(item)
     if not groups:
         scope = "the hosts that could be read" if report.unreachable else "the hosts"
-        screen.print(f"{report.cluster}: requorum has left nothing on {scope}")
+        screen.print(f"{report.cluster}: no leftover fences, locks or files on {scope}")
     for group in groups.values():
         screen.print(console.styled((f"{group[0].kind}: ", _STYLES.get(group[0].kind, "bold")), _describe_group(group)))
         for path in group[0].paths if wide else ():

@@ -14,7 +14,7 @@ _NEED_HOSTS = {
     *("check", "fence", "harden", "maintain", "member", "on-call"),
     *("plan", "recover", "shutdown", "startup", "status", "survey"),
 }
-"""The commands that need host options. Commands that take a run get the hosts from its plan instead."""
+"""The commands that need host options. Commands with a RUN argument read the hosts from that run's plan instead."""
 _NEED_CREDENTIALS = {*_NEED_HOSTS, "cleanup", "resume", "rollback"}
 _current_args: list[str] = []
 
@@ -25,7 +25,7 @@ def remember(options: Sequence[str]) -> None:
 
 
 def add_to_commands(message: str) -> str:
-    """Return a message line with the stored options added to each command that needs them."""
+    """Return ``message`` with the options saved by :func:`remember` added to each suggested command that needs them."""
     if not _current_args or "requorum " not in message:
         return message
     for suggestion in reversed(suggestions.find(message)):

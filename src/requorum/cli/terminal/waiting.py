@@ -58,7 +58,8 @@ class Display:
     def writing(self, data: bytes, *, terminal: bool) -> Iterator[None]:
         """Erase the status lines, and suspend drawing while the caller writes.
 
-        This also applies to writes to a pipe, because its reader may print to the same terminal.
+        The lines are erased even for output to a pipe, because a program such as ``tee`` may print it to the same
+        terminal.
         """
         if self._fd is None:
             yield
@@ -141,7 +142,7 @@ class Display:
 
 
 def _wait_lines(waits: Sequence[activity.Activity], silence: float) -> list[str]:
-    """Return a line for each action, with the hosts that are busy with it."""
+    """Return a "waiting for HOSTS" line for each action in progress."""
     by_action: dict[str, list[activity.Activity]] = {}
     for wait in waits:
         by_action.setdefault(wait.describe(), []).append(wait)

@@ -1,8 +1,8 @@
 """Wrap lines for a terminal so that the commands in them still work when copied.
 
-Lines break at spaces. Each command gets its own line, with backslash continuations if it is too wide. A word that is
-wider than the terminal is continued after a comma or a quoted space. If it contains neither, the terminal wraps it,
-which keeps it intact when copied.
+Lines break at spaces. Each command gets its own line, with backslash continuations if it is too wide. An argument that
+is wider than the terminal is split after a comma or a quoted space. An argument with neither is left for the terminal
+to wrap, so copying it adds no line break.
 """
 
 import re
@@ -33,7 +33,7 @@ class Row:
 
 
 def wrap_message(line: str, columns: int, mark: int = 0) -> list[Row]:
-    """Wrap prose that may contain commands. If ``mark`` is given, align continuation rows with that offset."""
+    """Wrap prose that may contain commands. If ``mark`` is given, indent continuation rows to ``line[mark]``."""
     if text.width(line) <= columns:
         return [Row("", 0, len(line))]
     label = _LABEL.match(line)
@@ -100,7 +100,7 @@ def _end_of_code(line: str) -> int | None:
 
 
 def _with_delimiters(line: str, start: int, end: int) -> Span:
-    """Extend a command's span over its enclosing delimiters and trailing punctuation, which wrapping omits."""
+    """Extend a command's span to include the quotes and punctuation that are dropped when it gets its own line."""
     while start and _CLOSING.get(line[start - 1]) == line[end : end + 1]:
         start, end = start - 1, end + 1
     if line[end:] in (")", ")."):
@@ -142,7 +142,7 @@ def _with_values(line: str, matches: Iterable[re.Match[str]], max_width: int) ->
 
 
 def _split_word(line: str, row: Row, columns: int) -> Iterator[Row]:
-    """Split an overlong row inside a word. Do not indent the rest, because the shell would read two words."""
+    """Split an overlong row inside a word. Continuations are not indented, or the shell would read two words."""
     quote, breaks = "", []
     for token in re.compile(r"\\?.", re.DOTALL).finditer(line, row.start, row.end - 1):
         char = token[0][-1] if quote == "'" else token[0]  # a backslash is literal inside single quotes
