@@ -1,9 +1,11 @@
 """Print the reports of ``requorum check``."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from requorum import labels
 from requorum.cli.render import common as render
+from requorum.cli.render import finding_groups
 from requorum.cli.terminal import console
 from requorum.inventory.inventory import Accepted
 from requorum.operations.check import CheckResult
@@ -56,7 +58,11 @@ def print_readiness(report: Ready) -> None:
 
 
 def _print_findings(findings: Sequence[Finding], accepted: Sequence[Accepted]) -> None:
-    render.print_findings(findings, named=True)
+    named = [
+        replace(item, text=f"{item.text} [{item.name}]") if item.name and item.level == "warning" else item
+        for item in findings
+    ]
+    finding_groups.print_findings(console.console(), named)
     if any(finding.name and finding.level == "warning" for finding in findings):
         console.console().print(
             "to silence a warning, list its [name] under `accepted` in the inventory; see `requorum help inventory`"

@@ -5,7 +5,7 @@ import io
 import math
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 import msgspec
@@ -15,22 +15,23 @@ from rich.text import Text
 from ruamel.yaml import YAML
 from ruamel.yaml.representer import RoundTripRepresenter
 
+from requorum.abridge import grouped_warnings
 from requorum.cli import options
 from requorum.cli.render import finding_groups, repeats, source_list
 from requorum.cli.terminal import console
 from requorum.evidence.model import SHORT_END, DbEvidence, MemberEvidence, Survey, Unknown
 from requorum.proof.prove import Proof
+from requorum.reasons import reasons_of
 from requorum.verdict import model
 from requorum.verdict.checks.members import is_inaccessible
 from requorum.verdict.explain.summary import Headline, summarize
-from requorum.verdict.model import Finding, Source, Verdict
+from requorum.verdict.model import Source, Verdict
 from requorum.verdict.rules import describe_facts, rule_reason
 
 MAX_SOURCES = 3
 """The number of recovery sources to list when the verdict recommends one and ``--explain`` is not given."""
 MAX_ROWS = 23
 """The height of a standard 24-row terminal, minus one row for the shell prompt."""
-_LEVEL_STYLES = {"danger": "bold red", "warning": "yellow", "info": ""}
 _VERDICT_COLORS = {"healthy": "green", "start as is": "green", "rebuild": "yellow", "replace members": "yellow"}
 
 
@@ -113,23 +114,6 @@ def print_verdict(
         explain=explain,
     )
     page.print(page.choose_omissions() if one_screen and screen.is_terminal and not explain else _Detail(0))
-
-
-def print_findings(items: Sequence[Finding], *, named: bool = False) -> None:
-    """Print findings, merging those that several members share.
-
-    With ``named``, append each warning's name, which the operator can list in the inventory to silence the warning.
-    """
-    labeled = [
-        replace(item, text=f"{item.text} [{item.name}]") if named and item.name and item.level == "warning" else item
-        for item in items
-    ]
-    _print_merged(console.console(), labeled)
-
-
-def _print_merged(screen: console.Screen, items: Sequence[Finding]) -> None:
-    for item in finding_groups.merge_identical(items):
-        screen.print(console.styled((f"{item.level}: ", _LEVEL_STYLES[item.level]), f"{item.subject}: {item.text}"))
 
 
 class _Detail(enum.Flag):
@@ -265,10 +249,11 @@ class _VerdictPage:
         if _Detail.INFO_FINDINGS in omit:
             shown = [finding for finding in shown if finding.level != "info" or finding_groups.is_essential(finding)]
         if _Detail.DAMAGE_POSITIONS in omit:
-            shown = finding_groups.abridge(shown, only_damage=_Detail.WARNING_TEXT not in omit)
+            shown = finding_groups.shorten(shown, only_damage=_Detail.WARNING_TEXT not in omit)
         if shown:
             self._separate(omit)
-            _print_merged(self.screen, sorted(shown, key=lambda finding: list(_LEVEL_STYLES).index(finding.level)))
+            levels = list(finding_groups.LEVEL_STYLES)
+            finding_groups.print_findings(self.screen, sorted(shown, key=lambda finding: levels.index(finding.level)))
         return [] if set(shown) == set(complete) else ["full findings"]
 
     def _print_sources(self, omit: _Detail) -> list[str]:
@@ -348,7 +333,7 @@ def print_verification(verification: Proof, *, wide: bool = False) -> None:
             f"every member is at revision {verification.revision} with hash {verification.hash}; "
             f"cluster ID {verification.cluster_id}"
         )
-    for warning in verification.warnings:
+    for warning in grouped_warnings(reasons_of(verification)):
         screen.print(console.styled(("warning: ", "yellow"), warning))
     for note in verification.notes:
         screen.print(f"note: {note}", soft_wrap=True)

@@ -1,12 +1,16 @@
-"""Combine findings for display, so that a problem shared by several members is printed once."""
+"""Print findings, and shorten their text so that a problem shared by several members is printed once."""
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import replace
 
+from requorum.abridge import group_subjects
+from requorum.cli.terminal import console
 from requorum.evidence.model import Survey
 from requorum.verdict.codes import FINDINGS
 from requorum.verdict.model import Finding
 
+LEVEL_STYLES = {"danger": "bold red", "warning": "yellow", "info": ""}
+"""The text style of each finding level, most severe first."""
 _MISSING_FILE_CODES = ("wal-missing", "wal-not-read", "db-missing", "db-not-read")
 _DAMAGE_CODES = ("wal-damaged", "wal-truncated", "db-damaged")
 _BROAD_CODES = ("hazardous-setting", "wal-recreated")
@@ -19,12 +23,10 @@ def is_essential(finding: Finding) -> bool:
     return finding.level == "danger" or finding.code in _DATA_AT_RISK_CODES
 
 
-def merge_identical(findings: Iterable[Finding]) -> list[Finding]:
-    """Merge findings that have the same level and text into one that names all of their subjects."""
-    return [
-        replace(group[0], subject=", ".join(dict.fromkeys(finding.subject for finding in group)))
-        for group in _group_by(findings, lambda finding: (finding.level, finding.text))
-    ]
+def print_findings(screen: console.Screen, findings: Iterable[Finding]) -> None:
+    """Print findings. Those with the same level and text share one line that names all of their subjects."""
+    for subjects, (level, text) in group_subjects((item.subject, (item.level, item.text)) for item in findings):
+        screen.print(console.styled((f"{level}: ", LEVEL_STYLES[level]), f"{subjects}: {text}"))
 
 
 def generalize_paths(survey: Survey, findings: Sequence[Finding]) -> list[Finding]:
@@ -43,23 +45,23 @@ def generalize_paths(survey: Survey, findings: Sequence[Finding]) -> list[Findin
     ]
 
 
-def abridge(findings: Sequence[Finding], *, only_damage: bool) -> list[Finding]:
+def shorten(findings: Sequence[Finding], *, only_damage: bool) -> list[Finding]:
     """Shorten non-essential findings by replacing their text with the generic description of their finding code.
 
     A text is replaced only if that saves space. With ``only_damage``, shorten only reports of file damage that several
     members have at different offsets.
     """
-    abridged: list[Finding] = []
+    shortened: list[Finding] = []
     for group in _group_by(findings, lambda finding: (finding.level, finding.code)):
         first, texts = group[0], {finding.text for finding in group}
         description = "" if first.code in _BROAD_CODES else FINDINGS.get(first.code, "").removesuffix(".")
         shared = len(texts) > 1 and len({finding.subject for finding in group}) > 1
         eligible = not is_essential(first) and (not only_damage or (shared and first.code in _DAMAGE_CODES))
         if eligible and 0 < len(description) < sum(map(len, texts)):
-            abridged += [replace(finding, text=description[0].lower() + description[1:]) for finding in group]
+            shortened += [replace(finding, text=description[0].lower() + description[1:]) for finding in group]
         else:
-            abridged += group
-    return abridged
+            shortened += group
+    return shortened
 
 
 def _group_by(findings: Iterable[Finding], key: Callable[[Finding], Hashable]) -> Iterable[list[Finding]]:

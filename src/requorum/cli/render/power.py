@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 
 from requorum import errors
-from requorum.abridge import abridged, abridged_warnings
+from requorum.abridge import abridged, abridged_warnings, group_subjects
 from requorum.cli import next_command, options
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
@@ -99,16 +99,14 @@ def _print_shutdown(report: Shutdown) -> None:
 def _record_facts(record: ShutdownRecord, earlier: bool) -> dict[str, str]:
     end = f"entry {record.index} (term {record.term})"
     hash_suffix = "" if record.hash_revision == record.revision else f" at revision {record.hash_revision}"
-    paths: dict[str, list[str]] = {}
-    for host, _, path in (copy.partition(":") for copy in record.snapshots):
-        paths.setdefault(path, []).append(host)
+    copies = group_subjects((host, path) for host, _, path in (copy.partition(":") for copy in record.snapshots))
     return {
         "last seen" if earlier else "disks": f"the most up-to-date WAL ends at {end}"
         if record.doubts
         else f"every WAL ends at {end}, and every db is intact",
         "data": f"revision {record.revision}" + (f", hash {record.hash}{hash_suffix}" if record.hash else ""),
         "recorded": f"{format_time(record)} by {record.by}",
-        "snapshot": "; ".join(f"{path} on {', '.join(hosts)}" for path, hosts in paths.items()),
+        "snapshot": "; ".join(f"{path} on {hosts}" for hosts, path in copies),
         "cordoned": abridged(record.cordoned),
     }
 
