@@ -12,7 +12,7 @@ import pytest
 
 from requorum.cli import next_command
 from requorum.cli.registry import cli
-from requorum.cli.render import common as render
+from requorum.cli.render.verdict import print_verdict
 from requorum.cli.terminal import host_options
 from requorum.rehearsal import damage
 from requorum.verdict.decide import decide
@@ -49,7 +49,7 @@ def capture(action, stream=Terminal):
 
 def screen_of(survey, verdict, stream=Terminal, **overrides):
     options = {"explain": False, "one_screen": True, "following": next_command.on_hosts(survey, verdict, ())}
-    return capture(lambda: render.print_verdict(survey, verdict, **options | overrides), stream)
+    return capture(lambda: print_verdict(survey, verdict, **options | overrides), stream)
 
 
 def height(screen):

@@ -9,8 +9,8 @@ import click
 
 from requorum import errors
 from requorum.cli import confirm, next_command, options
-from requorum.cli.render import common as render
 from requorum.cli.render import repeats
+from requorum.cli.render.verdict import print_verdict
 from requorum.cli.terminal import console
 from requorum.deployments.run_names import is_power_run
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
@@ -124,7 +124,7 @@ def _survey(answers: _Answers) -> SurveyAndVerdict:
         judged = surveys.assess(surveys.survey_hosts(cluster, answers.snapshots, answers.powered_off, in_full=True))
         _offer_login(answers, cluster, judged.survey)
     answers.off_hosts = [host.name for host in judged.survey.powered_off]
-    render.print_verdict(
+    print_verdict(
         judged.survey, judged.verdict, explain=False, needs=plan.recovery_obstacle(cluster, judged, answers.powered_off)
     )
     return judged

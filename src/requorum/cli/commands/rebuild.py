@@ -83,6 +83,7 @@ def _print_report(rebuilt: RebuildResult) -> None:
     """Print the survey, the details of the new snapshot, and its data loss."""
     from requorum.abridge import grouped_warnings
     from requorum.cli.render import common as render
+    from requorum.cli.render.verdict import print_verdict
     from requorum.cli.terminal import console
     from requorum.procedures import authentication
     from requorum.reasons import reasons_of
@@ -90,7 +91,7 @@ def _print_report(rebuilt: RebuildResult) -> None:
 
     verdict = rebuilt.judged.verdict
     chosen = verdict.kind == "undecided" or rebuilt.report.source != verdict.source
-    render.print_verdict(rebuilt.judged.survey, verdict, named=rebuilt.report.source if chosen else None)
+    print_verdict(rebuilt.judged.survey, verdict, named=rebuilt.report.source if chosen else None)
     screen, source, snapshot = console.console(), rebuilt.report.source, rebuilt.report.snapshot
     screen.print(
         "",

@@ -50,6 +50,7 @@ def survey(
     from requorum.cli import next_command
     from requorum.cli.render import common as render
     from requorum.cli.render import status as render_status
+    from requorum.cli.render.verdict import print_verdict
     from requorum.cli.terminal import console
     from requorum.operations import hosts
     from requorum.operations import survey as operation
@@ -99,7 +100,7 @@ def survey(
         render.print_data(report, output, [source.id for source in report.verdict.sources])
     else:
         wide = output == "wide"
-        render.print_verdict(
+        print_verdict(
             report.survey,
             report.verdict,
             wide=wide,

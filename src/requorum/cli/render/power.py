@@ -6,6 +6,7 @@ from requorum import errors
 from requorum.abridge import abridged, abridged_warnings, group_subjects
 from requorum.cli import next_command, options
 from requorum.cli.render import common as render
+from requorum.cli.render.verdict import print_verdict
 from requorum.cli.terminal import console
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.procedures.model import Plan
@@ -117,7 +118,7 @@ def print_refused_startup(judged: SurveyAndVerdict, output: str, host_args: Sequ
         render.print_data(judged, output)
     else:
         command = next_command.on_hosts(judged.survey, judged.verdict, host_args)
-        render.print_verdict(judged.survey, judged.verdict, explain=False, following=command)
+        print_verdict(judged.survey, judged.verdict, explain=False, following=command)
 
 
 def report_startup(report: Startup, output: str) -> int:

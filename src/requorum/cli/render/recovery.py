@@ -5,6 +5,7 @@ from requorum.abridge import grouped_warnings
 from requorum.cli import next_command, options
 from requorum.cli.render import common as render
 from requorum.cli.render import power as render_power
+from requorum.cli.render.verdict import print_verdict
 from requorum.cli.terminal import console
 from requorum.procedures.recover import QUOTA_NOTE
 from requorum.reasons import reasons_of
@@ -21,7 +22,7 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
         render_power.print_plan(proposal.plan, commands=commands)
         return
     chosen_source = proposal.plan.source if proposal.plan.named else None
-    render.print_verdict(
+    print_verdict(
         proposal.survey, proposal.verdict, wide=wide, explain=explain or wide or commands, named=chosen_source
     )
     screen, plan = console.console(), proposal.plan

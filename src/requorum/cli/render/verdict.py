@@ -1,0 +1,257 @@
+"""Print the verdict screen: the headline, the members, the findings and the recovery sources."""
+
+import enum
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from rich.cells import cell_len
+from rich.table import Table
+from rich.text import Text
+
+from requorum.cli.render import finding_groups, repeats, source_list
+from requorum.cli.render.common import new_table
+from requorum.cli.terminal import console
+from requorum.evidence.model import SHORT_END, DbEvidence, MemberEvidence, Survey, Unknown
+from requorum.verdict import model
+from requorum.verdict.checks.members import is_inaccessible
+from requorum.verdict.explain.summary import Headline, summarize
+from requorum.verdict.model import Source, Verdict
+from requorum.verdict.rules import describe_facts, rule_reason
+
+MAX_SOURCES = 3
+"""The number of recovery sources to list when the verdict recommends one and ``--explain`` is not given."""
+MAX_ROWS = 23
+"""The height of a standard 24-row terminal, minus one row for the shell prompt."""
+_VERDICT_COLORS = {"healthy": "green", "start as is": "green", "rebuild": "yellow", "replace members": "yellow"}
+
+
+def print_verdict(
+    survey: Survey,
+    verdict: Verdict,
+    *,
+    wide: bool = False,
+    explain: bool = True,
+    following: str = "",
+    needs: str = "",
+    named: Source | None = None,
+    notices: Sequence[str] = (),
+    one_screen: bool = False,
+) -> None:
+    """Print a verdict, followed by the members, the findings and the rebuild sources.
+
+    - ``explain``: print everything, including the matching rule and the proof.
+    - ``following``: the command to run next.
+    - ``needs``: the reason why that command would be refused.
+    - ``named``: the source that the operator has chosen.
+    - ``notices``: lines to print above the verdict because they override it, such as unfinished runs.
+    - ``one_screen``: on a terminal, omit details to fit ``MAX_ROWS``. Do not use this before a confirmation prompt.
+    """
+    screen = console.console()
+    page = _VerdictPage(
+        screen=screen,
+        survey=survey,
+        verdict=verdict,
+        headline=summarize(survey, verdict, named),
+        command=following,
+        obstacle=needs,
+        notices=notices,
+        wide=wide,
+        explain=explain,
+    )
+    page.print(page.choose_omissions() if one_screen and screen.is_terminal and not explain else _Detail(0))
+
+
+class _Detail(enum.Flag):
+    """The parts of the verdict screen that may be omitted, least important first."""
+
+    DAMAGE_POSITIONS = enum.auto()
+    EXTRA_SOURCES = enum.auto()
+    INFO_FINDINGS = enum.auto()
+    SNAPSHOT_LIST = enum.auto()
+    RULE = enum.auto()
+    AGE = enum.auto()
+    WARNING_TEXT = enum.auto()
+    MEMBER_TABLE = enum.auto()
+    SOURCE_NOTES = enum.auto()
+    BLANK_LINES = enum.auto()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _VerdictPage:
+    """The verdict screen. Each method that prints a section returns labels for the details that it omitted."""
+
+    screen: console.Screen
+    survey: Survey
+    verdict: Verdict
+    headline: Headline
+    command: str
+    obstacle: str
+    notices: Sequence[str]
+    wide: bool
+    explain: bool
+
+    def choose_omissions(self) -> _Detail:
+        """Return the details to omit so that the page fits ``MAX_ROWS``, or comes as close to that as possible."""
+        omit = _Detail.DAMAGE_POSITIONS
+        if self._height(omit) <= MAX_ROWS:
+            return omit
+        omit = ~_Detail(0)
+        limit = max(MAX_ROWS, self._height(omit))
+        for detail in reversed(list(~_Detail.DAMAGE_POSITIONS)):
+            if self._height(omit & ~detail) <= limit:
+                omit &= ~detail
+        return omit
+
+    def _height(self, omit: _Detail) -> int:
+        # A trial needs its own record of repeats, or its output would count as already printed.
+        with repeats.suppressed(), self.screen.capture() as capture:
+            self.print(omit)
+        lines = Text.from_ansi(capture.get()).plain.splitlines()
+        return sum(math.ceil(cell_len(line) / self.screen.width) or 1 for line in lines)
+
+    def print(self, omit: _Detail) -> None:
+        """Print the page without the details in ``omit``, and end with a line that lists what was omitted."""
+        verdict = self.verdict
+        for notice in self.notices:
+            self.screen.print(notice)
+        sections = (self._print_headline, self._print_members, self._print_findings, self._print_sources)
+        omitted = [label for print_section in sections for label in print_section(omit)]
+        if self.explain:
+            self.screen.print()
+            for fact, letters in describe_facts(verdict.rule_code):
+                self.screen.item("- ", fact + (f" (excludes rule {', '.join(letters)})" if letters else ""))
+            for line in (f"rule {verdict.rule}: {rule_reason(verdict.rule_code)}", *verdict.proof):
+                self.screen.item("- ", line)
+        elif (omitted or verdict.proof) and repeats.should_print("footer"):
+            self._separate(omit)
+            self.screen.print(f"add --explain to see {', '.join(omitted) or 'the reasoning'}")
+
+    def _separate(self, omit: _Detail) -> None:
+        if _Detail.BLANK_LINES not in omit:
+            self.screen.print()
+
+    def _print_headline(self, omit: _Detail) -> list[str]:
+        screen, verdict, headline = self.screen, self.verdict, self.headline
+        reason, omitted = headline.reason, []
+        if not repeats.should_print(
+            "verdict", (verdict.kind, headline.description, headline.loss, headline.confidence, reason)
+        ):
+            screen.print("The verdict is unchanged.")
+            return []
+        screen.print(console.styled("verdict: ", (verdict.kind, f"bold {_VERDICT_COLORS.get(verdict.kind, 'red')}")))
+        screen.print(f"  summary: {headline.description}")
+        if headline.loss:
+            # An unknown loss usually ends with the reason that the next line gives.
+            screen.print(console.styled("  loss: ", (headline.loss.removesuffix(f": {reason}"), "bold")))
+        if headline.confidence not in ("seen", "undecided"):
+            screen.print(console.styled("  ", (headline.confidence, "bold"), f": {reason}"))
+        elif reason not in headline.description:
+            if _Detail.RULE in omit:
+                omitted.append("the rule")
+            else:
+                screen.print(f"  {'reason' if headline.confidence == 'seen' else 'undecided'}: {reason}")
+        # The age of a backup may be the only indication of how much is lost.
+        from_backup = verdict.source is not None and verdict.source.kind == model.SNAPSHOT
+        if headline.age and _Detail.AGE in omit and not from_backup:
+            omitted.append("data age")
+        elif headline.age:
+            screen.print(f"  age: {headline.age}")
+        if verdict.refusal:
+            refusal = "; ".join(filter(None, [verdict.refusal, verdict.refusal_hint]))
+            screen.print(console.styled("  refused: ", (refusal, "yellow")))
+            return omitted
+        if self.obstacle:
+            screen.print(console.styled("  blocked: ", (self.obstacle, "yellow")))
+        if self.command:
+            screen.print(console.styled("  next: ", (self.command, "bold")), soft_wrap=True)
+        return omitted
+
+    def _print_members(self, omit: _Detail) -> list[str]:
+        survey, omitted = self.survey, []
+        changed = [
+            repeats.should_print(("member", member.name), (member.status is not None, _file_state(survey, member)))
+            for member in survey.members
+        ]
+        if _Detail.MEMBER_TABLE in omit:
+            omitted.append("members")
+        elif any(changed):
+            self._separate(omit)
+            self.screen.print(_member_table(survey, wide=self.wide))
+        if survey.snapshots and _Detail.SNAPSHOT_LIST in omit:
+            return [*omitted, "snapshots"]
+        for snapshot in survey.snapshots:
+            state = snapshot.db.unknown if isinstance(snapshot.db, Unknown) else f"revision {snapshot.db.revision}"
+            location = f"{snapshot.host}:{snapshot.path} (found)" if snapshot.found and snapshot.host else snapshot.path
+            if repeats.should_print(("snapshot", location), state):
+                self.screen.print(f"snapshot {location}: {state}")
+        return omitted
+
+    def _print_findings(self, omit: _Detail) -> list[str]:
+        complete = [finding for finding in self.verdict.findings if repeats.should_print(finding)]
+        if not self.explain:
+            complete = finding_groups.generalize_paths(self.survey, complete)
+        shown = complete
+        if _Detail.INFO_FINDINGS in omit:
+            shown = [finding for finding in shown if finding.level != "info" or finding_groups.is_essential(finding)]
+        if _Detail.DAMAGE_POSITIONS in omit:
+            shown = finding_groups.shorten(shown, only_damage=_Detail.WARNING_TEXT not in omit)
+        if shown:
+            self._separate(omit)
+            levels = list(finding_groups.LEVEL_STYLES)
+            finding_groups.print_findings(self.screen, sorted(shown, key=lambda finding: levels.index(finding.level)))
+        return [] if set(shown) == set(complete) else ["full findings"]
+
+    def _print_sources(self, omit: _Detail) -> list[str]:
+        verdict = self.verdict
+        shown: Sequence[Source] = verdict.sources
+        if verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS) or (verdict.start and not self.explain):
+            return []
+        if not repeats.should_print("sources", [(source.id, source.revision, source.loss) for source in shown]):
+            return []
+        if verdict.kind == model.UNDECIDED:
+            shown = source_list.without_redundant(shown) if _Detail.EXTRA_SOURCES in omit else shown
+        elif not self.explain:
+            shown = () if _Detail.EXTRA_SOURCES in omit else shown[:MAX_SOURCES]
+        reasons = _Detail.SOURCE_NOTES not in omit
+        if shown:
+            self._separate(omit)
+            source_list.print_sources(self.screen, self.survey, verdict, shown, reasons=reasons)
+        if not reasons and any(source_list.needs_reason(verdict, source) for source in shown):
+            return ["all source details"]
+        hidden = len(verdict.sources) - len(shown)
+        return [f"{hidden} {'more ' if shown else ''}source{'s' * (hidden > 1)}"] if hidden else []
+
+
+def _member_table(survey: Survey, *, wide: bool) -> Table:
+    columns = ["member", "state", ">WAL term/index", ">db revision", ">after replay", "files"]
+    result = new_table(*columns, *(("data dir", "member ID") if wide else ()))
+    for member in survey.members:
+        wal, replay = member.wal, member.replay
+        running = member.status or (member.known_process and member.known_process.running)
+        result.add_row(
+            member.name,
+            "running" if running else "unknown" if is_inaccessible(survey, member) else "stopped",
+            f"{wal.last_term}/{wal.last_index}" if wal else "-",
+            str(member.readable_db.revision) if member.readable_db else "-",
+            f"{'<= ' if replay.doubts else ''}{replay.revision}" if replay else "-",
+            _file_state(survey, member),
+            *((member.data_dir, f"{wal.member_id:x}" if wal else "?") if wide else ()),
+        )
+    return result
+
+
+def _file_state(survey: Survey, member: MemberEvidence) -> str:
+    if is_inaccessible(survey, member):
+        return "not read" if member.reachable else "unreachable"
+    problems = []
+    for name, file in (("WAL", member.wal), ("db", member.readable_db)):
+        if file is None:
+            problems.append(f"no {name}")
+        elif file.faults:
+            problems.append(f"{name} damaged")
+        elif isinstance(file, DbEvidence):
+            problems += [] if file.sound else ["db lacks revisions"]
+        elif file.end == SHORT_END:
+            problems.append("WAL truncated")
+    return ", ".join(problems) or "intact"
