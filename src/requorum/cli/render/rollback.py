@@ -33,7 +33,7 @@ def print_rollback(report: Rollback, host_args: Sequence[str]) -> None:
         )
     if report.fenced_by_hand:
         console.print_lines(
-            f"the fence that `requorum fence` set before the run was restored on {', '.join(report.fenced_by_hand)}"
+            f"the rollback restored the earlier manual fence on {', '.join(report.fenced_by_hand)}"
         )
         if not report.left:
             console.print_lines("to lift the fence, run:", f"  {shellwords.requorum('fence', '--lift', *host_args)}")
