@@ -5,7 +5,7 @@ import textwrap
 from requorum import errors
 
 TOPICS = {
-    "verdicts": "The meaning of each verdict and confidence level.",
+    "verdicts": "The meaning of each verdict, and how to read it.",
     "exit-codes": "The meaning of each exit code.",
     "inventory": "How to list hosts, accept warnings and define hooks.",
     "safety": "When requorum makes changes, and how to undo them.",
@@ -27,16 +27,28 @@ A verdict is the action that requorum recommends after reading the disks.
   undecided         The evidence is contradictory or incomplete. Keep every
                     disk. The verdict explains what you need to find out.
 
-Each verdict has a confidence level:
+The following lines appear below the verdict if they apply:
 
-  proven      Enough voters' WALs were read in full to account for every
+  summary:    The recommended action, or the state of the cluster.
+  loss:       The writes that a recovery would lose.
+  age:        When the db file to recover from was last modified.
+  refused:    Why requorum will not act on the verdict, and what to do about it.
+  blocked:    A problem to fix before you run the suggested command.
+  next:       The command to run next.
+
+One more line states how certain the verdict is, or why it was reached:
+
+  proven:     Enough voters' WALs were read in full to account for every
               acknowledged write, assuming that the disks kept all fsynced data.
-  probable    The files were only partly read. Pass --verify to read them in
+  probable:   The files were only partly read. Pass --verify to read them in
               full, as plan and recover always do.
-  unproven    The cluster may have acknowledged writes that no disk shows.
-  seen        The verdict reports the observed state and predicts nothing.
+  unproven:   The cluster may have acknowledged writes that no disk shows.
+  undecided:  Why requorum cannot recommend an action.
+  reason:     The basis of a verdict that only reports the observed state.
 
-The --explain option shows which of these rules decided the verdict:
+On a terminal, `requorum survey` omits details to fit one screen. Add --explain
+to see them, along with the letter and code of the rule that decided the
+verdict. The rules are:
 """
 
 _CODES = """
@@ -115,11 +127,15 @@ def text(topic: str) -> str:
     if topic == "verdicts":
         from requorum.verdict.rules import RULES
 
-        return "\n".join([_VERDICTS, *(_item(rule.letter, f"{rule.outcome}: {rule.why}") for rule in RULES)])
+        return "\n".join(
+            [_VERDICTS, *(_item(rule.letter, f"({rule.code}) {rule.outcome}: {rule.why}") for rule in RULES)]
+        )
     if topic == "exit-codes":
         return "\n".join([*(_item(str(code), meaning) for code, meaning in errors.exit_codes().items()), _CODES])
     return {"inventory": _INVENTORY, "safety": _SAFETY}[topic]
 
 
 def _item(label: str, description: str) -> str:
-    return textwrap.fill(description, 80, initial_indent=f"{label:>3}  ", subsequent_indent=" " * 5)
+    return textwrap.fill(
+        description, 80, initial_indent=f"{label:>3}  ", subsequent_indent=" " * 5, break_on_hyphens=False
+    )

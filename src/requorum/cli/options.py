@@ -77,7 +77,8 @@ def explain(func: F) -> F:
     return click.option(
         "--explain",
         is_flag=True,
-        help="Also show the rule that decided the verdict, the evidence for it, and every source.",
+        help="Show the rule that decided the verdict and the evidence for it. Also show any findings, recovery "
+        "sources and other details that are shortened or omitted by default.",
     )(func)
 
 

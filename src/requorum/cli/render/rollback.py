@@ -32,9 +32,7 @@ def print_rollback(report: Rollback, host_args: Sequence[str]) -> None:
             "once etcd is serving, restart all clients that log in with a password; their tokens are no longer valid"
         )
     if report.fenced_by_hand:
-        console.print_lines(
-            f"the rollback restored the earlier manual fence on {', '.join(report.fenced_by_hand)}"
-        )
+        console.print_lines(f"the rollback restored the earlier manual fence on {', '.join(report.fenced_by_hand)}")
         if not report.left:
             console.print_lines("to lift the fence, run:", f"  {shellwords.requorum('fence', '--lift', *host_args)}")
     if report.removed and not report.left:

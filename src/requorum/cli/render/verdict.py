@@ -121,7 +121,8 @@ class _VerdictPage:
             self.screen.print()
             for fact, letters in describe_facts(verdict.rule_code):
                 self.screen.item("- ", fact + (f" (excludes rule {', '.join(letters)})" if letters else ""))
-            for line in (f"rule {verdict.rule}: {rule_reason(verdict.rule_code)}", *verdict.proof):
+            rule = f"{verdict.rule} ({verdict.rule_code})" if verdict.rule_code else verdict.rule
+            for line in (f"rule {rule}: {rule_reason(verdict.rule_code)}", *verdict.proof):
                 self.screen.item("- ", line)
         elif (omitted or verdict.proof) and repeats.should_print("footer"):
             self._separate(omit)
