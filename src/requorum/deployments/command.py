@@ -1,7 +1,7 @@
-"""Extract etcd's command line from the command of a unit or container, which may wrap it in ``env`` or a shell.
+"""Extract etcd's command line from the command of a unit or container, which may wrap etcd in ``env`` or a shell.
 
-Any other wrapper is rejected and never executed. Paths inside a container are not host paths, and the effect of a
-script cannot be determined by reading it.
+Other wrappers are rejected without being run, because requorum cannot tell which settings and host paths etcd would
+use.
 """
 
 import os
@@ -22,7 +22,8 @@ _ETCD_IN_SCRIPT = re.compile(r"(?:^|[\s;&|({'\"`])(?:[\w./-]*/)?etcd(?:[-_]?v?[0
 _ASSIGNMENT = re.compile(r"([A-Za-z_][A-Za-z0-9_]*)=(.*)", re.DOTALL)
 _SHELL_SYNTAX = re.compile(r"[;&|<>()`$*?\[\]{}~!#\n]")
 DATA_DIRS_HINT = (
-    "find the data dirs on the hosts and run `requorum survey DIR DIR DIR`, then `requorum rebuild DIR DIR DIR -o FILE`"
+    "find each member's data dir on its host; inspect the data dirs with `requorum survey DIR DIR DIR`, then "
+    "build a snapshot from them with `requorum rebuild DIR DIR DIR -o FILE`"
 )
 _DIRECT_START_HINT = "start etcd directly, for example with `ExecStart=/path/to/etcd` and flags or an env file"
 
@@ -54,8 +55,9 @@ class Command:
         return bool(self.prefix or self.shell)
 
     def with_argv(self, argv: Sequence[str], overrides: Mapping[str, str] | None = None) -> list[str]:
-        """Return the full command line with etcd's ``argv`` replaced and its inline variables updated from
-        ``overrides``.
+        """Return the full command line, including the wrapper, with a new ``argv`` for etcd.
+
+        ``overrides`` gives new values for variables that the wrapper assigns.
         """
         prefix = [
             f"{match.group(1)}={(overrides or {})[match.group(1)]}"

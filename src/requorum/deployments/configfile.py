@@ -71,7 +71,7 @@ def _load(raw: bytes, path: str) -> Document:
 
 
 def _fold_case(key: str) -> str:
-    """Fold case as Go does, one character at a time."""
+    """Normalize a key for case-insensitive comparison, as Go's JSON decoder does."""
     return key.lower().replace("\u017f", "s")
 
 

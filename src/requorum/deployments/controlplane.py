@@ -22,12 +22,12 @@ COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 """The control plane components, in the order in which they are stopped and started."""
 READY_SECONDS = 120.0
 GRACE_SECONDS = processes.STOP_SECONDS / 2
-"""The time between SIGTERM and SIGKILL while etcd may be serving."""
+"""The seconds that a control plane process gets between SIGTERM and SIGKILL if etcd may still be serving."""
 GRACE_WITHOUT_ETCD = 0.5
-"""The seconds between SIGTERM and SIGKILL while etcd has no leader.
+"""The seconds that a control plane process gets between SIGTERM and SIGKILL if etcd has no leader.
 
-The API server then cannot finish a request or its own shutdown, which writes to etcd, so waiting only adds downtime. It
-keeps no local state. The controller manager and the scheduler exit immediately.
+A longer wait would only add downtime. The API server needs etcd to finish requests and to shut down gracefully, and has
+no local state to lose. The controller manager and the scheduler exit immediately.
 """
 
 
@@ -92,8 +92,8 @@ def stop(
 ) -> None:
     """Stop the pods' processes, killing any that outlive ``grace`` seconds. kubelet must already be stopped.
 
-    Also stop any process that runs one of ``programs``, in case its manifest was moved manually. If the container
-    runtime responds, wait until it reports that the containers are gone.
+    Also stop all processes that run one of ``programs``, because ``pods`` omits a pod whose manifest was moved
+    manually. If the container runtime responds, wait until it reports that the containers are gone.
     """
     command_lines = [component.command for pod in pods if (component := _read_component(host, Path(pod.manifest)))]
     host.call(processes.stop_processes, command_lines, programs, grace)

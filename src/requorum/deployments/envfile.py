@@ -98,7 +98,10 @@ def line_numbers(text: str) -> dict[str, int]:
 
 
 def ambiguous_line(text: str) -> int:
-    """Return the line number of a comment whose trailing backslash changes the result before systemd 254, or 0."""
+    """Return the line number of a comment that makes the file's variables depend on the systemd version, or 0.
+
+    Before systemd 254, a comment that ends in a backslash continues on the next line.
+    """
     if not re.search(r"\\[\r\n]", text) or _effective_assignments(text) == _effective_assignments(
         text, _STATEMENT_BEFORE_254
     ):

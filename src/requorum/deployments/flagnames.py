@@ -146,7 +146,7 @@ def known_in(flag: str) -> tuple[str, ...]:
 
 
 def added_in(flag: str) -> tuple[str, ...]:
-    """Return the patch releases that added a flag to their minor version."""
+    """Return the etcd patch releases that introduced a flag partway through a minor release series."""
     return tuple(release for release, flags in _ADDED_IN.items() if flag in flags.split())
 
 

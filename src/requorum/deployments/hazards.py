@@ -159,8 +159,8 @@ def _no_fsync_hazard(setting: Setting) -> Hazard:
         kind="unsafe-no-fsync",
         setting=setting.spelled,
         where=setting.where,
-        effect="etcd acknowledges writes before they reach the disk, so a power failure can drop them from the "
-        "WAL without a trace",
+        effect="etcd acknowledges writes before they reach the disk, so a power failure can lose acknowledged "
+        "writes and leave no sign of the loss in the WAL",
         remedy="remove the setting before you rely on this cluster again",
         level="danger",
     )
@@ -173,8 +173,8 @@ def _v2_store_hazard(setting: Setting) -> Hazard:
         where=setting.where,
         effect="clients can write to the legacy v2 store, but a rebuild restores only v3 data (v2 data is in "
         "the .snap files and the WAL, not in the db)",
-        remedy="check for v2 data first with `ETCDCTL_API=2 etcdctl ls -r` on a copy, or with "
-        "`etcdutl check v2store` (etcd 3.5)",
+        remedy="before a rebuild, check for v2 data with `etcdutl check v2store` (etcd 3.5), or run "
+        "`ETCDCTL_API=2 etcdctl ls -r` against an etcd started on a copy of the data dir",
         level="warning",
     )
 
@@ -196,7 +196,7 @@ def _shadowed_variable_hazard(variable: Setting, flag: Setting) -> Hazard:
 def from_environment(
     environment: Mapping[str, str], locations: Mapping[str, str], default_location: str
 ) -> list[SettingValue]:
-    """Return the settings that ETCD_* variables define, each with its location or else ``default_location``."""
+    """Return the settings that ETCD_* variables define. A variable not in ``locations`` gets ``default_location``."""
     return [
         from_variable(name, value, locations.get(name) or default_location)
         for name, value in environment.items()

@@ -1,4 +1,4 @@
-"""Read and rewrite configuration files on a host, within the size limit (docs/reference/deployments.md)."""
+"""Read and rewrite configuration files on a host. Files larger than :data:`MAX_BYTES` are rejected."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -11,14 +11,14 @@ MAX_BYTES = 1 << 20
 
 
 class OverLimit(UsageError):
-    """Raised when a file exceeds one of requorum's limits. The program that owns the file may still accept it."""
+    """Raised when a file is too large or complex for requorum, although etcd, kubelet or systemd may accept it."""
 
     def __init__(self, location: str, problem: str) -> None:
         super().__init__(f"{location}: {problem}", hint="check that this is the right file, or make it smaller")
 
 
 def read(host: Connection, path: Path | str) -> bytes:
-    """Read a file from a host. Raise OSError on failure, or OverLimit after reading one byte more than the limit."""
+    """Read a file from a host. Raise OSError on failure, or OverLimit if the file exceeds :data:`MAX_BYTES`."""
     raw = host.call(files.read_head, Path(path), MAX_BYTES + 1)
     check_size(raw, str(path))
     return raw
@@ -32,7 +32,7 @@ def rewrite(host: Connection, path: Path | str, run: str, change: Callable[[byte
 
 
 def check_size(raw: bytes, path: str) -> None:
-    """Raise OverLimit if ``raw`` is too large."""
+    """Raise OverLimit if ``raw`` exceeds :data:`MAX_BYTES`."""
     if len(raw) > MAX_BYTES:
         raise OverLimit(path, f"the file exceeds the size limit of {MAX_BYTES >> 20} MiB")
 

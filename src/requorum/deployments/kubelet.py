@@ -116,7 +116,7 @@ def disk_pressure(host: Connection, planned_bytes: Mapping[str, int]) -> str:
         watched = {signal: _file_system(host, directory) for signal, directory in directories.items()}
         by_device = {_file_system(host, directory).device: size for directory, size in planned_bytes.items()}
     except (commands.ProgramError, IndexError, ValueError) as err:
-        return f"kubelet may be low on disk space; the check with `df` failed ({err})"
+        return f"cannot check whether kubelet has enough disk space: `df` gave no usable result ({err})"
     return thresholds.describe_crossed(kubelet.thresholds, watched, by_device)
 
 
@@ -140,10 +140,10 @@ def is_running(host: Connection) -> bool:
 
 
 def unfence(host: Connection, manifest: Path, fenced_by: str) -> None:
-    """Lift the kubelet fences that belong to this pod's cluster.
+    """Lift the fences on kubelet, except those that belong to a run on another etcd cluster.
 
-    These are ``fenced_by`` and the fences of shutdowns, startups and runs that fenced or changed ``manifest``. If a run
-    on another cluster has also fenced kubelet, kubelet stays stopped until that run ends.
+    A fence is lifted if its run is ``fenced_by``, is a shutdown or startup, or has fenced or changed ``manifest``. Any
+    other fence keeps kubelet stopped until the run that owns the fence ends.
     """
     (unit,) = host.call(systemd.show_units, [UNIT])
     foreign = _foreign_fences(host, unit, manifest, fenced_by)
@@ -209,7 +209,10 @@ def _expand_wildcards(host: Connection, pattern: Path) -> list[Path]:
 
 
 def _read_config(host: Connection, flags: Mapping[str, str], cwd: str) -> dict[str, Any]:
-    """Read the config files named by kubelet's flags. Default to kubeadm's file, since a wrapper may hide the flags."""
+    """Read the config files that kubelet's flags specify.
+
+    Without such flags, read kubeadm's default config file, because a wrapper script may be passing it to kubelet.
+    """
     drop_ins = flags.get("config-dir", "")
     path = flags.get("config", "" if drop_ins else CONFIG)
     if path and not host.call(files.check_exists, Path(cwd, path)):

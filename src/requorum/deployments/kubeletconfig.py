@@ -75,8 +75,8 @@ def _check_drop_in(patch: document.Document, main: Mapping[str, Any]) -> None:
         name = spellings.get(key.lower())
         if name and (key != name or (name in main and type(node.value) is not type(main[name]))):
             raise AmbiguousDropIn(
-                f"{patch.path}:{node.line}: the effect of this key depends on the kubelet version; spell it as "
-                f"{name} and give it a valid value"
+                f"{patch.path}:{node.line}: kubelet versions interpret this setting differently; spell the key "
+                f"exactly as {name}, and give it a non-null value of the correct type"
             )
 
 

@@ -88,8 +88,8 @@ class PodSummary:
 def detect_etcd(raw: bytes, path: str) -> PodSummary | None:
     """Return a summary of the pod if the manifest appears to start etcd, otherwise None.
 
-    Unlike :func:`read`, this also recognizes unsupported ways of starting etcd. Raise OverLimit if the file exceeds a
-    limit.
+    Unlike :func:`read`, this also recognizes unsupported ways of starting etcd. Raise OverLimit if the file is too
+    large or too deeply nested.
     """
     try:
         data = _load(raw, path)
@@ -175,7 +175,7 @@ def read(raw: bytes, path: str, node: Node | None = None) -> EtcdPod | None:
 
 
 class _Locations:
-    """A lookup of the file and line of the etcd container's flags and variables."""
+    """An index of the manifest lines that define the etcd container's flags and variables."""
 
     def __init__(self, parsed: document.Document, index: int, etcd_command: Command) -> None:
         container = parsed.root.value["spec"].items_of("containers")[index]
@@ -184,7 +184,6 @@ class _Locations:
         self._parsed, self._command = parsed, etcd_command
 
     def locate_flag(self, flag: settings.Flag) -> str:
-        """Return the file and line of a flag."""
         if self._command.shell:
             return self._search(rf"--?{re.escape(flag.name)}(?![\w-])")
         return f"{self._parsed.path}:{self._words[len(self._command.prefix) + flag.position].line}"
@@ -310,7 +309,6 @@ def _argv(container: Mapping[str, Any], path: str) -> list[str]:
 
 
 def _host_paths(pod: Mapping[str, Any], path: str) -> dict[str, str]:
-    """Return the paths of the pod's hostPath volumes, keyed by volume name."""
     return {
         str(item.get("name")): str(_require_mapping(item["hostPath"], path, "a hostPath").get("path") or "")
         for item in _mapping_list(pod, "volumes", path)
@@ -343,7 +341,8 @@ def _host_path(container_path: str, mounts: Mapping[str, str], path: str) -> str
     if not matching:
         raise RequorumError(
             f"{path}: {container_path} is not on a hostPath volume",
-            hint="data that etcd writes to this path is lost when the container is removed",
+            hint="mount a hostPath volume at this path; otherwise etcd's files there are lost when the "
+            "container is removed",
         )
     mount = max(matching, key=len)
     return os.path.normpath(mounts[mount] + "/" + normalized[len(mount.rstrip("/")) :].lstrip("/"))

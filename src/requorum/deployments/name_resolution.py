@@ -50,7 +50,7 @@ def nonlocal_listen_addresses(host: Connection, config: MemberConfig) -> list[st
 
 
 def _listens_at(config: MemberConfig, name: str) -> bool:
-    """Return whether etcd may accept peer connections at ``name``. Assume so if a DNS lookup would be needed."""
+    """Return whether etcd may accept peer connections at ``name``. Return True if only a DNS lookup could tell."""
     try:
         bound = [ip_address(_host_and_port(url)[0]) for url in config.listen_peer_urls]
         return not bound or any(address.is_unspecified or address == ip_address(name) for address in bound)
@@ -68,10 +68,7 @@ def _host_and_port(url: str) -> tuple[str, int]:
 
 
 def resolution_problem(host: Connection, config: MemberConfig) -> str:
-    """Return a message if a host name in the member's own URLs does not resolve, or an empty string.
-
-    Each peer's name is checked on that peer's host.
-    """
+    """Return a message if the member's host cannot resolve a name in the member's own URLs, or an empty string."""
     names = net.host_names([*config.peer_urls, config.endpoint])
     failed = host.call(net.find_unresolvable, list(names)) if names else ()
     return f"{host.name} cannot resolve {', '.join(failed)}" if failed else ""

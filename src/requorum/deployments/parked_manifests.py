@@ -18,7 +18,7 @@ from requorum.hosts.system import files
 
 _FENCED = ".fenced-"
 _RELEASED = "nobody"
-"""The placeholder run name for a manifest that was released but is not yet back in the manifest directory."""
+"""The placeholder run name in a parked manifest's file name after a run has lifted its fence."""
 
 
 def parking_dir(manifests: Path) -> Path:
@@ -139,10 +139,10 @@ def release(host: Connection, manifest: Path, run: str) -> None:
 
 
 def _restore_if_unfenced(host: Connection, manifest: Path) -> None:
-    """Move a released manifest back into the manifest directory if no run fences it anymore.
+    """Move a parked manifest back into the manifest directory once every run has lifted its fence.
 
-    This is safe for concurrent runs. Each removes its own link first, so the last one always sees that no fences
-    remain.
+    Concurrent runs cannot leave the manifest parked. Each run removes its own fence before calling this function, so
+    the last caller sees that no fences remain.
     """
     released = fenced_path(manifest, _RELEASED)
     if not host.call(files.check_exists, released) or fences(host, manifest):
@@ -155,7 +155,7 @@ def _restore_if_unfenced(host: Connection, manifest: Path) -> None:
 
 
 def transfer_fence(host: Connection, manifest: Path, run: str, holder: str) -> None:
-    """Transfer the original manifest from ``run`` to the fence of ``holder``, without exposing it to kubelet."""
+    """Undo the edits that ``run`` made to a manifest, but keep the manifest fenced under the run name ``holder``."""
     if host.call(files.check_exists, manifest):
         fence(host, manifest, run)
     original, fenced, target = original_path(manifest, run), fenced_path(manifest, run), fenced_path(manifest, holder)

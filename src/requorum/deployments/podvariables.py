@@ -102,7 +102,7 @@ def _resolve_value_from(source: Any, metadata: Mapping[str, Any], node: Node, ea
     field_ref = source.get("fieldRef") if isinstance(source, dict) else None
     if not isinstance(field_ref, dict):
         kind = next(iter(source), "valueFrom") if isinstance(source, dict) else "valueFrom"
-        return "", f"whose value ({kind}) is not in the manifest"
+        return "", f"whose value comes from outside the manifest ({kind})"
     field_path = str(field_ref.get("fieldPath", ""))
     labels = _SUBSCRIPT.fullmatch(field_path)
     if labels:

@@ -19,7 +19,7 @@ from requorum.hosts.system import commands, systemd
 
 TIMER = "requorum-kubelet-back"
 RESTART_MINUTES = 35
-"""The delay before the safety timer restarts kubelet. It is longer than the timeout of one defragmentation."""
+"""The minutes until a systemd timer restarts a paused kubelet. This exceeds the timeout of one defragmentation."""
 _PROBE = re.compile(rb"^[^#\n]*\blivenessProbe\b", re.MULTILINE)
 _ALARM_SENSITIVE_PROBE = re.compile(rb"""^[^#\n]*\bpath["']?: *["']?/health(?!\S*exclude=NOSPACE)""", re.MULTILINE)
 
@@ -42,9 +42,9 @@ def _manifest_matches(host: Connection, deployment: Deployment, pattern: re.Patt
 
 
 def pause_for_defragmentation(host: Connection, deployment: Deployment) -> contextlib.AbstractContextManager[None]:
-    """Return a context manager that pauses kubelet if it probes this member.
+    """Return a context manager that stops kubelet temporarily if the member has a liveness probe.
 
-    A kubelet that was stopped for another reason stays stopped.
+    If kubelet was already stopped for another reason, it is not started afterward.
     """
     if not has_liveness_probe(host, deployment):
         return contextlib.nullcontext()
@@ -80,5 +80,5 @@ def pause_kubelet(host: Connection) -> Iterator[None]:
 
 
 def cancel_timer(host: Connection) -> None:
-    """Cancel the restart timer, which also prevents :func:`pause_kubelet` from restarting kubelet."""
+    """Cancel the timer that would restart kubelet. An active :func:`pause_kubelet` then leaves kubelet stopped."""
     machine.output_or_empty(host, "systemctl", "stop", f"{TIMER}.timer")

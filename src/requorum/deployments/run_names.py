@@ -15,6 +15,7 @@ def is_power_run(run: str) -> bool:
 def held_by(fence: str) -> str:
     """Return the run whose partial rollback left this fence, or an empty string for any other fence.
 
-    A member under such a fence must not start with its cluster id: see :mod:`requorum.run.engine.strays`.
+    Such a fence keeps a rolled-back member stopped, because it could silently diverge from a member that has not been
+    rolled back. See :mod:`requorum.run.engine.strays`.
     """
     return fence.removesuffix(HELD) if fence.endswith(HELD) else ""

@@ -61,7 +61,7 @@ def parse_flags(argv: Sequence[str]) -> list[Flag]:
     """Parse a command line as Go's flag package does, and return the flags in order.
 
     Both ``--name=value`` and ``--name value`` are accepted, with one or two dashes. A boolean flag never consumes the
-    next argument. An unknown flag consumes it unless it is also a flag.
+    next argument. An unknown flag takes the next argument as its value, unless that argument looks like a flag.
     """
     flags: list[Flag] = []
     position = 1

@@ -28,8 +28,9 @@ class Threshold:
     action: str
 
     def free_bytes(self, size: int) -> float:
-        """Return the threshold in bytes for a file system of ``size`` bytes, or 0 if it is disabled (100%) or
-        unparsable.
+        """Return the threshold in bytes for a file system of ``size`` bytes.
+
+        Return 0 if the threshold is invalid or is "100%", which kubelet treats as disabled.
         """
         match = _QUANTITY.fullmatch(self.free)
         if match is None or self.free == "100%":

@@ -88,7 +88,7 @@ class DeploymentInfo(Protocol):
 
     @property
     def sealed_by(self) -> str:
-        """The container runtime's socket if binaries cannot be extracted from its images, otherwise an empty string."""
+        """The container runtime's socket if requorum cannot extract binaries with that runtime, or an empty string."""
 
     @property
     def version(self) -> str:

@@ -6,7 +6,7 @@ from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, Vau
 from requorum.inventory.hooks import ANSIBLE_VARIABLE
 
 _MAX_DEPTH = 3
-"""The nesting depth of a valid value: the list of hooks, each hook's mapping, and its command list."""
+"""The maximum nesting depth of ``requorum_after_recovery``: the hook list, a hook, and the hook's command list."""
 
 
 def read_variable(inventory: AnsibleInventory) -> object:
@@ -27,7 +27,8 @@ def read_variable(inventory: AnsibleInventory) -> object:
         elif value != expected:
             raise UsageError(
                 f"{inventory.path}: {ANSIBLE_VARIABLE} differs between {first_host} and {host.name}",
-                hint="set the variable once in group_vars/all, and use run_on to select the host",
+                hint="define the variable only in group_vars/all, and use each hook's `run_on` key to choose "
+                "where the hook runs",
             )
     return expected
 

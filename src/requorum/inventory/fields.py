@@ -1,4 +1,4 @@
-"""Check the types of inventory values. Each error carries the keys that lead to the value."""
+"""Check the types of inventory values. Each error includes the value's key path, such as ``hosts.node1.port``."""
 
 import contextlib
 import difflib
@@ -22,7 +22,7 @@ class Unquoted(str):
 
 
 class Invalid(Exception):
-    """An inventory value is invalid. ``keys`` is the path to the value."""
+    """Raised for an invalid inventory value. ``keys`` is the value's key path in the inventory."""
 
     def __init__(self, keys: Keys, problem: str, hint: str = "") -> None:
         super().__init__(f"{describe(keys)}: {problem}" if keys else problem)
@@ -31,11 +31,11 @@ class Invalid(Exception):
 
 
 class WrongType(Invalid):
-    """The value has the wrong type."""
+    """Raised for an inventory value of the wrong type."""
 
 
 def describe(keys: Keys) -> str:
-    """Format keys as ``hosts.node1.port`` or ``after_recovery, entry 2, timeout``."""
+    """Format a key path for a message, as in ``hosts.node1.port`` or ``after_recovery, entry 2, timeout``."""
     text, separator = "", ""
     for key in keys:
         if isinstance(key, int):

@@ -49,7 +49,10 @@ def open_inventory(
     if cluster:
         return inventory if cluster == inventory.cluster else native.select_cluster(inventory, cluster)
     cluster_notes = tuple(
-        (f"these hosts also run the {name} cluster, which is not included; use `--cluster {quote(name)}` to select it")
+        (
+            f"these hosts also run the etcd cluster {name}, which is not selected; use `--cluster {quote(name)}` to "
+            "select it"
+        )
         for name in inventory.others
     )
     return replace(inventory, notes=(*inventory.notes, *cluster_notes))
@@ -149,7 +152,7 @@ def _from_ansible(path: Path, login_vars: Mapping[str, str]) -> Inventory:
 
 
 def _check_names(host: KubesprayHost) -> None:
-    """Raise Invalid for a name that cannot be printed or passed to ssh."""
+    """Raise Invalid if a host's name, member name or connection settings contain control characters."""
     names = {
         "inventory_hostname": host.name,
         "etcd_member_name": host.etcd_member_name,

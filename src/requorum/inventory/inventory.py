@@ -59,7 +59,7 @@ class Host:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Accepted:
-    """A ``requorum check`` warning that the operator has accepted, with the ISO date and reason of that decision."""
+    """A ``requorum check`` warning that the operator has accepted, with the date (YYYY-MM-DD) and their reason."""
 
     name: str
     date: str
@@ -170,13 +170,13 @@ def parse_accepted(accepted: Field) -> tuple[Accepted, ...]:
         except ValueError as err:
             raise entry["date"].invalid("expected a date in the form YYYY-MM-DD") from err
         if not reason:
-            raise entry.invalid("a reason is required")
+            raise entry.invalid("an accepted warning must have a `reason`")
         warnings.append(Accepted(name=name, date=str(date), reason=reason))
     return tuple(warnings)
 
 
 def invalid_accepted_note(problem: str) -> str:
-    """Return the note that reports an invalid ``accepted`` entry. Such a mistake does not block a recovery."""
+    """Return the note for an invalid ``accepted`` entry. It is not an error, so that it cannot block a recovery."""
     return f"the list of accepted warnings is ignored: {problem}; {_ACCEPTED_EXAMPLE}"
 
 

@@ -35,7 +35,7 @@ SECRET_VARIABLES = {
 SSH_ARGUMENTS = ("ansible_ssh_args", "ansible_ssh_common_args", "ansible_ssh_extra_args")
 BASTION = "bastion"
 PROXY_OPTION = re.compile(r"-[JF]|(-o)?\s*(?i:Proxy(Jump|Command))\b")
-"""A pattern for ssh arguments that set their own route to a host: -J, -F, ProxyJump and ProxyCommand."""
+"""A pattern for the ssh options that can specify a jump host or proxy: -J, -F, ProxyJump and ProxyCommand."""
 NO_DEFAULTS: Mapping[str, str] = {}
 TRUE = ("true", "yes", "on", "1", "y", "t")
 
@@ -44,10 +44,10 @@ TRUE = ("true", "yes", "on", "1", "y", "t")
 class KubesprayHost:
     """A host in a Kubespray inventory. Unset strings are empty, and an unset ``port`` is 0.
 
-    - ``become``: the inventory's setting. Most Kubespray users pass ``-b`` on the command line instead.
+    - ``become``: the value of ``ansible_become``. Most Kubespray users leave it unset and pass ``-b`` to Ansible.
     - ``ssh_arguments``: extra ssh arguments, in the order in which Ansible passes them.
     - ``bastion``: the jump host that Kubespray connects through.
-    - ``notes``: messages about values that only Ansible can evaluate, and about passwords, which are not kept.
+    - ``notes``: messages about ignored variables, such as passwords and templates that only Ansible can evaluate.
     """
 
     name: str
@@ -91,7 +91,7 @@ def kubespray_hosts(
 
 
 def _with_bastion(bastion: KubesprayHost, host: KubesprayHost) -> KubesprayHost:
-    """Route a host through the bastion, unless it is the bastion, is local, or sets its own route in ssh arguments."""
+    """Set the bastion as a host's jump host, unless the host is the bastion, is local, or has its own proxy options."""
     if host.name == bastion.name or host.connection == "local" or any(map(PROXY_OPTION.match, host.ssh_arguments)):
         return host
     key = bastion.private_key_file or host.private_key_file
@@ -154,13 +154,16 @@ class _VariableReader:
         raw = self.host.variables.get(name)
         value = evaluate(raw, self.host)
         if value is None and raw is not None:
-            self.notes.append(f"{name} is encrypted or a complex template; requorum assumes that it is false")
+            self.notes.append(
+                f"{name} is assumed to be false, because its value is encrypted or is a template that requorum "
+                "cannot evaluate"
+            )
         if not value or value == "False":
             return False
         if isinstance(value, str) and value.lower() not in TRUE:
             self.notes.append(
-                f"{name} is the string {value[:80]!r}. requorum reads it as false, but Kubespray may have read it as true; "
-                "check the hosts, then write True or False"
+                f"{name} is the string {value[:80]!r}, which requorum reads as false but Kubespray may have "
+                "read as true; set the variable to True or False to match what is deployed on the hosts"
             )
             return False
         return True

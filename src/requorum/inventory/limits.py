@@ -26,7 +26,7 @@ class Budget:
     spent: int = 0
 
     def spend(self, count: int) -> None:
-        """Add ``count`` to the total, and raise OverLimit if it exceeds the limit. Call this before doing the work."""
+        """Add ``count`` items to the total before they are processed. Raise OverLimit if the total exceeds the limit."""
         self.spent += count
         self.limit.check(self.spent)
 

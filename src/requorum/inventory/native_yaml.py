@@ -23,7 +23,7 @@ _TAGS = ("", *(CORE + name for name in ("map", "seq", "str", "int", "float", "bo
 
 
 def parse(text: str) -> Node | None:
-    """Parse YAML text, or raise Malformed. The slow YAML 1.2 parser is used only for syntax that libyaml lacks."""
+    """Parse YAML text with libyaml, falling back to a slower parser for YAML 1.2 syntax. Raises Malformed."""
     if len(text) > _MAX_SLOW_CHARACTERS:
         return yaml_tree.parse(text)
     try:

@@ -18,7 +18,8 @@ def require_trusted(path: Path) -> None:
     """Raise Refused if a user other than the operator or root could have written the inventory file."""
     if reason := distrust_reason(path):
         raise Refused(
-            f"./{path.name} was not loaded automatically: {reason}, and an inventory can run commands on this machine",
+            f"./{path.name} was not loaded automatically: {reason}; an untrusted inventory can run commands "
+            "on this machine",
             code="inventory-not-trusted",
             changed="nothing was changed",
             hint=f"review the file; if you trust it, pass it explicitly with `-i {quote(path.name)}`",
@@ -32,7 +33,6 @@ def distrust_reason(path: Path) -> str:
 
 
 def _permission_problem(path: Path) -> str:
-    """Return the ownership or permission problem that lets another user write to ``path``, or an empty string."""
     info = path.stat()
     if info.st_uid not in _trusted_uids():
         return f"is owned by {_user_name(info.st_uid)}"

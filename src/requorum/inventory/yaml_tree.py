@@ -1,6 +1,7 @@
-"""Parse YAML into a tree that keeps each scalar's text and line.
+"""Parse YAML into a tree that keeps each scalar's text and line number.
 
-The tree is built from parser events so that limits apply while parsing. PyYAML's own composer recurses in C without a bound.
+The tree is built from parser events, so that size and depth limits apply during parsing. PyYAML's own tree builder has
+no depth limit and could overflow the C stack.
 """
 
 from collections.abc import Iterator
@@ -116,7 +117,7 @@ class _Composer:
         return root
 
     def node(self, event: Any, depth: int) -> tuple[Node, int]:
-        """Return the node that starts with ``event``, and its height."""
+        """Return the node that starts with ``event``, and the number of nesting levels in the node."""
         kind, line, anchor = type(event).__name__, event.start_mark.line + 1, event.anchor
         if kind == "AliasEvent":
             return self.alias(anchor, line, depth)
@@ -158,7 +159,7 @@ class _Composer:
             raise Malformed(f"invalid YAML: the alias *{anchor} has no anchor", line)
         target = self.anchors[anchor]
         if target is None:
-            raise OverLimit(f"the alias *{anchor} contains itself", line)
+            raise OverLimit(f"the alias *{anchor} refers to a value that contains the alias itself", line)
         node, height, values = target
         if depth + height > MAX_DEPTH:
             raise OverLimit(TOO_DEEP, line)

@@ -84,7 +84,8 @@ def _build_deployment(
     user = (run.last("user") or str(image.get("User") or "")).partition(":")[0] or "root"
     if user != "root" and not user.isdigit():
         raise RequorumError(
-            f"{location}: the container's user {user} can only be resolved inside the image",
+            f"{location}: the container runs as user {user}, and requorum cannot look up that name's user ID in "
+            "the image",
             hint=f"pass the numeric user ID to `{engine} run --user`",
         )
     entrypoint = [run.last("entrypoint")] if run.all("entrypoint") else list(image.get("Entrypoint") or ())

@@ -3,8 +3,9 @@
 The systemd driver fences and starts the unit and reads its logs. Settings are changed in etcd's config file, the
 container's env file or its command line.
 
-Every stop also removes the container, because the engine could restart it despite the fence. This is safe: the unit
-creates a new container, and discovery rejects any setup that stores etcd's files in the container's own file system.
+Stopping the member also removes its container, which the engine could otherwise restart despite the fence. The unit
+creates a new container at the next start. No data is lost, because requorum accepts only containers that store etcd's
+files on the host.
 """
 
 import contextlib
@@ -115,19 +116,22 @@ def clear_temporary_settings(host: Connection, deployment: ContainerDeployment) 
 
 
 def restore_config(host: Connection, deployment: ContainerDeployment, run: str, holder: str = "") -> None:
-    """Restore the original configuration, then lift the fence or transfer it to ``holder``. Do not start the unit."""
+    """Restore the original configuration and lift the fence, without starting the unit.
+
+    If ``holder`` is given, keep the unit fenced under that run name instead.
+    """
     systemd.restore_config(host, deployment.service, run, holder)
 
 
 def stop(host: Connection, deployment: ContainerDeployment, directories: Sequence[Path]) -> tuple[int, ...]:
-    """Stop the unit and its container, then stop any other etcd that uses ``directories`` and return those PIDs."""
+    """Stop the unit, its container and any stray etcd that uses ``directories``. Return the PIDs of stray processes."""
     host.call(system_systemd.stop, deployment.service.unit)
     restarts.remove_container(host, deployment.run)
     return host.call(processes.stop_holders, list(directories))
 
 
 def start(host: Connection, deployment: ContainerDeployment, etcd: Path) -> None:
-    """Start the unit. First remove any container left by a power failure, because its name would conflict."""
+    """Start the unit, after removing any leftover container whose name would conflict with the new one."""
     restarts.remove_container(host, deployment.run)
     systemd.start(host, deployment.service, etcd)
 
@@ -153,7 +157,7 @@ def failure_reason(host: Connection, deployment: ContainerDeployment, directorie
 
 
 def supervisor_problem(_: Connection, __: ContainerDeployment) -> str:
-    """Return an empty string, because systemd reports a unit's problems in its own journal."""
+    """Return an empty string. Containers need no separate supervisor check, because the unit's journal shows failures."""
     return ""
 
 

@@ -123,8 +123,8 @@ def _validate(run: RunCommand, location: str) -> RunCommand:
         )
     if run.last("restart") not in ("", "no") and not run.last("name"):
         raise RequorumError(
-            f"{location}: {engine} restarts the container automatically, and requorum cannot stop it because it "
-            "has no name",
+            f"{location}: the container has no name, so requorum cannot prevent {engine} from restarting it "
+            "automatically",
             hint=f"name the container with `{engine} run --name etcd`",
         )
     return run
@@ -169,8 +169,8 @@ def host_path(path: str, mounted: Sequence[tuple[str, str]], location: str) -> s
     matching = [mount for mount in mounted if f"{path}/".startswith(f"{mount[0].rstrip('/')}/")]
     if not matching:
         raise RequorumError(
-            f"{location}: {path} is not mounted from the host, so it is lost when the container is removed",
-            hint="mount a host directory at that path",
+            f"{location}: {path} is not mounted from the host, so its contents are lost when the container is removed",
+            hint="mount a host directory at that path in the container",
         )
     target, source = max(matching, key=lambda mount: len(mount[0]))
     return posixpath.normpath(f"{source}/{path[len(target) :]}")

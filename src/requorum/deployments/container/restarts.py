@@ -25,7 +25,10 @@ _INSPECT_FORMAT = "{{.HostConfig.RestartPolicy.Name}}\t{{.Name}}{{range .Mounts}
 
 
 def refuse_socket_activation(host: Connection, engine: str, location: str) -> None:
-    """Raise RequorumError if docker is stopped and a query would start it, and its containers, by socket activation."""
+    """Raise RequorumError if a ``docker`` command would start the stopped Docker daemon by socket activation.
+
+    The daemon could then restart the etcd container.
+    """
     if engine != "docker":
         return
     argv = ["systemctl", "show", "--property=SubState", "--property=Job", "docker.socket", "docker.service"]
@@ -70,15 +73,15 @@ def remove_container(host: Connection, run: RunCommand) -> None:
         if "no such container" not in err.detail.lower():
             raise RequorumError(
                 f"{host.name}: cannot remove container {name}: {err}",
-                hint="start the container engine or remove the container manually; otherwise "
-                f"{os.path.basename(engine[0])} may restart it",
+                hint=f"{os.path.basename(engine[0])} may restart the container until it is removed; start the "
+                "container engine if it is down, or remove the container manually",
             ) from err
 
 
 def refuse_restartable_containers(host: Connection, run: RunCommand, directories: Sequence[Path]) -> None:
     """Raise RequorumError if the engine may automatically restart a container that can write to ``directories``.
 
-    A manually created container has no process between restart attempts, so a process check would miss it.
+    Looking for running processes is not enough, because a container in a restart loop has none between attempts.
     """
     engine = os.path.basename(run.engine[0])
     for line in _list_containers(host, run) if engine in _BOOT_POLICIES else ():

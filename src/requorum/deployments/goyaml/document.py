@@ -24,7 +24,7 @@ MAX_DEPTH = 100
 MAX_VALUES = 50_000
 """The maximum number of values after expanding aliases. A few lines of nested aliases could otherwise exhaust memory."""
 _CACHED_FILES = 64
-"""The size of the parse cache, enough for seven hosts. A recovery reads the same manifests about a hundred times."""
+"""The number of parsed files to cache, enough for seven hosts. A recovery rereads manifests about a hundred times."""
 _ENCODINGS = {codecs.BOM_UTF8: "utf-8", codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
 
 

@@ -25,8 +25,8 @@ class _Splice(NamedTuple):
 def edit(document: Document, wanted: Any) -> bytes:
     """Return the file's bytes, edited so that the document's value equals ``wanted``.
 
-    The result is verified by parsing it again. If an unusual layout prevents a minimal edit, the whole value is written
-    as JSON, which is valid YAML. That drops the comments, but the original file is kept and the recovery can continue.
+    The result is verified by parsing it again. If an unusual layout prevents a minimal edit, the document is rewritten
+    as JSON, which is valid YAML. Comments are then lost, which is acceptable because callers keep the original file.
     """
     with contextlib.suppress(RequorumError):
         detached = _detach_aliases(document, wanted)

@@ -1,4 +1,4 @@
-"""Parser events for YAML and JSON. go-yaml's scanner is a port of an early libyaml, so libyaml does nearly all the work."""
+"""Turn YAML and JSON text into parser events. YAML is parsed with libyaml, from which go-yaml's scanner was ported."""
 
 import io
 import itertools
@@ -18,14 +18,17 @@ _MAX_RESTARTS = 20
 
 
 class _Chunks(io.BytesIO):
-    """A stream that uses go-yaml's read size, so that invalid bytes far past the first document are likewise ignored."""
+    """A byte stream that is read in chunks of the same size as go-yaml's input buffer.
+
+    This makes libyaml stop reading where go-yaml does, so both ignore invalid bytes far past the first document.
+    """
 
     def read(self, _: int | None = -1, /) -> bytes:
         return super().read(_GO_BUFFER)
 
 
 def json_events(text: str) -> Iterator[Any]:
-    """Yield JSON as parser events. libyaml rejects some valid JSON, such as surrogate pairs."""
+    """Yield YAML parser events for JSON text. libyaml is not used, because it rejects JSON's surrogate pairs."""
     json.loads(text)
     for match in _JSON_TOKEN.finditer(text):
         lexeme = match[0]
@@ -41,8 +44,9 @@ def json_events(text: str) -> Iterator[Any]:
 
 
 def yaml_events(text: str) -> Iterator[Any]:
-    """Yield the parser events for ``text``. Raise YAMLError for invalid YAML, including two forms that only go-yaml
-    rejects.
+    """Yield the parser events for ``text``. Raise YAMLError for invalid YAML.
+
+    Like go-yaml, also reject an escaped slash, and an unquoted value with a ``?`` inside brackets or braces.
     """
     flow = [False]
     for event in _libyaml_events(text):
@@ -70,10 +74,7 @@ def _adjust_scalar(event: Any, text: str, *, in_flow: bool) -> None:
 
 
 def _libyaml_events(text: str) -> Iterator[Any]:
-    """Yield libyaml's events for ``text``, tolerating escaped apostrophes as go-yaml does.
-
-    libyaml rejects that escape, so it is masked in the failing string and parsing is restarted.
-    """
+    """Yield libyaml's events for ``text``, but accept backslash-escaped apostrophes as go-yaml does."""
     yielded = 0
     for restarts in itertools.count():
         try:
@@ -85,6 +86,7 @@ def _libyaml_events(text: str) -> Iterator[Any]:
             string = _JSON_TOKEN.match(text, err.context_mark.index) if err.context_mark else None
             if not string or not string[0].startswith('"') or "\\'" not in string[0] or restarts == _MAX_RESTARTS:
                 raise
+            # libyaml rejects the escape, so parse again with a placeholder of the same length.
             text = text[: string.start()] + _replace_apostrophes(string[0], "__") + text[string.end() :]
 
 

@@ -147,7 +147,7 @@ def clear_temporary_settings(_: Connection, __: ProcessDeployment) -> None:
 
 
 def restore_config(host: Connection, deployment: ProcessDeployment, run: str, holder: str = "") -> None:
-    """Move the original config file back into place. If ``holder`` is given, fence the member again under that name."""
+    """Move the original config file back into place. With ``holder``, fence the member again under that run name."""
     host.call(files.remove_created, files.partial_path(deployment.config_file))
     host.call(files.restore_original, deployment.config_file, run)
     _remove_log_offset(host, deployment)
@@ -183,7 +183,6 @@ def _save_log_offset(host: Connection, deployment: ProcessDeployment) -> None:
 
 
 def _remove_log_offset(host: Connection, deployment: ProcessDeployment) -> None:
-    """Delete the file that records the server log's size, and any partial copy left by a killed process."""
     offset_file = _log_offset_path(deployment)
     for path in (offset_file, files.partial_path(offset_file)):
         host.call(files.remove_created, path)

@@ -1,9 +1,9 @@
 """The driver for etcd in a static pod, as set up by kubeadm.
 
-The member is fenced by moving every manifest that runs it out of kubelet's manifest directory (see
-:mod:`requorum.deployments.parked_manifests`). kubelet is normally stopped along with the control plane. During a member
-replacement it keeps running, and must terminate the pod itself. Otherwise etcd is stopped with a signal, which works
-even if the container runtime does not respond.
+The member is fenced by moving its manifests out of kubelet's manifest directory (see
+:mod:`requorum.deployments.parked_manifests`). Normally kubelet is stopped first and requorum stops etcd with a signal,
+which works even if the container runtime does not respond. During a member replacement, kubelet keeps running and
+terminates the pod.
 
 Settings are changed in the manifest. The manifest is put back only after the data is in place, because kubelet would
 otherwise create an empty data dir.
@@ -35,7 +35,7 @@ STEADY_SECONDS = 60.0
 PROBE_CHECK_DELAY_SECONDS = 15.0
 """How long to wait after a start before checking whether kubelet killed the container for a failed probe."""
 POD_START_SECONDS = 90.0
-"""How long a pod may take to start before the delay counts as a problem. 50 s was measured after a power failure."""
+"""The seconds to wait for a pod to start before reporting a problem. A start after a power failure can take 50 s."""
 RUNTIME_DOWN_MESSAGE = "validate service connection"
 """Part of kubelet's exit message when the container runtime is not up yet, as on a busy host just after boot."""
 STARTS_WHEN_UNFENCED = True
@@ -97,9 +97,9 @@ def find(host: Connection, spec: StaticPodSpec) -> StaticPodDeployment | None:
 
 
 def _may_be_manifest(host: Connection, path: Path) -> bool:
-    """Return whether kubelet might load a file that exceeds requorum's limits.
+    """Return whether a file that is too large or complex for requorum to parse may be a manifest that kubelet loads.
 
-    Binary files, such as a stray snapshot or archive, are ruled out.
+    Return False for binary files, such as a stray snapshot or archive.
     """
     if host.call(files.read_size_or_zero, path) > KUBELET_MAX_BYTES:
         return False
@@ -192,10 +192,10 @@ def stop(host: Connection, deployment: StaticPodDeployment, directories: Sequenc
 
 
 def verify_fence(host: Connection, deployment: StaticPodDeployment, _: Path, directories: Sequence[Path]) -> str:
-    """Raise RequorumError if the member still has a manifest, container, process or open port.
+    """Check that the member is stopped and cannot restart, and return a description of the result.
 
-    A fenced kubelet must refuse to start, and a running kubelet must have terminated the pod and its sandbox. Return a
-    description of the verified state.
+    Raise RequorumError if the member still has a manifest, container, process or open port. If kubelet is fenced, also
+    check that it cannot be started. If kubelet is running, check that it has terminated the pod's sandbox.
     """
     directory = Path(deployment.manifest).parent
     config = read_config(host, deployment)
@@ -212,7 +212,7 @@ def verify_fence(host: Connection, deployment: StaticPodDeployment, _: Path, dir
     if running:
         raise RequorumError(
             f"the fence is not effective: {running[0].command!r} (pid {running[0].pid}) is using the member's files",
-            hint="find and stop whatever starts etcd outside kubelet",
+            hint="find and stop whatever is starting etcd independently of kubelet",
         )
     for url in (config.endpoint, *config.peer_urls):
         if host.call(net.probe_port, url):
@@ -246,8 +246,7 @@ def _may_start_member(host: Connection, path: Path, deployment: StaticPodDeploym
 def _wait_until_gone(host: Connection, deployment: StaticPodDeployment, *, sandbox: bool) -> None:
     """Wait until the runtime reports no running containers for the pod. Raise RequorumError on a timeout.
 
-    With ``sandbox``, also wait for the pod's sandbox. Without it, an unresponsive runtime is tolerated: it cannot start
-    anything, and the checks for open files and ports detect an etcd that is still running.
+    If ``sandbox`` is true, also wait for the pod's sandbox to stop, and treat an unresponsive runtime as an error.
     """
     for _ in attempts(POD_STOP_SECONDS, 0.2):
         try:
@@ -257,7 +256,7 @@ def _wait_until_gone(host: Connection, deployment: StaticPodDeployment, *, sandb
         except RequorumError:
             if sandbox:
                 raise
-            return
+            return  # this runtime cannot start etcd, and the caller's file and port checks detect a running etcd
         if not containers:
             return
     raise RequorumError(
@@ -303,7 +302,7 @@ def clear_temporary_settings(_: Connection, __: StaticPodDeployment) -> None:
 def restore_config(host: Connection, deployment: StaticPodDeployment, run: str, holder: str = "") -> None:
     """Restore the original manifests and lift this run's fence on kubelet.
 
-    If ``holder`` is given, transfer the manifests to its fence instead, and leave kubelet's fence in place.
+    If ``holder`` is given, keep the original manifests fenced under that run name, and leave kubelet's fence in place.
     """
     for path in (Path(name) for name in deployment.manifests):
         parked_manifests.transfer_fence(host, path, run, holder) if holder else parked_manifests.release(
@@ -316,8 +315,8 @@ def restore_config(host: Connection, deployment: StaticPodDeployment, run: str, 
 def start(host: Connection, deployment: StaticPodDeployment, _: Path) -> None:
     """Start the container runtime and kubelet, which then starts the pod.
 
-    If kubelet is running but etcd is not, restart kubelet to reset its back-off. Without an API server, kubelet also
-    does not pick up a changed manifest for a pod that has failed (observed with 1.34).
+    If kubelet is running but etcd is not, restart kubelet. This resets the pod's crash back-off. It also makes kubelet
+    reload a failed pod's manifest, which kubelet 1.34 does not otherwise do while the API server is down.
     """
     ensure_runtime(host, deployment.socket)
     kubelet.unfence(host, Path(deployment.manifest), deployment.fenced_by)
@@ -414,7 +413,8 @@ def supervisor_problem(host: Connection, deployment: StaticPodDeployment) -> str
 def remove_set_aside(host: Connection, deployment: StaticPodDeployment, run: str) -> None:
     """Delete the original manifest that ``run`` set aside.
 
-    Duplicate manifests that the run moved out of the manifest directory are kept, because they exist nowhere else.
+    Any additional manifests for the same member are kept. The run did not put them back, so the set-aside files are the
+    only copies.
     """
     parked_manifests.remove_original(host, Path(deployment.manifest), run)
 

@@ -40,9 +40,9 @@ def fenced_by(host: Connection, deployment: SystemdDeployment) -> str:
 
 
 def prepare_fence(host: Connection, deployment: SystemdDeployment) -> None:
-    """Install the fence's start condition early, so that fencing needs no ``daemon-reload`` of its own.
+    """Add an inactive fence condition to the unit, so that fencing it later needs no extra ``daemon-reload``.
 
-    :func:`clear_temporary_settings` undoes this.
+    :func:`clear_temporary_settings` removes the condition.
     """
     host.call(systemd.prepare, deployment.unit)
 
@@ -59,7 +59,7 @@ def verify_fence(host: Connection, deployment: SystemdDeployment, _: Path, direc
     if running:
         raise RequorumError(
             f"the fence is not effective: {running[0].command!r} (pid {running[0].pid}) is using the member's files",
-            hint=f"find and stop whatever starts etcd outside {deployment.unit}",
+            hint=f"find and stop whatever is starting etcd independently of {deployment.unit}",
         )
     return state
 
@@ -181,7 +181,10 @@ def _config_files(deployment: SystemdDeployment) -> list[Path]:
 
 
 def restore_config(host: Connection, deployment: SystemdDeployment, run: str, holder: str = "") -> None:
-    """Restore the original configuration, then lift the fence or transfer it to ``holder``. Do not start the unit."""
+    """Restore the original configuration and lift the fence, without starting the unit.
+
+    If ``holder`` is given, keep the unit fenced under that run name instead.
+    """
     for path in _config_files(deployment):
         host.call(files.restore_original, path, run)
     drop_in = settings_path(deployment)
@@ -197,7 +200,7 @@ def restore_config(host: Connection, deployment: SystemdDeployment, run: str, ho
 
 
 def stop(host: Connection, deployment: SystemdDeployment, directories: Sequence[Path]) -> tuple[int, ...]:
-    """Stop the unit, then stop any other etcd that uses ``directories`` and return those PIDs."""
+    """Stop the unit and any stray etcd that uses ``directories``. Return the PIDs of stray processes."""
     host.call(systemd.stop, deployment.unit)
     return host.call(processes.stop_holders, list(directories))
 
@@ -216,7 +219,8 @@ def start_blocker(host: Connection, deployment: SystemdDeployment) -> str:
 def _flag_problem(host: Connection, deployment: SystemdDeployment) -> str:
     """Return etcd's error if it rejects the configured flags, or an empty string.
 
-    With ``--version``, etcd parses all its flags and exits without starting a server or reading any variable or file.
+    The check runs etcd with ``--version`` added. etcd then parses its flags and exits without starting a server or
+    reading any variable or file.
     """
     argv = unitsettings.read_invocation(host, deployment).command.argv
     flags = [flag for flag in settings.parse_flags(argv) if flag.name != "version"]
@@ -244,7 +248,7 @@ def remove_set_aside(host: Connection, deployment: SystemdDeployment, run: str) 
 
 
 def supervisor_problem(_: Connection, __: SystemdDeployment) -> str:
-    """Return an empty string, because systemd reports a unit's problems in its own journal."""
+    """Return an empty string. Units need no separate supervisor check, because their journal shows failures."""
     return ""
 
 

@@ -91,7 +91,7 @@ def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
 
 
 def without_unset(variables: Mapping[str, str], unset: Sequence[str]) -> dict[str, str]:
-    """Apply ``UnsetEnvironment=``, which lists names and exact assignments."""
+    """Return ``variables`` without those that ``UnsetEnvironment=`` lists, either as ``NAME`` or as ``NAME=value``."""
     return {name: value for name, value in variables.items() if name not in unset and f"{name}={value}" not in unset}
 
 
@@ -147,7 +147,10 @@ def parse_exec_start(unit: Unit, lines: Sequence[Assignment]) -> ExecStart:
 
 
 def _match_reported(words: Sequence[str], reported: Sequence[str]) -> list[str] | None:
-    """Resolve the specifiers in ``words`` using the output of ``systemctl show``. Return None if the two disagree."""
+    """Fill in the ``%`` specifiers in ``words`` from the command line that ``systemctl show`` reported.
+
+    Return None if ``words`` does not match that command line.
+    """
     pieces = " ".join(words).split()
     if len(pieces) != len(reported):
         return None

@@ -23,7 +23,7 @@ _SCRIPT_BYTES = 1 << 16
 
 
 def build_deployment(host: Connection, unit: Unit) -> SystemdDeployment:
-    """Build the deployment for a systemd unit. If its setup is not supported, record the reason in ``odd``."""
+    """Build the deployment for a systemd unit. If the unit is not supported, the result's ``odd`` field says why."""
     lines = unitfile.read_assignments(host, unit)
     deployment = SystemdDeployment(
         unit=unit.name,
@@ -66,7 +66,7 @@ def build_deployment(host: Connection, unit: Unit) -> SystemdDeployment:
 
 
 def _unsupported_reason(unit: Unit) -> str:
-    """Return an error message if the unit changes its root or inherits ETCD_* variables, or an empty string."""
+    """Return a message if the unit runs in a chroot or inherits ETCD_* variables from systemd, or an empty string."""
     if unit.root:
         return f"{unit.name} uses {unit.root} as its root directory, so the paths in its settings are not host paths"
     passed = [name for name in unit.passed if name.startswith("ETCD_")]
@@ -112,7 +112,7 @@ def read_invocation(host: Connection, deployment: SystemdDeployment) -> Invocati
 
 
 def _reject_script(host: Connection, path: str, deployment: SystemdDeployment) -> None:
-    """Raise RequorumError if ``path`` is a script, because a script's effect cannot be determined by reading it."""
+    """Raise RequorumError if ``path`` is a wrapper script, because requorum cannot tell how a script starts etcd."""
     if not path.startswith("/"):
         return
     try:
@@ -157,7 +157,10 @@ def environment(host: Connection, deployment: SystemdDeployment) -> Environment:
         except OSError as err:
             if optional and isinstance(err, FileNotFoundError):
                 continue
-            raise RequorumError(f"{path}: {err.strerror}", hint=f"{deployment.unit} needs this env file") from err
+            raise RequorumError(
+                f"{path}: {err.strerror}",
+                hint=f"restore the env file or make it readable; {deployment.unit} loads settings from it",
+            ) from err
         variables.update(envfile.parse(text))
         locations.update({name: f"{path}:{number}" for name, number in envfile.line_numbers(text).items()})
     return Environment(unitfile.without_unset(variables, deployment.unset), locations, tuple(skipped))

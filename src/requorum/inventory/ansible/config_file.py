@@ -71,7 +71,7 @@ class Config:
         return value and str(_expand(value, self.env, self.path.parent if self.path and "." in name else self.cwd))
 
     def invalid(self, names: Sequence[str], expected: str) -> UsageError:
-        """Return an error that names the setting and where it is set."""
+        """Return an error for an invalid value, naming the setting and where it is set."""
         name, value = self._find(names)
         section, dot, key = name.partition(".")
         setting = f"{self.path}: {key} in [{section}]" if dot else name

@@ -1,4 +1,4 @@
-"""List an inventory's files, and enforce the limits on their number and size before any is read."""
+"""List an inventory's files, and check their number and size against the input limits before reading them."""
 
 import contextlib
 import os

@@ -21,9 +21,9 @@ _RESOLVER: Any = yaml.resolver.Resolver()
 _CONSTRUCTOR = yaml.constructor.SafeConstructor()
 _SCALAR_TYPES = ("null", "bool", "int", "float", "timestamp", "binary")
 _MAX_DIGITS = 4300
-"""The maximum length of an integer literal, equal to Python's limit for decimal integers.
+"""The maximum length of an integer literal, because parsing one takes quadratic time.
 
-Python's own check does not cover YAML's base-60 integers, which also take quadratic time to parse.
+Python applies the same limit to decimal integers, but not to YAML's base-60 integers.
 """
 
 
@@ -144,7 +144,7 @@ def _key(node: Node) -> str:
 
 
 def _type(node: ScalarNode) -> str:
-    """Return the name of a scalar's type. Under ``!unsafe``, Ansible ignores quotes."""
+    """Return the name of a scalar's type. Ansible infers the type of an ``!unsafe`` scalar even if it is quoted."""
     implicit = node.plain or node.tag == "!unsafe"
     tag: str = _RESOLVER.resolve(yaml.ScalarNode, node.text, (True, False)) if implicit else node.tag
     return tag.removeprefix(CORE) or "str"

@@ -125,7 +125,7 @@ class Groups:
         self.index()
 
     def index(self) -> None:
-        """Compute the groups of all hosts for :meth:`groups_of`, in time proportional to the result."""
+        """Precompute every host's direct and inherited groups for :meth:`groups_of`."""
         self._set_depths()
         steps, memberships = limits.Budget(limits.MEMBERSHIPS), limits.Budget(limits.MEMBERSHIPS)
         members: dict[str, set[str]] = {}

@@ -143,7 +143,6 @@ def parse_literal(text: str) -> object:
 
 
 def _to_json_types(value: object) -> object:
-    """Convert a Python literal to JSON-compatible types."""
     if isinstance(value, list | tuple | set | frozenset):
         return [_to_json_types(item) for item in value]
     if isinstance(value, dict):

@@ -1,7 +1,7 @@
 """Read an Ansible inventory with the operator's ``ansible-inventory``, or with the built-in reader.
 
-The built-in reader always runs first, because Ansible puts no limits on its input. It cannot run scripts or plugins, or
-decrypt vaults. It leaves a note for each file that it skips.
+The built-in reader always runs first to enforce size limits, which Ansible lacks. The built-in reader cannot run
+scripts or plugins or decrypt vaults, so it reports each file that it skips.
 """
 
 import os
@@ -16,7 +16,10 @@ from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, Der
 __all__ = ["AnsibleHost", "AnsibleInventory", "Vaulted", "load"]
 
 LARGE_INVENTORY_HOSTS = 250
-"""The host count above which Ansible is slow, and is run only if the built-in reader may have missed something."""
+"""The host count above which ``ansible-inventory`` is too slow to run by default.
+
+For a larger inventory, it runs only if the built-in reader may have missed hosts or variables.
+"""
 
 
 def load(path: Path, *, use_ansible: bool | None = None) -> AnsibleInventory:
@@ -49,7 +52,10 @@ def load_with_groups(path: Path, derived: DerivedGroups, *, use_ansible: bool | 
     if executable and prefer_ansible:
         try:
             if gaps.over_limit:
-                raise UsageError(f"{path}: {program.NAME} was not run, because a file in the directory exceeds a limit")
+                raise UsageError(
+                    f"{path}: {program.NAME} was not run, because a file in this directory exceeds requorum's size "
+                    "or complexity limits"
+                )
             if gaps.needs_ansible:
                 static.check_vars_files(path, ansible_settings)
             return _inventory(path, "ansible-inventory", *program.read(executable, path, derived, ansible_settings))

@@ -72,7 +72,7 @@ def read(
 
 @contextlib.contextmanager
 def _group_source(derived: DerivedGroups) -> Iterator[list[str]]:
-    """Yield the arguments for a second inventory source that adds hosts to the derived groups."""
+    """Yield the ``-i`` arguments for a temporary inventory that makes Ansible populate the groups in ``derived``."""
     if not derived:
         yield []
         return

@@ -77,7 +77,7 @@ def read(path: Path, derived: DerivedGroups, settings: Settings, gaps: ReaderGap
 
 
 def check_vars_files(path: Path, settings: Settings) -> None:
-    """Raise LimitError if any vars file that Ansible might read for the inventory ``path`` exceeds a limit."""
+    """Raise LimitError if a ``group_vars`` or ``host_vars`` file that Ansible might read is too large or complex."""
     with input_files.parsing(path):
         for root in dict.fromkeys(_roots(path, settings)):
             for kind in vars_files.KINDS:
@@ -98,13 +98,16 @@ def _layers(
     lister: Lister,
     gaps: ReaderGaps,
 ) -> dict[str, list[list[_Variables]]]:
-    """Return each host's layers of variables, grouped by precedence stage, lowest precedence first."""
+    """Return the variable mappings that apply to each host, grouped by precedence level from lowest to highest."""
     inventory_dir, playbook_dir = _roots(path, settings)
     roots = dict.fromkeys((inventory_dir, playbook_dir))
     gaps.needs_ansible |= any(os.path.isdir(root / "vars_plugins") for root in roots)
     if inventory_dir != playbook_dir and any(os.path.isdir(playbook_dir / kind) for kind in vars_files.KINDS):
         label = "the current directory" if playbook_dir == Path.cwd() else "playbook_dir"
-        gaps.notes.append(f"as in Ansible, the group_vars and host_vars in {label} ({playbook_dir}) also apply")
+        gaps.notes.append(
+            f"the group_vars and host_vars in {label} ({playbook_dir}) also apply to this inventory, as they do in "
+            "Ansible"
+        )
 
     @functools.cache
     def group_vars(root: Path | None, scope: str) -> dict[str, _Variables]:
@@ -127,7 +130,7 @@ def _layers(
 
 
 def _check_size(layers: Iterable[_Variables], *, merge: bool) -> None:
-    """Raise OverLimit if combining ``layers`` would copy too many values. Merging also copies nested mappings."""
+    """Raise OverLimit if ``layers`` hold too many variables in total. With ``merge``, include nested values."""
     sizes: dict[int, int] = {}
 
     def nested_size(layer: _Variables) -> int:

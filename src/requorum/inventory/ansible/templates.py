@@ -20,7 +20,7 @@ _CONSTANTS = {"true": True, "True": True, "false": False, "False": False}
 
 
 class _UnsupportedError(Exception):
-    """The value cannot be evaluated without Ansible."""
+    """Raised for a template that only Ansible can evaluate."""
 
 
 def evaluate(value: object, host: AnsibleHost) -> object:
@@ -88,7 +88,6 @@ def _evaluate_expression(expression: str, host: AnsibleHost, depth: int, budget:
 
 
 def _variable(name: str, host: AnsibleHost) -> object:
-    """Return the value of a host's variable, or None if it is undefined."""
     if name == "inventory_hostname":
         return host.name
     if name == "inventory_hostname_short":

@@ -9,7 +9,7 @@ from requorum.input_files import Malformed
 
 Reader = Literal["ansible-inventory", "own reader"]
 DerivedGroups = Mapping[str, Sequence[str]]
-"""A map from each group that a playbook creates with ``group_by`` to the groups that its hosts come from."""
+"""The groups that a playbook creates with ``group_by``, each mapped to the groups that supply its hosts."""
 VAULT_HEADER = b"$ANSIBLE_VAULT;"
 
 
@@ -48,7 +48,7 @@ class ReaderGaps:
 
 
 class PluginConfig(Malformed):
-    """The file configures an inventory plugin instead of listing hosts."""
+    """Raised for a file that configures an inventory plugin instead of listing hosts."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -31,7 +31,7 @@ def read(
 
 
 def check_limits(directory: Path, settings: Settings) -> None:
-    """Raise LimitError for any file in ``directory`` that exceeds a limit, whichever host or group it is for."""
+    """Raise LimitError if any vars file in ``directory`` is too large or complex, even one that no host uses."""
     lister = Lister()
     names = lister.names(directory) if os.path.isdir(directory) and os.access(directory, os.R_OK) else []
     for name in names:
