@@ -3,13 +3,14 @@
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.deployments import kinds
+from requorum.deployments import kinds, kubelet
+from requorum.deployments.systemd.manual_commands import fence_drop_in
 from requorum.hosts.system import processes
 from requorum.procedures.model import Plan, PlanMember
-from requorum.run.steps.common import pin_images
+from requorum.run.steps.common import pin_images, stop_services
 from requorum.run.support.context import Context, member_directories
 from requorum.run.support.step_type import StepType
-from requorum.shellwords import Line
+from requorum.shellwords import Line, line
 
 STAGGER_SECONDS = 0.7
 """Delay between member starts, in seconds.
@@ -26,8 +27,12 @@ class Started:
     already: bool
 
 
-def runbook_lines(_: Plan, member: PlanMember) -> tuple[Line, ...]:
-    return kinds.manual_commands_for(member.deployment).start(member.deployment)
+def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
+    lines = kinds.manual_commands_for(member.deployment).start(member.deployment)
+    if not member.pod_image:
+        return lines
+    runs = sorted({plan.run, *stop_services.inherited_fences(plan)})
+    return (line("rm", "-f", *(fence_drop_in(kubelet.UNIT, run) for run in runs)), *lines)
 
 
 def do(context: Context, member: PlanMember) -> Started:
