@@ -6,7 +6,7 @@ from pathlib import Path
 from requorum.deployments import parked_manifests
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.staticpod.values import StaticPodDeployment
-from requorum.shellwords import THEN, Line, comment, line, matching, operands
+from requorum.shellwords import PIPE, THEN, Line, comment, line, matching, operands
 
 CTR = ("ctr", "-n", "k8s.io")
 
@@ -20,18 +20,26 @@ def fence(deployment: StaticPodDeployment, run: str) -> tuple[Line, ...]:
     return (
         line("mkdir", "-p", "-m", "0700", parked_manifests.parking_dir(_manifest_dir(deployment))),
         *(line("mv", "-n", path, parked_manifests.fenced_path(Path(path), run)) for path in deployment.manifests),
-        line(
-            "pkill",
-            "-TERM",
-            "-x",
-            "etcd",
-            THEN,
-            *CTR,
-            "tasks",
-            "list",
-            note=f"repeat until etcd has stopped (pod {deployment.pod})",
+        _stop_containers(deployment),
+        comment(
+            "continue only when `pgrep -a -x etcd` no longer lists this member; if necessary, stop it with `kill PID`"
         ),
     )
+
+
+def _stop_containers(deployment: StaticPodDeployment) -> Line:
+    """Return the command that stops this pod's containers, but not another cluster's etcd on the same host."""
+    labels = {"io.kubernetes.pod.name": deployment.pod, "io.kubernetes.pod.namespace": deployment.namespace}
+    for_each = (PIPE, "xargs", "-r", "-n1")
+    if "containerd" not in deployment.socket:
+        crictl = ("crictl", f"--runtime-endpoint=unix://{deployment.socket}")
+        filters = (f"--label={key}={value}" for key, value in labels.items())
+        return line(*crictl, "ps", "--quiet", *filters, *for_each, *crictl, "stop", "--timeout=30")
+    ctr = (*CTR, f"--address={deployment.socket}")
+    labels["io.cri-containerd.kind"] = "container"
+    selector = ",".join(f'labels."{key}"=={value}' for key, value in labels.items())
+    stop = (*ctr, "containers", "list", "--quiet", selector, *for_each, *ctr, "tasks", "kill")
+    return line(*stop, THEN, *ctr, "tasks", "list", note="ignore errors about containers that have already exited")
 
 
 def lift_fence(
