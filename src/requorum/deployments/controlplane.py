@@ -132,6 +132,8 @@ def ready_url(host: Connection, pod: ControlPod) -> str:
     address = flags.get("bind-address", "")
     if not address.strip("0.:"):
         address = "127.0.0.1"  # the server listens on all addresses
+    elif ":" in address:
+        address = f"[{address}]"
     return f"https://{address}:{flags.get('secure-port') or '6443'}/readyz"
 
 
