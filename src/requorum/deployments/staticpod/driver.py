@@ -234,7 +234,8 @@ def _may_start_member(host: Connection, path: Path, deployment: StaticPodDeploym
         return str(path) in deployment.manifests
     if summary is None:
         return False
-    if f"{summary.name}-" == deployment.pod[: len(summary.name) + 1]:
+    pod_name = f"{summary.name}-{deployment.node}"
+    if deployment.pod == pod_name or (not deployment.node and deployment.pod.startswith(pod_name)):
         return True
     try:
         pod = manifest.read(raw, str(path), _node(deployment))
