@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Literal, Optional, Set
 
 BAD_SECTOR = (errno.EIO, errno.ENODATA, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO))
-"""The errno values for a bad sector, and for a block whose checksum or location the file system finds corrupt."""
+"""The errno values that indicate a bad sector, or a corrupt file system checksum or block map."""
 BLOCK = 4096
 """The size of a kernel page. The kernel reads whole pages, so one bad sector makes a whole page unreadable."""
 MAX_BAD_BLOCKS = 1024
@@ -21,7 +21,7 @@ FileErrorCode = Literal["absent", "empty", "invalid", "denied", "io-error", "cha
 
 
 def code_of_errno(number: Optional[int]) -> FileErrorCode:
-    """Classify an errno. Only ENOENT proves that the file does not exist."""
+    """Convert an errno to a file error code. Only ENOENT maps to ``absent``."""
     if number == errno.ENOENT:
         return "absent"
     if number in (errno.EACCES, errno.EPERM):
@@ -94,8 +94,9 @@ def advise(fd: int, advice: Literal["WILLNEED", "DONTNEED"], offset: int = 0, si
 def end_of_data(fd: int) -> int:
     """Return an offset after which the file has only holes and preallocated space. Moves the file position.
 
-    Call this before reading. In measurements, ext4 and XFS report preallocated space as data once it is in the page
-    cache. A reader that uses only :func:`next_data` thus follows the kernel's readahead through a whole 64 MB segment.
+    Call this before reading the file, because ext4 and XFS were observed to report preallocated space as data once it
+    is cached. Each read caches more through readahead, so relying on :func:`next_data` would read a whole 64 MB WAL
+    file.
     """
     try:
         hole = os.lseek(fd, 0, os.SEEK_HOLE)
@@ -113,7 +114,7 @@ class BadBlocks:
 
     @property
     def too_many(self) -> bool:
-        """Whether the bad blocks have exhausted the count or time limit, so that reading should stop."""
+        """Whether reading should stop because the file has reached ``MAX_BAD_BLOCKS`` or exceeded ``MAX_BAD_SECONDS``."""
         return len(self.starts) >= MAX_BAD_BLOCKS or self.seconds > MAX_BAD_SECONDS
 
     def add(self, start: int, read_started: float) -> None:

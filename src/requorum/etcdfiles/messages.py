@@ -30,7 +30,7 @@ class Entry:
 
 @dataclass(frozen=True)
 class HardState:
-    """Raft's persistent state. ``commit`` can lag acknowledged writes, because a change to it alone is not synced to disk."""
+    """Raft's persistent state. ``commit`` can be stale, because etcd does not fsync if only the commit index changed."""
 
     term: int
     vote: int

@@ -18,7 +18,7 @@ FILES = (
     rf"|(member/)?\.touch)"
 )
 DIRECTORIES = r"(member(/snap|/wal(\.tmp|\.broken\.[0-9.]*)?)?|fixtures(/client|/peer)?)"
-"""The directories that etcd creates. A symlink with such a name also counts as etcd's, but its target does not."""
+"""The directories that etcd creates. The pattern also applies to a symlink of the same name, but not to its target."""
 
 _WAL, _FILES, _DIRECTORIES = (re.compile(pattern) for pattern in (WAL, FILES, DIRECTORIES))
 

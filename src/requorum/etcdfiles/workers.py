@@ -1,8 +1,8 @@
 """Run CPU-bound tasks in forked processes, because the GIL keeps threads from running in parallel.
 
-A child inherits the caller's memory and returns one value through a pipe. It closes every file that it was not told to
-keep, so it cannot hold a host's lock after the owner exits. It leaves Ctrl-C to its parent. It exits when it finds that
-its parent has died, or when it exceeds the time limit.
+A child inherits the caller's memory and returns one value through a pipe. It closes the inherited files that it does
+not need, so that it cannot hold a file lock after the parent exits. Only the parent handles Ctrl-C. A child exits when
+it times out or finds that its parent has died.
 """
 
 import contextlib

@@ -27,7 +27,7 @@ ELEMENT_SIZE = LEAF_ELEMENT.size
 """The size of an element header, which is the same in branch and leaf pages."""
 MAX_DEPTH = 64
 MAX_FILE_BYTES = 1 << 40
-"""The maximum size of a db file. A sparse file can exceed it without using any disk space."""
+"""The size above which a db is rejected as invalid. Disk capacity sets no limit, because a file can be sparse."""
 MAX_READAHEAD_PAGES = 16
 """The maximum number of pages to read in one call before a page's overflow count is known."""
 
@@ -56,7 +56,7 @@ class Meta:
 
     @property
     def size(self) -> int:
-        """The minimum size of the file in bytes, which etcd reports as the total size."""
+        """The size of all allocated pages in bytes, which etcd reports as the db's total size. The file can be larger."""
         return self.hwm * self.page_size
 
 

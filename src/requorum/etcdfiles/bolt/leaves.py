@@ -1,8 +1,8 @@
 """The fast path for reading undamaged sibling leaves of a bbolt tree.
 
-Python's overhead per leaf dominates a full read, so :func:`read_valid_siblings` reads neighboring leaves with one
-system call and checks them in one loop. It reports no damage. It stops at the first unusual leaf, and
-:class:`requorum.etcdfiles.bolt.tree.Tree` continues page by page. It must never accept a leaf that Tree rejects.
+To reduce Python's overhead per leaf, :func:`read_valid_siblings` reads neighboring leaves with one system call and
+checks them in one loop. At the first leaf that it cannot validate, :class:`requorum.etcdfiles.bolt.tree.Tree` takes
+over page by page and reports any damage. The fast path must never accept a leaf that Tree rejects.
 """
 
 import os
@@ -22,7 +22,7 @@ Spans = List[Tuple[int, int, int]]
 
 
 class Leaves(NamedTuple):
-    """Consecutive validated leaves. Offsets refer to ``data``. ``buckets`` lists the indexes of the items that are buckets."""
+    """The items of consecutive validated leaf pages, as offsets into ``data``. ``buckets`` indexes the nested buckets."""
 
     data: bytes
     items: Items

@@ -15,7 +15,7 @@ from requorum.etcdfiles.faults import Damage
 MAX_DAMAGE = 200
 """The maximum number of damaged locations to report for one file."""
 SUBTREES_PER_PART = 16
-"""The target minimum number of subtrees in each part of a split tree. Using many evens out the sizes of the parts."""
+"""The minimum number of subtrees to aim for per process in a parallel read. Many small subtrees balance the load."""
 
 
 class Subtree(NamedTuple):
@@ -84,7 +84,7 @@ class Tree:
             todo += reversed(_subtrees(pgids[done:], bounds[done:], subtree.depth + 1))
 
     def children(self, page: Page, subtree: Subtree) -> List[Subtree]:
-        """Return the child subtrees of a branch page. Raises BadPage."""
+        """Return the child subtrees of a branch page. Raises BadPage if the page is invalid."""
         return _subtrees(*self._branch(page, subtree), subtree.depth + 1)
 
     def _branch(self, page: Page, subtree: Subtree) -> Tuple[List[int], List[Optional[bytes]]]:

@@ -23,7 +23,7 @@ MAX_LIVE_READS = 5
 
 @dataclass(frozen=True)
 class MemberRecord:
-    """A member as recorded in the db's ``members`` bucket. Learners do not vote."""
+    """A member as recorded in the db's ``members`` bucket."""
 
     id: int
     name: str
@@ -107,11 +107,7 @@ def has_trailer(file_size: int) -> bool:
 
 
 def read_facts(path: str) -> DbFacts:
-    """Read a db's metadata. This reads 5 to 20 pages, regardless of the file size.
-
-    It takes no lock and is safe while etcd runs. The read is retried if two transactions committed during it, because
-    the second can reuse pages that the first freed. If anything looks damaged, one commit is enough for a retry.
-    """
+    """Read a db's metadata from 5 to 20 pages, regardless of the file size. Takes no lock, and is safe while etcd runs."""
     with Bolt(path) as bolt:
         for _ in range(MAX_LIVE_READS):
             start_txid = bolt.meta.txid
@@ -120,6 +116,8 @@ def read_facts(path: str) -> DbFacts:
             except EtcdFileError:
                 facts = None
             bolt.reload()
+            # Retry if etcd committed twice during the read, because the second commit can reuse pages that the first
+            # freed. If the db looked damaged, retry after any commit.
             if bolt.meta.txid < start_txid + (2 if facts is not None and not facts.damage else 1):
                 if facts is None:
                     break

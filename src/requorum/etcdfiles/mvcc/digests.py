@@ -22,16 +22,16 @@ _BLOCK = 64
 _KEY_FIELD, _LONG = 0x0A, 0x80
 """The protobuf tag of ``KeyValue.key``, and the smallest length that needs a multi-byte varint."""
 _KEY_ID_MASK = (1 << 56) - 1
-"""The mask that limits a key's id to 56 bits. A db can have millions of keys, and a larger int takes over 32 bytes."""
+"""The mask that shortens the hash of an etcd key to 56 bits, so that each of millions of ints takes at most 32 bytes."""
 
 
 @dataclass(frozen=True)
 class Digests:
-    """The digests of a db at each revision in ``checkpoints``, which is in ascending order.
+    """The sums of a db's record hashes at each revision in ``checkpoints``, which is in ascending order.
 
     - ``live``: the sum over the keys that are live at each checkpoint. Compaction does not change it.
-    - ``written``: the sum over all records up to each checkpoint. The difference between two sums identifies the writes
-      between the checkpoints, unless they were compacted.
+    - ``written``: the sum over all records up to each checkpoint. Subtracting two sums gives a digest of the writes
+      between the two checkpoints, unless those writes were compacted.
     - ``count``: the number of records up to each checkpoint.
     """
 
@@ -46,8 +46,8 @@ class Digests:
 def digests_of(path: str, key: str, checkpoints: Sequence[int]) -> Digests:
     """Compute a db's digests in one pass over its ``key`` bucket. Raises EtcdFileError if the db cannot be read.
 
-    ``key`` is a hex-encoded hash key of at most 64 bytes. Hashing takes half the time, so this uses SHA-256, which
-    unlike BLAKE2b has hardware support.
+    The ``key`` argument is a hex-encoded hash key of at most 64 bytes. SHA-256 is used instead of BLAKE2b because it
+    has hardware support, and hashing accounts for half of this function's run time.
     """
     keyed = hashlib.sha256(bytes.fromhex(key).ljust(_BLOCK, b"\0"))
     revisions = sorted(set(checkpoints))

@@ -1,10 +1,9 @@
 """Detect whether a db's data has changed, by reading only a few pages.
 
-File times cannot show this, because a crash-looping etcd commits an empty transaction on every attempt to start. bbolt
-never overwrites a page that the last transaction references (freelist.go). A bucket with the same root page is
-therefore unchanged, unless it changed at least twice and reused that page. The consistent index covers that case, since
-every change to a key advances it. The exception is a compaction, which keeps deleting after it is applied, so a db with
-an unfinished compaction has no fingerprint.
+The file's mtime is unsuitable, because a crash-looping etcd commits an empty transaction on every start. bbolt is
+copy-on-write (freelist.go), so the fingerprint uses each bucket's root page id instead. Two changes can bring back the
+same id, so the fingerprint also includes the consistent index, which every write advances. A compaction deletes records
+in the background without advancing that index, so a db with an unfinished compaction has no fingerprint.
 """
 
 import os

@@ -1,8 +1,7 @@
-"""Scan a db's ``key`` bucket for live keys, missing revisions, and the checksum sums used to compare members.
+"""Scan a db's ``key`` bucket for live keys and missing revisions, and compute digests for comparing members.
 
-Records are read in revision order. Several processes can each scan one range, and :meth:`Records.join` then applies
-each range's effect on earlier keys. Within a range, :meth:`Records.flush` does the same for each batch of keys, so that
-few keys are in memory as Python objects.
+Records are read in revision order. Several processes can each scan one range of revisions, and :meth:`Records.join`
+combines their results. To save memory, :meth:`Records.flush` moves each batch of keys into a compact table.
 """
 
 from array import array
@@ -18,16 +17,16 @@ from requorum.etcdfiles.mvcc.keytable import KeyTable
 from requorum.etcdfiles.protowire import WireError
 
 DIGESTS_KEPT = 100_000
-"""The number of recent revisions whose digests are kept. Members that were killed together differ by fewer revisions."""
+"""The number of recent revisions whose digests are kept. It exceeds the lag between members that are killed together."""
 BATCH_KEYS = 200_000
-"""The minimum number of keys per flush. In a large db, the batch grows to an eighth of the live keys."""
+"""The minimum number of keys to buffer before :meth:`Records.flush`. A large db buffers an eighth of its live keys."""
 _SPREAD = 0x9E3779B97F4A7C15
 """A multiplier that spreads a checksum over all 64 bits. It is odd, so the multiplication loses no information."""
 _MASK = 0xFFFFFFFFFFFFFFFF
 
 
 def key_id(key: bytes) -> int:
-    """Return a 64-bit id for a key, valid only in this process and its forks. Clients cannot know the hash seed."""
+    """Return a 64-bit hash of an etcd key. Its seed is random, so it is valid only in this process and its forks."""
     return hash(key) & _MASK
 
 
@@ -61,11 +60,11 @@ class KeyFilter:
 
 @dataclass(frozen=True)
 class RevisionDigests:
-    """The digests of a db at each of its recent revisions, used to compare members.
+    """The sums of a db's record checksums at each of its recent revisions, used to compare members.
 
     - ``live``: the sum over the records that are live at each revision. Compaction does not change it.
-    - ``totals``: the sum over all records up to each revision. The difference between two sums identifies the writes
-      between the revisions, on any member that has not compacted them.
+    - ``totals``: the sum over all records up to each revision. Subtracting two sums gives a digest of the writes
+      between the two revisions, unless those writes were compacted.
     """
 
     revisions: "array[int]"
@@ -73,7 +72,7 @@ class RevisionDigests:
     totals: "array[int]"
 
     def at(self, revision: int) -> Optional[Tuple[int, int]]:
-        """Return the (live, total) sums at ``revision``, or None if they are no longer kept."""
+        """Return the ``live`` and ``totals`` digests at ``revision``, or None if it predates all stored digests."""
         position = bisect_right(self.revisions, revision) - 1
         return (self.live[position], self.totals[position]) if position >= 0 else None
 
@@ -83,11 +82,11 @@ class Records:
 
     - ``compact``: the db's compact revision.
     - ``last_main``: the last main revision read.
-    - ``live_checksums``: the checksum of each live record by :func:`key_id`, as of the last flush.
-    - ``live``: the live records that ``wanted`` selects.
+    - ``live_checksums``: the checksum of each live record by :func:`key_id`, as of the last :meth:`flush`.
+    - ``live``: the live records that match the filter ``wanted``.
     - ``gaps``: the inclusive ranges of main revisions that have no record.
-    - ``touched``: set only for a ``continuation``, which starts in the middle of the bucket. It maps each key to the
-      position of the first digest that the key affects. From there on, the sums do not account for its earlier value.
+    - ``touched``: for a scan that starts mid-bucket, the position in the digest arrays at which each key first changed.
+      Such a scan does not know the key's previous checksum, so :meth:`join` subtracts it from that position on.
     """
 
     def __init__(self, wanted: KeyFilter, compact: int, *, continuation: bool = False) -> None:
@@ -102,13 +101,13 @@ class Records:
         """The first record of a scan that starts mid-bucket: (main revision, sub revision, is a revision bump marker)."""
         self._batch_live: Dict[int, int] = {}
         self._batch_touched: Dict[int, int] = {}
-        """For each key in the unflushed batch, the position of the first digest that the key affects."""
+        """The position in the digest arrays at which each key first changed since the last :meth:`flush`."""
         self._sum = self._total = 0
         self._revisions, self._sums, self._totals = array("q"), array("Q"), array("Q")
         self._next_sub = 0
         """The next expected sub revision. Sub revisions start at 0 in each main revision (etcd, kvstore_txn.go)."""
         self._dropped = 0
-        """The number of old digests that were dropped from the front of the arrays."""
+        """The number of old digests that were discarded to limit memory use."""
 
     def read(self, leaves: Leaves, report: Callable[[int, str, str], None]) -> None:
         """Scan the next leaves, and call ``report(pgid, kind, detail)`` for each damaged record."""
@@ -183,7 +182,7 @@ class Records:
         return RevisionDigests(self._revisions, self._sums, self._totals)
 
     def flush(self) -> None:
-        """Merge the current batch into the key table, and correct the sums for the older records that it replaced."""
+        """Move the buffered keys into ``live_checksums``, and subtract the checksums they replace from the digests."""
         if not self._batch_touched:
             return
         is_first_batch = self.touched is None and not len(self.live_checksums)
@@ -199,9 +198,10 @@ class Records:
             self._sums[position] = (self._sums[position] + total) & _MASK
 
     def _replace_keys(self, touched: KeyTable, current: KeyTable, begin: int) -> Tuple[int, Dict[int, int]]:
-        """Update the live keys, and return the corrections that remove their old checksums from the sums.
+        """Update ``live_checksums``, and return the amounts to add to the digests to cancel the replaced checksums.
 
-        The result is the correction that applies from digest position ``begin``, and further ones by start position.
+        The first result applies to all digests from position ``begin`` on. The second maps each position after
+        ``begin`` to an additional amount that applies from that position on.
         """
         total = 0
         changes: Dict[int, int] = {}
@@ -213,7 +213,9 @@ class Records:
         return total, changes
 
     def join(self, other: "Records") -> bool:
-        """Append the scan of the next range of records. Return False if its revisions cannot follow this range."""
+        """Append ``other``, the scan of the next range of records. Return False if its first revision is out of
+        sequence.
+        """
         assert other.touched is not None
         self.flush()
         other.flush()
@@ -264,7 +266,6 @@ class Records:
         self.last_main = main
 
     def _append_digests(self) -> None:
-        """Append the digests for the last revision read."""
         self._revisions.append(self.last_main)
         self._sums.append(self._sum & _MASK)
         self._totals.append(self._total & _MASK)

@@ -1,9 +1,8 @@
-"""Check that a db contains the data of the db it was copied from, reading each file once and parsing very little.
+"""Check that a db contains the data of the snapshot it was restored from, reading each file once.
 
-``etcdutl snapshot restore`` copies the snapshot and rewrites a few pages for the new membership. A subtree whose pages
-have the same positions and bytes has the same data. Only leaves that were rewritten or have new neighbors are compared
-item by item. The snapshot itself must have been read in full earlier. The method also works after etcd has written to a
-db, because bbolt never overwrites a page that the last transaction references.
+``etcdutl snapshot restore`` copies the snapshot and rewrites only a few pages. Identical pages at the same offset are
+therefore skipped, and only leaves whose bytes or key range changed are compared item by item. The caller must already
+have checked the whole snapshot for damage. bbolt is copy-on-write, so this also works after etcd has written to the db.
 """
 
 import bisect
@@ -83,10 +82,10 @@ def describe_mismatch(path: str, snapshot: str, *, bump: int) -> str:
 
 
 def is_extension_of(path: str, base: str) -> bool:
-    """Return whether a db is undamaged and has all records of the undamaged db ``base``, plus only the next revisions.
+    """Return whether a db is undamaged and consists of the records of ``base`` followed by consecutive new revisions.
 
-    Also return False if this quick check cannot decide, such as after a compaction. Raises EtcdFileError if either file
-    cannot be read.
+    ``base`` must be an undamaged db. The result is also False if the check is inconclusive, such as after a compaction.
+    Raises EtcdFileError if either file cannot be read.
     """
     with Bolt(path) as new, Bolt(base) as old:
         if new.meta.page_size != old.meta.page_size or new.meta.size > new.file_size or new.meta_faults:
@@ -216,23 +215,19 @@ def _items(bolt: Bolt, bucket: Bucket, leaves: Iterator[Leaf]) -> Iterator[LeafI
 
 
 def _is_unchanged(bolt: Bolt, root: int, changed: _ChangedPages) -> bool:
-    """Return whether all pages of a tree are unchanged, parsing only its branch pages.
-
-    bbolt's trees are balanced, so every page at the depth of the first leaf is a leaf. A leaf's overflow count matters
-    only if a changed page follows the leaf in the file.
-    """
+    """Return whether all pages of a tree, including overflow pages, are unchanged. Only branch pages are fully parsed."""
     level, pages = [root], []
     for _ in range(bbolt.MAX_DEPTH):
         pages += level
         if max(level) >= changed.common or not changed.pages.isdisjoint(level):
             return False
         if _header(bolt, level[0])[0] == bbolt.LEAF:
-            break
+            break  # bbolt's trees are balanced, so this whole level consists of leaves
         if len(pages) > changed.common:
             raise BadPage(root, "the page tree has a cycle")
         level = [child for pgid in level for child in _children(bolt.page(pgid))]
     pages.sort()
-    for page in changed.pages:
+    for page in changed.pages:  # each may be an overflow page of the tree page that precedes it in the file
         position = bisect.bisect_left(pages, page)
         if position and pages[position - 1] + _header(bolt, pages[position - 1])[1] >= page:
             return False

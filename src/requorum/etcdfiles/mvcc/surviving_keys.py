@@ -1,11 +1,10 @@
-"""Compare an older db with a newer one that was compacted past the older one's last revision.
+"""Compare an older db with a newer one that was compacted past the older one's last revision, R.
 
-Compaction keeps the record of each key that is live at the compact revision (etcd, mvcc/index.go). If both dbs are on
-the same timeline, an old record that survives in the newer db must also be live in the older db. A key that existed
-then and was modified later must have the same create revision in both. These surviving records and create revisions
-link the dbs even if there is no revision at which both are complete.
+The dbs have no revision in common, but compaction keeps the record of each live key (etcd, mvcc/index.go). If both dbs
+are on the same timeline, every record up to R that survived compaction must also be live in the older db. A key that
+was created by R and modified after R must have the same create revision in both dbs.
 
-Only hashes are transferred, never values. They use a hash key that clients cannot know.
+Only keyed hashes are transferred, never values. Clients do not know the hash key, so they cannot craft collisions.
 """
 
 import hashlib
@@ -19,19 +18,18 @@ from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.protowire import WireError
 
 _HASH_BYTES = 8
-"""The size of each hash in bytes."""
 
 
 @dataclass(frozen=True)
 class SurvivorMatch:
-    """The result of looking up a newer db's surviving keys in an older db.
+    """The result of comparing an older db with hashes of the records that survived compaction in a newer db.
 
     - ``live``: the number of live keys in the older db.
     - ``kept``: the number of those keys that match a hash from the newer db.
     - ``missing``: the number of hashes from the newer db that match no key.
-    - ``revision``: the newest revision of a write or key creation that both have, before the first mismatch, or 0.
-    - ``only_in_older``: the number of the older db's keys that were different or absent in the newer db at that time.
-      It is 0 unless the hashes cover every key that was live then.
+    - ``revision``: the newest revision of a write that both dbs share and that precedes any mismatch, or 0.
+    - ``only_in_older``: the number of the older db's keys that were different or absent in the newer db at the compared
+      revision. It is 0 unless the hashes cover every key that was live at that revision.
     """
 
     live: int
@@ -44,7 +42,7 @@ class SurvivorMatch:
     def same_timeline(self) -> bool:
         """Whether the comparison found no evidence that the dbs are on different timelines.
 
-        A single differing record is attributed to damage in either db. A key that the newer db never had is not.
+        A single differing record is tolerated as likely corruption, unless its key exists only in the older db.
         """
         # Each key has two hashes: one for its creation, and one for its last modification.
         mismatches = max((self.missing + 1) // 2, self.only_in_older)
@@ -52,7 +50,7 @@ class SurvivorMatch:
 
 
 def hash_survivors(path: str, revision: int, key: str) -> bytes:
-    """Hash the records and key creations up to ``revision`` that survive in a db.
+    """Hash the records and create revisions of the keys that were live at ``revision``, unless compaction removed them.
 
     Returns concatenated 8-byte hashes in revision order. ``key`` is a hex-encoded hash key of at most 64 bytes. Raises
     EtcdFileError if the db cannot be read or changes during the read.
@@ -74,9 +72,10 @@ def hash_survivors(path: str, revision: int, key: str) -> bytes:
 
 
 def hash_live_keys(keys: Iterable[Tuple[int, int, bytes]], revision: int, key: str) -> bytes:
-    """Hash the creation of each live key, and its last modification if that is at or before ``revision``.
+    """Hash each key's name with its create revision, and with its mod revision if that is at most ``revision``.
 
-    Use this when values are unavailable. Each item of ``keys`` is (create revision, mod revision, name).
+    This replaces :func:`hash_survivors` if values are unavailable. ``keys`` yields (create revision, mod revision,
+    name).
     """
     hasher = hashlib.blake2b(key=bytes.fromhex(key), digest_size=_HASH_BYTES)
     hashes = []
@@ -88,7 +87,7 @@ def hash_live_keys(keys: Iterable[Tuple[int, int, bytes]], revision: int, key: s
 
 
 def match_survivors(path: str, revision: int, key: str, hashes: bytes, *, complete: bool = False) -> SurvivorMatch:
-    """Look up hashes from a newer db among the keys that are live in the db at ``path`` at ``revision``.
+    """Compare ``hashes`` from a newer db with the keys that were live at ``revision`` in the older db, ``path``.
 
     ``key`` is the hash key passed to :func:`hash_survivors`. ``complete`` means that the hashes cover every key that
     was live in the newer db at that revision. Raises EtcdFileError if the db cannot be read or changes during the read.

@@ -29,7 +29,7 @@ class Usage:
 
 
 def kind_of(key: bytes) -> str:
-    """Return a key's resource name as kubectl shows it, such as ``pods``. For other keys, return the first path segment."""
+    """Return a key's Kubernetes resource name, such as ``pods``, or the first path segment of a non-Kubernetes key."""
     parts = key[:200].decode(errors="replace").split("/")
     if parts[:2] == ["", "registry"] and len(parts) > 3:
         return f"{parts[3]}.{parts[2]}" if "." in parts[2] else _KUBECTL_NAMES.get(parts[2], parts[2])

@@ -31,7 +31,7 @@ def read_user(path: str, name: str) -> Optional[User]:
 
 
 def decode(record: bytes) -> User:
-    """Decode a user's record; raises WireError."""
+    """Decode an authpb.User. Raises WireError if it is malformed."""
     password_hash, roles = b"", []
     for number, _, value in protowire.fields(record):
         if number == _PASSWORD:

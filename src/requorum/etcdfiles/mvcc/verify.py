@@ -30,11 +30,11 @@ MIN_PARALLEL_BYTES = 64 << 20
 
 @dataclass(frozen=True)
 class DbScan:
-    """The result of reading a whole db.
+    """The result of reading a whole db. The hash, size and key counts are meaningful only if ``damage`` is empty.
 
     - ``hash``, ``total_size``: as in ``snapshot status``. The hash is a CRC-32C over all buckets.
-    - ``total_keys``: the key count of etcd 3.4 and 3.5, which covers the items of all buckets.
-    - ``live_keys``: the key count of etcd 3.6. These four values are meaningful only if ``damage`` is empty.
+    - ``total_keys``: the number of items in all buckets, which etcd 3.4 and 3.5 report as the key count.
+    - ``live_keys``: the number of live keys, which etcd 3.6 reports as the key count.
     - ``gaps``: the inclusive ranges of main revisions that have no record.
     - ``live``, ``leases``: the live keys that the caller selected, and the ids of all leases.
     - ``digests``: the digests of recent revisions, used to compare members.
@@ -96,7 +96,7 @@ class StatusHash:
         self.items += len(leaves.items)
 
     def join(self, other: "StatusHash") -> None:
-        """Append the hash and counts of the leaves that directly follow."""
+        """Extend this hash and its counts with ``other``, which must cover the next leaves in key order."""
         self.crc = crc32c_combine(self.crc, other.crc, other.size)
         self.size += other.size
         self.items += other.items

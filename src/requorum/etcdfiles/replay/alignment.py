@@ -1,9 +1,8 @@
 """Align a db with a WAL by finding the entries that wrote the db's latest records.
 
-bbolt has no page checksums, so nothing in a db can be trusted on its own, least of all its consistent index. WAL
-entries do have checksums. The db's latest revisions are therefore matched, in order, against the entries at and below
-its consistent index. A match confirms the index. If an entry must have written something that the db lacks, the index
-is wrong, and the whole WAL is searched for the entry at which the db's data really ends.
+bbolt has no page checksums, so a db's consistent index can be wrong without any sign of damage. WAL entries do have
+checksums. To confirm the index, the db's latest revisions are matched, in order, against the entries up to it. If the
+db lacks a write that one of those entries must have made, the whole WAL is searched for the db's true position.
 """
 
 import contextlib
@@ -27,7 +26,7 @@ RECORDS, START, BEYOND, MOVED, UNCLEAR, REFUTED = "records", "start", "beyond", 
 FIRST_REVISION = 2
 """The revision of the first write to an empty store."""
 CONCLUSIVE_MATCHES = 16
-"""The number of revisions that must match WAL entries, in order, to establish that the WAL produced the db."""
+"""The number of a db's revisions that must match WAL entries, in order, to conclude that the db applied those entries."""
 MIN_MATCHES = 3
 """The minimum number of revisions for a meaningful match between a db and a WAL. Fewer could match by chance."""
 MAX_REVISIONS = 4096
@@ -43,14 +42,15 @@ Write = FrozenSet[Tuple[bool, bytes, bytes]]
 class WalAlignment:
     """The position in a WAL at which a db's data ends.
 
-    ``why`` describes any evidence against the db's consistent index. ``kind`` is one of:
+    ``why`` explains why the db's consistent index appears to be wrong, if it does. ``kind`` is one of:
 
     - ``records``: the entries up to the consistent index wrote the db's latest revisions.
     - ``start``: the WAL starts with a snapshot at exactly the consistent index.
-    - ``beyond``: the WAL ends before the consistent index, and the db has ``extra`` more revisions than the WAL wrote.
+    - ``beyond``: the WAL ends before the consistent index, and the db's last ``extra`` revisions are newer than the
+      WAL.
     - ``moved``: the data ends at ``index`` instead of the consistent index.
     - ``unclear``: like ``moved``, but the data could end at several entries, of which ``index`` is the first.
-    - ``refuted``: the db was not produced by this WAL.
+    - ``refuted``: the db's latest revisions contradict the WAL, and no matching position was found.
     """
 
     kind: str
@@ -87,10 +87,10 @@ class _Entries:
 
 
 def align_with_wal(facts: DbFacts, wal: Log) -> Optional[WalAlignment]:
-    """Align a db with the same member's WAL. Return None if there is nothing to compare.
+    """Find the WAL entry that wrote a db's latest revision. Return None if the db and WAL cannot be compared.
 
-    ``wal`` must include the payloads of the entries just below the db's consistent index. The whole WAL is searched
-    only if those entries do not confirm the index.
+    ``wal`` must belong to the same member, and include the payloads of the entries just below the db's consistent
+    index. The whole WAL is searched only if those entries do not confirm the index.
     """
 
     def around(index: int) -> Dict[int, Entry]:
@@ -112,10 +112,10 @@ def align_with_wal(facts: DbFacts, wal: Log) -> Optional[WalAlignment]:
 
 
 def align_with_entries(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> Optional[WalAlignment]:
-    """Align a db with the last consecutive entries of another WAL on the same timeline.
+    """Find the entry that wrote a db's latest revision among the last entries of another WAL on the same timeline.
 
-    ``begins_empty`` means that the store was empty before that WAL's first entry, which need not be in ``entries``. The
-    first N entries can then have written at most N revisions.
+    ``entries`` must be consecutive. ``begins_empty`` means that the WAL started with an empty store, even if
+    ``entries`` omits its start. In that case, the revision after entry N is at most N + 1.
     """
     by_index = {entry.index: entry for entry in entries}
     if not by_index:
@@ -152,7 +152,7 @@ def _align(facts: DbFacts, wal: _Entries) -> Optional[WalAlignment]:
         indexes = _search(wal, records) if missing and wal.begins_empty else []
         if not indexes:
             return None
-        why = f"the db's latest revisions come from within the WAL, which ends at entry {last}"
+        why = f"the db's latest revisions were written at or before entry {last}, where the WAL ends"
         return WalAlignment(MOVED if len(indexes) == 1 else UNCLEAR, indexes[0], why=why)
     if not missing and match.matched < MIN_MATCHES:
         # A short match is weak: conditions and leases make writes uncertain, and all deletes of a key look alike.
@@ -188,18 +188,14 @@ def _may_reject_writes(facts: DbFacts, wal: _Entries) -> bool:
 
 
 def _initial_snapshot_index(wal: Log) -> int:
-    """Return the index of the snapshot that supplied a WAL's initial state, or 0 if the store started empty.
-
-    The snapshot was either sent by the leader or created by a restore, in which case only membership entries precede
-    it.
-    """
+    """Return the index of the leader's or restore's snapshot that a WAL starts from, or 0 if the store started empty."""
     snapshots = sorted(snapshot.index for snapshot in wal.marks if snapshot.index)
     if not snapshots:
         return 0
     first = wal.runs[0].first if wal.runs else snapshots[0] + 1
     if first > 1:
         return snapshots[0] if first > snapshots[0] else 0
-    changes = {entry.index for entry in wal.conf_changes}
+    changes = {entry.index for entry in wal.conf_changes}  # a restore writes only these entries before its snapshot
     return snapshots[0] if all(index in changes for index in range(1, snapshots[0] + 1)) else 0
 
 
@@ -253,10 +249,10 @@ class _Match:
 
 
 class _Matcher:
-    """A matcher that pairs revisions with WAL entries, newest first.
+    """A matcher that pairs a db's revisions with WAL entries, newest first.
 
-    A conditional transaction or a range delete may or may not have written, so all candidate pairings are tracked at
-    once. With ``may_reject``, any other entry may also have written nothing.
+    A conditional transaction or a range delete does not always create a revision, so all possible pairings are tracked
+    at once. ``may_reject`` means that etcd may have rejected any write, even an unconditional put.
     """
 
     def __init__(
@@ -267,12 +263,9 @@ class _Matcher:
         self.exact = False
 
     def match_from(self, top: int, missing: int) -> _Match:
-        """Match backward from entry ``top``, allowing up to ``missing`` revisions to be newer than that entry.
-
-        If ``missing`` is nonzero, some of the many candidates fit by chance. A match then counts only if the entry
-        alone determines the write.
-        """
+        """Match revisions with WAL entries, backward from index ``top``. Up to ``missing`` revisions may be newer."""
         total = len(self.records)
+        # With an unknown starting revision, chance matches are likely, so count only exact matches of keys and values.
         self.exact = missing > 0
         # Revisions consumed -> (entry of the first match, revisions matched, revisions newer than the WAL).
         candidates: Dict[int, Tuple[int, int, int]] = {used: (0, 0, used) for used in range(min(missing, total) + 1)}
@@ -339,8 +332,8 @@ class _Matcher:
     def describe_mismatch(self, index: int, candidates: Dict[int, Tuple[int, int, int]]) -> str:
         used = min(min(candidates), len(self.records) - 1)
         return (
-            f"the db lacks the write in WAL entry {index}; its revision {self.records[used].revision} is a "
-            "different write"
+            f"the db lacks the write in WAL entry {index}, and has a different write at revision "
+            f"{self.records[used].revision}"
         )
 
 
@@ -360,7 +353,8 @@ def _could_write(request: requests.Request, writes: "set[Write]", write: Optiona
 def _branch_could_write(branch: Sequence[requests.Op], write: Write) -> bool:
     """Return whether the operations of a transaction branch could have produced the changes in ``write``.
 
-    Every put must appear, with its value unless it sets ``ignore_value``. A delete need not, as the key may not exist.
+    ``write`` must contain every put, with the same value unless the put sets ``ignore_value``. It may lack a delete,
+    because deleting a nonexistent key changes nothing.
     """
     if any(isinstance(request, requests.Txn) for request in branch):
         return True

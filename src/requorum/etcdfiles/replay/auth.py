@@ -1,4 +1,4 @@
-"""Find the WAL entries that change who may log in. The numbers are fields of InternalRaftRequest (raft_internal.proto)."""
+"""Find the WAL entries that change who can log in to etcd, by their field numbers in raft_internal.proto."""
 
 import contextlib
 from typing import Sequence, Tuple

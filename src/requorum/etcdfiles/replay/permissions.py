@@ -1,8 +1,8 @@
-"""Decide whether etcd permits a write in the WAL.
+"""Determine whether a write in the WAL passes etcd's permission checks.
 
 etcd checks permissions when it applies an entry, so the WAL also contains denied writes. The rules follow
-``isOpPermitted`` in auth/store.go. Patch releases differ on nested transactions, leases and previous values, so the
-result is definite only if every release agrees.
+``isOpPermitted`` in auth/store.go. Patch releases differ in how they check nested transactions, leases and ``prev_kv``,
+so the result is definite only if every release agrees.
 """
 
 import contextlib
@@ -55,7 +55,9 @@ class Policy:
     users: Dict[bytes, Tuple[Permission, ...]]
 
     def permits(self, entry: Entry, request: Request, keys_of: KeysOfLease) -> Optional[bool]:
-        """Return whether etcd applies a request, or None if that is uncertain. Raises WireError."""
+        """Return whether a request passes etcd's permission checks, or None if uncertain. Raises WireError if
+        malformed.
+        """
         needs = list(_required_permissions(request, keys_of))
         user, revision = sender(entry)
         if needs and revision not in (0, self.revision):
@@ -71,7 +73,7 @@ class Policy:
 def _required_permissions(
     request: Union[Request, Op, Compare], keys_of: KeysOfLease
 ) -> Iterator[Tuple[int, bytes, bytes]]:
-    """Yield every permission that the strictest release may require. A write may ask for the previous value."""
+    """Yield each permission that any etcd release may require for a request, including read access for ``prev_kv``."""
     if isinstance(request, Txn):
         for part in (*request.compares, *request.success, *request.failure):
             yield from _required_permissions(part, keys_of)
@@ -96,7 +98,7 @@ def is_query(entry: Entry) -> bool:
 
 
 def read_policy(facts: DbFacts) -> Optional[Policy]:
-    """Read the users and roles of a db (authpb/auth.proto). Return None if they are damaged, or the db has changed."""
+    """Read a db's users and roles (authpb/auth.proto). Return None if they are unreadable or ``facts`` is out of date."""
     with contextlib.suppress(EtcdFileError, bbolt.BadPage, protowire.WireError), bbolt.Bolt(facts.path) as bolt:
         settings, users, roles = (_records(bolt, name) for name in (b"auth", b"authUsers", b"authRoles"))
         granted = {name: tuple(map(_permission, _repeated(role, 2))) for name, role in roles.items()}

@@ -40,11 +40,11 @@ MAX_LOOKBACK = 20_000
 class Provenance:
     """The result of checking a db's records against a WAL.
 
-    - ``records``: the number of records that the WAL must have written.
+    - ``records``: the number of records that were checked, each of which should match a WAL entry.
     - ``unmatched``: the number of those records that match no entry.
     - ``why``: a description of the newest unmatched or out-of-sequence record.
     - ``complete``: whether the available entries cover the db's whole history.
-    - ``extra_revisions``: the number of revisions after the last one that the WAL produces. They cannot be checked.
+    - ``extra_revisions``: the number of the db's revisions that are newer than the WAL, and so cannot be checked.
     """
 
     records: int = 0
@@ -65,15 +65,15 @@ def check_provenance(
     peer_entries: Sequence[Entry] = (),
     peer_applied_to: int = 0,
 ) -> Provenance:
-    """Check a db's records against WAL entries. Return an empty result if the check is not possible.
+    """Check a db's records against WAL entries. Return ``NOT_CHECKED`` if the check is not possible.
 
-    The writes of the last entries up to the consistent index are always checked. Revisions that may come from a gap in
-    the WAL, or from entries after its end, are skipped.
+    The check covers the gapless range of entries that ends at the db's consistent index. It skips revisions that may
+    have been written by entries missing from the WAL.
 
-    - ``begins_empty``: the WAL starts with an empty store, so the writes of its first entries are also checked.
-    - ``index_known``: other evidence confirms the db's consistent index.
+    - ``begins_empty``: the WAL starts with an empty store, so the entries before its first gap are also checked.
+    - ``index_known``: the caller has confirmed the db's consistent index.
     - ``peer_entries``: the entries of another WAL on the same timeline, starting at index 1.
-    - ``peer_applied_to``: the index up to which this member applied those same entries.
+    - ``peer_applied_to``: the index up to which this db applied ``peer_entries``.
     """
     index = facts.consistent_index
     if facts.damage:
@@ -116,9 +116,9 @@ def check_provenance(
 
 
 def matches_wal_since(facts: DbFacts, wal: Log, revision: int) -> bool:
-    """Return whether each record after ``revision`` matches a loaded WAL entry and follows its key's previous version.
+    """Return whether each db record after ``revision`` matches ``wal.entries`` and follows its key's previous version.
 
-    If not, use :func:`check_provenance` to get the reason, or to learn that the check is not possible.
+    The result is also False if the db cannot be read. Use :func:`check_provenance` to tell the two cases apart.
     """
     try:
         puts: Set[int] = set()
@@ -169,11 +169,11 @@ def _suffix_start(wal: Log, index: int) -> int:
 class _WalWrites:
     """A summary of the writes in a WAL, which may have a gap between its first entries (prefix) and its last (suffix).
 
-    - ``puts``: maps each hash of (key, value, lease) to its entry if that is unique and in the suffix, or else to 0.
+    - ``puts``: the entry index for each hash of (key, value, lease), or 0 if the put is repeated or outside the suffix.
     - ``deleted``, ``deletes``, ``delete_indexes``: the keys that may have been deleted, and by which entries.
     - ``partial_puts``: the keys that were put with ``ignore_value`` or ``ignore_lease``.
     - ``later_puts``: the keys that may have been put after another write in the same entry.
-    - ``prefix_min``, ``prefix_max``, ``suffix_min``, ``suffix_max``: bounds on the revisions that each part wrote.
+    - ``prefix_min``, ``prefix_max``, ``suffix_min``, ``suffix_max``: bounds on how many revisions each part created.
     """
 
     puts: Dict[int, int]
@@ -335,7 +335,10 @@ def _check_records(facts: DbFacts, written: _WalWrites, gap_start: int, gap_end:
         if 0 < entry_index <= until:
             bad_revision = _first_unmatched_delete(written, entry_index, until, pending_deletes)
             why = why or (
-                f"revision {bad_revision} in the db is a delete that matches no WAL entry at that position"
+                (
+                    f"revision {bad_revision} in the db is a delete that matches no WAL entry between the "
+                    "surrounding writes"
+                )
                 if bad_revision
                 else ""
             )
@@ -362,10 +365,10 @@ def _first_unmatched_delete(written: _WalWrites, first: int, last: int, deletes:
 
 
 def _suffix_base_revision(facts: DbFacts, written: _WalWrites) -> int:
-    """Return a revision after which every record must have been written by the WAL's last entries.
+    """Return a revision after which every db record must come from the WAL's last gapless range of entries.
 
-    The WAL alone does not show whether a conditional write succeeded, but the db's records do. The result is a revision
-    with several records at or below it that only those entries could have written, in the same order.
+    Counting entries is imprecise, because conditional writes can fail, so the records are matched with the entries. The
+    result is the oldest revision with ``MIN_MATCHES`` ordered matches at or below it, or else the db's revision.
     """
     hits: List[int] = []
     low, missed = facts.consistent_index, 0

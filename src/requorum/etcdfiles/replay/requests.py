@@ -1,7 +1,7 @@
 """Decode the parts of etcd's InternalRaftRequest (raft_internal.proto) that affect keys.
 
-etcd 3.4 and 3.5 also write raw v2 requests to the WAL, for example when a member publishes its URLs. Their field 2 is a
-string instead of a message, so each entry is checked for that first.
+etcd 3.4 and 3.5 also write raw v2 requests to the WAL, for example when a member publishes its URLs. Those requests are
+recognized by protobuf field 2, which holds a string instead of a message.
 """
 
 from dataclasses import dataclass
@@ -102,7 +102,9 @@ class AlarmChange:
 
 @dataclass(frozen=True)
 class Other:
-    """A request that changes no key. ``membership`` marks requests about members, which do not apply to another cluster."""
+    """A request that changes no key. If ``membership`` is set, it concerns members and is valid only in its own
+    cluster.
+    """
 
     kind: str
     membership: bool

@@ -1,8 +1,8 @@
-"""Find the revision at which a member was restored from a snapshot. No file records it.
+"""Compute a lower bound on the revision at which a member was restored from a snapshot, which etcd does not record.
 
-Each WAL entry after the restore wrote one revision or none. Counting the entries that could write gives a lower bound, which
-drops by one with every failed transaction. Matching them with the db's records, newest first, skips the entries that wrote
-nothing. A compacted revision matches any entry, so the result is still a lower bound.
+Each WAL entry after the restore created at most one revision, so the bound is the current revision minus the number of
+entries that may have written. Matching the entries with the db's records tightens the bound by ruling out those that
+wrote nothing, such as failed transactions. A compacted revision cannot be checked, so it is assumed to match.
 """
 
 from typing import Iterator, Optional, Sequence, Tuple
@@ -15,13 +15,13 @@ from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import requests, simulate
 
 Change = Tuple[bytes, Optional[bytes]]
-"""A key and its new value, or None if it was deleted."""
+"""A (key, new value) pair. The value is None if the key was deleted."""
 
 
 def min_restore_revision(db: str, revision: int, applied: Sequence[Entry]) -> int:
-    """Return a lower bound on the db's revision before it applied the entries in ``applied`` and reached ``revision``.
+    """Return a lower bound on the revision that a db had before the entries in ``applied`` brought it to ``revision``.
 
-    The db may have advanced since. Returns 0 if etcd reused its pages during the read.
+    Records after ``revision`` are ignored. Returns 0 if a running etcd overwrote the db's pages during the read.
     """
     writes = set(simulate.possible_writes(applied))
     with Bolt(db) as bolt:
@@ -40,7 +40,7 @@ def min_restore_revision(db: str, revision: int, applied: Sequence[Entry]) -> in
 
 
 def _records(bolt: Bolt) -> Iterator[Tuple[int, Optional[Change]]]:
-    """Yield each record's revision and change, newest first. The marker left by ``--bump-revision`` has no change."""
+    """Yield (revision, change) for each db record, newest first. The change is None for a ``--bump-revision`` marker."""
     bucket = bolt.bucket(b"key")
     for item in bolt.backwards(bucket) if bucket is not None else ():
         revision, _, deleted = parse_revision(item.key)

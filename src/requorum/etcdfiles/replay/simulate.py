@@ -133,7 +133,7 @@ def has_only_plain_puts(entries: Sequence[Entry]) -> bool:
 
 
 def may_reject_writes(request: Request) -> bool:
-    """Return whether a request concerns alarms or authentication, so that etcd may reject writes before or after it."""
+    """Return whether a request concerns alarms or authentication, either of which can make etcd reject other writes."""
     return isinstance(request, AlarmChange) or request == requests.Other("auth", False)
 
 
@@ -148,8 +148,8 @@ def _may_write(txn: Txn) -> bool:
 class Store:
     """A simulated MVCC store with a revision, leases, and only the live keys that the replay needs.
 
-    Once ``doubts`` is not empty, the keys are unreliable: after a rejected write, a transaction condition that fails
-    here may have succeeded in etcd. Every entry that could write then counts, so the revision stays an upper bound.
+    If an entry's outcome is uncertain, the reason is added to ``doubts``. From then on, the simulated keys may differ
+    from etcd's, so every entry that could write is assumed to add a revision. The revision is then an upper bound.
     """
 
     revision: int
@@ -323,7 +323,7 @@ def _compare(compare: Compare, kv: Optional[KeyValue]) -> bool:
 def possible_changes(request: Request) -> List[Tuple[Tuple[bool, bytes, bytes], ...]]:
     """Return the changes that a request could make, as one group of (is delete, key, value) per transaction branch.
 
-    Outcomes that the request alone does not determine, such as range deletes and lease revocations, are omitted.
+    Changes that depend on the store's contents, such as range deletes and lease revocations, are omitted.
     """
     if isinstance(request, Put):
         return [] if request.ignore_value else [((False, request.key, request.value),)]

@@ -5,11 +5,11 @@ lost, nothing nearby distinguishes them from real records. However, they cannot 
 seed no client knows. A chain is therefore accepted if it reaches the end of the segment: the next segment's initial
 CRC, the trailing zeros, or a torn last record. The search runs backward so that each CRC is computed once.
 
-A chain that ends at further damage is accepted only if it cannot be inside one record. It must be longer than any
-request, or account for more entries than fit in the damaged bytes around it.
+A chain that ends at further damage is accepted only if it cannot be part of a value. Either it is longer than any
+request, or more raft indexes are missing at that point than the damaged bytes around the chain could hold.
 
-One risk remains. If the header of the very last record is lost, forged records inside it can reach the end. The reader
-therefore flags entries found after damage, so that other WALs take precedence.
+If the header of the very last record is lost, forged records inside it can still reach the end of the segment. The
+reader therefore flags entries found after damage, so that other members' copies of those entries take precedence.
 """
 
 from array import array
@@ -27,11 +27,11 @@ MIN_ENTRY_BYTES = 24
 MAX_REQUEST_BYTES = 10 << 20
 """The assumed maximum request size. etcd warns if ``--max-request-bytes`` is larger (embed/config.go)."""
 MAX_CANDIDATES = 2 << 20
-"""The number of candidate records at which the search gives up. A standard-size segment cannot have more records."""
+"""The maximum number of possible WAL records to examine after damage. No standard-size segment has more records."""
 _CHUNK = 4 << 20
 _HEADER_BYTES = 40
 _ORDER = (1 << 31) - 1
-"""The order of x modulo the polynomial of CRC-32C, which has the factor x + 1."""
+"""The period of CRC-32C: shifting a CRC by this many bits leaves it unchanged."""
 _CACHE_SEED_AFTER = 4
 _TOO_MANY_CANDIDATES = "the data after the damage has too many possible WAL records to identify the real ones"
 
@@ -97,7 +97,7 @@ class Chains:
     ) -> None:
         self.fd, self.size, self.next_seed, self.bad_blocks = fd, size, following, bad
         self.why = ""
-        """The reason why the search for records failed. Empty if there was simply nothing to find."""
+        """The reason why no WAL record could be recovered after the damage. Empty if nothing resembled a record."""
         self.data_end = begin
         """The offset after which the segment contains only zeros."""
         self.offsets = array("Q")
@@ -111,13 +111,18 @@ class Chains:
             self.offsets = array("Q")
         self.budget = read_budget(self.data_end - begin)
         self.status = bytearray(len(self.offsets))
-        """The status of each candidate: 1 if its chain reaches the end of the segment, 2 if a CRC also confirms it."""
+        """Per candidate record: 1 if it may be the segment's last, 2 if a verified CRC chain links it to the end, else
+        0.
+        """
         self._required_seeds: Dict[int, int] = {}
         self._check_counts: Dict[int, int] = {}
         self._link()
 
     def next_from(self, offset: int, previous_index: int) -> Optional[FoundRecord]:
-        """Return the first confirmed record at or after ``offset``. ``previous_index`` is the last entry read, or 0."""
+        """Return the first record at or after ``offset`` that a CRC chain confirms, or None.
+
+        ``previous_index`` is the raft index of the last entry before the damage, or 0 if unknown.
+        """
         number = bisect_left(self.offsets, offset)
         self.budget -= len(self.status) >> 4  # the cost of the searches below
         confirmed = self.status.find(2, number)
@@ -261,7 +266,7 @@ class Chains:
         return False
 
     def _find_isolated_chain(self, first: int, confirmed: int, offset: int, previous_index: int) -> Optional[int]:
-        """Return the first candidate of a chain that ends at further damage but cannot be inside one record, or None."""
+        """Return the first record of a CRC chain between two damaged regions, or None if a client could have forged it."""
         stop = confirmed if confirmed >= 0 else len(self.offsets)
         until = self.offsets[confirmed] if confirmed >= 0 else self.data_end
         next_index = self._first_index(confirmed) if confirmed >= 0 and previous_index else 0

@@ -1,8 +1,8 @@
 """Compute keyed hashes of WAL entries, so that two WALs can be compared without transferring the entries.
 
-Each entry has a 64-bit hash of its term, index, type and data. The caller chooses the key, without which collisions
-cannot be crafted. A range of entries is compared by the sum of its hashes modulo 2 ** 64. etcd 3.7 omits the type of a
-normal entry and older versions write 0, but both encodings get the same hash.
+Each entry has a 64-bit hash of its term, index, type and data. Clients do not know the hash key, so they cannot craft
+collisions. A range of entries is compared by the sum of its hashes modulo 2 ** 64. etcd 3.7 omits the type of a normal
+entry and older versions write 0, but both encodings get the same hash.
 """
 
 from array import array

@@ -1,9 +1,9 @@
 """Reconstruct the raft log from WAL records, and report any damage.
 
-As in etcd (wal.go, ReadAll), an entry with a repeated index replaces that entry and all later ones. Terms do not
-matter, because a leader can reinstate an older entry (figure 8 of the raft paper). Replacing a committed entry is
-reported as damage. A snapshot record beyond the last entry comes from the leader: the log continues after it, and the
-skipped entries were never in this WAL. Entries that a damaged region may have replaced count as unreadable.
+As in etcd (wal.go, ReadAll), an entry with a repeated index replaces that entry and all later ones. This applies even
+if its term is lower, because a leader can reinstate an older entry (figure 8 of the raft paper). Replacing a committed
+entry is reported as damage. An entry is reported as unreadable if a damaged region may hide its replacement. A snapshot
+record beyond the last entry came from the leader, so the indexes that it skips are not reported as missing.
 """
 
 from bisect import bisect_right
@@ -35,7 +35,7 @@ from requorum.etcdfiles.wal.scan import (
 _UNKNOWN = 1 << 63
 """A sentinel for an unknown number of entries, such as those in a missing segment."""
 SEGMENT_BYTES = 64_000_000
-"""The bytes that etcd preallocates per segment (wal.go, SegmentSizeBytes). It trims a segment only after exceeding them."""
+"""The size in bytes that etcd preallocates for a WAL segment, and fills before rotating (wal.go, SegmentSizeBytes)."""
 MAX_JUMP = 1 << 20
 """The largest plausible jump in entry indexes, unless a snapshot record or damage explains the jump."""
 
@@ -68,11 +68,11 @@ class Log:
     - ``unreadable``: the indexes that must have existed but cannot be read.
     - ``end``: how the last segment ends. It is ``clean`` (zeros, or the end of a full file), ``torn`` (a partly written
       record, then zeros), ``cut`` (truncated within a record) or ``broken`` (damage followed by more data).
-    - ``found``: the entries whose link to earlier records is hidden by damage. They are trusted less than others.
-    - ``unchecked``: the entries in ``found`` whose own bytes could not be verified by a CRC.
+    - ``found``: the entries salvaged after a break in the CRC chain. They are less reliable than the other entries.
+    - ``unchecked``: the salvaged entries whose own bytes could not be verified by a CRC.
     - ``superseded``: never-committed entries that a snapshot from the leader made obsolete. etcd still reads them.
-    - ``growing``: whether etcd was writing the WAL, which was then read up to its last complete record.
-    - ``behind``: the maximum number of entries in a broken tail, or None if unknown.
+    - ``growing``: whether the read stopped at an incomplete record that etcd was still writing.
+    - ``behind``: the maximum number of entries that the damaged end of the WAL could hold, or None if unknown.
     - ``brimful``: whether the last segment ends right after its last record, short of the preallocated size. This means
       that the file was truncated or the disk was full.
     """
@@ -132,7 +132,7 @@ class WalReader:
     keep_after: int
     hashes: Optional[EntryHashes] = None
     start: int = 0
-    """The index up to which entries are skipped."""
+    """The index of the snapshot to start reading from. Entries up to this index are skipped."""
     previous_crc: Optional[int] = None
     """The CRC stored in the previous record, or None if unknown."""
     first_index: int = 1
@@ -145,7 +145,7 @@ class WalReader:
     max_hidden: int = 0
     """The maximum number of entries in the damaged data since the last intact entry."""
     committed: int = 0
-    """The commit index that was known before the current damaged region."""
+    """The commit index of the latest hard state. After damage, it is not updated until an intact entry is read."""
     known_commit: int = 0
     """The highest index known to be committed, from any hard state or any snapshot that this member took itself."""
     chain_broken: bool = False
@@ -279,22 +279,22 @@ class WalReader:
         self.known_commit = max(self.known_commit, state.commit)
         self.committed = self.committed if self.max_hidden else state.commit
 
-    def add_snapshot(self, snapshot_index: SnapshotRecord) -> None:
+    def add_snapshot(self, snapshot: SnapshotRecord) -> None:
         """Process a snapshot record. If the snapshot came from the leader, the log continues from its index."""
-        self.snapshots.append(snapshot_index)
-        local_term = self.term_at(snapshot_index.index)
-        overtaken = any(first < snapshot_index.index <= last for first, last in self.conflicts)
-        if local_term == snapshot_index.term and not self.start and not overtaken:
-            self.known_commit = max(self.known_commit, snapshot_index.index)
-        ahead = snapshot_index.index - self.last_entry_index
+        self.snapshots.append(snapshot)
+        local_term = self.term_at(snapshot.index)
+        overtaken = any(first < snapshot.index <= last for first, last in self.conflicts)
+        if local_term == snapshot.term and not self.start and not overtaken:
+            self.known_commit = max(self.known_commit, snapshot.index)
+        ahead = snapshot.index - self.last_entry_index
         if ahead > 0 and not (self.max_hidden and ahead <= self.max_hidden):
             self.damaged = []
-        elif local_term is None or local_term == snapshot_index.term:
+        elif local_term is None or local_term == snapshot.term:
             return
-        elif self.ranges[-1][1] > snapshot_index.index:
-            self.conflicts.append((snapshot_index.index, self.ranges[-1][1]))
-        self.position = snapshot_index.index
-        self.leader_snapshots.append(snapshot_index.index)
+        elif self.ranges[-1][1] > snapshot.index:
+            self.conflicts.append((snapshot.index, self.ranges[-1][1]))
+        self.position = snapshot.index
+        self.leader_snapshots.append(snapshot.index)
 
     def term_at(self, index: int) -> Optional[int]:
         """Return the term of the entry read at ``index``, or None if there is none."""
@@ -410,7 +410,9 @@ class WalReader:
             self.hashes.truncate(index)
 
     def superseded(self) -> Indexes:
-        """Return the entries that remain after the index of a conflicting snapshot from the leader."""
+        """Return the indexes of the obsolete entries that stayed in the WAL after the leader sent a conflicting
+        snapshot.
+        """
         commit = self.hard_state.commit if self.hard_state else 0
         ranges: List[Tuple[int, int]] = []
         for snapshot_index, last in self.conflicts:

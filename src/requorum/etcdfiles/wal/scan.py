@@ -51,10 +51,9 @@ ETCD_2_MESSAGE = (
 
 
 class Record(NamedTuple):
-    """A WAL record. ``sound`` is True if its CRC is valid.
+    """A WAL record. ``sound`` is False if it failed its CRC check.
 
-    ``checked`` is False for the first record after damage. Its data cannot be verified, only its link to the next
-    record.
+    ``checked`` is False for the first record after damage, whose data cannot be verified without the previous CRC.
     """
 
     path: str
@@ -113,7 +112,7 @@ class Scan:
             os.close(fd)
 
     def tell_unreadable(self) -> None:
-        """Report the unreadable blocks at the front of the damage list, ahead of the errors that they caused."""
+        """Prepend the unreadable disk blocks to ``damage``, so that they are listed before the errors that they caused."""
         ranges: List[List[int]] = []
         for block in sorted(self.bad.starts):
             if ranges and ranges[-1][1] == block:
@@ -148,7 +147,12 @@ class Scan:
             raise EtcdFileError(self.path, ETCD_2_MESSAGE)
         while self.at + 8 <= self.size:
             if self.left < 0:
-                self.end_here(BROKEN, self.at, "frames", "the segment has too many damaged WAL records to analyze")
+                self.end_here(
+                    BROKEN,
+                    self.at,
+                    "frames",
+                    "the WAL segment has too much data that resembles damaged records to analyze",
+                )
                 return
             record = self.quick() or self.frame(self.at)
             if record is None or not record.sound:
@@ -398,10 +402,8 @@ class Scan:
         return end
 
     def broken_end(self) -> None:
-        """Classify and report a tail in which no record is recognizable.
-
-        A torn record may consist of only its length field. etcd truncates that too (wal/decoder.go, isTornEntry).
-        """
+        """Report the unparsable end of a segment as a torn write, a truncated record or other damage."""
+        # As in etcd (wal/decoder.go, isTornEntry), a length field followed only by zeros is also a torn write.
         stated, _ = self.stated(self.at)
         frame = Record(self.path, self.at, _round_up(self.at + 8 + stated), 0, 0, b"", False)
         if 0 < stated <= self.size - self.at - 8 and self.torn(frame):
@@ -420,7 +422,6 @@ _PADDED = [b"\0\0\0\0"] + [bytes((0, 0, 0, 0x80 | pad)) for pad in range(1, 8)]
 
 
 def _size_and_mtime(fd: int) -> Tuple[int, int]:
-    """Return the size and modification time of an open file."""
     info = os.fstat(fd)
     return info.st_size, info.st_mtime_ns
 

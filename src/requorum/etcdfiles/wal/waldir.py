@@ -93,8 +93,8 @@ def read_log(
     - ``key``: hash every intact entry with this key of up to 64 bytes (:mod:`requorum.etcdfiles.wal.hashes`).
     - ``live``: etcd may be writing the WAL, so a partly written last record is not damage.
     - ``with_broken``: read this ``.wal.broken`` copy instead of the repaired segment, and ignore later segments.
-    - ``start``: the index of the snapshot that etcd would start from. As in etcd, entries up to it are skipped and do
-      not truncate the log, so entries that they once overwrote can reappear.
+    - ``start``: the index of the snapshot that etcd would start from. As in etcd, entries up to it are skipped. A
+      skipped entry does not truncate the log, so the result can include stale entries that raft had discarded.
 
     Raises EtcdFileError if the directory cannot be listed or has no segments, or if a segment cannot be read.
     """
