@@ -40,7 +40,7 @@ REFERENCE_MB = 161
 REFERENCE = {"stop": 2.6, "survey": 1.5, "set aside": 1.4, "ship": 3.8, "restore": 1.9, "start": 4.1, "services": 1.3}
 """The seconds that each phase of the manual procedure took on the reference machine, with three hosts and a 161 MB db."""
 SIZE_DEPENDENT_SECONDS = {"survey": 0.6, "ship": 3.0, "restore": 1.4}
-"""The seconds of each reference phase that scale with the db size, measured at 161 MB."""
+"""The part of each ``REFERENCE`` duration, in seconds, that is proportional to the db size (measured at 161 MB)."""
 MAX_DEVIATION = 4.0
 """The factor by which a phase may deviate from the reference, after scaling for this machine's speed.
 
@@ -51,7 +51,7 @@ STALL_SECONDS = 10.0
 QUOTA = 2 << 30
 """etcd's default backend quota in bytes. The benchmark raises it for larger dbs."""
 UNTIMED_STEPS = ("finish snapshot", "unpin images", "unlock")
-"""The steps that run after the cluster is back in service. They are reported as phases but excluded from the total."""
+"""The recovery steps that run after the cluster is back in service. They are timed, but excluded from the total time."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -234,7 +234,7 @@ def _measure_size(lab: Lab, megabytes: int, rounds: int, work: Path) -> dict[str
 
 
 def _without_stall(timing: Timing, fastest_start: float) -> Timing:
-    """Return the timing with its start phase reduced to ``fastest_start`` seconds if that phase stalled."""
+    """Replace the duration of the start phase with ``fastest_start`` if it is more than ``STALL_SECONDS`` longer."""
     excess = timing.phases["start"] - fastest_start
     return (
         Timing(total=timing.total - excess, phases=timing.phases | {"start": fastest_start})

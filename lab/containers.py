@@ -68,6 +68,6 @@ def images_unit(engine: str) -> str:
 def remove_docker_containers(root: Path) -> None:
     """Delete the Docker containers from the disk of a powered-off host.
 
-    At boot, dockerd restarts the containers that were running even if their unit is disabled (observed with 20.10).
+    Otherwise, dockerd restarts them at boot, even if their systemd unit is disabled (observed with Docker 20.10).
     """
     shutil.rmtree(root / "var/lib/docker/containers", ignore_errors=True)

@@ -11,7 +11,7 @@ from lab.programs import run
 from lab.rootfs import BUILD_SECONDS, build_directory, cached_build
 
 VERSION = "1.31.4"
-"""The default Kubernetes version, also used in CI. The manual recovery procedure targets it with etcd 3.5.19."""
+"""The default Kubernetes version, also used in CI. The manual recovery procedure was written for it and etcd 3.5.19."""
 RECENT = "1.34.3"
 """The last minor version whose kubelet accepts cgroup v1 by default."""
 NEWEST = "1.37.2"

@@ -42,11 +42,10 @@ def tls_context(lab: Lab) -> ssl.SSLContext:
 
 
 def write(lab: Lab, operations_file: Path, *, count: int, seconds: float, seed: int, patience: int) -> int:
-    """Run the writers, and return the number of acknowledged writes.
+    """Send writes to the lab's members, and return the number that were acknowledged.
 
-    They stop after ``seconds``, on SIGTERM, or when none gets a response. Operations are appended to
-    ``operations_file`` as they finish, and the file is synced before returning. If the process is killed, the last 0.1
-    s are missing.
+    The writers stop after ``seconds``, on SIGTERM, or when none gets a response. Finished operations are appended to
+    ``operations_file``, which is synced before returning. If this process is killed, the file lacks the last 0.1 s.
     """
     stopping = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):

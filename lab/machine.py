@@ -135,7 +135,7 @@ def cut(machines: Sequence[Machine]) -> None:
 def kill_cgroups(groups: Sequence[Path]) -> None:
     """Kill every process in the given cgroups and remove the cgroups. Raises LabError on timeout.
 
-    A host that is starting may still be joining its cgroups. Its start fails at the first cgroup that has been removed.
+    This also stops a host that is still starting, because the host cannot join a cgroup that has been removed.
     """
     for _ in attempts(KILL_SECONDS, 0.02):
         pids = cgroup_pids(groups) - {os.getpid()}

@@ -1,10 +1,10 @@
-"""Generate a shell script of the manual recovery procedure, without its pauses and compression, for benchmarks.
+"""Generate a shell script of the manual recovery procedure for benchmarks, omitting its pauses and file compression.
 
 The serial script handles one host at a time, as the procedure does. The parallel script approximates a lower bound: it
 works on all hosts at once, checks nothing, and knows in advance which db to restore.
 
-Both start the members at least 0.7 s apart. With less, etcd's initial corruption check was measured to stall them for
-15 s, which would distort the comparison.
+Both start the members at least 0.7 s apart. With shorter intervals, etcd's initial corruption check stalled the members
+for 15 s, which would distort the comparison.
 """
 
 import shlex
@@ -65,7 +65,7 @@ def static_pod_commands(lab: Lab) -> Commands:
 
 
 def start_interval(megabytes: int) -> float:
-    """Return the seconds between member starts, so that each member hashes its db before the next requests the hash."""
+    """Return the delay in seconds between member starts that lets each hash its db for the initial corruption check."""
     return max(0.7, megabytes / 400)
 
 

@@ -74,12 +74,13 @@ class Options:
             raise LabError(f"cannot run etcd as user {self.user}", "use `--user root` or `--user etcd`")
         if self.kubeadm and (self.user != "root" or self.wal_dir or self.data_mount or self.events):
             raise LabError(
-                "--kubeadm does not support a custom etcd layout", "omit --user, --wal-dir, --data-mount and --events"
+                "--kubeadm does not support a custom etcd user, custom storage or an events cluster",
+                "omit --user, --wal-dir, --data-mount and --events",
             )
         conflicting = self.kubeadm, self.control_host, self.engine, self.jump, self.wal_dir, self.no_python
         if self.kubespray and (any(conflicting) or self.user != "root"):
             raise LabError(
-                "--kubespray does not support a custom host layout",
+                "--kubespray conflicts with options that change how the hosts or etcd are set up",
                 "omit --kubeadm, --control-host, --engine, --jump, --wal-dir, --no-python and --user",
             )
         if self.control_host and (self.kubeadm or self.jump):

@@ -25,7 +25,7 @@ def etcd_version(options: Options) -> str:
 
 
 def names(options: Options) -> dict[str, str]:
-    """Return the full name of each image that kubeadm needs, keyed by short name. etcd's tag is the lab's version."""
+    """Return the full name of each image that kubeadm needs, by short name. etcd is tagged with the lab's etcd version."""
     program = kubernetes.binaries(options.kubernetes) / "kubeadm"
     full_names = run(
         [program, "config", "images", "list", "--kubernetes-version", f"v{options.kubernetes}"]

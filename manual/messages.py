@@ -61,7 +61,7 @@ _TEMPLATE_KINDS = {
     "Findings": {"Finding"},
     "Refusals": {"Refusal"},
 }
-"""The kinds of message template that supply each section's hints. Different sections can use the same code."""
+"""The ``Template.kind`` values to take each section's hints from, because a code is unique only within its section."""
 
 
 def page() -> pages.Page:

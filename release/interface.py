@@ -31,7 +31,7 @@ class Contract(TypedDict):
 
 
 Interface = dict[str, Contract]
-"""Contracts by command (``requorum plan``) or Python name (``requorum.errors:Locked``)."""
+"""The public interface, keyed by command (``requorum plan``) or Python name (``requorum.errors:Locked``)."""
 
 
 def released() -> Interface:
@@ -41,7 +41,7 @@ def released() -> Interface:
 
 
 def current_interface(known: Interface) -> Interface:
-    """Return the current interface. The Python names in ``known`` are looked up under their old paths."""
+    """Return the current public interface, including each Python name in ``known`` that can still be imported."""
     interface = {context.command_path: _command_contract(context) for context in contexts()}
     for name in {*_public_names(), *(name for name in known if ":" in name)}:
         try:
@@ -63,7 +63,7 @@ def breaking_changes(old: Interface, new: Interface) -> Iterator[str]:
 
 
 def contexts(parent: click.Context | None = None) -> Iterator[click.Context]:
-    """Yield a context for the program and for each of its commands."""
+    """Yield a click context for ``requorum`` and for each of its subcommands."""
     parent = parent or click.Context(cli, info_name="requorum", auto_envvar_prefix="REQUORUM")
     yield parent
     if isinstance(parent.command, click.Group):

@@ -13,7 +13,7 @@ from release import common
 PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
 MACHINES = ("x86_64", "aarch64")
 NO_WHEEL = {"3.15": ("pyyaml",)}
-"""Packages that have no wheel for a Python version. It uses the slower pure-Python code from an older wheel."""
+"""The packages that lack a wheel, by Python version. They fall back to slower pure-Python code from an older wheel."""
 
 _ENTRY = f"""
 import os, sys
@@ -52,7 +52,7 @@ def build(wheel: Path, work: Path, target: Path) -> None:
 def _move_if_absent(source: str, target: str) -> None:
     """Move a file unless ``target`` exists.
 
-    This keeps the file built for the oldest Python, because the stable ABI is only forward compatible.
+    Wheels are merged oldest Python first, and a stable-ABI module runs only on its own and newer Python versions.
     """
     if not Path(target).exists():
         Path(source).rename(target)

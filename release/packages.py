@@ -1,4 +1,4 @@
-"""Build the deb and rpm with nfpm. They bundle Python and have no install scripts, so they never modify state."""
+"""Build the deb and rpm with nfpm. They bundle Python and have no install scripts, so they never touch saved runs."""
 
 import gzip
 import json

@@ -1,8 +1,8 @@
 """Check each member separately for every write that was acknowledged to a client.
 
 A request without a response may or may not have been applied, and both outcomes are valid. An acknowledged write is
-lost if the member's history lacks it at the acknowledged revision. If the history was compacted, it is lost if the
-key's final state is older.
+lost if the member's history lacks it at the acknowledged revision. If the history was compacted, a write is lost if the
+key's final state predates the write.
 """
 
 import ssl
@@ -71,7 +71,7 @@ def audit(operations: Sequence[Operation], members: Mapping[str, str], context: 
 def _check_final_state(
     operations: Sequence[Operation], state: Mapping[str, KeyValue]
 ) -> tuple[set[Operation], list[str], int]:
-    """Return the lost writes, the violations and the number of unacknowledged writes in a member's final state."""
+    """Check a member's final data. Return (lost writes, consistency violations, number of unacknowledged writes found)."""
     acknowledged: dict[str, list[Operation]] = defaultdict(list)
     unacknowledged: dict[str, list[Operation]] = defaultdict(list)
     for operation in operations:

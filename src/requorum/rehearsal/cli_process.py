@@ -29,7 +29,7 @@ class CliProcess:
 
     @property
     def state(self) -> Path:
-        """The state directory that the commands use."""
+        """The rehearsal's private requorum state directory."""
         return self.root / "state"
 
     def _argv(self, arguments: Sequence[str]) -> list[str]:

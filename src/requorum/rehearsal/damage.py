@@ -151,14 +151,14 @@ def tail_flipped(data_dir: Path, rng: Random, exclude: Collection[int] = ()) -> 
     records = [record for record in _entries(data_dir) if waldir.entry_index(record.data) > applied_index]
     records = [record for record in records[:-1] if waldir.entry_index(record.data) not in exclude]
     if not records:
-        raise NotApplicable("the WAL has no suitable unapplied entry")
+        raise NotApplicable("the WAL has no unapplied entry available to corrupt")
     target = rng.choice(records)
     _flip(target, rng)
     return waldir.entry_index(target.data)
 
 
 def _flip(record: Record, rng: Random) -> None:
-    """Flip a bit in the second half of an entry's data. As with most random flips, the index stays readable."""
+    """Flip a bit in the second half of a WAL entry, so that the raft index in its header stays readable."""
     flip_bit(record.path, record.end - 8 - rng.randrange(max(len(record.data) // 2 - 8, 1)), rng)
 
 
@@ -258,7 +258,7 @@ def _choose_leaf(data_dir: Path, rng: Random, position: Literal["any", "old", "l
     with Bolt(path) as bolt:
         leaves = [page for page in _leaves(bolt) if page.elements]
         if len(leaves) < 2:
-            raise NotApplicable("the db has too few pages")
+            raise NotApplicable("the db has too few pages for this kind of damage")
         page = (
             leaves[-1]
             if position == "last"
@@ -337,7 +337,7 @@ def key_root_zeroed(data_dir: Path, rng: Random) -> None:
     with Bolt(path) as bolt:
         bucket = bolt.bucket(b"key")
         if bucket is None or bucket.inline is not None:
-            raise NotApplicable("the db has too few pages")
+            raise NotApplicable("the db has too few pages for this kind of damage")
         offset, size = bucket.root * bolt.meta.page_size, bolt.meta.page_size
     write_at(path, offset, bytes(size))
 

@@ -13,7 +13,7 @@ SOURCES = ("sources.list.d/debian.sources", "sources.list", "sources.list.d/debi
 
 
 def archive_address(etc: Path = Path("/etc/apt")) -> str:
-    """Return the address of the archive that this machine's apt uses; raises RequorumError if there is none."""
+    """Return the URL of the Debian archive that this machine's apt uses. Raises RequorumError if there is none."""
     for path in (etc / name for name in SOURCES):
         for line in path.read_text(errors="replace").splitlines() if path.is_file() else ():
             first, *rest = line.split() or [""]
@@ -24,7 +24,7 @@ def archive_address(etc: Path = Path("/etc/apt")) -> str:
 
 
 def unpack(work: Path, release: str, packages: Sequence[str], into: Path) -> None:
-    """Download ``packages`` into the scratch directory ``work`` and unpack them in ``into``; raises RequorumError."""
+    """Download ``packages`` to ``work`` and extract them to the directory ``into``. Raises RequorumError on failure."""
     state = work / f"apt-{release}"
     (state / "lists/partial").mkdir(parents=True)
     (state / "sources.list").write_text(f"deb {archive_address()} {release} main\n")

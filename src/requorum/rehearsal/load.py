@@ -116,7 +116,7 @@ class Load:
     def wait_for_each(self, seconds: float, progress: Callable[[str], object] = str) -> None:
         """Wait until each active writer gets one more acknowledgment. Raises TimeoutError after ``seconds``.
 
-        After a leader change, requests that were forwarded to the old leader hang for 7 seconds.
+        Call this after a leader change, which stalls a writer for 7 seconds if its request went to the old leader.
         """
         before = list(self._acknowledged)
         for _ in attempts(seconds, 0.01):

@@ -26,7 +26,7 @@ LOAD_SECONDS = 180.0
 MAX_WRITER_FAILURES = 100
 """The number of failed requests after which a writer gives up, in scenarios that change the leader."""
 MAX_ATTEMPTS = 3
-"""The maximum number of attempts to set up a scenario. Only an inconclusive setup is retried, never a failed recovery."""
+"""The maximum number of attempts to produce a scenario's intended damage. A failed recovery is never retried."""
 
 DONE, WITH_WARNINGS = 0, 3
 
@@ -199,7 +199,10 @@ def _recover_and_audit(context: RehearsalContext, scenario: Scenario, seed: int)
         acknowledged=audited.acknowledged,
         lost=len(audited.lost),
         predicted_lost_max=predicted,
-        predicted_why=f"no {'WAL' if scenario.loss_unprovable else 'disk'} survived, so the loss cannot be counted"
+        predicted_why=(
+            f"every {'WAL' if scenario.loss_unprovable else 'disk'} was destroyed, so the number of lost writes "
+            "cannot be predicted"
+        )
         if predicted is None
         else "",
         down_seconds=round(downtime, 1),
@@ -258,11 +261,11 @@ def _check_expectations(
     problems = []
     predicted = report["predicted_lost_max"]
     if predicted is None and not (scenario.snapshot or scenario.loss_unprovable):
-        problems.append("requorum did not predict the loss, although disks survived")
+        problems.append("requorum did not predict the number of lost writes, although member data was still on disk")
     if scenario.loss_unprovable and not any(
         reason["code"] == "loss-unproven" for reason in report.get("warning_reasons", ())
     ):
-        problems.append("requorum did not warn that the loss is unproven")
+        problems.append("requorum did not warn that its estimate of the lost writes is unproven")
     if predicted is not None and len(audited.lost) > predicted and not scenario.loss_unprovable:
         problems.append(
             f"{len(audited.lost)} acknowledged writes were lost, but requorum predicted at most {predicted}"

@@ -57,7 +57,7 @@ def _corrupt_unapplied_entry(members: list[Member], rng: Random) -> None:
     for member in members:
         disk = wreck.read_position(member)
         if disk.last_index < disk.consistent_index + 2:
-            raise Inconclusive(f"{member.name}: the WAL has too few unapplied entries")
+            raise Inconclusive(f"{member.name}: the WAL has too few unapplied entries for this scenario")
         index = rng.randrange(disk.consistent_index + 1, disk.last_index)
         if not wreck.flip_entry(member, index, rng):
             raise Inconclusive(f"{member.name}: could not corrupt entry {index}")

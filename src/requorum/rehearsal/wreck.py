@@ -17,7 +17,7 @@ from requorum.rehearsal.damage import flip_bit
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DiskPosition:
-    """The positions of a member's db and WAL, used to choose which entry to damage."""
+    """A member's consistent index and last WAL term and index, used to choose which entry to damage."""
 
     consistent_index: int
     last_term: int
