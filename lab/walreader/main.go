@@ -1,6 +1,10 @@
-// walreader reads WAL dirs with etcd's own wal package, of the version that it is built with, and prints what it made of
-// each as one line of JSON. On standard input: a line per dir, "DIR" to read from the newest snapshot that etcd would
-// start from, "DIR<tab>INDEX<tab>TERM" to read from a snapshot that is named.
+// Command walreader reads WAL directories with etcd's own wal package, and prints one line of JSON for each.
+// It is built once per etcd minor version, together with the matching reader_VERSION.go.
+//
+// Each line of standard input has one of two forms:
+//
+//	DIR                     read from the newest valid snapshot record
+//	DIR<tab>INDEX<tab>TERM  read from the given snapshot
 package main
 
 import (
