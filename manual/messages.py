@@ -1,4 +1,4 @@
-"""Generate docs/reference/messages.md from the tables of reason codes."""
+"""Generate docs/reference/messages.md from the tables of reason codes and step kinds."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -6,6 +6,7 @@ from typing import Any
 from manual import errors, pages, templates
 from requorum import error_codes, warning_codes
 from requorum.evidence import codes as survey
+from requorum.run.engine import registry
 from requorum.verdict import codes as verdict
 from requorum.verdict.rules import RULES
 
@@ -16,6 +17,10 @@ the code, because the text may change in any release. To look up an error by its
 
 A code can have several causes, so follow the hint that your own command prints. In the hints below, an ellipsis (…) \
 marks text that is filled in at run time."""
+
+_STEP_KINDS = """## Step kinds
+
+`kind` in each step of a plan, and in the `step` event of `--log-json`. The step IDs in a journal are derived from it."""
 
 _RULES = {rule.code: f"{rule.outcome.capitalize()}: {rule.why}." for rule in RULES}
 
@@ -65,7 +70,7 @@ _TEMPLATE_KINDS = {
 
 
 def page() -> pages.Page:
-    """Return the page of reason codes."""
+    """Return the page of reason codes and step kinds."""
     blocks = [_INTRODUCTION]
     for title, fields, meanings in SECTIONS:
         rows = [
@@ -73,6 +78,8 @@ def page() -> pages.Page:
             for code, meaning in sorted(meanings.items())
         ]
         blocks += [f"## {title}", fields, pages.table(("Code", "Meaning"), rows)]
+    steps = [(f"`{kind}`", pages.to_markdown(step.description)) for kind, step in sorted(registry.TYPES.items())]
+    blocks += [_STEP_KINDS, pages.table(("Kind", "What the step does"), steps)]
     return "reference/messages.md", pages.join(*blocks)
 
 
