@@ -21,7 +21,6 @@ CONTROLLERS = ("kube-controller-manager", "kube-scheduler")
 PODS = {API_SERVER, *CONTROLLERS}
 """The control-plane pods other than etcd."""
 API_PORT = 6443
-MANIFESTS = "/etc/kubernetes/manifests"
 PKI = "/etc/kubernetes/pki/etcd"
 CLIENT = "/etc/kubernetes/pki/apiserver-etcd-client"
 """The path of the API server's etcd client certificate, without the file extension."""
