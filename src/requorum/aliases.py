@@ -4,6 +4,7 @@ An old path imports the current module itself, so classes keep their identity. N
 This file must load on any Python 3, so that the command line can report an interpreter that is too old.
 """
 
+import functools
 import importlib
 import sys
 from collections.abc import Sequence
@@ -18,6 +19,36 @@ ALIASES = {
     "deployments.hazards:inspected": "deployments.hazards:with_hazards",
     "deployments.hazards:of_config_file": "deployments.hazards:from_config_file",
     "deployments.kinds:by_hand": "deployments.kinds:manual_commands_for",
+    "deployments.process.values:NamedProcess": "deployments.process.values:ProcessSpec",
+    "deployments.process.values:ProcessSpec.as_written": "deployments.process.values:ProcessSpec.to_inventory",
+    "deployments.process.values:ProcessSpec.read": "deployments.process.values:ProcessSpec.from_inventory",
+    "deployments.process.values:ProcessSpec.unseen": "deployments.process.values:ProcessSpec.assumed_deployment",
+    "deployments.staticpod.values:NamedPod": "deployments.staticpod.values:StaticPodSpec",
+    "deployments.staticpod.values:StaticPodSpec.as_written": "deployments.staticpod.values:StaticPodSpec.to_inventory",
+    "deployments.staticpod.values:StaticPodSpec.read": "deployments.staticpod.values:StaticPodSpec.from_inventory",
+    "deployments.staticpod.values:StaticPodSpec.unseen": "deployments.staticpod.values:StaticPodSpec.assumed_deployment",
+    "deployments.systemd.values:NamedUnit": "deployments.systemd.values:UnitSpec",
+    "deployments.systemd.values:UnitSpec.as_written": "deployments.systemd.values:UnitSpec.to_inventory",
+    "deployments.systemd.values:UnitSpec.read": "deployments.systemd.values:UnitSpec.from_inventory",
+    "deployments.systemd.values:UnitSpec.unseen": "deployments.systemd.values:UnitSpec.assumed_deployment",
+    "etcdfiles.mvcc.digests:Digests.marks": "etcdfiles.mvcc.digests:Digests.checkpoints",
+    "etcdfiles.wal.scan:Scan.at": "etcdfiles.wal.scan:Scan.offset",
+    "etcdfiles.wal.scan:Scan.bad": "etcdfiles.wal.scan:Scan.bad_blocks",
+    "etcdfiles.wal.scan:Scan.behind": "etcdfiles.wal.scan:Scan.broken_tail_bytes",
+    "etcdfiles.wal.scan:Scan.broken_end": "etcdfiles.wal.scan:Scan.report_tail",
+    "etcdfiles.wal.scan:Scan.end_here": "etcdfiles.wal.scan:Scan.stop_at",
+    "etcdfiles.wal.scan:Scan.fault": "etcdfiles.wal.scan:Scan.report",
+    "etcdfiles.wal.scan:Scan.follower_agrees": "etcdfiles.wal.scan:Scan.chain_continues",
+    "etcdfiles.wal.scan:Scan.frame": "etcdfiles.wal.scan:Scan.parse_frame",
+    "etcdfiles.wal.scan:Scan.left": "etcdfiles.wal.scan:Scan.budget",
+    "etcdfiles.wal.scan:Scan.of_no_type": "etcdfiles.wal.scan:Scan.parse_untyped",
+    "etcdfiles.wal.scan:Scan.quick": "etcdfiles.wal.scan:Scan.parse_fast",
+    "etcdfiles.wal.scan:Scan.record": "etcdfiles.wal.scan:Scan.parse_record",
+    "etcdfiles.wal.scan:Scan.settle": "etcdfiles.wal.scan:Scan.wait_for_writer",
+    "etcdfiles.wal.scan:Scan.settled": "etcdfiles.wal.scan:Scan.waited_at",
+    "etcdfiles.wal.scan:Scan.stated": "etcdfiles.wal.scan:Scan.frame_size",
+    "etcdfiles.wal.scan:Scan.tell_unreadable": "etcdfiles.wal.scan:Scan.report_unreadable",
+    "etcdfiles.wal.scan:Scan.torn": "etcdfiles.wal.scan:Scan.is_torn",
     "etcdfiles.wal.waldir:TermRun": "etcdfiles.wal.waldir:TermRange",
     "evidence.leftovers:Around": "evidence.leftovers:Leftovers",
     "evidence.leftovers:FoundFile": "evidence.leftovers:LeftoverFile",
@@ -42,8 +73,11 @@ ALIASES = {
     "evidence.shutdown_record:Disk": "evidence.shutdown_record:RecordedDisk",
     "evidence.shutdown_record:PowerOff": "evidence.shutdown_record:ShutdownRecord",
     "hosts.address": "hosts.ssh.address",
+    "hosts.connection:Connections.begin": "hosts.connection:Connections.start_logins",
     "hosts.connection:Here": "hosts.connection:LocalConnection",
     "hosts.direct": "hosts.system.peer_transfer",
+    "inventory.inventory:Inventory.called": "inventory.inventory:Inventory.cluster_option",
+    "inventory.inventory:Inventory.folder": "inventory.inventory:Inventory.directory",
     "operations.after_recovery:finish": "operations.after_recovery:run_and_report",
     "operations.after_recovery:finish_all": "operations.after_recovery:run_and_report_all",
     "operations.after_recovery:inherit": "operations.after_recovery:inherit_hooks",
@@ -125,6 +159,7 @@ ALIASES = {
     "operations.workers:ask": "operations.workers:query",
     "operations.workers:describe": "operations.workers:describe_error",
     "procedures.model:Power": "procedures.model:PowerSettings",
+    "procedures.names:Node.answers": "procedures.names:Node.reachable",
     "procedures.values": "procedures.model",
     "proof.prove:Asked": "proof.prove:Endpoint",
     "proof.prove:Row": "proof.prove:EndpointStatus",
@@ -132,27 +167,54 @@ ALIASES = {
     "reports.power:Measured": "reports.power:MaintenanceAction",
     "reports.rebuild:Rebuilt": "reports.rebuild:RebuildResult",
     "reports.runs:PartLeft": "reports.runs:IncompleteHost",
+    "run.context": "run.support.context",
     "run.fallback": "run.manual_recovery",
     "run.holdings": "run.history.data_extent",
+    "run.journal": "run.state.journal",
     "run.lock": "run.state.lock",
     "run.newer": "run.engine.newer_data",
     "run.preview": "run.engine.rollback_preview",
     "run.runbook": "run.engine.runbook",
+    "run.state.journal:Journal.folder": "run.state.journal:Journal.directory",
+    "run.state.journal:Journal.host_of": "run.state.journal:Journal.connection_to",
+    "run.state.journal:Journal.last_sign": "run.state.journal:Journal.last_activity",
+    "run.state.journal:Journal.succeed": "run.state.journal:Journal.record_takeover",
     "run.state.lock:_gone": "run.state.lock:_holder_is_dead",
     "run.state.lock:me": "run.state.lock:holder_record",
+    "run.support.context:Context.asked": "run.support.context:Context.clients",
+    "run.support.context:Context.asked_of": "run.support.context:Context.client_of",
+    "run.support.context:Context.begun": "run.support.context:Context.begun_steps",
+    "run.support.context:Context.behind": "run.support.context:Context.following_runs",
+    "run.support.context:Context.caught_up": "run.support.context:Context.on_catch_up",
+    "run.support.context:Context.dead": "run.support.context:Context.down_reason",
+    "run.support.context:Context.go_on": "run.support.context:Context.check_interrupt",
+    "run.support.context:Context.holder": "run.support.context:Context.hold_fence",
+    "run.support.context:Context.least_revision": "run.support.context:Context.min_revision",
+    "run.support.context:Context.leaving": "run.support.context:Context.newly_left_out",
+    "run.support.context:Context.moved": "run.support.context:Context.on_transfer",
+    "run.support.context:Context.programs": "run.support.context:Context.local_binaries",
+    "run.support.context:Context.saving": "run.support.context:Context.snapshot_tasks",
+    "run.support.context:Context.tools": "run.support.context:Context.binaries_of",
+    "run.support.context:Context.waiting": "run.support.context:Context.blocked_since",
+    "run.support.context:Context.work": "run.support.context:Context.work_dir",
     "survey.around_values": "evidence.leftovers",
     "survey.codec": "evidence.codec",
+    "survey.copies": "survey.member.copies",
+    "survey.endpoint": "survey.member.endpoint",
     "survey.evidence": "evidence.model",
+    "survey.member.endpoint:Endpoint.tools": "survey.member.endpoint:Endpoint.binaries",
     "survey.poweroff_values": "evidence.shutdown_record",
     "verdict.model:Basis": "verdict.model:QuorumProof",
     "verdict.model:Witness": "verdict.model:WalSummary",
     "verdict.values": "verdict.model",
+    "workbench.audit:Ahead": "workbench.audit:PrecomputedDigests",
+    "workbench.audit:PrecomputedDigests.read": "workbench.audit:PrecomputedDigests.digests",
     "workbench.bench": "workbench.build",
     "workbench.build:Built": "workbench.build:BuiltSnapshot",
 }
 """Maps each old name to the current one, relative to ``requorum``.
 
-A key is an old module path, or ``module:name`` with the module's current path and the old name.
+A key is ``old_module``, ``module:old_name`` or ``module:Class.old_attribute``. Only its last part is old.
 """
 
 _PREFIX = "requorum."
@@ -162,6 +224,35 @@ def _resolve(target: str) -> Any:
     path, _, name = target.partition(":")
     module = importlib.import_module(_PREFIX + path)
     return getattr(module, name) if name else module
+
+
+class _RenamedAttribute:
+    """A descriptor that forwards an attribute's old name to its current name."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __get__(self, instance: object, owner: type) -> Any:
+        return getattr(owner, self._name, self) if instance is None else getattr(instance, self._name)
+
+    def __set__(self, instance: object, value: object) -> None:
+        setattr(instance, self._name, value)
+
+
+def _alias_attribute(cls: Any, old: str, current: str) -> None:
+    """Make ``old`` an alias of the attribute ``current``, and of its constructor argument if it is a dataclass field."""
+    setattr(cls, old, _RenamedAttribute(current))
+    if current not in getattr(cls, "__dataclass_fields__", ()):
+        return
+    init = cls.__init__
+
+    @functools.wraps(init)
+    def init_with_alias(self: object, *args: object, **kwargs: object) -> None:
+        if old in kwargs:
+            kwargs[current] = kwargs.pop(old)
+        init(self, *args, **kwargs)
+
+    cls.__init__ = init_with_alias
 
 
 class _MovedModule:
@@ -189,7 +280,11 @@ class _WithOldNames:
     def exec_module(self, module: ModuleType) -> None:
         self._loader.exec_module(module)
         for name, target in self._names.items():
-            setattr(module, name, _resolve(target))
+            owner, _, attribute = name.partition(".")
+            if attribute:
+                _alias_attribute(getattr(module, owner), attribute, target.rpartition(".")[2])
+            else:
+                setattr(module, name, _resolve(target))
 
 
 class _Finder:

@@ -1,18 +1,42 @@
 """The released Python API stays importable under its old names."""
 
+import dataclasses
+import inspect
 import pickle
 import pkgutil
+import re
 import subprocess
 import sys
 
 import pytest
 
 from requorum.aliases import ALIASES
+from requorum.inventory import inventory
 
 
 def test_every_old_name_is_the_current_object():
     for old, current in ALIASES.items():
+        if "." in old.partition(":")[2]:
+            continue
         assert pkgutil.resolve_name(f"requorum.{old}") is pkgutil.resolve_name(f"requorum.{current}"), old
+
+
+def test_every_old_attribute_forwards_to_one_that_the_class_defines():
+    attributes = {old: current for old, current in ALIASES.items() if "." in old.partition(":")[2]}
+    assert attributes
+    for old, current in attributes.items():
+        path, _, name = current.rpartition(".")
+        cls = pkgutil.resolve_name(f"requorum.{path}")
+        assert hasattr(cls, old.rpartition(".")[2]), old
+        assert re.search(rf"(def |self\.|^    ){name}\b", inspect.getsource(cls), re.MULTILINE), current
+
+
+def test_a_renamed_field_is_read_and_passed_under_its_old_name(tmp_path):
+    path = tmp_path / "requorum.yaml"
+    path.write_text("schema: requorum/Inventory/v1\ncluster: demo\nhosts:\n  node1: {roles: [etcd]}\n")
+    loaded = inventory.load(path)
+    assert loaded.folder == loaded.directory == tmp_path
+    assert dataclasses.replace(loaded, folder=tmp_path / "other").directory == tmp_path / "other"
 
 
 @pytest.mark.parametrize(

@@ -154,7 +154,7 @@ def other_cluster_warning(survey: Survey, member: MemberEvidence) -> str:
     return (
         f"the disk belongs to a cluster of {len(voters)} voters (ID {wal.cluster_id:x}), but a different "
         f"single-member cluster is serving (ID {serving[0].cluster_id:x}). The serving cluster may have been "
-        "bootstrapped or restored by mistake, so keep every disk. First run `requorum survey DATA-DIR…` to "
+        "bootstrapped or restored by mistake, so do not wipe any disk. First run `requorum survey DATA-DIR…` to "
         "compare the data dirs. If you created the serving cluster deliberately, add the other members to it "
         "one at a time"
     )

@@ -44,7 +44,7 @@ def check_ids(members: Sequence[QueriedMember], statuses: Sequence[Mapping[str, 
         raise RequorumError(
             f"{names} report the same member ID ({duplicates[0]:x}), so they do not form one cluster",
             hint="writes are not replicated between these members: either each is a separate cluster, or a "
-            "data dir was copied. Stop all but one of them, and keep every disk",
+            "data dir was copied. Stop all but one of them, and do not wipe any disk",
         )
 
 
@@ -59,7 +59,7 @@ def check_membership(
         if missing:
             raise RequorumError(
                 f"the members do not form one cluster: {member.name}'s member list lacks {', '.join(missing)}",
-                hint="writes are not replicated between these members; keep every disk",
+                hint="writes are not replicated between these members; do not wipe any disk",
             )
     leaders = {int(status.get("leader", 0)) for status in statuses}
     listed_ids = {peer.id for listed in member_lists for peer in listed or ()}

@@ -70,7 +70,7 @@ class Scan:
     """A sequential scan of one segment's records that continues past damage.
 
     - ``previous``, ``following``: the previous record's CRC and the next segment's initial CRC, if known.
-    - ``behind``: the size of a broken tail in bytes, up to its last nonzero byte, or None if unknown.
+    - ``broken_tail_bytes``: the size of a broken tail in bytes, up to its last nonzero byte, or None if unknown.
     - ``live``: whether etcd may be writing the file. It is also set if the file changes during the scan. A partly
       written last record is then not damage: the scan stops before it and sets ``growing``.
     """

@@ -167,11 +167,11 @@ def hint(journal: Journal, unavailable: Collection[str] = (), unwritable: Collec
         return hint_after_promotion(journal, unavailable)
     resume, rollback = f"requorum resume {run}", f"requorum rollback {run}"
     if not unavailable:
-        return f"run `{resume}` to continue, or `{rollback}` to undo all changes"
+        return f"run `{resume}` to continue, or `{rollback}` to roll back"
     resume_later = f"once {names} {'is' if len(unavailable) == 1 else 'are'} working again, run `{resume}`"
     remaining = [member for member in journal.plan.members if member.host not in unavailable]
     if not remaining:
-        return f"{resume_later} to continue, or `{rollback}` to undo all changes"
+        return f"{resume_later} to continue, or `{rollback}` to roll back"
     partial_rollback = f"`{rollback}` to roll back the available hosts (rerun it later for the rest)"
     # A new recovery can still read an unwritable disk, so it loses less than resuming without that host.
     source_readable = staging.builds_on(journal, unwritable) and not registry.data_moved(journal)
