@@ -55,11 +55,11 @@ class Binaries:
 
 @timeouts.composite
 def find(directories: Sequence[Path | str], *, of_image: bool = False) -> Binaries:
-    """Return the binaries from the first directory that contains ``etcd``.
+    """Return the etcd binaries from the first of ``directories`` that contains ``etcd``.
 
-    Raises RequorumError if a binary is missing or does not run. With ``of_image``, etcdctl replaces a missing etcdutl
-    before version 3.6. A wrapper script that starts a container is skipped, because asking for its version would start
-    a member.
+    Set ``of_image`` for a container image: before 3.6, its etcdctl can substitute for a missing etcdutl. Wrapper
+    scripts that start a container are skipped, because running one with ``--version`` would start a member. Raises
+    RequorumError if a binary is missing or does not run.
     """
     directories = [Path(directory).absolute() for directory in directories or commands.PATH.split(":")]
     for directory in directories:
@@ -82,7 +82,8 @@ def find(directories: Sequence[Path | str], *, of_image: bool = False) -> Binari
     for name, path in paths.items():
         if path is None:
             raise RequorumError(
-                f"{name} was not found next to {etcd}", hint=f"install the same version of {name} in {etcd.parent}"
+                f"{name} was not found next to {etcd}",
+                hint=f"install {name} in {etcd.parent}; its version must match etcd's",
             )
     etcdctl, etcdutl = paths["etcdctl"], paths["etcdutl"]
     assert etcdctl is not None
@@ -96,7 +97,7 @@ def find(directories: Sequence[Path | str], *, of_image: bool = False) -> Binari
         if minors[0] != minors[1] and not mismatch_allowed:
             raise RequorumError(
                 f"{binary} is version {binary_version}, but {etcd} is {version}",
-                hint="use binaries of the same minor version",
+                hint="use etcd, etcdctl and etcdutl from the same minor version",
             )
     return Binaries(etcd=str(etcd), etcdctl=str(etcdctl), etcdutl=str(etcdutl), version=version)
 
@@ -111,7 +112,7 @@ def _starts_container(path: Path) -> bool:
 
 
 _VERSIONS: dict[Any, str] = {}
-"""The cached version of each binary, keyed by command and file stamp, because the binaries are slow to start."""
+"""A cache of each binary's version, keyed by command and file metadata. The etcd binaries are slow to start."""
 
 
 @timeouts.composite

@@ -1,4 +1,4 @@
-"""Run etcdctl on this host. Secrets reach it through its environment, never through argv."""
+"""Run etcdctl on the local host. Secrets are passed in environment variables, never on the command line."""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ class KnownBug:
 
 
 _UNFIXED = 9999
-"""The placeholder for the last affected patch number if a minor version has no fix."""
+"""A patch number above any real one. It ends the affected range of a bug that a minor version has not fixed."""
 _EARLY_INDEX = ((3, 5, 0), (3, 5, 2))
 KNOWN_BUGS: tuple[KnownBug, ...] = (
     KnownBug(
@@ -144,9 +144,7 @@ def _first_fixed(bug: KnownBug, version: Version) -> Version:
 
 
 def fixed_in(version: str) -> str:
-    """Return the first release of the same minor version with all available fixes, or an empty string if none is
-    missing.
-    """
+    """Return the earliest patch release with all available fixes that ``version`` lacks, or "" if it lacks none."""
     parsed = parse(version)
     last_affected = [
         last for bug in KNOWN_BUGS for first, last in bug.versions if first[:2] == parsed[:2] and parsed <= last

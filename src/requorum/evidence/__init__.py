@@ -1,1 +1,1 @@
-"""The data types that a survey collects, and pure functions on them. They are the only input to the verdict."""
+"""The data types of a survey, and pure functions on them. The verdict is computed from this data alone."""

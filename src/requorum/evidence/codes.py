@@ -41,12 +41,12 @@ UNKNOWN: dict[UnknownCode, str] = {
     "no-answer": "The member's etcd is running, but returned no usable response.",
     "skipped": "The survey did not collect this value.",
     "undetermined": "The value depends on other evidence that is missing or inconclusive.",
-    "failed": "The value could not be read because of some other error.",
-    "unspecified": "The saved file has no code that this version recognizes. The value is treated as not read.",
+    "failed": "The value could not be read because of an error that has no specific code.",
+    "unspecified": "The saved survey gives no cause that this version of requorum recognizes. The value is treated as unread.",
 }
 
 NO_DATA_CODES: tuple[UnknownCode, ...] = ("absent", "empty")
-"""The only codes that prove that a member's db or WAL contains no data."""
+"""The only ``Unknown`` codes that guarantee that a member's db or WAL contains no data."""
 
 LogRefusalCode = Literal[
     "wal-truncated-by-etcd",
@@ -61,21 +61,21 @@ LogRefusalCode = Literal[
 ]
 
 LOG_REFUSAL: dict[LogRefusalCode, str] = {
-    "wal-truncated-by-etcd": "etcd's own repair truncated the WAL; a `.broken` copy holds the later entries.",
-    "snap-missing": "No .snap file is usable, and the WAL does not reach back to its first entry.",
-    "wal-starts-after-snap": "The WAL does not reach back to the .snap file that etcd would load.",
+    "wal-truncated-by-etcd": "etcd truncated the WAL while repairing it; a `.broken` copy contains the removed entries.",
+    "snap-missing": "No .snap file is usable, and the WAL does not start at entry 1.",
+    "wal-starts-after-snap": "The WAL lacks the entries that follow the .snap file that etcd would load.",
     "wal-damaged": "A WAL record is damaged.",
     "wal-metadata-missing": "The WAL has no cluster ID or no hard state.",
     "wal-gap": "Entries are missing in the middle of the WAL.",
     "snap-ahead-of-db": "The newest .snap file is ahead of the db.",
     "db-ahead-of-wal": "The db is ahead of the WAL, so etcd would skip new entries as already applied.",
-    "unspecified": "The saved file has no code that this version recognizes.",
+    "unspecified": "The saved survey gives no reason that this version of requorum recognizes.",
 }
 
 ComparisonKind = Literal["records", "revision", "not-compared"]
 
 COMPARISON: dict[ComparisonKind, str] = {
     "records": "The members' records were compared, up to revision `up_to`.",
-    "revision": "The members' revisions after WAL entry `up_to` were compared.",
+    "revision": "The comparison checked which revision each member reached after applying WAL entry `up_to`.",
     "not-compared": "The members could not be compared.",
 }

@@ -36,12 +36,12 @@ class Comparison:
 
     @classmethod
     def revisions(cls, index: int, stands: tuple[MemberValue, ...]) -> Comparison:
-        """Return a comparison of the revisions after entry ``index``."""
+        """Return a comparison of the revision that each member reached after applying entry ``index``."""
         return cls(kind="revision", up_to=index, what=f"the revision after entry {index}", stands=stands)
 
     @property
     def of_records(self) -> bool:
-        """Whether this is a comparison of records rather than revisions."""
+        """Whether the members' key-value records were compared, rather than just their revision numbers."""
         return self.kind == "records"
 
     @property

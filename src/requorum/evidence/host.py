@@ -27,7 +27,7 @@ class ProcessEvidence:
 class DiskLayout:
     """A member's directories, with symlinks resolved, and the work directories where a run sets files aside.
 
-    - ``snap_dir``: the directory of the db and the .snap files. It is empty in runs started by an earlier version.
+    - ``snap_dir``: the directory of the db and the .snap files, or "" if an older requorum saved this layout.
     - ``work``, ``snap_work``, ``wal_work``: the work directories for ``data_dir``, ``snap_dir`` and ``wal_dir``. Each
       is on the same file system as its counterpart, so that files can be set aside by renaming.
     - ``wal_apart``: whether the WAL directory is somewhere other than next to ``snap_dir``. It is then set aside
@@ -75,8 +75,8 @@ class Certificate:
 class Service:
     """A systemd unit of a Kubernetes component on a host.
 
-    - ``wanted``: whether it was running or enabled at boot before it was fenced.
-    - ``fences``: the runs that prevent it from starting. ``fenced_by`` is the first of them.
+    - ``wanted``: whether the unit is running or enabled at boot. For a fenced unit, this is its state before fencing.
+    - ``fences``: the IDs of the runs that have fenced the unit. ``fenced_by`` is the first of these IDs.
     """
 
     unit: str

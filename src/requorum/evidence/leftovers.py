@@ -46,8 +46,8 @@ class LeftoverFile:
 class LeftoverDir:
     """A directory other than the data dir that contains a member's db or WAL.
 
-    ``path`` can be passed to requorum as a DIR argument. ``named_in`` is the configuration file that refers to the
-    directory, often a backup copy.
+    ``path`` can be passed to ``requorum survey``. If the path was found in an etcd configuration file (or a backup of
+    one), ``named_in`` is that file.
     """
 
     path: str
@@ -73,7 +73,7 @@ class LeftoverRun:
     - ``state``: the run's state, as shown by ``requorum runs``.
     - ``holds``: the non-empty subdirectories with this member's data, such as ``old``, ``old-wal`` and ``copy``.
     - ``rebuilt_cluster_id``: the ID of the cluster that a verified rebuild created, or 0 for other runs.
-    - ``source_revision``: the revision of that rebuild's source before any bump, or 0 if it is not known exactly.
+    - ``source_revision``: the recovery source's revision before any revision bump, or 0 if not known exactly.
     - ``source_db``: the file that the cluster was rebuilt from.
     - ``discarded``: the number of writes that the run's rollback set aside, or -1 if they could not be counted.
     - ``undone``: whether another run, which has since been cleaned up, restored those writes.
@@ -128,12 +128,9 @@ class UnreadPath:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerLogMarks:
-    """The progress that etcd has reported in its server log since it last started.
+    """The highest commit index and revision in etcd's server log since its last start. Each is 0 if not logged.
 
-    - ``member_id``: the member ID that etcd logged.
-    - ``index``, ``revision``: the highest commit index and revision logged, or 0 if none was logged.
-    - ``where``: the location of the server log.
-    - ``unread``: why an existing server log could not be read.
+    ``where`` is the location of the log. ``unread`` is the error message if the log exists but could not be read.
     """
 
     member_id: int = 0
@@ -149,7 +146,7 @@ class Leftovers:
 
     - ``held``: files that were moved or deleted while etcd has them open.
     - ``v2_keys``: the number of v2 API keys, which are not stored in any db. ``v2_some`` lists a few examples.
-    - ``written``: the progress reported in the server log.
+    - ``written``: the highest commit index and revision in the server log.
     """
 
     files: tuple[LeftoverFile, ...] = ()

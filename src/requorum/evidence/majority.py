@@ -1,7 +1,7 @@
 """Interpret the db comparisons made by :mod:`requorum.survey.compare.dbs`.
 
-Members that applied the same WAL must have the same data. If they differ, the majority outvotes the rest. A member
-whose WAL shares no entry with the others is called disjoint, and can be compared only by its db.
+Members that applied the same entries must have the same data, so a db that differs from the majority is not trusted.
+The ``disjoint`` parameters hold the db comparisons for members whose WAL shares no entry with the other WALs.
 """
 
 from collections import Counter
@@ -13,7 +13,11 @@ from requorum.evidence.timelines import highest_revision
 
 
 def find_outvoted(compared: Sequence[Comparison]) -> tuple[dict[str, str], str]:
-    """Return the members that differ from a majority, each with the difference, and a description of the first tie."""
+    """Return ``(minority, tie)`` for a list of db comparisons.
+
+    ``minority`` maps each member that disagrees with the majority to a description of the difference. ``tie`` describes
+    the first disagreement that has no majority, or is empty.
+    """
     minority: dict[str, str] = {}
     tie = ""
     for comparison in compared:
@@ -40,10 +44,10 @@ def could_not_compare(member: MemberEvidence, disjoint: Sequence[Comparison]) ->
 
 
 def max_unconfirmed_writes(member: MemberEvidence, disjoint: Sequence[Comparison]) -> int:
-    """Return an upper bound on the member's newest writes that the other dbs could not confirm.
+    """Return an upper bound on the number of the member's newest writes that were not found in the other dbs.
 
-    This applies to a member whose WAL shares no entry with the others. The writes may have been overwritten or deleted
-    since. Return 0 if nothing was compared or the dbs differ.
+    The other members may never have had these writes, or may have overwritten or deleted the keys since. Only a member
+    whose WAL shares no entry with the others is checked. Return 0 if it was not checked or if the dbs conflict.
     """
     comparisons = [comparison for comparison in _comparisons_for(member, disjoint) if comparison.of_records]
     if not comparisons or not all(comparison.agreed for comparison in comparisons):

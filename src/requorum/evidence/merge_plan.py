@@ -59,10 +59,10 @@ class _Segment:
 def plan_merges(
     members: Sequence[MemberEvidence], without: Sequence[str] = (), forks: Sequence[Fork] = ()
 ) -> tuple[MergePlan, ...]:
-    """Return the best merge plan for each timeline that needs more than one member's own db and WAL.
+    """Return the best merge plan for each timeline, omitting plans that use only one member's own db and WAL.
 
-    The best plan reaches the highest index. Ties go to a proven plan, then to the db with the fewest entries to replay.
-    The dbs of the members in ``without`` are not used.
+    Plans are ranked by the highest index reached, then by whether all entries are proven to match the most up-to-date
+    WAL, then by the fewest entries to replay. The dbs of the members in ``without`` are not used.
     """
     clusters = sorted({member.wal.cluster_id for member in members if member.wal})
     plans = []
@@ -97,7 +97,7 @@ def _wal(member: MemberEvidence) -> LogEvidence:
 def _best_plan(
     followed: MemberEvidence, group: Sequence[MemberEvidence], bases: Sequence[MemberEvidence]
 ) -> MergePlan | None:
-    """Return the best merge plan for one timeline, or None. Use an altered db only if there is no alternative."""
+    """Return the best merge plan for one timeline, or None. A db with records that contradict the WAL is a last resort."""
     segments = _reconstruct_wal(followed, [member for member in group if member is not followed])
     sound = [
         member
@@ -138,15 +138,15 @@ def _furthest_plan(
 
 
 def _is_on_timeline(db: DbEvidence, segments: Sequence[_Segment]) -> bool:
-    """Return whether the term of the db's last entry fits this timeline. etcd 3.4 does not store that term."""
+    """Return whether the db's stored term matches the merged WAL at the db's index. Return True if either is unknown."""
     if db.applied_index != db.consistent_index:
         return True  # the stored index and term are known to be wrong, and the db was aligned by its records instead
     term = _term_at(segments, db.consistent_index)
-    return not term or not db.term or term == db.term
+    return not term or not db.term or term == db.term  # etcd 3.4 does not store the term in the db
 
 
 _UNUSABLE_ALIGNMENTS = ("refuted", "unclear")
-"""The alignment kinds that rule out a replay: the db came from another WAL, or its last applied entry is unknown."""
+"""The ``WalAlignment`` kinds that rule out a replay: the db does not match the WAL, or its applied index is unknown."""
 
 
 def _alignment_kind(member: MemberEvidence) -> str:
@@ -200,12 +200,14 @@ def _reconstruct_wal(followed: MemberEvidence, others: Sequence[MemberEvidence])
         if _contradicts(_wal(other).runs, known, index):
             others = [member for member in others if member is not other]
             continue
-        known += _new_segments(other, known, 1, index, f"same term as the most up-to-date WAL at entry {index}")
+        known += _new_segments(
+            other, known, 1, index, f"matches the most up-to-date WAL: entry {index} has the same term in both"
+        )
     for gap, terms in _gaps(known, followed):
         if terms[0] == terms[1]:
             for other in others:
                 fillers = _new_segments(
-                    other, known, gap.first, gap.last, f"same term ({terms[0]}) as the entries before and after the gap"
+                    other, known, gap.first, gap.last, f"fills a gap within term {terms[0]} of the most up-to-date WAL"
                 )
                 known += [segment for segment in fillers if segment.term == terms[0]]
     for gap, terms in _gaps(known, followed):
@@ -261,14 +263,14 @@ def _new_segments(
 
 
 def _prefer_local_entries(base: MemberEvidence, segments: Sequence[_Segment]) -> list[_Segment]:
-    """Return ``segments`` with the entries taken from the WAL of ``base`` if possible, to copy less between hosts."""
+    """Reassign ``segments`` to the WAL of ``base`` if it has the same entries, to reduce transfers between hosts."""
     if base.wal is None:
         return list(segments)
     proven = [segment for segment in segments if segment.proven]
     index = last_shared_index(base.wal.runs, proven)
     if not index or _contradicts(base.wal.runs, proven, index):
         return list(segments)
-    reason = f"same term as the most up-to-date WAL at entry {index}"
+    reason = f"matches the most up-to-date WAL: entry {index} has the same term in both"
     local = _new_segments(base, [], 1, index, reason)
     covered = [IndexRange(first=segment.first, last=segment.last) for segment in local]
     rest = [

@@ -121,9 +121,9 @@ class WalAlignment:
     - "start": the WAL starts with a snapshot at the consistent index.
     - "beyond": the db is ahead of the WAL by ``extra`` revisions.
     - "moved": the data ends at ``index`` instead of the consistent index.
-    - "unclear": the consistent index is wrong, and ``index`` is the first of several possible ends.
-    - "altered": the WAL wrote most of the db's records, but not all (see :mod:`requorum.etcdfiles.replay.provenance`).
-    - "refuted": the db was not produced by this WAL.
+    - "unclear": the consistent index is wrong, and ``index`` is the earliest entry at which the data may end.
+    - "altered": some of the db's records do not match the WAL (see :mod:`requorum.etcdfiles.replay.provenance`).
+    - "refuted": the db cannot be the result of applying this WAL.
     """
 
     kind: Literal["records", "start", "beyond", "moved", "unclear", "altered", "refuted"]
@@ -201,10 +201,10 @@ class VoterSet:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TruncatedEntries:
-    """Entries that etcd's own repair truncated from a WAL, which then continued with different entries.
+    """Entries that etcd removed from a WAL while repairing it, and whose indexes now hold different entries.
 
-    The backup file at ``path`` has them as indexes ``fork`` to ``last``. Some are known to be committed. ``writes`` is
-    an upper bound on the writes among them.
+    The ``.wal.broken`` file at ``path`` contains the removed entries, from index ``fork`` to ``last``. At least one of
+    them was committed. ``writes`` is an upper bound on the number of writes among them.
     """
 
     path: str
@@ -226,19 +226,18 @@ class LogEvidence:
     - ``runs``: all intact entries, as ranges by term.
     - ``end``: how the WAL ends according to the reader, such as "clean" or "torn", or :data:`SHORT_END`.
     - ``reads_from``: the index of the .snap file that etcd would load, or 0 if it would read the WAL from the start.
-    - ``refusals``, ``refusal_codes``: the reasons why etcd would not start from there, and their codes in the same
-      order.
-    - ``classified_above``: the index after which entries were classified by their effect.
-    - ``possible_writes``: the classified entries that could each add a revision.
+    - ``refusals``, ``refusal_codes``: why etcd cannot safely start from this WAL, as messages and matching codes.
+    - ``classified_above``: the survey decoded the requests only in the entries after this index.
+    - ``possible_writes``: the decoded entries that could each add a revision.
     - ``peers``: the members added by entries of this WAL, with their URLs at that time.
-    - ``blank``: whether the WAL reaches back to entry 1 and has no client request.
+    - ``blank``: whether the WAL starts at entry 1 and contains no client request.
     - ``founders``: the IDs of the initial members, from the bootstrap entries.
     - ``born_term``: the term in which the WAL was created. It is 1 for an initial member, higher for a member that
       joined, and 0 if the first file is gone.
     - ``restored_at``: the index of the snapshot that a restore wrote after the bootstrap entries. It is 0 if the WAL
       starts from an empty store, and None if its start is unknown.
-    - ``compactions``: the revisions of the last :data:`MAX_COMPACTIONS` compactions among the classified entries.
-    - ``shared_changes``: the classified entries that change members, versions or users.
+    - ``compactions``: the revisions of the last :data:`MAX_COMPACTIONS` compactions among the decoded entries.
+    - ``shared_changes``: the decoded entries that change members, versions or users.
     - ``behind``: an upper bound on the entries hidden in a damaged tail, or None if unknown.
     """
 
@@ -265,9 +264,9 @@ class LogEvidence:
     compactions: tuple[int, ...] = ()
     shared_changes: tuple[int, ...] = ()
     auth_enabled_at: int = 0
-    """The index of the last classified WAL entry that enables authentication, or 0."""
+    """The index of the last entry that enables authentication, among those that the survey decoded, or 0."""
     users_changed_at: int = 0
-    """The index of the last classified WAL entry that changes which users can log in, or 0."""
+    """The index of the last entry that changes who can log in, among those that the survey decoded, or 0."""
     cut_off: TruncatedEntries | None = None
     behind: int | None = None
     refusal_codes: tuple[LogRefusalCode, ...] = ()
@@ -316,9 +315,9 @@ class ReplayResult:
 
 
 NO_COMPARABLE_RECORDS = "nothing"
-"""The comparison value of a snapshot that has no record old enough to compare with the disks.
+"""The ``MemberValue.value`` of a snapshot that cannot be compared because all its records are newer than the dbs.
 
-A snapshot without a checksum also gets this value if it has too few such records.
+It is also used if the snapshot has no checksum and matches fewer than half of a db's live keys.
 """
 NOT_COMPARED = "the dbs could not be compared"
 SHORT_END = "short"
@@ -366,8 +365,7 @@ class LiveEvidence:
     - ``members``: its member list, including learners.
     - ``hash``: the hash of its records up to a requested revision, together with that revision and the compact
       revision. It is empty if no hash was requested.
-    - ``next_at``: the endpoint now in its configuration file, if the member still responds at the one it was started
-      with.
+    - ``next_at``: the endpoint that it will use after a restart, if its configuration has changed since it started.
     """
 
     member_id: int
@@ -395,9 +393,9 @@ class MemberEvidence:
 
     - ``hindrance``: what prevents the member from running, other than its own files.
     - ``absent``: true if etcd is not installed on the host.
-    - ``disk``: the machine, device and inode of each of its files. Members that share a file count as one disk.
+    - ``disk``: the machine, device and inode of each of its files, to detect members that share the same files.
     - ``unresolved``: the host names in its configuration that do not resolve on its host.
-    - ``still_at``: peer URLs that are registered in the cluster and not configured, but still lead to its host.
+    - ``still_at``: its registered peer URLs that differ from the configured ones but still resolve to its host.
     - ``power_off``, ``power_off_here``: the shutdown record on its host, and the one on the operator's machine.
     """
 
@@ -459,7 +457,7 @@ class MemberEvidence:
 
     @property
     def known_deployment(self) -> Deployment | None:
-        """The deployment, or None if it is unknown."""
+        """The way that etcd is deployed on the member's host, or None if it is unknown."""
         return None if isinstance(self.deployment, Unknown) else self.deployment
 
     @property
@@ -509,7 +507,7 @@ class SnapshotEvidence:
 
     @property
     def name(self) -> str:
-        """The snapshot's source ID, which is also its name in comparisons."""
+        """The ID that identifies this snapshot as a recovery source and in db comparisons."""
         prefix = f"{self.host}:" if self.found and self.host else ""
         return f"snapshot {prefix}{self.path}"
 

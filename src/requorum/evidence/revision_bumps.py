@@ -1,8 +1,8 @@
-"""Convert a range of revisions to a number of writes, allowing for revision bumps, which skip revisions.
+"""Convert a range of revisions to a number of writes, excluding revisions that ``--bump-revision`` skipped.
 
-Only the record of the run that made a bump shows which revisions it skipped. The marker in the db is not enough,
-because compaction may have removed the deletes just before it. After a cleanup or a manual restore, the size of a range
-is therefore only an upper bound.
+The skipped revisions are known only from the journal of the run that did the restore. The gap in the db's history is
+unreliable, because compaction may have removed deletes just before it. Without that journal (after a cleanup or a
+manual restore), the size of the range is only an upper bound on the writes.
 """
 
 from collections.abc import Iterator, Sequence
@@ -15,17 +15,17 @@ MIN_BUMP = 1_000_000
 
 
 def cluster_rebuild_records(members: Sequence[MemberEvidence], cluster_id: int) -> tuple[LeftoverRun, ...]:
-    """Return the members' records of the rebuild that created cluster ``cluster_id``."""
+    """Return each member's work directory for the run that rebuilt the cluster with ID ``cluster_id``."""
     return tuple(
         run for member in members for run in _runs(member) if cluster_id and run.rebuilt_cluster_id == cluster_id
     )
 
 
 def member_rebuild_records(member: MemberEvidence) -> tuple[LeftoverRun, ...]:
-    """Return the member's records of the rebuild that produced its data.
+    """Return the member's work directories for the run that rebuilt its current data.
 
-    A run that stopped before verification has not recorded a cluster ID. It matches if the db ends with that run's bump
-    marker.
+    A run is matched by the ID of the cluster that it created. A run that stopped before recording that ID is matched if
+    the db's last revision is the target of the run's revision bump.
     """
     db, wal = member.readable_db, member.wal
     marker = db.last_revision if db and db.bumped else 0
@@ -34,21 +34,21 @@ def member_rebuild_records(member: MemberEvidence) -> tuple[LeftoverRun, ...]:
 
 
 def writes_between(low: int, high: int, records: Sequence[LeftoverRun]) -> int:
-    """Return an upper bound on the writes after revision ``low`` up to ``high``, given the ``records`` of one rebuild.
+    """Return an upper bound on the number of writes after revision ``low``, up to and including ``high``.
 
-    A range that crosses a bump counts as at least one write. The bump compacts the history, so the data before and
-    after it cannot be compared.
+    ``records`` describe one rebuild. The revisions that its revision bump skipped are subtracted.
     """
     if high <= low:
         return 0
     skipped = min(
         (run.bumped_to - max(run.bumped_from, low) if low < run.bumped_to <= high else 0 for run in records), default=0
     )
+    # A bump compacts the history, so nothing can show that the data is the same on both sides: assume one write.
     return max(high - low - max(skipped, 0), 1)
 
 
 def may_include_bump(count: int) -> bool:
-    """Return whether a write count is large enough to include an unrecorded revision bump."""
+    """Return whether a difference of ``count`` revisions is large enough to include a revision bump."""
     return count >= MIN_BUMP
 
 

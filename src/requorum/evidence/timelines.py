@@ -33,11 +33,10 @@ def known_commit(member: MemberEvidence) -> int:
 
 
 def member_restore_revision(member: MemberEvidence, bootstrap_entries: int = 0) -> int:
-    """Return a lower bound on the revision of the snapshot that the member was restored from.
+    """Return a lower bound on the revision of the snapshot that the member was restored from, or 0 if none is known.
 
-    Return 0 if nothing shows a restore. The bound is the db's revision minus the writes that the WAL may have added
-    since. Without a WAL, each applied entry counts as one write, except for the first ``bootstrap_entries``, which add
-    no revision.
+    The bound is the db's revision minus the maximum number of writes since the restore. If the WAL is unavailable,
+    every applied entry after the first ``bootstrap_entries`` is assumed to be a write.
     """
     wal, db = member.wal, member.readable_db
     if wal is None and db and db.sound and db.consistent_index:
@@ -60,10 +59,7 @@ def cluster_restore_revision(members: Sequence[MemberEvidence]) -> int:
 
 
 def highest_revision(member: MemberEvidence) -> int:
-    """Return an upper bound on the revision that the member's db and WAL can reach.
-
-    Each entry that was not applied or replayed counts as one revision if it may be a write or is unreadable.
-    """
+    """Return an upper bound on the revision that the member would reach by applying its whole WAL."""
     index, revision = 0, 1
     if db := member.sound_db:
         index, revision = db.applied_index, db.revision
@@ -121,11 +117,11 @@ def shared_applied_index(
     single_cluster: bool,
     forks: Sequence[Fork],
 ) -> int:
-    """Return the index up to which the WAL of ``other`` is certain to have the entries that ``member`` applied.
+    """Return the index up to which ``wal``, the WAL of ``other``, is certain to match what ``member`` applied.
 
-    This covers the entries that ``other`` knows to be committed, and those that both WALs have in the same term. Return
-    0 for a WAL of another cluster or timeline. If ``member`` has no WAL, the term of its db is used instead, but only
-    if all WALs belong to one cluster (``single_cluster``).
+    This is the commit index of ``other``, or the last index at which both members have the same term, whichever is
+    higher. Return 0 if they belong to different clusters or timelines. A member without a WAL has no known cluster ID,
+    so it is compared (by its db's index and term) only if ``single_cluster`` is set.
     """
     if member.wal:
         if member.wal.cluster_id != wal.cluster_id or find_fork_point(other, member, forks):
@@ -168,8 +164,8 @@ def _known_terms(member: MemberEvidence, wal: LogEvidence) -> tuple[TermRange, .
 def _first_term_mismatch(term_ranges: Sequence[TermRange], other: Sequence[TermRange]) -> int:
     """Return the first index at which two WALs must have different terms, or 0.
 
-    The entry need not be readable in both. Terms never decrease, so a WAL with a lower term at a later index cannot
-    have had it.
+    One WAL may lack the entry at that index. Terms never decrease along a log, so the term of any later entry in that
+    WAL is an upper bound on the term of the missing one.
     """
     indexes = []
     for own_entries in term_ranges:
@@ -202,12 +198,11 @@ def share_term_after_fork(member: MemberEvidence, other: MemberEvidence, forks: 
 
 
 def is_superseded(member: MemberEvidence, by: MemberEvidence, forks: Sequence[Fork]) -> bool:
-    """Return whether the member's entries from the fork point on are just the uncommitted tail of a deposed leader.
+    """Return whether the member's WAL differs from that of ``by`` only in a deposed leader's uncommitted entries.
 
-    The WAL of ``by`` must be more up to date, and none of those entries may be known to be committed. The member can
-    still have the higher term at the fork point, because the leader of an intermediate term may have replicated
-    nothing.
+    This requires that ``by`` is more up to date, and that the member has no known commit from the fork point on.
     """
+    # Compare the last entries, not the terms at the fork point: a leader can be deposed before it replicates anything.
     fork = find_fork_point(member, by, forks)
     return (
         bool(fork)
@@ -218,7 +213,7 @@ def is_superseded(member: MemberEvidence, by: MemberEvidence, forks: Sequence[Fo
 
 
 def is_on_timeline(member: MemberEvidence, head: MemberEvidence, forks: Sequence[Fork]) -> bool:
-    """Return whether the member is on the timeline of ``head``: its WAL matches, apart from any superseded tail."""
+    """Return whether the member's WAL agrees with that of ``head``, ignoring a deposed leader's uncommitted entries."""
     return member is head or not find_fork_point(member, head, forks) or is_superseded(member, head, forks)
 
 

@@ -1,1 +1,1 @@
-"""Access Kubernetes through kubectl, and interpret the data that it stores in etcd."""
+"""Access Kubernetes through kubectl, and decode Kubernetes objects stored in etcd."""

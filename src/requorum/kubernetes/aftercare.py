@@ -1,8 +1,8 @@
 """Detect stored objects that can keep Kubernetes from working after a recovery, and suggest commands to fix them.
 
 A fail-closed admission webhook that runs in the cluster can block the re-creation of its own pod (OCPBUGS-6729). An API
-server record without a lease stays in the endpoints of the ``kubernetes`` service forever (kubernetes#86812). Both are
-only reported.
+server record without a lease stays in the endpoints of the ``kubernetes`` service forever (kubernetes#86812). requorum
+reports both problems but does not fix them.
 """
 
 from collections.abc import Sequence
@@ -19,7 +19,7 @@ _MAGIC = b"k8s\x00"
 
 
 def master_lease_note(key: str, flags: Sequence[str]) -> str:
-    """Return advice for an API server record that has no lease. ``flags`` are the etcdctl connection flags."""
+    """Return advice on deleting a ``/registry/masterleases/`` key that has no lease. ``flags`` are for etcdctl."""
     return (
         f"the endpoint record of API server {key.rpartition('/')[2]} has no lease and will never expire; if no "
         f"API server runs at that address, run `etcdctl {shellwords.join(flags)} del {quote(key)}`"

@@ -1,4 +1,4 @@
-"""The kubectl calls whose size grows with the cluster. Runs on the hosts: Python 3.8, standard library only."""
+"""Run kubectl commands that read or patch many objects. Runs on the hosts: Python 3.8, standard library only."""
 
 from __future__ import annotations
 
@@ -36,10 +36,10 @@ def select(value: Any, fields: Mapping[str, Any]) -> Any:
 @time_limit(600.0)
 @composite
 def kubectl_patch(argv: Sequence[str], *, nodes: Sequence[str], env: Mapping[str, str], seconds: float) -> None:
-    """Run ``kubectl patch`` on some nodes.
+    """Run ``kubectl patch`` on ``nodes``.
 
-    kubectl first fetches each node that is named as an argument, at five requests a second. It neither fetches nor
-    throttles objects that it reads from standard input.
+    The nodes are passed on standard input for speed. If they were arguments, kubectl would first fetch each one, at a
+    rate limit of five requests per second.
     """
     stubs = "\n".join(json.dumps({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}) for name in nodes)
     commands.run(["sh", "-c", _WITH_INPUT, "sh", stubs, *argv, "--filename=-"], seconds=seconds, env=env)

@@ -31,7 +31,7 @@ MAX_PAGES = 2000
 
 @dataclass(frozen=True, kw_only=True)
 class Kubectl:
-    """A kubectl client on one host. An empty ``kubeconfig`` selects the operator's default."""
+    """A kubectl client on one host. If ``kubeconfig`` is empty, kubectl uses its default configuration."""
 
     host: Connection
     kubeconfig: str
@@ -44,13 +44,13 @@ class Kubectl:
         return self.host.call(commands.run, self._argv(*args), seconds=seconds, env=self._env()).out
 
     def patch_nodes(self, names: Sequence[str], patch: str) -> None:
-        """Apply a merge patch to each node. Raises ProgramError; a rejected patch does not stop the others."""
+        """Apply a merge patch to each node. If any patch is rejected, try the remaining nodes, then raise ProgramError."""
         argv = self._argv("patch", f"--field-manager={MANAGER}", "--type=merge", f"--patch={patch}")
         trace.log_command(self.host.name, [*argv, "nodes", *names])
         self.host.call(calls.kubectl_patch, argv, nodes=names, env=self._env(), seconds=KUBECTL_SECONDS + len(names))
 
     def get(self, shape: type[T], *args: str, seconds: float = KUBECTL_SECONDS) -> T:
-        """Return the fields of an object that ``shape`` declares; raises RequorumError."""
+        """Run ``kubectl get`` and decode the output as the struct type ``shape``. Raises RequorumError."""
         return self._read(shape, [*args, "-o=json"], seconds)
 
     def items(self, path: str, *, selector: str = "", page_size: int = PAGE_SIZE) -> Iterator[Object]:
@@ -66,7 +66,7 @@ class Kubectl:
             yield from (msgspec.structs.replace(item, kind=kind) for item in page.items)
             if not (token := page.metadata.next_page):
                 return
-        raise RequorumError(f"{self}: the list {path} has more than {MAX_PAGES} pages")
+        raise RequorumError(f"{self}: listing {path} exceeded the limit of {MAX_PAGES} pages")
 
     @contextlib.contextmanager
     def translate_errors(self) -> Iterator[None]:
@@ -80,7 +80,7 @@ class Kubectl:
 
     @functools.cached_property
     def _server_path(self) -> str:
-        """The path prefix of the API server's URL. A proxy may use it to select the cluster, but ``--raw`` drops it."""
+        """The path prefix of the API server's URL, which ``kubectl get --raw`` omits but a proxy may need for routing."""
         with self.translate_errors():
             server = self.run("config", "view", "--minify", "-o=jsonpath={.clusters[0].cluster.server}").strip()
             return urlsplit(server if "://" in server else f"//{server}").path.rstrip("/")

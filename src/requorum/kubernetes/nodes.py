@@ -8,11 +8,9 @@ from requorum.kubernetes.kubectl import KUBECTL_SECONDS, Kubectl
 from requorum.kubernetes.objects import Object
 
 DRAIN_FLAGS = ("--ignore-daemonsets", "--delete-emptydir-data")
-"""The flags for ``kubectl drain``. ``--force`` is omitted, because it would permanently delete pods without a
-controller.
-"""
+"""The flags for ``kubectl drain``. ``--force`` is omitted, because it would permanently delete unmanaged pods."""
 LEASE_PAGE_SIZE = 2500
-"""The page size for listing leases, which are less than a tenth of the size of node objects."""
+"""The page size for listing node leases. It can be large, because a Lease is under a tenth of the size of a Node."""
 
 
 def list_nodes(kubectl: Kubectl) -> tuple[Object, ...]:

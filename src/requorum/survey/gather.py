@@ -112,9 +112,7 @@ def _has_api_server(host: HostEvidence) -> bool:
 
 
 def _looks_like_an_inventory(path: Path) -> bool:
-    """Return whether the file is named like an inventory. Content is ignored, so that a damaged snapshot is still
-    surveyed.
-    """
+    """Return whether a file's name suggests an inventory. Testing the content could misclassify a damaged snapshot."""
     return path.is_file() and (path.suffix in (".yaml", ".yml", ".ini", ".json") or path.name in ("hosts", "inventory"))
 
 
@@ -131,7 +129,7 @@ def survey_dirs(
     inner: dict[Path, str] = {}
     for path in (path.absolute() for path in dirs):
         if _looks_like_an_inventory(path):
-            hint = f"run `requorum survey -i {quote(str(path))}` to survey its hosts"
+            hint = f"run `requorum survey -i {quote(str(path))}` to survey the hosts in the inventory"
             raise UsageError(f"{path} looks like an inventory, not a data dir or a snapshot", hint=hint)
         try:
             kind = datadir.kind_of(str(path))
@@ -189,10 +187,11 @@ def _compare_members(
     *,
     in_full: bool,
 ) -> _ComparisonResults:
-    """Compare the members with each other.
+    """Compare the members' WALs and dbs with each other.
 
-    The WALs are always compared. If any member responds, stopped members with a disjoint WAL are compared with the live
-    cluster. Otherwise the dbs are compared, and the WALs are merged on top of a db that is not outvoted.
+    If any member responds, the only dbs checked are those of stopped members whose WAL does not overlap the live
+    cluster's. Otherwise all dbs are compared, and WAL merges are planned without the dbs that disagree with the
+    majority.
     """
 
     def connection_of(evidence: MemberEvidence | SnapshotEvidence) -> Connection:
@@ -232,7 +231,7 @@ def _run_together(
     hosts: Sequence[Callable[[], HostEvidence]],
     snapshots: Sequence[Callable[[], SnapshotEvidence]],
 ) -> tuple[list[MemberEvidence], list[HostEvidence], list[SnapshotEvidence]]:
-    """Run all three kinds of job in one thread pool, and return the results by kind."""
+    """Run the member, host and snapshot jobs in one thread pool, and return a list of results for each group."""
     jobs: list[Callable[[], Any]] = [*members, *hosts, *snapshots]
     results = iter(_run_jobs(jobs))
     return [next(results) for _ in members], [next(results) for _ in hosts], [next(results) for _ in snapshots]

@@ -1,8 +1,8 @@
-"""Check independently that the built snapshot has every record of every trusted db, up to its own revision.
+"""Check that the snapshot built for a recovery has every record of every trusted db, up to the snapshot's revision.
 
 The audit reads the disks directly and compares digests made with a one-time key. It shares no code with the ranking of
-sources or the loss prediction, so it can catch their mistakes. If a db was compacted, the keys that were live at the
-compaction and all later writes must match.
+recovery sources or the loss prediction, so it can catch their mistakes. If a db was compacted, the keys that were live
+at the compaction and all later writes must match.
 """
 
 import itertools
@@ -48,11 +48,9 @@ class Audit:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PrecomputedDigests:
-    """Digests of the members' dbs, computed while the snapshot is still being built.
+    """Digests of the members' dbs at the revisions in ``marks``, computed while the snapshot is still being built.
 
-    - ``key``: the hash key.
-    - ``marks``: the revisions at which the digests were taken.
-    - ``digests``: the results, keyed by member name and by the file's stamp before the read.
+    ``key`` is the hash key. ``digests`` is indexed by member name and file metadata, so a changed db is read again.
     """
 
     key: str
@@ -117,11 +115,11 @@ def audit(
 
 
 def _marks(dbs: Sequence[Db], *revisions: int) -> tuple[int, ...]:
-    """Return the revisions at which to compare ``dbs`` with each other and with dbs that end at ``revisions``."""
+    """Choose the revisions at which to take digests, including the last revision of each db and all ``revisions``."""
     try:
         facts = parallel_map(lambda db: db.host.call(dbfile.read_facts, db.path), dbs)
     except EtcdFileError as err:
-        raise RequorumError(f"a db can no longer be read: {err}") from err
+        raise RequorumError(f"one of the dbs to audit can no longer be read: {err}") from err
     compacted = [max(fact.compact_revision, 0) for fact in facts]
     return choose_checkpoints([*revisions, *(fact.revision for fact in facts)], [0, *compacted], BLOCKS)
 
@@ -139,7 +137,7 @@ def _reader(key: str, marks: tuple[int, ...]) -> Callable[[Db], Digests | str]:
 def difference(built: Digests, other: Digests) -> str:
     """Describe the first difference between two dbs up to the lower of their revisions, or return an empty string.
 
-    Both sets of digests must use the same marks and the same key.
+    Both sets of digests must have been taken at the same revisions and with the same hash key.
     """
     low, high = max(built.compacted, other.compacted), min(built.revision, other.revision)
     positions = {mark: position for position, mark in enumerate(built.checkpoints)}
@@ -166,6 +164,6 @@ def difference(built: Digests, other: Digests) -> str:
 
 
 def _written_between(digests: Digests, before: int, after: int) -> tuple[int, int]:
-    """Return the digest and the number of the records that were written between two marks."""
+    """Return the digest and count of the records written between two positions in ``digests.checkpoints``."""
     total = (int(digests.written[after], 16) - int(digests.written[before], 16)) % (1 << 128)
     return total, digests.count[after] - digests.count[before]

@@ -47,9 +47,7 @@ MIN_QUOTA = 8 << 30
 _TERM = 1
 _BLOCK = 4 << 20
 CLIENT, _PEER = "localhost:1", "localhost:2"
-"""The socket names, relative to the working directory of etcd and etcdctl. An absolute path could be too long for a
-socket.
-"""
+"""The temporary etcd's Unix socket paths. They are relative, because socket paths have a short length limit."""
 MEMBER_NAME = "requorum-workbench"
 """The temporary member's name. It remains in the snapshot's member list, which every restore replaces."""
 
@@ -81,9 +79,10 @@ class Recipe:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BuiltSnapshot:
-    """The snapshot that a build produced.
+    """A snapshot built from a recovery source.
 
-    If it was not read in full, the file has no snapshot checksum, both hashes are empty and ``total_keys`` is 0.
+    If it was built without ``in_full``, the file has no checksum, ``sha256`` and ``hash`` are "" and ``total_keys`` is
+    0.
     """
 
     path: str
@@ -98,7 +97,7 @@ class BuiltSnapshot:
 def build(recipe: Recipe, target: Path, build_dir: Path, binaries: Binaries, *, in_full: bool = True) -> BuiltSnapshot:
     """Build the snapshot ``target`` from a recipe. ``build_dir`` is created for the build and removed afterward.
 
-    Raises RequorumError, without creating ``target``, if the source cannot be opened or does not match the prediction.
+    Raises RequorumError, without creating ``target``, if the input is unusable or reaches an unexpected revision.
     Without ``in_full``, no snapshot checksum is appended, and the caller must call :func:`verify_snapshot`.
     """
     files.remove_created(build_dir)
@@ -140,12 +139,12 @@ def restore_command(recipe: Recipe, db: str | Path, build_dir: Path, binaries: B
 def restore_error(db: str, err: commands.ProgramError) -> RequorumError:
     """Return the error for a db that etcdutl fails to restore."""
     return RequorumError(
-        f"{db} cannot be restored: {err}", hint="run `requorum plan --source ID` to try another source"
+        f"{db} cannot be restored: {err}", hint="run `requorum plan --source ID` to try another recovery source"
     )
 
 
 def _restore(recipe: Recipe, build_dir: Path, binaries: Binaries) -> Path:
-    """Restore the db, and return its data dir."""
+    """Restore the recipe's db with etcdutl, and return the new data dir."""
     db = recipe.db
     if not db:
         db = str(build_dir / "empty.db")
@@ -167,7 +166,7 @@ def _restore(recipe: Recipe, build_dir: Path, binaries: Binaries) -> Path:
 
 
 def _copy_past_bad_sectors(db: str, copy: Path) -> bool:
-    """Copy a db whose bad sectors are all in unused pages. etcdutl reads those pages too, and fails on them.
+    """Copy a db, skipping bad sectors in its unused pages, which would make ``etcdutl snapshot restore`` fail.
 
     Return False if the db has no bad sectors or has other damage.
     """
@@ -254,7 +253,7 @@ def decode(entries: Iterable[bytes]) -> list[Entry]:
 
 
 def write_entries(folder: Path, entries: tuple[bytes, ...]) -> WalPart:
-    """Write encoded entries from another host as a new WAL in ``directory``, replacing its contents."""
+    """Write encoded entries from another host as a new WAL in ``folder``, replacing the directory's contents."""
     files.remove_created(folder)
     decoded = decode(entries)
     writing.write_wal(
@@ -274,7 +273,7 @@ def _renumber(entry: Entry, index: int) -> Entry:
 
 
 def _socket_dir() -> tempfile.TemporaryDirectory[str]:
-    """Create a temporary directory for the sockets, because the db's file system may not support them."""
+    """Create a temporary directory for etcd's Unix sockets, which the data dir's file system may not support."""
     return tempfile.TemporaryDirectory(prefix="requorum-")
 
 
@@ -313,10 +312,10 @@ def _run_etcd(data_dir: Path, build_dir: Path, sockets: str, binaries: Binaries)
 
 
 def _apply(last: int, data_dir: Path, build_dir: Path, binaries: Binaries) -> None:
-    """Run etcd until it has applied every entry, then stop it cleanly.
+    """Run the temporary etcd until it has applied every entry, then stop it cleanly.
 
-    etcd starts responding shortly before it installs its SIGTERM handler. A signal in that window kills it before it
-    commits the applied entries to the db. The WAL still has them, so etcd is then started again.
+    etcd starts responding shortly before it installs its SIGTERM handler, so the signal can kill it before the applied
+    entries reach the db. In that case, start etcd again to reapply them from the WAL.
     """
     for _ in range(MAX_STARTS):
         with _socket_dir() as sockets, _run_etcd(data_dir, build_dir, sockets, binaries) as process:
@@ -330,12 +329,11 @@ def _apply(last: int, data_dir: Path, build_dir: Path, binaries: Binaries) -> No
 def unclean_exit_error() -> RequorumError:
     """Return the error for a temporary etcd that did not shut down cleanly in any attempt."""
     return RequorumError(
-        f"the temporary etcd exited without closing its db in all {MAX_STARTS} attempts", hint="try again"
+        f"the temporary etcd did not shut down cleanly in any of {MAX_STARTS} attempts", hint="try again"
     )
 
 
 def _wait_applied(last: int, binaries: Binaries, build_dir: Path, sockets: str) -> None:
-    """Wait until every entry is applied."""
     last_state: object = ""
     for _ in attempts(START_SECONDS, 0.02):
         if not Path(sockets, CLIENT).exists():  # etcdctl would wait a second before its second try
@@ -361,11 +359,11 @@ def _wait_applied(last: int, binaries: Binaries, build_dir: Path, sockets: str) 
 
 
 def _serves_reads(binaries: Binaries, sockets: str) -> bool:
-    """Return whether a linearizable read completes. A denial counts, because etcd applies all committed entries first."""
+    """Return whether the temporary etcd serves a linearizable read, which shows that all its entries are applied."""
     try:
         client.ctl(binaries, [f"--endpoints=unix://{CLIENT}"], ["get", "health"], seconds=5, cwd=sockets)
     except commands.ProgramError as err:
-        return bool(output.denial(err.detail))
+        return bool(output.denial(err.detail))  # etcd checks credentials only after applying all committed entries
     return True
 
 
@@ -377,8 +375,8 @@ def fail_if_fatal(log: str) -> None:
     """Raise RequorumError if the temporary etcd's server log contains a panic or a fatal error."""
     if output.is_fatal(log):
         raise RequorumError(
-            f"the temporary etcd failed to start from this source: {_fatal_line(log)}",
-            hint="run `requorum plan --source ID` to try another source",
+            f"the temporary etcd failed to start from the recovery source: {_fatal_line(log)}",
+            hint="run `requorum plan --source ID` to try another recovery source",
         )
 
 
@@ -406,9 +404,7 @@ def _truncate(path: Path) -> None:
 
 
 def _append_checksum(path: Path) -> str:
-    """Append the SHA-256 checksum to a db, as ``etcdctl snapshot save`` does, and return the hash of the resulting
-    file.
-    """
+    """Append a SHA-256 checksum to a db, as ``etcdctl snapshot save`` does. Return the SHA-256 of the whole file."""
     digest = hashlib.sha256()
     with path.open("r+b", buffering=0) as file:
         while block := file.read(_BLOCK):
@@ -450,15 +446,15 @@ def check_revision(recipe: Recipe, revision: int) -> None:
     if revision != recipe.revision and (recipe.exact or revision > recipe.revision):
         qualifier = "" if recipe.exact else "at most "
         raise RequorumError(
-            f"the source reached revision {revision} in the temporary etcd, but {qualifier}{recipe.revision} was "
-            "predicted",
-            hint="requorum cannot explain the difference; keep the source's files, and try another source with "
-            "`--source ID`",
+            f"the recovery source reached revision {revision} in the temporary etcd, but "
+            f"{qualifier}{recipe.revision} was predicted",
+            hint="the cause of the revision mismatch is unknown, so keep the recovery source's files; use "
+            "`--source ID` to try another source",
         )
 
 
 def _check(recipe: Recipe, partial_file: Path, target: Path, *, in_full: bool) -> BuiltSnapshot:
-    """Check the db's revision against the prediction. With ``in_full``, also append the checksum and read the whole db."""
+    """Check that a built db has the expected revision. With ``in_full``, also verify it and append a checksum."""
     sha256, digest, total_keys = "", "", 0
     try:
         _truncate(partial_file)

@@ -5,7 +5,7 @@ from requorum.workbench.build import Recipe, WalPart
 
 
 def recipe_of(source: Source, parts: tuple[WalPart, ...] = ()) -> Recipe:
-    """Return the build recipe for a source. For a merged WAL, ``parts`` locates its entries on the build host."""
+    """Return the :class:`Recipe` for a recovery source. For a merged WAL, ``parts`` gives the entries' locations."""
     if not parts and source.to_index > source.from_index:
         parts = (WalPart(wal_dir=source.wal_dir, first=source.from_index + 1, last=source.to_index),)
     return Recipe(

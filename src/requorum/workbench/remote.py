@@ -1,7 +1,7 @@
 """Build a snapshot on a host without Python, by driving the steps of :mod:`requorum.workbench.build` from this machine.
 
-This machine writes the WAL and checks the result. etcd and etcdutl run on the host, so this machine needs no etcd
-binaries and never runs a host's. The source stays on the host, so any machine can resume the run.
+This machine writes the WAL and checks the result. etcd and etcdutl run only on the host, so they are not needed
+locally. The recovery source stays on the host, so the run can be resumed from any machine.
 """
 
 from collections.abc import Iterable
@@ -52,8 +52,7 @@ A linearizable read returns once every committed entry is applied. etcd checks c
 def build(
     mirror: Mirror, recipe: Recipe, entries: Iterable[Entry], target: Path, build_dir: Path, binaries: Binaries
 ) -> BuiltSnapshot:
-    """Build the snapshot ``target`` on the mirror's host from the recipe's db and ``entries``, working in
-    ``build_dir``.
+    """Build the snapshot ``target`` on ``mirror.host`` by replaying ``entries`` onto the recipe's db.
 
     The caller must verify the result by reading it in full. Raises RequorumError or OSError.
     """
@@ -124,7 +123,7 @@ def _apply(host: Connection, db: Path, build_dir: Path, binaries: Binaries) -> N
             log = _read_server_log(host, build_dir)
             workbench_build.fail_if_fatal(log)
             raise RequorumError(
-                f"the temporary etcd on {host.name} {err.outcome}: {commands.last_line(log or err.detail)}"
+                f"{host.name}: the temporary etcd {err.outcome}: {commands.last_line(log or err.detail)}"
             ) from err
         if output.SHUTTING_DOWN in _read_server_log(host, build_dir):
             return

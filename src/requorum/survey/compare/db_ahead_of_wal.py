@@ -1,7 +1,7 @@
 """Check a db that is ahead of its own WAL against the most up-to-date WAL of its timeline.
 
-A truncated WAL cannot confirm the db's consistent index, and no checksum covers that index. One flipped bit can move it
-past every entry, so that the entries on other members appear to be applied already.
+A truncated WAL cannot confirm the db's consistent index, and no checksum covers that index. If a flipped bit raised
+the index, entries that the db still needs from other members would appear to be applied already.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ def align_dbs_ahead_of_wal(
     connection_of: Callable[[MemberEvidence], Connection],
     forks: Sequence[Fork] = (),
 ) -> list[MemberEvidence]:
-    """Return the members, with a corrected applied index for each db that is ahead of its own WAL.
+    """Return the members, correcting the applied index of any db that is ahead of its own WAL if that index is wrong.
 
-    The index is corrected if the most up-to-date WAL shows that other entries wrote the db's last revisions.
+    The true index is found by locating the db's last writes in the most up-to-date WAL of the same timeline.
     """
     return [_align_db(member, members, connection_of, forks) for member in members]
 

@@ -38,7 +38,7 @@ from requorum.survey.compare.wals import ConnectionOf
 from requorum.survey.readers import data_dir
 
 _UNCORRECTED_ALIGNMENTS = ("records", "start", "beyond", "refuted")
-"""The kinds of WAL alignment that leave the db's consistent index uncorrected."""
+"""The ``WalAlignment`` kinds that indicate neither a wrong consistent index nor altered records."""
 _Pair = tuple[DbFile, DbFile, int]
 """Two dbs, and the revision up to which they are compared."""
 _State = tuple[int, int] | None
@@ -79,14 +79,11 @@ def with_provenance(
     connection_of: ConnectionOf,
     forks: Sequence[Fork] = (),
 ) -> list[MemberEvidence]:
-    """Check unconfirmed dbs against the WALs, and return the members with the results.
+    """Check db records against the WAL entries that should have written them, and return the updated members.
 
-    An undamaged db is checked if no majority covers its newest revision, if it differs from another db, or if its
-    member was removed from the cluster. The check shows whether the WAL wrote all of the db's records or some were
-    altered.
-
-    If the member's WAL wrote most of the records, the db belongs to that WAL, whatever the damage. If it wrote few of
-    them, the db is from another incarnation of the cluster.
+    An undamaged db is checked if no majority of dbs was compared at its newest revision, if it differs from another db,
+    or if its member was removed from the cluster. A few mismatches mean that records were altered. If most records do
+    not match, the db is from another incarnation of the cluster.
     """
     differing = {result.member for comparison in comparisons if not comparison.agreed for result in comparison.stands}
     checked = []
@@ -134,11 +131,8 @@ def _was_removed(member: MemberEvidence, members: Sequence[MemberEvidence]) -> b
 
 
 def _wal_wrote_newer_records(member: MemberEvidence, db: DbEvidence, settled: int, connection_of: ConnectionOf) -> bool:
-    """Return whether the member's WAL wrote all db records after revision ``settled``.
-
-    Return False without checking if the comparison with other dbs covered no write at all.
-    """
-    if settled < 2 or member.wal is None:
+    """Return whether all db records after revision ``settled`` match entries in the member's WAL."""
+    if settled < 2 or member.wal is None:  # revision 1 is the empty store, so no other db has confirmed any record
         return False
     try:
         return connection_of(member).call(data_dir.written_since, db.path, member.wal.wal_dir, settled)
@@ -178,7 +172,7 @@ def _check_against_wals(
             db, footing=WalAlignment(kind="altered", index=db.consistent_index, why=provenance.why)
         )
     elif wal is not None and provenance.extra_revisions and provenance.records and not provenance.why:
-        why = f"the db has {provenance.extra_revisions} more revisions than its WAL wrote"
+        why = f"the db has {provenance.extra_revisions} more revisions than its WAL entries account for"
         alignment = WalAlignment(kind="unclear", index=wal.last_index + provenance.extra_revisions, why=why)
         db = dataclasses.replace(db, footing=alignment, applied_index=alignment.index)
         member = dataclasses.replace(
@@ -198,8 +192,8 @@ def _fetch_peer_wal(
 ) -> tuple[tuple[bytes, ...], int]:
     """Fetch the longest WAL of the member's timeline that starts at entry 1. Raises RequorumError.
 
-    Return its encoded entries, and the index up to which ``member`` is known to have applied the same entries. Return
-    no entries if the member's own WAL covers as much, or if they exceed the size limit.
+    Return the encoded entries, and the index up to which ``member`` is known to have applied them. Return ``((), 0)``
+    if no other WAL covers more than the member's own, or if the entries exceed ``merge.MAX_PEER_WAL_BYTES``.
     """
     own_wal = member.wal
     if own_wal is not None and own_wal.restored_at:
@@ -222,7 +216,7 @@ def _fetch_peer_wal(
 
 
 def _complete_up_to(wal: LogEvidence) -> int:
-    """Return the index up to which the WAL has every entry since the store was empty, or 0 if it starts later."""
+    """Return the last index of the WAL's contiguous entries from entry 1, or 0 unless it began with an empty store."""
     index = 0
     for term_range in wal.runs if wal.restored_at == 0 else ():
         if term_range.first != index + 1:
@@ -232,9 +226,10 @@ def _complete_up_to(wal: LogEvidence) -> int:
 
 
 def _settled_revision(member: MemberEvidence, db: DbEvidence, comparisons: Sequence[Comparison]) -> int:
-    """Return the highest revision at which a majority of dbs either confirms or outvotes this db.
+    """Return the revision up to which a db's records do not need to be checked against a WAL.
 
-    If the WAL check has already cast doubt on the db, return the db's own revision, because no further check is needed.
+    This is the highest revision at which the db was part of a comparison that had a majority. A db that is already
+    known to mismatch its WAL needs no further check, so its own revision is returned.
     """
     if db.alignment and db.alignment.kind not in _UNCORRECTED_ALIGNMENTS:
         return db.revision
@@ -307,8 +302,8 @@ def _db_files(members: Sequence[MemberEvidence], connection_of: ConnectionOf) ->
 def _compare_snapshot(pairs: Sequence[_Pair]) -> list[Comparison]:
     """Compare one snapshot with the members' dbs by digest.
 
-    If no digests can be compared and the snapshot is ahead of every db, compare its surviving keys instead, and stop at the
-    first db that has them all.
+    If no digests can be compared and the snapshot is newer than every db, fall back to the older records that the
+    snapshot still contains, and stop at the first db that has all of them.
     """
     results = [result for pair in pairs for result in pairwise.compare(*pair, "digest")]
     if results or not pairs or any(file.db.revision >= snapshot.db.revision for file, snapshot, _ in pairs):
@@ -354,10 +349,10 @@ def _digest(compacted: _State, current: _State) -> str:
 
 
 def _compare_revisions(members: Sequence[MemberEvidence]) -> list[Comparison]:
-    """Compare the members' revisions after the same entry.
+    """Check that the members reach the same revision after applying the same entry.
 
-    Members with an exact replay are compared at the highest applied index among them. Any other member is compared only
-    with dbs at its own applied index.
+    Members whose WAL replay can be predicted exactly are compared at the highest applied index among them. Any other
+    member is compared only with dbs that have the same applied index as its own.
     """
     rows = [
         (member.name, member.readable_db, member.replay) for member in members if member.readable_db and member.replay

@@ -1,8 +1,8 @@
-"""Check whether members whose WALs share no entry are on the same timeline.
+"""Check whether members whose WALs share no entry are on the same timeline, by comparing their dbs.
 
-A quorum that was rolled back or restored by hand continues without writes that it had acknowledged, and a single disk may have
-the only copy. Once the others have moved on, that disk's indexes and revisions make it look like a lagging member. Two WALs that
-share an entry (same index and term) share all earlier entries. Without a shared entry, the dbs must be compared.
+If a majority of members is rolled back or restored by hand, the cluster continues without some acknowledged writes, and
+one stopped member may have the only copy. Once the cluster passes that member's index and revision, the member appears
+to be merely lagging. If the WALs no longer overlap, only the dbs can reveal the difference.
 """
 
 from collections.abc import Iterator, Sequence
@@ -17,9 +17,10 @@ from requorum.survey.compare.wals import ConnectionOf
 def compare_all(
     members: Sequence[MemberEvidence], connection_of: ConnectionOf, forks: Sequence[Fork], *, live: bool
 ) -> tuple[Comparison, ...]:
-    """Compare the member with the highest revision with each member whose WAL shares no entry with its own.
+    """Compare a reference member's db with the db of each member whose WAL does not overlap the reference's WAL.
 
-    With ``live``, the reference is a running voter, and only stopped members are compared with it.
+    The reference is the member with the highest revision. With ``live``, it is chosen among the running voters and
+    compared only with stopped members.
     """
     pairs = _live_pairs(members, connection_of, forks) if live else _stopped_pairs(members, connection_of, forks)
     return tuple(result for a, b in pairs for result in pairwise.compare(a, b, a.db.revision, "fork-point"))
@@ -28,7 +29,7 @@ def compare_all(
 def _live_pairs(
     members: Sequence[MemberEvidence], connection_of: ConnectionOf, forks: Sequence[Fork]
 ) -> Iterator[tuple[DbFile, DbFile | LiveDb]]:
-    """Pair each stopped member that has a disjoint WAL with the running voter that has the highest revision."""
+    """Pair the most advanced running voter with each stopped member whose WAL does not prove a common history."""
     serving = [
         (status.revision, member.name, member)
         for member in members
@@ -50,7 +51,7 @@ def _live_pairs(
 def _stopped_pairs(
     members: Sequence[MemberEvidence], connection_of: ConnectionOf, forks: Sequence[Fork]
 ) -> Iterator[tuple[DbFile, DbFile | LiveDb]]:
-    """Pair each member that has a disjoint WAL with the db that has the highest revision."""
+    """Pair the most advanced db with the db of each member whose WAL does not prove a common history."""
     files = [(member, DbFile(member.name, connection_of(member), db)) for member in members if (db := member.sound_db)]
     readable = [(member, file) for member, file in files if file.host.has_python]
     if len(readable) < 2:

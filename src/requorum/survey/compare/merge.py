@@ -1,4 +1,4 @@
-"""Merge the WALs of several members: send the missing entries to the base db's host, and simulate the replay there.
+"""Merge the WALs of several members, and simulate replaying the result onto one member's db, on that member's host.
 
 :mod:`requorum.evidence.merge_plan` decides which entries come from which WAL. Entries contain cluster data, so they
 pass only between members, through this process's memory, and are not written to disk.
@@ -27,11 +27,9 @@ from requorum.survey.readers import data_dir, wal
 BATCH_BYTES = 8 << 20
 """The number of bytes of entries to request in one call."""
 MAX_REPLAY_BYTES = 256 << 20
-"""The maximum number of bytes to transfer for a simulated replay. Beyond that, the loss is only an upper bound."""
+"""The maximum bytes of WAL entries to transfer for a simulated replay. A larger replay gets only an upper bound."""
 MAX_PREFETCH_BYTES = 1 << 20
-"""The maximum number of bytes that a quick survey sends to a db's host, so that a later full survey reads the db only
-once.
-"""
+"""The maximum bytes of WAL entries that :func:`_announce_replay` sends to a host in advance."""
 MAX_PEER_WAL_BYTES = 6 * (64 << 20)
 """The maximum size, in bytes, of another member's WAL that is transferred to check a db.
 
@@ -50,10 +48,10 @@ def merge(
     without: Sequence[str] = (),
     forks: Sequence[Fork] = (),
 ) -> tuple[MergedWal, ...]:
-    """Return the useful merged WALs, each with the result of its replay.
+    """Return a merged WAL for each timeline that needs one, with the predicted result of replaying it.
 
-    The result can be exact only if the files were read in full. Otherwise it is an upper bound. The dbs of the members
-    named in ``without`` are not used as a base.
+    Without ``in_full``, the predicted revision is only an upper bound. Entries are never replayed onto the dbs of the
+    members named in ``without``.
     """
     merged = []
 
@@ -117,7 +115,7 @@ def _find_member(members: Sequence[MemberEvidence], name: str) -> MemberEvidence
 def _simulate_replay(
     route: MergePlan, members: Sequence[MemberEvidence], locate_wal: WalLocator
 ) -> ReplayResult | None:
-    """Simulate the replay on the base db's host. Return None if that is not possible."""
+    """Simulate replaying a merged WAL, on the host that has the db. Return None if the simulation cannot run."""
     base = route.base or _find_member(members, route.follows)
     if route.base is not None and not (base.readable_db and base.readable_db.status):
         return None
@@ -139,7 +137,11 @@ def _simulate_replay(
 
 
 def _announce_replay(route: MergePlan, locate_wal: WalLocator) -> None:
-    """Tell the base db's host which entries will be replayed, so that its next full read collects the keys they need."""
+    """Tell a db's host in advance which WAL entries will be replayed onto the db.
+
+    The host then collects the keys that those entries use during its next full read of the db, which saves a second
+    read.
+    """
     peer_slices = [
         wal_slice for wal_slice in route.slices if route.base is not None and wal_slice.member != route.base.name
     ]
@@ -152,7 +154,7 @@ def _announce_replay(route: MergePlan, locate_wal: WalLocator) -> None:
 
 
 def _estimate_replay(route: MergePlan, members: Sequence[MemberEvidence]) -> ReplayResult:
-    """Return an upper bound on the replay's result, counting every possible write as one revision."""
+    """Return an upper bound on the result of replaying a merged WAL, assuming that every possible write succeeds."""
     writes = union()
     for wal_slice in route.slices:
         member_wal = _find_member(members, wal_slice.member).wal

@@ -20,7 +20,7 @@ from requorum.survey.readers import data_dir, live_keys
 
 Method = Literal["digest", "surviving-keys", "fork-point"]
 _SAME = "the same"
-"""The value that is stored for both dbs if a comparison has no digest or count to show."""
+"""The placeholder ``MemberValue.value`` for both sides of a comparison that has no difference to report."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,9 @@ class DbFile:
         return "" if state is None else f"{state[0]:x}"
 
     def hash_keys(self, revision: int, hash_key: str) -> tuple[bytes, bool]:
-        """Return hashes of the keys that survive from ``revision``, and whether they cover all keys at that revision."""
+        """Hash the keys from ``revision`` that the db still has. Also return whether these are all of that revision's
+        keys.
+        """
         hashes = self.host.call(data_dir.surviving_hashes, self.db.path, revision, hash_key)
         if hashes is None:
             raise RequorumError(f"{self.db.path} cannot be read")
@@ -56,7 +58,9 @@ class LiveDb:
     member: MemberEvidence
 
     def hash_keys(self, revision: int, hash_key: str) -> tuple[bytes, bool]:
-        """Return hashes of the keys that survive from ``revision``, and whether they cover all keys at that revision."""
+        """Hash the keys from ``revision`` that etcd still has. Also return whether these are all of that revision's
+        keys.
+        """
         config, binaries = self.member.known_config, self.member.binaries
         if config is None or binaries is None:
             raise RequorumError(f"{self.name} cannot be queried: its configuration or its etcdctl was not found")
@@ -69,11 +73,11 @@ def compare(a: DbFile, b: DbFile | LiveDb, revision: int, method: Method) -> tup
     """Compare two dbs up to ``revision``, using one of these methods:
 
     - ``digest``: compare all live keys. Both dbs must be files that still contain the revision.
-    - ``surviving-keys``: check that ``a`` has the keys that survive in ``b``, which may be compacted past the revision.
-    - ``fork-point``: check the surviving keys, and also look for keys that only ``a`` has. One damaged record is tolerated.
+    - ``surviving-keys``: check that ``a`` has every key from that revision that ``b`` still has after compaction.
+    - ``fork-point``: like ``surviving-keys``, but also look for keys that only ``a`` has. Tolerates one damaged record.
 
-    The first two methods return one comparison, or none if the dbs cannot be compared. ``fork-point`` returns the revision up
-    to which the dbs agree, followed by the difference if there is one. On failure, it returns a ``not-compared`` result.
+    The first two methods return one comparison, or none on failure. ``fork-point`` returns one comparison for the
+    revision up to which the dbs agree and a second for any difference, or a ``not-compared`` result on failure.
     """
     failed: tuple[Comparison, ...] = ()
     if method == "fork-point":
@@ -89,7 +93,7 @@ def compare(a: DbFile, b: DbFile | LiveDb, revision: int, method: Method) -> tup
 
 
 def no_overlap(a: DbFile, b: DbFile, revision: int) -> Comparison:
-    """Return the result for a snapshot ``b`` that has too few records from ``revision`` or earlier to relate it to ``a``."""
+    """Return a result stating that snapshot ``b`` has too few records up to ``revision`` to be compared with db ``a``."""
     return Comparison.records(revision, _values(a, b, "", NO_COMPARABLE_RECORDS))
 
 

@@ -1,7 +1,8 @@
-"""Read what restored members have written since the restore, to find the snapshot's revision as exactly as possible.
+"""Count the writes since a snapshot restore, to work out the snapshot's revision as exactly as possible.
 
-A survey normally decodes only the end of a WAL, and counts every earlier entry as a write. That is too coarse when a disk of the
-previous cluster is compared with the restored one: a single write decides whether that disk must be kept.
+A survey normally decodes only the end of a WAL, and assumes that every earlier entry is a write. That is too imprecise
+if a disk from before the restore is still present, because the disk must be kept if it has even one write that the
+snapshot lacked.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from requorum.hosts.connection import Connection
 from requorum.survey.readers import since_restore
 
 MAX_ENTRIES = 50_000
-"""The maximum number of entries to decode after a restore. A longer WAL keeps the coarse estimate."""
+"""The maximum number of WAL entries since a restore that are decoded to count writes. Longer WALs are skipped."""
 
 
 def add_writes_since_restore(

@@ -1,8 +1,8 @@
 """Compare the contents of the members' WALs. Entries with the same index and term must be identical.
 
-The machine that read a WAL sums keyed hashes of its entries over each range that several WALs share. That is the
-member's host, unless it has no Python. A range whose sums differ is split repeatedly until the first differing entry is
-found. No entries are transferred for this.
+For each index range that several WALs share, each host returns the sum of its entries' keyed hashes, so no entries are
+transferred. (For a host without Python, the sum is computed locally.) A range whose sums differ is split repeatedly
+until the first differing entry is found.
 """
 
 import itertools
@@ -15,7 +15,7 @@ from requorum.hosts.connection import Connection
 from requorum.survey.readers import data_dir
 
 PARTS = 16
-"""The number of parts into which a differing range is split in each round."""
+"""The number of subranges to compare in each round of the search for the first differing WAL entry."""
 ConnectionOf = Callable[[MemberEvidence], Connection]
 Range = tuple[int, int]
 _Sums = dict[str, tuple[int | None, ...]]

@@ -1,1 +1,1 @@
-"""Collect one member's evidence from the operator's machine."""
+"""Collect the evidence for one member. These modules run on the operator's machine."""

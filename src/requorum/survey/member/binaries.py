@@ -60,7 +60,8 @@ def _find_in_container(
         if _matches_image(etcd_binaries, deployment):
             return etcd_binaries
     return Unknown(
-        code="skipped", unknown=f"{reason}; a recovery extracts the binaries from the image {deployment.image}"
+        code="skipped",
+        unknown=f"{reason}; during recovery, requorum will extract the etcd binaries from the image {deployment.image}",
     )
 
 

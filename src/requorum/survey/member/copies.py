@@ -38,7 +38,7 @@ _READERS = (
     "requorum.etcdfiles.mvcc.dbfile",
     "requorum.workbench.build",
 )
-"""The modules whose functions read only the files that their arguments name."""
+"""The modules whose functions can run on local copies, because they read only the paths passed as arguments."""
 _ETCD_FILE = re.compile(r"db|[0-9a-f-]+\.(snap|snap\.db|wal|wal\.broken[\w.]*)")
 _LIST = 'cd -- "$1" 2>/dev/null || exit 0; echo; exec find -L . -maxdepth 1 -type f -printf "%s %T@ %f\\n"'
 """A script that prints an empty line followed by a directory's files. It prints nothing if the directory is missing."""
@@ -47,7 +47,7 @@ _LIST_SECONDS = 60.0
 
 
 class Unreadable(RequorumError):
-    """a host cannot read one of its own files"""
+    """A file is missing or unreadable on the host itself, as opposed to a failed transfer."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,7 +66,9 @@ class Copies:
         weakref.finalize(self, self._cleanup.close)
 
     def mirror(self, host: Connection, directory: Path, on_progress: ProgressCallback) -> "Mirror":
-        """Return a host's mirror, creating it under ``directory`` if needed. The first call empties that directory."""
+        """Return a host's :class:`Mirror`, creating it under ``directory`` if needed. The first call empties
+        ``directory``.
+        """
         with self._lock:
             if not self._mirrors:
                 files.remove_created(directory)
@@ -102,7 +104,7 @@ class Mirror:
         files.make_dir(root)
 
     def path(self, on_host: str | Path) -> Path:
-        """Return the local path for a path on the host. The result is always inside the mirror."""
+        """Map a path on the host to the path of its local copy. The result cannot escape the directory of copies."""
         return self._root / os.path.normpath(f"/{on_host}").lstrip("/")
 
     def copy_directory(self, directory: str) -> None:
@@ -137,7 +139,7 @@ class Mirror:
         return {row[3]: _Stamp(size=int(row[1]), modified=float(row[2])) for row in rows}
 
     def _copy(self, path: str, stamp: _Stamp) -> None:
-        """Copy a file, unless its copy is still current."""
+        """Download a file, unless the local copy already has the same size and modification time."""
         link = self.path(path)
         with self._lock:
             if link in self._files:
@@ -180,16 +182,14 @@ class Mirror:
         file.flush()
 
     def _require_readable(self, path: str, size: int) -> None:
-        """Raise Unreadable if the host itself cannot read the file. This distinguishes a failing disk from a failed
-        transfer.
-        """
+        """Raise Unreadable if the host itself cannot read the file, to tell a failing disk from a failed transfer."""
         try:
             self.host.call(commands.run, ["cksum", "--", path], seconds=timeouts.timeout_for_size(size))
         except commands.ProgramError as err:
             raise Unreadable(f"{self.name}: {path} cannot be read: {err}") from err
 
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Run a file reader locally on the copies, or any other function on the host.
+        """Call ``function`` locally on the copied files if it only reads etcd's files, and on the host otherwise.
 
         Results and errors contain the host's paths, not the local ones.
         """
@@ -221,13 +221,13 @@ class Mirror:
         self.host.hold(path)
 
     def close(self) -> None:
-        """Free the copies. The connection to the host stays open."""
+        """Delete the local copies of the host's files. The connection to the host stays open."""
         while self._files:
             self._files.popitem()[1][1].close()
 
 
 class MirroredConnections(Connections):
-    """A set of connections in which some hosts are replaced by their mirrors."""
+    """A set of connections that reads some hosts' etcd files from local copies (see :class:`Mirror`)."""
 
     def __init__(self, connections: Connections, mirrors: Mapping[str, Mirror]) -> None:
         super().__init__({})
@@ -255,7 +255,7 @@ def _path_of(file: IO[bytes]) -> str:
 
 
 def _map_strings(value: Any, convert: Callable[[str], str]) -> Any:
-    """Return a value with ``change`` applied to each of its strings and paths."""
+    """Return ``value`` with ``convert`` applied recursively to each string and path in it."""
     if isinstance(value, str):
         return convert(value)
     if isinstance(value, Path):

@@ -1,8 +1,8 @@
-"""Send a request to a running member. Every etcdctl call against a member passes through here.
+"""Send requests to a running member. All etcdctl calls to members go through this module.
 
-A request is first sent with the member's own TLS files, and is repeated with the operator's credentials only if etcd denies it.
-A password login needs quorum, adds a raft entry and is not served by a learner, so it must not be the first choice. This order
-also keeps the credentials from clusters that do not ask for them.
+A request is first sent with the member's own TLS files. Only if etcd denies it is it repeated with the operator's
+credentials, so a cluster that does not need them never receives them. A password login is also more fragile: it needs
+quorum, adds a raft entry and fails on a learner.
 """
 
 from collections.abc import Callable, Sequence
@@ -27,14 +27,14 @@ CREDENTIALS_HINT = (
 
 
 class Denied(RequorumError):
-    """failed: authentication is enabled, and the credentials are missing or were rejected"""
+    """etcd denied a request because authentication is enabled and the credentials are missing or were rejected."""
 
     default_code = "auth-enabled"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Endpoint:
-    """A member that is queried on its own host, with the TLS files of that host."""
+    """A client for one member. It runs etcdctl on the member's host, with that host's TLS files."""
 
     host: Connection
     binaries: Binaries
@@ -67,7 +67,7 @@ class Endpoint:
             if not output.denial(err.detail):
                 raise
             if login is None:
-                text = f"authentication is enabled, and {self.name} denied the request without credentials"
+                text = f"authentication is enabled, and {self.name} denied the request because no credentials were sent"
                 raise Denied(text, hint=CREDENTIALS_HINT) from err
         if self.host.local:
             login = replace(login, pem="")
@@ -77,7 +77,7 @@ class Endpoint:
             reason = output.denial(err.detail) or self._certificate_fault(login)
             if not reason:
                 raise
-            text = f"authentication is enabled, and {self.name} denied the request with {login.label}: {reason}"
+            text = f"authentication is enabled, and {self.name} denied a request that used {login.label}: {reason}"
             raise Denied(text, hint=CREDENTIALS_HINT, code="auth-failed") from err
 
     def _certificate_fault(self, login: Credentials) -> str:

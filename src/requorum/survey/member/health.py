@@ -17,9 +17,7 @@ from requorum.hosts.system import commands, net
 from requorum.survey.member.endpoint import Denied, Endpoint
 
 FindBinaries = Callable[[], Binaries | Unknown]
-"""A function that finds the etcd binaries. It is called only if etcdctl is needed, because searching a container is
-slow.
-"""
+"""A callback that locates the etcd binaries on demand, since searching a container for them is slow."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,14 +52,13 @@ def check(host: Connection, config: MemberConfig, find: FindBinaries) -> Health:
 
 
 def read_fault(member: Endpoint) -> str:
-    """Return why a member does not serve a linearizable read, or an empty string.
+    """Try a linearizable read on a member. Return the reason if it fails, or an empty string if it succeeds.
 
-    ``endpoint health`` makes the same read, but fails while an alarm is active. etcd checks permissions only after a quorum has
-    confirmed the read (``Range`` in etcdserver/v3_server.go), so a denial counts as served.
+    Unlike ``etcdctl endpoint health``, this ignores active alarms.
     """
     try:
         member.json(["get", "health"], net.RESPONSE_SECONDS, log_in=False)
-    except Denied:
+    except Denied:  # etcd checks permissions only after a quorum confirms the read (Range in etcdserver/v3_server.go)
         return ""
     except commands.ProgramError as err:
         if output.NOT_FOR_LEARNER in err.detail:  # some versions retry, and end with a timeout

@@ -81,8 +81,8 @@ def snapshot_jobs(
 ) -> "list[partial[SnapshotEvidence]]":
     """Return jobs that read this cluster's leftover dbs as snapshots, newest first.
 
-    A db has no cluster id. It counts as this cluster's if it lists a member id that the cluster's WALs or dbs contain,
-    because every restore creates new ids. If no ids are known, a configured peer URL must match instead.
+    A db does not store its cluster ID, so it is matched by its member list, which must include one of this cluster's
+    member IDs. Every restore creates new member IDs. If no IDs are known, the configured peer URLs are matched instead.
     """
     ids, urls = _cluster_identity(members)
     known_paths = {(host_of(member), member.readable_db.path) for member in members if member.readable_db}
@@ -109,7 +109,7 @@ def snapshot_jobs(
 
 
 def _may_be_in_use(member: MemberEvidence, path: str) -> bool:
-    """Return whether a running etcd may be writing to ``path``, because it has a file in the same directory open."""
+    """Return whether a running etcd has a file open in the directory of ``path``, and so may be writing to ``path``."""
     if member.leftovers is None:
         return False
     return any(os.path.dirname(file.path) == os.path.dirname(path) for file in member.leftovers.held)

@@ -1,8 +1,7 @@
 """Survey a member whose host has no Python.
 
-The WAL is fetched to this machine, then read and compared like any other. Only the pages that hold the db's metadata
-are fetched. The db's records are compared only after a recovery has announced that it will copy them (see
-:mod:`requorum.survey.member.copies`).
+The WAL is fetched to this machine and read locally. From the db, only the metadata pages are fetched. Its records are
+not compared until a recovery copies the whole file (see :mod:`requorum.survey.member.copies`).
 
 Fetched files go into a directory with mode 0700 and are removed as soon as they are read. Once etcd has stopped,
 ``etcdutl snapshot status`` reads the whole db on the host.
@@ -65,10 +64,7 @@ def read_member(
     key: bytes = b"",
     live: bool = False,
 ) -> tuple[DbEvidence | Unknown, LogEvidence | Unknown, ReplayResult | Unknown]:
-    """Return a member's db, WAL and replay result, using only a shell on the host.
-
-    The replay result is an upper bound, as in a quick survey.
-    """
+    """Return a member's db, its WAL and an upper bound on the result of replaying the WAL, using only shell commands."""
     remote = datadir.layout_of(data_dir, wal_dir, inner)
     temp_dir = Path(tempfile.mkdtemp(prefix="requorum-read-"))
     try:
@@ -91,7 +87,7 @@ def read_member(
 
 
 def _estimate_replay(db: DbEvidence | Unknown, wal: LogEvidence | Unknown) -> ReplayResult | Unknown:
-    """Return an upper bound on what the fetched WAL adds to the db, counting every possible write as one revision."""
+    """Return an upper bound on the result of replaying a WAL onto a db, assuming that every possible write succeeds."""
     if not isinstance(db, DbEvidence) or not db.sound or not isinstance(wal, LogEvidence):
         return Unknown(code="undetermined", unknown="the db or the WAL cannot be read")
     start = db.applied_index
@@ -129,7 +125,6 @@ def _fetch_wal(host: Shell, remote: Layout, local: Layout) -> Unknown | None:
 
 
 def _cache_key(host: Shell, wal_dir: str) -> str:
-    """Return the cache key for a host's WAL. The host name keeps it distinct from local paths."""
     return f"{host.name}:{wal_dir}"
 
 
@@ -156,9 +151,9 @@ def _fetch_files(host: Shell, source: str, target: str, pattern: str, other_patt
 
 
 def _unpack(raw: bytes, target: str) -> None:
-    """Extract an archive's regular files into ``target`` by base name, so that the host cannot choose another path.
+    """Extract a tar archive's regular files into ``target``, using only their base names to prevent path traversal.
 
-    tarfile's own filter is missing before Python 3.11.4, and Debian 12 has 3.11.2.
+    tarfile's extraction filters cannot be used: they need Python 3.11.4, and Debian 12 has 3.11.2.
     """
     with tarfile.open(fileobj=io.BytesIO(raw)) as archive:
         for entry in archive:
@@ -197,7 +192,8 @@ def _read_db(host: Shell, path: str, local: Path, *, in_full: bool) -> DbEvidenc
         local.unlink()  # so that the WAL is not aligned with an inconsistent copy
         return Unknown(
             code="changed",
-            unknown=f"{path}: a running etcd is changing the db faster than it can be read without Python",
+            unknown=f"{path}: the running etcd changed the db while it was being read; reads are slow because "
+            "the host has no Python",
         )
     db = data_dir_reader.db_evidence(facts, None, facts.consistent_index)
     faults = tuple(dataclasses.replace(fault, path=path) for fault in db.faults)
@@ -224,7 +220,7 @@ def read_user(host: Shell, path: str, name: str) -> users.User | None:
 
 
 def _changed_during_fetch(host: Shell, path: str, local: Path, facts: dbfile.DbFacts) -> bool:
-    """Return whether etcd may have reused pages during the fetch. Uses the same rule as :func:`dbfile.read_facts`."""
+    """Return whether etcd may have overwritten db pages while they were fetched (as in :func:`dbfile.read_facts`)."""
     metas = local.with_name("metas")
     with metas.open("wb") as file:
         file.truncate(local.stat().st_size)
@@ -239,7 +235,7 @@ def _changed_during_fetch(host: Shell, path: str, local: Path, facts: dbfile.DbF
 
 
 def _fetch_range(host: Shell, path: str, local: Path, offset: int, size: int) -> bool:
-    """Copy ``size`` bytes at ``offset`` into the local file. Return whether any arrived."""
+    """Copy up to ``size`` bytes at ``offset`` from a host's file into ``local``. Return whether any were copied."""
     status, raw, _ = host.sh('tail -c "+$2" -- "$1" | head -c "$3"', path, offset + 1, size)
     if status == 0 and raw:
         with local.open("r+b") as file:
@@ -327,7 +323,7 @@ def read_layout(host: Shell, layout: Layout) -> DiskLayout | Unknown:
 
 
 def _missing_mount(host: Shell, directory: Directory) -> Obstacle | None:
-    """Return an obstacle if the directory is empty and its file system in /etc/fstab is not mounted."""
+    """Return an :class:`Obstacle` if the directory is empty and its file system in /etc/fstab is not mounted."""
     return disk_layout.missing_mount(
         [directory], mounts.parse_fstab(host.check_output(_FSTAB_IF_EMPTY, directory.path))
     )

@@ -21,7 +21,8 @@ FILE_NAME = "power-off.json"
 def _locations(host: Connection, layout: DiskLayout, config: MemberConfig) -> list[tuple[Connection, Path]]:
     """Return the locations of a member's shutdown record, first on its host and then on this machine.
 
-    The local copy is keyed by the member's configuration, because a swapped disk would report a different cluster id.
+    The local file name is derived from the member's configuration rather than its cluster ID, so the record is still
+    found if the disk was swapped for one from another cluster.
     """
     local_path = state_directory() / "power-off" / f"{file_key(config.name, config.data_dir, *config.peer_urls)}.json"
     return [(host, Path(layout.work) / FILE_NAME), (LocalConnection(), local_path)]
@@ -61,10 +62,10 @@ def save(host: Connection, layout: DiskLayout, config: MemberConfig, record: Shu
 
 
 def close(host: Connection, layout: DiskLayout, config: MemberConfig, run: str, *, again: bool = False) -> None:
-    """Mark both copies of a member's shutdown record as closed by ``run``, which has restarted the cluster.
+    """Record in both copies of a member's shutdown record that ``run`` has restarted the cluster.
 
-    With ``again``, also update a record that another run has closed. Write errors are ignored, because a record that
-    stays open only makes later verdicts more cautious.
+    Surveys then stop checking the disk against the record. With ``again``, replace any run that is already recorded.
+    Write errors are ignored, because a stale record can only make a verdict more cautious.
     """
     for copy in _locations(host, layout, config):
         if isinstance(record := _read(*copy), ShutdownRecord) and (again or not record.closed_by):
@@ -73,7 +74,7 @@ def close(host: Connection, layout: DiskLayout, config: MemberConfig, run: str, 
 
 
 def reopen(host: Connection, layout: DiskLayout, config: MemberConfig, run: str) -> None:
-    """Reopen the shutdown records that ``run`` closed. After its rollback, they describe the disks again."""
+    """Undo :func:`close` after ``run`` is rolled back, because the shutdown record then describes the disk again."""
     for copy in _locations(host, layout, config):
         if isinstance(record := _read(*copy), ShutdownRecord) and record.closed_by == run:
             with contextlib.suppress(OSError):  # a rollback must finish even on a full disk

@@ -19,9 +19,9 @@ from requorum.survey.member import health
 from requorum.survey.member.endpoint import Denied, Endpoint
 
 MAX_PORTS = 4
-"""The maximum number of other ports to try if a member does not respond on its configured port. Each may take seconds."""
+"""The maximum number of other listening ports to probe if a member does not respond on its configured port."""
 HASH_SECONDS = 15.0
-"""The timeout for ``endpoint hashkv``, which reads all records. A member that takes longer is not compared."""
+"""The timeout for ``endpoint hashkv``. A member that exceeds it is left out of the hash comparison."""
 
 
 def is_listening(connection: Connection, url: str) -> bool:
@@ -66,7 +66,7 @@ def _other_urls(config: MemberConfig, ports: Sequence[int]) -> list[str]:
 
 
 def query(connection: Connection, config: MemberConfig, binaries: Binaries) -> LiveEvidence | Unknown:
-    """Return a running member's status, from its metrics if authentication denies the request."""
+    """Return a running member's status. If the request fails authentication, derive the status from ``/metrics``."""
     member = Endpoint(host=connection, binaries=binaries, config=config)
     with contextlib.suppress(Denied):
         return _request_status(member, log_in=False)
@@ -126,10 +126,10 @@ def _from_metrics(measured: metrics.MemberMetrics) -> LiveEvidence:
 def from_disk(
     member: Endpoint, denial: Unknown, db: DbEvidence | Unknown, wal: LogEvidence | Unknown
 ) -> LiveEvidence | Unknown:
-    """Derive a member's status from its disk, if the status request is denied and the metrics are unreadable.
+    """Derive a running member's status from its files, for use if the status request and ``/metrics`` both fail.
 
-    This keeps the member from being reported as down. A linearizable read shows whether it has a leader. The db lags
-    the served data by one batch, 100 ms by default.
+    Return ``denial`` unless the files are readable and a linearizable read shows that the member has a leader. The
+    revision may be slightly stale, because etcd commits to the db in batches (every 100 ms by default).
     """
     if not isinstance(db, DbEvidence) or not isinstance(wal, LogEvidence) or health.read_fault(member):
         return denial

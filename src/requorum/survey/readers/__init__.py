@@ -1,1 +1,1 @@
-"""Read one data dir into evidence. These modules run on the hosts: Python 3.8, standard library only."""
+"""Collect evidence from a member's files. These modules run on the hosts: Python 3.8, standard library only."""

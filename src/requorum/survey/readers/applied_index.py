@@ -18,11 +18,11 @@ from requorum.survey.readers import cache
 
 
 def applied_index(facts: DbFacts, wal: Log, verified: DbScan | None, aligned: alignment.WalAlignment | None) -> int:
-    """Return the index of the last entry that is applied to the db's data.
+    """Return the index of the last WAL entry that is reflected in the db's data.
 
-    Search backward from the consistent index for the entry that wrote the db's last revision. If an entry between the
-    two should also have written a revision, the data lags the index. The cause is etcd#13766 or a flipped bit in the
-    index.
+    This is normally the consistent index, which can be too high because of etcd#13766 or a flipped bit. To detect that,
+    find the entry that wrote the db's last revision, and check whether any later entry up to the consistent index
+    should have written another.
     """
     consistent, revision = facts.consistent_index, facts.last_revision
     if revision < 2 or facts.damage or facts.revision != revision:
@@ -57,25 +57,23 @@ def applied_index(facts: DbFacts, wal: Log, verified: DbScan | None, aligned: al
 def _index_before_missing_write(
     facts: DbFacts, entries: Mapping[int, Entry], verified: DbScan | None, last_write: int
 ) -> int:
-    """Return the index just before the first entry whose write is missing from the db, or else the consistent index.
+    """Return the index before the first entry whose write is missing from the db, or the consistent index if none is.
 
-    Only entries after ``last_write`` are checked. No key has changed since that entry, so they are simulated on the
-    db's current state, minus the leases that they granted.
+    ``last_write`` is the index of the entry that wrote the db's last revision. Only later entries are checked.
     """
     between = [entries[index] for index in range(last_write + 1, facts.consistent_index + 1)]
     if not simulate.possible_writes(between) or verified is None:
         return facts.consistent_index
+    # No key has changed since last_write, so the state at that entry is the current one minus the newer leases.
     store = store_of(facts, verified)
     store.leases -= {request.lease for request in map(_request_of, between) if isinstance(request, requests.Grant)}
+    # One entry with unknown permissions would make the whole outcome inexact, and hide another entry's missing write.
     outcome = store.apply([entry for entry in between if not _may_be_denied(entry, store)])
     return outcome.writes[0] - 1 if outcome.writes and outcome.exact else facts.consistent_index
 
 
 def _may_be_denied(entry: Entry, store: simulate.Store) -> bool:
-    """Return whether it is unknown if etcd authorized the entry.
-
-    The caller skips such an entry, so that it does not hide the missing write of another entry.
-    """
+    """Return True if the stored permissions cannot tell whether etcd allowed or denied the entry's request."""
     try:
         return (
             store.policy is not None
@@ -104,7 +102,7 @@ def store_of(facts: DbFacts, verified: DbScan) -> simulate.Store:
 def align_with_entries(
     facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool
 ) -> alignment.WalAlignment | None:
-    """Align a db with entries from another member's WAL, and detect data that ends before the consistent index."""
+    """Find the entry in another member's WAL at which a db's data ends. It may precede the db's consistent index."""
     aligned = alignment.align_with_entries(facts, entries, begins_empty=begins_empty)
     by_index = {entry.index: entry for entry in entries}
     if aligned is None or aligned.kind != alignment.RECORDS or facts.consistent_index not in by_index:
@@ -118,5 +116,5 @@ def align_with_entries(
     if last_applied == facts.consistent_index:
         return aligned
     return alignment.WalAlignment(
-        alignment.MOVED, last_applied, why=f"the db lacks the write of entry {last_applied + 1}"
+        alignment.MOVED, last_applied, why=f"the write in entry {last_applied + 1} is missing from the db"
     )

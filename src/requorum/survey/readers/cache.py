@@ -11,11 +11,11 @@ MAX_RESULTS = 2
 """The maximum number of cached results per db: one for replaying its own WAL and one for a merged WAL."""
 _RESULTS: dict[str, tuple[Fingerprint, list[tuple[KeyFilter, DbScan]]]] = {}
 _EXPECTED: dict[str, KeyFilter] = {}
-"""The keys that the next full read of each db should also collect, by path."""
+"""For each db path, the extra etcd keys whose state the next full read should collect for a WAL replay."""
 
 
 def expect(path: str, wanted: KeyFilter) -> None:
-    """Make the next full read of a db also collect the ``wanted`` keys."""
+    """Make the next full read of a db collect the state of the etcd keys in ``wanted``, for a later WAL replay."""
     _EXPECTED[path] = wanted
 
 

@@ -8,8 +8,8 @@ raft commits a change without validating it. etcd validates it when applying it,
 - removing or updating an unknown member
 - promoting a member that is not a learner
 
-etcd also rejects a learner above its limit, for example when two hosts run ``kubeadm join`` at once. The limit is
-configurable, defaults to one and is not in the WAL. So only later evidence shows whether an extra learner was accepted.
+etcd also rejects a learner beyond ``--max-learners`` (default 1), as when two hosts run ``kubeadm join`` at once. The
+WAL does not record that setting, so acceptance is inferred from other evidence, such as a later promotion.
 """
 
 from __future__ import annotations
@@ -131,7 +131,7 @@ def voter_sets(
 ) -> tuple[tuple[VoterSet, ...], tuple[Peer, ...]]:
     """Return every voter set from the WAL's starting point onward, and the members with their last known peer URLs.
 
-    A change takes effect at its own entry. Both results are empty if the starting configuration is unknown.
+    Each set starts at the index of the entry that changed it. Both results are empty if the initial set is unknown.
     """
     state, index = _starting_configuration(wal, start)
     if not state.voters and wal.runs and wal.runs[0].first > 1:

@@ -1,4 +1,4 @@
-"""Read one data dir or snapshot file into evidence. Nothing is written or locked, and a damaged file never raises."""
+"""Read a data dir or snapshot file without writing or locking anything. Damage is reported in the result, not raised."""
 
 from __future__ import annotations
 
@@ -43,8 +43,8 @@ from requorum.survey.readers import wal as wal_reader
 VERSION_WITHOUT_TERM = "3.4."
 """The etcd version that never updates a db's term. Any term in its db was written by a newer etcdutl."""
 UPPER_BOUND_DOUBT = (
-    "upper bound: the db was not read in full, so some transactions, deletes and lease operations may not have added a "
-    "revision"
+    "this is an upper bound: without a full read of the db, it is unknown which transactions, deletes and "
+    "lease operations added a revision"
 )
 _STATES: dict[str, RevisionDigests] = {}
 """The digests at the latest revisions of each db that was read in full, by path."""
@@ -110,9 +110,9 @@ def _read_member(
     if wal is not None and is_recreated_wal(facts, wal, in_full=in_full):
         wal_evidence = Unknown(
             code="invalid",
-            unknown=f"{wal.wal_dir}: the WAL was recreated next to a db that is already at entry "
-            f"{facts.consistent_index}; up to that index, etcd skips new writes as already applied and "
-            "does not respond to clients",
+            unknown=f"{wal.wal_dir}: the WAL was recreated, but the db is already at entry "
+            f"{facts.consistent_index}; until the WAL reaches that index, etcd skips new writes as "
+            "already applied and does not respond to clients",
         )
         wal = None
     if wal is None and _is_blank(facts):
@@ -176,14 +176,14 @@ def rename_hashes(wal_dir: str, name: str) -> None:
 
 
 def states_at(db: str, revisions: tuple[int, ...]) -> tuple[tuple[int, int] | None, ...]:
-    """Return a db's digests at each revision, as cached by its last full read. An unknown state is None."""
+    """Return a db's digests at each of ``revisions``, or None for a revision that its last full read did not cache."""
     states = _STATES.get(db)
     return tuple(states.at(revision) if states is not None else None for revision in revisions)
 
 
 @time_limit(600.0)
 def surviving_hashes(db: str, revision: int, key: str) -> bytes | None:
-    """Return keyed hashes of the db's surviving records up to ``revision``, or None if the db is unreadable."""
+    """Return keyed hashes of the records up to ``revision`` that the db still has, or None if it is unreadable."""
     try:
         return surviving_keys.hash_survivors(db, revision, key)
     except EtcdFileError:
@@ -192,9 +192,7 @@ def surviving_hashes(db: str, revision: int, key: str) -> bytes | None:
 
 @time_limit(600.0)
 def match_surviving(db: str, revision: int, key: str, hashes: bytes, *, whole: bool = False) -> SurvivorMatch | None:
-    """Match the hashes of another db's surviving records against this db at ``revision``. Return None if it is
-    unreadable.
-    """
+    """Compare ``db`` at ``revision`` with another db's :func:`surviving_hashes`. Return None if ``db`` is unreadable."""
     try:
         return surviving_keys.match_survivors(db, revision, key, hashes, complete=whole)
     except EtcdFileError:
@@ -253,10 +251,10 @@ def written_since(db: str, wal_dir: str, revision: int) -> bool:
 def provenance_of(
     db: str, wal_dir: str, *, begins_empty: bool, index_known: bool, peer_entries: tuple[bytes, ...], shared_index: int
 ) -> tuple[Provenance, WalAlignment | Unknown]:
-    """Check a db's records against its own WAL and against encoded entries from another member.
+    """Check a db's records against its own WAL and against ``peer_entries`` from another member's WAL.
 
-    An empty ``wal_dir`` means that the member has no WAL. Only then is the second result known: the db's alignment with
-    the other member's entries.
+    Return ``(provenance, alignment)``. The alignment is the position in ``peer_entries`` at which the db's data ends.
+    It is computed only for a member without a WAL, which is indicated by an empty ``wal_dir``.
     """
     no_alignment = Unknown(code="undetermined", unknown="the db has no accompanying WAL")
     facts, _ = _read_facts(db)
@@ -277,7 +275,7 @@ def provenance_of(
 
 @time_limit(600.0)
 def align_with_entries(db: str, peer_entries: tuple[bytes, ...], *, begins_empty: bool) -> WalAlignment | Unknown:
-    """Align a db with the last entries of another member's WAL, which must be encoded and contiguous.
+    """Find where a db's data ends in ``peer_entries``, the encoded, contiguous tail of another member's WAL.
 
     Set ``begins_empty`` if the store was empty before that WAL's first entry.
     """
@@ -337,16 +335,14 @@ def _read_facts(path: str) -> tuple[DbFacts | None, Unknown]:
 
 
 def _is_blank(facts: DbFacts) -> bool:
-    """Return whether no cluster has ever written to the db. etcd leaves such a db when it fails to start on a wiped
-    data dir.
-    """
+    """Return whether the db was never written to, as when etcd creates it in a wiped data dir and fails to start."""
     return not (facts.consistent_index or facts.members or facts.last_revision or facts.damage)
 
 
 def db_evidence(
     facts: DbFacts, verified: DbScan | None, applied: int, aligned: alignment.WalAlignment | None = None
 ) -> DbEvidence:
-    """Build a db's evidence from its metadata and, if available, its full read and its WAL alignment."""
+    """Build a :class:`DbEvidence` from a db's metadata, plus the results of a full scan and a WAL comparison, if any."""
     checked: DbStatus | Unknown = Unknown(
         code="skipped", unknown="only the db's metadata was read; use `--verify` to read the whole db"
     )
@@ -400,10 +396,7 @@ def _modified_time(path: str) -> str:
 
 
 def _needs_earlier_entries(facts: DbFacts, wal: Log) -> bool:
-    """Return whether loading earlier entries could help to align the db.
-
-    That is the case if the loaded entries include possible writes and the WAL has entries before them.
-    """
+    """Return whether the WAL has earlier, unloaded entries that could show where the db's data ends."""
     loaded = [entry for entry in wal.entries.values() if entry.index <= facts.consistent_index]
     if facts.damage or facts.last_revision < 2 or not loaded or not simulate.possible_writes(loaded):
         return False
@@ -421,7 +414,7 @@ def _replay_own_wal(facts: DbFacts, wal: Log, verified: DbScan | None, applied_t
 
 @time_limit(600.0)
 def expect_replay(db: str, peer_entries: tuple[bytes, ...]) -> None:
-    """Make the next full read of a db collect the keys that :func:`replay` will need for these encoded entries."""
+    """Make the next full read of a db collect the etcd keys that ``peer_entries`` use, for a later :func:`replay`."""
     with contextlib.suppress(WireError):
         cache.expect(db, simulate.required_keys([messages.decode_entry(raw) for raw in peer_entries]))
 
@@ -430,10 +423,10 @@ def expect_replay(db: str, peer_entries: tuple[bytes, ...]) -> None:
 def replay(
     db: str, wal_dir: str, own_ranges: tuple[tuple[int, int], ...], peer_entries: tuple[bytes, ...], after: int
 ) -> ReplayResult | Unknown:
-    """Simulate replaying the entries after index ``after`` onto a db, or onto an empty store if ``db`` is empty.
+    """Simulate replaying the entries after index ``after`` onto a db, or onto an empty store if ``db`` is "".
 
-    ``own_ranges`` are read from the local WAL, and ``peer_entries`` are encoded entries from other members. The entries
-    determine which keys are needed, so the db is read in full again unless :func:`expect_replay` announced them.
+    ``own_ranges`` are read from the local WAL, and ``peer_entries`` are encoded entries from other members. The db is
+    read in full, unless a cached read has all the keys that the entries use (see :func:`expect_replay`).
     """
     entries: dict[int, Entry] = {}
     try:
@@ -481,7 +474,7 @@ def _replay_entries(
     if facts.auth_enabled and not writes:
         doubts = ()
     if any(alarm.kind == "NOSPACE" for alarm in facts.alarms):
-        doubts += ("a NOSPACE alarm is active, so etcd may have rejected some of these writes",)
+        doubts += ("a NOSPACE alarm is active, so etcd may have rejected some of the writes in the WAL",)
     return ReplayResult(
         from_index=applied_to,
         to_index=last,

@@ -133,7 +133,7 @@ def _etcd_files(directory: str, *, log: bool) -> list[str]:
 
 
 def _find_obstacle(directories: list[str], etcd_files: list[str]) -> Obstacle:
-    """Return the first problem that would keep a run from moving a member's files, or an empty obstacle."""
+    """Return the first problem that would keep a run from moving a member's files. If there is none, ``why`` is ""."""
     for path in directories:
         if os.path.islink(path) and not os.path.isdir(path):
             return broken_directory_link(path, os.path.realpath(path))
@@ -144,7 +144,8 @@ def _find_obstacle(directories: list[str], etcd_files: list[str]) -> Obstacle:
         if path in mount_points:
             return Obstacle(
                 why=f"{path} is a mount point",
-                remedy=f"run `umount {quote(path)}`, copy the real file to that path, then rerun requorum",
+                remedy=f"run `umount {quote(path)}` and copy the file that was mounted there to that path; then "
+                "rerun requorum",
             )
     for path in [directory for directory in directories if os.path.isdir(directory)]:
         if os.statvfs(path).f_flag & os.ST_RDONLY:
@@ -158,7 +159,7 @@ def _find_obstacle(directories: list[str], etcd_files: list[str]) -> Obstacle:
 
 
 def missing_mount(empty: Sequence[Directory], wanted: Sequence[str]) -> Obstacle | None:
-    """Return an obstacle if one of the ``empty`` directories is on a file system that should be mounted but is not.
+    """Return an :class:`Obstacle` if one of the ``empty`` directories belongs on a file system that is not mounted.
 
     ``wanted`` lists the mount points in /etc/fstab. The data may be intact on the unmounted disk, and mounting it later
     would hide anything that is written to the directory now.
@@ -174,14 +175,14 @@ def missing_mount(empty: Sequence[Directory], wanted: Sequence[str]) -> Obstacle
             path = max(missing, key=len)
             return Obstacle(
                 why=f"{path} is listed in /etc/fstab but is not mounted; the member's data may be on that disk",
-                remedy=f"run `mount {quote(path)}`, or remove the /etc/fstab entry if the disk is lost; then "
-                "rerun requorum",
+                remedy=f"run `mount {quote(path)}`, then rerun requorum; if the disk is lost, remove its "
+                "/etc/fstab entry instead of mounting it",
             )
     return None
 
 
 def broken_directory_link(path: str, target: str) -> Obstacle:
-    """Return the obstacle for a broken symlink to a directory. Typically, its disk was not mounted after the outage."""
+    """Describe a broken symlink to a directory, and how to fix it. The usual cause is an unmounted disk."""
     return Obstacle(
         why=f"{path} is a symlink to {target}, which is missing or is not a directory",
         remedy=f"mount the disk that contains {target}, then rerun requorum",
@@ -189,7 +190,7 @@ def broken_directory_link(path: str, target: str) -> Obstacle:
 
 
 def symlinked_file(path: str, target: str) -> Obstacle:
-    """Return the obstacle for an etcd file that is a symlink.
+    """Describe an etcd file that is a symlink, which is unsupported, and how to replace it with its target.
 
     etcd itself replaces such a symlink with a regular file when it defragments or receives a snapshot.
     """
@@ -201,19 +202,20 @@ def symlinked_file(path: str, target: str) -> Obstacle:
 
 
 def broken_file_link(path: str) -> Obstacle:
-    """Return the obstacle for an etcd file that is a broken symlink, because of an unmounted disk or a symlink loop."""
+    """Describe an etcd file that is a dangling or looping symlink, and how to fix it."""
     return Obstacle(
         why=f"{path} is a broken symlink",
-        remedy=f"mount the disk that contains the target (see `readlink {quote(path)}`), or remove the symlink "
-        "if there is no such disk; then rerun requorum",
+        remedy=f"mount the disk that contains the symlink's target (see `readlink {quote(path)}`), then rerun "
+        "requorum; if there is no such disk, remove the symlink instead",
     )
 
 
 def read_only(path: str) -> Obstacle:
-    """Return the obstacle for a read-only file system."""
+    """Describe a path that is on a read-only file system, and how to make it writable."""
     remount = f'mount -o remount,rw "$(findmnt -no TARGET -T {quote(path)})"'
     return Obstacle(
         why=f"{path} is on a read-only file system",
-        remedy=f"check `dmesg` for the cause and repair the file system, run `{remount}`, then rerun requorum",
+        remedy=f"repair the file system (see `dmesg` for the cause); then remount it with `{remount}` and rerun "
+        "requorum",
         read_only=True,
     )

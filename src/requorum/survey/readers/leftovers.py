@@ -92,7 +92,10 @@ class _Scanner:
             return
         for entry in listed:
             if self.remaining <= 0 or time.monotonic() > self.deadline:
-                self.skip(directory, "the scan reached its file or time limit")
+                self.skip(
+                    directory,
+                    f"the scan for leftover files reached its limit of {MAX_ENTRIES} files or {SCAN_SECONDS:.0f} s",
+                )
                 return
             self.remaining -= 1
             yield entry
@@ -110,7 +113,7 @@ class _Scanner:
             )
 
     def scan_data_dir(self, directory: str, relative: str = "", depth: int = 0, *, foreign: bool = False) -> None:
-        """Scan the data dir recursively. A directory that is not etcd's is reported as one item, plus any dbs in it."""
+        """Scan the data dir recursively. For a subdirectory that is not etcd's, report the directory and any dbs in it."""
         for entry in self.entries(directory):
             path = f"{relative}{entry.name}"
             if entry.name in IGNORED_NAMES or os.path.realpath(entry.path) in self.others - {self.data_dir}:
@@ -125,7 +128,7 @@ class _Scanner:
                 if depth < MAX_DEPTH:
                     self.scan_data_dir(entry.path, f"{path}/", depth + 1, foreign=foreign or not is_etcd_dir)
                 else:
-                    self.skip(entry.path, "the directory is nested too deeply")
+                    self.skip(entry.path, f"the directory is more than {MAX_DEPTH} levels deep")
                 continue
             self.check_file(entry, path, foreign=foreign)
 
@@ -191,9 +194,7 @@ class _Scanner:
         self.unrelated = set(self.directories) - before
 
     def check_directory(self, path: str, named_in: str = "", *, deep: bool = True) -> None:
-        """Record ``path`` if it is a data dir or a ``member`` directory. With ``deep``, also try its direct
-        subdirectories.
-        """
+        """Record ``path`` if it is a data dir or a ``member`` directory. With ``deep``, also look one level down."""
         children = (
             [f"{path}/{name}" for name in _list_names(path) if name not in IGNORED_NAMES]
             if deep and os.path.isdir(path)
@@ -316,7 +317,7 @@ def _describe_files(scanner: _Scanner) -> Iterator[LeftoverFile]:
     for file in scanner.files:
         if file.path not in newest:
             if file.kind in (DB, RECEIVED_DB):
-                scanner.skip(file.path, f"only the {MAX_DBS} newest dbs are inspected")
+                scanner.skip(file.path, f"only the {MAX_DBS} newest leftover dbs are inspected")
             yield file
             continue
         fields = {
@@ -332,12 +333,12 @@ def _describe_files(scanner: _Scanner) -> Iterator[LeftoverFile]:
 def _describe_directories(scanner: _Scanner, member_id: int, urls: set[str]) -> Iterator[LeftoverDir]:
     """Yield the leftover directories with their metadata.
 
-    A directory with an unrelated name is included only if it matches ``member_id`` or one of the peer ``urls``.
+    A sibling whose name does not resemble the data dir's is included only if its files match ``member_id`` or ``urls``.
     """
     for number, directory in enumerate(scanner.directories.values()):
         if number >= MAX_DIRECTORIES:
             if directory.path not in scanner.unrelated:
-                scanner.skip(directory.path, f"only the first {MAX_DIRECTORIES} directories are inspected")
+                scanner.skip(directory.path, f"only the first {MAX_DIRECTORIES} leftover directories are inspected")
             continue
         if directory.path not in scanner.unrelated or _belongs_to_member(directory.path, member_id, urls):
             yield _describe_directory(directory, scanner)
@@ -348,9 +349,7 @@ def _describe_directories(scanner: _Scanner, member_id: int, urls: set[str]) -> 
 
 
 def _belongs_to_member(path: str, member_id: int, urls: set[str]) -> bool:
-    """Return whether a directory has this member's data. It matches by member id or, if it predates a restore, by peer
-    URL.
-    """
+    """Return whether a directory holds this member's data, judging by member ID or (as restores change IDs) peer URL."""
     owner_id = _wal_member_id(path)
     return (owner_id == member_id and owner_id > 0) or bool(urls & _urls_of(_layout(path).db, owner_id))
 
@@ -379,7 +378,6 @@ def _wal_member_id(path: str) -> int:
 
 
 def _describe_directory(directory: LeftoverDir, scanner: _Scanner) -> LeftoverDir:
-    """Return a leftover directory with the metadata of its db and WAL."""
     layout = _layout(directory.path)
     fields: dict[str, Any] = {"path": directory.path, "inside": directory.inside, "named_in": directory.named_in}
     facts = None
@@ -392,7 +390,10 @@ def _describe_directory(directory: LeftoverDir, scanner: _Scanner) -> LeftoverDi
     try:
         size = sum(os.stat(segment.path).st_size for segment in waldir.segments_of(layout.wal_dir))
         if size > MAX_WAL_BYTES or time.monotonic() > scanner.deadline:
-            scanner.skip(layout.wal_dir, "the WAL exceeds the scan's size or time limit")
+            scanner.skip(
+                layout.wal_dir,
+                f"the WAL is larger than {MAX_WAL_BYTES >> 30} GiB, or the scan for leftover files timed out",
+            )
             return LeftoverDir(**fields)
         _, wal = wal_reader.read(layout, facts, in_full=False)
     except (EtcdFileError, OSError) as err:
@@ -417,7 +418,7 @@ def _find_runs(scanner: _Scanner) -> Iterator[LeftoverRun]:
                 continue
             document = _read_json(plan)
             if document is None:
-                scanner.skip(plan, "the file cannot be read as a run's plan")
+                scanner.skip(plan, "the run's plan file is unreadable or invalid")
                 continue
             lines = _read_journal(f"{entry.path}/journal.jsonl")
             events = [line.get("event") for line in lines]
@@ -473,17 +474,15 @@ def _step_results(lines: Sequence[dict[str, Any]]) -> dict[str, Any]:
 
 
 def _rollback_was_undone(lines: Sequence[dict[str, Any]], run: str) -> bool:
-    """Return whether a later run rebuilt the cluster from this run's rolled-back data, as recorded by that run's
-    cleanup.
-    """
+    """Return whether the journal of ``run`` shows that a later run restored the data that the rollback had set aside."""
     later = [line.get("facts") for line in lines if line.get("event") == "superseded"]
     return any(isinstance(facts, dict) and facts.get("restores") == run for facts in later)
 
 
 def _start_revisions(lines: Sequence[dict[str, Any]]) -> tuple[int, int]:
-    """Return the lowest revision at which a run's members start, and the revision before the bump.
+    """Return a run's minimum starting revision and its recovery source's revision before ``--bump-revision``.
 
-    Each is 0 if it is unknown or does not apply.
+    Both are read from the journal ``lines``. Each is 0 if it is unknown or does not apply.
     """
     try:
         decision = _step_results(lines)["look-again"]["decision"]
@@ -494,7 +493,10 @@ def _start_revisions(lines: Sequence[dict[str, Any]]) -> tuple[int, int]:
 
 
 def _rebuild_result(lines: Sequence[dict[str, Any]]) -> tuple[int, int, str]:
-    """Return a verified rebuild's cluster id, exact source revision and source db. Other runs give ``(0, 0, "")``."""
+    """Return the new cluster ID and the recovery source's revision and db path from a rebuild's journal.
+
+    The revision is 0 unless it is exact. Return ``(0, 0, "")`` if the journal shows no verified rebuild.
+    """
     results = _step_results(lines)
     try:
         source, proof = results["look-again"]["decision"]["source"], results["prove"]

@@ -20,11 +20,11 @@ from requorum.hosts.system import commands
 from requorum.hosts.timeouts import time_limit
 
 LIST_SECONDS = 30.0
-"""The time limit for listing keys. Keys that are not listed by then are not compared."""
+"""The time limit for listing a running member's keys. Any remaining keys are left out of the db comparison."""
 PAGE_SECONDS = 10.0
 PAGE_SIZE = 1000
 MAX_KEYS = 50_000
-"""The maximum number of keys to compare. The most recently created are chosen."""
+"""The maximum number of a running member's keys to compare with a stopped member's db. The newest are chosen."""
 _Key = Tuple[int, int, bytes]
 """A key's create revision, mod revision and name."""
 
@@ -33,11 +33,10 @@ _Key = Tuple[int, int, bytes]
 def surviving_hashes(
     binaries: Binaries, flags: Sequence[str], revision: int, key: str, login: Credentials | None = None
 ) -> tuple[bytes, bool]:
-    """Return keyed hashes of a running member's keys at ``revision``, and whether they cover every key at that
-    revision.
+    """Return hashes of the etcd keys that a running member had at ``revision``, and whether the list is complete.
 
-    If the revision has been compacted, use the current keys that already existed then. Values are not hashed. See
-    :mod:`requorum.etcdfiles.mvcc.surviving_keys`.
+    If the revision has been compacted, use the current keys that already existed then. Values are not hashed. ``key``
+    is the secret for the hash function (see :mod:`requorum.etcdfiles.mvcc.surviving_keys`).
     """
     try:
         rows, complete = _list_keys(binaries, flags, [f"--rev={revision}"], login)
@@ -50,7 +49,7 @@ def surviving_hashes(
 def _list_keys(
     binaries: Binaries, flags: Sequence[str], extra_args: Sequence[str], login: Credentials | None
 ) -> tuple[list[_Key], bool]:
-    """Return the keys in sorted order, and whether the list is complete."""
+    """List a running member's etcd keys page by page. Return them in order, and whether the list is complete."""
     rows: list[_Key] = []
     last, deadline = b"", time.monotonic() + LIST_SECONDS
     while True:

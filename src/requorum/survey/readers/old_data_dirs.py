@@ -33,7 +33,7 @@ def find(configs: Sequence[str], units: bool) -> dict[str, str]:
 
 
 def _config_files(configs: Sequence[str], units: bool) -> list[str]:
-    """Return the configuration files, and any sibling files whose names start with theirs."""
+    """Return the paths of etcd's configuration files and of backups next to them, such as ``etcd.env.bak``."""
     paths = []
     for config in configs:
         directory, name = os.path.split(config)

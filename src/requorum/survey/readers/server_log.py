@@ -1,6 +1,6 @@
 """Read the highest committed index and revision that etcd has logged since its last start. Runs on the hosts.
 
-A disk that ends before either value was rolled back or truncated while etcd was down, which its own files cannot show.
+If the member's data ends before either value, it was rolled back or truncated. The data dir alone cannot reveal that.
 Lines before the last start are ignored, because they may predate a restore or a rollback.
 """
 
@@ -16,8 +16,8 @@ from requorum.evidence.leftovers import ServerLogMarks
 from requorum.hosts.system import commands, files, pod_logs, systemd
 
 MAX_LINES = 5000
-MAX_BYTES = 4 << 20
-"""The number of bytes to read from the end of a server log. An idle member logs a few lines every five minutes."""
+MAX_BYTES = 4 << 20  # ample: an idle member logs a few lines every five minutes
+"""The maximum number of bytes to read from the end of a server log."""
 _START = re.compile(r"newRaft ([0-9a-f]{1,16}) \[.*commit: (\d{1,18}), applied: \d+, lastindex: \d+, lastterm: \d+\]$")
 _PLAIN = re.compile(
     r"^(?:\d\S* \d\S* )?I \| (?:etcdserver: (?:saved snapshot at index |start to snapshot \(applied: )(?P<index>\d{1,18})\b"
@@ -37,7 +37,7 @@ _MESSAGES = (
 
 
 def read(source: Sequence[str]) -> ServerLogMarks:
-    """Return the highest index and revision in a server log, or empty marks if there is no log.
+    """Return the highest commit index and revision in etcd's server log. Both are 0 if there is no log.
 
     ``source`` is ``("unit", name)``, ``("pod", namespace, name, container)`` or ``("file", path)``.
     """
@@ -49,7 +49,7 @@ def read(source: Sequence[str]) -> ServerLogMarks:
             journal = systemd.read_log(names[0], MAX_LINES)
         except commands.ProgramError as err:
             return ServerLogMarks(unread=f"{systemd.NO_JOURNAL}: {err}")
-        return parse(journal.splitlines(), f"the journal of {names[0]}")
+        return parse(journal.splitlines(), f"the systemd journal of {names[0]}")
     path = pod_logs.find_newest_log(*names) if kind == "pod" else Path(names[0])
     try:
         end = files.read_tail(path, MAX_BYTES) if path is not None else b""
@@ -62,7 +62,7 @@ def read(source: Sequence[str]) -> ServerLogMarks:
 
 
 def parse(lines: Iterable[str], origin: str) -> ServerLogMarks:
-    """Return the highest index and revision logged since etcd's last start, or empty marks if no line shows a start."""
+    """Return the highest commit index and revision logged since etcd's last start. Both are 0 if no start is logged."""
     index = revision = member_id = 0
     for line in lines:
         if line.startswith("{"):
@@ -80,9 +80,7 @@ def parse(lines: Iterable[str], origin: str) -> ServerLogMarks:
 
 
 def _parse_json_line(line: str) -> tuple[str, int, int]:
-    """Return the raft startup message, index and revision in a JSON log line. Clients cannot inject text into these
-    fields.
-    """
+    """Parse a JSON log line into (raft startup message, index, revision), using only fields that clients cannot forge."""
     try:
         record = json.loads(line)
     except (ValueError, RecursionError):

@@ -17,9 +17,7 @@ from requorum.survey.readers import wal as wal_reader
 
 @dataclasses.dataclass(frozen=True)
 class ChangesSinceRestore:
-    """The changes since a restore. The fields update those of the same name in :class:`LogEvidence` and
-    :class:`DbEvidence`.
-    """
+    """A member's changes since a snapshot restore. See :class:`LogEvidence` and :class:`DbEvidence` for the fields."""
 
     possible_writes: tuple[IndexRange, ...]
     compactions: tuple[int, ...]

@@ -156,9 +156,9 @@ def _before_repair(
 ) -> tuple[Log | None, TruncatedEntries | None, str]:
     """Compare a WAL with the ``.wal.broken`` copies that etcd saved before truncating it. Return three values:
 
-    1. The WAL before the repair, if it should be used instead: it has more entries, and no client has written since.
-    2. Otherwise the truncated entries, if some were committed and the WAL has since diverged from them.
-    3. The state of the WAL's end. If nothing was appended, this is the state before the repair hid the damage.
+    1. The original WAL, if it has more entries and no client has written since the truncation. Otherwise None.
+    2. The removed entries, if some were committed and clients have written since. Otherwise None.
+    3. The value for ``LogEvidence.end``. It is taken from the original if both WALs have the same last entry.
     """
     copies = waldir.broken_copies(wal.wal_dir)
     truncated = wal.brimful and not any(copy.startswith(wal.segments[-1].path) for copy in copies)
@@ -236,9 +236,8 @@ def _is_blank(wal: Log) -> bool:
 def _creation_term(wal: Log) -> int:
     """Return the term in which a WAL was created, or 0 if its first segment is gone.
 
-    An initial or restored member saves its membership entries before its first hard state (``wal.Save`` in etcd). Its
-    result is 1, even if that hard state already has a later term. A member that joins later saves the leader's term
-    before it receives any entries, so its result is the term of its first hard state.
+    The WAL of an initial or restored member has entries before its first hard state (``wal.Save`` in etcd), and was
+    created in term 1. A member that joins later first saves a hard state with the leader's term, which is returned.
     """
     if wal.segments[0].seq:
         return 0
@@ -263,7 +262,7 @@ def shared_changes(entries: list[Entry]) -> tuple[int, ...]:
 
 
 def compactions(entries: list[Entry]) -> tuple[int, ...]:
-    """Return the highest revisions that the entries compact to, in ascending order."""
+    """Return the target revisions of the compactions in ``entries``, sorted, keeping the ``MAX_COMPACTIONS`` highest."""
     revisions = []
     for entry in entries:
         with contextlib.suppress(WireError):
@@ -326,7 +325,7 @@ def _refusals(wal: Log, start: SnapFile | None, consistent: int, *, has_db: bool
 
 
 def peer_of(member: MemberRecord) -> Peer:
-    """A recorded member as evidence."""
+    """Convert a member record from etcd's files to a :class:`Peer`."""
     return Peer(
         id=member.id,
         name=member.name,
