@@ -6,6 +6,7 @@ import json
 from collections.abc import Sequence
 from typing import Any
 
+from requorum import shell_scripts
 from requorum.etcd.binaries import Binaries
 from requorum.hosts import timeouts
 from requorum.hosts.credentials import Credentials
@@ -15,11 +16,6 @@ DIAL_SECONDS = 3.0
 LOGIN_SECONDS = 10.0
 """The dial timeout for a password login, which must cover a bcrypt comparison and a raft round trip."""
 _PEM_PATH = "/proc/self/fd/3"
-# etcdctl opens the key several times, so a pipe does not work. The file is unlinked before the key is written to it.
-_WITH_PEM = (
-    'f=$(mktemp -p /dev/shm 2>/dev/null || mktemp) && exec 3>"$f" && rm -f -- "$f" && printf %s "$REQUORUM_PEM" >&3 '
-    '&& unset REQUORUM_PEM && exec "$@"'
-)
 
 
 def client_flags(endpoint: str, ca: str, cert: str, key: str) -> list[str]:
@@ -49,7 +45,8 @@ def ctl(
         dial = LOGIN_SECONDS
     elif login and login.pem:
         env.update(REQUORUM_PEM=login.pem)
-        argv = ["sh", "-c", _WITH_PEM, "sh", *argv, f"--cert={_PEM_PATH}", f"--key={_PEM_PATH}"]
+        script = shell_scripts.load("etcd/scripts/run_with_pem.sh")
+        argv = ["sh", "-c", script, "sh", *argv, f"--cert={_PEM_PATH}", f"--key={_PEM_PATH}"]
     elif login:
         argv += [f"--cert={login.cert}", f"--key={login.key}"]
     argv += [f"--command-timeout={seconds:.0f}s", f"--dial-timeout={dial:.0f}s", *args]

@@ -6,11 +6,10 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from requorum import shell_scripts
 from requorum.errors import RequorumError
 from requorum.hosts.system import commands
 from requorum.hosts.timeouts import composite, time_limit
-
-_WITH_INPUT = 'input=$1; shift; printf %s "$input" | "$@"'
 
 
 @time_limit(600.0)
@@ -42,4 +41,5 @@ def kubectl_patch(argv: Sequence[str], *, nodes: Sequence[str], env: Mapping[str
     rate limit of five requests per second.
     """
     stubs = "\n".join(json.dumps({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}) for name in nodes)
-    commands.run(["sh", "-c", _WITH_INPUT, "sh", stubs, *argv, "--filename=-"], seconds=seconds, env=env)
+    script = shell_scripts.load("kubernetes/scripts/run_with_input.sh")
+    commands.run(["sh", "-c", script, "sh", stubs, *argv, "--filename=-"], seconds=seconds, env=env)

@@ -7,6 +7,7 @@ locally. The recovery source stays on the host, so the run can be resumed from a
 from collections.abc import Iterable
 from pathlib import Path
 
+from requorum import shell_scripts
 from requorum.errors import RequorumError
 from requorum.etcd import output
 from requorum.etcd.binaries import Binaries
@@ -26,27 +27,6 @@ _META_BYTES = 2 * 65536
 """The maximum size of the two meta pages at the start of a db."""
 _LOG_BYTES = 1 << 20
 _TRUNCATE_SECONDS = 60.0
-_APPLY = f"""
-log=$1 etcdctl=$2; shift 2
-sockets=$(mktemp -d /tmp/requorum-XXXXXXXX) && cd "$sockets" || exit 1
-trap 'rm -rf -- "$sockets"' EXIT
-"$@" > "$log" 2>&1 &
-etcd=$!
-trap 'kill -KILL $etcd; exit 1' TERM HUP
-while kill -0 $etcd 2>/dev/null; do
-  if [ -S {workbench_build.CLIENT} ]; then
-    answer=$("$etcdctl" --endpoints=unix://{workbench_build.CLIENT} get health 2>&1) && answer=ready
-    case "$answer" in ready|*"{output.NO_USER}"*) kill -TERM $etcd; wait $etcd; exit 0;; esac
-  fi
-  sleep 0.05
-done
-exit 1
-"""
-"""A script that starts etcd, waits until the WAL is applied, and stops etcd. It finishes even if the connection drops.
-
-A linearizable read returns once every committed entry is applied. etcd checks credentials only after that wait
-(``Range`` in etcdserver/v3_server.go), so a denial also shows that the WAL is applied.
-"""
 
 
 def build(
@@ -110,7 +90,8 @@ def _append_entries(mirror: Mirror, entries: list[Entry], wal_dir: Path) -> None
 def _apply(host: Connection, db: Path, build_dir: Path, binaries: Binaries) -> None:
     """Run etcd until it has applied every entry. Retry if SIGTERM killed it before it could close its db."""
     etcd = workbench_build.etcd_command(build_dir / "data", host.call(files.read_size, str(db)), binaries)
-    argv = ["sh", "-c", _APPLY, "sh", str(build_dir / "etcd.log"), binaries.etcdctl, *etcd]
+    args = [str(build_dir / "etcd.log"), binaries.etcdctl, workbench_build.CLIENT, output.NO_USER, *etcd]
+    argv = ["sh", "-c", shell_scripts.load("workbench/scripts/apply_wal.sh"), "sh", *args]
     for _ in range(workbench_build.MAX_STARTS):
         try:
             host.call(

@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any, ParamSpec, TypeVar
 
+from requorum import shell_scripts
 from requorum.errors import RequorumError
 from requorum.hosts import timeouts
 from requorum.hosts.connection import Connection, Connections
@@ -40,8 +41,6 @@ _READERS = (
 )
 """The modules whose functions can run on local copies, because they read only the paths passed as arguments."""
 _ETCD_FILE = re.compile(r"db|[0-9a-f-]+\.(snap|snap\.db|wal|wal\.broken[\w.]*)")
-_LIST = 'cd -- "$1" 2>/dev/null || exit 0; echo; exec find -L . -maxdepth 1 -type f -printf "%s %T@ %f\\n"'
-"""A script that prints an empty line followed by a directory's files. It prints nothing if the directory is missing."""
 _ROW = re.compile(r"(\d{1,15}) (-?\d{1,12}(?:\.\d+)?) (.+)")
 _LIST_SECONDS = 60.0
 
@@ -129,8 +128,9 @@ class Mirror:
             yield file, _path_of(file)
 
     def _list(self, directory: str) -> dict[str, _Stamp]:
+        script = shell_scripts.load("survey/member/scripts/list_files.sh")
         try:
-            listing = self.host.call(commands.run, ["sh", "-c", _LIST, "sh", directory], seconds=_LIST_SECONDS).out
+            listing = self.host.call(commands.run, ["sh", "-c", script, "sh", directory], seconds=_LIST_SECONDS).out
         except commands.ProgramError as err:
             raise Unreadable(f"{self.name}: {directory} cannot be listed: {err}") from err
         if listing:

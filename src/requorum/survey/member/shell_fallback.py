@@ -19,6 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from requorum import shell_scripts
 from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir, ownfiles
 from requorum.etcdfiles.bolt import bbolt
@@ -135,10 +136,7 @@ def hash_sums(host: Shell, wal_dir: str, ranges: tuple[tuple[int, int], ...]) ->
 
 def _fetch_files(host: Shell, source: str, target: str, pattern: str, other_pattern: str) -> None:
     """Fetch the files in ``source`` whose names match one of two patterns. Raises EtcdFileError."""
-    script = connection.MUST_BE_READABLE + (
-        'cd "$1" || exit 1; exec find . -maxdepth 1 \\( -name "$2" -o -name "$3" \\) -type f -print0 | '
-        "tar --null -T - -S -cf -"
-    )
+    script = shell_scripts.load("survey/member/scripts/archive_files.sh")
     status, raw, err = host.sh(script, source, pattern, other_pattern, seconds=600)
     if status == connection.MISSING:
         raise EtcdFileError(source, os.strerror(errno.ENOENT), "absent")
@@ -167,7 +165,7 @@ def _unpack(raw: bytes, target: str) -> None:
 def _read_db(host: Shell, path: str, local: Path, *, in_full: bool) -> DbEvidence | Unknown:
     """Read a db's metadata by fetching pages on demand into a sparse local file."""
     try:
-        size = int(host.check_output(connection.MUST_BE_READABLE + 'stat -L -c %s -- "$1"', path))
+        size = int(host.check_output(shell_scripts.load("survey/member/scripts/read_db_size.sh"), path))
     except OSError as err:
         return Unknown(code=causes.code_of(err), unknown=f"{path}: {err.strerror}")
     with local.open("wb") as file:
@@ -283,25 +281,12 @@ def _with_host_paths(wal: LogEvidence, names: dict[str, str]) -> LogEvidence:
     return dataclasses.replace(wal, wal_dir=real(wal.wal_dir), faults=faults, cut_off=cut)
 
 
-_PLACE = (
-    'for d in "$1" "$2" "$3" "$4"; do r=$(readlink -m -- "$d"); n=$r; while [ ! -e "$n" ]; do n=${n%/*}; n=${n:-/}; done; '
-    'm=$(df --output=target -- "$n" | tail -n 1); v=$(stat -c %d -- "$n"); '
-    '[ "$n" = "$r" ] && { [ "$m" = "$r" ] || [ "$v" != "$(stat -c %d -- "${r%/*}/")" ]; } && root=yes || root=no; '
-    'odd=; [ ! -L "$d" ] || [ -d "$d" ] || odd=nowhere; [ -d "$r" ] && [ ! -w "$r" ] && odd=read-only; '
-    '[ -L "$d" ] && link=yes || link=no; printf "%s\\n" "$r" "$v $m" "$root" "$link" "$odd"; done; '
-    'find "$3/" "$4/" -maxdepth 1 -type f -printf "%b\\n" 2>/dev/null | { u=0; while read -r b; do u=$((u+b)); done; echo $u; }; '
-    'find "$3/" "$4/" -maxdepth 1 -type l -regextype posix-extended -regex ".*/$5" 2>/dev/null | head -n 1'
-)
-_FSTAB_IF_EMPTY = (
-    '[ -z "$(find "$1/" -maxdepth 1 -type f 2>/dev/null | head -n 1)" ] && cat /etc/fstab 2>/dev/null || :'
-)
-
-
 def read_layout(host: Shell, layout: Layout) -> DiskLayout | Unknown:
     """Return a member's resolved directories and their free space, using only a shell on the host."""
     paths = [layout.data_dir, os.path.dirname(layout.snap_dir), layout.snap_dir, layout.wal_dir]
+    script = shell_scripts.load("survey/member/scripts/read_layout.sh")
     try:
-        lines = host.check_output(_PLACE, *paths, f"({ownfiles.SNAP}|{ownfiles.WAL})").splitlines()
+        lines = host.check_output(script, *paths, f"({ownfiles.SNAP}|{ownfiles.WAL})").splitlines()
         rows = [lines[offset : offset + 5] for offset in range(0, 20, 5)]
         data, member, snap, wal = (
             Directory(path=path, volume=volume, root=root == "yes", linked=linked == "yes")
@@ -315,7 +300,9 @@ def read_layout(host: Shell, layout: Layout) -> DiskLayout | Unknown:
     for path, (real, _, _, _, problem) in zip(paths, rows, strict=True):
         if problem and not obstacle.why:
             obstacle = (
-                disk_layout.broken_directory_link(path, real) if problem == "nowhere" else disk_layout.read_only(path)
+                disk_layout.broken_directory_link(path, real)
+                if problem == "broken-link"
+                else disk_layout.read_only(path)
             )
     if links and not obstacle.why:
         obstacle = disk_layout.symlinked_file(links[0], host.check_output('readlink -m -- "$1"', links[0]).strip())
@@ -324,9 +311,8 @@ def read_layout(host: Shell, layout: Layout) -> DiskLayout | Unknown:
 
 def _missing_mount(host: Shell, directory: Directory) -> Obstacle | None:
     """Return an :class:`Obstacle` if the directory is empty and its file system in /etc/fstab is not mounted."""
-    return disk_layout.missing_mount(
-        [directory], mounts.parse_fstab(host.check_output(_FSTAB_IF_EMPTY, directory.path))
-    )
+    fstab = host.check_output(shell_scripts.load("survey/member/scripts/read_fstab_if_empty.sh"), directory.path)
+    return disk_layout.missing_mount([directory], mounts.parse_fstab(fstab))
 
 
 def read_snapshot(host: Shell, path: str, name: str, *, in_full: bool) -> SnapshotEvidence:

@@ -7,21 +7,11 @@ from pathlib import Path
 
 from cryptography import x509
 
+from requorum import shell_scripts
 from requorum.evidence.model import Certificate
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, files
-
-_KUBERNETES = """
-k=/etc/kubernetes
-for f in $k/pki/*.crt $k/ssl/*.crt /var/lib/kubelet/pki/kubelet-client-current.pem; do
-  [ -f "$f" ] && echo "$f $(sed -n '/BEGIN CERTIFICATE/,/END CERTIFICATE/p' "$f" | base64 -w0)"
-done
-for f in $k/admin.conf $k/controller-manager.conf $k/scheduler.conf $k/kubelet.conf; do
-  [ -f "$f" ] && echo "$f $(sed -n 's/^ *client-certificate-data: *//p' "$f" | head -n 1)"
-done
-exit 0
-"""
 
 
 def read(host: Connection, paths: Sequence[str]) -> tuple[Certificate, ...]:
@@ -64,7 +54,9 @@ def kubernetes_certificates(host: Connection) -> tuple[Certificate, ...]:
     item with ``fault`` set.
     """
     try:
-        result = machine.probe(host, "sh", "-c", _KUBERNETES)
+        result = machine.probe(
+            host, "sh", "-c", shell_scripts.load("survey/member/scripts/read_kubernetes_certificates.sh")
+        )
     except commands.ProgramError as err:
         result = commands.Completed(out="", err=str(err))
     fault = commands.last_line(result.err)

@@ -1,0 +1,5 @@
+# Run a command with the given text on its standard input.
+# Arguments: TEXT COMMAND...
+input=$1
+shift
+printf %s "$input" | "$@"
