@@ -41,7 +41,7 @@ READY_SECONDS = 120.0
 _ALREADY_WAITED: tuple[WarningCode, ...] = ("apiserver-not-ready", "service-held")
 _CODES: dict[HookState, WarningCode] = {"timed-out": "hook-timed-out", "not-run": "hook-not-run"}
 _ROW_KIND = cast("StepKind", "hook")
-"""The step kind used to display a hook's progress. It is not a valid StepKind, so a plan can never contain a hook."""
+"""The step kind shown in a hook's progress row. It is kept out of StepKind so that a plan cannot contain a hook."""
 
 
 def run_and_report(report: R, at: HostSelection, operator: Operator, *, planned_now: bool = False) -> R:
@@ -105,7 +105,7 @@ def run_and_report_all(
 
 
 def _disconnect(connections: Connections) -> None:
-    """Close the connections until their next use, so that they cannot block a hook that runs requorum."""
+    """Close the host connections, which could block a hook that runs requorum. They reopen on their next use."""
     for name in connections.names():
         connections[name].close()
 
@@ -145,7 +145,7 @@ def load_hook_inventory(plan: Plan, at: HostSelection) -> Inventory:
 
 
 def inherit_hooks(inventory: Inventory, earlier: Plan, at: HostSelection) -> Inventory:
-    """Return ``inventory``, which was derived from the plan ``earlier``, with the hooks of the original inventory added."""
+    """Return ``inventory`` with the hooks of the inventory file that was used for the plan ``earlier``."""
     try:
         return replace(inventory, after_recovery=load_hook_inventory(earlier, at).after_recovery)
     except RequorumError as err:
@@ -206,7 +206,7 @@ def _require_finished(journal: Journal) -> None:
     run = journal.plan.run
     if journal.successor:
         raise UsageError(
-            f"run {run} was taken over by {journal.successor}", hint="run `requorum runs` to list the later runs"
+            f"run {run} was taken over by {journal.successor}", hint="run `requorum runs` to list the runs"
         )
     if not journal.state:
         raise UsageError(
@@ -296,7 +296,7 @@ class _Runner:
         except OSError as err:
             return "failed", None, "", f"could not be started: {hook.command[0]}: {err.strerror}"
         except RequorumError as err:
-            return "failed", None, "", f"has an unknown outcome and may keep running until it times out: {err.message}"
+            return "failed", None, "", f"did not report a result and may keep running until it times out: {err.message}"
         if outcome.how == "timed-out":
             return outcome.how, None, outcome.output, f"timed out after {hook.seconds} s"
         if outcome.how == "interrupted":

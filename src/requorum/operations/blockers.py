@@ -64,7 +64,7 @@ class Blockers:
         return any(fence.run == run for fence in self.fences) or any(lock.run == run for lock in self.locks)
 
     def note_neighbours(self, runs: Collection[str]) -> None:
-        """Record which of ``runs`` belong to other clusters in the inventory. Runs that hold a fence are already covered."""
+        """Look up which of ``runs`` belong to other clusters, and cache the result for :meth:`is_neighbours`."""
         self._record_neighbors({run for run in runs if not self.is_holding(run) and not self.standing(run).hosts})
 
     def is_neighbours(self, run: str) -> bool:
@@ -117,11 +117,11 @@ class Blockers:
         return self.typed(command, run, *["--take-over"] * any(lock.needs_take_over for lock in locks))
 
     def awaited(self, run: str) -> MemberEvidence | None:
-        """Return the member that a partial rollback is waiting for, or None.
+        """Return the only member that a partial rollback has not yet restored, or None.
 
-        The member must be the only one that was skipped, and must be down while a majority is serving. The verdict may
-        be undecided in this state, because the member's disk is ahead of the others until it is rolled back.
+        The result is also None unless that member is down and a majority of the members are serving.
         """
+        # The verdict is no use here: it may be undecided while the skipped member's disk is ahead of the others.
         majority_serving = 2 * sum(map(is_serving_voter, self.survey.members)) > len(self.survey.members)
         if not majority_serving or is_power_run(run) or self.standing(run).state != journal.ROLLING_BACK:
             return None
@@ -144,7 +144,7 @@ class Blockers:
         return [(member.host, run) for member in members if member.leftovers for run in member.leftovers.runs]
 
     def _has_finished_successor(self, run: str) -> bool:
-        """Return whether a later run has finished. If so, completing this rollback will not restore a skipped member."""
+        """Return whether a recovery or member replacement that started after ``run`` has finished."""
         later = {stored.run for _, stored in self.kept_runs() if stored.run > run and not is_power_run(stored.run)}
         return any(self.standing(other).state == journal.FINISHED for other in later)
 
@@ -184,7 +184,7 @@ class Blockers:
         return not self.verdict.unsurveyed and all(member.reachable for member in self.survey.members)
 
     def typed(self, *words: str) -> str:
-        """Return a requorum command line made of ``words`` and the options that select these hosts."""
+        """Return a requorum command line with the arguments ``words``, followed by the host selection options."""
         options = [*self.options]
         if "--cluster" in words and "--cluster" in options:
             del options[options.index("--cluster") : options.index("--cluster") + 2]
@@ -195,7 +195,10 @@ class Blockers:
         if run.startswith(MANUAL_FENCE_PREFIX):
             return "`requorum fence`"
         if held_by(run):
-            return f"the partial rollback of run {held_by(run)} (a member with newer data could otherwise join)"
+            return (
+                f"the partial rollback of run {held_by(run)} (to keep a member with newer data from joining the "
+                "rolled-back cluster)"
+            )
         if run in self._neighbours:
             return f"a run of cluster {self._neighbours[run][0]}"
         if self.is_unfinished(run):
@@ -237,7 +240,7 @@ class Blockers:
             )
 
     def _record_neighbors(self, runs: set[str]) -> None:
-        """Record which runs belong to other clusters that share kubelet, the control plane and images with this one."""
+        """Record which of ``runs`` belong to other etcd clusters on the same hosts."""
         own = {fence.run for fence in self.fences if fence.of_etcd} | {lock.run for lock in self.locks}
         foreign = runs - own
         reached = {host.name for host in self.survey.hosts if not host.unreachable}

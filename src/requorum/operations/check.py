@@ -68,7 +68,7 @@ def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revisio
 
 
 def comparison_summary(world: ClusterAccess, survey: Survey) -> tuple[Proof | None, str, Level]:
-    """Compare the serving members like :func:`compare_members`, but return only the result, error message and severity."""
+    """Return the comparison result, error message and severity from :func:`compare_members`."""
     return compare_members(world, survey)[:3]
 
 
@@ -144,7 +144,7 @@ def _blocker_findings(cluster_access: ClusterAccess, assessment: SurveyAndVerdic
 
 
 def _trend_findings(cluster_access: ClusterAccess, survey: Survey, proof: Proof | None) -> Iterator[Finding]:
-    """Yield findings about host suspensions and projected db growth, using samples from earlier checks."""
+    """Yield findings about hosts that were suspended and about projected db growth, by comparing with earlier checks."""
     used = {row.member: row.db_in_use for row in proof.rows} if proof else {}
     histories = parallel_map(
         lambda member: samples.take_sample(cluster_access.connections[member.host], member, used.get(member.name, 0)),

@@ -50,7 +50,7 @@ class _Options:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Approved:
-    """A run that has passed all safety checks for cleanup. It is ``abandoned`` if it was superseded before it ended."""
+    """A run that is safe to clean up. It is ``abandoned`` if a later run or newer data superseded it midway."""
 
     context: Context
     without: tuple[str, ...]
@@ -274,9 +274,9 @@ def _idle_seconds(journal: Journal) -> float:
 
 
 def _current_data(context: Context) -> list[DataExtent]:
-    """Read the members' current data, unless the run is a shutdown or startup that kept no data.
+    """Read the extent of each member's current data, for comparison with the data that the cleanup would delete.
 
-    Most runs in a bulk cleanup are such shutdowns, so this saves time.
+    To save time, return an empty list for a shutdown or startup that has no data to delete.
     """
     return (
         []
@@ -326,9 +326,9 @@ def _changed_error(run: str) -> Refused:
 def _check_state(
     context: Context, without: Sequence[str], current: Sequence[DataExtent], later: Sequence[run_order.LaterRun]
 ) -> bool:
-    """Return whether the run is unfinished but superseded on every host.
+    """Return whether the run is abandoned: unfinished, but superseded on every host by a later run or by newer data.
 
-    Raises Refused if the run is unfinished and can still be resumed or rolled back.
+    Raises Refused for any other unfinished run.
     """
     journal, run = context.journal, context.plan.run
     pending_hosts = [member.host for member in rollback.pending_members(journal)]
@@ -366,9 +366,9 @@ def _require_reachable(journal: Journal, without: Sequence[str]) -> None:
 
 
 def _require_members_released(context: Context, *, abandoned: bool, take_over: bool) -> None:
-    """Raise Refused if a member is fenced by this run or locked by any run.
+    """Raise Refused if a member is fenced by the run being cleaned up, or is locked by any run.
 
-    An abandoned run's own lock is allowed, because the cleanup releases it.
+    If ``abandoned`` is true, the run's own lock is allowed, because the cleanup will release it.
     """
     journal, run = context.journal, context.plan.run
     for member in data_extent.reachable_members(context):
@@ -380,8 +380,8 @@ def _require_members_released(context: Context, *, abandoned: bool, take_over: b
                 hint=hints.hint(journal)
                 if journal.plan.switches
                 else (
-                    "replace the member or roll back before cleaning up, because the member's disk may hold the "
-                    "only copy of its data"
+                    "replace the member or roll back the run before cleaning up, because the member's disk may "
+                    "hold data that exists nowhere else"
                 ),
             )
         lock_info = lock.read(host, member)
@@ -431,7 +431,7 @@ def _require_old_data_restored(context: Context) -> None:
                     f"{directory} still holds {member.name}'s old data, although the run was rolled back",
                     code="old-data-left",
                     changed=NOT_REMOVED,
-                    hint="inspect the old data and either restore it manually or move it elsewhere, then rerun "
+                    hint="inspect that directory, and restore or move its contents manually before you rerun "
                     "this command",
                 )
 
@@ -461,7 +461,7 @@ def _format_locations(newer: NewerData) -> str:
 
 def _prompt_lines(approved: _Approved) -> list[str]:
     plan = approved.context.plan
-    contents = "the restored data that was rolled back" if approved.rolled_back else "the old data"
+    contents = "the data that its rollback set aside" if approved.rolled_back else "the etcd data from before the run"
     contents = "its directories on the hosts" if plan.switches else contents
     return [
         f"Cleaning up run {plan.run} will permanently delete its snapshots and {contents}.",
@@ -487,7 +487,7 @@ def _bulk_prompt(
     cluster: str, approved: Sequence[_Approved], remains: Sequence[Remains], skipped: Sequence[NotCleaned]
 ) -> str:
     count = len(approved) + len(remains)
-    lines = [f"Cleaning up {count} of {count + len(skipped)} selected runs for cluster {cluster}."]
+    lines = [f"Cleaning up {count} of the {count + len(skipped)} selected runs of cluster {cluster}."]
     lines += [line for leftover in remains for line in _remains_prompt_lines(leftover)]
     lines += [line for run in approved for line in _prompt_lines(run)]
     lines += [f"Skipping run {entry.run}: {entry.refusal.message}" for entry in skipped]
@@ -515,7 +515,7 @@ def _delete(approved: _Approved, options: _Options) -> Cleaned:
 
 
 def _release(context: Context, *, take_over: bool) -> None:
-    """Release an abandoned run's locks and its kubelet and control plane fences, since it will never be rolled back."""
+    """Release the locks, and the kubelet and control plane fences, of a run that can no longer be rolled back."""
     run = context.plan.run
     locked = [
         member

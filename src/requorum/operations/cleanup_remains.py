@@ -1,7 +1,7 @@
 """Delete a run's remaining files from hosts that were down when the run was cleaned up.
 
-Most members no longer have the run's plan, and a single host's copy cannot be trusted. The paths therefore come from a
-survey, in which each host reports only its own files.
+The first cleanup deleted the plan from most members, so the remaining copies cannot be cross-checked. The paths to
+delete therefore come from a survey, in which each host reports only its own files.
 """
 
 import contextlib
@@ -127,16 +127,16 @@ def delete(remains: Remains) -> Cleaned:
 def _find_newer_data(
     run: str, blockers: Blockers, members: Sequence[MemberEvidence], excluded: Sequence[str]
 ) -> NewerData | None:
-    """Return the run's data that may be missing from the cluster, or None if there is none.
+    """Return the run's snapshots and set-aside data if they may hold writes that the cluster lacks, or else None.
 
-    All of the data is assumed to be missing unless this machine's record of the run shows otherwise.
+    Ruling that out requires the run's archived journal on this machine.
     """
     data = tuple(location for member in members for location in _data_locations(run, blockers.world, member))
     if not data:
         return None
     reason = (
-        "the other members no longer have a record of this run, so requorum cannot confirm that the cluster has "
-        "this data"
+        "requorum cannot compare the data with the cluster, because the other members no longer have a record "
+        "of the run"
     )
     with contextlib.suppress(RequorumError, OSError):
         access = blockers.world

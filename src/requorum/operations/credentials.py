@@ -115,7 +115,7 @@ def _read_start(path: Path, size: int) -> bytes:
 
 
 _read_pipe = functools.cache(_read_start)
-"""A cached reader for pipes, which can be read only once even if a command connects to its hosts several times."""
+"""A reader that caches its result, because a pipe can be read only once and credentials may be needed repeatedly."""
 
 
 def _certificate(cert: str, key: str, *, optional: bool) -> Credentials:

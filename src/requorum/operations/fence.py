@@ -34,9 +34,9 @@ Target = MemberEvidence | HostEvidence
 
 
 class _EtcdStillFencedError(Exception):
-    """Raised when etcd must stay fenced because ``run`` ended without this member.
+    """Raised when a member's etcd must stay fenced because ``run`` ended without returning the member to service.
 
-    ``released`` lists the other things that were released on the host.
+    ``released`` lists the services and locks that were released on the host.
     """
 
     def __init__(self, run: str, released: Sequence[str]) -> None:
@@ -65,9 +65,10 @@ def fence(world: ClusterAccess, operator: Operator, *, powered_off: Sequence[str
 def lift(
     world: ClusterAccess, *, powered_off: Sequence[str] = (), run: str = "", options: Sequence[str] = ()
 ) -> Fences:
-    """Lift the fences set by :func:`fence` and restart the services. Also release hosts that missed the end of a run.
+    """Lift the fences set by :func:`fence` and restart the services.
 
-    Starts are staggered, so that members that check their peers at startup do not block each other.
+    Locks and service fences that ended runs left behind are also removed. Members are started a short time apart, so
+    that their startup checks of their peers do not block each other.
 
     - ``powered_off``: hosts or members that are known to be powered off
     - ``run``: release only this run's fences, locks and image pins, even if the members have no record of it
@@ -93,8 +94,8 @@ def lift(
 def _manual_fences(blockers: Blockers) -> tuple[str, ...]:
     """Return the names of the manual fences to lift.
 
-    If no member has a manual fence, an earlier lift was interrupted. In that case, return every manual fence that does
-    not belong to another cluster.
+    These are normally the fences on the etcd members. An interrupted lift can leave fences only on other services, so
+    the fallback is every manual fence that does not belong to another cluster.
     """
     manual = {fence.run for fence in blockers.fences if fence.run.startswith(MANUAL_FENCE_PREFIX)}
     return _member_fences(blockers.survey) or tuple(run for run in manual if not blockers.is_neighbours(run))
@@ -119,14 +120,12 @@ def _lift_run(survey: Survey, run: str, connection: Connection, target: Target) 
     if traces.runs_pods(survey, connection.name) and run in traces.pins(connection):
         pin_images.unpin(connection, run)
         released.append("the image pins")
-    return f"released {', '.join(released)}" if released else "the run left nothing to release on this host"
+    return f"released {', '.join(released)}" if released else "found nothing from this run to release on this host"
 
 
 def _member_fences(survey: Survey) -> tuple[str, ...]:
-    """Return the names of the manual fences on this cluster's members.
-
-    A manual fence with any other name belongs to another cluster, which also needs kubelet and the API servers stopped.
-    """
+    """Return the names of the manual fences on this cluster's etcd members."""
+    # kubelet and the API servers are not consulted, because another cluster may have fenced them too.
     runs = [member.known_deployment.fenced_by for member in survey.members if member.known_deployment]
     return tuple(dict.fromkeys(run for run in runs if run.startswith(MANUAL_FENCE_PREFIX)))
 
@@ -156,7 +155,9 @@ def _run_on_all(
             return FenceRow(host=name, ok=True, what=action(access.connections[name], target))
         except _EtcdStillFencedError as kept:
             prefix = f"released {', '.join(kept.released)}; " if kept.released else ""
-            description = f"{prefix}etcd stays fenced because run {kept.run} ended without this member"
+            description = (
+                f"{prefix}etcd stays fenced because run {kept.run} ended without returning this member to service"
+            )
             return FenceRow(host=name, ok=False, what=description, kept_by=kept.run, released=kept.released)
         except Unreachable as err:
             return FenceRow(host=name, ok=False, what=f"unreachable: {err.message}")
@@ -250,7 +251,9 @@ def _lift(names: Sequence[str], is_finished: leftover_fences.IsFinished, connect
             driver.restore_config(connection, target.deployment, fenced_by)
             if should_start and target.binaries:
                 driver.start(connection, target.deployment, Path(target.binaries.etcd))
-            advice = "" if target.deployment.supervised else " (not managed by a supervisor, so start it manually)"
+            advice = (
+                "" if target.deployment.supervised else " (no service manager runs this etcd, so start it manually)"
+            )
             affected.append(f"etcd{advice}")
     if _uses_systemd(target):
         fenced_services = [service for service in services if matching(service.fences)]

@@ -83,8 +83,7 @@ def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -
                 f"{member.name}: {str(err) or 'interrupted'}",
                 changed="no data was changed; initial-cluster-state may be either 'new' or 'existing' in "
                 f"{', '.join(member.deployment.files)} on {member.host}",
-                hint="run `requorum check` to see the cluster's state; once all members are serving, rerun "
-                "`requorum harden` to finish",
+                hint="rerun `requorum harden` once `requorum check` shows that all members are serving",
             ) from err
         detail = "the etcd pod was restarted and is serving" if _restarts_on_change(member) else "nothing was restarted"
         yield HardenResult(host=member.host, ok=True, what=f"initial-cluster-state is now 'existing'; {detail}")
@@ -97,7 +96,8 @@ def _require_healthy(access: ClusterAccess, changed: str = "nothing was changed"
             f"cannot confirm that every member is serving: {assessment.verdict.summary}",
             code="not-all-serving",
             changed=changed,
-            hint="run `requorum survey` to see what to do; a recovery sets initial-cluster-state automatically",
+            hint="run `requorum survey` for the next steps; if a recovery is needed, it will also set "
+            "initial-cluster-state",
         )
     return assessment
 

@@ -168,7 +168,7 @@ def binaries_for_plan(plan: "Plan", at: HostSelection) -> Binaries | None:
 def _require_linux_binaries(selection: HostSelection, *, plain: bool) -> None:
     """Raise an error on macOS if the same etcd binaries would have to run on both this machine and the hosts."""
     if plain:
-        capabilities.require_linux("an inventory of plain etcd processes")
+        capabilities.require_linux("an inventory that runs etcd as local processes")
     if selection.etcd_dir:
         capabilities.require_linux(
             "--etcd-dir", "install the binaries on a host, or run this command on a Linux machine"

@@ -124,12 +124,9 @@ def _await_disconnect(host: Connection, deadline: float) -> str:
 def _power_off_workers(
     addresses: Mapping[str, Address], password: str, seconds: float, local_hosts: list[str]
 ) -> dict[str, str]:
-    """Power off the workers within ``seconds``, and return an error message for each (empty on success).
-
-    If there are more workers than available connections, waiting for one would delay the request to the next. In that
-    case, send all the requests first and poll afterward.
-    """
+    """Power off the workers within ``seconds``, and return an error message for each (empty on success)."""
     deadline = time.monotonic() + seconds
+    # With more workers than connections, waiting for one to go down would delay the rest, so poll afterward instead.
     stay_connected = len(addresses) <= process_limit()
     faults: dict[str, str] = {}
 
@@ -188,7 +185,8 @@ def wake(command: str, hosts: Sequence[Host]) -> list[str]:
         words = shlex.split(command)
     except ValueError as err:
         raise UsageError(
-            f"cannot parse the --wake command: {err}", hint="use shell quoting rules in the command"
+            f"cannot parse the --wake command: {err}",
+            hint="check the command for unbalanced quotes or a trailing backslash",
         ) from err
 
     def wake_host(host: Host) -> str:

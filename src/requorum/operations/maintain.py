@@ -135,8 +135,7 @@ def maintain(
                 str(err) or "interrupted",
                 changed="no keys or values were changed; the history may have been compacted and some members "
                 "defragmented",
-                hint="run `requorum check` to see the cluster's state; once all members are serving, rerun "
-                "`requorum maintain` to finish",
+                hint="rerun `requorum maintain` once `requorum check` shows that all members are serving",
             ) from err
 
 
@@ -166,9 +165,9 @@ def _learner_warnings(survey: Survey) -> Iterator[Reason]:
                 Reason(
                     code="learner",
                     subject=member.name,
-                    text=f"{member.name} is a learner and cannot be defragmented, so it will raise NOSPACE "
-                    "again if its db is full; remove it or run "
-                    f"`etcdctl member promote {member.status.member_id:x}`, then rerun `requorum maintain`",
+                    text=f"{member.name} is a learner, which etcd cannot defragment, and will raise NOSPACE "
+                    "again if its db is full; rerun `requorum maintain` after removing the learner or "
+                    f"promoting it with `etcdctl member promote {member.status.member_id:x}`",
                 )
             )
 
@@ -176,7 +175,8 @@ def _learner_warnings(survey: Survey) -> Iterator[Reason]:
 def _refuse_if_corrupt(access: ClusterAccess, survey: Survey) -> None:
     """Raise Refused if a CORRUPT alarm is active.
 
-    The alarm may name the member that detected the mismatch, so hashes are used to find the member that differs.
+    etcd may attribute the alarm to the member that detected the corruption, so the error identifies the corrupt member
+    by comparing the members' hashes.
     """
     if not _has_alarm(survey, alarms.CORRUPT):
         return
@@ -204,13 +204,13 @@ def _refuse_if_corrupt(access: ClusterAccess, survey: Survey) -> None:
     raise Refused(
         f"a CORRUPT alarm is active: etcd found members with different data and rejects all writes; {detail}",
         code="corrupt-alarm",
-        changed="nothing was changed, because compaction would destroy the evidence",
+        changed="nothing was changed, because compaction would delete the history needed to diagnose the corruption",
         hint=hint,
     )
 
 
 def _require_restartable(assessment: SurveyAndVerdict, looping: Sequence[PlanMember]) -> None:
-    """Raise Refused unless the crash-looping members are safe to start and kubelet would soon restart them anyway."""
+    """Raise Refused if a crash-looping member is fenced, or if the members cannot safely start from their current data."""
     sound = assessment.verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS, model.START_AS_IS)
     stopped = [member for member in assessment.survey.members if member.status is None]
     if (
@@ -262,11 +262,11 @@ def _protect_from_kubelet(
 
 def _unhealthy_error(assessment: SurveyAndVerdict) -> Refused:
     return Refused(
-        "cannot confirm that every member is serving, and defragmentation pauses each member in turn: "
-        f"{assessment.verdict.summary}",
+        "cannot confirm that every member is serving, which is required because defragmentation pauses each "
+        f"member in turn: {assessment.verdict.summary}",
         code="not-all-serving",
         changed=UNCHANGED,
-        hint="run `requorum survey` to see what to do; `recover` and `member replace` reclaim db space automatically",
+        hint="run `requorum survey` for the next steps; a recovery or member replacement also reclaims db space",
     )
 
 
@@ -359,9 +359,9 @@ def _reclaim_space(
         Reason(
             code="quota-nearly-full",
             subject=db.member,
-            text=f"{db.member}'s db still uses {db.size >> 20} MiB of its {db.quota >> 20} MiB quota; delete "
-            f"unneeded keys, or set quota-backend-bytes to {nospace.QUOTA_FACTOR * db.size} and restart one "
-            "member at a time; then rerun `requorum maintain`",
+            text=f"{db.member}'s db still uses {db.size >> 20} MiB of its {db.quota >> 20} MiB quota; rerun "
+            "`requorum maintain` after deleting unneeded keys or raising quota-backend-bytes to "
+            f"{nospace.QUOTA_FACTOR * db.size} (which requires restarting one member at a time)",
         )
         for db in dbs
         if 0 < nospace.FULL_FRACTION * db.quota <= db.size

@@ -30,11 +30,11 @@ def recover_all(
     """Recover each cluster in ``worlds`` in turn and yield its report. Clusters that are serving are skipped.
 
     - ``powered_off``: hosts or members that are known to be powered off
-    - ``without``: members to leave unchanged; their disks still count as evidence
+    - ``without``: members to leave unchanged; their disks are still read for the verdict
     - ``tell``: receives a message for each skipped cluster
 
-    Raises Refused before stopping anything if all clusters are serving or one needs a separate decision from the
-    operator. Raises StoppedMidway if a step fails after a change.
+    Raises Refused, before stopping anything, if all clusters are serving or any cluster's recovery is refused during
+    planning. Raises StoppedMidway if a step fails after a change.
     """
     recovered = _recover_each(worlds, operator, powered_off, without, tell)
     yield from after_recovery.run_and_report_all(

@@ -113,7 +113,11 @@ class Operator:
             raise Refused("not confirmed", code="not-confirmed", changed="nothing was changed")
 
     def gate(self, text: str, cluster: str, also: Sequence[str] = ()) -> None:
-        """Show ``text`` and raise Refused unless the operator confirms with the name ``cluster`` or a former name in ``also``."""
+        """Show ``text`` and ask the operator to type the cluster's name. Raises Refused if the operator does not
+        confirm.
+
+        ``cluster`` is the current name. Former names in ``also`` are accepted too.
+        """
         self.gate_presence()
         self.gate_name(cluster, also)
         if self.yes:

@@ -43,10 +43,10 @@ def plan_recovery(
 ) -> PlanReport:
     """Survey the cluster in full and return a recovery plan, without changing anything.
 
-    - ``snapshots``: extra snapshots to consider as sources, each a local path or ``HOST:PATH``
-    - ``source``: the ID of the source to rebuild from, as listed by the survey; empty to follow the verdict
+    - ``snapshots``: extra snapshots to consider as recovery sources, each a local path or ``HOST:PATH``
+    - ``source``: the ID of the recovery source, as listed by the survey; empty to follow the verdict
     - ``powered_off``: hosts or members that are known to be powered off
-    - ``without``: members to leave unchanged; their disks still count as evidence
+    - ``without``: members to leave unchanged; their disks are still read for the verdict
     - ``seen_revision``: a revision that the cluster is known to have served, or 0
 
     Raises Refused if a recovery is unnecessary or unsafe, NoSource if no data is usable, Unreachable if no host
@@ -88,9 +88,9 @@ def plan_from_verdict(
 
 
 def recovery_obstacle(world: ClusterAccess, judged: SurveyAndVerdict, powered_off: Sequence[str] = ()) -> str:
-    """Return why a recovery would be refused, followed by any hint.
+    """Return the error message and hint with which a recovery would be refused.
 
-    The result is empty if no obstacle is known, or if the verdict does not call for a recovery.
+    Return an empty string if no refusal is expected, or if the verdict does not call for a recovery.
     """
     if judged.verdict.kind not in (START_AS_IS, REBUILD):
         return ""
@@ -143,8 +143,8 @@ def expand_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequen
 def require_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> None:
     """Raise Refused if a member that was declared powered off responds at any of its URLs.
 
-    Each URL is probed from this machine and from every surveyed host, because the operator's own network may be at
-    fault.
+    Each URL is probed from this machine and from every surveyed host, because a running member may be reachable only
+    from inside the cluster's network.
     """
     hosts = {host.name: host for host in world.inventory.hosts}
     peers = [peer for member in survey.members if member.readable_db for peer in member.readable_db.peers]
@@ -172,7 +172,8 @@ def require_powered_off(world: ClusterAccess, survey: Survey, powered_off: Seque
                 raise Refused(
                     f"{name} was declared powered off, but {url} is reachable from {connection.name}",
                     code="member-running",
-                    hint="add the member to the inventory or stop it, because it could form a separate cluster",
+                    hint="stop the member or add it to the inventory; if left running, it could form a "
+                    "separate cluster",
                 )
 
 

@@ -130,8 +130,8 @@ def last_report(inventory: Inventory) -> Ready | None:
 def _report_path(inventory: Inventory) -> Path:
     """Return the path of a cluster's saved readiness report.
 
-    The path depends on the cluster's name and hosts, because the ID changes with every rebuild and names are not
-    unique.
+    The path is derived from the cluster's name and hosts. The name alone is not unique, and the etcd cluster ID changes
+    with every rebuild.
     """
     hosts = sorted(f"{host.name} {host.address.host}" for host in inventory.hosts)
     encoding = sys.getfilesystemencoding()  # the locale may be unable to encode the name
@@ -182,9 +182,9 @@ def _check_host(
 def _check_prerequisites(
     connection: Connection, survey: Survey, host: HostEvidence, member: PlanMember | None
 ) -> Iterator[CheckResult]:
-    """Check a host's free space, configuration and images, which the survey does not cover.
+    """Check that a host has the free space, configuration and container images that a recovery needs.
 
-    Any member may be chosen to build the snapshot, so every member needs enough space for that.
+    The required space includes building the recovery snapshot, since any member may be chosen to do so.
     """
     db_size = _largest_db(survey)
     space_needed, images = {}, [image for pod in host.pods for image in pod.images]

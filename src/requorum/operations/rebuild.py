@@ -43,8 +43,8 @@ def rebuild(
     - ``dirs``, ``wal_dirs``: the data dirs and any separate WAL directories, which are only read
     - ``target``: the snapshot file to create
     - ``etcd_dir``: the directory of the etcd binaries, or None to search PATH
-    - ``source``: the ID of the source to build, as listed by the survey; empty to follow the verdict
-    - ``snapshots``: extra snapshot files to consider as sources
+    - ``source``: the ID of the recovery source, as listed by the survey; empty to follow the verdict
+    - ``snapshots``: extra snapshot files to consider as recovery sources
     - ``seen_revision``: a revision that the cluster is known to have served, or 0
 
     Raises UsageError if ``target`` exists or is inside an input, and NoSource if no data is usable. Raises Refused if a
@@ -72,7 +72,7 @@ def rebuild(
                 f"{'; '.join(audit_result.differ)}",
                 code="source-differs",
                 changed="nothing was written",
-                hint=f"preserve every disk; to use this source anyway, add `--source {quote(chosen.id)}`",
+                hint=f"do not wipe any member's disk; to build this snapshot anyway, add `--source {quote(chosen.id)}`",
             )
         os.replace(directory / target.name, target)
     except OSError as err:
@@ -137,11 +137,11 @@ def _audit_snapshot(survey: Survey, verdict: Verdict, built: Path) -> Audit:
 def _warnings(
     survey: Survey, verdict: Verdict, source: Source, audit_result: Audit, *, explicit_source: bool
 ) -> tuple[Reason, ...]:
-    """Return the warnings that a recovery from ``source`` would also give. Any warning results in exit code 3."""
+    """Return the data loss warnings for a snapshot built from ``source``."""
     warnings = list(gates.source_choice_warnings(verdict, source)) if explicit_source else []
     reason = source.loss.unproven
     if not source.loss.known and not reason:
-        reason = source.loss.why[0] if source.loss.why else "the data loss cannot be determined"
+        reason = source.loss.why[0] if source.loss.why else "the number of lost writes cannot be determined"
     warnings += unproven_warning(reason)
     if source.revision < survey.seen_revision:
         warnings.append(seen_revision_warning(survey.seen_revision, source.revision))
@@ -165,7 +165,7 @@ def _wal_parts(source: Source, survey: Survey) -> tuple[WalPart, ...]:
 
 
 def _choose_source(survey: Survey, verdict: Verdict, source_id: str) -> Source:
-    """Choose the source to build. Raises Refused if the verdict is undecided and ``source_id`` is empty."""
+    """Return the recovery source to use. Raises Refused if the verdict is undecided and ``source_id`` is empty."""
     if verdict.kind == model.UNDECIDED and not source_id:
         raise Refused(verdict.summary, code="undecided", hint=gates.undecided_hint(verdict))
     return gates.choose_source(survey, verdict, source_id)

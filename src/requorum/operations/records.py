@@ -84,7 +84,7 @@ def run_state(journal: Journal) -> str:
 def archive(journal: Journal) -> None:
     """Archive the plan, journal and summary of a run that has been cleaned up.
 
-    If the run is cleaned up again for a host that has come back, it gets a second record.
+    Repeating the cleanup for a host that was down the first time creates a second archive entry.
     """
     now = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds")
     row = replace(summarize(journal), cleaned_up=now, cleaned_by=journals.current_operator())

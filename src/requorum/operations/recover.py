@@ -82,7 +82,7 @@ def start_run(planned: PlanReport, world: ClusterAccess, operator: Operator, *, 
 
 
 def _require_no_unfinished_run(planned: PlanReport, cluster_access: ClusterAccess) -> None:
-    """Raise Locked if an unfinished run holds a lock that the plan needs, so that the operator is not prompted in vain."""
+    """Raise Locked if an unfinished run holds a lock that the plan needs. Call this before asking for confirmation."""
     blockers = Blockers(cluster_access, SurveyAndVerdict(survey=planned.survey, verdict=planned.verdict))
     members = {member.host: member for member in planned.plan.members}
     for host_lock in blockers.locks:
@@ -143,7 +143,7 @@ def resume(
     """Resume an interrupted run from its journal, which is fetched from the hosts if this machine has no copy.
 
     - ``take_over``: take over an existing lock; set this only if its holder is known to be dead
-    - ``without``: hosts to leave out, provided that the remaining hosts are sufficient
+    - ``without``: hosts to skip, provided that the run can finish without them
 
     Raises UsageError if the run has ended, is being rolled back, or is a shutdown or startup. Raises Refused, Locked or
     StoppedMidway if the run cannot continue.
@@ -247,7 +247,7 @@ def open_run(run: str, at: HostSelection, without: Sequence[str] = ()) -> Iterat
 def translate_errors(journal: Journal) -> Iterator[None]:
     """Convert errors raised in the block so that they correctly report whether the run has changed anything.
 
-    After the first change, an error whose exit code means "nothing changed" becomes StoppedMidway.
+    Once the run has made a change, an error whose exit code means "nothing was changed" is re-raised as StoppedMidway.
     """
     try:
         yield
@@ -290,7 +290,8 @@ def _require_report(recovery: Recovery | None) -> Recovery:
 def _require_plan_current(plan: Plan, connections: Connections, binaries: Binaries | None, operator: Operator) -> None:
     """Survey the cluster again, and raise Refused if a saved plan no longer matches the disks.
 
-    If the plan's guarantees have become weaker, the operator may accept that at a prompt. An unattended run is refused.
+    If the plan still applies but guarantees less than when it was saved, ask the operator whether to continue. In
+    unattended mode, raise Refused instead of asking.
     """
     survey = resurvey.survey_again(plan, connections, binaries)
     verdict = decide(survey)
@@ -350,7 +351,7 @@ def execute_run(
     - ``fresh``: whether the run is starting rather than resuming
     - ``leaving``: hosts to exclude from now on, each with the reason
     - ``until``: a step kind; stop after the phase that has steps of this kind
-    - ``behind``: runs that will continue immediately after this one
+    - ``behind``: the IDs of other clusters' runs that will continue immediately after this one
     - ``deadline``: the ``time.monotonic()`` value at which to interrupt the run
 
     Raises Refused or Locked if a safety check fails, and StoppedMidway if a step fails after a change.
@@ -430,12 +431,12 @@ def _report(journal: Journal, verification: Proof) -> Recovery:
 
 
 def _unrecovered_warnings(journal: Journal) -> list[Reason]:
-    """Return warnings about data that other disks have but the operator's chosen source lacks."""
+    """Return a warning for each member's db that differs from the recovery source that the operator chose."""
     audit = stage.audit_of(journal)
     return [
         Reason(
             code="source-differs",
-            text=f"some data was not recovered and is kept in the set-aside data dir: {difference}",
+            text=f"some data was not recovered, but remains in the set-aside data dir: {difference}",
         )
         for difference in audit.differ
     ]

@@ -66,8 +66,8 @@ def replace(
     name = resolve_member(names.from_survey(planned.survey), name, new_host=on, powered_off=powered_off)
     if any(member.name == name and is_serving_voter(member) for member in planned.survey.members):
         text = (
-            f"{name} is still serving. It will be STOPPED before the final confirmation, and might not be able to "
-            "restart from its current data."
+            f"{name} is still serving. It will be STOPPED before you are asked to confirm its replacement, and "
+            "might not be able to restart from its current data."
         )
         operator.gate(text, planned.plan.cluster)
     return recover.start_run(planned, world, operator)

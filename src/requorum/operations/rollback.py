@@ -48,8 +48,8 @@ def roll_back(
     - ``take_over``: take over an existing lock; set this only if its holder is known to be dead
     - ``without``: hosts to skip
 
-    Raises Refused if the run was superseded, the write limit is exceeded, or the operator declines. Raises Locked if a
-    lock cannot be taken, and UsageError if the run was already rolled back or is a shutdown or startup.
+    Raises Refused if the run was superseded, ``discard_writes`` is exceeded, or the operator declines. Raises Locked if
+    a lock cannot be taken, and UsageError if the run was already rolled back or is a shutdown or startup.
     """
     with recover.open_run(run, at, without) as journal, recover.translate_errors(journal):
         recover.require_recovery_run(journal)
@@ -104,7 +104,8 @@ def dry_run(
 ) -> RollbackPreview:
     """Preview :func:`roll_back`, including any refusal, without changing anything or taking a lock.
 
-    ``discard_writes`` is the write limit for an unattended rollback, or None to preview an interactive one.
+    ``discard_writes`` is the maximum number of writes that an unattended rollback may revert. Pass None to preview an
+    interactive rollback.
     """
     with _discard_if_fetched(run), recover.open_run(run, at, without) as journal:
         recover.require_recovery_run(journal)
@@ -136,7 +137,7 @@ def writes_since(context: Context) -> int:
 
 @contextlib.contextmanager
 def _discard_if_fetched(run: str) -> Iterator[None]:
-    """Delete the local copy of a run on exit if it was fetched inside the block and no other command has started using it."""
+    """On exit, delete any copy of the run that the block fetched from the hosts, unless another command is using it."""
     directory = state_directory() / "runs" / run
     fetched = journals.is_run_name(run) and not directory.exists()
     try:
@@ -206,9 +207,10 @@ def _require_journal(context: Context) -> None:
 
 
 def _count_affected_writes(context: Context, first_revision: int, current: Sequence[DataExtent]) -> Count:
-    """Count the writes that the rollback will take out of service.
+    """Count the writes made since the recovery that the rollback will revert.
 
-    A resumed rollback may already have moved the data, so the count in its journal serves as a minimum.
+    An interrupted rollback may already have moved some data away, so the result is never lower than the count that the
+    earlier attempt recorded in the journal.
     """
     journal = context.journal
     if journal.state != journals.ROLLING_BACK:
@@ -220,8 +222,8 @@ def _count_affected_writes(context: Context, first_revision: int, current: Seque
 
 def _prompt(run: str, cluster: str, expected: Count) -> str:
     text = (
-        f"Rolling back run {run} on cluster {cluster} will stop everything that it started, set its data aside, "
-        "and restore the old data."
+        f"Rolling back run {run} on cluster {cluster} will stop the services that the run started, set the "
+        "recovered data aside, and restore the data from before the run."
     )
     return f"{text}\nThis will revert {expected} made since the recovery." if expected.writes else text
 
@@ -245,7 +247,7 @@ def _record_write_count(journal: Journal, count: Count, *, here_only: bool = Fal
 
 
 def _report(context: Context, first_revision: int, undone: int, skipped: dict[str, str]) -> Rollback:
-    """Build the rollback report. Writes are recounted, because clients may have written more since the prompt."""
+    """Build the rollback report. Reverted writes are recounted, since clients may have written after the confirmation."""
     journal = context.journal
     members = [member for member in data_extent.reachable_members(context) if member.host not in skipped]
     served = writes.may_have_served(context)

@@ -35,7 +35,7 @@ def selection_for_run(run: str, at: HostSelection) -> HostSelection:
 
 
 def make_context(journal: Journal, at: HostSelection) -> Context:
-    """Return a context for inspecting a run's members. If no etcd binaries are found, their disks are read directly."""
+    """Return a context for inspecting a run's members. Missing etcd binaries on this machine are not an error."""
     assert journal.connections is not None
     binaries = None
     with contextlib.suppress(RequorumError):

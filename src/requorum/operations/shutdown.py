@@ -34,9 +34,12 @@ from requorum.survey import gather
 from requorum.verdict.cluster import shutdown_record
 
 CONNECT_SHARE, CHECKS_SHARE, EMERGENCY_STOP_SHARE, POWER_OFF_SHARE = 0.15, 0.15, 0.25, 0.2
-"""The fractions of the time limit for connecting, for the checks, for an emergency stop, and for powering off."""
+"""The fractions of the ``--within`` time limit allotted to connecting, checks, an emergency stop and powering off."""
 LATER_CLUSTERS_SHARE = 0.25
-"""The fraction of the remaining time reserved for later clusters. They need less, since their clients are already stopped."""
+"""The fraction of the remaining shutdown time that is reserved for the clusters after the current one.
+
+A small share is enough, because shutting down the first cluster also stops the shared API servers.
+"""
 MIN_CONNECT_SECONDS = 5.0
 
 
@@ -198,11 +201,8 @@ def _survey_within(access: ClusterAccess, off: Sequence[str], time_limit: float)
 
 
 def _is_concurrent_shutdown(err: Exception) -> bool:
-    """Return whether an error means that another shutdown is in progress.
-
-    An emergency shutdown gives way to no other kind of run, because a clean stop harms a run less than a power cut
-    does.
-    """
+    """Return whether an error means that another shutdown is in progress."""
+    # No other kind of run blocks an emergency shutdown, because the coming power cut would harm that run more.
     return isinstance(err, lock.ShuttingDown)
 
 

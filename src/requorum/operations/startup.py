@@ -72,8 +72,8 @@ class NotStarted(Refused):
     def __init__(self, why: str, judged: SurveyAndVerdict, called: str) -> None:
         forced = "; if the disks were changed on purpose, run `requorum startup --force` to ignore the shutdown record"
         hint = (
-            "run `requorum survey --verify` to see how to recover and what would be lost; after the recovery, "
-            "rerun `requorum startup`"
+            "run `requorum survey --verify` to see the recovery options and their data loss; rerun "
+            "`requorum startup` after the recovery"
         )
         hint += forced if shutdown_record.active_record(judged.survey.members) else ""
         super().__init__(why, changed=UNCHANGED, hint=shutdown_record.swapped_disks_hint(judged.survey) or hint)
@@ -109,7 +109,7 @@ def start_up(
 ) -> Iterator[Startup]:
     """Check every cluster that ``at`` selects, then start each and yield its report. The main cluster starts last.
 
-    - ``wanted``: the startup options; ``force`` overrides wrong clocks and the shutdown record, but never the verdict
+    - ``wanted``: the startup options; ``force`` ignores wrong clocks and the shutdown record, but not unsafe disks
     - ``wake``: a command that powers on an unreachable host (see :func:`requorum.operations.machines.wake`)
     - ``powered_off``: hosts or members that are known to be powered off
     - ``take_over``: take over an existing lock; set this only if its holder is known to be dead
@@ -259,7 +259,7 @@ def _start(
         except live_guard.ClusterLive:
             if attempts_left == 1:
                 raise
-            notify("etcd has started on its own in the meantime")
+            notify("etcd has already started on its own")
             precheck = _run_precheck(cluster_access, options, off, notify, take_over=take_over)
             return _start(
                 cluster_access,
@@ -355,7 +355,10 @@ def _finish_after_recovery(
 
 
 def _reachable_hosts(cluster_access: ClusterAccess, off: Sequence[str]) -> list[str]:
-    """Return the reachable hosts. Raises Unreachable if a host is down and was clearly not declared powered off."""
+    """Return the names of the reachable hosts. Raises Unreachable if a host that is not in ``off`` is down.
+
+    If ``off`` contains member names or IDs, which cannot be mapped to hosts yet, raise only if every host is down.
+    """
 
     def error_of(name: str) -> Unreachable | None:
         try:

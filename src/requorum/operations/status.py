@@ -30,7 +30,7 @@ _DIRECTORY_LABELS = {
     "old": "data from before the run",
     "copy": "a copy of the data from before the run",
     "new": "restored data that was staged but never installed",
-    "rolled-back": "data that a rollback took out of service",
+    "rolled-back": "data that was set aside by a rollback",
 }
 
 
@@ -188,7 +188,7 @@ def _file_items(blockers: Blockers, listing: _HostListing) -> Iterator[Item]:
 def _unfence_command(blockers: Blockers, run: str, host: str) -> str:
     """Return the command that lifts a run's fence on a host, or an empty string if there is no fence.
 
-    The run's image pins and files are needed until the fence is lifted.
+    This command must come before any that removes the run's image pins or files.
     """
     fence = next((fence for fence in blockers.fences if (fence.host, fence.run) == (host, run)), None)
     return blockers.releasing(run, host, etcd_fenced=fence.of_etcd) if fence else ""

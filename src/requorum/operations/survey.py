@@ -42,7 +42,7 @@ def survey_dirs(
 ) -> Survey:
     """Survey data dirs on this machine. Raises UsageError if a snapshot file is missing.
 
-    - ``snapshots``: extra snapshot files to consider as sources
+    - ``snapshots``: extra snapshot files to consider as recovery sources
     - ``wal_dirs``: WAL directories that are stored separately from ``dirs``
     - ``in_full``: read and verify every file completely
     - ``programs``: the etcd binaries on this machine, if any
@@ -56,7 +56,7 @@ def survey_hosts(
 ) -> Survey:
     """Survey a cluster's hosts. Raises Unreachable if none of them responds.
 
-    - ``snapshots``: extra snapshots to consider as sources, each a local path or ``HOST:PATH``
+    - ``snapshots``: extra snapshots to consider as recovery sources, each a local path or ``HOST:PATH``
     - ``powered_off``: hosts or members that are known to be powered off
     - ``in_full``: read and verify every file completely
     """
@@ -77,9 +77,8 @@ def survey_hosts(
 def without_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> Survey:
     """Return the survey with the ``powered_off`` hosts marked as off. Raises UsageError for an ambiguous name.
 
-    Unknown names are ignored, so that monitoring keeps working after a host is removed. Planning rejects them. A
-    member's name or ID can be mapped to a host only after the survey, so that host is marked only if it did not
-    respond.
+    Unknown names are ignored, so that monitoring keeps working after a host is removed. A host that is identified by
+    its member's name or ID is marked as off only if it did not respond to the survey.
     """
     if not powered_off:
         return survey

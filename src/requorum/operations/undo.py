@@ -67,7 +67,8 @@ def _read_set_aside(context: Context) -> list[DataExtent]:
     if not any(data.db for data in set_aside):
         unread = "".join(f"; {host} was not read: {reason}" for host, reason in context.journal.absent.items())
         raise NoSource(
-            f"the rollback of run {run} did not set aside a usable db that could contain new writes{unread}",
+            f"found no usable db from the rollback of run {run} that could contain writes made after the "
+            f"recovery{unread}",
             changed=UNCHANGED,
             hint="run `requorum survey` to list the available recovery sources",
         )
@@ -76,10 +77,7 @@ def _read_set_aside(context: Context) -> list[DataExtent]:
 
 
 def _completeness(data: DataExtent) -> tuple[int, int, bool]:
-    """Return a sort key that ranks set-aside data by the last term and index that can be replayed.
-
-    All the data comes from one cluster, so raft's log ordering applies.
-    """
+    """Return a sort key that ranks members' set-aside data as raft ranks logs: by last replayable term, then index."""
     assert data.db is not None
     if data.replay is not None:
         return data.replay.to_term, data.replay.to_index, _is_complete(data)
@@ -92,20 +90,17 @@ def _is_complete(data: DataExtent) -> bool:
 
 
 def _describe_gap(context: Context, best: DataExtent, set_aside: Sequence[DataExtent]) -> str:
-    """Describe the acknowledged writes that the snapshot may lack. The result is empty if it provably has them all.
-
-    An acknowledged entry is in a majority of the WALs, so it is in any WAL that is at least as up to date as a
-    majority.
-    """
+    """Describe the acknowledged writes that a snapshot of ``best`` may lack, or return an empty string if none."""
     assert best.db is not None
     name, last = best.member.name, best.replay.to_index if best.replay else best.db.applied_index
     if best.wal is None or not _is_complete(best):
         return f"{name}'s set-aside WAL cannot be replayed past entry {last}, so any later writes are not restored"
     covered = sum(bool(data.wal and data.wal.end_is_read and data.wal.last <= best.wal.last) for data in set_aside)
+    # Raft guarantees that a log has every committed entry if it is at least as up to date as a majority of the logs.
     if covered < writes.quorum(context.plan):
         return (
-            f"writes after {name}'s entry {last} may be missing: too few of the other set-aside WALs are known to "
-            "end at or before that entry"
+            f"writes after entry {last} may be missing: cannot confirm that {name}'s set-aside WAL is at least as "
+            "up to date as those of a majority of the members"
         )
     return ""
 
@@ -114,7 +109,7 @@ def _require_undoable(context: Context, best: DataExtent, options: Sequence[str]
     run, current = context.plan.run, data_extent.read_current(context)
     if restoring_run := newer_data.restored_by(run, best.revision, current, run_order.later_runs(context.journal)):
         raise Refused(
-            f"run {restoring_run} has already restored the data set aside by the rollback of run {run}",
+            f"the rollback of run {run} was already undone: run {restoring_run} restored the set-aside data",
             code="run-superseded",
             changed=UNCHANGED,
             hint=f"run `requorum cleanup {run}` to delete the set-aside copy",

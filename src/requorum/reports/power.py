@@ -45,7 +45,7 @@ class Startup:
     - ``certificate``: the shutdown record, if any
     - ``as_certified``: whether the members report the hash that is in the shutdown record
     - ``proof``: the verification result, or None if the members require a password
-    - ``recovery``: the start-as-is recovery that ran first, if no shutdown record covered the disks
+    - ``recovery``: the recovery that started etcd on its existing data, if the disks had no valid shutdown record
     """
 
     schema: str = "requorum/Startup/v1"

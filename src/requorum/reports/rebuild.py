@@ -11,9 +11,9 @@ from requorum.workbench.build import BuiltSnapshot
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rebuild:
-    """A rebuilt snapshot, with its source and any warnings about data loss.
+    """A rebuilt snapshot, with its recovery source and any warnings about data loss.
 
-    ``proof`` is the reasoning behind the reported loss, and ``audit`` compares the snapshot with the members' dbs.
+    ``proof`` explains how the loss was determined. ``audit`` is the comparison of the snapshot with the members' dbs.
     """
 
     schema: str = "requorum/Rebuild/v1"

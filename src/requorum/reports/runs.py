@@ -36,10 +36,10 @@ class Recovery:
     """The result of a recovery or a member replacement.
 
     - ``verdict``: the kind of plan that was executed
-    - ``source``: the ID of the source that the cluster was rebuilt from, if any
+    - ``source``: the ID of the recovery source that the cluster was rebuilt from, if any
     - ``predicted_lost_max``: the maximum number of lost writes, or None if it cannot be determined
     - ``bump``: the amount added to the revision
-    - ``unproven``: why the loss is not proven; empty if it is proven
+    - ``unproven``: why ``predicted_lost_max`` could not be proven; empty if it was proven
     - ``weaker``: the guarantees that the re-survey found to be weaker than in the confirmed plan
     - ``proof``: the result of verifying the running cluster
     - ``warnings``: all warnings, including those from the verification
@@ -79,16 +79,16 @@ class Rollback:
     """The result of a rollback.
 
     - ``undone``: the number of steps that were undone
-    - ``set_aside_writes``: the number of writes made since the recovery that were taken out of service
+    - ``set_aside_writes``: the number of writes made since the recovery that the rollback reverted
     - ``writes_exact``: if false, ``set_aside_writes`` is an estimate, and 0 means unknown
     - ``left``: the hosts that are not fully rolled back; rerun the rollback to finish them
     - ``removed``: the member whose removal had started, which cannot be undone
-    - ``set_aside``: the locations of the data that was taken out of service
+    - ``set_aside``: the locations of the data that the rollback set aside
     - ``bring_back``: the command that restores the set-aside data; empty if that data has no new writes
     - ``running``, ``stopped``: the members with and without an etcd process at the end; their health is not checked
     - ``fenced_by_hand``: the members whose manual fence from before the run is back in place
     - ``held``: the members that stay fenced because a member in ``left`` could start with newer data and join them
-    - ``go_on``: the command that recovers the ``held`` members on their own; empty if there are too few
+    - ``go_on``: the command that recovers the ``held`` members on their own; empty if they are too few to recover
     """
 
     schema: str = "requorum/Rollback/v1"
@@ -106,7 +106,7 @@ class Rollback:
     held: tuple[str, ...] = ()
     go_on: str = ""
     restart_clients: bool = False
-    """Whether clients may hold authentication tokens that are not valid for the old data."""
+    """Whether etcd clients may need a restart because the rollback invalidated their authentication tokens."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -135,7 +135,7 @@ class RollbackPreview:
     """The result of a rollback dry run.
 
     - ``cluster``: the cluster's current name
-    - ``set_aside_writes``: the writes that would be taken out of service; -1 if unknown, None if refused before
+    - ``set_aside_writes``: the writes that would be reverted; -1 if unknown, None if refused before
       counting
     - ``left``: the hosts that would be skipped
     """
@@ -159,7 +159,7 @@ class Cleaned:
     - ``kept``: the files that were preserved because neither etcd nor requorum created them, as ``HOST: PATH``
     - ``left``: the hosts that were skipped
     - ``newer``: the deleted data that may be missing from the cluster
-    - ``only_on``: the hosts that had missed an earlier cleanup of the run, if only their files remained
+    - ``only_on``: for a repeated cleanup, the hosts that had missed the first one
     """
 
     schema: str = "requorum/Cleaned/v1"
@@ -181,7 +181,10 @@ class NotCleaned:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cleanup:
-    """The result of a bulk cleanup. ``cluster`` is the current name, and ``too_new`` lists the runs excluded by age."""
+    """The result of cleaning up all of a cluster's runs. ``too_new`` lists the runs skipped by ``--older-than``.
+
+    ``cluster`` is the cluster's current name.
+    """
 
     schema: str = "requorum/Cleanup/v1"
     cluster: str
@@ -201,8 +204,8 @@ class RunRow:
     - ``plan_sha256``: the checksum of the run's plan.json
     - ``loss``: ``predicted_lost_max`` and ``unproven`` as readable text
     - ``seconds``: the duration until the run first ended, or None if it has not ended
-    - ``set_aside_writes``: the writes that a rollback from this machine took out of service, or -1 if unknown
-    - ``cleaned_up``, ``cleaned_by``: the time and user of the cleanup; empty while the old data is still kept
+    - ``set_aside_writes``: the writes that a rollback from this machine reverted, or -1 if unknown
+    - ``cleaned_up``, ``cleaned_by``: the time and user of the cleanup; empty until the run is cleaned up
     - ``rolled_back_writes``: writes that rollbacks of earlier runs set aside and this run did not restore
     """
 
