@@ -50,9 +50,11 @@ def fence(world: ClusterAccess, operator: Operator, *, powered_off: Sequence[str
     Each etcd fence is verified by trying to start etcd. Hosts in ``powered_off`` are skipped. A failure on one host is
     reported in the result and does not affect the others.
 
-    Raises Refused if the cluster is live and the operator does not confirm, and Unreachable if no host responds.
+    Raises Refused if etcd has deleted or moved data files open, or if the cluster is live and the operator does not
+    confirm. Raises Unreachable if no host responds.
     """
     assessment = surveys.assess(surveys.survey_hosts(world, (), powered_off, in_full=False))
+    surveys.require_files_in_place(assessment.survey)
     serving, verdict = gates.members_with_leader(assessment.survey), assessment.verdict
     has_quorum = verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS)
     if serving or has_quorum:

@@ -107,6 +107,8 @@ def _plan(
     only_cluster: bool,
 ) -> PlanReport:
     survey, unresponsive = _survey_within(access, powered_off, time_limit)
+    if not options.force:  # a forced shutdown only warns, because the power may be about to fail
+        surveys.require_files_in_place(survey)
     verdict, absent = surveys.assess(survey).verdict, (*powered_off, *unresponsive)
     workers = takeover.workers_of(access.inventory)
     worker_names = {worker.name for worker in workers}

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.errors import Unreachable
+from requorum.errors import Refused, Unreachable
 from requorum.etcd.binaries import Binaries
 from requorum.evidence import codec
 from requorum.evidence.model import OffHost, Survey
@@ -14,6 +14,7 @@ from requorum.operations.hosts import ClusterAccess
 from requorum.procedures import names
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.survey import gather
+from requorum.verdict.checks import leftovers
 from requorum.verdict.decide import decide
 
 
@@ -25,6 +26,12 @@ def assess(survey: Survey, seen_revision: int = 0) -> SurveyAndVerdict:
     """
     survey = replace(survey, seen_revision=seen_revision) if seen_revision else survey
     return SurveyAndVerdict(survey=survey, verdict=decide(survey))
+
+
+def require_files_in_place(survey: Survey) -> None:
+    """Raise Refused if a running etcd has deleted or moved data files open, because stopping it could lose them."""
+    if refusal := leftovers.refusal(survey):
+        raise Refused(refusal, code="open-files-displaced", changed="nothing was changed")
 
 
 def load(path: Path) -> Survey:
