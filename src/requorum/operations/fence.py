@@ -176,7 +176,9 @@ def _require_unlocked(connection: Connection, member: MemberEvidence) -> None:
         with contextlib.suppress(RequorumError):
             if is_power_run(lock.read_at(connection, Path(member.layout.work) / "lock.json").get("run", "")):
                 return  # a shutdown or a startup lifts only its own fences
-        raise Locked(f"{member.name} is already locked and fenced by a run", hint="run `requorum status` for details")
+        raise Locked(
+            f"{member.name} was skipped because it is locked by a run", hint="run `requorum status` for details"
+        )
 
 
 def _fence(run: str, connection: Connection, target: Target) -> str:
