@@ -80,7 +80,7 @@ def plan_from_verdict(
         tools=world.programs.folder if world.programs else "",
         powered_off=off,
         without=without,
-        source_id=source,
+        source_id=surveys.resolve_source(judged.survey, source),
     )
     plan = origin.with_hooks(plan, world.inventory)
     space.require_space(plan, judged.survey)

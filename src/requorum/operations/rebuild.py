@@ -59,7 +59,7 @@ def rebuild(
     survey, verdict = assessment.survey, assessment.verdict
     _require_stopped(survey)
     _require_rebuildable(survey, verdict, explicit_source=bool(source))
-    chosen = _choose_source(survey, verdict, source)
+    chosen = _choose_source(survey, verdict, surveys.resolve_source(survey, source))
     directory = Path(tempfile.mkdtemp(prefix=".requorum-", dir=target.parent))
     try:
         built = build.build(

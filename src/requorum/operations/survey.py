@@ -34,6 +34,25 @@ def require_files_in_place(survey: Survey) -> None:
         raise Refused(refusal, code="open-files-displaced", changed="nothing was changed")
 
 
+def resolve_source(survey: Survey, source: str) -> str:
+    """Convert ``snapshot FILE`` to that snapshot's source ID, where FILE is a relative path or ``HOST:PATH``.
+
+    Return ``source`` unchanged unless it identifies exactly one surveyed snapshot.
+    """
+    kind, _, location = source.partition(" ")
+    ids = [snapshot.name for snapshot in survey.snapshots]
+    if kind != "snapshot" or source in ids:
+        return source
+    for snapshot in survey.snapshots:
+        if snapshot.host:
+            matches = location == f"{snapshot.host}:{snapshot.path}"
+        else:
+            matches = Path(location).absolute() == Path(snapshot.path)
+        if matches and ids.count(snapshot.name) == 1:  # the same path on two hosts has the same ID
+            return snapshot.name
+    return source
+
+
 def load(path: Path) -> Survey:
     """Load a saved survey, which may come from another machine. Raises UsageError if the file is unreadable or invalid."""
     return codec.load(path, Survey, wrapper="survey")
