@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum import shellwords
+from requorum import labels, shellwords
 from requorum.deployments import kinds
 from requorum.deployments.run_names import is_power_run
 from requorum.errors import Refused, RequorumError, Unreachable, UsageError
@@ -347,7 +347,7 @@ def _check_state(
             f"; if you have permanently lost {', '.join(pending_hosts)}, run `{_cleanup_command(run, pending_hosts)}`"
         )
     raise Refused(
-        f"run {run} cannot be cleaned up yet (state: {records.run_state(journal)})",
+        f"run {run} cannot be cleaned up yet (state: {labels.label(labels.RUN_STATES, records.run_state(journal))})",
         code="run-unfinished",
         changed=NOT_REMOVED,
         hint=hint,
