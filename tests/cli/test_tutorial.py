@@ -12,7 +12,7 @@ TIMING_WORDS = {"min"}
 
 
 def test_tutorial_matches_a_real_run() -> None:
-    path, generated = tutorial.page(etcds.folder_of(pages.ETCD_VERSION))
+    path, generated = tutorial.page(etcds.directory_for(pages.ETCD_VERSION))
     committed = (pages.ROOT / "docs" / path).read_text()
     assert disasters.prose(generated) == disasters.prose(committed), "run ./dev docs tutorial"
     assert stable_words(generated) ^ stable_words(committed) <= TIMING_WORDS, f"run ./dev docs tutorial\n{generated}"

@@ -214,16 +214,16 @@ class NewWal(TypedDict):
     state: HardState
 
 
-def extend_wal(fresh: waldir.Log, replayed: Iterable[Entry]) -> NewWal:
+def extend_wal(restored_wal: waldir.Log, replayed: Iterable[Entry]) -> NewWal:
     """Return the temporary etcd's WAL with the entries to replay appended and committed."""
-    entries = [fresh.entries[index] for index in sorted(fresh.entries)]
-    entries += [_renumber(entry, index) for index, entry in enumerate(replayed, fresh.last[1] + 1)]
+    entries = [restored_wal.entries[index] for index in sorted(restored_wal.entries)]
+    entries += [_renumber(entry, index) for index, entry in enumerate(replayed, restored_wal.last[1] + 1)]
     return NewWal(
-        member_id=fresh.member_id,
-        cluster_id=fresh.cluster_id,
-        marks=[SnapshotRecord(0, 0, None), *(mark for mark in fresh.marks if mark.index)],
+        member_id=restored_wal.member_id,
+        cluster_id=restored_wal.cluster_id,
+        marks=[SnapshotRecord(0, 0, None), *(mark for mark in restored_wal.marks if mark.index)],
         entries=entries,
-        state=HardState(_TERM, fresh.member_id, entries[-1].index),
+        state=HardState(_TERM, restored_wal.member_id, entries[-1].index),
     )
 
 
@@ -252,14 +252,19 @@ def decode(entries: Iterable[bytes]) -> list[Entry]:
         raise RequorumError(f"a WAL entry from another host cannot be decoded: {err}") from err
 
 
-def write_entries(folder: Path, entries: tuple[bytes, ...]) -> WalPart:
+def write_entries(directory: Path, entries: tuple[bytes, ...]) -> WalPart:
     """Write encoded entries from another host as a new WAL in ``folder``, replacing the directory's contents."""
-    files.remove_created(folder)
+    files.remove_created(directory)
     decoded = decode(entries)
     writing.write_wal(
-        str(folder), member_id=0, cluster_id=0, marks=[], entries=decoded, state=HardState(_TERM, 0, decoded[-1].index)
+        str(directory),
+        member_id=0,
+        cluster_id=0,
+        marks=[],
+        entries=decoded,
+        state=HardState(_TERM, 0, decoded[-1].index),
     )
-    return WalPart(wal_dir=str(folder), first=decoded[0].index, last=decoded[-1].index)
+    return WalPart(wal_dir=str(directory), first=decoded[0].index, last=decoded[-1].index)
 
 
 def _renumber(entry: Entry, index: int) -> Entry:

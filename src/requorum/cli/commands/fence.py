@@ -43,7 +43,7 @@ def fence(
 
     Use this command to prevent further damage, for example if a broken etcd keeps restarting or an API server writes to
     the wrong etcd. A later `requorum recover` takes over the fences. The command asks for confirmation only if a member
-    responds and has a leader.
+    responds and has a leader. It refuses to stop an etcd whose open files were deleted or moved.
 
     Exits with 3 if only some hosts could be fenced or fully released, and with 1 if none could.
     """

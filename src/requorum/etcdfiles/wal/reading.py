@@ -215,7 +215,9 @@ class WalReader:
             scan.end = BROKEN
         self.damage += scan.damage
         self.previous_crc = scan.previous
-        confirmed = scan.at - resync_offset > MAX_REQUEST_BYTES if last else seed is not None and seed == scan.previous
+        confirmed = (
+            scan.offset - resync_offset > MAX_REQUEST_BYTES if last else seed is not None and seed == scan.previous
+        )
         if (
             resync_offset and confirmed and not self.segment_mismatch
         ):  # such a chain cannot be forged inside a client's value
@@ -223,13 +225,13 @@ class WalReader:
             self.chain_broken = False
         if last:
             self.end, self.growing = scan.end, scan.growing
-            self.lacks_preallocation = scan.end == CLEAN and scan.at == scan.size < SEGMENT_BYTES
-            if scan.behind is not None and self.max_hidden < _UNKNOWN:
-                self.max_tail_entries = self.max_hidden + scan.behind // MIN_ENTRY_BYTES + 1
+            self.lacks_preallocation = scan.end == CLEAN and scan.offset == scan.size < SEGMENT_BYTES
+            if scan.broken_tail_bytes is not None and self.max_hidden < _UNKNOWN:
+                self.max_tail_entries = self.max_hidden + scan.broken_tail_bytes // MIN_ENTRY_BYTES + 1
         elif scan.end != CLEAN:
             self.max_hidden = _UNKNOWN
         if not last and scan.end in (TORN, CUT) and len(self.damage) == damage_before:
-            self.report(segment.path, scan.at, "cut", "the file ends in the middle of a record")
+            self.report(segment.path, scan.offset, "cut", "the file ends in the middle of a record")
 
     def add_damaged_record(self, record: Record) -> None:
         index = None

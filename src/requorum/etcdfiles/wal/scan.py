@@ -83,14 +83,14 @@ class Scan:
         self.growing = False
         self.damage: List[Damage] = []
         self.end = CLEAN
-        self.behind: Optional[int] = None
-        self.at = 0
-        self.bad = BadBlocks()
+        self.broken_tail_bytes: Optional[int] = None
+        self.offset = 0
+        self.bad_blocks = BadBlocks()
         self.last_entry = b""
         self.chains: Optional[Chains] = None
-        self.settled = -1
+        self.waited_at = -1
 
-    def fault(self, offset: int, kind: str, detail: str) -> None:
+    def report(self, offset: int, kind: str, detail: str) -> None:
         self.damage.append(Damage(self.path, offset, kind, detail))
 
     def records(self) -> Iterator[Record]:
@@ -103,18 +103,18 @@ class Scan:
             self.size = self.stamp[0]
             self.filled = end_of_data(fd)
             self.base, self.chunk = 0, b""
-            self.left = read_budget(self.size)
+            self.budget = read_budget(self.size)
             yield from self._records()
-            self.tell_unreadable()
+            self.report_unreadable()
         except OSError as err:
-            raise EtcdFileError(self.path, f"cannot be read at byte {self.at}: {err.strerror or err}") from err
+            raise EtcdFileError(self.path, f"cannot be read at byte {self.offset}: {err.strerror or err}") from err
         finally:
             os.close(fd)
 
-    def tell_unreadable(self) -> None:
+    def report_unreadable(self) -> None:
         """Prepend the unreadable disk blocks to ``damage``, so that they are listed before the errors that they caused."""
         ranges: List[List[int]] = []
-        for block in sorted(self.bad.starts):
+        for block in sorted(self.bad_blocks.starts):
             if ranges and ranges[-1][1] == block:
                 ranges[-1][1] += BLOCK
             else:
@@ -130,10 +130,10 @@ class Scan:
         if start < 0 or start + size > len(self.chunk):
             self.base, start = offset, 0
             wanted = min(max(size, _CHUNK), self.size - offset)
-            self.chunk = read_tolerant(self.fd, wanted, offset, self.bad)
+            self.chunk = read_tolerant(self.fd, wanted, offset, self.bad_blocks)
         return self.chunk[start : start + size]
 
-    def stated(self, offset: int) -> Tuple[int, int]:
+    def frame_size(self, offset: int) -> Tuple[int, int]:
         """Decode the length field at ``offset`` into (record size, padding), like decodeFrameSize in wal/decoder.go."""
         value = int.from_bytes(self.bytes_at(offset, 8), "little")
         return value & _LENGTH_MASK, (value >> 56) & 7 if value >> 63 else 0
@@ -141,59 +141,61 @@ class Scan:
     def _records(self) -> Iterator[Record]:
         if self.size == 0:
             self.end = BROKEN
-            self.fault(0, "empty", "the file is empty")
+            self.report(0, "empty", "the file is empty")
             return
         if self.bytes_at(0, 12) == b"\x04\0\0\0\0\0\0\0\x08\x04\x10\0":
             raise EtcdFileError(self.path, ETCD_2_MESSAGE)
-        while self.at + 8 <= self.size:
-            if self.left < 0:
-                self.end_here(
+        while self.offset + 8 <= self.size:
+            if self.budget < 0:
+                self.stop_at(
                     BROKEN,
-                    self.at,
+                    self.offset,
                     "frames",
                     "the WAL segment has too much data that resembles damaged records to analyze",
                 )
                 return
-            record = self.quick() or self.frame(self.at)
+            record = self.parse_fast() or self.parse_frame(self.offset)
             if record is None or not record.sound:
-                if record is None and self.only_zeroes(self.at):
+                if record is None and self.only_zeroes(self.offset):
                     return
-                if self.settle():
+                if self.wait_for_writer():
                     continue
             if record is None:
-                next_record = self.resync(self.at)
+                next_record = self.resync(self.offset)
                 if next_record is None:
-                    self.broken_end()
+                    self.report_tail()
                     return
-                if next_record.offset > self.at:
-                    self.fault(self.at, "frames", f"{next_record.offset - self.at} bytes are not valid WAL records")
+                if next_record.offset > self.offset:
+                    self.report(
+                        self.offset, "frames", f"{next_record.offset - self.offset} bytes are not valid WAL records"
+                    )
                 record = next_record
-            elif not record.sound and (self.torn(record) or (self.being_written() and self.only_zeroes(record.end))):
-                self.end_here(TORN, record.offset, "torn", "the last record was only partly written")
+            elif not record.sound and (self.is_torn(record) or (self.being_written() and self.only_zeroes(record.end))):
+                self.stop_at(TORN, record.offset, "torn", "the last record was only partly written")
                 return
             if record.type == CRC and record.offset != 0 and self.previous not in (None, record.crc):
-                self.fault(record.offset, "chain", "a CRC record does not match the preceding records")
+                self.report(record.offset, "chain", "a CRC record does not match the preceding records")
             if record.sound and record.type == ENTRY:
                 self.last_entry = record.data
             yield record
-            self.at = record.end
+            self.offset = record.end
             self.previous = record.crc if record.type or record.sound else None
-        if self.at > self.size or self.bytes_at(self.at, 8).strip(b"\0"):
-            self.end_here(CUT, min(self.at, self.size), "cut", "the file ends in the middle of a WAL frame")
+        if self.offset > self.size or self.bytes_at(self.offset, 8).strip(b"\0"):
+            self.stop_at(CUT, min(self.offset, self.size), "cut", "the file ends in the middle of a WAL frame")
 
-    def end_here(self, end: str, offset: int, kind: str, detail: str) -> None:
+    def stop_at(self, end: str, offset: int, kind: str, detail: str) -> None:
         """End the scan at an incomplete record, and report it as damage unless etcd is still writing the file."""
         if self.being_written():
             self.growing = True
             return
         self.end = end
-        self.fault(offset, kind, detail)
+        self.report(offset, kind, detail)
 
     def being_written(self) -> bool:
         """Return whether etcd is running and modified the file so recently that a write may still be in progress."""
         return self.live and time.time() - os.fstat(self.fd).st_mtime < _MAX_WRITE_SECONDS
 
-    def settle(self) -> bool:
+    def wait_for_writer(self) -> bool:
         """Wait for etcd to finish writing the current record, and return whether to read it again.
 
         The wait ends when the record is complete or stops changing. It happens only once per offset.
@@ -201,24 +203,24 @@ class Scan:
         if not self.live and _size_and_mtime(self.fd) == self.stamp:
             return False
         self.live = True
-        if self.settled == self.at:
+        if self.waited_at == self.offset:
             return False
         unchanged, previous_chunk = 0, b""
         for _ in range(_MAX_POLLS):
             self.base, self.chunk, self.size = 0, b"", _size_and_mtime(self.fd)[0]
-            if self.at + 8 > self.size or self.quick() is not None or self.only_zeroes(self.at):
+            if self.offset + 8 > self.size or self.parse_fast() is not None or self.only_zeroes(self.offset):
                 return True
             unchanged = unchanged + 1 if previous_chunk == self.chunk else 0
             if unchanged == _MAX_UNCHANGED:
                 break
             previous_chunk = self.chunk
             time.sleep(_POLL_SECONDS)
-        self.settled, self.chains = self.at, None
+        self.waited_at, self.chains = self.offset, None
         return True
 
-    def quick(self) -> Optional[Record]:
+    def parse_fast(self) -> Optional[Record]:
         """Parse the current record on the fast path. Return None unless it has etcd's usual framing and a valid CRC."""
-        offset = self.at
+        offset = self.offset
         start = offset - self.base
         chunk = self.chunk
         if start < 0 or start + 32 > len(chunk):
@@ -260,20 +262,20 @@ class Scan:
             return None
         return Record(self.path, offset, offset + 8 + length + padded, kind, crc, data, True)
 
-    def frame(self, offset: int) -> Optional[Record]:
+    def parse_frame(self, offset: int) -> Optional[Record]:
         """Parse the frame at ``offset``, tolerating damage. Return None if no record is recognizable.
 
         A record also encodes its own length, so one with a valid CRC is found even if the frame's length field is
         wrong.
         """
-        stated, pad = self.stated(offset)
+        stated, pad = self.frame_size(offset)
         fits = 0 < stated <= self.size - offset - 8
         stated_end = _round_up(offset + 8 + stated)
         if not stated and not self.bytes_at(offset + 8, 8).strip(b"\0"):
             return None
-        parsed = self.record(offset + 8)
+        parsed = self.parse_record(offset + 8)
         if parsed is None:
-            return self.of_no_type(offset, stated_end) if fits else None
+            return self.parse_untyped(offset, stated_end) if fits else None
         kind, crc, data, length = parsed
         record_end = _round_up(offset + 8 + length)
         lengths_agree = stated == length and pad == record_end - offset - 8 - length
@@ -284,34 +286,34 @@ class Scan:
         else:
             computed = crc32c(data, self.previous)
             sound = computed == crc
-            if not sound and self.follower_agrees(record_end, computed):
+            if not sound and self.chain_continues(record_end, computed):
                 # The next record confirms this record's data, so only the stored CRC is damaged.
-                self.fault(offset, "stored checksum", "the record's stored checksum is wrong, but its data is intact")
+                self.report(offset, "stored checksum", "the record's stored checksum is wrong, but its data is intact")
                 crc, sound = computed, True
         if sound:
             if not lengths_agree:
-                self.fault(offset, "length", "the record's length field is wrong, but its data is intact")
+                self.report(offset, "length", "the record's length field is wrong, but its data is intact")
             return Record(self.path, offset, record_end, kind, crc, data, True)
-        if lengths_agree or self.follower_agrees(record_end, crc):
+        if lengths_agree or self.chain_continues(record_end, crc):
             return Record(self.path, offset, record_end, kind, crc, data, False)
-        if fits and self.follower_agrees(stated_end, crc):
+        if fits and self.chain_continues(stated_end, crc):
             return Record(self.path, offset, stated_end, kind, crc, data, False)
         return None
 
-    def of_no_type(self, offset: int, end: int) -> Optional[Record]:
+    def parse_untyped(self, offset: int, end: int) -> Optional[Record]:
         """Parse a frame that has no known record type, and return it with type 0, or None if it is not a record.
 
         The CRC does not cover the type, so a valid CRC means that the data is intact.
         """
-        parsed = self.record(offset + 8, any_type=True)
+        parsed = self.parse_record(offset + 8, any_type=True)
         if parsed is None or self.previous is None or crc32c(parsed[2], self.previous) != parsed[1]:
             record = self.resync(offset)
             confirmed = record is not None and record.offset == end
             return Record(self.path, offset, end, 0, 0, b"", False) if confirmed else None
-        self.fault(offset, "type", "the record's type field is wrong, but its data is intact")
+        self.report(offset, "type", "the record's type field is wrong, but its data is intact")
         return Record(self.path, offset, end, 0, parsed[1], parsed[2], True)
 
-    def record(self, at: int, *, any_type: bool = False) -> Optional[Tuple[int, int, bytes, int]]:
+    def parse_record(self, at: int, *, any_type: bool = False) -> Optional[Tuple[int, int, bytes, int]]:
         """Parse a walpb.Record into (type, CRC, data, length), ignoring its frame. Return None if it is malformed."""
         header = self.bytes_at(at, 32)
         try:
@@ -332,12 +334,12 @@ class Scan:
             return None
         if length > self.size - at - pos:
             return None
-        self.left -= length
+        self.budget -= length
         return kind, crc, self.bytes_at(at + pos, length), pos + length
 
-    def follower_agrees(self, offset: int, crc: int) -> bool:
+    def chain_continues(self, offset: int, crc: int) -> bool:
         """Return whether the record at ``offset``, or the next segment if none follows, continues the chain from ``crc``."""
-        parsed = self.record(offset + 8) if offset + 8 < self.size else None
+        parsed = self.parse_record(offset + 8) if offset + 8 < self.size else None
         if parsed is None:
             return self.following == crc and (offset >= self.size or self.only_zeroes(offset))
         kind, stored, data, _ = parsed
@@ -349,7 +351,7 @@ class Scan:
         record = None
         for _ in range(_MAX_UNCHANGED if self.live else 1):
             if self.chains is None:
-                self.chains = Chains(self.fd, self.size, offset, self.following, self.bad)
+                self.chains = Chains(self.fd, self.size, offset, self.following, self.bad_blocks)
             record = self.chains.next_from(offset, header[1] if header else 0)
             if record is not None:
                 break
@@ -361,7 +363,7 @@ class Scan:
         start, end, kind, crc, data = record
         return Record(self.path, start, end, kind, crc, data, True, False)
 
-    def torn(self, record: Record) -> bool:
+    def is_torn(self, record: Record) -> bool:
         """Return whether a record is a torn write: one of its sectors is all zeros, and only zeros follow the record."""
         start = record.offset
         while start < record.end:
@@ -401,20 +403,20 @@ class Scan:
             offset = data + len(block)
         return end
 
-    def broken_end(self) -> None:
+    def report_tail(self) -> None:
         """Report the unparsable end of a segment as a torn write, a truncated record or other damage."""
         # As in etcd (wal/decoder.go, isTornEntry), a length field followed only by zeros is also a torn write.
-        stated, _ = self.stated(self.at)
-        frame = Record(self.path, self.at, _round_up(self.at + 8 + stated), 0, 0, b"", False)
-        if 0 < stated <= self.size - self.at - 8 and self.torn(frame):
-            self.end_here(TORN, self.at, "torn", "the last record was only partly written")
+        stated, _ = self.frame_size(self.offset)
+        frame = Record(self.path, self.offset, _round_up(self.offset + 8 + stated), 0, 0, b"", False)
+        if 0 < stated <= self.size - self.offset - 8 and self.is_torn(frame):
+            self.stop_at(TORN, self.offset, "torn", "the last record was only partly written")
             return
-        if stated > self.size - self.at - 8 and self.bytes_at(self.at + 8, 1) in (b"\x08", b""):
-            self.end_here(CUT, self.at, "cut", "the file ends in the middle of a record")
+        if stated > self.size - self.offset - 8 and self.bytes_at(self.offset + 8, 1) in (b"\x08", b""):
+            self.stop_at(CUT, self.offset, "cut", "the file ends in the middle of a record")
             return
         why = self.chains.why if self.chains else ""
-        self.behind = self.data_end(self.at) - self.at
-        self.end_here(BROKEN, self.at, "frames", why or "the rest of the file contains no valid WAL records")
+        self.broken_tail_bytes = self.data_end(self.offset) - self.offset
+        self.stop_at(BROKEN, self.offset, "frames", why or "the rest of the file contains no valid WAL records")
 
 
 _PADDED = [b"\0\0\0\0"] + [bytes((0, 0, 0, 0x80 | pad)) for pad in range(1, 8)]

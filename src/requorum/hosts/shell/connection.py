@@ -48,8 +48,6 @@ T = TypeVar("T")
 MISSING, EXISTS, DENIED = 44, 45, 49
 """The exit statuses with which a script reports ENOENT, EEXIST and EACCES."""
 _ERRNO_BY_STATUS = {MISSING: errno.ENOENT, EXISTS: errno.EEXIST, DENIED: errno.EACCES}
-MUST_BE_READABLE = shell_scripts.load("hosts/shell/scripts/require_readable.sh")
-"""A script prefix that exits with MISSING or DENIED unless the file or directory ``$1`` is readable."""
 
 
 def session_tag(connection: str, locked_paths: Collection[str] = ()) -> str:

@@ -104,16 +104,16 @@ def _is_visible(lock: dict[str, Any]) -> bool:
     )
 
 
-def is_live(host: Connection, path: Path, held: dict[str, Any]) -> bool:
+def is_live(host: Connection, path: Path, lock: dict[str, Any]) -> bool:
     """Return whether the holder of the lock at ``path`` is running locally, or has an open connection to the host."""
-    if _is_visible(held):
-        return not _holder_is_dead(held)
+    if _is_visible(lock):
+        return not _holder_is_dead(lock)
     return bool(host.call(processes.find_holders, [path.parent]))
 
 
-def needs_take_over(held: dict[str, Any]) -> bool:
+def needs_take_over(lock: dict[str, Any]) -> bool:
     """Return whether the run that holds a lock can be continued only with ``--take-over``."""
-    return not _holder_is_dead(held)
+    return not _holder_is_dead(lock)
 
 
 def _holder_is_dead(lock: dict[str, Any]) -> bool:
@@ -165,7 +165,7 @@ def acquire(
     *,
     take_over: bool = False,
     command: str = "resume",
-    over: Callable[[str], bool] = lambda _run: False,
+    has_ended: Callable[[str], bool] = lambda _run: False,
 ) -> str:
     """Acquire a member's lock. If it is taken over from a shutdown or startup, return that run's name.
 
@@ -197,7 +197,7 @@ def acquire(
     reclaimable = is_power_run(holder) and (take_over or claim_if_abandoned(host, member, lock))
     if holder == run:
         _require_holder_dead(lock, run, take_over=take_over or reclaimable, command=command)
-    elif not reclaimable and not over(holder):
+    elif not reclaimable and not has_ended(holder):
         raise locked_error(host, member, lock)
     content = json.dumps(holder_record(run, max(epoch, int(lock.get("epoch", 0)) + 1))).encode()
     host.call(files.write_durably, path_of(member), content)
@@ -215,7 +215,7 @@ def require_acquirable(host: Connection, member: PlanMember, run: str, *, take_o
         require_no_active_run(host, member, run)
 
 
-def claim_if_abandoned(host: Connection, member: PlanMember, held: dict[str, Any]) -> bool:
+def claim_if_abandoned(host: Connection, member: PlanMember, lock: dict[str, Any]) -> bool:
     """Return whether a lock's holder is dead or has no connection to the host.
 
     If the holder has no connection, this connection claims exclusive access to the host as a side effect.
@@ -223,7 +223,7 @@ def claim_if_abandoned(host: Connection, member: PlanMember, held: dict[str, Any
     disconnected = host.has_python and host.call(flock.acquire, _busy_path(member)) is None
     if disconnected:
         claim_host(host, member)
-    return disconnected or _holder_is_dead(held)
+    return disconnected or _holder_is_dead(lock)
 
 
 def _busy_path(member: PlanMember) -> str:
@@ -237,12 +237,12 @@ def require_no_active_run(host: Connection, member: PlanMember, run: str) -> Non
         raise locked_error(host, member, lock)
 
 
-def locked_error(host: Connection, member: PlanMember, held: dict[str, Any]) -> Locked:
+def locked_error(host: Connection, member: PlanMember, lock: dict[str, Any]) -> Locked:
     """Return the error for a lock that another run holds."""
-    error = ShuttingDown if str(held.get("run")).endswith(SHUTDOWN) else Locked
+    error = ShuttingDown if str(lock.get("run")).endswith(SHUTDOWN) else Locked
     return error(
-        f"{member.name} is locked by run {held.get('run')} ({held.get('holder')}, pid {held.get('pid')})",
-        hint=_unlock_hint(host, member, str(held.get("run"))),
+        f"{member.name} is locked by run {lock.get('run')} ({lock.get('holder')}, pid {lock.get('pid')})",
+        hint=_unlock_hint(host, member, str(lock.get("run"))),
     )
 
 

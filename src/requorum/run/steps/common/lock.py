@@ -51,7 +51,9 @@ def do(context: Context, member: PlanMember) -> Locked:
     if not host.call(files.check_exists, work / "plan.json"):
         host.call(files.write_durably, work / "plan.json", msgspec.json.encode(context.journal.agreed))
     is_stale = partial(_is_lock_stale, context, member)
-    earlier = lock.acquire(host, member, context.plan.run, context.epoch, take_over=context.take_over, over=is_stale)
+    earlier = lock.acquire(
+        host, member, context.plan.run, context.epoch, take_over=context.take_over, has_ended=is_stale
+    )
     lock.claim_host(host, member)
     if journal.is_run_name(earlier):
         power.unblock_clients(host, member)
