@@ -45,8 +45,8 @@ def corrupt_wal(scene: Scene) -> None:
     )
     scene.record(SURVEY)
     scene.explain(
-        "requorum can read the entries after the damage, so it rebuilds the cluster from a db and its WAL.",
-        "requorum 能读出损坏位置之后的条目，因此可以用 db 及其 WAL 重建集群。",
+        "requorum reads past the damage and replays any entries that the db lacks. Here the db already has them all.",
+        "requorum 会继续读取损坏位置之后的条目，并重放 db 中缺少的部分。本例中 db 已包含全部写入。",
     )
     scene.record("recover")
 
