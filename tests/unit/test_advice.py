@@ -53,9 +53,9 @@ class TestAhead:
     @pytest.mark.parametrize(
         ("third", "told"),
         [
-            (member(3, db(80), log(3, 300, commit=290)), "entry 290 was committed"),
-            (member(3, db(250), log(3, 300, commit=100)), "entry 250 was committed"),
-            (member(3, db(90, revision=400), log(3, 95, commit=90)), "its db is at revision 400"),
+            (member(3, db(80), log(3, 300, commit=290)), "entry 290 as committed"),
+            (member(3, db(250), log(3, 300, commit=100)), "entry 250 as committed"),
+            (member(3, db(90, revision=400), log(3, 95, commit=90)), "the db is at revision 400"),
         ],
         ids=["commit", "consistent index", "revision"],
     )
@@ -79,7 +79,7 @@ class TestAhead:
         older, rebuilt = (serving(1, revision=n, members=peers(11, 12, 13), cluster=0xABC) for n in (100, 400))
         for third in (member(3, db(250), log(3, 300, commit=290)), member(3, db(250), GONE)):
             assert reason_to_keep_disk(survey(rebuilt, third), third) == ""
-            assert "restored from something older" in reason_to_keep_disk(survey(older, third), third)
+            assert "restored from older data" in reason_to_keep_disk(survey(older, third), third)
         alone = member(3, db(250), GONE)
         assert "entry 250" in reason_to_keep_disk(survey(serving(1), serving(2), alone), alone)
 
@@ -110,7 +110,7 @@ class TestAhead:
         """A restored cluster of one serves beside disks of three: asked about."""
         second = member(2, db(80), log(2, 90))
         those = survey(serving(1, members=peers(1), cluster=0xABC), second)
-        assert "was that rebuilt on purpose" in advice.other_cluster_warning(those, second)
+        assert "bootstrapped or restored by mistake" in advice.other_cluster_warning(those, second)
         whole = survey(serving(1, cluster=0xABC), serving(2, cluster=0xABC), second)
         assert advice.other_cluster_warning(whole, second) == ""
 
@@ -131,7 +131,7 @@ def test_those_that_serve_differ() -> None:
     assert verdict.kind == model.REPLACE_MEMBERS
     (usual,), (differing,) = (advice.quorum_findings(those, verdict, fault) for fault in ("", "the members differ"))
     assert usual.code == differing.code == "member-not-serving"
-    assert usual.text == f"{verdict.summary}; run: requorum member replace m3"
+    assert usual.text == f"{verdict.summary}; run `requorum member replace m3`"
     assert verdict.summary not in differing.text
 
 
@@ -161,9 +161,9 @@ class TestOneCluster:
     @pytest.mark.parametrize(
         ("answers", "lists", "told"),
         [
-            ([status(1), status(1), status(1)], [peers(1)] * 3, "one member id"),
+            ([status(1), status(1), status(1)], [peers(1)] * 3, "the same member ID"),
             ([status(1), status(2), status(3, cluster=8)], [LISTED] * 3, "different clusters"),
-            ([status(1), status(2), status(3)], [LISTED, LISTED, peers(3)], "not in m3's list"),
+            ([status(1), status(2), status(3)], [LISTED, LISTED, peers(3)], "m3's member list lacks m1, m2"),
             ([status(1), status(2), status(3, leader=3)], [LISTED] * 3, "agree on a leader"),
             ([status(n, leader=7) for n in (1, 2, 3)], [LISTED] * 3, "agree on a leader"),
             ([status(n, leader=0) for n in (1, 2, 3)], [LISTED] * 3, "agree on a leader"),
@@ -224,9 +224,9 @@ class TestHowItEnds:
         assert verdict.kind == model.UNDECIDED
         why = refused(those)
         chosen = verdict.sources[0].id
-        assert f"--source ID (known: {chosen}" in why.hint
+        assert f"`--source ID` (available: {chosen}" in why.hint
         assert "--snapshot FILE" in why.hint
-        assert "leave" not in why.hint
+        assert not any(word in why.hint for word in ("leave", "exclude", "omit", "--without"))
         plan = make_plan(
             those, verdict, run="r1", tools="/opt/etcd", powered_off=tuple(verdict.unsurveyed), source_id=chosen
         )

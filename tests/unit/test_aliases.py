@@ -11,7 +11,9 @@ import sys
 import pytest
 
 from requorum.aliases import ALIASES
-from requorum.inventory import inventory
+from requorum.run.state.journal import Journal
+
+from .test_plan import rebuild
 
 
 def test_every_old_name_is_the_current_object():
@@ -32,11 +34,9 @@ def test_every_old_attribute_forwards_to_one_that_the_class_defines():
 
 
 def test_a_renamed_field_is_read_and_passed_under_its_old_name(tmp_path):
-    path = tmp_path / "requorum.yaml"
-    path.write_text("schema: requorum/Inventory/v1\ncluster: demo\nhosts:\n  node1: {roles: [etcd]}\n")
-    loaded = inventory.load(path)
-    assert loaded.folder == loaded.directory == tmp_path
-    assert dataclasses.replace(loaded, folder=tmp_path / "other").directory == tmp_path / "other"
+    journal = Journal(folder=tmp_path, plan=rebuild())
+    assert journal.folder == journal.directory == tmp_path
+    assert dataclasses.replace(journal, folder=tmp_path / "other").directory == tmp_path / "other"
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ def announced(*members, hosts=()):
 def test_what_is_down_already_is_not_announced_as_being_stopped():
     idle = [host("host1", services=(replace(KUBELET, active="inactive"),))]
     lines = announced(stopped(1), stopped(2), stopped(3), hosts=idle)
-    assert "nothing has to be stopped" in lines[0]
+    assert "Nothing needs to be stopped" in lines[0]
     assert lines[1:3] == ["  on host1: kubelet, etcd", "  on host2, host3: etcd"]
 
 

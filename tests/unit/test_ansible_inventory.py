@@ -173,7 +173,7 @@ def test_variables_of_the_current_folder_count_and_are_noted(elsewhere: Path) ->
     written(Path.cwd(), group_vars__etcd_yml="v: playbooks\n")
     inventory = read(folder / "hosts.ini")
     assert host(inventory, "n1").variables == {"v": "playbooks"}
-    assert any("current folder" in note for note in inventory.notes)
+    assert any("current directory" in note for note in inventory.notes)
 
 
 def test_what_is_encrypted_is_unknown_and_noted(elsewhere: Path) -> None:
@@ -196,18 +196,22 @@ def test_no_repr_shows_what_may_be_a_password() -> None:
     [
         ("hosts.ini", "[etcd]\nn1\nn2 stray\n", "line 3: expected variable=value"),
         ("hosts.ini", "[etcd]\nn1 a='x\n", "line 2: "),
-        ("hosts.ini", "[etcd:child]\n", "line 1: the section"),
-        ("hosts.ini", "[two words]\n", "line 1: '[two words]' is no section"),
-        ("hosts.ini", "n1\n[top:children]\nmissing\n", "line 3: [top:children] names the group 'missing'"),
-        ("hosts.ini", "[gone:vars]\na=1\n", "line 1: [gone:vars]"),
-        ("hosts.ini", "[a:children]\nb\n[b:children]\na\n", "would be a loop"),
-        ("hosts.yml", "etcd:\n  hosts:\n    - n1\n", "line 2: hosts of the group 'etcd'"),
-        ("hosts.yml", "etcd:\n  hosts: {n1: [}\n", "line 2: not YAML"),
-        ("hosts.yml", "etcd: {hosts: {22: }}\n", "write it in quotes"),
+        ("hosts.ini", "[etcd:child]\n", "line 1: section [etcd:child] has an unknown type"),
+        ("hosts.ini", "[two words]\n", "line 1: invalid section header '[two words]'"),
+        (
+            "hosts.ini",
+            "n1\n[top:children]\nmissing\n",
+            "line 3: section [top:children] refers to undefined group 'missing'",
+        ),
+        ("hosts.ini", "[gone:vars]\na=1\n", "line 1: section [gone:vars]"),
+        ("hosts.ini", "[a:children]\nb\n[b:children]\na\n", "would create a loop"),
+        ("hosts.yml", "etcd:\n  hosts:\n    - n1\n", "line 2: 'hosts' in group 'etcd'"),
+        ("hosts.yml", "etcd:\n  hosts: {n1: [}\n", "line 2: invalid YAML"),
+        ("hosts.yml", "etcd: {hosts: {22: }}\n", "put it in quotes"),
         ("hosts.yml", "- n1\n", "must be a mapping of groups"),
-        ("hosts.yml", "a: &x {children: *x}\n", "the alias *x contains itself"),
-        ("hosts.yml", "plugin: aws_ec2\nregions: [x]\n", "which only Ansible runs"),
-        ("hosts.yml", "etcd: !odd {}\n", "the tag '!odd' is not known"),
+        ("hosts.yml", "a: &x {children: *x}\n", "the alias *x refers to a value that contains the alias"),
+        ("hosts.yml", "plugin: aws_ec2\nregions: [x]\n", "plugin, which requires Ansible"),
+        ("hosts.yml", "etcd: !odd {}\n", "unsupported YAML tag '!odd'"),
     ],
 )
 def test_what_cannot_be_read_is_named_by_its_line(elsewhere: Path, name: str, text: str, where: str) -> None:
@@ -239,7 +243,7 @@ def test_a_malformed_file_in_a_directory(elsewhere: Path) -> None:
 def test_no_such_inventory(elsewhere: Path) -> None:
     """A path with nothing at it, a folder with nothing in it, a pipe nobody writes to."""
     assert "no such inventory" in refused(elsewhere / "none").message
-    assert "no inventory in this folder" in refused(Path.cwd()).message
+    assert "no readable inventory" in refused(Path.cwd()).message
     os.mkfifo(elsewhere / "pipe")
     assert "not a regular file" in refused(elsewhere / "pipe").message
 
@@ -270,7 +274,7 @@ def test_what_ansible_says_may_be_anything(elsewhere: Path, monkeypatch: pytest.
     )
     (elsewhere / "bin" / "ansible-inventory").chmod(0o755)
     monkeypatch.setenv("PATH", str(elsewhere / "bin"))
-    with pytest.raises(UsageError, match="nothing that can be read"):
+    with pytest.raises(UsageError, match="cannot parse the output"):
         ansible.load(path, use_ansible=True)
 
 
@@ -324,7 +328,7 @@ def test_a_member_name_that_only_ansible_knows_is_noted() -> None:
     """A template that is more than a reference leaves the value empty, and says so."""
     found = member(DATA / "builder", "node3")
     assert found.etcd_member_name == ""
-    assert "etcd_member_name is set to what only Ansible can work out" in found.notes
+    assert "etcd_member_name is ignored because only Ansible can evaluate it" in found.notes
     assert found.private_key_file == "/home/deploy/keys/node3.pem"
     assert found.roles == ("etcd",)
 
@@ -333,7 +337,7 @@ def test_old_names_of_groups_and_variables_count() -> None:
     """kube-master is the control plane, ansible_ssh_host the address; the way leads through the bastion; no password is kept."""
     found = member(DATA / "old" / "hosts.ini", "etcd-c.example.org")
     assert (found.address, found.port, found.etcd_deployment_type) == ("192.0.2.43", 2203, "kubeadm")
-    assert "ansible_ssh_pass is set; it is not used" in found.notes
+    assert "ansible_ssh_pass is set, but requorum does not use it" in found.notes
     assert found.bastion is not None
     assert found.bastion.address == "198.51.100.7"
     assert "not a secret" not in repr(found)

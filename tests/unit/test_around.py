@@ -44,11 +44,11 @@ def test_another_folder_by_how_far_it_goes() -> None:
     """Less than the data dir holds is told; more is a danger; and so is anything beside an empty data dir."""
     assert "requorum rebuild '/srv/old etcd' -o FILE" in said(with_around(folders=(OLD,)), level="info")[0]
     more = replace(OLD, last_index=101)
-    assert "more than its data dir holds" in said(with_around(folders=(more,)), level="danger")[0]
+    assert "is ahead of the data dir" in said(with_around(folders=(more,)), level="danger")[0]
     named = replace(OLD, named_in="/etc/etcd.env.bak")
     (text,) = said(with_around(gone=True, folders=(named,)), level="danger")
-    assert "holds no data, but /srv/old etcd (named in /etc/etcd.env.bak) does" in text
-    assert "in another cluster (5)" in said(with_around(folders=(replace(OLD, cluster_id=5),)))[0]
+    assert "has no data, but /srv/old etcd (referenced in /etc/etcd.env.bak) contains data" in text
+    assert "in another cluster, ID 5" in said(with_around(folders=(replace(OLD, cluster_id=5),)))[0]
 
 
 def test_a_cluster_of_its_own_on_the_same_hosts() -> None:
@@ -56,7 +56,7 @@ def test_a_cluster_of_its_own_on_the_same_hosts() -> None:
     events = replace(OLD, cluster_id=5, last_index=900, urls=("https://10.0.0.1:2382", "https://10.0.0.2:2382"))
     before = replace(events, urls=("https://10.9.9.1:2380",))
     for gone in (False, True):
-        assert "and nothing of this one" in said(with_around(gone=gone, folders=(events,)), evidence.sound(2))[0]
+        assert "an unrelated cluster" in said(with_around(gone=gone, folders=(events,)), evidence.sound(2))[0]
         assert said(with_around(gone=gone, folders=(before,)), evidence.sound(2), level="danger")
     assert said(with_around(gone=True, folders=(events,)), level="danger"), "no log tells which cluster this is"
 
@@ -79,8 +79,8 @@ def test_a_refusal_names_a_half_done_run_first() -> None:
     those = evidence.survey(with_around(1, runs=(HALF,)), evidence.sound(2), evidence.sound(3))
     with pytest.raises(Refused) as caught:
         replace_plan(those, decide(those), "m1", run="r1", tools="/opt/etcd")
-    assert caught.value.hint.startswith("requorum resume R-1 goes on with it")
-    assert "; else " in caught.value.hint
+    assert caught.value.hint.startswith("run `requorum resume R-1` to continue")
+    assert "; otherwise, " in caught.value.hint
 
 
 def test_what_is_said_where_there_is_no_source() -> None:
@@ -94,11 +94,13 @@ def test_what_is_said_where_there_is_no_source() -> None:
 
     assert summary(with_around(gone=True), model.NOTHING) == leftovers.NO_USABLE_DATA
     assert "requorum resume R-1" in summary(with_around(gone=True, runs=(HALF,)))
-    assert "not all could be read" in summary(with_around(gone=True, unread=(UnreadPath(path="/x", why="denied"),)))
+    assert "near a data dir could not be read" in summary(
+        with_around(gone=True, unread=(UnreadPath(path="/x", why="denied"),))
+    )
     silent = replace(
         evidence.lost(1), around=Unknown(code="no-python", unknown="there is no Python on its host to look around with")
     )
-    assert "not all could be read" in summary(silent)
+    assert "near a data dir could not be read" in summary(silent)
 
 
 @pytest.mark.parametrize("deleted", [True, False])
@@ -109,7 +111,7 @@ def test_what_is_held_forbids_to_stop_anything(deleted: bool) -> None:
     assert decide(evidence.survey(*members)).refusal_code == "open-files-displaced"
     (text,) = said(members[0], level="danger")
     assert ("/proc/7/fd/9" in text) == deleted
-    assert ("files in /srv/was," in text) != deleted
+    assert ("to /srv/was," in text) != deleted
     living = [replace(member, live=evidence.alive(number)) for number, member in enumerate(members, 1)]
     assert decide(evidence.survey(*living)).refusal == ""
 
@@ -120,7 +122,7 @@ def test_files() -> None:
     mine = tuple(LeftoverFile(path=f"/d/{number}", kind="foreign", inside=True) for number in range(9))
     told = said(with_around(files=(cut, *mine)))
     assert "/d/0.wal.broken (then)" in told[0]
-    assert told[1] == "not etcd's, but in its data dir: /d/0, /d/1, /d/2, /d/3, /d/4 and 4 more"
+    assert told[1] == "the data dir contains non-etcd files: /d/0, /d/1, /d/2, /d/3, /d/4 and 4 more"
 
 
 def test_it_survives_being_saved() -> None:
@@ -141,14 +143,14 @@ def test_it_survives_being_saved() -> None:
     raw = msgspec.to_builtins(survey)
     del raw["members"][0]["around"]
     old = codec.decode(msgspec.json.encode(raw), Survey)
-    assert old.members[0].around == Unknown(code="skipped", unknown="not looked for")
+    assert old.members[0].around.code == "skipped"
 
 
 def test_a_rebuild_that_drops_v2_keys_wants_a_word() -> None:
     """Refused with a hint, and only where there are such keys."""
     assert leftovers.v2_refusal(evidence.survey(with_around())) == ("", "")
     why, hint = leftovers.v2_refusal(evidence.survey(with_around(v2_keys=5, v2_some=("/a", "/b"))))
-    assert "5 keys of the v2 API (/a, /b, …)" in why
+    assert "5 v2 API keys (/a, /b, …)" in why
     assert "--source ID" in hint
 
 
@@ -191,7 +193,9 @@ def test_a_folder_that_holds_more_of_this_cluster_is_in_the_loss() -> None:
     verdict = decide(evidence.survey(member, evidence.sound(2), evidence.sound(3)))
     assert verdict.kind == "rebuild"
     assert verdict.sources[0].loss.at_most == 30
-    assert "/var/lib/m1.bak holds more of this history from entry 101 on" in "".join(verdict.sources[0].loss.why)
+    assert "/var/lib/m1.bak has newer entries than the data dirs (from entry 101," in "".join(
+        verdict.sources[0].loss.why
+    )
 
 
 @pytest.mark.parametrize(("number", "last", "lost"), [(1, 97, 3), (1, 94, 0), (4, 97, 0)])
@@ -236,7 +240,7 @@ def test_all_data_was_moved_away() -> None:
     members = [with_around(1, gone=True, folders=(beside,)), evidence.lost(2), evidence.lost(3)]
     verdict = decide(evidence.survey(*members, snapshots=[saved]))
     assert (verdict.rule, verdict.sources[0].id) == ("H", saved.name)
-    assert "m1's in /srv/x. Put it back" in verdict.summary
+    assert all(part in verdict.summary for part in ("m1: /srv/x", "move the data back"))
     members[0] = with_around(1, gone=True, folders=(replace(beside, consistent_index=167),))
     assert decide(evidence.survey(*members, snapshots=[saved])).kind == model.REBUILD
 
@@ -335,7 +339,7 @@ def test_a_run_keeps_the_data_and_a_copy_lies_beside_it(state: str, typed: str) 
     verdict = decide(evidence.survey(*three))
     assert verdict.kind == "undecided"
     assert "the data was set aside by run R-1" in verdict.summary
-    assert f"requorum {typed} R-1 goes on with" in verdict.summary
+    assert f"run `requorum {typed} R-1`" in verdict.summary
     assert ("requorum resume" in verdict.summary) == (typed == "resume")
 
 

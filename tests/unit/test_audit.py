@@ -58,14 +58,16 @@ def test_a_log_that_is_all_in_its_snapshot() -> None:
 def test_entries_that_only_another_log_holds() -> None:
     """Twenty more than the source has, called none."""
     evidence = holed(120)
-    assert "lacks 20 entries that m3" in cross_check_source(evidence, claimed(evidence, "m1: db + own log"))
+    assert "lacks 20 entries that still exist on m3," in cross_check_source(
+        evidence, claimed(evidence, "m1: db + own log")
+    )
 
 
 def test_an_entry_whose_guard_did_not_hold() -> None:
     """It may have been a write; a replay without a doubt says that it was none."""
     evidence = holed(101)
     name = "m1: db + own log"
-    assert "lacks 1 entries that m3" in cross_check_source(evidence, claimed(evidence, name))
+    assert "lacks 1 entries that still exist on m3," in cross_check_source(evidence, claimed(evidence, name))
     tail = ReplayResult(
         from_index=90, to_index=101, to_term=2, revision=100, writes=(IndexRange(first=91, last=100),), doubts=()
     )
@@ -83,7 +85,9 @@ def test_an_entry_whose_guard_did_not_hold() -> None:
         "m2 holds the same entry, of which the replay of m3's log tells"
     )
     other = dataclasses.replace(both, forks=(Fork(index=101, term=2, groups=(("m2",), ("m3",))),))
-    assert "lacks 1 entries that m2 still" in cross_check_source(other, claimed(known, name)), "m2's is another entry"
+    assert "lacks 1 entries that still exist on m2," in cross_check_source(other, claimed(known, name)), (
+        "m2's is another entry"
+    )
     doubtful = dataclasses.replace(merged, tail=dataclasses.replace(tail, doubts=("a range",)))
     assert cross_check_source(dataclasses.replace(evidence, merged=(doubtful,)), claimed(evidence, name))
 
@@ -100,7 +104,7 @@ def test_a_db_that_holds_more() -> None:
     evidence = survey(
         member(1, db(90), log(1, 100, hole=40)), member(2, db(130), log(2, 20, hole=3, commit=20)), lost(3)
     )
-    assert "m2's db holds records up to revision 130" in cross_check_source(
+    assert "m2's db has records up to revision 130" in cross_check_source(
         evidence, claimed(evidence, "m1: db + own log")
     )
 
@@ -108,10 +112,10 @@ def test_a_db_that_holds_more() -> None:
 def test_a_history_that_was_rewritten() -> None:
     """The same indexes and terms with other bytes are not the same entries."""
     evidence = dataclasses.replace(holed(100), forks=(Fork(index=81, term=2, groups=(("m1", "m2"), ("m3",))),))
-    assert "m3 still hold, from entry 81 on" in cross_check_source(evidence, claimed(evidence, "m1: db + own log"))
+    assert "m3, starting at entry 81" in cross_check_source(evidence, claimed(evidence, "m1: db + own log"))
 
 
-@pytest.mark.parametrize(("commit", "lacks"), [(94, ""), (97, "m3 still hold, from entry 95 on")])
+@pytest.mark.parametrize(("commit", "lacks"), [(94, ""), (97, "m3, starting at entry 95")])
 def test_a_deposed_leader(commit: int, lacks: str) -> None:
     """Its entries of a lower term are replaced by right, unless they were known to be committed."""
     later = [(1, 2), (95, 3)]
@@ -149,7 +153,7 @@ def test_a_start_that_would_lose() -> None:
     """Members that lack what a third one, which stays behind, holds in a later term."""
     evidence = survey(sound(1), sound(2), member(3, db(90), log(3, 110, terms=[(1, 2), (101, 3)], hole=4, commit=99)))
     start = StartAsIs(members=("m1", "m2"), first=("m1", "m2"), left_behind=(), revision=100)
-    assert "lacks 10 entries that m3" in cross_check_start(evidence, start)
+    assert "lacks 10 entries that still exist on m3," in cross_check_start(evidence, start)
     whole = survey(sound(1), sound(2), sound(3))
     assert cross_check_start(whole, start) == ""
 
@@ -158,8 +162,8 @@ def test_a_start_that_would_lose() -> None:
     ("ends", "who"),
     [
         ((100, 100, 100), ""),
-        ((100, 100, 103), "m4 still hold"),
-        ((100, 103, 103), "m1 and m3 and m4 still hold"),
+        ((100, 100, 103), "m4,"),
+        ((100, 103, 103), "m1 and m3 and m4,"),
     ],
 )
 def test_a_leader_that_was_removed(ends: tuple[int, int, int], who: str) -> None:
@@ -173,21 +177,23 @@ def test_a_leader_that_was_removed(ends: tuple[int, int, int], who: str) -> None
     ]
     evidence = survey(removed, *rest)
     refusal = cross_check_source(evidence, claimed(evidence, "m2: db + own log"))
-    assert refusal.partition(" entries that ")[2].startswith(who)
+    assert refusal.partition(" still exist on ")[2].startswith(who)
     assert bool(refusal) == bool(who)
     if not who:
         assert decide(evidence).kind == "start as is"
     unread = [dataclasses.replace(member, log=Unknown(unknown="it cannot be read")) for member in rest[1:]]
     evidence = survey(removed, rest[0], *unread)
     refusal = cross_check_source(evidence, claimed(evidence, "m2: db + own log"))
-    assert "lacks 3 entries that m1 still hold" in refusal, "too few are left that say that they lack it"
+    assert "lacks 3 entries that still exist on m1," in refusal, "too few are left that say that they lack it"
     lossy = []
     for one in rest:
         assert isinstance(one.log, LogEvidence)
         lossy.append(dataclasses.replace(one, log=dataclasses.replace(one.log, commit=one.log.last_index + 1)))
     evidence = survey(removed, *lossy)
     refusal = cross_check_source(evidence, claimed(evidence, "m2: db + own log"))
-    assert "lacks 3 entries that m1" in refusal, "logs that end before their own commit have lost more than that"
+    assert "lacks 3 entries that still exist on m1" in refusal, (
+        "logs that end before their own commit have lost more than that"
+    )
 
 
 def lacking(evidence: Survey, cluster: int = CLUSTER) -> int:

@@ -96,7 +96,7 @@ def test_a_member_that_never_started_is_replaced_if_it_has_a_host(third, command
     listed = (*peers(1, 2), replace(peers(3)[0], id=9, name="", learner=learner))
     survey = cluster(serving(1, listed), serving(2, listed), *third)
     (finding,) = [finding for finding in findings(survey) if finding.code == "member-unstarted"]
-    assert finding.text.endswith(f": {command}")
+    assert finding.text.split("`")[1::2] == [command]
 
 
 @pytest.mark.parametrize(

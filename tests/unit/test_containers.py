@@ -124,15 +124,15 @@ def test_a_named_volume_and_the_images_own_command(host: Host) -> None:
 @pytest.mark.parametrize(
     ("more", "why"),
     [
-        ("--userns=keep-id", "users"),
-        ("--uidmap 0:1:1", "--uidmap is not understood"),
-        ("--network=bridge", "network of its own"),
-        ("-v /srv/x:/x:U", "(U)"),
-        ("-v ./x:/x", "not understood"),
-        ("--mount type=tmpfs,dst=/x", "not understood"),
-        ("--user etcd", "known in the image only"),
-        ("-v /srv/wal:/etcd-data/member", "within etcd's data dir"),
-        ("--entrypoint /start.sh", "not etcd itself"),
+        ("--userns=keep-id", "user IDs"),
+        ("--uidmap 0:1:1", "--uidmap` is not supported"),
+        ("--network=bridge", "does not use the host network"),
+        ("-v /srv/x:/x:U", "(option U)"),
+        ("-v ./x:/x", "not supported"),
+        ("--mount type=tmpfs,dst=/x", "not supported"),
+        ("--user etcd", "cannot look up that name's user ID"),
+        ("-v /srv/wal:/etcd-data/member", "inside etcd's data dir"),
+        ("--entrypoint /start.sh", "/start.sh instead of etcd"),
     ],
 )
 def test_options_that_change_what_a_path_or_an_owner_means(host: Host, more: str, why: str) -> None:
@@ -146,12 +146,12 @@ def test_options_that_change_what_a_path_or_an_owner_means(host: Host, more: str
 @pytest.mark.parametrize(
     ("line", "more", "why"),
     [
-        ("{engine} start -a etcd", "", "does not run a container of its own"),
-        ("{engine} --remote run --net=host {image}", "", "of another host"),
-        ("{engine} run --net=host {image} etcd --data-dir /data", "User=etcd\n", "does not run as root"),
-        ("{engine} run --net=host {image} etcd --data-dir /data", "", "in the container alone"),
+        ("{engine} start -a etcd", "", "expected `podman run`"),
+        ("{engine} --remote run --net=host {image}", "", "on another host"),
+        ("{engine} run --net=host {image} etcd --data-dir /data", "User=etcd\n", "as a non-root user"),
+        ("{engine} run --net=host {image} etcd --data-dir /data", "", "not mounted from the host"),
         ("{engine} run --net=host --restart=always {image} etcd", "", "has no name"),
-        ("/usr/bin/rkt run {image}", "", "runs in a container there (rkt)"),
+        ("/usr/bin/rkt run {image}", "", "runs in a rkt container"),
         ("/none/docker run --net=host {image} etcd", "", "not installed"),
     ],
 )
@@ -165,7 +165,7 @@ def test_containers_that_are_not_recovered(host: Host, line: str, more: str, why
 def test_volumes_that_are_no_plain_folders(host: Host) -> None:
     """One that is mounted only while a container runs holds nothing meanwhile."""
     host.told["volume"]["Options"] = {"type": "nfs", "device": ":/srv"}
-    with pytest.raises(RequorumError, match="no plain folder"):
+    with pytest.raises(RequorumError, match="not a plain local directory"):
         host.find(f"{host.engine} run {OPTIONS} -v etcd:/etcd-data {IMAGE} {ETCD}")
 
 
@@ -211,7 +211,7 @@ def test_containers_that_the_engine_may_start_on_the_files(host: Host, told: str
     line = shlex.quote(told.format(data=host.data))
     host.engine.write_text(f"#!/bin/sh\ncase $1 in ps) echo 1 2;; container) echo {line};; *) exit 1;; esac\n")
     if refused:
-        with pytest.raises(RequorumError, match="container by-hand by itself") as err:
+        with pytest.raises(RequorumError, match="may restart container by-hand") as err:
             restarts.refuse_restartable_containers(LocalConnection(), deployment.run, [host.data])
         assert "podman rm --force by-hand" in str(err.value.hint)
     else:
@@ -239,5 +239,5 @@ def test_behind_a_shell(host: Host) -> None:
     line = f"{host.engine} run {OPTIONS} -v {host.data}:/etcd-data {IMAGE} {ETCD}"
     container_deployment = host.find(f"/bin/sh -c 'exec {line}'")
     assert discovery.read_config(LocalConnection(), container_deployment).data_dir == str(host.data)
-    with pytest.raises(RequorumError, match="more than a plain command"):
+    with pytest.raises(RequorumError, match="not a single command"):
         host.find(f"/bin/sh -c 'mkdir -p /x; {line}'")

@@ -100,11 +100,11 @@ class ToyDeployment:
 def test_a_toy_kind_is_planned_and_written_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """With nothing but its value and its words; its acts are what the steps call."""
     words: Any = SimpleNamespace(
-        fence_at=lambda toy: f"{toy.box}'s lid",
+        fence_location=lambda toy: f"{toy.box}'s lid",
         fence=lambda toy, run: (f"shut {toy.box} for {run}",),
-        lift=lambda toy, *_: (f"open {toy.box}",),
+        lift_fence=lambda toy, *_: (f"open {toy.box}",),
         start=lambda toy: (f"wind {toy.box} up",),
-        bring=lambda toy, folder, version: (f"put {version} into {toy.box}",),
+        copy_binaries=lambda toy, folder, version: (f"put {version} into {toy.box}",),
     )
     acts: Any = SimpleNamespace(fenced_by=lambda _host, toy: f"the run that shut {toy.box}")
     monkeypatch.setitem(kinds.KINDS, "toy", kinds.Kind(acts, words))

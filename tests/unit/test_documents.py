@@ -177,9 +177,9 @@ def test_every_schema_is_documented():
 def test_documented_free_space_matches_the_code():
     text = read("docs/reference/limits.md")
     factor, extra = map(int, re.search(r"(\d+) times the db size plus (\d+) MiB", text).groups())
-    assert disk_probe.room_to_build(0) == extra << 20
+    assert disk_probe.space_to_build(0) == extra << 20
     for db_size in (1 << 20, 128 << 20, 8 << 30):
-        assert factor * db_size <= disk_probe.room_to_build(db_size) <= factor * db_size + (extra << 20)
+        assert factor * db_size <= disk_probe.space_to_build(db_size) <= factor * db_size + (extra << 20)
 
 
 def test_changelog_has_the_current_version():

@@ -15,17 +15,17 @@ from .evidence import alive, sound, survey
     ("version", "bad", "newer"),
     [
         ("3.5.1", ("etcd#13766", "etcd#14370", "etcd#14730", "etcd#17780", "etcd#19563"), "3.5.35"),
-        ("3.5.5", ("etcd#14730", "users and roles", "etcd#17780", "etcd#18799", "etcd#19563"), "3.5.35"),
+        ("3.5.5", ("etcd#14730", "with authentication enabled", "etcd#17780", "etcd#18799", "etcd#19563"), "3.5.35"),
         ("3.4.19", ("etcd#14370", "etcd#17780"), "3.4.38"),
-        ("3.4.21", ("users and roles", "etcd#17780"), "3.4.38"),
-        ("3.6.4", ("a snapshot arrives",), "3.6.15"),
+        ("3.4.21", ("with authentication enabled", "etcd#17780"), "3.4.38"),
+        ("3.6.4", ("receives a snapshot",), "3.6.15"),
     ],
 )
 def test_known_faults(version: str, bad: tuple[str, ...], newer: str) -> None:
     """Each by what is wrong with it, and where to go."""
     told = serious_bugs(version)
     assert all(any(what in sentence for sentence in told) for what in bad)
-    assert len(told) == len(bad) + ("a snapshot arrives" not in bad)  # that one goes far up in every line
+    assert len(told) == len(bad) + ("receives a snapshot" not in bad)  # that one goes far up in every line
     assert fixed_in(version) == newer
     assert serious_bugs(newer) == ()
 

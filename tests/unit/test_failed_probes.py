@@ -52,5 +52,5 @@ def test_a_member_that_nobody_could_probe_is_not_lost():
 
 
 def test_lsof(tmp_path):
-    with pytest.raises(RequorumError, match="cannot tell"):
+    with pytest.raises(RequorumError, match="cannot determine"):
         lsof.find_writers([str(tmp_path / "missing")])

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.timeout(60)
 
 PARENT = """
 import fcntl, os, sys, time
-from requorum.etcdfiles import forks
+from requorum.etcdfiles import workers
 held = os.open(sys.argv[1], os.O_RDWR)
 fcntl.flock(held, fcntl.LOCK_EX)
 def task():
@@ -29,7 +29,7 @@ def task():
     while not os.path.exists(sys.argv[3]):
         time.sleep(0.01)
     return bytes(1 << 22)
-with forks.beside([task, task], keep=()):
+with workers.run_forked([task, task], keep=()):
     print("begun", flush=True)
     time.sleep(60)
 """

@@ -31,12 +31,12 @@ def test_an_old_journal_is_continued_with_named_lines(old_run):
 
 
 def test_a_later_journal_is_refused_and_does_not_count_as_finished(old_run):
-    assert takeover.state_on(LocalConnection(), old_run.folder) == journal.FINISHED
+    assert takeover.state_on(LocalConnection(), old_run.directory) == journal.FINISHED
     with old_run.path.open("a") as file:
         file.write('{"schema": "requorum/Journal/v2"}\n')
     with pytest.raises(UsageError, match="Journal/v2"):
         journal.load(old_run.plan.run)
-    assert takeover.state_on(LocalConnection(), old_run.folder) == ""
+    assert takeover.state_on(LocalConnection(), old_run.directory) == ""
 
 
 def test_a_record_opens_with_and_without_its_schema(old_run, tmp_path):

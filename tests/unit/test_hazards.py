@@ -182,7 +182,7 @@ class TestVerdict:
         with pytest.raises(Refused) as err:
             make_plan(those, verdict, run="r1", tools="/opt/etcd")
         assert "m2: /unit:7 has --force-new-cluster=true" in err.value.message
-        assert "take it out there (/unit:7), on host2" in err.value.hint
+        assert "on host2, remove the setting (/unit:7)" in err.value.hint
         living = [dataclasses.replace(member, live=alive(int(member.name[1]))) for member in those.members]
         assert decide(survey(*living)).refusal == ""
 
@@ -222,9 +222,7 @@ class TestVerdict:
         of = [dataclasses.replace(m, db=db(90, version="3.7.0")) for m in (one, sound(2), sound(3))]
         those = survey(*(running(m, "3.7.3") for m in of))
         assert decide(those).refusal == ""
-        assert "info: etcd 3.7.3 passes over settings that it does not know: ETCD_EXPERIMENTAL_INITIAL" in said(
-            those, "m1"
-        )
+        assert "info: etcd 3.7.3 ignores these unknown settings: ETCD_EXPERIMENTAL_INITIAL" in said(those, "m1")
         assert "UNSUPPORTED_ARCH" not in said(those, "m1")
 
     @pytest.mark.parametrize(("quota", "level"), [(1 << 20, "danger"), (4 << 30, "")])
@@ -235,7 +233,7 @@ class TestVerdict:
         found = [(finding.code, finding.level) for finding in decide(survey(one, sound(2), sound(3))).findings]
         assert found == ([("quota-exceeded", level)] if level else [])
         default = having(member(1, big, log(1, 100)), quota=settings.DEFAULT_QUOTA)
-        assert "no quota-backend-bytes is set" in said(survey(default, sound(2), sound(3)), "m1")
+        assert "etcd's default for quota-backend-bytes" in said(survey(default, sound(2), sound(3)), "m1")
 
     @pytest.mark.parametrize(
         ("state", "others", "told"),
@@ -263,7 +261,7 @@ class TestVerdict:
         those = survey(blind, sound(2), sound(3))
         with pytest.raises(Refused) as err:
             make_plan(those, decide(those), run="r1", tools="/opt/etcd")
-        assert "etcd-a.internal does not resolve" in err.value.message
+        assert "host1 cannot resolve etcd-a.internal" in err.value.message
         gone = dataclasses.replace(sound(1), unresolved=("gone.internal",))
         those = survey(gone, sound(2), sound(3))
         assert make_plan(those, decide(those), run="r1", tools="/opt/etcd").kind == "start as is"
@@ -290,7 +288,7 @@ class TestUpgrade:
         those = self.of(*versions)
         plan = make_plan(those, decide(those), run="r1", tools="/opt/etcd")
         assert plan.kind == "start as is"
-        warned = [warning for warning in plan.warnings if "own upgrade" in warning]
+        warned = [warning for warning in plan.warnings if "would upgrade the data" in warning]
         assert len(warned) == sum(version.startswith("3.6") for version in versions)
 
     def test_midway_a_rebuild_is_made_by_the_older_programs(self) -> None:
@@ -308,10 +306,10 @@ class TestUpgrade:
         with pytest.raises(Refused) as err:
             make_plan(those, verdict, run="r1", tools="/opt/etcd")
         assert "m1 3.6.16, m2 3.6.16, m3 3.6.16" in err.value.message
-        assert "put etcd, etcdctl and etcdutl of 3.5 into /opt/bin on host1" in err.value.hint
+        assert "install version 3.5 of etcd, etcdctl and etcdutl in /opt/bin on host1" in err.value.hint
         sound_ones = self.of("3.6.16", "3.6.16", "3.6.16")
         verdict = decide(sound_ones)
-        with pytest.raises(Refused, match="another minor version"):
+        with pytest.raises(Refused, match="different minor version"):
             make_plan(sound_ones, verdict, run="r1", tools="/opt/etcd", source_id=verdict.sources[0].id)
 
     @pytest.mark.parametrize(("data", "version"), [("3.6.0", "3.5.30"), ("3.4.0", "3.6.16"), ("3.5.0", "4.6.0")])
@@ -320,7 +318,7 @@ class TestUpgrade:
         verdict = decide(self.of(version, version, version, data=data))
         assert verdict.kind == model.START_AS_IS
         assert f"etcd {data[:3]}" in verdict.refusal
-        assert f"of {data[:3]} into /opt/bin" in verdict.refusal_hint
+        assert f"version {data[:3]} of etcd, etcdctl and etcdutl in /opt/bin" in verdict.refusal_hint
 
 
 def test_values_that_travel() -> None:

@@ -18,8 +18,8 @@ def _forget():
     [
         (
             EVENTS,
-            "requorum fence --lift starts it",
-            "requorum fence --lift -i 'my hosts.yaml' --cluster events -K starts it",
+            "run `requorum fence --lift` to start it",
+            "run `requorum fence --lift -i 'my hosts.yaml' --cluster events -K` to start it",
         ),
         (EVENTS, "requorum status --cluster main", "requorum status --cluster main -i 'my hosts.yaml' -K"),
         (["-i", "a", "--cluster", "all"], "run: requorum check", "run: requorum check -i a"),
@@ -39,11 +39,11 @@ def test_missing_options_are_added_once(typed, message, expected):
 @pytest.mark.parametrize(
     "message",
     [
-        "requorum resume 20260101-000000-abcd goes on",
-        "requorum survey /srv/copy looks at it",
+        "run `requorum resume 20260101-000000-abcd` to continue",
+        "inspect it with `requorum survey /srv/copy`",
         "requorum survey DATA-DIR…",
         "requorum recover --hosts A,B,C",
-        "requorum does not stop a running cluster",
+        "requorum never stops a running cluster",
     ],
 )
 def test_other_commands_stay_as_they_are(message):
