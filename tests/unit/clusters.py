@@ -48,7 +48,7 @@ def damaged(number, **parts):
 
 
 def unreachable(number):
-    """Return a member whose host does not answer."""
+    """Return a member whose host does not respond."""
     parts = ("config", "deployment", "place", "process", "live", "db", "log", "tail")
     return stopped(number, reachable=False, **dict.fromkeys(parts, Unknown(code="unreachable", unknown="no route")))
 
@@ -88,7 +88,7 @@ def record_of(*members, **fields):
 
 def recorded(record, *members, hosts=()):
     """Return a survey in which every member's host has the shutdown record."""
-    return cluster(*(replace(one, power_off=record) for one in members), hosts=hosts)
+    return cluster(*(replace(disk, power_off=record) for disk in members), hosts=hosts)
 
 
 def steps(plan):

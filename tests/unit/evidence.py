@@ -1,7 +1,4 @@
-"""Evidence by hand: small clusters in which entry N writes revision N.
-
-A member's db stands at one entry, its log goes on to another; holes and bad ends are as a survey would report them.
-"""
+"""Builders of survey evidence for small clusters in which entry N writes revision N."""
 
 from collections.abc import Sequence
 
@@ -29,19 +26,19 @@ from requorum.evidence.model import (
 )
 
 CLUSTER = 0xC0FFEE00C0FFEE00
-GONE = Unknown(code="absent", unknown="there is no such folder")
+GONE = Unknown(code="absent", unknown="the directory does not exist")
 IDLE = ProcessEvidence(pids=(), commands=(), ports=(), locked=False)
 THREE = (1, 2, 3)
 TOOLS = Binaries(etcd="/opt/etcd", etcdctl="/opt/etcdctl", etcdutl="/opt/etcdutl", version="3.5.30")
 
 
 def url(number: int) -> str:
-    """A member's peer URL."""
+    """Return a member's peer URL."""
     return f"http://10.0.0.{number}:2380"
 
 
 def peers(*numbers: int, learners: Sequence[int] = ()) -> tuple[Peer, ...]:
-    """Members as a db records them."""
+    """Return a member list as a db records it."""
     return tuple(
         Peer(id=number, name=f"m{number}", peer_urls=(url(number),), learner=number in learners) for number in numbers
     )
@@ -61,7 +58,7 @@ def db(
     saved: bool = False,
     path: str = "/d/member/snap/db",
 ) -> DbEvidence:
-    """A db that was read in full."""
+    """Return a fully read db with consistent index ``index`` and the member list ``of``."""
     at = applied if applied >= 0 else index
     revision = revision if revision >= 0 else at
     return DbEvidence(
@@ -90,13 +87,13 @@ def db(
 
 
 def fault(kind: str, index: int = 0) -> Fault:
-    """A damaged place."""
+    """Return a checksum error in the file named ``kind``."""
     return Fault(path=f"/d/{kind}", offset=4096, kind="checksum", detail="the checksum is wrong", index=index)
 
 
 def voters(*sets: tuple[int, tuple[int, ...]], learners: tuple[int, ...] = ()) -> tuple[VoterSet, ...]:
-    """Voter sets by the index from which they vote."""
-    return tuple(VoterSet(index=index, voters=those, learners=learners) for index, those in sets)
+    """Return voter sets from (first index, voter IDs) pairs."""
+    return tuple(VoterSet(index=index, voters=ids, learners=learners) for index, ids in sets)
 
 
 def log(
@@ -113,7 +110,13 @@ def log(
     refusals: tuple[str, ...] = (),
     near: int = 1,
 ) -> LogEvidence:
-    """A log from ``first`` to ``last``; ``terms`` are (first index, term), all of it of term 2 by default."""
+    """Return the WAL of member ``number``, with entries ``first`` to ``last``.
+
+    - ``terms``: (first index, term) pairs. By default, every entry is in term 2.
+    - ``hole``: the index of an unreadable entry, or 0.
+    - ``near``: the first entry that may be a write.
+    - ``refusals``: why etcd would reject the WAL, in the old wording that ``legacy.upgrade`` maps to codes.
+    """
     terms = list(terms) or [(first, 2)]
     runs: list[TermRange] = []
     for n, (start, term) in enumerate(terms):
@@ -152,7 +155,7 @@ def log(
 def tail(
     from_db: DbEvidence | Unknown, of: LogEvidence | Unknown, doubts: tuple[str, ...] = ()
 ) -> ReplayResult | Unknown:
-    """What replaying a log onto a db gives: every whole entry up to the first hole is one write."""
+    """Return the result of replaying a WAL onto a db. Each entry before the first gap is one write."""
     if not isinstance(from_db, DbEvidence) or not isinstance(of, LogEvidence):
         return Unknown(unknown="nothing to replay")
     if from_db.faults:
@@ -168,14 +171,14 @@ def tail(
 
 
 def config(number: int, of: Sequence[int] = THREE) -> MemberConfig:
-    """A member's configuration."""
+    """Return a member's configuration."""
     return MemberConfig(
         name=f"m{number}",
         data_dir=f"/var/lib/m{number}",
         wal_dir=f"/var/lib/m{number}/member/wal",
         peer_urls=(url(number),),
         endpoint=f"http://10.0.0.{number}:2379",
-        initial_cluster=",".join(f"m{one}={url(one)}" for one in of),
+        initial_cluster=",".join(f"m{peer}={url(peer)}" for peer in of),
         token="old",
         state="new",
         quota=2 << 30,
@@ -183,7 +186,7 @@ def config(number: int, of: Sequence[int] = THREE) -> MemberConfig:
 
 
 def place(number: int, *, wal_apart: bool = False) -> DiskLayout:
-    """Where a member's files lie."""
+    """Return a member's disk layout."""
     return DiskLayout(
         data_dir=f"/var/lib/m{number}",
         wal_dir=f"/wal/m{number}" if wal_apart else f"/var/lib/m{number}/member/wal",
@@ -198,8 +201,8 @@ def place(number: int, *, wal_apart: bool = False) -> DiskLayout:
 
 def member(
     number: int,
-    its_db: DbEvidence | Unknown,
-    its_log: LogEvidence | Unknown,
+    member_db: DbEvidence | Unknown,
+    member_wal: LogEvidence | Unknown,
     *,
     doubts: tuple[str, ...] = (),
     live: LiveEvidence | None = None,
@@ -207,37 +210,37 @@ def member(
     of: Sequence[int] = THREE,
     wal_apart: bool = False,
 ) -> MemberEvidence:
-    """A member's disk, its tail replayed."""
-    lies = place(number, wal_apart=wal_apart)
+    """Return a member with this db and WAL, and the result of replaying the WAL."""
+    layout = place(number, wal_apart=wal_apart)
     return MemberEvidence(
         name=name or f"m{number}",
         host=f"host{number}",
-        data_dir=lies.data_dir,
-        wal_dir=lies.wal_dir,
+        data_dir=layout.data_dir,
+        wal_dir=layout.wal_dir,
         config=config(number, of),
         deployment=ProcessDeployment(config=f"/etc/m{number}.yaml", log=f"/var/log/m{number}.log"),
-        place=lies,
+        place=layout,
         process=IDLE,
-        live=live or Unknown(code="not-running", unknown="it is not running"),
-        db=its_db,
-        log=its_log,
-        tail=tail(its_db, its_log, doubts),
+        live=live or Unknown(code="not-running", unknown="etcd is not running"),
+        db=member_db,
+        log=member_wal,
+        tail=tail(member_db, member_wal, doubts),
     )
 
 
 def sound(number: int, last: int = 100, *, at: int = 90, of: Sequence[int] = THREE) -> MemberEvidence:
-    """A member that a power cut left: its db at one entry, its log whole up to a later one."""
+    """Return a member after a power failure, with its db at entry ``at`` and an intact WAL up to ``last``."""
     sets = voters((0, tuple(of)))
     return member(number, db(at, of=peers(*of)), log(number, last, sets=sets), of=of)
 
 
 def lost(number: int, of: Sequence[int] = THREE) -> MemberEvidence:
-    """A member whose disk is gone."""
+    """Return a member that has no db and no WAL."""
     return member(number, GONE, GONE, of=of)
 
 
 def alive(number: int, *, leader: int = 1, cluster: int = CLUSTER) -> LiveEvidence:
-    """What a running member answers."""
+    """Return the status of a running member."""
     return LiveEvidence(
         member_id=number,
         cluster_id=cluster,
@@ -251,7 +254,7 @@ def alive(number: int, *, leader: int = 1, cluster: int = CLUSTER) -> LiveEviden
 
 
 def survey(*members: MemberEvidence, snapshots: Sequence[SnapshotEvidence] = (), bump: bool = True) -> Survey:
-    """A survey in full."""
+    """Return a survey of the members as if run with ``--verify``."""
     return Survey(
         cluster="demo",
         at="2026-01-01T00:00:00+00:00",
@@ -264,7 +267,7 @@ def survey(*members: MemberEvidence, snapshots: Sequence[SnapshotEvidence] = (),
 
 
 def snapshot(index: int, of: tuple[Peer, ...] = ()) -> SnapshotEvidence:
-    """A saved snapshot."""
+    """Return a snapshot saved at entry ``index``."""
     return SnapshotEvidence(path="/backup.db", host="", db=db(index, of=of, saved=True, path="/backup.db"))
 
 

@@ -1,7 +1,7 @@
-"""A process of its own that takes a lock: ``python locker.py MEMBER.json RUN take|take-over [hold]``.
+"""Take a lock from a separate process: ``python locker.py MEMBER.json RUN take|take-over [hold]``.
 
-It prints "held", or the error's class and message. With ``hold`` it then waits for lines on its standard input:
-``check`` and ``release`` are done and answered, an end ends it.
+The process prints "held", or the error's class and message. With ``hold``, it then reads the commands ``check`` and
+``release`` from standard input until EOF, and prints each outcome in the same way.
 """
 
 import sys
@@ -18,7 +18,7 @@ HERE = LocalConnection()
 
 
 def said(action: Callable[[], object]) -> str:
-    """What came of an action."""
+    """Run ``action`` and return "held", or the error's class and message."""
     try:
         action()
     except RequorumError as err:

@@ -1,4 +1,4 @@
-"""What a stopped disk proves against those that serve, what the operator is told then, and how a refusal ends."""
+"""Tests for stopped disks that are ahead of the live cluster, membership checks, and the hints in refusals."""
 
 from dataclasses import replace
 
@@ -24,34 +24,34 @@ LISTED = peers(1, 2, 3)
 def serving(
     number: int, *, at: int = 100, revision: int = 0, members: tuple[Peer, ...] = LISTED, cluster: int = 0
 ) -> MemberEvidence:
-    """A member that serves, at an entry that wrote a revision of its own unless it has another one."""
+    """Return a serving member at entry ``at``. Its revision defaults to the same number."""
     answer = alive(number, cluster=cluster) if cluster else alive(number)
     live = replace(answer, raft_index=at, revision=revision or at, members=members)
     return replace(sound(number, at, at=at - 5), live=live)
 
 
-def refused(those: Survey, **more: str) -> RequorumError:
-    """Why there is no plan."""
+def refused(surveyed: Survey, **more: str) -> RequorumError:
+    """Return the error that planning a recovery raises."""
     with pytest.raises(RequorumError) as caught:
-        make_plan(those, decide(those), run="r1", tools="/opt/etcd", **more)  # type: ignore[arg-type]
+        make_plan(surveyed, decide(surveyed), run="r1", tools="/opt/etcd", **more)  # type: ignore[arg-type]
     return caught.value
 
 
-def advised(those: Survey) -> list[tuple[str, str]]:
+def advised(surveyed: Survey) -> list[tuple[str, str]]:
     """Return the code and the subject of each finding about quorum."""
-    return [(finding.code, finding.subject) for finding in advice.quorum_findings(those, decide(those), "")]
+    return [(finding.code, finding.subject) for finding in advice.quorum_findings(surveyed, decide(surveyed), "")]
 
 
-class TestAhead:
-    """A stopped disk is held against those that serve."""
+class TestStoppedDisk:
+    """A stopped member's disk is compared with the live cluster."""
 
-    def test_a_member_that_lags_may_be_replaced(self) -> None:
-        """It knows less to be committed than the living ones: nothing is in the way, nor are uncommitted ends."""
+    def test_lagging_member_can_be_replaced(self) -> None:
+        """Uncommitted entries at the end of its WAL do not prevent this."""
         for third in (member(3, db(80), log(3, 90)), member(3, db(80), log(3, 105, commit=99)), lost(3)):
             assert reason_to_keep_disk(survey(serving(1), serving(2), third), third) == ""
 
     @pytest.mark.parametrize(
-        ("third", "told"),
+        ("third", "expected"),
         [
             (member(3, db(80), log(3, 300, commit=290)), "entry 290 as committed"),
             (member(3, db(250), log(3, 300, commit=100)), "entry 250 as committed"),
@@ -59,23 +59,23 @@ class TestAhead:
         ],
         ids=["commit", "consistent index", "revision"],
     )
-    def test_a_disk_that_proves_more(self, third: MemberEvidence, told: str) -> None:
-        """It is kept: neither a plan nor a replacement is made, and check says what it holds."""
-        those = survey(serving(1), serving(2), third)
-        assert told in reason_to_keep_disk(those, third)
-        verdict = decide(those)
+    def test_disk_ahead_of_the_live_cluster_blocks_recovery_and_replacement(
+        self, third: MemberEvidence, expected: str
+    ) -> None:
+        surveyed = survey(serving(1), serving(2), third)
+        assert expected in reason_to_keep_disk(surveyed, third)
+        verdict = decide(surveyed)
         with refuses("stopped-disk-ahead"):
-            replace_plan(those, verdict, "m3", run="r1", tools="/opt/etcd")
-        why = refused(those)
-        assert told in why.message
-        assert "requorum fence" in why.hint
-        assert why.code == "stopped-disk-ahead"
-        assert advised(those) == [("quorum-in-doubt", "cluster"), ("stopped-disk-ahead", "m3")]
-        assert advice.members_to_replace(those, verdict) == []
+            replace_plan(surveyed, verdict, "m3", run="r1", tools="/opt/etcd")
+        error = refused(surveyed)
+        assert expected in error.message
+        assert "requorum fence" in error.hint
+        assert error.code == "stopped-disk-ahead"
+        assert advised(surveyed) == [("quorum-in-doubt", "cluster"), ("stopped-disk-ahead", "m3")]
+        assert advice.members_to_replace(surveyed, verdict) == []
 
-    def test_a_disk_of_before_a_rebuild(self) -> None:
-        """Its indexes are another cluster's: told by its log, or by the ids in its db where a run has set its log aside. What was
-        rebuilt from it has gone on from its revision; what has not come so far was made of something else."""
+    def test_disk_from_before_a_rebuild_is_compared_by_revision(self) -> None:
+        """Its indexes belong to another cluster, as its WAL or the member IDs in its db show."""
         older, rebuilt = (serving(1, revision=n, members=peers(11, 12, 13), cluster=0xABC) for n in (100, 400))
         for third in (member(3, db(250), log(3, 300, commit=290)), member(3, db(250), GONE)):
             assert reason_to_keep_disk(survey(rebuilt, third), third) == ""
@@ -83,83 +83,78 @@ class TestAhead:
         alone = member(3, db(250), GONE)
         assert "entry 250" in reason_to_keep_disk(survey(serving(1), serving(2), alone), alone)
 
-    def test_what_runs_is_not_held_against_the_others(self) -> None:
-        """A member that runs and does not answer goes on while the others are asked."""
+    def test_unresponsive_running_member_is_not_reported_as_ahead(self) -> None:
+        """It may keep applying entries after the other members were queried."""
         third = member(3, db(105), log(3, 105, commit=100))
         assert not isinstance(third.process, Unknown)
         third = replace(third, process=replace(third.process, pids=(7,)))
         assert reason_to_keep_disk(survey(serving(1), serving(2), third), third) == ""
 
-    def test_a_forced_cluster_of_one(self) -> None:
-        """One member was forced out of three: the others' disks are asked about, not replaced."""
+    def test_disks_outside_a_forced_single_member_cluster_are_kept(self) -> None:
         second = member(2, db(80), log(2, 90))
-        those = survey(serving(1, members=peers(1)), second)
-        assert "--force-new-cluster" in reason_to_keep_disk(those, second)
-        assert advised(those) == [("quorum-in-doubt", "cluster"), ("stopped-disk-ahead", "m2")]
-        assert advice.members_to_replace(those, decide(those)) == []
+        surveyed = survey(serving(1, members=peers(1)), second)
+        assert "--force-new-cluster" in reason_to_keep_disk(surveyed, second)
+        assert advised(surveyed) == [("quorum-in-doubt", "cluster"), ("stopped-disk-ahead", "m2")]
+        assert advice.members_to_replace(surveyed, decide(surveyed)) == []
 
-    def test_a_member_that_was_removed(self) -> None:
-        """The cluster still has the majority that the disk knows: it was removed by the book."""
+    def test_disk_of_a_removed_member_need_not_be_kept(self) -> None:
+        """The live cluster still has a majority of the voters that the disk lists, so the removal was a normal one."""
         third = member(3, db(80), log(3, 90))
         assert (
             reason_to_keep_disk(survey(serving(1, members=peers(1, 2)), serving(2, members=peers(1, 2)), third), third)
             == ""
         )
 
-    def test_another_cluster_of_one(self) -> None:
-        """A restored cluster of one serves beside disks of three: asked about."""
+    def test_different_single_member_cluster_causes_a_warning(self) -> None:
         second = member(2, db(80), log(2, 90))
-        those = survey(serving(1, members=peers(1), cluster=0xABC), second)
-        assert "bootstrapped or restored by mistake" in advice.other_cluster_warning(those, second)
+        surveyed = survey(serving(1, members=peers(1), cluster=0xABC), second)
+        assert "bootstrapped or restored by mistake" in advice.other_cluster_warning(surveyed, second)
         whole = survey(serving(1, cluster=0xABC), serving(2, cluster=0xABC), second)
         assert advice.other_cluster_warning(whole, second) == ""
 
-    def test_another_cluster_that_has_not_come_so_far(self) -> None:
-        """Restored from something older, it serves beside whole disks: none of them is replaced. What was rebuilt from them has
-        gone on."""
+    def test_disk_of_another_cluster_is_kept_if_its_revision_is_higher(self) -> None:
         second = member(2, db(80), log(2, 140, cluster=0xABC))
-        those = survey(serving(1, members=peers(1)), second)
+        surveyed = survey(serving(1, members=peers(1)), second)
         with refuses("stopped-disk-ahead"):
-            replace_plan(those, decide(those), "m2", run="r1", tools="/opt/etcd")
+            replace_plan(surveyed, decide(surveyed), "m2", run="r1", tools="/opt/etcd")
         assert reason_to_keep_disk(survey(serving(1, members=peers(1), at=141), second), second) == ""
 
 
-def test_those_that_serve_differ() -> None:
-    """Nobody is told to replace anything then."""
-    those = survey(serving(1), serving(2), lost(3))
-    verdict = decide(those)
+def test_replacement_advice_changes_if_serving_members_differ() -> None:
+    surveyed = survey(serving(1), serving(2), lost(3))
+    verdict = decide(surveyed)
     assert verdict.kind == model.REPLACE_MEMBERS
-    (usual,), (differing,) = (advice.quorum_findings(those, verdict, fault) for fault in ("", "the members differ"))
+    (usual,), (differing,) = (advice.quorum_findings(surveyed, verdict, fault) for fault in ("", "the members differ"))
     assert usual.code == differing.code == "member-not-serving"
     assert usual.text == f"{verdict.summary}; run `requorum member replace m3`"
     assert verdict.summary not in differing.text
 
 
 class Named:
-    """A member as the comparison knows it."""
+    """A member with only the attributes that ``same_cluster`` reads."""
 
     def __init__(self, number: int) -> None:
         self.name, self.config = f"m{number}", config(number)
 
 
 def status(number: int, *, leader: int = 1, cluster: int = 9) -> dict[str, object]:
-    """etcdctl's answer."""
+    """Return a member's status as etcdctl prints it."""
     return {"header": {"member_id": number, "cluster_id": cluster}, "leader": leader}
 
 
 class TestOneCluster:
-    """As many ids as members, each in everybody's list, one leader."""
+    """Members form one cluster if their IDs are distinct, they list each other, and they agree on a leader."""
 
-    those = tuple(Named(n) for n in (1, 2, 3))
+    members = tuple(Named(n) for n in (1, 2, 3))
 
-    def test_well(self) -> None:
-        """Nothing is said; a learner that may not be asked for its list is no fault."""
-        same_cluster.check_membership(self.those, [status(n) for n in (1, 2, 3)], [LISTED, LISTED, None])
-        assert same_cluster.peer_url_warnings(self.those, [status(n) for n in (1, 2, 3)], [LISTED] * 3) == ()
+    def test_consistent_membership_passes(self) -> None:
+        """A missing member list is accepted, because a learner may refuse to return one."""
+        same_cluster.check_membership(self.members, [status(n) for n in (1, 2, 3)], [LISTED, LISTED, None])
+        assert same_cluster.peer_url_warnings(self.members, [status(n) for n in (1, 2, 3)], [LISTED] * 3) == ()
         assert same_cluster.not_serving_warning([status(n) for n in (1, 2, 3)], [LISTED] * 3) == ()
 
     @pytest.mark.parametrize(
-        ("answers", "lists", "told"),
+        ("statuses", "lists", "expected"),
         [
             ([status(1), status(1), status(1)], [peers(1)] * 3, "the same member ID"),
             ([status(1), status(2), status(3, cluster=8)], [LISTED] * 3, "different clusters"),
@@ -168,35 +163,34 @@ class TestOneCluster:
             ([status(n, leader=7) for n in (1, 2, 3)], [LISTED] * 3, "agree on a leader"),
             ([status(n, leader=0) for n in (1, 2, 3)], [LISTED] * 3, "agree on a leader"),
         ],
-        ids=["one id", "two clusters", "unknown to one", "two leaders", "a leader nobody lists", "no leader"],
+        ids=["one id", "two clusters", "unknown to one", "two leaders", "unlisted leader", "no leader"],
     )
-    def test_not_one(self, answers: list[dict[str, object]], lists: list[tuple[Peer, ...]], told: str) -> None:
-        """Each way of not being one cluster is told."""
-        with pytest.raises(RequorumError, match=told):
-            same_cluster.check_membership(self.those, answers, lists)
+    def test_inconsistent_membership_is_an_error(
+        self, statuses: list[dict[str, object]], lists: list[tuple[Peer, ...]], expected: str
+    ) -> None:
+        with pytest.raises(RequorumError, match=expected):
+            same_cluster.check_membership(self.members, statuses, lists)
 
-    def test_another_address(self) -> None:
-        """The command that tells the cluster is there to be typed; a slash at the end is no other address."""
+    def test_changed_peer_url_suggests_member_update(self) -> None:
+        """A trailing slash is not a change."""
         moved = tuple(replace(peer, peer_urls=(url(7),)) if peer.id == 3 else peer for peer in LISTED)
-        (reason,) = same_cluster.peer_url_warnings(self.those, [status(n) for n in (1, 2, 3)], [moved] * 3)
+        (reason,) = same_cluster.peer_url_warnings(self.members, [status(n) for n in (1, 2, 3)], [moved] * 3)
         assert reason.key == ("peer-url-changed", "m3")
         assert f"etcdctl member update 3 --peer-urls={url(3)}" in reason.text
         same = tuple(replace(peer, peer_urls=(f"{url(peer.id)}/",)) for peer in LISTED)
-        assert same_cluster.peer_url_warnings(self.those, [status(n) for n in (1, 2, 3)], [same] * 3) == ()
+        assert same_cluster.peer_url_warnings(self.members, [status(n) for n in (1, 2, 3)], [same] * 3) == ()
 
 
-class TestHowItEnds:
-    """What is not known is not called nothing, and undecided is no dead end."""
+class TestRefusals:
+    """A refusal distinguishes unread data from missing data, and says what to do next."""
 
-    def test_all_was_read(self) -> None:
-        """Every disk is gone: nothing to rebuild from."""
+    def test_losing_every_disk_raises_no_source(self) -> None:
         assert isinstance(refused(survey(lost(1), lost(2), lost(3))), NoSource)
 
-    def test_a_host_that_is_off(self) -> None:
-        """Its disk was not read: exit 5, and the host is named."""
-        why = refused(survey(lost(1), lost(2)), powered_off=("m3",))  # type: ignore[arg-type]
-        assert isinstance(why, Unreachable)
-        assert "m3" in why.message
+    def test_powered_off_host_raises_unreachable_instead_of_no_source(self) -> None:
+        error = refused(survey(lost(1), lost(2)), powered_off=("m3",))  # type: ignore[arg-type]
+        assert isinstance(error, Unreachable)
+        assert "m3" in error.message
 
     @pytest.mark.parametrize(
         "third",
@@ -204,50 +198,48 @@ class TestHowItEnds:
             member(
                 3,
                 Unknown(code="denied", unknown="/d/member/snap/db: Permission denied"),
-                Unknown(code="absent", unknown="/d/wal: no such folder"),
+                Unknown(code="absent", unknown="/d/wal: no such directory"),
             ),
-            member(3, db(90, faults=1), Unknown(code="absent", unknown="there is no such folder")),
+            member(3, db(90, faults=1), Unknown(code="absent", unknown="no such directory")),
         ],
         ids=["permission", "damage"],
     )
-    def test_what_could_not_be_read(self, third: MemberEvidence) -> None:
-        """It is named, and so is what to do: exit 4."""
-        why = refused(survey(lost(1), lost(2), third))
-        assert (why.exit_code, why.code) == (4, "undecided" if isinstance(third.db, Unknown) else "disks-not-read")
-        assert "m3's db" in why.message
-        assert "--snapshot" in why.hint
+    def test_unreadable_db_is_named_and_exits_with_4(self, third: MemberEvidence) -> None:
+        error = refused(survey(lost(1), lost(2), third))
+        assert (error.exit_code, error.code) == (4, "undecided" if isinstance(third.db, Unknown) else "disks-not-read")
+        assert "m3's db" in error.message
+        assert "--snapshot" in error.hint
 
-    def test_undecided(self) -> None:
-        """The hint names what can be chosen, never to leave a disk out; what is chosen is planned, with a warning."""
-        those = survey(sound(1), member(2, db(90), log(2, 100, cluster=0xBAD)))
-        verdict: Verdict = decide(those)
+    def test_undecided_verdict_offers_sources_and_accepts_a_choice(self) -> None:
+        """The hint never suggests excluding a disk, and the plan for the chosen source has a warning."""
+        surveyed = survey(sound(1), member(2, db(90), log(2, 100, cluster=0xBAD)))
+        verdict: Verdict = decide(surveyed)
         assert verdict.kind == model.UNDECIDED
-        why = refused(those)
+        error = refused(surveyed)
         chosen = verdict.sources[0].id
-        assert f"`--source ID` (available: {chosen}" in why.hint
-        assert "--snapshot FILE" in why.hint
-        assert not any(word in why.hint for word in ("leave", "exclude", "omit", "--without"))
+        assert f"`--source ID` (available: {chosen}" in error.hint
+        assert "--snapshot FILE" in error.hint
+        assert not any(word in error.hint for word in ("leave", "exclude", "omit", "--without"))
         plan = make_plan(
-            those, verdict, run="r1", tools="/opt/etcd", powered_off=tuple(verdict.unsurveyed), source_id=chosen
+            surveyed, verdict, run="r1", tools="/opt/etcd", powered_off=tuple(verdict.unsurveyed), source_id=chosen
         )
         assert (plan.kind, plan.named) == ("rebuild", True)
         assert plan.warning_reasons[0].key == ("source-chosen-undecided", chosen)
 
-    def test_whatever_lives(self) -> None:
-        """One member of three answers with a leader that no majority explains: it is not stopped."""
-        those = survey(serving(1), sound(2), sound(3))
-        assert gates.members_with_leader(those) == ("m1",)
-        why = refused(those)
-        assert why.code == "cluster-live"
-        assert "requorum fence" in why.hint
+    def test_any_member_with_a_leader_blocks_recovery(self) -> None:
+        surveyed = survey(serving(1), sound(2), sound(3))
+        assert gates.members_with_leader(surveyed) == ("m1",)
+        error = refused(surveyed)
+        assert error.code == "cluster-live"
+        assert "requorum fence" in error.hint
         follower = replace(alive(1), leader=0)
         assert isinstance(follower, LiveEvidence)
         assert gates.members_with_leader(survey(replace(sound(1), live=follower))) == ()
 
 
 @pytest.mark.parametrize(("cause", "code"), [("denied", "quorum-unknown"), ("absent", "quorum-lost")])
-def test_quorum_of_members_that_this_user_may_not_read(cause, code) -> None:
-    """They may serve all the same."""
+def test_quorum_is_unknown_if_permission_is_denied(cause, code) -> None:
+    """The members may be serving even though this user cannot read their files."""
     unknown = Unknown(code=cause, unknown="not read")
-    those = survey(*(replace(lost(number), db=unknown, log=unknown) for number in (1, 2, 3)))
-    assert advised(those)[0] == (code, "cluster")
+    surveyed = survey(*(replace(lost(number), db=unknown, log=unknown) for number in (1, 2, 3)))
+    assert advised(surveyed)[0] == (code, "cluster")

@@ -1,4 +1,4 @@
-"""What the operator is told before a recovery, a shutdown or a defragmentation."""
+"""The notices shown before a recovery, a shutdown or a defragmentation."""
 
 from dataclasses import replace
 
@@ -19,14 +19,14 @@ def announced(*members, hosts=()):
     return outage.announcement(make_plan(survey, decide(survey), run="r1", tools="/opt")).splitlines()
 
 
-def test_what_is_down_already_is_not_announced_as_being_stopped():
+def test_stopped_services_are_announced_as_already_down():
     idle = [host("host1", services=(replace(KUBELET, active="inactive"),))]
     lines = announced(stopped(1), stopped(2), stopped(3), hosts=idle)
     assert "Nothing needs to be stopped" in lines[0]
     assert lines[1:3] == ["  on host1: kubelet, etcd", "  on host2, host3: etcd"]
 
 
-def test_what_runs_is_announced_first():
+def test_running_services_are_announced_first():
     lines = announced(stopped(1), stopped(2), stopped(3, process=RUNNING), hosts=[host("host1", services=(KUBELET,))])
     assert lines[1:3] == ["  on host1: kubelet", "  on host3: etcd"]
     assert lines[4] == "  on host1, host2: etcd"

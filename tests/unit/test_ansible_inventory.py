@@ -1,4 +1,4 @@
-"""Ansible inventories without Ansible: what counts, what is passed over with a note, and what is refused by its line."""
+"""Tests for reading Ansible inventories without Ansible: precedence, notes and errors."""
 
 import contextlib
 import os
@@ -27,8 +27,8 @@ many = settings(deadline=None, max_examples=300, suppress_health_check=[HealthCh
 
 
 @pytest.fixture(autouse=True)
-def elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A folder without settings and variables to read inventories from: Ansible reads those of the current one, too."""
+def workdir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Isolate the test from Ansible settings in the environment, the home directory and the current directory."""
     for name in [name for name in os.environ if name.startswith("ANSIBLE_")]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(tmp_path))
@@ -38,12 +38,12 @@ def elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def read(path: Path) -> AnsibleInventory:
-    """An inventory, read without Ansible."""
+    """Load an inventory without Ansible."""
     return ansible.load(path, use_ansible=False)
 
 
 def written(folder: Path, **files: str) -> Path:
-    """A folder with some files: ``hosts_ini`` is ``hosts.ini``, ``group_vars__all_yml`` is ``group_vars/all.yml``."""
+    """Write files into a directory and return it. ``group_vars__all_yml`` stands for ``group_vars/all.yml``."""
     for name, text in files.items():
         path = folder / name.replace("__", "/").replace("_ini", ".ini").replace("_yml", ".yml")
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -52,17 +52,16 @@ def written(folder: Path, **files: str) -> Path:
 
 
 def host(inventory: AnsibleInventory, name: str) -> AnsibleHost:
-    """The host of a name."""
     return next(host for host in inventory.hosts if host.name == name)
 
 
 def member(inventory: Path, name: str) -> KubesprayHost:
-    """What Kubespray's inventory says of a host."""
+    """Return a host's Kubespray settings."""
     return next(host for host in kubespray_hosts(read(inventory)) if host.name == name)
 
 
 def refused(path: Path) -> UsageError:
-    """Why an inventory cannot be read."""
+    """Return the error that loading an inventory raises."""
     with pytest.raises(UsageError) as caught:
         read(path)
     return caught.value
@@ -85,8 +84,7 @@ def refused(path: Path) -> UsageError:
         ("node[3:1]", [], 0),
     ],
 )
-def test_patterns(pattern: str, names: list[str], port: int) -> None:
-    """A pattern names these hosts and this port."""
+def test_host_pattern_expands_to_names_and_a_port(pattern: str, names: list[str], port: int) -> None:
     assert ansible_patterns.expand(pattern) == (names, port)
 
 
@@ -94,16 +92,14 @@ def test_patterns(pattern: str, names: list[str], port: int) -> None:
     "pattern",
     ["n[1:]", "n[1:2:0]", "n[01:100]", "n[b:a]", "n[1-3]", "n[1:2", "[::1]", "n[0:99999999]", "n[0:999][0:999]"],
 )
-def test_patterns_that_name_nothing(pattern: str) -> None:
-    """A range without an end, one of no step, one of unequal lengths, one that would fill the memory: refused."""
+def test_invalid_or_huge_host_range_is_rejected(pattern: str) -> None:
     with pytest.raises(Malformed):
         ansible_patterns.expand(pattern)
 
 
-def test_values_on_a_hosts_line_are_python_where_they_can_be(elsewhere: Path) -> None:
-    """Numbers, booleans and lists are what they look like; everything else is a string, quotes taken off."""
+def test_inline_host_variables_are_python_literals_or_strings(workdir: Path) -> None:
     text = "n1 port=22 flag=True word=true mode=0640 list=\"['a', 1]\" said='x y' tpl='{{ ip }}'  # a comment\n"
-    values = host(read(written(elsewhere, hosts_ini=text) / "hosts.ini"), "n1").variables
+    values = host(read(written(workdir, hosts_ini=text) / "hosts.ini"), "n1").variables
     assert values == {
         "port": 22,
         "flag": True,
@@ -115,19 +111,19 @@ def test_values_on_a_hosts_line_are_python_where_they_can_be(elsewhere: Path) ->
     }
 
 
-def test_the_nearest_group_wins_then_the_files_then_the_host(elsewhere: Path) -> None:
-    """Children are stronger than parents, group_vars than the inventory's own, a host's own than any group's."""
+def test_variable_precedence(workdir: Path) -> None:
+    """Child groups override parents, variable files override inline values, and hosts override groups."""
     text = "[etcd]\nn1 d=line e=line\n[top:children]\netcd\n"
     for group in ("all", "top", "etcd"):
         text += f"[{group}:vars]\n" + "".join(f"{letter}={group}\n" for letter in "abcde")
-    folder = written(
-        elsewhere / "inv",
+    directory = written(
+        workdir / "inv",
         hosts_ini=text,
         group_vars__all_yml="b: file of all\n",
         group_vars__top_yml="c: file of top\nd: file of top\n",
         host_vars__n1_yml="e: file of n1\n",
     )
-    assert host(read(folder / "hosts.ini"), "n1").variables == {
+    assert host(read(directory / "hosts.ini"), "n1").variables == {
         "a": "etcd",
         "b": "file of all",
         "c": "file of top",
@@ -136,63 +132,59 @@ def test_the_nearest_group_wins_then_the_files_then_the_host(elsewhere: Path) ->
     }
 
 
-def test_a_groups_priority_goes_before_its_name(elsewhere: Path) -> None:
-    """Of two groups equally deep the later name wins, unless a priority says otherwise."""
+def test_group_priority_overrides_alphabetical_order(workdir: Path) -> None:
     text = "[a]\nn1\n[b]\nn1\n[a:vars]\nv=a\n[b:vars]\nv=b\n"
-    assert host(read(written(elsewhere, hosts_ini=text) / "hosts.ini"), "n1").variables["v"] == "b"
+    assert host(read(written(workdir, hosts_ini=text) / "hosts.ini"), "n1").variables["v"] == "b"
     text += "[a:vars]\nansible_group_priority=2\n"
-    assert host(read(written(elsewhere, hosts_ini=text) / "hosts.ini"), "n1").variables == {"v": "a"}
+    assert host(read(written(workdir, hosts_ini=text) / "hosts.ini"), "n1").variables == {"v": "a"}
 
 
-def test_groups_are_inherited_and_all_goes_without_saying() -> None:
-    """A host is in its groups and in those above them; one in no group is in ``ungrouped``."""
+def test_host_groups_include_ancestors_except_all() -> None:
     inventory = read(DATA / "stacked")
     assert host(inventory, "cp1").groups == ("etcd", "k8s_cluster", "kube_control_plane")
     assert host(read(DATA / "odd" / "words.ini"), "bare").groups == ("with-dashes.and.dots",)
     assert host(read(DATA / "odd" / "words.ini"), "plain-v6").groups == ("ungrouped",)
 
 
-def test_a_folder_is_read_as_ansible_reads_it() -> None:
-    """All its files in the order of their names, and the folders in it; backups and texts are no inventories."""
+def test_directory_is_read_recursively_in_name_order() -> None:
+    """As in Ansible, backups and documentation files are skipped."""
     inventory = read(DATA / "folder")
     assert [host.name for host in inventory.hosts] == ["m1", "m2", "p1", "w1"]
     assert host(inventory, "m2").variables["zone"] == "c"
 
 
-def test_kubesprays_settings_leave_ini_files_out_of_folders(elsewhere: Path) -> None:
-    """Run where Kubespray's ansible.cfg lies, a folder is read without the files that this tells to ignore."""
-    folder = written(elsewhere / "inv", hosts_ini="[etcd]\nn1\n", more_yml="etcd: {hosts: {n2: }}\n")
-    assert [host.name for host in read(folder).hosts] == ["n1", "n2"]
+def test_extensions_ignored_in_ansible_cfg_are_skipped(workdir: Path) -> None:
+    """Kubespray's ansible.cfg ignores .ini files in inventory directories."""
+    directory = written(workdir / "inv", hosts_ini="[etcd]\nn1\n", more_yml="etcd: {hosts: {n2: }}\n")
+    assert [host.name for host in read(directory).hosts] == ["n1", "n2"]
     Path("ansible.cfg").write_text("[defaults]\ninventory_ignore_extensions = ~, .orig, .ini, .cfg\n")
-    assert [host.name for host in read(folder).hosts] == ["n2"]
+    assert [host.name for host in read(directory).hosts] == ["n2"]
 
 
-def test_variables_of_the_current_folder_count_and_are_noted(elsewhere: Path) -> None:
-    """group_vars beside the playbooks are stronger than those beside the inventory."""
-    folder = written(elsewhere / "inv", hosts_ini="[etcd]\nn1\n", group_vars__etcd_yml="v: inventory\n")
+def test_group_vars_in_the_current_directory_win_with_a_note(workdir: Path) -> None:
+    directory = written(workdir / "inv", hosts_ini="[etcd]\nn1\n", group_vars__etcd_yml="v: inventory\n")
     written(Path.cwd(), group_vars__etcd_yml="v: playbooks\n")
-    inventory = read(folder / "hosts.ini")
+    inventory = read(directory / "hosts.ini")
     assert host(inventory, "n1").variables == {"v": "playbooks"}
     assert any("current directory" in note for note in inventory.notes)
 
 
-def test_what_is_encrypted_is_unknown_and_noted(elsewhere: Path) -> None:
-    """A vaulted value is kept as unknown, a vaulted file passed over; the ciphertext is nowhere."""
+def test_vaulted_values_and_files_are_skipped_with_a_note(workdir: Path) -> None:
     inventory = read(DATA / "vaulted" / "hosts.yml")
     assert host(inventory, "v2").variables["ansible_host"] == Vaulted()
     assert "ansible_host is encrypted" in inventory.notes
-    folder = written(elsewhere / "inv", hosts_ini="n1\n", group_vars__all_yml="$ANSIBLE_VAULT;1.1;AES256\n6162\n")
-    (note,) = read(folder / "hosts.ini").notes
+    directory = written(workdir / "inv", hosts_ini="n1\n", group_vars__all_yml="$ANSIBLE_VAULT;1.1;AES256\n6162\n")
+    (note,) = read(directory / "hosts.ini").notes
     assert "all.yml is encrypted" in note
 
 
-def test_no_repr_shows_what_may_be_a_password() -> None:
-    """Variables are left out of a host's repr."""
+def test_repr_omits_variables() -> None:
+    """They may contain passwords."""
     assert "secret" not in repr(read(DATA / "vaulted" / "hosts.yml"))
 
 
 @pytest.mark.parametrize(
-    ("name", "text", "where"),
+    ("name", "text", "expected"),
     [
         ("hosts.ini", "[etcd]\nn1\nn2 stray\n", "line 3: expected variable=value"),
         ("hosts.ini", "[etcd]\nn1 a='x\n", "line 2: "),
@@ -214,48 +206,44 @@ def test_no_repr_shows_what_may_be_a_password() -> None:
         ("hosts.yml", "etcd: !odd {}\n", "unsupported YAML tag '!odd'"),
     ],
 )
-def test_what_cannot_be_read_is_named_by_its_line(elsewhere: Path, name: str, text: str, where: str) -> None:
-    """A fault is refused with the file, the line and a hint."""
-    (elsewhere / name).write_text(text)
-    error = refused(elsewhere / name)
-    assert error.message.startswith(str(elsewhere / name))
-    assert where in error.message
+def test_parse_error_has_the_file_the_line_and_a_hint(workdir: Path, name: str, text: str, expected: str) -> None:
+    (workdir / name).write_text(text)
+    error = refused(workdir / name)
+    assert error.message.startswith(str(workdir / name))
+    assert expected in error.message
     assert error.hint
 
 
-def test_a_script_is_not_run(elsewhere: Path) -> None:
-    """A script that would print an inventory is refused, with what to type instead."""
-    script = elsewhere / "hosts"
-    script.write_text(f"#!/bin/sh\ntouch {elsewhere}/ran\n")
+def test_dynamic_inventory_script_is_refused_without_running(workdir: Path) -> None:
+    script = workdir / "hosts"
+    script.write_text(f"#!/bin/sh\ntouch {workdir}/ran\n")
     script.chmod(0o755)
     assert "ansible-inventory -i" in refused(script).hint
-    assert not (elsewhere / "ran").exists()
+    assert not (workdir / "ran").exists()
 
 
-def test_a_malformed_file_in_a_directory(elsewhere: Path) -> None:
-    """As in Ansible, the hosts above the error count, and a note names the line."""
-    folder = written(elsewhere / "inv", a_ini="n1\n", b_ini="n2\nn3 stray\n")
-    inventory = read(folder)
+def test_malformed_file_in_a_directory_is_read_up_to_the_error(workdir: Path) -> None:
+    """This matches Ansible."""
+    directory = written(workdir / "inv", a_ini="n1\n", b_ini="n2\nn3 stray\n")
+    inventory = read(directory)
     assert [host.name for host in inventory.hosts] == ["n1", "n2"]
     assert any("b.ini, line 2" in note for note in inventory.notes)
 
 
-def test_no_such_inventory(elsewhere: Path) -> None:
-    """A path with nothing at it, a folder with nothing in it, a pipe nobody writes to."""
-    assert "no such inventory" in refused(elsewhere / "none").message
+def test_missing_path_empty_directory_and_fifo_are_rejected(workdir: Path) -> None:
+    assert "no such inventory" in refused(workdir / "none").message
     assert "no readable inventory" in refused(Path.cwd()).message
-    os.mkfifo(elsewhere / "pipe")
-    assert "not a regular file" in refused(elsewhere / "pipe").message
+    os.mkfifo(workdir / "pipe")
+    assert "not a regular file" in refused(workdir / "pipe").message
 
 
-def test_without_ansible_the_own_reader_reads(elsewhere: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ansible is taken where it is; where it is not, or fails, the own reader is, and says why."""
-    path = written(elsewhere, hosts_ini="n1\n") / "hosts.ini"
-    monkeypatch.setenv("PATH", str(elsewhere / "bin"))
+def test_built_in_reader_is_used_if_ansible_is_missing_or_fails(workdir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path = written(workdir, hosts_ini="n1\n") / "hosts.ini"
+    monkeypatch.setenv("PATH", str(workdir / "bin"))
     assert ansible.load(path).read_with == "own reader"
     with pytest.raises(UsageError, match="not on the PATH"):
         ansible.load(path, use_ansible=True)
-    program = written(elsewhere, **{"bin__ansible-inventory": "#!/bin/sh\necho no vault secrets >&2; exit 4\n"}) / "bin"
+    program = written(workdir, **{"bin__ansible-inventory": "#!/bin/sh\necho no vault secrets >&2; exit 4\n"}) / "bin"
     (program / "ansible-inventory").chmod(0o755)
     inventory = ansible.load(path)
     assert inventory.read_with == "own reader"
@@ -265,15 +253,15 @@ def test_without_ansible_the_own_reader_reads(elsewhere: Path, monkeypatch: pyte
 
 
 @pytest.mark.parametrize(
-    "said", ["", "{}", "[]", "no json", '{"_meta": {"hostvars": 1}}', '{"_meta": {"hostvars": {}}, "a": 1}']
+    "output", ["", "{}", "[]", "no json", '{"_meta": {"hostvars": 1}}', '{"_meta": {"hostvars": {}}, "a": 1}']
 )
-def test_what_ansible_says_may_be_anything(elsewhere: Path, monkeypatch: pytest.MonkeyPatch, said: str) -> None:
-    """An output that is no inventory is refused, not taken for an empty one."""
+def test_invalid_ansible_output_is_rejected(workdir: Path, monkeypatch: pytest.MonkeyPatch, output: str) -> None:
+    """It must not be mistaken for an empty inventory."""
     path = (
-        written(elsewhere, hosts_ini="n1\n", **{"bin__ansible-inventory": f"#!/bin/sh\necho '{said}'\n"}) / "hosts.ini"
+        written(workdir, hosts_ini="n1\n", **{"bin__ansible-inventory": f"#!/bin/sh\necho '{output}'\n"}) / "hosts.ini"
     )
-    (elsewhere / "bin" / "ansible-inventory").chmod(0o755)
-    monkeypatch.setenv("PATH", str(elsewhere / "bin"))
+    (workdir / "bin" / "ansible-inventory").chmod(0o755)
+    monkeypatch.setenv("PATH", str(workdir / "bin"))
     with pytest.raises(UsageError, match="cannot parse the output"):
         ansible.load(path, use_ansible=True)
 
@@ -303,56 +291,51 @@ def test_what_ansible_says_may_be_anything(elsewhere: Path, monkeypatch: pytest.
         (Vaulted(), None),
     ],
 )
-def test_templates_that_only_refer_are_resolved(value: object, text: str | None) -> None:
-    """References and defaults are followed; all else is for Ansible, and a loop ends."""
+def test_templates_resolve_only_references_and_defaults(value: object, text: str | None) -> None:
     variables = {"ansible_host": "{{ ip }}", "ip": "192.0.2.1", "access_ip": "{{ ip }}", "empty": "", "a": "b"}
     variables["loop"] = "{{ loop }}"
     assert resolve(value, AnsibleHost(name="n1.example.org", groups=(), variables=variables)) == text
 
 
-def test_stacked_members_as_kubespray_has_them() -> None:
-    """Roles, address, name, the way in, and the facts of the deployment."""
-    found = member(DATA / "stacked", "cp2")
-    assert found.roles == ("etcd", "control-plane")
-    assert (found.address, found.port, found.user) == ("192.0.2.12", 2222, "deploy")
-    assert (found.etcd_member_name, found.etcd_deployment_type, found.bin_dir) == ("etcd2", "host", "/usr/local/bin")
-    assert found.become
-    assert not found.etcd_events_cluster_enabled
-    assert found.etcd_data_dir == "/data/etcd"
-    assert found.ssh_arguments[2:] == ("-o", "UserKnownHostsFile=/etc/ssh/our hosts")
+def test_stacked_kubespray_inventory_gives_roles_and_settings() -> None:
+    node = member(DATA / "stacked", "cp2")
+    assert node.roles == ("etcd", "control-plane")
+    assert (node.address, node.port, node.user) == ("192.0.2.12", 2222, "deploy")
+    assert (node.etcd_member_name, node.etcd_deployment_type, node.bin_dir) == ("etcd2", "host", "/usr/local/bin")
+    assert node.become
+    assert not node.etcd_events_cluster_enabled
+    assert node.etcd_data_dir == "/data/etcd"
+    assert node.ssh_arguments[2:] == ("-o", "UserKnownHostsFile=/etc/ssh/our hosts")
     assert member(DATA / "stacked", "cp1").etcd_data_dir == "/var/lib/etcd"
     assert [host.name for host in kubespray_hosts(read(DATA / "stacked"))] == ["cp1", "cp2", "cp3"]
 
 
-def test_a_member_name_that_only_ansible_knows_is_noted() -> None:
-    """A template that is more than a reference leaves the value empty, and says so."""
-    found = member(DATA / "builder", "node3")
-    assert found.etcd_member_name == ""
-    assert "etcd_member_name is ignored because only Ansible can evaluate it" in found.notes
-    assert found.private_key_file == "/home/deploy/keys/node3.pem"
-    assert found.roles == ("etcd",)
+def test_unresolvable_member_name_is_ignored_with_a_note() -> None:
+    node = member(DATA / "builder", "node3")
+    assert node.etcd_member_name == ""
+    assert "etcd_member_name is ignored because only Ansible can evaluate it" in node.notes
+    assert node.private_key_file == "/home/deploy/keys/node3.pem"
+    assert node.roles == ("etcd",)
 
 
-def test_old_names_of_groups_and_variables_count() -> None:
-    """kube-master is the control plane, ansible_ssh_host the address; the way leads through the bastion; no password is kept."""
-    found = member(DATA / "old" / "hosts.ini", "etcd-c.example.org")
-    assert (found.address, found.port, found.etcd_deployment_type) == ("192.0.2.43", 2203, "kubeadm")
-    assert "ansible_ssh_pass is set, but requorum does not use it" in found.notes
-    assert found.bastion is not None
-    assert found.bastion.address == "198.51.100.7"
-    assert "not a secret" not in repr(found)
+def test_legacy_group_and_variable_names_are_supported() -> None:
+    """The inventory uses kube-master and ansible_ssh_host. Its bastion is kept, and its password is not."""
+    node = member(DATA / "old" / "hosts.ini", "etcd-c.example.org")
+    assert (node.address, node.port, node.etcd_deployment_type) == ("192.0.2.43", 2203, "kubeadm")
+    assert "ansible_ssh_pass is set, but requorum does not use it" in node.notes
+    assert node.bastion is not None
+    assert node.bastion.address == "198.51.100.7"
+    assert "not a secret" not in repr(node)
     assert member(DATA / "old" / "hosts.ini", "master-03.example.org").roles == ("control-plane",)
 
 
-def test_an_encrypted_address_is_not_guessed_at() -> None:
-    """What is left is the host's name, and a note."""
-    found = member(DATA / "vaulted" / "hosts.yml", "v2")
-    assert found.address == "v2"
-    assert "ansible_host is encrypted with ansible-vault" in found.notes
+def test_encrypted_address_falls_back_to_the_host_name() -> None:
+    node = member(DATA / "vaulted" / "hosts.yml", "v2")
+    assert node.address == "v2"
+    assert "ansible_host is encrypted with ansible-vault" in node.notes
 
 
-def test_a_host_that_is_this_machine() -> None:
-    """ansible_connection=local is kept."""
+def test_local_connection_setting_is_kept() -> None:
     assert member(DATA / "local" / "hosts.ini", "node1").connection == "local"
 
 
@@ -381,11 +364,10 @@ trees = st.recursive(
 @example("a: !!binary x")
 @example("a: {<<: x}")
 def test_any_text_is_read_or_refused(text: str) -> None:
-    """Whatever a file holds, both readers answer or raise their own error."""
-    for reads in (ansible_ini.read, lambda raw, groups: ansible_yaml.read(raw, groups, [])):
+    for reader in (ansible_ini.read, lambda raw, groups: ansible_yaml.read(raw, groups, [])):
         groups = Groups()
         try:
-            reads(text.encode(errors="surrogatepass"), groups)
+            reader(text.encode(errors="surrogatepass"), groups)
             groups.finalize()
         except Malformed:
             pass
@@ -394,7 +376,6 @@ def test_any_text_is_read_or_refused(text: str) -> None:
 @many
 @given(st.binary(max_size=200))
 def test_any_bytes_are_parsed_or_refused(raw: bytes) -> None:
-    """Bytes that are no text are refused, too."""
     with contextlib.suppress(Malformed):
         ansible_document.parse(raw)
 
@@ -402,7 +383,6 @@ def test_any_bytes_are_parsed_or_refused(raw: bytes) -> None:
 @many
 @given(trees)
 def test_any_tree_is_an_inventory_or_refused(tree: object) -> None:
-    """Whatever the keys and values of a YAML inventory are, its hosts come out or it is refused."""
     groups = Groups()
     try:
         ansible_yaml.read(dumped(tree).encode(errors="replace"), groups, [])
@@ -410,12 +390,12 @@ def test_any_tree_is_an_inventory_or_refused(tree: object) -> None:
     except Malformed:
         return
     for name in groups.hosts:
-        found = AnsibleHost(name=name, groups=tuple(groups.groups_of(name)), variables=groups.hosts[name])
-        kubespray_hosts(AnsibleInventory(hosts=(found,), path=Path(), read_with="own reader", notes=()))
+        node = AnsibleHost(name=name, groups=tuple(groups.groups_of(name)), variables=groups.hosts[name])
+        kubespray_hosts(AnsibleInventory(hosts=(node,), path=Path(), read_with="own reader", notes=()))
 
 
 def dumped(tree: object) -> str:
-    """A tree in YAML's flow form, keys of any type."""
+    """Return a tree as flow-style YAML, with keys of any type."""
     if isinstance(tree, dict):
         return "{" + ", ".join(f"? {dumped(key)} : {dumped(value)}" for key, value in tree.items()) + "}"
     if isinstance(tree, list):

@@ -1,4 +1,4 @@
-"""The second computation of the loss: it finds what a wrong first one would hide, and nothing where there is nothing."""
+"""The cross-check detects an understated loss and accepts a correct one."""
 
 import dataclasses
 
@@ -26,13 +26,13 @@ NO_LOSS = Loss(at_most=0, exact=True, why=(), unproven="")
 
 
 def claimed(evidence: Survey, name: str, loss: Loss = NO_LOSS) -> Source:
-    """A source of a survey, as a ranking would have it that called it lossless."""
+    """Return the named recovery source with its loss overridden, by default with no loss."""
     source = next(source for source in decide(evidence).sources if source.id == name)
     return dataclasses.replace(source, loss=loss)
 
 
 def holed(number: int) -> Survey:
-    """A cluster that needs a rebuild; one member's log goes further than the others'."""
+    """Return a survey in which every WAL is damaged. m3's WAL ends at ``last``, and the others at entry 100."""
     return survey(
         member(1, db(90), log(1, 100, hole=40)),
         member(2, db(90), log(2, 100, hole=50)),
@@ -40,31 +40,28 @@ def holed(number: int) -> Survey:
     )
 
 
-def test_what_is_right_is_not_doubted() -> None:
-    """The best source of every kind of evidence that needs a rebuild."""
+def test_correct_loss_is_accepted() -> None:
     for evidence in (holed(100), holed(120), survey(sound(1), lost(2), lost(3))):
         best = decide(evidence).sources[0]
         assert cross_check_source(evidence, best) == ""
 
 
-def test_a_log_that_is_all_in_its_snapshot() -> None:
-    """A member was sent everything by its leader: its log has no entry, and the highest of all ends there."""
+def test_wal_with_only_a_snapshot_is_accepted() -> None:
+    """m1 received all of its data as a snapshot from the leader, so its WAL has no entries."""
     sent = dataclasses.replace(log(1, 100), runs=(), possible_writes=(), classified_above=100, voter_sets=())
     evidence = survey(member(1, db(100), sent), member(2, db(100), log(2, 100)), member(3, db(100), log(3, 100)))
     start = StartAsIs(members=("m1", "m2", "m3"), first=("m1", "m2"), left_behind=(), revision=100)
     assert cross_check_start(evidence, start) == ""
 
 
-def test_entries_that_only_another_log_holds() -> None:
-    """Twenty more than the source has, called none."""
+def test_entries_only_in_another_wal_are_detected() -> None:
     evidence = holed(120)
     assert "lacks 20 entries that still exist on m3," in cross_check_source(
         evidence, claimed(evidence, "m1: db + own log")
     )
 
 
-def test_an_entry_whose_guard_did_not_hold() -> None:
-    """It may have been a write; a replay without a doubt says that it was none."""
+def test_failed_transaction_counts_unless_a_replay_proves_it_wrote_nothing() -> None:
     evidence = holed(101)
     name = "m1: db + own log"
     assert "lacks 1 entries that still exist on m3," in cross_check_source(evidence, claimed(evidence, name))
@@ -74,15 +71,15 @@ def test_an_entry_whose_guard_did_not_hold() -> None:
     pieces = (WalSlice(member="m1", first=91, last=100, why=""), WalSlice(member="m3", first=101, last=101, why=""))
     merged = MergedWal(follows="m3", base="m1", pieces=pieces, tail=tail)
     known = dataclasses.replace(evidence, merged=(merged,))
-    assert cross_check_source(known, claimed(known, name)), "m3's own replay says that it was one"
-    third = dataclasses.replace(evidence.members[2], tail=Unknown(unknown="a hole lies between"))
+    assert cross_check_source(known, claimed(known, name)), "m3's own replay shows a write"
+    third = dataclasses.replace(evidence.members[2], tail=Unknown(unknown="the WAL has a gap"))
     evidence = dataclasses.replace(evidence, members=(*evidence.members[:2], third))
     known = dataclasses.replace(evidence, merged=(merged,))
     assert cross_check_source(known, claimed(known, name)) == ""
     twice = dataclasses.replace(evidence.members[1], log=log(2, 101, hole=50), tail=third.tail)
     both = dataclasses.replace(known, members=(evidence.members[0], twice, third))
     assert cross_check_source(both, claimed(both, name)) == "", (
-        "m2 holds the same entry, of which the replay of m3's log tells"
+        "m2 has the same entry, so the replay of m3's WAL covers it"
     )
     other = dataclasses.replace(both, forks=(Fork(index=101, term=2, groups=(("m2",), ("m3",))),))
     assert "lacks 1 entries that still exist on m2," in cross_check_source(other, claimed(known, name)), (
@@ -92,15 +89,13 @@ def test_an_entry_whose_guard_did_not_hold() -> None:
     assert cross_check_source(dataclasses.replace(evidence, merged=(doubtful,)), claimed(evidence, name))
 
 
-def test_a_bound_that_holds_them() -> None:
-    """The same, with the loss that it has."""
+def test_loss_that_covers_the_missing_entries_is_accepted() -> None:
     evidence = holed(120)
     loss = Loss(at_most=20, exact=False, why=(), unproven="")
     assert cross_check_source(evidence, claimed(evidence, "m1: db + own log", loss)) == ""
 
 
-def test_a_db_that_holds_more() -> None:
-    """Records are no entries: they count where no log is left to tell of them."""
+def test_records_only_in_another_db_are_detected() -> None:
     evidence = survey(
         member(1, db(90), log(1, 100, hole=40)), member(2, db(130), log(2, 20, hole=3, commit=20)), lost(3)
     )
@@ -109,15 +104,13 @@ def test_a_db_that_holds_more() -> None:
     )
 
 
-def test_a_history_that_was_rewritten() -> None:
-    """The same indexes and terms with other bytes are not the same entries."""
+def test_different_entries_with_the_same_index_and_term_are_detected() -> None:
     evidence = dataclasses.replace(holed(100), forks=(Fork(index=81, term=2, groups=(("m1", "m2"), ("m3",))),))
     assert "m3, starting at entry 81" in cross_check_source(evidence, claimed(evidence, "m1: db + own log"))
 
 
 @pytest.mark.parametrize(("commit", "lacks"), [(94, ""), (97, "m3, starting at entry 95")])
-def test_a_deposed_leader(commit: int, lacks: str) -> None:
-    """Its entries of a lower term are replaced by right, unless they were known to be committed."""
+def test_entries_of_a_deposed_leader_count_only_if_committed(commit: int, lacks: str) -> None:
     later = [(1, 2), (95, 3)]
     evidence = survey(
         member(1, db(90), log(1, 96, terms=later, commit=94, hole=40)),
@@ -129,9 +122,8 @@ def test_a_deposed_leader(commit: int, lacks: str) -> None:
     assert (lacks in refusal) if lacks else not refusal
 
 
-def test_a_deposed_leader_below_what_the_base_holds() -> None:
-    """A leader that was elected, wrote one entry to nobody, and was deposed: the db that is built on is past that index, in an
-    earlier term, and the log goes on in a later one."""
+def test_deposed_leaders_entry_below_the_base_db_is_ignored() -> None:
+    """m3 appended entry 3 in term 2 and never replicated it. The other WALs have that index in term 1, then term 3."""
     later = [(1, 1), (4, 3)]
     evidence = survey(
         member(1, db(90, faults=1), log(1, 100, terms=later, commit=90)),
@@ -149,8 +141,7 @@ def test_a_deposed_leader_below_what_the_base_holds() -> None:
     assert verdict.kind == "rebuild"
 
 
-def test_a_start_that_would_lose() -> None:
-    """Members that lack what a third one, which stays behind, holds in a later term."""
+def test_start_without_the_newest_wal_is_detected() -> None:
     evidence = survey(sound(1), sound(2), member(3, db(90), log(3, 110, terms=[(1, 2), (101, 3)], hole=4, commit=99)))
     start = StartAsIs(members=("m1", "m2"), first=("m1", "m2"), left_behind=(), revision=100)
     assert "lacks 10 entries that still exist on m3," in cross_check_start(evidence, start)
@@ -159,15 +150,17 @@ def test_a_start_that_would_lose() -> None:
 
 
 @pytest.mark.parametrize(
-    ("ends", "who"),
+    ("ends", "holders"),
     [
         ((100, 100, 100), ""),
         ((100, 100, 103), "m4,"),
         ((100, 103, 103), "m1 and m3 and m4,"),
     ],
 )
-def test_a_leader_that_was_removed(ends: tuple[int, int, int], who: str) -> None:
-    """It goes on for a moment; what it wrote then was acknowledged only where a majority of the others has it."""
+def test_entries_of_a_removed_leader_count_only_if_a_quorum_may_have_them(
+    ends: tuple[int, int, int], holders: str
+) -> None:
+    """A leader keeps appending entries for a moment after its removal."""
     four = (1, 2, 3, 4)
     sets = voters((0, four), (96, (2, 3, 4)))
     removed = member(1, db(98), log(1, 103, sets=sets, commit=99), of=four)
@@ -177,40 +170,42 @@ def test_a_leader_that_was_removed(ends: tuple[int, int, int], who: str) -> None
     ]
     evidence = survey(removed, *rest)
     refusal = cross_check_source(evidence, claimed(evidence, "m2: db + own log"))
-    assert refusal.partition(" still exist on ")[2].startswith(who)
-    assert bool(refusal) == bool(who)
-    if not who:
+    assert refusal.partition(" still exist on ")[2].startswith(holders)
+    assert bool(refusal) == bool(holders)
+    if not holders:
         assert decide(evidence).kind == "start as is"
     unread = [dataclasses.replace(member, log=Unknown(unknown="it cannot be read")) for member in rest[1:]]
     evidence = survey(removed, rest[0], *unread)
     refusal = cross_check_source(evidence, claimed(evidence, "m2: db + own log"))
-    assert "lacks 3 entries that still exist on m1," in refusal, "too few are left that say that they lack it"
+    assert "lacks 3 entries that still exist on m1," in refusal, (
+        "too few readable WALs show that a quorum lacks the entries"
+    )
     lossy = []
-    for one in rest:
-        assert isinstance(one.log, LogEvidence)
-        lossy.append(dataclasses.replace(one, log=dataclasses.replace(one.log, commit=one.log.last_index + 1)))
+    for voter in rest:
+        assert isinstance(voter.log, LogEvidence)
+        lossy.append(dataclasses.replace(voter, log=dataclasses.replace(voter.log, commit=voter.log.last_index + 1)))
     evidence = survey(removed, *lossy)
     refusal = cross_check_source(evidence, claimed(evidence, "m2: db + own log"))
     assert "lacks 3 entries that still exist on m1" in refusal, (
-        "logs that end before their own commit have lost more than that"
+        "a WAL that ends before its commit index may have lost further entries"
     )
 
 
 def lacking(evidence: Survey, cluster: int = CLUSTER) -> int:
-    """Return how many writes the second computation finds missing from the survey's snapshot."""
+    """Return how many writes the cross-check finds missing from the survey's snapshot."""
     source = claimed(dataclasses.replace(evidence, compared=()), evidence.snapshots[0].name)
     assert bool(cross_check_source(evidence, source, cluster)) == bool(count_missed_writes(evidence, source, cluster))
     return count_missed_writes(evidence, source, cluster)
 
 
 @pytest.mark.parametrize(("revision", "writes"), [(60, 40), (95, 5), (100, 0), (350, 0)])
-def test_a_snapshot_lacks_what_the_dbs_and_wals_have_after_it(revision: int, writes: int) -> None:
+def test_snapshot_lacks_the_later_writes_in_dbs_and_wals(revision: int, writes: int) -> None:
     evidence = survey(sound(1), sound(2, 98, at=80), lost(3), snapshots=[snapshot(revision)])
     assert lacking(evidence) == writes
     assert not any(cross_check_source(evidence, source, CLUSTER) for source in decide(evidence).sources)
 
 
-def test_a_snapshot_where_only_wals_are_left() -> None:
+def test_snapshot_is_compared_with_the_wals_if_no_db_is_usable() -> None:
     """Each of the 100 entries is a write, and revision 1 is the empty store."""
     assert lacking(survey(member(1, db(90, faults=1), log(1, 100)), snapshots=[snapshot(61)])) == 40
 
@@ -233,12 +228,14 @@ def removed_leader(commit: int, *others: int, hole: int = 0, snapshots=()) -> Su
     sets = voters((0, four), (96, (2, 3, 4)))
     leader = member(1, db(90), log(1, 130, commit=commit, sets=sets), of=four)
     rest = [member(n, db(90), log(n, 100, commit=96, hole=hole, sets=sets), of=four) for n in others]
-    same = tuple(MemberValue(member=name, value="a") for name in ("m1", "m3", "m4", *(one.name for one in snapshots)))
+    same = tuple(
+        MemberValue(member=name, value="a") for name in ("m1", "m3", "m4", *(saved.name for saved in snapshots))
+    )
     return dataclasses.replace(survey(leader, *rest, snapshots=snapshots), compared=(Comparison.records(90, same),))
 
 
 def test_a_disagreement_about_a_snapshot_leaves_the_verdict_undecided() -> None:
-    """The snapshot is the best source, and its stated loss grows by what only the second computation found."""
+    """The snapshot is the best source, and its stated loss includes the writes that only the cross-check found."""
     saved = snapshot(101)
     verdict = decide(removed_leader(96, 4, hole=92, snapshots=[saved]))
     assert (verdict.rule, verdict.rule_code) == ("N", "rebuild-cross-check-failed")

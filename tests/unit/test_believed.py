@@ -1,4 +1,4 @@
-"""A host's journal counts for the host; for the cluster, what most of them say."""
+"""A host's journal is trusted about that host. A line about the whole cluster needs a majority of the journals."""
 
 from typing import Any
 
@@ -8,7 +8,7 @@ from requorum.run.state.journal_merge import trusted_lines
 
 
 def line(event: str, step: str = "", member: str = "", at: str = "1", **more: Any) -> dict[str, Any]:
-    """A line of a journal."""
+    """Return a journal line."""
     return {"at": at, "event": event, "step": step, "member": member, **more}
 
 
@@ -16,12 +16,12 @@ FENCED = {name: line("done", f"02-fence/{name}", name) for name in ("m1", "m2", 
 LOOKED = line("done", "03-look-again", at="3", result={"least_revision": 7})
 
 
-def test_honest_journals() -> None:
-    """Each says what it did, all what was decided: every line counts, once; also where one of three is lost."""
-    kept = {name: [own, LOOKED] for name, own in FENCED.items()}
-    assert trusted_lines(kept, 3) == [*FENCED.values(), LOOKED]
-    del kept["m2"]
-    assert trusted_lines(kept, 3) == [FENCED["m1"], FENCED["m3"], LOOKED]
+def test_consistent_journals_merge_without_duplicates() -> None:
+    """This also holds if one of the three journals is missing."""
+    journals = {name: [own, LOOKED] for name, own in FENCED.items()}
+    assert trusted_lines(journals, 3) == [*FENCED.values(), LOOKED]
+    del journals["m2"]
+    assert trusted_lines(journals, 3) == [FENCED["m1"], FENCED["m3"], LOOKED]
     assert trusted_lines({"m1": [FENCED["m1"], LOOKED]}, 1) == [FENCED["m1"], LOOKED]
 
 
@@ -36,14 +36,12 @@ def test_honest_journals() -> None:
         line("undone", "02-fence/m3"),
     ],
 )
-def test_one_host_does_not_decide_for_others(forged: dict[str, Any]) -> None:
-    """What only one host says of others, or of all, changes nothing; however often it says so."""
+def test_one_host_cannot_forge_lines_about_other_hosts(forged: dict[str, Any]) -> None:
     honest = {name: [own, LOOKED] for name, own in FENCED.items()}
     lying = {**honest, "m1": [*honest["m1"], forged, forged]}
     assert trusted_lines(lying, 3) == trusted_lines(honest, 3)
 
 
-def test_one_host_does_not_choose_what_came_last() -> None:
-    """Two looks were written down by all; the later one counts, in whatever order a host has them."""
+def test_one_host_cannot_reorder_lines() -> None:
     later = line("done", "03-look-again", at="4", result={"least_revision": 9})
     assert trusted_lines({"m1": [later, LOOKED], "m2": [LOOKED, later], "m3": [LOOKED, later]}, 3) == [LOOKED, later]

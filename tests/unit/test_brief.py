@@ -1,4 +1,4 @@
-"""The short form of a verdict never promises more than the verdict."""
+"""A verdict's summary never claims more than the verdict does."""
 
 from dataclasses import replace
 
@@ -16,7 +16,7 @@ ONE_RUNS = survey(replace(sound(1), live=alive(1)), sound(2), sound(3))
 
 
 @pytest.mark.parametrize(
-    ("evidence", "sure", "has_loss"),
+    ("evidence", "confidence", "has_loss"),
     [
         (STARTS, "proven", True),
         (replace(STARTS, verified=False), "probable", True),
@@ -28,16 +28,16 @@ ONE_RUNS = survey(replace(sound(1), live=alive(1)), sound(2), sound(3))
         (replace(RUNS, verified=False), "probable", False),
     ],
 )
-def test_how_sure_it_is(evidence, sure, has_loss):
-    short = summarize(evidence, decide(evidence))
-    assert (short.confidence, bool(short.loss)) == (sure, has_loss)
+def test_confidence_matches_the_evidence(evidence, confidence, has_loss):
+    summary = summarize(evidence, decide(evidence))
+    assert (summary.confidence, bool(summary.loss)) == (confidence, has_loss)
 
 
 def test_choosing_a_source_does_not_prove_an_undecided_verdict():
     verdict = decide(ONE_RUNS)
     assert verdict.source.loss.proven_none
-    short = summarize(ONE_RUNS, verdict, verdict.source)
-    assert (short.confidence, short.reason) == ("undecided", rule_reason("leader-without-quorum"))
+    summary = summarize(ONE_RUNS, verdict, verdict.source)
+    assert (summary.confidence, summary.reason) == ("undecided", rule_reason("leader-without-quorum"))
 
 
 @pytest.mark.parametrize(
@@ -50,5 +50,5 @@ def test_choosing_a_source_does_not_prove_an_undecided_verdict():
         ("never", ""),
     ],
 )
-def test_the_age_of_a_file(then, expected):
+def test_file_age_is_formatted_only_for_past_times(then, expected):
     assert format_ago(then, "2026-01-10T00:00:00+00:00") == expected

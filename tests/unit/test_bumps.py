@@ -78,11 +78,11 @@ def test_a_restore_from_before_a_bump_reuses_no_revision(runs):
     assert backup.revision + backup.bump > BUMP + 67
 
 
-def test_a_disk_does_not_hold_its_bump_alone():
+def test_unique_writes_of_a_disk_exclude_its_bump():
     assert alone(rebuilt(1, RUN), 45) == 22
 
 
-def test_the_bump_of_a_run_that_stopped_before_its_proof_is_found_by_its_mark():
+def test_bump_of_an_unverified_rebuild_is_read_from_the_db():
     restored = replace(db(3, revision=BUMP + 50), bumped=BUMP)
     disk = member(1, restored, replace(log(1, 3, commit=3), restored_at=3))
     assert alone(replace(disk, around=Leftovers(runs=(replace(RUN, rebuilt_cluster_id=0),))), 45) == 5

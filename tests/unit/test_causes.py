@@ -1,4 +1,4 @@
-"""An Unknown's code comes from the error's type or errno, also after it has crossed the wire."""
+"""An Unknown's code comes from the error's type or errno, even if the error was raised on a remote host."""
 
 import errno
 import json
@@ -45,7 +45,7 @@ def test_a_rejected_ssh_key_is_not_a_denied_file():
 @pytest.mark.parametrize(
     ("content", "code"), [(None, "absent"), (b"", "empty"), (b"x" * 9000, "invalid")], ids=range(3)
 )
-def test_a_db_that_holds_nothing_differs_from_one_that_is_damaged(content, code, tmp_path):
+def test_missing_empty_and_damaged_dbs_have_different_codes(content, code, tmp_path):
     snap = tmp_path / "there is no" / "member" / "snap"
     snap.mkdir(parents=True)
     if content is not None:

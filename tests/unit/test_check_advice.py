@@ -47,14 +47,16 @@ def test_the_clock_warning_names_the_hosts_that_are_wrong(ahead, wrong):
 
 @pytest.mark.parametrize("ahead", [(0, -YEARS, 0), (0, YEARS, 0), (0, 360 * DAY, 0), (YEARS, YEARS, YEARS)])
 def test_a_wrong_clock_is_no_reason_to_renew_certificates(ahead):
-    about = [finding for finding in findings(with_clocks(*ahead)) if finding.code.startswith("certificate-")]
-    assert about
-    assert all(finding.text.endswith(check.CLOCK_HINT) for finding in about)
+    certificate_findings = [
+        finding for finding in findings(with_clocks(*ahead)) if finding.code.startswith("certificate-")
+    ]
+    assert certificate_findings
+    assert all(finding.text.endswith(check.CLOCK_HINT) for finding in certificate_findings)
 
 
 def test_a_certificate_that_has_expired_by_every_clock_is_renewed():
-    found = findings(with_clocks(0, YEARS, 0, expires=NOW - DAY))
-    assert [renewal.ETCD in one.text for one in found if one.code == "certificate-expired"] == [True] * 3
+    results = findings(with_clocks(0, YEARS, 0, expires=NOW - DAY))
+    assert [renewal.ETCD in finding.text for finding in results if finding.code == "certificate-expired"] == [True] * 3
 
 
 @pytest.mark.parametrize(
@@ -62,9 +64,9 @@ def test_a_certificate_that_has_expired_by_every_clock_is_renewed():
     [((), ["m3"]), ((OffHost(name="node3", address="10.0.0.3"),), []), ((OffHost(name="x", address="x"),), [])],
     ids=["no host", "its host is off", "a host that may be its own is off"],
 )
-def test_a_member_is_missing_from_the_inventory_only_if_no_host_can_be_its_own(off, missing):
-    found = findings(replace(cluster(serving(1), serving(2)), powered_off=off))
-    assert [finding.subject for finding in found if finding.code == "member-not-surveyed"] == missing
+def test_member_is_reported_missing_unless_it_may_be_on_a_powered_off_host(off, missing):
+    results = findings(replace(cluster(serving(1), serving(2)), powered_off=off))
+    assert [finding.subject for finding in results if finding.code == "member-not-surveyed"] == missing
 
 
 @pytest.mark.parametrize(
@@ -77,7 +79,7 @@ def test_a_member_is_missing_from_the_inventory_only_if_no_host_can_be_its_own(o
     ],
     ids=["quorum", "all are down", "no quorum", "another learner"],
 )
-def test_a_replacement_is_suggested_only_if_it_would_begin(others, command):
+def test_replacement_is_suggested_only_if_it_would_be_accepted(others, command):
     survey = cluster(*others, damaged(3))
     assert ["requorum", *advice.repair_command(survey, decide(survey), "m3", "/opt")] == command.split()
 
@@ -116,11 +118,11 @@ def test_kubeadm_is_advised_only_for_what_it_renews(name, advice):
 
 
 def test_the_ca_of_etcd_gets_its_own_advice():
-    seen = with_clocks(0, 0, 0, expires=NOW + DAY)
-    first, *rest = seen.members
+    survey = with_clocks(0, 0, 0, expires=NOW + DAY)
+    first, *rest = survey.members
     leaf = first.certificates[0]
     first = replace(first, certificates=(leaf, replace(leaf, path="/etc/ssl/etcd/ssl/ca.pem")))
-    found = findings(replace(seen, members=(first, *rest)))
-    texts = [finding.text for finding in found if finding.code == "certificate-expiring"]
+    results = findings(replace(survey, members=(first, *rest)))
+    texts = [finding.text for finding in results if finding.code == "certificate-expiring"]
     assert renewal.ETCD in texts[0]
     assert renewal.AUTHORITY in texts[1]

@@ -1,4 +1,4 @@
-"""Checksums: the plain Python CRC is the fast one, and both are the standards' own."""
+"""The checksums match their published test vectors, and the pure Python CRC matches the native one."""
 
 import pytest
 from hypothesis import given, settings
@@ -18,16 +18,15 @@ from requorum.etcdfiles import checksum
         (bytes(range(31, -1, -1)), 0x113FDB5C),
     ],
 )
-def test_crc32c_is_the_one_of_rfc_3720(data: bytes, expected: int) -> None:
-    """Both implementations give the values that RFC 3720 (B.4) prints, and the check value of CRC-32C."""
+def test_crc32c_matches_rfc_3720(data: bytes, expected: int) -> None:
+    """The vectors are from appendix B.4, plus the standard CRC-32C check value."""
     assert checksum.crc32c_python(data) == expected
     assert checksum.crc32c(data) == expected
 
 
 @settings(deadline=None)
 @given(data=st.binary(max_size=300), seed=st.integers(0, 0xFFFFFFFF))
-def test_the_plain_crc_equals_the_fast_one(data: bytes, seed: int) -> None:
-    """A host without the library computes the same values, from any seed and for any kind of buffer."""
+def test_python_crc_matches_the_native_one(data: bytes, seed: int) -> None:
     expected = checksum.crc32c(data, seed)
     assert checksum.crc32c_python(data, seed) == expected
     assert checksum.crc32c_python(memoryview(data), seed) == expected
@@ -36,16 +35,15 @@ def test_the_plain_crc_equals_the_fast_one(data: bytes, seed: int) -> None:
 
 @settings(deadline=None)
 @given(data=st.binary(max_size=300), cut=st.integers(0, 300))
-def test_a_crc_goes_on_where_it_stopped(data: bytes, cut: int) -> None:
-    """The CRC of two pieces, one seeded with the other, is the CRC of the whole: a WAL's chain rests on it."""
+def test_crc_can_be_computed_incrementally(data: bytes, cut: int) -> None:
+    """The CRC chain of a WAL depends on this."""
     for crc in (checksum.crc32c, checksum.crc32c_python):
         assert crc(data[cut:], crc(data[:cut])) == crc(data)
 
 
 @settings(deadline=None)
 @given(first=st.binary(max_size=300), second=st.binary(max_size=300), zeroes=st.sampled_from([0, 1, 1 << 20]))
-def test_two_crcs_are_joined(first: bytes, second: bytes, zeroes: int) -> None:
-    """The CRC of two runs, from those of each and the length of the second."""
+def test_combined_crcs_equal_the_crc_of_the_concatenation(first: bytes, second: bytes, zeroes: int) -> None:
     second += bytes(zeroes)
     joined = checksum.crc32c_combine(checksum.crc32c(first), checksum.crc32c(second), len(second))
     assert joined == checksum.crc32c(first + second)
@@ -53,8 +51,7 @@ def test_two_crcs_are_joined(first: bytes, second: bytes, zeroes: int) -> None:
 
 @settings(deadline=None)
 @given(data=st.binary(min_size=1, max_size=300), where=st.integers(0), bit=st.integers(0, 7))
-def test_one_flipped_bit_always_shows(data: bytes, where: int, bit: int) -> None:
-    """Neither checksum ever misses a single flipped bit."""
+def test_single_bit_flip_changes_both_checksums(data: bytes, where: int, bit: int) -> None:
     flipped = bytearray(data)
     flipped[where % len(data)] ^= 1 << bit
     assert checksum.crc32c(flipped) != checksum.crc32c(data)
@@ -65,6 +62,6 @@ def test_one_flipped_bit_always_shows(data: bytes, where: int, bit: int) -> None
     ("data", "expected"),
     [(b"", 0xCBF29CE484222325), (b"a", 0xAF63DC4C8601EC8C), (b"foobar", 0x85944171F73967E8)],
 )
-def test_fnv1a64_is_the_published_one(data: bytes, expected: int) -> None:
-    """The values of the FNV authors' test suite."""
+def test_fnv1a64_matches_the_published_vectors(data: bytes, expected: int) -> None:
+    """The vectors are from the FNV authors' test suite."""
     assert checksum.fnv1a64(data) == expected

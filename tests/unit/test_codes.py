@@ -65,10 +65,13 @@ ALTERED = WalAlignment(kind="altered", index=100, why="no entry wrote one record
 ONE = voters((0, (1,)))
 
 
-def changed(one, **parts):
+def changed(original, **parts):
     """Return a member with fields replaced; a dict replaces fields of that part."""
-    new = {name: replace(getattr(one, name), **to) if isinstance(to, dict) else to for name, to in parts.items()}
-    return replace(one, **new)
+    new = {
+        name: replace(getattr(original, name), **value) if isinstance(value, dict) else value
+        for name, value in parts.items()
+    }
+    return replace(original, **new)
 
 
 def beside(first, **fields):
@@ -85,8 +88,8 @@ def around(**found):
     return m1(around=Leftovers(**found))
 
 
-def serving(number, **answer):
-    return replace(sound(number), live=replace(alive(number), members=peers(*THREE), applied_index=100, **answer))
+def serving(number, **status):
+    return replace(sound(number), live=replace(alive(number), members=peers(*THREE), applied_index=100, **status))
 
 
 def live_with(third, **fields):
@@ -108,15 +111,15 @@ def setting(by):
 
 
 def saved(index, **fields):
-    one = snapshot(index)
-    return replace(one, db=replace(one.db, **fields))
+    backup = snapshot(index)
+    return replace(backup, db=replace(backup.db, **fields))
 
 
 def compared(revision, **values):
-    stands = (
+    hashes = (
         MemberValue(member=snapshot(1).name if name == "saved" else name, value=value) for name, value in values.items()
     )
-    return (Comparison.records(revision, tuple(stands)),)
+    return (Comparison.records(revision, tuple(hashes)),)
 
 
 def lagging(comparisons):
@@ -125,7 +128,7 @@ def lagging(comparisons):
     return replace(survey(*ahead, sound(3)), untied=comparisons)
 
 
-def shut_down(*now, snapshots=()):
+def shut_down(*members, snapshots=()):
     """Return a survey of members that have the shutdown record of three sound disks."""
     disks = tuple(shutdown_record.disk_state(sound(n)) for n in THREE)
     record = ShutdownRecord(
@@ -141,7 +144,7 @@ def shut_down(*now, snapshots=()):
         disks=disks,
         snapshots=snapshots,
     )
-    return survey(*(replace(one, power_off=record) for one in now))
+    return survey(*(replace(disk, power_off=record) for disk in members))
 
 
 def forced(number):
@@ -185,7 +188,7 @@ def promoted_unawares():
     sets = (*voters((0, (1,)), learners=(2, 3)), *voters((99, THREE)))
     promoted = (member(n, db(90), log(n, 100, commit=98, sets=sets)) for n in (2, 3))
     leader = member(1, db(90), log(1, 100, commit=100, hole=50, sets=sets))
-    return survey(leader, *(changed(one, config={"unsafe_no_fsync": True}) for one in promoted))
+    return survey(leader, *(changed(disk, config={"unsafe_no_fsync": True}) for disk in promoted))
 
 
 REMOVED = voters((0, THREE), (96, (2, 3)))
@@ -442,12 +445,12 @@ def codes_of(verdict):
         ("no-start:", verdict.no_start_code, verdict.kind == "rebuild"),
         ("refusal:", verdict.refusal_code, verdict.refusal),
         ("refusal:", verdict.rebuild_refusal_code, verdict.rebuild_refusal),
-        *(("", one.code, True) for one in verdict.findings),
-        *(("left:", one.code, True) for one in left),
-        *(("excluded:", one.excluded_code, one.excluded) for one in witnesses),
-        *(("doubt:", one.unproven_code, one.unproven) for one in (*losses, verdict.basis) if one),
-        *(("doubt:", one.unknown_code, not one.known) for one in losses),
-        *(("doubt:", one.apart_code, one.apart) for one in (verdict.basis,) if one),
+        *(("", finding.code, True) for finding in verdict.findings),
+        *(("left:", skipped.code, True) for skipped in left),
+        *(("excluded:", witness.excluded_code, witness.excluded) for witness in witnesses),
+        *(("doubt:", claim.unproven_code, claim.unproven) for claim in (*losses, verdict.basis) if claim),
+        *(("doubt:", loss.unknown_code, not loss.known) for loss in losses),
+        *(("doubt:", proof.apart_code, proof.apart) for proof in (verdict.basis,) if proof),
     ]
     assert [reason for reason in reasons if bool(reason[1]) != bool(reason[2])] == []
     return {kind + code for kind, code, _ in reasons if code}
@@ -470,7 +473,7 @@ def test_every_code_has_a_meaning(kind):
 
 
 def test_every_code_of_the_verdict_has_a_case():
-    """Other packages build findings too, and test their own codes. The cross-check's code is in test_audit.py."""
+    """Other packages test the codes of their own findings, and the cross-check has its own test module."""
     package = Path(codes.__file__).parent
     source = "".join(path.read_text() for path in package.rglob("*.py") if path.stem not in ("codes", "refusals"))
     used = {kind + code for kind, (_, table) in TABLES.items() for code in table if kind or f'"{code}"' in source}

@@ -1,6 +1,6 @@
-"""A unit that starts etcd in a container: found, with the host's paths, or refused by name; changed where its settings stand.
+"""Tests for systemd units that run etcd in a container.
 
-The engine is a script that tells of an image and a volume, as ``podman inspect`` does; tests/lab has real ones.
+The engine is a script that imitates ``podman inspect``. The tests in tests/lab use real engines.
 """
 
 import json
@@ -24,31 +24,34 @@ OPTIONS = "--net=host --name etcd"
 
 
 class Host:
-    """A host with an engine and a unit, in a folder."""
+    """A directory that contains a fake container engine and a unit file."""
 
-    def __init__(self, folder: Path, engine: str = "podman") -> None:
-        self.folder, self.data = folder, folder / "data"
+    def __init__(self, directory: Path, engine: str = "podman") -> None:
+        self.directory, self.data = directory, directory / "data"
         self.data.mkdir()
-        self.engine = folder / engine
-        self.told: dict[str, dict[str, Any]] = {
+        self.engine = directory / engine
+        self.inspect_output: dict[str, dict[str, Any]] = {
             "image": {"Config": {"Env": ["PATH=/usr/local/bin"], "Cmd": ["/usr/local/bin/etcd"]}},
             "volume": {"Driver": "local", "Mountpoint": str(self.data), "Options": {}},
         }
 
     def install(self) -> None:
-        """The engine: it writes down what it is asked."""
-        answers = "".join(f"{kind}) echo {shlex.quote(json.dumps([value]))};;\n" for kind, value in self.told.items())
-        self.engine.write_text(f'#!/bin/sh\necho "$@" >> {self.folder}/asked\ncase $1 in\n{answers}esac\n')
+        """Write the fake engine, which logs its arguments."""
+        answers = "".join(
+            f"{kind}) echo {shlex.quote(json.dumps([value]))};;\n" for kind, value in self.inspect_output.items()
+        )
+        self.engine.write_text(f'#!/bin/sh\necho "$@" >> {self.directory}/calls\ncase $1 in\n{answers}esac\n')
         self.engine.chmod(0o755)
 
-    def find(self, line: str, more: str = "") -> ContainerDeployment:
-        """What its unit starts; raises RequorumError, as its reading would, where that is not understood."""
+    def find(self, line: str, extra: str = "") -> ContainerDeployment:
+        """Return the deployment of a unit with this ExecStart line, or raise RequorumError if it is unsupported."""
         self.install()
-        fragment = self.folder / "etcd.service"
+        fragment = self.directory / "etcd.service"
         fragment.write_text(f"[Service]\nExecStart={line}\n")
         block = (
             f"LoadState=loaded\nActiveState=failed\nSubState=failed\nUnitFileState=enabled\nFragmentPath={fragment}\n"
-            f"MainPID=0\nExecStart={{ path={line.split()[0]} ; argv[]={line.replace(chr(39), '')} ; ignore_errors=no ; }}\n{more}"
+            f"MainPID=0\nExecStart={{ path={line.split()[0]} ; argv[]={line.replace(chr(39), '')} ; "
+            f"ignore_errors=no ; }}\n{extra}"
         )
         unit = unitsettings.build_deployment(LocalConnection(), systemd._parse_unit("etcd.service", block))
         deployment = discovery.find_container(LocalConnection(), unit)
@@ -57,35 +60,33 @@ class Host:
             raise AssertionError("no container")
         return deployment
 
-    def run(self, more: str = "", words: str = ETCD) -> ContainerDeployment:
-        """The member of ``podman run``."""
-        return self.find(f"{self.engine} run {OPTIONS} -v {self.data}:/etcd-data:z {more} {IMAGE} {words}")
+    def run(self, extra: str = "", words: str = ETCD) -> ContainerDeployment:
+        """Return the deployment of a unit that calls ``podman run`` with these extra options."""
+        return self.find(f"{self.engine} run {OPTIONS} -v {self.data}:/etcd-data:z {extra} {IMAGE} {words}")
 
 
 @pytest.fixture
 def host(tmp_path: Path) -> Host:
-    """With podman."""
+    """Return a host with a fake podman."""
     return Host(tmp_path)
 
 
-def test_paths_are_the_hosts(host: Host) -> None:
-    """Of the data dir, its WAL, and certificates."""
-    (host.folder / "pki").mkdir()
-    container_deployment = host.run(f"-v {host.folder}/pki:/pki:ro", f"{ETCD} --cert-file /pki/member.pem")
+def test_container_paths_are_mapped_to_host_paths(host: Host) -> None:
+    (host.directory / "pki").mkdir()
+    container_deployment = host.run(f"-v {host.directory}/pki:/pki:ro", f"{ETCD} --cert-file /pki/member.pem")
     config = discovery.read_config(LocalConnection(), container_deployment)
     assert (config.data_dir, config.wal_dir) == (str(host.data), f"{host.data}/member/wal")
-    assert config.certificates == (f"{host.folder}/pki/member.pem",)
+    assert config.certificates == (f"{host.directory}/pki/member.pem",)
     assert (container_deployment.wanted, container_deployment.image, container_deployment.version) == (
         True,
         IMAGE,
         "3.5.30",
     )
-    assert not (host.folder / "asked").read_text().count("run"), "nothing is started"
+    assert not (host.directory / "calls").read_text().count("run"), "nothing is started"
 
 
 @pytest.mark.parametrize(("engine", "name"), [("docker", "etcd"), ("podman", "etcd"), ("nerdctl", "etcd-events")])
-def test_kubesprays_script(tmp_path: Path, engine: str, name: str) -> None:
-    """Its only command starts the container; settings come from the env file, in which nothing is quoted."""
+def test_kubespray_wrapper_script_is_parsed_without_running_it(tmp_path: Path, engine: str, name: str) -> None:
     host = Host(tmp_path, engine)
     script, env = tmp_path / "bin" / name, tmp_path / "etcd.env"
     script.parent.mkdir()
@@ -102,12 +103,11 @@ def test_kubesprays_script(tmp_path: Path, engine: str, name: str) -> None:
     assert {setting.where for setting in config.settings if setting.name == "name"} == {f"{env}:2"}
     with pytest.raises(RequorumError, match="not found"):
         binaries.find([script.parent])
-    assert "run" not in (tmp_path / "asked").read_text(), "the script is not asked for etcd's version"
+    assert "run" not in (tmp_path / "calls").read_text(), "the script is not asked for etcd's version"
 
 
-def test_a_named_volume_and_the_images_own_command(host: Host) -> None:
-    """The engine tells where it lies, and what the image adds."""
-    host.told["image"]["Config"] = {
+def test_named_volume_and_image_defaults_come_from_the_engine(host: Host) -> None:
+    host.inspect_output["image"]["Config"] = {
         "Env": ["ETCD_DATA_DIR=/etcd-data", "ETCD_NAME=image"],
         "Entrypoint": ["etcd"],
         "Cmd": ["--name=m2"],
@@ -122,7 +122,7 @@ def test_a_named_volume_and_the_images_own_command(host: Host) -> None:
 
 
 @pytest.mark.parametrize(
-    ("more", "why"),
+    ("extra", "reason"),
     [
         ("--userns=keep-id", "user IDs"),
         ("--uidmap 0:1:1", "--uidmap` is not supported"),
@@ -135,16 +135,15 @@ def test_a_named_volume_and_the_images_own_command(host: Host) -> None:
         ("--entrypoint /start.sh", "/start.sh instead of etcd"),
     ],
 )
-def test_options_that_change_what_a_path_or_an_owner_means(host: Host, more: str, why: str) -> None:
-    """Are refused by name."""
+def test_unsupported_run_option_is_refused_with_a_reason(host: Host, extra: str, reason: str) -> None:
     with pytest.raises(RequorumError) as err:
-        discovery.read_config(LocalConnection(), host.run(more))
-    assert why in err.value.message
+        discovery.read_config(LocalConnection(), host.run(extra))
+    assert reason in err.value.message
     assert err.value.hint
 
 
 @pytest.mark.parametrize(
-    ("line", "more", "why"),
+    ("line", "extra", "reason"),
     [
         ("{engine} start -a etcd", "", "expected `podman run`"),
         ("{engine} --remote run --net=host {image}", "", "on another host"),
@@ -155,22 +154,20 @@ def test_options_that_change_what_a_path_or_an_owner_means(host: Host, more: str
         ("/none/docker run --net=host {image} etcd", "", "not installed"),
     ],
 )
-def test_containers_that_are_not_recovered(host: Host, line: str, more: str, why: str) -> None:
-    """Each is refused by name."""
+def test_unsupported_container_is_refused_with_a_reason(host: Host, line: str, extra: str, reason: str) -> None:
     with pytest.raises(RequorumError) as err:
-        discovery.read_config(LocalConnection(), host.find(line.format(engine=host.engine, image=IMAGE), more))
-    assert why in err.value.message
+        discovery.read_config(LocalConnection(), host.find(line.format(engine=host.engine, image=IMAGE), extra))
+    assert reason in err.value.message
 
 
-def test_volumes_that_are_no_plain_folders(host: Host) -> None:
-    """One that is mounted only while a container runs holds nothing meanwhile."""
-    host.told["volume"]["Options"] = {"type": "nfs", "device": ":/srv"}
+def test_nfs_volume_is_refused(host: Host) -> None:
+    """It is mounted only while a container runs, so its mount point would look empty."""
+    host.inspect_output["volume"]["Options"] = {"type": "nfs", "device": ":/srv"}
     with pytest.raises(RequorumError, match="not a plain local directory"):
         host.find(f"{host.engine} run {OPTIONS} -v etcd:/etcd-data {IMAGE} {ETCD}")
 
 
-def test_options_as_the_engines_read_them() -> None:
-    """Short ones in one word, values beside them or behind them; written out again they mean the same."""
+def test_run_options_are_parsed_and_survive_a_round_trip() -> None:
     line = "podman --log-level=info container run -itv /a:/b -e=A=1 -eB=2 --rm --env C=3 --net host IMAGE etcd -v"
     words = shlex.split(line)
     run = options.parse(words, "here")
@@ -179,14 +176,13 @@ def test_options_as_the_engines_read_them() -> None:
     assert options.parse(run.argv, "here") == run
 
 
-def test_an_env_file_is_changed_in_place() -> None:
-    """The line that counts; what is not there is put at the end."""
+def test_env_file_edit_changes_the_last_assignment_or_appends() -> None:
     text = "# A=0\nA=1\nB='2'\n\nA=3\n"
     assert envlist.edit(text.encode(), {"A": "x y", "C": "4"}, "docker", "env") == b"# A=0\nA=1\nB='2'\n\nA=x y\nC=4\n"
 
 
-def test_by_hand(host: Host) -> None:
-    """What its engine would start again is removed, too."""
+def test_runbook_removes_the_container_and_copies_the_binaries(host: Host) -> None:
+    """The engine could restart a container that was only stopped."""
     container_deployment = host.run()
     assert manual_commands.fence(container_deployment, "r1")[-1].startswith("podman rm --force etcd")
     assert any("podman cp" in line for line in manual_commands.copy_binaries(container_deployment, "/tools", "3.5.30"))
@@ -194,7 +190,7 @@ def test_by_hand(host: Host) -> None:
 
 
 @pytest.mark.parametrize(
-    ("told", "refused"),
+    ("listing", "refused"),
     [
         ("always\t/by-hand\t{data}", True),
         ("unless-stopped\t/by-hand\t/srv\t{data}/member", True),
@@ -205,10 +201,9 @@ def test_by_hand(host: Host) -> None:
         ("always\t/events\t{data}-events", False),
     ],
 )
-def test_containers_that_the_engine_may_start_on_the_files(host: Host, told: str, refused: bool) -> None:
-    """Whatever made them: each is named, and left alone."""
+def test_restartable_container_that_mounts_the_data_dir_is_refused(host: Host, listing: str, refused: bool) -> None:
     deployment = host.run()
-    line = shlex.quote(told.format(data=host.data))
+    line = shlex.quote(listing.format(data=host.data))
     host.engine.write_text(f"#!/bin/sh\ncase $1 in ps) echo 1 2;; container) echo {line};; *) exit 1;; esac\n")
     if refused:
         with pytest.raises(RequorumError, match="may restart container by-hand") as err:
@@ -229,13 +224,12 @@ def test_containers_that_the_engine_may_start_on_the_files(host: Host, told: str
         ("dead", "dead", "", False),
     ],
 )
-def test_a_docker_that_a_question_would_start(socket: str, service: str, job: str, wakes: bool) -> None:
-    """As systemd tells of its socket and of itself; one that is booting is waited for."""
+def test_docker_socket_activation_is_detected(socket: str, service: str, job: str, wakes: bool) -> None:
+    """A query does not activate a daemon that is already starting."""
     assert restarts.would_socket_activate(f"SubState={socket}\nJob=\n\nSubState={service}\nJob={job}\n") == wakes
 
 
-def test_behind_a_shell(host: Host) -> None:
-    """That does nothing else."""
+def test_shell_wrapper_is_supported_only_with_a_single_command(host: Host) -> None:
     line = f"{host.engine} run {OPTIONS} -v {host.data}:/etcd-data {IMAGE} {ETCD}"
     container_deployment = host.find(f"/bin/sh -c 'exec {line}'")
     assert discovery.read_config(LocalConnection(), container_deployment).data_dir == str(host.data)

@@ -16,7 +16,7 @@ from requorum.operations.credentials import EtcdAuth, read_password, resolve
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("end", ["", "\n", "\r\n", "\n\n"])
-def test_password_file(tmp_path, encoding, end):
+def test_password_file_is_decoded_without_trailing_newlines(tmp_path, encoding, end):
     (tmp_path / "file").write_bytes(f" pä:ss {end}".encode(encoding))
     assert read_password(tmp_path / "file") == " pä:ss "
 
@@ -24,14 +24,14 @@ def test_password_file(tmp_path, encoding, end):
 @pytest.mark.parametrize(
     "content", [b"", b"\n", b"hunter2\nmore", b"hunter2\0", b"hunter2\xff", b"hunter2" * 600], ids=len
 )
-def test_bad_password_file(tmp_path, content):
+def test_bad_password_file_is_rejected_without_revealing_it(tmp_path, content):
     (tmp_path / "file").write_bytes(content)
     with pytest.raises(UsageError) as raised:
         read_password(tmp_path / "file")
     assert "hunter2" not in raised.value.message
 
 
-def test_a_pipe_serves_several_reads():
+def test_password_from_a_pipe_can_be_read_twice():
     reading, writing = os.pipe()
     os.write(writing, b"pw\n")
     os.close(writing)
@@ -54,9 +54,9 @@ def test_a_pipe_serves_several_reads():
         ({"cert": "/on/hosts", "key": "/on/hosts"}, {"ETCDCTL_PASSWORD": "pw"}, ("", "")),
     ],
 )
-def test_precedence(options, environ, expected):
-    found = resolve(EtcdAuth(**options), environ)
-    assert (found and (found.user, found.password)) == expected
+def test_options_override_environment_variables(options, environ, expected):
+    credentials = resolve(EtcdAuth(**options), environ)
+    assert (credentials and (credentials.user, credentials.password)) == expected
 
 
 @pytest.mark.parametrize(
@@ -74,7 +74,7 @@ def test_precedence(options, environ, expected):
         {"cert": __file__, "key": __file__},
     ],
 )
-def test_usage_errors(options):
+def test_invalid_options_are_rejected_without_revealing_the_password(options):
     with pytest.raises(UsageError) as raised:
         resolve(EtcdAuth(**options), {})
     assert "hunter2" not in raised.value.message

@@ -1,4 +1,4 @@
-"""A deployment owns itself: each kind answers the same questions, and nobody else asks which kind a member is of."""
+"""Every deployment kind implements the same protocols, and no other package branches on the kind."""
 
 import ast
 import inspect
@@ -26,7 +26,7 @@ from .test_plan import rebuild
 SOURCE = Path(requorum.__file__).parent
 TYPES = {kind.__name__ for kind in (*get_args(Deployment), *get_args(AnySpec))}
 OWN = "deployments"
-"""The only room that knows the kinds."""
+"""The only package that may branch on a deployment's kind."""
 
 
 def _public(protocol: type) -> set[str]:
@@ -34,19 +34,20 @@ def _public(protocol: type) -> set[str]:
 
 
 @pytest.mark.parametrize("kind", kinds.KINDS)
-def test_each_kind_answers_everything(kind: str) -> None:
-    """With as many arguments as the others."""
-    one = kinds.KINDS[kind]
-    for protocol, module in ((kinds.Driver, one.driver), (kinds.ManualCommands, one.manual_commands)):
+def test_every_kind_implements_the_driver_and_runbook_protocols(kind: str) -> None:
+    implementation = kinds.KINDS[kind]
+    for protocol, module in (
+        (kinds.Driver, implementation.driver),
+        (kinds.ManualCommands, implementation.manual_commands),
+    ):
         for name in _public(protocol):
-            its, asked = getattr(module, name), getattr(protocol, name, None)
-            if inspect.isfunction(asked):
-                wanted = len(inspect.signature(asked).parameters) - 1
-                assert len(inspect.signature(its).parameters) == wanted, (kind, name)
+            actual, declared = getattr(module, name), getattr(protocol, name, None)
+            if inspect.isfunction(declared):
+                wanted = len(inspect.signature(declared).parameters) - 1
+                assert len(inspect.signature(actual).parameters) == wanted, (kind, name)
 
 
-def test_each_value_answers_everything(tmp_path: Path) -> None:
-    """The same questions for all; mypy holds the types against them."""
+def test_every_deployment_type_implements_the_info_and_spec_protocols(tmp_path: Path) -> None:
     run = RunCommand(engine=("podman",), options=(), image="etcd:v3.5.30")
     deployments: tuple[DeploymentInfo, ...] = (
         ProcessDeployment(config="/c", log="/l"),
@@ -56,8 +57,8 @@ def test_each_value_answers_everything(tmp_path: Path) -> None:
     )
     assert {type(deployment) for deployment in deployments} == set(get_args(Deployment))
     for deployment in deployments:
-        for question in _public(DeploymentInfo):
-            assert hasattr(deployment, question), (type(deployment), question)
+        for attribute in _public(DeploymentInfo):
+            assert hasattr(deployment, attribute), (type(deployment), attribute)
         assert isinstance(deployment.upgrade("3.5.30", "node1"), str)
         assert isinstance(deployment.named, get_args(AnySpec))
     names: tuple[DeploymentSpec, ...] = tuple(deployment.named for deployment in deployments)
@@ -65,31 +66,30 @@ def test_each_value_answers_everything(tmp_path: Path) -> None:
     for name in names:
         written = name.to_inventory()
         assert SPEC_TYPES[written.get("deployment", "systemd")].from_inventory(written, tmp_path) == name, (
-            "as an inventory reads it"
+            "the spec must survive a round trip through the inventory"
         )
 
 
-def test_nobody_else_asks_which_kind_a_member_is_of() -> None:
-    """Neither by its name nor by its type."""
-    asking = []
+def test_no_other_package_branches_on_the_deployment_kind() -> None:
+    violations = []
     for path in SOURCE.rglob("*.py"):
-        room = path.relative_to(SOURCE).parts[0]
-        if room == OWN:
+        package = path.relative_to(SOURCE).parts[0]
+        if package == OWN:
             continue
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Compare):
                 words = {other.value for other in ast.walk(node) if isinstance(other, ast.Constant)}
                 by_name = any(isinstance(other, ast.Attribute) and other.attr == "kind" for other in ast.walk(node))
-                asking += [f"{path}:{node.lineno}"] if by_name and words & set(kinds.KINDS) else []
+                violations += [f"{path}:{node.lineno}"] if by_name and words & set(kinds.KINDS) else []
             if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "isinstance":
                 by_type = {other.id for other in ast.walk(node) if isinstance(other, ast.Name)} & TYPES
-                asking += [f"{path}:{node.lineno}"] if by_type else []
-    assert not asking
+                violations += [f"{path}:{node.lineno}"] if by_type else []
+    assert not violations
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ToyDeployment:
-    """etcd in a box that a person winds up."""
+    """A made-up deployment kind: etcd in a wind-up box."""
 
     box: str
     kind: str = "toy"
@@ -97,17 +97,16 @@ class ToyDeployment:
     takes_variables: ClassVar[bool] = False
 
 
-def test_a_toy_kind_is_planned_and_written_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With nothing but its value and its words; its acts are what the steps call."""
-    words: Any = SimpleNamespace(
+def test_new_kind_needs_only_a_type_a_driver_and_runbook_commands(monkeypatch: pytest.MonkeyPatch) -> None:
+    manual_commands: Any = SimpleNamespace(
         fence_location=lambda toy: f"{toy.box}'s lid",
         fence=lambda toy, run: (f"shut {toy.box} for {run}",),
         lift_fence=lambda toy, *_: (f"open {toy.box}",),
         start=lambda toy: (f"wind {toy.box} up",),
-        copy_binaries=lambda toy, folder, version: (f"put {version} into {toy.box}",),
+        copy_binaries=lambda toy, directory, version: (f"put {version} into {toy.box}",),
     )
-    acts: Any = SimpleNamespace(fenced_by=lambda _host, toy: f"the run that shut {toy.box}")
-    monkeypatch.setitem(kinds.KINDS, "toy", kinds.Kind(acts, words))
+    driver: Any = SimpleNamespace(fenced_by=lambda _host, toy: f"the run that shut {toy.box}")
+    monkeypatch.setitem(kinds.KINDS, "toy", kinds.Kind(driver, manual_commands))
     plan = rebuild()
     toy: Any = ToyDeployment(box="box1")
     members = tuple(replace(member, deployment=toy) if member.name == "m1" else member for member in plan.members)

@@ -1,4 +1,4 @@
-"""Learners that etcd may have refused as one too many, although their addition is in the WAL."""
+"""A WAL can record the addition of a learner that etcd rejected because of the learner limit."""
 
 import json
 
@@ -11,7 +11,7 @@ def apply(configuration, kind, number, host, **more):
     return configuration.apply(ConfChange(kind, number, json.dumps(context).encode()), validate=True)
 
 
-def test_learner_added_beside_only_a_doubtful_one_keeps_its_url():
+def test_learner_added_after_a_possibly_rejected_one_keeps_its_url():
     configuration = Configuration()
     assert apply(configuration, ADD_NODE, 1, "a")
     assert apply(configuration, ADD_LEARNER_NODE, 2, "b")

@@ -17,7 +17,7 @@ def parsed(*words):
 
 
 @pytest.mark.parametrize("option", ["--wait", "--age"])
-def test_every_unit(option):
+def test_every_unit_is_parsed_and_invalid_durations_are_rejected(option):
     expected = {"0s": 0, "90s": 90, "1.5m": 90, "2h": 7200, "1d": 86400, "1w": 604800}
     assert {text: parsed(option, text) for text in expected} == expected
     for text in ("", "s", "5x", "-1d", "nans", "infs"):

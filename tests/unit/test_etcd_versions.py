@@ -1,4 +1,4 @@
-"""etcd's versions: one table for all that asks."""
+"""Tests for the table of known bugs and features by etcd version."""
 
 from dataclasses import replace
 
@@ -21,35 +21,44 @@ from .evidence import alive, sound, survey
         ("3.6.4", ("receives a snapshot",), "3.6.15"),
     ],
 )
-def test_known_faults(version: str, bad: tuple[str, ...], newer: str) -> None:
-    """Each by what is wrong with it, and where to go."""
-    told = serious_bugs(version)
-    assert all(any(what in sentence for sentence in told) for what in bad)
-    assert len(told) == len(bad) + ("receives a snapshot" not in bad)  # that one goes far up in every line
+def test_serious_bugs_and_the_fixed_release_are_listed(version: str, bad: tuple[str, ...], newer: str) -> None:
+    bugs = serious_bugs(version)
+    assert all(any(phrase in sentence for sentence in bugs) for phrase in bad)
+    # the defragmentation bug affects all of these versions
+    assert len(bugs) == len(bad) + ("receives a snapshot" not in bad)
     assert fixed_in(version) == newer
     assert serious_bugs(newer) == ()
 
 
-def test_versions_without_a_known_fault() -> None:
-    """The newest ones, and what is no version."""
+def test_recent_and_invalid_versions_have_no_serious_bugs() -> None:
     assert serious_bugs("3.5.30") == serious_bugs("3.6.16") == known_bugs("3.7.3") == known_bugs("?") == ()
     assert fixed_in("3.7.3") == ""
-    assert all(first[:2] == last[:2] and first <= last for fault in KNOWN_BUGS for first, last in fault.versions)
+    assert all(first[:2] == last[:2] and first <= last for bug in KNOWN_BUGS for first, last in bug.versions)
 
 
-def test_which_can_raise_the_revision() -> None:
-    """3.4.27, 3.5.10, and every later minor version."""
-    able = {"3.4.26": False, "3.4.27": True, "3.5.9": False, "3.5.10": True, "3.6.0": True, "3.7.3": True, "": False}
-    assert {version: can_bump(version) for version in able} == able
+def test_revision_bump_requires_3_4_27_or_3_5_10() -> None:
+    expected = {
+        "3.4.26": False,
+        "3.4.27": True,
+        "3.5.9": False,
+        "3.5.10": True,
+        "3.6.0": True,
+        "3.7.3": True,
+        "": False,
+    }
+    assert {version: can_bump(version) for version in expected} == expected
 
 
-def test_a_check_tells_of_each_version_once() -> None:
-    """Of the one that all have by the verdict, of a member that has another by its name."""
+def test_check_reports_each_affected_version_once() -> None:
     other = replace(sound(2), live=replace(alive(2), version="3.5.5"))
-    seen = replace(survey(replace(sound(1), live=replace(alive(1), version="3.5.1")), other), etcd_version="3.5.1")
-    told = [one for one in check.evaluate(seen, decide(seen), None, "").findings if one.code == "known-etcd-bugs"]
-    assert [finding.subject for finding in told] == ["cluster", "m2"]
-    assert "3.5.35" in told[1].text
+    surveyed = replace(survey(replace(sound(1), live=replace(alive(1), version="3.5.1")), other), etcd_version="3.5.1")
+    bugs = [
+        finding
+        for finding in check.evaluate(surveyed, decide(surveyed), None, "").findings
+        if finding.code == "known-etcd-bugs"
+    ]
+    assert [finding.subject for finding in bugs] == ["cluster", "m2"]
+    assert "3.5.35" in bugs[1].text
 
 
 @pytest.mark.parametrize(
@@ -63,13 +72,13 @@ def test_a_check_tells_of_each_version_once() -> None:
         ("21432", "3.6.18", "3.7.0"),
     ],
 )
-def test_the_release_that_fixes_a_fault(number, affected, fixed):
+def test_bug_is_not_listed_for_the_release_that_fixes_it(number, affected, fixed):
     assert [number in "".join(known_bugs(version)) for version in (affected, fixed)] == [True, False]
 
 
-def test_lesser_faults_are_notes_that_name_a_real_release():
+def test_minor_bugs_are_informational_and_name_a_real_release():
     assert [fixed for _, fixed in minor_bugs("3.4.45")] == ["3.5.35", "3.7.0"]
     assert fixed_in("3.4.45") == fixed_in("3.5.35") == ""
-    seen = replace(survey(sound(1)), etcd_version="3.6.5")
-    findings = check.evaluate(seen, decide(seen), None, "").findings
+    surveyed = replace(survey(sound(1)), etcd_version="3.6.5")
+    findings = check.evaluate(surveyed, decide(surveyed), None, "").findings
     assert [finding.level for finding in findings if finding.code == "lesser-etcd-bug"] == ["info"] * 2

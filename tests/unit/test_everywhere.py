@@ -1,4 +1,4 @@
-"""Work on several hosts at the same time."""
+"""Tests for ``parallel_map``."""
 
 import threading
 
@@ -7,20 +7,19 @@ import pytest
 from requorum.hosts.parallel import parallel_map
 
 
-def test_all_at_the_same_time_and_in_order() -> None:
-    """Each waits for the others; the results come in the order of the targets."""
-    together = threading.Barrier(5, timeout=30)
+def test_tasks_run_concurrently_and_results_keep_their_order() -> None:
+    barrier = threading.Barrier(5, timeout=30)
 
     def act(number: int) -> int:
-        together.wait()
+        barrier.wait()
         return number * number
 
     assert parallel_map(act, range(5)) == [0, 1, 4, 9, 16]
     assert parallel_map(act, []) == []
 
 
-def test_all_are_let_finish_before_an_error_is_raised() -> None:
-    """The first error, in the order of the targets; those that have not begun when it is raised begin all the same."""
+def test_all_tasks_finish_before_the_first_error_is_raised() -> None:
+    """This includes tasks that had not started when another one failed."""
     done: list[int] = []
 
     def act(number: int) -> None:

@@ -1,4 +1,4 @@
-"""What goes into the file for a post-mortem names no key of the cluster."""
+"""Server logs in the evidence archive contain no etcd keys."""
 
 import json
 
@@ -10,13 +10,12 @@ SLOW = (
 )
 
 
-def test_slow_requests() -> None:
-    """etcd logs the request that was slow, with its key: that part is left out, the line stays."""
-    made = redact_requests(SLOW + "plain text\n" + SLOW)
-    assert "secrets" not in made
-    assert made.count('"request":"(left out)"') == 2
-    assert made.count('"x":"stays"') == 2
-    assert "plain text" in made
+def test_slow_request_warnings_are_redacted() -> None:
+    redacted = redact_requests(SLOW + "plain text\n" + SLOW)
+    assert "secrets" not in redacted
+    assert redacted.count('"request":"(left out)"') == 2
+    assert redacted.count('"x":"stays"') == 2
+    assert "plain text" in redacted
 
 
 TRACED = (
@@ -31,24 +30,24 @@ IN_WORDS = (
 )
 
 
-def test_traced_requests() -> None:
-    """So does it trace every request that takes a tenth of a second, with the keys again among its steps."""
-    made = redact_requests(TRACED + SLOW)
-    assert "secrets" not in made
-    assert '"duration":"140.396534ms"' in made
-    assert json.loads(made.splitlines()[0])["step_count"] == 2
+def test_request_traces_are_redacted() -> None:
+    """etcd traces requests that take over 100 ms, and repeats their keys in the trace's steps."""
+    redacted = redact_requests(TRACED + SLOW)
+    assert "secrets" not in redacted
+    assert '"duration":"140.396534ms"' in redacted
+    assert json.loads(redacted.splitlines()[0])["step_count"] == 2
 
 
-def test_plain_text() -> None:
-    """etcd 3.4 says the same in plain text; and whatever is below Kubernetes' prefix is left out anywhere."""
-    made = redact_requests(IN_WORDS + "lost /registry/secrets/a; gone\n")
-    assert "secrets" not in made
-    assert "took too long (1.2s) to execute" in made
-    assert "lost /registry/(left out); gone" in made
+def test_plain_text_logs_and_registry_paths_are_redacted() -> None:
+    """etcd 3.4 logs in plain text."""
+    redacted = redact_requests(IN_WORDS + "lost /registry/secrets/a; gone\n")
+    assert "secrets" not in redacted
+    assert "took too long (1.2s) to execute" in redacted
+    assert "lost /registry/(left out); gone" in redacted
 
 
-def test_a_log_that_ends_in_the_middle_of_a_line() -> None:
-    """What etcd is writing just now has no closing quote yet."""
+def test_truncated_line_is_redacted() -> None:
+    """A line that etcd is still writing may lack its closing quote."""
     for line in (SLOW, TRACED):
         for length in range(len(line)):
             assert "secrets" not in redact_requests(line[:length]), line[:length]

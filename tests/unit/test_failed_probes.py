@@ -1,4 +1,4 @@
-"""A probe that fails is reported with its reason, and never taken for an answer."""
+"""A failed probe is reported with its reason, and is never treated as a result."""
 
 from pathlib import Path
 from types import SimpleNamespace
@@ -26,16 +26,16 @@ STUCK = failing(commands.TimedOut(["program"], "did not end in time"))
 LOST = failing(Unreachable("the connection dropped"))
 
 
-def test_the_time_service():
+def test_failed_time_service_probe_is_reported():
     assert "did not end in time" in machine.time_service(STUCK).fault
 
 
-def test_unread_certificates_may_expire():
+def test_unread_certificates_cause_an_expiry_warning():
     (reason,) = shutdown.expiry_warnings({"node1": tls.kubernetes_certificates(STUCK)}, 0)
     assert "did not end in time" in reason.text
 
 
-def test_docker_is_not_woken_on_a_guess():
+def test_unknown_docker_socket_state_is_an_error():
     with pytest.raises(RequorumError, match="did not end in time"):
         restarts.refuse_socket_activation(STUCK, "docker", "node1")
 
@@ -45,12 +45,12 @@ def test_an_unread_manifest_is_not_skipped():
         controlplane.ready_url(LOST, SimpleNamespace(manifest=Path("/manifests/kube-apiserver.yaml")))
 
 
-def test_a_member_that_nobody_could_probe_is_not_lost():
+def test_member_is_not_assumed_lost_if_the_probe_fails():
     plan, peer = SimpleNamespace(lost="m3", replaces=3), SimpleNamespace(id=3, peer_urls=["http://127.0.0.1:1"])
     with pytest.raises(RequorumError, match="the connection dropped"):
         live_guard.refuse_if_responding(plan, [peer], [LOST])
 
 
-def test_lsof(tmp_path):
+def test_lsof_failure_is_an_error(tmp_path):
     with pytest.raises(RequorumError, match="cannot determine"):
         lsof.find_writers([str(tmp_path / "missing")])

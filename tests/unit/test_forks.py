@@ -1,4 +1,4 @@
-"""Forks: their results in order, and nothing left of them, however they or their parent end."""
+"""Forked workers return their results in order, and leak nothing however they or their parent exit."""
 
 import contextlib
 import fcntl
@@ -20,8 +20,8 @@ pytestmark = pytest.mark.timeout(60)
 PARENT = """
 import fcntl, os, sys, time
 from requorum.etcdfiles import workers
-held = os.open(sys.argv[1], os.O_RDWR)
-fcntl.flock(held, fcntl.LOCK_EX)
+lock = os.open(sys.argv[1], os.O_RDWR)
+fcntl.flock(lock, fcntl.LOCK_EX)
 def task():
     own = f"{sys.argv[2]}.{os.getpid()}"
     open(own, "w").write(str(os.getpid()))
@@ -30,13 +30,12 @@ def task():
         time.sleep(0.01)
     return bytes(1 << 22)
 with workers.run_forked([task, task], keep=()):
-    print("begun", flush=True)
+    print("started", flush=True)
     time.sleep(60)
 """
 
 
 def wait_for(what: Callable[[], object]) -> None:
-    """Wait until it is so."""
     deadline = time.monotonic() + 30
     while not what():
         assert time.monotonic() < deadline
@@ -44,7 +43,7 @@ def wait_for(what: Callable[[], object]) -> None:
 
 
 def runs(pid: int) -> bool:
-    """Whether there is such a process, and it has not ended."""
+    """Return whether the process exists and is not a zombie."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except OSError:
@@ -52,13 +51,12 @@ def runs(pid: int) -> bool:
 
 
 def results(*tasks: Callable[[], object], keep: tuple[int, ...] = ()) -> list[object]:
-    """What the tasks come to."""
-    with workers.run_forked(tasks, keep=keep) as found:
-        return found()
+    """Run the tasks in forked workers and return their results."""
+    with workers.run_forked(tasks, keep=keep) as collect:
+        return collect()
 
 
-def test_results_come_in_order_whoever_is_first() -> None:
-    """Values of any size, of the caller's memory as it was."""
+def test_results_keep_the_task_order() -> None:
     large = os.urandom(1 << 20)
 
     def slow() -> bytes:
@@ -69,11 +67,11 @@ def test_results_come_in_order_whoever_is_first() -> None:
     assert results() == []
 
 
-def test_whatever_goes_wrong_there_is_one_failure(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An exception, a death, a hang, a value that cannot be handed over."""
+def test_every_worker_failure_raises_fork_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The cases are an exception, a kill, a result that cannot be serialized, and a hang."""
 
     def broken() -> None:
-        raise ValueError("no traceback of this may be printed by two")
+        raise ValueError("the worker must not print this traceback")
 
     def killed() -> None:
         os.kill(os.getpid(), signal.SIGKILL)
@@ -86,8 +84,7 @@ def test_whatever_goes_wrong_there_is_one_failure(monkeypatch: pytest.MonkeyPatc
         results(partial(time.sleep, 60))
 
 
-def test_none_is_left_when_the_block_is_left_early(tmp_path: Path) -> None:
-    """Neither a process nor a pipe."""
+def test_leaving_the_block_early_leaks_no_process_or_pipe(tmp_path: Path) -> None:
 
     def task() -> None:
         (tmp_path / str(os.getpid())).touch()
@@ -102,17 +99,18 @@ def test_none_is_left_when_the_block_is_left_early(tmp_path: Path) -> None:
     assert set(os.listdir("/proc/self/fd")) == before
 
 
-def test_a_fork_keeps_open_what_it_is_given_and_nothing_else(tmp_path: Path) -> None:
-    """Not what its parent has locked, nor where its parent prints."""
+def test_worker_inherits_only_the_requested_descriptors(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_bytes(b"content")
     fd, other = os.open(path, os.O_RDONLY), os.open(path, os.O_RDONLY)
 
     def look() -> tuple[bytes, set[str]]:
-        return os.pread(fd, 99, 0), {os.readlink(f"/proc/self/fd/{one}") for one in (0, 1, 2)}
+        return os.pread(fd, 99, 0), {os.readlink(f"/proc/self/fd/{descriptor}") for descriptor in (0, 1, 2)}
 
     def open_files() -> int:
-        return len([one for one in os.listdir("/proc/self/fd") if os.path.exists(f"/proc/self/fd/{one}")])
+        return len(
+            [descriptor for descriptor in os.listdir("/proc/self/fd") if os.path.exists(f"/proc/self/fd/{descriptor}")]
+        )
 
     try:
         read, count = results(look, open_files, keep=(fd,))
@@ -123,8 +121,8 @@ def test_a_fork_keeps_open_what_it_is_given_and_nothing_else(tmp_path: Path) -> 
         os.close(other)
 
 
-def test_an_interruption_is_the_parents(tmp_path: Path) -> None:
-    """^C goes to all processes of a terminal: a fork goes on with its work until its parent says otherwise."""
+def test_worker_ignores_sigint(tmp_path: Path) -> None:
+    """Ctrl-C reaches the whole process group, and the parent decides whether to stop the workers."""
 
     def task() -> str:
         os.kill(os.getpid(), signal.SIGINT)
@@ -134,7 +132,7 @@ def test_an_interruption_is_the_parents(tmp_path: Path) -> None:
 
 
 def is_free(lock: Path) -> bool:
-    """Whether nobody holds a lock."""
+    """Return whether the lock can be acquired."""
     with lock.open() as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -143,20 +141,19 @@ def is_free(lock: Path) -> bool:
     return True
 
 
-def test_they_end_where_the_parent_has_died(tmp_path: Path) -> None:
-    """Killed at any time: its locks are free at once, though its forks still work, and those end with what they have."""
+def test_orphaned_workers_hold_no_locks_and_exit_when_done(tmp_path: Path) -> None:
     lock, mark, end = (tmp_path / name for name in ("lock", "mark", "end"))
     lock.touch()
     parent = subprocess.Popen([sys.executable, "-c", PARENT, lock, mark, end], stdout=subprocess.PIPE)
     assert parent.stdout is not None
     try:
-        assert parent.stdout.readline() == b"begun\n"
+        assert parent.stdout.readline() == b"started\n"
         wait_for(mark.exists)
         parent.kill()
         parent.wait()
         fork = int(mark.read_text())
         assert runs(fork)
-        wait_for(lambda: is_free(lock))  # at once, but for a fork that has only just been made
+        wait_for(lambda: is_free(lock))  # a new worker may not have closed its descriptors yet
         assert runs(fork)
     finally:
         parent.kill()

@@ -1,4 +1,4 @@
-"""Journals, locks and records name their schema. Those without one open, and those of a later version are refused."""
+"""Journals, locks and records name their schema. Files without one still load, and newer versions are refused."""
 
 import json
 import shutil
@@ -22,7 +22,7 @@ def old_run(request, tmp_path, monkeypatch):
     return journal.load(run)
 
 
-def test_an_old_journal_is_continued_with_named_lines(old_run):
+def test_lines_appended_to_an_old_journal_name_their_schema(old_run):
     old_run.write(journal.ROLLING_BACK, here_only=True)
     first, *_, last = map(json.loads, old_run.path.read_text().splitlines())
     assert (first.get("schema"), last["schema"]) == (None, "requorum/Journal/v1")
@@ -30,7 +30,7 @@ def test_an_old_journal_is_continued_with_named_lines(old_run):
     assert (reopened.state, reopened.done) == (journal.ROLLING_BACK, old_run.done)
 
 
-def test_a_later_journal_is_refused_and_does_not_count_as_finished(old_run):
+def test_newer_journal_schema_is_refused_and_not_treated_as_finished(old_run):
     assert takeover.state_on(LocalConnection(), old_run.directory) == journal.FINISHED
     with old_run.path.open("a") as file:
         file.write('{"schema": "requorum/Journal/v2"}\n')
@@ -53,9 +53,9 @@ def test_a_record_opens_with_and_without_its_schema(old_run, tmp_path):
     assert "RunRecord/v2" in fault
 
 
-def test_a_later_lock_is_refused(tmp_path):
-    held = lock.holder_record("r1", 1)
-    assert held["schema"] == "requorum/Lock/v1"
-    (tmp_path / "lock.json").write_text(json.dumps(held | {"schema": "requorum/Lock/v2"}))
+def test_newer_lock_schema_is_refused(tmp_path):
+    holder = lock.holder_record("r1", 1)
+    assert holder["schema"] == "requorum/Lock/v1"
+    (tmp_path / "lock.json").write_text(json.dumps(holder | {"schema": "requorum/Lock/v2"}))
     with pytest.raises(UsageError, match="Lock/v2"):
         lock.read_at(LocalConnection(), tmp_path / "lock.json")

@@ -120,7 +120,7 @@ def test_a_bad_ansible_variable_is_a_usage_error(ansible, files):
         ansible(files)
 
 
-def test_no_fact_sets_an_option_of_the_cli():
+def test_hook_variables_do_not_collide_with_cli_variables():
     prefixes = [f"REQUORUM_{name.upper().replace('-', '_')}_" for name in cli.list_commands(click.Context(cli))]
     prefixes += [f"REQUORUM_{param.name.upper()}" for param in cli.params]
     assert not [p for p in prefixes if p.startswith(environment.PREFIX) or environment.PREFIX.startswith(p)]

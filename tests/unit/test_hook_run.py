@@ -1,4 +1,4 @@
-"""What hooks are told about a run, and when the cluster is ready for them."""
+"""The environment that hooks receive, and the readiness check that precedes them."""
 
 import json
 import socket
@@ -38,18 +38,18 @@ def facts(plan, tmp_path):
     ],
 )
 def test_a_loss_is_bounded_only_if_it_is_proven(plan, loss, tmp_path):
-    told = facts(plan, tmp_path)
-    assert (told["LOSS"], told["LOST_MAX"]) == loss
+    variables = facts(plan, tmp_path)
+    assert (variables["LOSS"], variables["LOST_MAX"]) == loss
 
 
-def test_what_a_host_supplies_reaches_neither_a_shell_nor_a_runbook(tmp_path):
+def test_host_supplied_text_reaches_neither_a_shell_nor_a_runbook(tmp_path):
     hook = PlanHook(name="planted", run_on="local", seconds=1, command=("planted",))
     plan = replace(REBUILD, cluster="a $(b);\n\0-12345678", hooks=(hook,))
     assert facts(plan, tmp_path)["CLUSTER"] == "a___b____"
     assert not [line for line in runbook.remaining_lines(plan, ()) if hook.name in line]
 
 
-def test_an_api_server_that_does_not_listen_holds_the_hooks_back(tmp_path):
+def test_hooks_wait_for_an_api_server_that_is_not_listening(tmp_path):
     with socket.socket() as closed, Connections({"cp": HERE}) as connections:
         closed.bind(("127.0.0.1", 0))
         command = ["kube-apiserver", f"--secure-port={closed.getsockname()[1]}"]

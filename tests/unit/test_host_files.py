@@ -32,7 +32,7 @@ def config_of(tmp_path, raw):
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize(
-    ("text", "found"),
+    ("text", "expected"),
     [
         ("force-new-cluster: no\nforce-new-cluster: on", [("force-new-cluster", 3)]),
         ("force-new-cluster: y\nForce-New-Cluster: n", [("force-new-cluster", 2)]),
@@ -43,9 +43,9 @@ def config_of(tmp_path, raw):
         ("name: 1.10\nquota-backend-bytes: 8GB", [("invalid-value", 2), ("invalid-value", 3)]),
     ],
 )
-def test_hazards_name_the_line_that_takes_effect(tmp_path, encoding, text, found):
+def test_hazards_name_the_line_that_takes_effect(tmp_path, encoding, text, expected):
     config = config_of(tmp_path, f"data-dir: /d\n{text}\n".replace("\n", "\r\n").encode(encoding))
-    assert [(hazard.kind, int(hazard.where.rpartition(":")[2])) for hazard in config.hazards] == found
+    assert [(hazard.kind, int(hazard.where.rpartition(":")[2])) for hazard in config.hazards] == expected
 
 
 def test_empty_and_misplaced_keys_set_nothing(tmp_path):
@@ -54,7 +54,7 @@ def test_empty_and_misplaced_keys_set_nothing(tmp_path):
     assert (config.cert, config.key, config.token) == ("", "", "etcd-cluster")
 
 
-def test_a_comment_is_not_the_place_of_a_flag():
+def test_flag_in_a_manifest_comment_is_ignored():
     assert manifest.read(KUBEADM + b"# --name=old\n", "pod").entries == manifest.read(KUBEADM, "pod").entries
 
 
@@ -77,7 +77,7 @@ def test_config_edits_keep_all_other_bytes(before, after, encoding):
     assert configfile.edit(before.encode(encoding), {"name": "new"}, "x") == after.encode(encoding)
 
 
-def test_a_layout_that_defeats_the_small_edit_is_rewritten():
+def test_config_is_rewritten_if_it_cannot_be_edited_in_place():
     assert settings.from_yaml(configfile.edit(b"? name\ndata-dir: /d", {"name": "a"}, "x"), "x") == {
         "name": "a",
         "data-dir": "/d",
@@ -91,7 +91,7 @@ def test_generated_files_keep_their_comments():
             (configfile.edit, hostfiles.etcd_config(rng, {})),
             (manifest.edit, hostfiles.manifest(rng, "a")),
         ):
-            if b">-" not in raw.replace(b"\0", b""):  # there, the generator's comments are part of a value
+            if b">-" not in raw.replace(b"\0", b""):  # in a folded scalar, comments are part of the value
                 with contextlib.suppress(RequorumError):
                     assert edit(raw, changes, "x").replace(b"\0", b"").count(b"# ") == raw.replace(b"\0", b"").count(
                         b"# "
@@ -115,7 +115,7 @@ def test_env_edits_keep_all_other_bytes():
     assert envlist.edit(raw, changes, "podman", "x") == wanted
 
 
-def test_env_files_that_systemd_does_not_load(tmp_path):
+def test_missing_or_invalid_env_file_is_reported(tmp_path):
     path = tmp_path / "env"
 
     def read(prefix, *flags):
@@ -151,7 +151,7 @@ def test_a_huge_file_is_not_read(tmp_path):
     ],
     ids=["YAML", "JSON", "deep aliases", "many aliases"],
 )
-def test_nesting_limits(text):
+def test_excessive_nesting_and_aliases_are_rejected(text):
     with pytest.raises(hostfile.OverLimit):
         document.load(text.encode(), "x", detect_json=True)
 
@@ -172,12 +172,12 @@ def test_kubelet_drop_ins_move_the_pods_and_their_logs(tmp_path):
     (tmp_path / "main").write_text(head + "staticPodPath: /old\npodLogsDir: logs\n")
     (tmp_path / "1.conf").write_text(head + "staticPodPath: /new\ncontainerRuntimeEndpoint: unix:///a\n")
     flags = (f"--config={tmp_path}/main", f"--config_dir={tmp_path}", "--container-runtime-endpoint=unix:///b")
-    found = kubelet.from_unit(LocalConnection(), unit(("kubelet", *flags)))
-    assert (str(found.manifest_dir), found.socket, found.error) == ("/new", "/b", "")
+    config = kubelet.from_unit(LocalConnection(), unit(("kubelet", *flags)))
+    assert (str(config.manifest_dir), config.socket, config.error) == ("/new", "/b", "")
     log = tmp_path / "logs/ns_pod_1/etcd/0.log"
     log.parent.mkdir(parents=True)
     log.touch()
-    pod = StaticPodDeployment(namespace="ns", pod="pod", container="etcd", logs=found.logs)
+    pod = StaticPodDeployment(namespace="ns", pod="pod", container="etcd", logs=config.logs)
     assert pod_logs.find_newest_log(*pod.written_to[1:]) == log
 
 
