@@ -94,6 +94,7 @@ class ToyDeployment:
     box: str
     kind: str = "toy"
     supervised: ClassVar[bool] = True
+    units: ClassVar[tuple[str, ...]] = ()
     takes_variables: ClassVar[bool] = False
 
 
