@@ -1,6 +1,7 @@
 """The documentation's links, paths, commands, translations and generated pages match the repository."""
 
 import re
+import textwrap
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,8 @@ from requorum import __version__, operations
 from requorum.cli.registry import COMMANDS
 from requorum.errors import exit_codes
 from requorum.run.support import disk_probe
+from requorum.verdict.model import UNDECIDED
+from requorum.verdict.rules import RULES
 from tests import suggested
 
 ROOT = Path(__file__).parents[2]
@@ -70,6 +73,23 @@ def shell_commands(text):
             if language in ("sh", "bash") or (language == "console" and line.startswith(("$ ", "# "))):
                 lines.append(re.sub(r"(^|\s+)#.*", "", line[2:] if language == "console" else line))
     return [line for line in lines if line]
+
+
+def table_code_spans(text):
+    """Return the set of code spans in each cell of each table row, including tables indented in a list."""
+    rows = re.findall(r"(?m)^ *\|(.*)\| *$", text)
+    return [[set(re.findall(r"`([^`]+)`", cell)) for cell in re.split(r"(?<!\\)\|", row)] for row in rows]
+
+
+def untranslated_parts(text):
+    """Return the commands, tables and structure of a page, which must be the same in every language."""
+    markers = ("#", r"\|", "- ", r"\d+\. ", "```")
+    return {
+        "commands": shell_commands(text),
+        "inline commands": set(re.findall(r"`(--[a-z-]+|requorum [a-z]+)", text)),
+        "tables": table_code_spans(text),
+        "line counts": {marker: len(re.findall(f"(?m)^ *{marker}", text)) for marker in markers},
+    }
 
 
 def rejected_commands(text):
@@ -134,13 +154,28 @@ def test_every_operation_and_command_module_is_registered():
 
 @pytest.mark.parametrize("name", TRANSLATED)
 def test_translation_has_the_same_commands_and_structure(name):
-    english, chinese = read(f"{name}.md"), read(f"{name}.zh-CN.md")
-    assert shell_commands(english) == shell_commands(chinese)
-    for marker in ("#", r"\|", "- ", r"\d+\. ", "```"):
-        line_start = re.compile(f"(?m)^ *{marker}")
-        assert len(line_start.findall(english)) == len(line_start.findall(chinese)), marker
-    inline = re.compile(r"`(--[a-z-]+|requorum [a-z]+)")
-    assert set(inline.findall(english)) == set(inline.findall(chinese))
+    assert untranslated_parts(read(f"{name}.md")) == untranslated_parts(read(f"{name}.zh-CN.md"))
+
+
+@pytest.mark.parametrize("indent", ["", "   "])
+@pytest.mark.parametrize(
+    ("english", "chinese"),
+    [
+        ("```console\n$ requorum plan\n```", "```console\n$ requorum recover\n```"),
+        ("| a |\n| b |", "| 甲 |"),
+        ("| a | b |", "| 甲 |"),
+        ("| `data-tie` | a |", "| `data-moved` | 甲 |"),
+    ],
+    ids=["command", "row", "column", "code in a cell"],
+)
+def test_mistranslated_commands_and_tables_are_detected(english, chinese, indent):
+    assert untranslated_parts(textwrap.indent(english, indent)) != untranslated_parts(textwrap.indent(chinese, indent))
+
+
+@pytest.mark.parametrize("name", ["undecided.md", "undecided.zh-CN.md"])
+def test_undecided_page_lists_exactly_the_undecided_rules(name):
+    listed = [code for row in table_code_spans(read(f"docs/howto/{name}")) for code in row[0]]
+    assert sorted(listed) == sorted(rule.code for rule in RULES if rule.outcome == UNDECIDED)
 
 
 def test_translations_are_current():
