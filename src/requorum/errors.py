@@ -95,6 +95,6 @@ def exit_codes() -> dict[int, str]:
     """Return the description of each exit code, in numeric order."""
     subclasses = [error for error in RequorumError.__subclasses__() if "exit_code" in vars(error)]
     classes: list[type[RequorumError]] = [RequorumError, *subclasses]
-    codes = {error.exit_code: (error.__doc__ or "").strip() for error in classes}
+    codes = {error.exit_code: " ".join((error.__doc__ or "").split()) for error in classes}
     assert len(codes) == len(classes), "two error classes share an exit code"
     return dict(sorted({**OTHER_CODES, **codes}.items()))
