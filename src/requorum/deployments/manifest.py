@@ -326,7 +326,7 @@ def _host_mounts(pod: Mapping[str, Any], container: Mapping[str, Any], path: str
             continue
         if item.get("subPathExpr"):
             raise RequorumError(
-                f"{path}: volume mount {name} uses subPathExpr, which is not supported",
+                f"{path}: volumeMount {name} uses subPathExpr, which is not supported",
                 hint="put the full directory path in the volume's hostPath instead",
             )
         container_path = os.path.normpath(str(item.get("mountPath") or ""))

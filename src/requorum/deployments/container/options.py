@@ -159,7 +159,7 @@ def _validate_mount(
     unknown = [word for word in mount_options if word not in SAFE_MOUNT_OPTIONS]
     if unknown or not source or not target.startswith("/") or ("/" in source and not source.startswith("/")):
         detail = f" (option {unknown[0]})" if unknown else ""
-        raise RequorumError(f"{location}: mount {value!r} is not supported{detail}", hint=DATA_DIRS_HINT)
+        raise RequorumError(f"{location}: unsupported mount: {value!r}{detail}", hint=DATA_DIRS_HINT)
     return posixpath.normpath(target), source
 
 
