@@ -30,7 +30,7 @@ def copied(number: int, of: int) -> MemberEvidence:
 
 def plain(one: MemberEvidence) -> MemberEvidence:
     """A data dir that was copied from its host: it comes without a configuration."""
-    return dataclasses.replace(one, config=Unknown(code="skipped", unknown="plain data dirs come without one"))
+    return dataclasses.replace(one, config=Unknown(code="skipped", unknown="only the data dir was surveyed"))
 
 
 def test_one_disk_named_twice_counts_once() -> None:
@@ -183,5 +183,5 @@ def test_of_two_that_share_a_disk_it_is_the_one_whose_id_it_has() -> None:
     assert verdict.start is not None
     assert verdict.start.members == ("m1", "m3")
     broken = survey(known(member(1, db(90), log(1, 100, hole=40))), second, third)
-    with pytest.raises(Refused, match="m2 and m3 have one data dir"):
+    with pytest.raises(Refused, match="m2 and m3 share a data dir"):
         make_plan(broken, decide(broken), run="20260101-000000-abcd", tools="/opt")

@@ -256,7 +256,7 @@ def test_a_last_look_of_a_version_before(plan: Plan) -> None:
 def test_a_last_look_that_makes_no_sense(plan: Plan) -> None:
     """A line that was changed is told as one, not taken for a decision."""
     made = journal.create(plan)
-    with pytest.raises(UsageError, match="look-again cannot be read"):
+    with pytest.raises(UsageError, match="cannot read the result of step '03-look-again'"):
         looked_again(made, {"decision": {"kind": "burn it"}})
 
 
@@ -294,7 +294,7 @@ def test_a_failed_step_stops_at_its_barrier(plan: Plan) -> None:
         go(made, Watch(lambda step, state: None))
     assert [line["event"] for line in lines(made.path)] == [BEGIN, DONE, BEGIN, FAILED]
     assert lines(made.path)[-1]["why"]
-    assert "What is left, by hand" in caught.value.changed
+    assert "Runbook for the remaining steps" in caught.value.changed
     assert "requorum resume r1" in caught.value.hint
     assert "no member's data was changed" in caught.value.changed
 

@@ -110,10 +110,10 @@ def test_no_job_starts_after_the_deadline():
     ("errors", "hint"),
     [
         ("sudo-rs: interactive authentication is required", "--ask-become-pass"),
-        ("sudo-rs: Maximum 3 incorrect authentication attempts", "password is wrong"),
-        ("sudo: Authentication failed, try again.", "password is wrong"),
-        ("sudo: I'm sorry admin. I'm afraid I can't do that", "may become root"),
-        ("admin is not in the sudoers file.", "may become root"),
+        ("sudo-rs: Maximum 3 incorrect authentication attempts", "password is incorrect"),
+        ("sudo: Authentication failed, try again.", "password is incorrect"),
+        ("sudo: I'm sorry admin. I'm afraid I can't do that", "allowed to become root"),
+        ("admin is not in the sudoers file.", "allowed to become root"),
     ],
 )
 def test_hints_for_sudo_and_sudo_rs(errors, hint):

@@ -131,14 +131,14 @@ def test_a_command_to_type_is_only_that(member: PlanMember) -> None:
     lock.acquire(HERE, member, "r0; touch /tmp/x", 1)
     with pytest.raises(Locked) as caught:
         lock.acquire(HERE, member, "r1", 1)
-    assert "(requorum resume 'r0; touch /tmp/x' -i" in caught.value.hint
+    assert "`requorum resume 'r0; touch /tmp/x' -i" in caught.value.hint
 
 
 def test_held_by_a_live_process_of_this_run(member: PlanMember, other: Callable[..., Other]) -> None:
     """A live process of the same run keeps its lock."""
     first = other()
     assert first.answer() == "held"
-    with pytest.raises(Locked, match="is held by") as caught:
+    with pytest.raises(Locked, match="run r1 is locked by") as caught:
         lock.acquire(HERE, member, "r1", 1)
     assert "--take-over" in caught.value.hint
     assert first.ask("check") == "held"
@@ -239,7 +239,7 @@ def test_who_lives_in_another_pid_namespace(member: PlanMember, tmp_path: Path) 
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
         assert child.stdout is not None
         assert child.stdout.readline().strip() == "held"
-        with pytest.raises(Locked, match="is held by") as caught:
+        with pytest.raises(Locked, match="run r1 is locked by") as caught:
             lock.acquire(HERE, member, "r1", 1)
         assert "--take-over" in caught.value.hint
 
@@ -269,7 +269,7 @@ def test_unreadable(member: PlanMember, content: bytes) -> None:
     """A lock that cannot be read is not taken for a free one."""
     lock.acquire(HERE, member, "r1", 1)
     lock.path_of(member).write_bytes(content)
-    with pytest.raises(RequorumError, match="cannot be read"):
+    with pytest.raises(RequorumError, match="cannot read the lock file"):
         lock.acquire(HERE, member, "r1", 1)
     assert lock.path_of(member).read_bytes() == content
 

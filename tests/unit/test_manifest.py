@@ -97,7 +97,7 @@ def test_paths_are_the_hosts() -> None:
 def test_a_path_that_is_lost_with_the_container() -> None:
     """A data dir on no volume of the host is no data dir that can be recovered."""
     for other in (b"--data-dir=/home/etcd", b"--data-dir=/tmp/etcd"):
-        with pytest.raises(RequorumError, match="on no volume of the host"):
+        with pytest.raises(RequorumError, match="not on a hostPath volume"):
             manifest.read(OTHER.replace(b"--data-dir=/data/etcd", other), PATH)
 
 
@@ -353,7 +353,7 @@ class TestDocuments:
         """Below the container's own working directory; where that is the image's, it is not guessed."""
         raw = pod_of("[etcd, --name=m1, --data-dir=data]", more="\n    workingDir: /var/lib/etcd")
         assert read(raw).settings["data-dir"] == "/srv/etcd/data"
-        with pytest.raises(RequorumError, match="where etcd is started is not known"):
+        with pytest.raises(RequorumError, match="working directory is unknown"):
             read(pod_of("[etcd, --name=m1]"))
 
 

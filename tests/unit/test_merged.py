@@ -57,7 +57,7 @@ def test_neighbours_of_one_term_prove_it_too() -> None:
     route = only(
         plan_merges([member(1, db(90), log(1, 100, hole=95)), member(2, db(80, faults=1), log(2, 95, first=95))])
     )
-    assert route.slices[1] == WalSlice(member="m2", first=95, last=95, why="of term 2, as its neighbours")
+    assert route.slices[1] == WalSlice(member="m2", first=95, last=95, why="fills a gap within term 2 of the most up-to-date WAL")
 
 
 def test_what_nothing_proves_is_said() -> None:
@@ -136,7 +136,7 @@ def test_an_unproven_piece_makes_the_loss_unproven() -> None:
 
 def test_a_log_counts_where_the_db_beside_it_was_altered() -> None:
     """The highest log's own db holds what nobody wrote: the log is replayed onto another's db, and nothing is lost."""
-    broken = replace(db(90), footing=WalAlignment(kind="altered", index=90, why="its revision 7 is another write"))
+    broken = replace(db(90), footing=WalAlignment(kind="altered", index=90, why="revision 7 differs from the WAL"))
     members = (member(1, broken, log(1, 100)), member(2, db(80), log(2, 85)), evidence.lost(3))
     route = only(plan_merges(members))
     assert spans(route) == [("m2", 81, 85), ("m1", 86, 100)]
@@ -153,8 +153,8 @@ def test_a_log_counts_where_the_db_beside_it_was_altered() -> None:
 def test_one_wrong_record_against_many_lost_ones(last: int, kind: str) -> None:
     """The only db was altered, and the log has a hole: without that db the writes behind it are lost. Nobody but the operator
     can tell which is worse."""
-    broken = replace(db(90), footing=WalAlignment(kind="altered", index=90, why="its revision 7 is another write"))
-    piece = WalSlice(member="m1", first=1, last=last, why="the highest log")
+    broken = replace(db(90), footing=WalAlignment(kind="altered", index=90, why="revision 7 differs from the WAL"))
+    piece = WalSlice(member="m1", first=1, last=last, why="the most up-to-date WAL")
     writes = (IndexRange(first=1, last=last),)
     tail = ReplayResult(from_index=0, to_index=last, to_term=1, revision=1 + last, writes=writes, doubts=())
     merged = MergedWal(follows="m1", base="", pieces=(piece,), tail=tail)
@@ -181,13 +181,13 @@ def test_members_that_made_something_else_of_the_same_log() -> None:
     verdict = decide(replace(damaged, members=tuple(own)))
     assert verdict.kind == "start as is"
     assert start_loss(verdict.basis).unknown_code == "data-diverged"
-    assert any("m2 made something else of the same log" in line for line in verdict.proof)
+    assert any("m2 may have acknowledged writes that the other members lack" in line for line in verdict.proof)
     assert not any(source.loss.known for source in verdict.sources)
 
 
 def test_a_quick_reading_compares_what_dbs_of_one_index_say() -> None:
     """Tails are bounds there; but at its own index a db says exactly at which revision it is."""
-    doubts = ("counted without reading",)
+    doubts = ("the entries were not decoded",)
     members = [member(at, db(90, revision=90 - at % 2), log(at, 100), doubts=doubts) for at in (1, 2)]
     (comparison,) = compare_all(
         [*members, member(3, db(80), log(3, 90), doubts=doubts)], lambda _: LocalConnection(), in_full=False
@@ -216,7 +216,7 @@ def test_a_tie_is_left_to_the_operator() -> None:
     """Nobody has a majority."""
     verdict = decide(differing("a", "b"))
     assert verdict.kind == "undecided"
-    assert "m1 a, m2 b" in verdict.tie
+    assert "a on m1, b on m2" in verdict.tie
     assert verdict.sources, "the operator has to choose from something"
     assert find_outvoted(differing("a", "a", "a").compared) == ({}, "")
 
@@ -232,7 +232,7 @@ def test_a_tie_that_a_log_settles() -> None:
     tied = differing("a", "b")
     first = tied.members[0]
     assert isinstance(first.db, DbEvidence)
-    altered = WalAlignment(kind="altered", index=90, why="its revision 7 is another write")
+    altered = WalAlignment(kind="altered", index=90, why="revision 7 differs from the WAL")
     known = replace(first, db=replace(first.db, footing=altered))
     verdict = decide(replace(tied, members=(known, *tied.members[1:])))
     assert (verdict.kind, verdict.tie) == ("start as is", "")

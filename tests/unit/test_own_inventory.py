@@ -103,7 +103,7 @@ def test_byte_order_marks_and_line_ends(encoding):
 
 
 def test_another_encoding_is_reported_with_its_line():
-    assert "line 6: not UTF-8" in refusal(saved(FULL.encode("latin-1"))).message
+    assert "line 6: not valid UTF-8" in refusal(saved(FULL.encode("latin-1"))).message
 
 
 def test_yaml_1_2_syntax():

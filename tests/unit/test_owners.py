@@ -44,13 +44,13 @@ def test_the_operators_own(here: Path) -> None:
 def test_of_somebody_else(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another user's; it is the operator's own where they became root by sudo."""
     os.chown(here, SOMEBODY, 0)
-    assert f"belongs to user {SOMEBODY}" in refused(here)
+    assert f"is owned by user {SOMEBODY}" in refused(here)
     monkeypatch.setenv("SUDO_UID", str(SOMEBODY))
     assert open_inventory(None).cluster == "demo"
 
 
 @pytest.mark.root
-@pytest.mark.parametrize(("mode", "group", "why"), [(0o646, 0, "by anybody"), (0o664, SOMEBODY, "by its group")])
+@pytest.mark.parametrize(("mode", "group", "why"), [(0o646, 0, "world-writable"), (0o664, SOMEBODY, "group-writable")])
 def test_written_by_others(here: Path, mode: int, group: int, why: str) -> None:
     """The file, or the folder in which it could be replaced."""
     for path, more in ((here, 0), (here.parent, 0o1111)):
@@ -67,4 +67,4 @@ def test_a_link(here: Path, tmp_path: Path) -> None:
     other.chmod(0o1777)
     here.rename(other / "x.yaml")
     here.symlink_to(other / "x.yaml")
-    assert "by anybody" in refused(here)
+    assert "world-writable" in refused(here)

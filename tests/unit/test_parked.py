@@ -158,7 +158,7 @@ def test_what_somebody_writes_meanwhile_is_not_overwritten(manifest: Path) -> No
     fence(here, manifest)
     manifest.write_bytes(FOREIGN)
     for step in (lift, release, fence):
-        with pytest.raises(RequorumError, match="somebody wrote"):
+        with pytest.raises(RequorumError, match="recreated while it was fenced"):
             step(here, manifest)
     assert manifest.read_bytes() == FOREIGN
     assert ORIGINAL in somewhere(manifest)

@@ -243,13 +243,13 @@ class TestRunbook:
         sick = holed(1)
         assert isinstance(sick.place, DiskLayout)
         sick = dataclasses.replace(
-            sick, place=dataclasses.replace(sick.place, obstacle="it is read-only", remedy="mend it", read_only=True)
+            sick, place=dataclasses.replace(sick.place, obstacle="it is read-only", remedy="remount it", read_only=True)
         )
         evidence = survey(sick, holed(2), holed(3))
         with refuses("layout-obstacle") as refused:
             plan_of(evidence)
         assert "it is read-only" in refused.value.message
-        assert refused.value.hint.startswith("mend it; or go on")
+        assert refused.value.hint.startswith("remount it; or add `--without m1`")
         plan = plan_of(evidence, without=["m1"])
         assert [member.name for member in plan.members] == ["m2", "m3"]
         assert [member.name for member in plan.only_read] == ["m1"]
@@ -366,7 +366,7 @@ class TestRefusals:
     def test_plain_dirs_cannot_be_recovered_in_place(self) -> None:
         """Without a configuration nobody knows how a member is to run."""
         without = dataclasses.replace(
-            holed(2), config=Unknown(code="skipped", unknown="plain data dirs come without one")
+            holed(2), config=Unknown(code="skipped", unknown="only the data dir was surveyed")
         )
         with refuses("config-unknown"):
             plan_of(survey(holed(1), without, holed(3)))
@@ -422,7 +422,7 @@ def test_the_initial_corruption_check(version: str, spaced: bool) -> None:
     wanted = {} if spaced else {"experimental-initial-corrupt-check": "false"}
     assert [configuration.first_start_settings(plan, member) for member in plan.members] == [wanted] * 3
     assert configuration.needs_staggered_start(plan) is spaced
-    shown = "for the first start only: ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK=false"
+    shown = "for the first start only, set ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK=false"
     assert (shown in commands(plan, "configure", "m1")) is not spaced
 
 

@@ -24,7 +24,7 @@ def test_none() -> None:
 def test_no_space() -> None:
     """Room first, then the alarm: each command as it is typed."""
     text = said((1, 1), (2, 1))
-    assert "the alarms NOSPACE of m1, NOSPACE of m2 stand" in text
+    assert "the alarms NOSPACE (raised by m1), NOSPACE (raised by m2) are active" in text
     commands = [
         f"`{ETCDCTL} --command-timeout=1h {words}`"
         for words in ("compact --physical 41", "defrag --cluster", "alarm disarm")
@@ -36,7 +36,7 @@ def test_no_space() -> None:
 def test_corrupt_goes_before_all(others: tuple[tuple[int, int], ...]) -> None:
     """``alarm disarm`` takes every alarm away: nobody is told to type it for want of room while one speaks of the data."""
     text = said(*others, (0x77, 2))
-    assert "CORRUPT of 77, which is no member any more" in text
+    assert "CORRUPT (raised by former member 77)" in text
     assert "never disarms" in text
     assert "compact" not in text
 
@@ -44,4 +44,4 @@ def test_corrupt_goes_before_all(others: tuple[tuple[int, int], ...]) -> None:
 def test_one_that_is_not_known() -> None:
     """A newer etcd may have others: they are named by their number, and not disarmed."""
     assert alarms.parse({"alarms": [{"memberID": 1, "alarm": 7}]}) == (Alarm(kind="7", member_id=1),)
-    assert "the alarm 7 of m1 stands" in said((1, 7))
+    assert "the alarm 7 (raised by m1) is active" in said((1, 7))

@@ -75,10 +75,10 @@ def leaf(changes: Sequence[Change]) -> Leaves:
     ("numbers", "compact", "told"),
     [
         ((0, 1, 2), 0, []),
-        ((0, 2), 0, ["revision 7 holds a change 2 where change 1 should be"]),
-        ((1, 2), 0, ["revision 7 holds a change 1 where change 0 should be"]),
+        ((0, 2), 0, ["revision 7 has sub revision 2 where 1 was expected"]),
+        ((1, 2), 0, ["revision 7 has sub revision 1 where 0 was expected"]),
         ((1, 2), 7, []),
-        ((1 << 43,), 6, [f"revision 7 holds a change {1 << 43} where change 0 should be"]),
+        ((1 << 43,), 6, [f"revision 7 has sub revision {1 << 43} where 0 was expected"]),
     ],
 )
 def test_changes_of_a_revision_are_numbered(numbers: Sequence[int], compact: int, told: Sequence[str]) -> None:
@@ -181,5 +181,5 @@ def test_a_backup_that_was_compressed(tmp_path: Path) -> None:
     """It is called what it is, not a damaged db."""
     saved = tmp_path / "etcd.db.gz"
     saved.write_bytes(gzip.compress(bytes(9000)))
-    with pytest.raises(EtcdFileError, match="it is compressed: unpack it first \\(gzip -d\\)"):
+    with pytest.raises(EtcdFileError, match="is compressed; decompress it with `gzip -d`"):
         dbfile.read_facts(str(saved))

@@ -99,7 +99,7 @@ def test_unsafe_replacement_is_refused(members, code):
 
 
 @pytest.mark.parametrize(
-    ("others", "on", "code", "exit_code"),
+    ("others", "new_host", "code", "exit_code"),
     [
         ((SPARE,), "", "not-a-member", 2),
         ((SPARE,), "host9", "usage", 2),
@@ -107,15 +107,15 @@ def test_unsafe_replacement_is_refused(members, code):
         ((unreachable(3), SPARE), "host4", "member-unreachable", 4),
     ],
 )
-def test_move_to_another_host_is_refused(others, on, code, exit_code):
+def test_move_to_another_host_is_refused(others, new_host, code, exit_code):
     with pytest.raises(RequorumError) as caught:
-        plan_for(*QUORUM, *others, on=on)
+        plan_for(*QUORUM, *others, new_host=new_host)
     assert (caught.value.code, caught.value.exit_code) == (code, exit_code)
 
 
 @pytest.mark.parametrize("old", [(), (unreachable(3),)], ids=["not surveyed", "unreachable"])
 def test_another_host_replaces_a_member_that_is_powered_off(old):
-    plan = plan_for(*QUORUM, *old, SPARE, on="host4", powered_off=["m3"])
+    plan = plan_for(*QUORUM, *old, SPARE, new_host="host4", powered_off=["m3"])
     assert steps(plan) == [step.replace("m3", "m4") for step in STEPS]
     assert plan.replaces == 3
     assert plan.initial_cluster == ",".join(f"m{n}={url(n)}" for n in (1, 2, 4))
@@ -139,7 +139,7 @@ def test_replacement_completes_a_partial_member_change(listed, removed):
 
 
 @pytest.mark.parametrize(
-    ("listed", "up", "down", "on"),
+    ("listed", "up", "down", "new_host"),
     [
         pytest.param((1, 2, 3, 4, 5), (1, 2, 5), (damaged(3), stopped(4)), "host4", id="host of a stopped voter"),
         pytest.param((1, 2, 3), (1, 2), (damaged(3),), "host1", id="host of a running voter"),
@@ -148,9 +148,9 @@ def test_replacement_completes_a_partial_member_change(listed, removed):
         pytest.param((1, 2, 3), (1, 2), (damaged(3, config={"peer_urls": (url(2),)}),), "", id="copied URL, listed"),
     ],
 )
-def test_no_other_member_is_removed_or_set_aside(listed, up, down, on):
+def test_no_other_member_is_removed_or_set_aside(listed, up, down, new_host):
     with pytest.raises(RequorumError) as caught:
-        plan_for(*(serving(n, peers(*listed)) for n in up), *down, on=on)
+        plan_for(*(serving(n, peers(*listed)) for n in up), *down, new_host=new_host)
     assert (caught.value.code, caught.value.exit_code) == ("target-is-member", 4)
 
 
@@ -214,4 +214,4 @@ def test_a_running_member_that_seems_ahead_is_to_be_stopped_first(pids):
     with pytest.raises(RequorumError) as refused:
         plan_for(*QUORUM, replace(third, process=replace(third.process, pids=pids)))
     assert refused.value.code == "stopped-disk-ahead"
-    assert ("stop it and rerun" in refused.value.hint) == bool(pids)
+    assert ("Stop it and rerun" in refused.value.hint) == bool(pids)
