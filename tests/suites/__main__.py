@@ -1,4 +1,4 @@
-"""What ``./dev lint``, ``./dev test`` and ``./dev soak`` do once the environment is set up."""
+"""The implementation of ``./dev lint``, ``./dev test`` and ``./dev soak``, run once the environment is set up."""
 
 import os
 import random
@@ -23,7 +23,7 @@ PYTEST = [sys.executable, "-m", "pytest"]
 COVERAGE = [sys.executable, "-m", "coverage"]
 PREPARE = [sys.executable, "-m", "lab", "prepare"]
 WORKERS = max(3, min(len(os.sched_getaffinity(0)), 8))
-"""One more than two cores: some tests mostly wait."""
+"""The number of pytest workers. It is at least three even on two cores, because some tests mostly wait."""
 NO_TESTS = 5
 """pytest's exit code when it collects nothing."""
 
@@ -92,7 +92,7 @@ def test(integration: bool, everything: bool, coverage: bool, words: tuple[str, 
 
 
 def _quick() -> int:
-    """Run the quick suite beside the slow linters, and print what those found at the end."""
+    """Run the quick suite in parallel with the slow linters, and print their output at the end."""
     with tempfile.TemporaryFile("w+") as output:
         linters = [subprocess.Popen(argv, cwd=ROOT, stdout=output, stderr=output) for argv in SLOW_LINTERS]
         try:
@@ -118,14 +118,14 @@ def soak(minutes: float | None, jobs: int, only_list: bool, pattern: str) -> Non
     seed = os.environ.setdefault("REQUORUM_SEED", str(random.SystemRandom().randrange(1 << 30)))
     if not seed.isdecimal():
         raise click.UsageError(f"REQUORUM_SEED must be a whole number, not {seed!r}")
-    words = [f"--matching={pattern}", *([f"--minutes={minutes}"] if minutes else [])]
+    args = [f"--matching={pattern}", *([f"--minutes={minutes}"] if minutes else [])]
     if only_list:
-        code = run([*PYTEST, "--suite", SOAK, "--order", "-q", "--no-summary", *words])
+        code = run([*PYTEST, "--suite", SOAK, "--order", "-q", "--no-summary", *args])
     else:
         click.echo(f"seed {seed}")
         if os.geteuid() == 0:
             rootfs.install_programs(rootfs.REQUIRED_PROGRAMS | rootfs.TEST_PROGRAMS)
-        code = run([*PYTEST, *suite(SOAK, jobs), *words])
+        code = run([*PYTEST, *suite(SOAK, jobs), *args])
     if code == NO_TESTS:
         raise LabError(
             f"no soak test that can run here matches {pattern!r}",

@@ -9,7 +9,7 @@ from pathlib import Path
 
 @dataclass
 class History:
-    """Times are seconds since 1970, by test id. The file has one JSON line for each result."""
+    """The Unix times at which each test last passed and last ran. The file has one JSON line per result."""
 
     path: Path
     passed: dict[str, float] = field(default_factory=dict)

@@ -1,4 +1,4 @@
-"""The pytest plugin that runs one suite (``--suite``), and says what it left out."""
+"""The pytest plugin that runs one suite (``--suite``) and reports which tests it left out."""
 
 import math
 import os
@@ -86,10 +86,10 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
 
 
 def default_etcd(session: pytest.Session) -> str:
-    """Return the etcd version of the most demanding suite that a run has tests of."""
+    """Return the etcd version of the most demanding suite among the selected tests."""
     lists = Lists.load()
-    own = {min(lists.suites_of(item.nodeid, _markers(item)), key=selection.SUITES.index) for item in session.items}
-    return selection.ETCD[max(own, key=selection.SUITES.index)]
+    suites = {min(lists.suites_of(item.nodeid, _markers(item)), key=selection.SUITES.index) for item in session.items}
+    return selection.ETCD[max(suites, key=selection.SUITES.index)]
 
 
 def _markers(item: pytest.Item) -> set[str]:
@@ -98,5 +98,5 @@ def _markers(item: pytest.Item) -> set[str]:
 
 def _left_out(tests: list[set[str]], advice: str) -> str:
     counts = Counter(selection.need_of(markers) for markers in tests)
-    kinds = ", ".join(f"{counts[need]} {words}" for need, words in NEEDS.items() if counts[need])
+    kinds = ", ".join(f"{counts[need]} {description}" for need, description in NEEDS.items() if counts[need])
     return f"left out {len(tests)} tests ({kinds}); {advice}" if tests else ""

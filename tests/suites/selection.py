@@ -11,7 +11,7 @@ from lab import etcds
 
 QUICK, INTEGRATION, SOAK = SUITES = ("quick", "integration", "soak")
 ETCD = {QUICK: "", INTEGRATION: etcds.STABLE, SOAK: etcds.NEWEST}
-"""The etcd version for each suite's tests, where they ask for none. Quick tests must work with any."""
+"""The default etcd version of each suite. Quick tests must work with any version."""
 NEEDS = {
     "kubeadm": "need Kubernetes",
     "lab": "need lab hosts",

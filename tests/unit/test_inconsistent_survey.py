@@ -1,4 +1,4 @@
-"""Surveys with values that a host or an edited file can supply, although no sound cluster does."""
+"""Surveys with inconsistent values, which can come from a faulty host or an edited file."""
 
 from dataclasses import replace
 
@@ -23,7 +23,7 @@ def read_only(disk):
     return replace(disk, place=replace(disk.place, read_only=True, obstacle=""))
 
 
-def test_merged_log_that_names_an_unknown_member_does_not_change_the_verdict():
+def test_merged_wal_that_names_an_unknown_member_does_not_change_the_verdict():
     intact = survey(sound(1), sound(2), sound(3))
     piece = WalSlice(member="m9", first=91, last=100, why="same term")
     merged = MergedWal(follows="m1", base="m1", pieces=(piece,), tail=sound(1).tail)

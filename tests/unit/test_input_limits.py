@@ -63,7 +63,7 @@ def test_expansion_is_bounded(tmp_path, ansible_ran, case):
 
 @pytest.mark.parametrize("kind", ENDLESS)
 @pytest.mark.parametrize("name", ["prod/more.ini", "prod/group_vars/all.yml", "host_vars/n1", "ansible.cfg"])
-def test_endless_files(tmp_path, ansible_ran, name, kind):
+def test_huge_or_endless_inventory_file_is_refused(tmp_path, ansible_ran, name, kind):
     write(tmp_path, {"prod/hosts": HOSTS})
     (tmp_path / name).parent.mkdir(exist_ok=True)
     ENDLESS[kind](tmp_path / name)
@@ -72,14 +72,14 @@ def test_endless_files(tmp_path, ansible_ran, name, kind):
 
 
 @pytest.mark.parametrize("make", [*ENDLESS.values(), lambda path: path.write_text(DEEP)], ids=[*ENDLESS, "deep"])
-def test_files_named_on_the_command_line(tmp_path, make):
+def test_limits_apply_to_files_named_on_the_command_line(tmp_path, make):
     make(tmp_path / "file")
     for load in (find.open_inventory, plan.load, survey.load):
         with pytest.raises(LimitError):
             load(tmp_path / "file")
 
 
-def test_many_large_files(tmp_path):
+def test_total_directory_size_is_limited(tmp_path):
     for number in range(9):
         huge(tmp_path / f"{number}.ini", 8 << 20)
     assert limits.DIRECTORY_BYTES.unit in refusal(tmp_path).message
@@ -93,7 +93,7 @@ def test_a_snapshot_and_a_link_loop_in_the_directory_are_skipped(tmp_path, ansib
     assert not ansible_ran()
 
 
-def test_endless_output_of_ansible(tmp_path):
+def test_ansible_output_is_limited(tmp_path):
     files = {"hosts": HOSTS, "bin/ansible-inventory": f"#!/bin/sh\nexec {shutil.which('yes', path=os.defpath)}"}
     assert isinstance(refusal(write(tmp_path, files)), LimitError)
 

@@ -8,11 +8,11 @@ from release import interface
 CONTEXTS = {context.command_path: context for context in interface.contexts()}
 
 
-def test_the_released_interface_holds_and_is_complete():
+def test_released_interface_is_unbroken_and_fully_recorded():
     released = interface.released()
-    today = interface.current_interface(released)
-    assert not list(interface.breaking_changes(released, today))
-    assert today == released, "record the additions: ./dev run python -m release.interface"
+    current = interface.current_interface(released)
+    assert not list(interface.breaking_changes(released, current))
+    assert current == released, "record the additions: ./dev run python -m release.interface"
 
 
 @pytest.mark.parametrize(
@@ -27,12 +27,12 @@ def test_the_released_interface_holds_and_is_complete():
     ],
     ids=["added", "relaxed", "removed", "required", "moved", "renamed"],
 )
-def test_a_changed_signature_is_judged(new, breaks):
+def test_only_incompatible_signature_changes_are_breaking(new, breaks):
     old = interface.callable_contract(lambda a, b=1, *, c=2: None)
     assert bool(list(interface.breaking_changes({"f": old}, {"f": interface.callable_contract(new)}))) == breaks
 
 
-def test_a_removed_name_is_a_break():
+def test_removing_a_name_is_a_breaking_change():
     old = {"requorum.errors:Removed": {"offers": [], "requires": []}}
     assert list(interface.breaking_changes(old, interface.current_interface(old))) == [
         "requorum.errors:Removed is gone"

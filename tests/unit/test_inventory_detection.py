@@ -1,4 +1,4 @@
-"""Telling requorum's own inventory from an Ansible inventory."""
+"""Distinguishing a native inventory from an Ansible inventory."""
 
 import pytest
 
@@ -15,7 +15,7 @@ INVENTORIES = {
 
 
 @pytest.mark.parametrize("style", INVENTORIES)
-def test_own_inventory_is_recognized_in_each_yaml_style(tmp_path, style):
+def test_native_inventory_is_recognized_in_each_yaml_style(tmp_path, style):
     path = tmp_path / "inventory.yaml"
     path.write_text(INVENTORIES[style])
     inventory = find.open_inventory(path)
@@ -24,7 +24,7 @@ def test_own_inventory_is_recognized_in_each_yaml_style(tmp_path, style):
 
 @pytest.mark.parametrize("group", ["cluster", "hosts", "schema"])
 @pytest.mark.parametrize("body", ["", "{hosts: {m1: }}"])
-def test_an_ansible_group_may_have_the_name_of_an_own_key(tmp_path, group, body):
+def test_ansible_group_may_be_named_like_a_native_key(tmp_path, group, body):
     path = tmp_path / "inventory.yaml"
     path.write_text(f"# not schema: requorum/Inventory/v1\n{group}: {body}\netcd:\n  hosts:\n    m1:\n")
     assert find.host_names(path) == ["m1"]

@@ -1,4 +1,4 @@
-"""When a run waits for kubelet, and when it does not ask for kubelet at all."""
+"""When a run waits for kubelet, and when it does not query kubelet at all."""
 
 import os
 import shlex
@@ -21,9 +21,9 @@ SWAP_ON = "failed to run Kubelet: running with swap on is not supported"
 
 @pytest.fixture
 def host(tmp_path, monkeypatch):
-    made = StandInHost(tmp_path / "host")
-    monkeypatch.setattr(commands, "PATH", str(made.bin))
-    return made
+    stand_in = StandInHost(tmp_path / "host")
+    monkeypatch.setattr(commands, "PATH", str(stand_in.bin))
+    return stand_in
 
 
 def cause_of_death(host, state, journal):
@@ -38,7 +38,7 @@ def cause_of_death(host, state, journal):
     return driver.failure_reason(LocalConnection(), pod, [host.root / "data"])
 
 
-def test_kubelet_that_restarts_until_its_runtime_answers_is_waited_for(host):
+def test_kubelet_restarting_until_its_runtime_responds_is_not_a_failure(host):
     assert cause_of_death(host, "activating", RUNTIME_DOWN) == ""
 
 

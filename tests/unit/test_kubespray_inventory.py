@@ -1,4 +1,4 @@
-"""An Ansible inventory means to requorum what it means to Kubespray."""
+"""requorum interprets an Ansible inventory as Kubespray does."""
 
 import pytest
 
@@ -25,7 +25,7 @@ def test_k8s_cluster_need_not_be_declared(tmp_path):
         ("'{{ groups.all | length > 9 }}'", False, True),
     ],
 )
-def test_the_events_switch(tmp_path, value, enabled, noted):
+def test_events_cluster_setting_is_evaluated_or_noted(tmp_path, value, enabled, noted):
     files = {"inventory.ini": SAMPLE, "group_vars/all.yml": f"zero: 0\nword: 'no'\n{EVENTS}: {value}"}
     inventory = find.open_inventory(write(tmp_path, files))
     assert (bool(inventory.others), any(EVENTS in note for note in inventory.notes)) == (enabled, noted)
@@ -37,12 +37,12 @@ def test_an_unsafe_string_is_not_a_template(tmp_path):
 
 
 @pytest.mark.parametrize("port", ["2222", "2222.0", "'2222'"])
-def test_spellings_of_a_port(tmp_path, port):
+def test_port_may_be_an_integer_a_float_or_a_string(tmp_path, port):
     path = write(tmp_path, {"hosts": SAMPLE, "host_vars/n1": f"ansible_port: {port}"})
     assert find.open_inventory(path).hosts[0].address.port == 2222
 
 
-def test_the_full_name_of_the_local_connection(tmp_path):
+def test_fully_qualified_local_connection_is_recognized(tmp_path):
     path = write(tmp_path, {"hosts": "[etcd]\nn1 ansible_connection=ansible.builtin.local"})
     assert find.open_inventory(path).hosts[0].address.local
 

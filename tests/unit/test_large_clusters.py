@@ -33,12 +33,14 @@ ADDRESS = Address(host="bastion.invalid", user="admin", key="~/.ssh/id_ed25519")
 
 @pytest.fixture(scope="module")
 def plan():
-    """A forced shutdown in which no worker answers."""
+    """A forced shutdown in which no worker responds."""
     workers = tuple(
         PlanHost(name=name, roles=("worker",), address=replace(ADDRESS, host=name, via=ADDRESS)) for name in NAMES
     )
-    made = plan_for(cluster(*SERVING), workers=workers, cordoned=NAMES, poweroff=True)
-    return with_warnings(made, (Reason(code="worker-unreachable", subject=name, text=name * 4) for name in NAMES))
+    shutdown_plan = plan_for(cluster(*SERVING), workers=workers, cordoned=NAMES, poweroff=True)
+    return with_warnings(
+        shutdown_plan, (Reason(code="worker-unreachable", subject=name, text=name * 4) for name in NAMES)
+    )
 
 
 def test_a_large_plan_can_be_read_back(plan, tmp_path, monkeypatch):
@@ -63,7 +65,7 @@ def test_the_runbook_names_every_node_in_lines_that_a_terminal_accepts(plan):
     assert max(map(len, lines)) < 4096
 
 
-def test_selecting_fields_keeps_all_that_is_read():
+def test_selecting_fields_keeps_every_decoded_field():
     node = nodeobjects.node(1)
     selected = calls.select(node, fields_of(Object))
     assert msgspec.convert(selected, Object) == msgspec.convert(node, Object)
@@ -90,14 +92,14 @@ def test_selecting_fields_accepts_any_json(value):
 def test_a_login_waits_until_another_ends_or_is_overdue():
     limiter = logins.Limiter()
     limiter.record_success(100)
-    with ExitStack() as held:
+    with ExitStack() as stack:
         for _ in range(logins.SLOTS):
-            held.enter_context(limiter.slot())
+            stack.enter_context(limiter.slot())
         with pytest.raises(TimeoutError):
-            held.enter_context(limiter.slot(time.monotonic() + 0.05))
+            stack.enter_context(limiter.slot(time.monotonic() + 0.05))
         for _ in range(30):
             limiter.record_success(0)
-        held.enter_context(limiter.slot())
+        stack.enter_context(limiter.slot())
 
 
 def test_no_job_starts_after_the_deadline():

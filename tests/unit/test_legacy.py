@@ -56,9 +56,9 @@ def test_a_survey_gets_codes(release):
 def test_comparisons_get_their_kind_and_bound(release):
     compared = surveys.load(SAVED / release / "survey.json").compared
     assert compared
-    for one in compared:
-        assert one.kind == ("records" if "records" in one.what else "revision")
-        assert one.up_to == int(one.what.split()[-1]) > 0
+    for comparison in compared:
+        assert comparison.kind == ("records" if "records" in comparison.what else "revision")
+        assert comparison.up_to == int(comparison.what.split()[-1]) > 0
 
 
 @each_release
@@ -91,30 +91,32 @@ def test_a_plan_gets_codes_once(release):
 
 
 @each_release
-def test_what_was_agreed_to_is_not_asked_again(release):
-    agreed, now = plans.load(SAVED / release / "plan.json"), planned_today(release)
-    assert set(PLAN_WARNINGS[release]) == {reason.key for reason in now.warning_reasons}
-    assert find_regressions(agreed, now) == ()
+def test_approved_warnings_are_not_regressions(release):
+    approved, current = plans.load(SAVED / release / "plan.json"), planned_today(release)
+    assert set(PLAN_WARNINGS[release]) == {reason.key for reason in current.warning_reasons}
+    assert find_regressions(approved, current) == ()
 
 
 @each_release
-def test_a_new_warning_is_asked_about(release):
-    agreed, now = plans.load(SAVED / release / "plan.json"), planned_today(release)
-    new = Reason(code=now.warning_reasons[0].code, subject="m4", text="new")
-    assert find_regressions(agreed, add_warnings(now, new)) == ("new",)
+def test_new_warning_is_a_regression(release):
+    approved, current = plans.load(SAVED / release / "plan.json"), planned_today(release)
+    new = Reason(code=current.warning_reasons[0].code, subject="m4", text="new")
+    assert find_regressions(approved, add_warnings(current, new)) == ("new",)
 
 
-def test_a_new_danger_is_asked_about():
-    agreed, now = plans.load(SAVED / "0.2.0" / "plan.json"), planned_today("0.2.0")
-    (danger,) = now.danger_findings
+def test_new_danger_is_a_regression():
+    approved, current = plans.load(SAVED / "0.2.0" / "plan.json"), planned_today("0.2.0")
+    (danger,) = current.danger_findings
     assert (danger.code, danger.name) == ("hazardous-setting", "unsafe-no-fsync")
-    assert len(find_regressions(agreed, replace(now, danger_findings=(danger, replace(danger, subject="m2"))))) == 1
+    assert (
+        len(find_regressions(approved, replace(current, danger_findings=(danger, replace(danger, subject="m2"))))) == 1
+    )
 
 
-def test_unrecognized_text_is_not_agreed_to_and_not_forgotten():
-    agreed, now = edited_plan(warnings=["m3 is elsewhere"], dangers=["m1: something"]), planned_today("0.2.0")
-    assert len(find_regressions(agreed, now)) == 2
-    assert "m3 is elsewhere" in effective_plan.make_decision(agreed, now).warnings
+def test_unrecognized_warning_is_kept_but_approves_nothing():
+    approved, current = edited_plan(warnings=["m3 is elsewhere"], dangers=["m1: something"]), planned_today("0.2.0")
+    assert len(find_regressions(approved, current)) == 2
+    assert "m3 is elsewhere" in effective_plan.make_decision(approved, current).warnings
 
 
 @pytest.mark.parametrize(("release", "of_proof"), [("0.1.0", ["member-not-serving"]), ("0.2.0", [])])

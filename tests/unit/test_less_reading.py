@@ -1,4 +1,4 @@
-"""Work that is saved must not change a result."""
+"""Caching, sparse reads and preloading must not change a result."""
 
 import importlib.util
 import os
@@ -12,8 +12,7 @@ from requorum.hosts.rpc import agent
 MB = 1 << 20
 
 
-def test_a_caller_may_change_parsed_yaml() -> None:
-    """The next caller gets the file's value."""
+def test_mutating_parsed_yaml_does_not_affect_later_loads() -> None:
     raw = b"spec: {containers: [etcd]}"
     document.load(raw, "x").root.plain()["spec"]["containers"].clear()
     assert document.load(raw, "x").root.plain() == {"spec": {"containers": ["etcd"]}}

@@ -1,4 +1,4 @@
-"""HOST:/PATH, as it is typed and printed."""
+"""Parsing and printing HOST:/PATH."""
 
 import pytest
 
@@ -8,7 +8,7 @@ HOSTS = ("node1", "10.0.0.2")
 
 
 @pytest.mark.parametrize(
-    ("text", "found", "whole"),
+    ("text", "expected", "absolute"),
     [
         ("node1:/var/backups/a.db", Location("node1", "/var/backups/a.db"), True),
         ("10.0.0.2:/a:b", Location("10.0.0.2", "/a:b"), True),
@@ -19,9 +19,8 @@ HOSTS = ("node1", "10.0.0.2")
         ("", Location("", ""), False),
     ],
 )
-def test_what_was_typed(text: str, found: Location, whole: bool) -> None:
-    """Only the name of a host before the colon makes it one on a host; it is printed as it was typed."""
-    place = parse_location(text, HOSTS)
-    assert place == found
-    assert place.is_absolute == whole
-    assert str(place) == text
+def test_prefix_is_a_host_only_if_known_and_the_text_round_trips(text: str, expected: Location, absolute: bool) -> None:
+    location = parse_location(text, HOSTS)
+    assert location == expected
+    assert location.is_absolute == absolute
+    assert str(location) == text

@@ -1,4 +1,4 @@
-"""One run at a time on each member, with real processes on both sides of the lock."""
+"""The lock allows one run at a time on each member. The tests compete for it with real processes."""
 
 import json
 import os
@@ -28,24 +28,24 @@ HERE = LocalConnection()
 
 @pytest.fixture
 def member(tmp_path: Path) -> PlanMember:
-    """A member whose data lies in this test's folder."""
+    """A member whose data is in the test's directory."""
     evidence = surveyed(1)
-    lies = replace(
+    layout = replace(
         place(1), data_dir=str(tmp_path / "data"), work=str(tmp_path / "work"), wal_work=str(tmp_path / "work")
     )
-    made = PlanMember(
+    plan_member = PlanMember(
         name="m1",
         host="here",
         role="restore",
         why="",
         config=config(1),
         deployment=evidence.deployment,  # type: ignore[arg-type]
-        place=lies,
+        place=layout,
         was_running=False,
         tools=TOOLS,
     )
-    (tmp_path / "member.json").write_bytes(msgspec.json.encode(made))
-    return made
+    (tmp_path / "member.json").write_bytes(msgspec.json.encode(plan_member))
+    return plan_member
 
 
 class Other:
@@ -59,116 +59,115 @@ class Other:
             text=True,
         )
 
-    def answer(self) -> str:
-        """Its next line; the timeout of the test bounds the wait."""
+    def read_reply(self) -> str:
+        """Return the process's next line of output. Only the test's timeout limits the wait."""
         assert self.child.stdout is not None
         return self.child.stdout.readline().strip()
 
-    def ask(self, word: str) -> str:
-        """Let it do something."""
+    def send(self, word: str) -> str:
+        """Send a command and return the reply."""
         assert self.child.stdin is not None
         self.child.stdin.write(f"{word}\n")
         self.child.stdin.flush()
-        return self.answer()
+        return self.read_reply()
 
-    def end(self) -> None:
-        """Kill it, as a power cut would."""
+    def kill(self) -> None:
+        """Kill the process without letting it release the lock."""
         self.child.kill()
         self.child.communicate(timeout=SECONDS)
 
 
 @pytest.fixture
-def other(tmp_path: Path, member: PlanMember) -> Iterator[Callable[..., Other]]:
-    """``other(run, how)``: a process that tries to take the lock and stays."""
-    made: list[Other] = []
+def start_locker(tmp_path: Path, member: PlanMember) -> Iterator[Callable[..., Other]]:
+    """A factory for processes that try to take the lock and then keep running."""
+    processes: list[Other] = []
 
-    def start(run: str = "r1", how: str = "take") -> Other:
-        made.append(Other(tmp_path, run, how))
-        return made[-1]
+    def start(run: str = "r1", mode: str = "take") -> Other:
+        processes.append(Other(tmp_path, run, mode))
+        return processes[-1]
 
     yield start
-    for one in made:
-        one.end()
+    for process in processes:
+        process.kill()
 
 
 def on_disk(member: PlanMember) -> dict[str, Any]:
-    """The lock as it lies there."""
     data = json.loads(lock.path_of(member).read_text())
     assert isinstance(data, dict)
     return data
 
 
-def test_taken(member: PlanMember) -> None:
-    """A free lock is taken; it says which run and which process holds it, and nothing else is left beside it."""
+def test_acquire_records_the_holder_and_leaves_no_other_file(member: PlanMember) -> None:
     lock.acquire(HERE, member, "r1", 1)
     assert (on_disk(member)["run"], on_disk(member)["epoch"], on_disk(member)["pid"]) == ("r1", 1, os.getpid())
     lock.check(HERE, member, "r1")
     assert sorted(path.name for path in Path(member.place.work).iterdir()) == ["lock.json"]
 
 
-def test_taken_twice_by_the_same_process(member: PlanMember) -> None:
-    """The same process of the same run may take it again: nothing changes."""
+def test_acquire_is_idempotent(member: PlanMember) -> None:
     lock.acquire(HERE, member, "r1", 1)
     before = on_disk(member)
     lock.acquire(HERE, member, "r1", 1)
     assert on_disk(member) == before
 
 
-def test_held_by_another_run(member: PlanMember, other: Callable[..., Other]) -> None:
-    """Another run's lock is never taken, dead or alive, not even by force: its run must be resumed or rolled back."""
-    first = other("r0")
-    assert first.answer() == "held"
+def test_lock_of_another_run_is_never_taken_over(member: PlanMember, start_locker: Callable[..., Other]) -> None:
+    """Even if its process has died, the other run must be resumed or rolled back."""
+    holder = start_locker("r0")
+    assert holder.read_reply() == "held"
     for _ in range(2):
         for take_over in (False, True):
             with pytest.raises(Locked, match="locked by run r0") as caught:
                 lock.acquire(HERE, member, "r1", 1, take_over=take_over)
             assert "requorum resume r0" in caught.value.hint
-        first.end()
+        holder.kill()
 
 
-def test_a_command_to_type_is_only_that(member: PlanMember) -> None:
-    """A hostile host names the run: who pastes the hint runs requorum, and nothing else."""
+def test_run_id_from_a_lock_file_is_quoted_in_the_hint(member: PlanMember) -> None:
+    """A compromised host controls the run ID, and must not be able to inject a command through it."""
     lock.acquire(HERE, member, "r0; touch /tmp/x", 1)
     with pytest.raises(Locked) as caught:
         lock.acquire(HERE, member, "r1", 1)
     assert "`requorum resume 'r0; touch /tmp/x' -i" in caught.value.hint
 
 
-def test_held_by_a_live_process_of_this_run(member: PlanMember, other: Callable[..., Other]) -> None:
-    """A live process of the same run keeps its lock."""
-    first = other()
-    assert first.answer() == "held"
+def test_live_process_of_the_same_run_keeps_its_lock(member: PlanMember, start_locker: Callable[..., Other]) -> None:
+    holder = start_locker()
+    assert holder.read_reply() == "held"
     with pytest.raises(Locked, match="run r1 is locked by") as caught:
         lock.acquire(HERE, member, "r1", 1)
     assert "--take-over" in caught.value.hint
-    assert first.ask("check") == "held"
+    assert holder.send("check") == "held"
 
 
-def test_after_a_kill(member: PlanMember, other: Callable[..., Other]) -> None:
-    """A process that is certainly gone loses its lock to the next one of its run, under a higher epoch."""
-    first = other()
-    assert first.answer() == "held"
-    first.end()
+def test_lock_of_a_killed_process_is_reacquired_with_a_higher_epoch(
+    member: PlanMember, start_locker: Callable[..., Other]
+) -> None:
+    holder = start_locker()
+    assert holder.read_reply() == "held"
+    holder.kill()
     lock.acquire(HERE, member, "r1", 1)
     assert (on_disk(member)["pid"], on_disk(member)["epoch"]) == (os.getpid(), 2)
 
 
-def test_take_over(member: PlanMember, other: Callable[..., Other]) -> None:
-    """Taken over from a live process: the epoch rises, and that process may not act any more."""
-    first = other()
-    assert first.answer() == "held"
+def test_takeover_raises_the_epoch_and_locks_out_the_old_holder(
+    member: PlanMember, start_locker: Callable[..., Other]
+) -> None:
+    holder = start_locker()
+    assert holder.read_reply() == "held"
     lock.acquire(HERE, member, "r1", 1, take_over=True)
     assert on_disk(member)["epoch"] == 2
     lock.check(HERE, member, "r1")
-    assert "was taken over" in first.ask("check")
+    assert "was taken over" in holder.send("check")
 
 
-def test_who_lost_the_lock_does_not_release_it(member: PlanMember, other: Callable[..., Other]) -> None:
-    """A process that was taken over does not take the lock away from who holds it now."""
-    first = other()
-    assert first.answer() == "held"
+def test_old_holder_cannot_release_the_lock_after_a_takeover(
+    member: PlanMember, start_locker: Callable[..., Other]
+) -> None:
+    holder = start_locker()
+    assert holder.read_reply() == "held"
     lock.acquire(HERE, member, "r1", 1, take_over=True)
-    first.ask("release")
+    holder.send("release")
     assert lock.path_of(member).exists()
     lock.check(HERE, member, "r1")
 
@@ -188,17 +187,18 @@ def test_who_lost_the_lock_does_not_release_it(member: PlanMember, other: Callab
     ids=[
         "alive",
         "another machine",
-        "one of the same name",
-        "another machine's past",
+        "another machine with the same name",
+        "another machine and boot",
         "another pid namespace",
         "rebooted",
         "no such process",
-        "pid given out again",
+        "pid reused",
     ],
 )
-def test_who_is_gone(member: PlanMember, other: Callable[..., Other], change: dict[str, Any], gone: bool) -> None:
-    """Only what certainly does not run any more on this machine is gone; of another machine nobody knows."""
-    assert other().answer() == "held"
+def test_lock_is_stale_only_if_its_holder_is_known_to_be_dead(
+    member: PlanMember, start_locker: Callable[..., Other], change: dict[str, Any], gone: bool
+) -> None:
+    assert start_locker().read_reply() == "held"
     lock.path_of(member).write_text(json.dumps({**on_disk(member), **change}))
     if gone:
         lock.acquire(HERE, member, "r1", 1)
@@ -208,9 +208,9 @@ def test_who_is_gone(member: PlanMember, other: Callable[..., Other], change: di
             lock.acquire(HERE, member, "r1", 1)
 
 
-def test_a_lock_of_the_first_release_is_free_once_its_process_has_ended(member, other):
-    holder = other()
-    assert holder.answer() == "held"
+def test_a_lock_of_the_first_release_is_free_once_its_process_has_ended(member, start_locker):
+    holder = start_locker()
+    assert holder.read_reply() == "held"
     old = {key: value for key, value in on_disk(member).items() if key not in ("schema", "pids")}
     lock.path_of(member).write_text(json.dumps(old))
     with pytest.raises(Locked):
@@ -222,9 +222,8 @@ def test_a_lock_of_the_first_release_is_free_once_its_process_has_ended(member, 
 
 
 @pytest.mark.root
-def test_who_lives_in_another_pid_namespace(member: PlanMember, tmp_path: Path) -> None:
-    """A run in a container of this machine is not seen from here, and keeps its lock."""
-    words: list[str | Path] = [
+def test_holder_in_another_pid_namespace_keeps_its_lock(member: PlanMember, tmp_path: Path) -> None:
+    argv: list[str | Path] = [
         "unshare",
         "--pid",
         "--fork",
@@ -236,7 +235,7 @@ def test_who_lives_in_another_pid_namespace(member: PlanMember, tmp_path: Path) 
         "take",
         "hold",
     ]
-    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
         assert child.stdout is not None
         assert child.stdout.readline().strip() == "held"
         with pytest.raises(Locked, match="run r1 is locked by") as caught:
@@ -244,16 +243,14 @@ def test_who_lives_in_another_pid_namespace(member: PlanMember, tmp_path: Path) 
         assert "--take-over" in caught.value.hint
 
 
-def test_one_of_many(other: Callable[..., Other]) -> None:
-    """Of many runs that reach for a free lock at the same time exactly one gets it."""
-    answers = [one.answer() for one in [other(f"r{n}") for n in range(6)]]
-    assert sorted(answers)[-1] == "held"
-    assert answers.count("held") == 1
-    assert all(answer.startswith("Locked: ") for answer in answers if answer != "held")
+def test_exactly_one_concurrent_run_gets_the_lock(start_locker: Callable[..., Other]) -> None:
+    replies = [process.read_reply() for process in [start_locker(f"r{n}") for n in range(6)]]
+    assert sorted(replies)[-1] == "held"
+    assert replies.count("held") == 1
+    assert all(reply.startswith("Locked: ") for reply in replies if reply != "held")
 
 
-def test_release(member: PlanMember) -> None:
-    """A lock is given back by its own run only."""
+def test_only_the_owning_run_can_release_the_lock(member: PlanMember) -> None:
     lock.acquire(HERE, member, "r1", 1)
     lock.release(HERE, member, "r2")
     assert lock.read(HERE, member)
@@ -265,8 +262,7 @@ def test_release(member: PlanMember) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"\xff\xfe", b"\0" * 64])
-def test_unreadable(member: PlanMember, content: bytes) -> None:
-    """A lock that cannot be read is not taken for a free one."""
+def test_unparsable_lock_file_is_not_treated_as_free(member: PlanMember, content: bytes) -> None:
     lock.acquire(HERE, member, "r1", 1)
     lock.path_of(member).write_bytes(content)
     with pytest.raises(RequorumError, match="cannot read the lock file"):
@@ -275,8 +271,7 @@ def test_unreadable(member: PlanMember, content: bytes) -> None:
 
 
 @pytest.mark.parametrize("content", ["[]", "null", '{"run": "r1"}', '{"run": "r1", "pid": "x", "epoch": "y"}'])
-def test_not_a_lock(member: PlanMember, content: str) -> None:
-    """A lock of another form is not taken for a free one either, and is no crash."""
+def test_lock_file_with_invalid_fields_is_not_treated_as_free(member: PlanMember, content: str) -> None:
     lock.acquire(HERE, member, "r1", 1)
     lock.path_of(member).write_text(content)
     with pytest.raises(RequorumError):

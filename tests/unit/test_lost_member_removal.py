@@ -1,4 +1,4 @@
-"""A member that the operator calls lost is removed only if nothing answers at its peer URL."""
+"""A member that the operator declares lost is removed only if nothing responds at its peer URL."""
 
 import json
 import shlex
@@ -53,12 +53,14 @@ def context(tmp_path, monkeypatch, peer_port, removed):
     )
     plan = replace_plan(surveyed, decide(surveyed), "m3", run="r1", tools="/opt", powered_off=["m3"])
     tools = replace(TOOLS, etcdctl=str(etcdctl))
-    members = tuple(replace(one, tools=tools, config=replace(one.config, endpoint=url)) for one in plan.members)
-    with Connections({one.host: HERE for one in members}) as connections:
+    members = tuple(
+        replace(member, tools=tools, config=replace(member.config, endpoint=url)) for member in plan.members
+    )
+    with Connections({member.host: HERE for member in members}) as connections:
         yield Context(journal=journal.create(replace(plan, members=members)), connections=connections, ask=bool)
 
 
-def test_member_that_answers_is_not_removed(context, peer_port, removed):
+def test_member_that_responds_is_not_removed(context, peer_port, removed):
     peer_port.listen()
     with pytest.raises(Refused) as caught:
         remove_member.do(context, None)
@@ -66,6 +68,6 @@ def test_member_that_answers_is_not_removed(context, peer_port, removed):
     assert removed.read_text() == ""
 
 
-def test_silent_member_is_removed(context, removed):
+def test_unreachable_member_is_removed(context, removed):
     remove_member.do(context, None)
     assert removed.read_text().split() == ["3"]

@@ -1,4 +1,4 @@
-"""etcd's static pod is read as its container sees itself and its files as the host sees them; what is changed is little."""
+"""Reading etcd's static pod manifest, mapping its paths to the host, and editing it with minimal changes."""
 
 import difflib
 import io
@@ -22,7 +22,7 @@ PATH = "/etc/kubernetes/manifests/etcd.yaml"
 KUBEADM, JOINED = (
     (Path(__file__).parent.parent / f"data/kubeadm/{name}.yaml").read_bytes() for name in ("etcd-first", "etcd-joined")
 )
-"""What kubeadm 1.34.4 wrote on the host where a cluster began, and on one that joined it."""
+"""The manifests that kubeadm 1.34.4 wrote on a cluster's first host and on a host that joined later."""
 OTHER = b"""# written by hand
 apiVersion: v1
 kind: Pod
@@ -55,20 +55,19 @@ spec:
 
 
 def changed_lines(before: bytes, after: bytes) -> list[str]:
-    """The lines that differ, marked - and +."""
+    """Return the lines that differ, prefixed with - or +."""
     lines = difflib.unified_diff(before.decode().splitlines(), after.decode().splitlines(), n=0, lineterm="")
     return [line for line in lines if not line.startswith(("---", "+++", "@@"))]
 
 
 def read(raw: bytes) -> manifest.EtcdPod:
-    """The etcd of a manifest that has one."""
+    """Parse a manifest that must contain an etcd container."""
     pod = manifest.read(raw, PATH)
     assert pod is not None
     return pod
 
 
-def test_kubeadms() -> None:
-    """The name, the image, and every setting that a member's configuration is made of."""
+def test_kubeadm_manifest_yields_the_member_config() -> None:
     pod = read(KUBEADM)
     assert (pod.name, pod.namespace, pod.container, pod.image) == (
         *("etcd", "kube-system", "etcd"),
@@ -84,8 +83,7 @@ def test_kubeadms() -> None:
     assert (joined.name, joined.state, joined.initial_cluster.count("cp")) == ("cp2", "existing", 3)
 
 
-def test_paths_are_the_hosts() -> None:
-    """A path is carried through the innermost mount that holds it; flags count more than variables."""
+def test_paths_map_to_the_host_and_flags_override_variables() -> None:
     pod = read(OTHER)
     assert (pod.name, pod.namespace, pod.container) == ("store", "default", "db")
     assert pod.settings["data-dir"] == "/srv/etcd"
@@ -94,15 +92,13 @@ def test_paths_are_the_hosts() -> None:
     assert read(OTHER.replace(b"ETCD_WAL_DIR", b"ETCD_DATA_DIR")).settings["data-dir"] == "/srv/etcd"
 
 
-def test_a_path_that_is_lost_with_the_container() -> None:
-    """A data dir on no volume of the host is no data dir that can be recovered."""
+def test_data_dir_outside_a_host_path_volume_is_refused() -> None:
     for other in (b"--data-dir=/home/etcd", b"--data-dir=/tmp/etcd"):
         with pytest.raises(RequorumError, match="not on a hostPath volume"):
             manifest.read(OTHER.replace(b"--data-dir=/data/etcd", other), PATH)
 
 
-def test_little_is_changed() -> None:
-    """What is there is changed where it stands, what is not is added; every other byte stays."""
+def test_edit_is_minimal_and_idempotent() -> None:
     all_three = ",".join(f"cp{number}=https://10.0.0.{number}:2380" for number in (1, 2, 3))
     changes = {"initial-cluster": all_three, "initial-cluster-state": "existing"}
     changed = manifest.edit(KUBEADM, changes, PATH)
@@ -115,18 +111,17 @@ def test_little_is_changed() -> None:
     assert {name: read(changed).settings[name] for name in changes} == changes
 
 
-def test_each_flag_has_its_own_line() -> None:
-    """Also where another ends like it: --cert-file and --peer-cert-file."""
+def test_each_flag_reports_its_own_line_number() -> None:
+    """One flag's name can be a suffix of another's, as with --cert-file and --peer-cert-file."""
     lines = KUBEADM.decode().splitlines()
-    made = [one for one in read(KUBEADM).entries if one.setting.by == "flag"]
-    assert "cert-file" in {one.setting.name for one in made}
-    for one in made:
-        line = lines[int(one.setting.where.rpartition(":")[2]) - 1]
-        assert line.strip().startswith(f"- --{one.setting.name}="), one
+    flags = [entry for entry in read(KUBEADM).entries if entry.setting.by == "flag"]
+    assert "cert-file" in {entry.setting.name for entry in flags}
+    for entry in flags:
+        line = lines[int(entry.setting.where.rpartition(":")[2]) - 1]
+        assert line.strip().startswith(f"- --{entry.setting.name}="), entry
 
 
-def test_what_stands_elsewhere_is_changed_there() -> None:
-    """A flag in two words, a variable."""
+def test_two_word_flags_and_variables_are_edited_in_place() -> None:
     changes = {"initial-cluster-state": "existing", "initial-cluster-token": "fresh"}
     changed = manifest.edit(OTHER, changes, PATH)
     assert {name: read(changed).settings[name] for name in changes} == changes
@@ -139,8 +134,7 @@ def test_what_stands_elsewhere_is_changed_there() -> None:
 @pytest.mark.parametrize(
     "raw", [b"kind: Service\n", b"kind: Pod\nspec: {containers: [{name: a, command: [kube-apiserver]}]}\n"]
 )
-def test_another_pod(raw: bytes) -> None:
-    """What is not etcd is none of it."""
+def test_manifest_without_etcd_is_ignored(raw: bytes) -> None:
     assert manifest.read(raw, PATH) is None
 
 
@@ -148,14 +142,12 @@ def test_another_pod(raw: bytes) -> None:
     "raw",
     [b"", b"- a\n", b"\xff", b"{", b"kind: Pod\nspec: 1\n", b"kind: Pod\nspec: {containers: [{command: etcd}]}\n"],
 )
-def test_no_manifest(raw: bytes) -> None:
-    """An error that names the file."""
+def test_error_for_an_invalid_manifest_names_the_file(raw: bytes) -> None:
     with pytest.raises(RequorumError, match=PATH):
         manifest.read(raw, PATH)
 
 
-def test_whom_it_runs_as() -> None:
-    """runAsUser of the container counts more than the pod's; root where nothing is said."""
+def test_user_comes_from_the_container_then_the_pod_then_defaults_to_root() -> None:
     assert read(KUBEADM).user == 0
     of_pod = KUBEADM.replace(b"  securityContext:\n", b"  securityContext:\n    runAsUser: 7\n")
     assert read(of_pod).user == 7
@@ -185,23 +177,22 @@ VALUES = st.recursive(
 )
 
 
-@hypothesis.settings(deadline=None)  # a slow machine is no fault
+@hypothesis.settings(deadline=None)  # a slow machine must not fail the test
 @given(VALUES, VALUES)
-def test_any_yaml(pod: object, container: object) -> None:
-    """Whatever it says, it is read, or refused with an error of ours."""
+def test_arbitrary_yaml_is_read_or_refused_without_a_crash(pod: object, container: object) -> None:
     for data in (pod, {"kind": "Pod", "spec": pod}, {"kind": "Pod", "spec": {"containers": [container]}}):
-        out = io.BytesIO()
-        YAML(typ="safe", pure=True).dump(data, out)
+        buffer = io.BytesIO()
+        YAML(typ="safe", pure=True).dump(data, buffer)
         try:
-            manifest.read_pod(out.getvalue(), PATH)
-            manifest.read(out.getvalue(), PATH)
-            manifest.edit(out.getvalue(), {"name": "x"}, PATH)
+            manifest.read_pod(buffer.getvalue(), PATH)
+            manifest.read(buffer.getvalue(), PATH)
+            manifest.edit(buffer.getvalue(), {"name": "x"}, PATH)
         except RequorumError:
             continue
 
 
 def pod_of(command: str, *, env: str = "[]", more: str = "", metadata: str = "{name: etcd}") -> bytes:
-    """A pod whose etcd has this command line and these variables."""
+    """Return the manifest of an etcd pod with the given command and environment."""
     return f"""apiVersion: v1
 kind: Pod
 metadata: {metadata}
@@ -223,7 +214,7 @@ NODE = Node(name="cp1", ip="10.0.0.1")
 
 
 class TestVariables:
-    """``$(NAME)`` as kubelet fills it in."""
+    """``$(NAME)`` references are expanded as kubelet expands them."""
 
     @pytest.mark.parametrize(
         ("env", "word", "value"),
@@ -241,8 +232,7 @@ class TestVariables:
             (f"[{FROM_FIELD.format(name='A', path='status.podIP')}]", "$(A)", "10.0.0.1"),
         ],
     )
-    def test_filled_in(self, env: str, word: str, value: str) -> None:
-        """From those above it, from the pod and its node; what nobody defines stays."""
+    def test_references_expand_from_earlier_variables_and_pod_fields(self, env: str, word: str, value: str) -> None:
         raw = pod_of(f'[etcd, "--name={word}", --data-dir=/var/lib/etcd]', env=env)
         pod = manifest.read(raw, PATH, NODE)
         assert pod is not None
@@ -257,8 +247,7 @@ class TestVariables:
             "{name: A, valueFrom: {resourceFieldRef: {resource: limits.cpu}}}",
         ],
     )
-    def test_what_only_the_cluster_knows(self, env: str) -> None:
-        """Refused by name where it is needed, also through another variable or as a setting; else it hinders nothing."""
+    def test_unresolvable_variable_is_refused_only_if_etcd_uses_it(self, env: str) -> None:
         for command, more in (("[etcd, --name=$(A)]", ""), ("[etcd, --name=$(B)]", ", {name: B, value: x$(A)}")):
             with pytest.raises(RequorumError, match=r"\$\([AB]\)"):
                 manifest.read(pod_of(command, env=f"[{env}{more}]"), PATH, Node(name="cp1"))
@@ -266,20 +255,19 @@ class TestVariables:
             manifest.read(pod_of("[etcd]", env=f"[{env.replace('name: A', 'name: ETCD_NAME', 1)}]"), PATH)
         assert read(pod_of("[etcd, --name=m1, --data-dir=/var/lib/etcd]", env=f"[{env}]")).settings["name"] == "m1"
 
-    def test_variables_of_something_else(self) -> None:
-        """Nobody here knows what envFrom brings."""
+    def test_env_from_is_refused(self) -> None:
+        """The variables that envFrom adds cannot be determined from the manifest."""
         more = "\n    envFrom: [{configMapRef: {name: settings}}]"
         with pytest.raises(RequorumError, match="envFrom"):
             read(pod_of("[etcd, --data-dir=/var/lib/etcd]", more=more))
 
 
 class TestShells:
-    """etcd behind something else in a pod."""
+    """Pods that start etcd through a shell."""
 
     PLAIN = '[/bin/sh, -ec, "exec etcd --name=m1 --data-dir=/var/lib/etcd --initial-cluster-state new"]'
 
-    def test_a_plain_command(self) -> None:
-        """Read through, and changed where it stands."""
+    def test_simple_command_is_read_and_edited_in_place(self) -> None:
         assert read(pod_of(self.PLAIN)).settings["data-dir"] == "/srv/etcd"
         changed = manifest.edit(
             pod_of(self.PLAIN), {"initial-cluster-state": "existing", "initial-cluster-token": "t"}, PATH
@@ -292,14 +280,13 @@ class TestShells:
         )
         assert b"/bin/sh" in changed
 
-    def test_its_script_on_several_lines(self) -> None:
-        """Continued with backslashes, as people write it."""
+    def test_backslash_continuations_are_supported(self) -> None:
         raw = pod_of(
             '["sh", "-c"]', more='\n    args: ["exec etcd \\\\\\n  --name=m1 \\\\\\n  --data-dir=/var/lib/etcd"]'
         )
         assert read(raw).settings["name"] == "m1"
-        again = read(manifest.edit(raw, {"initial-cluster-state": "existing"}, PATH)).settings
-        assert (again["name"], again["initial-cluster-state"]) == ("m1", "existing")
+        edited = read(manifest.edit(raw, {"initial-cluster-state": "existing"}, PATH)).settings
+        assert (edited["name"], edited["initial-cluster-state"]) == ("m1", "existing")
 
     @pytest.mark.parametrize(
         "script",
@@ -310,8 +297,7 @@ class TestShells:
             "if true; then etcd; fi",
         ],
     )
-    def test_more_than_that(self, script: str) -> None:
-        """Seen to run etcd, and refused by name."""
+    def test_complex_script_is_detected_as_etcd_but_refused(self, script: str) -> None:
         raw = pod_of(f'[/bin/sh, -c, "{script}"]')
         with pytest.raises(RequorumError, match="/bin/sh"):
             manifest.read(raw, PATH)
@@ -320,27 +306,24 @@ class TestShells:
     @pytest.mark.parametrize(
         "words", ["[kube-apiserver, --etcd-servers=x]", '[sh, -c, "kube-apiserver --etcd-servers=x"]']
     )
-    def test_what_only_talks_to_it(self, words: str) -> None:
-        """No etcd."""
+    def test_etcd_client_is_not_detected_as_etcd(self, words: str) -> None:
         assert manifest.read(pod_of(words), PATH) is None
         assert manifest.detect_etcd(pod_of(words), PATH) is None
 
 
 class TestDocuments:
-    """kubelet reads the first document of a file, and JSON as well."""
+    """kubelet reads only the first YAML document of a file, and also accepts JSON."""
 
     FLAGS = "[etcd, --name=m1, --data-dir=/var/lib/etcd, --initial-cluster-state=new]"
 
     @pytest.mark.parametrize("tail", ["---\n", "---\napiVersion: v1\nkind: Pod\n", "...\n", "---\n{not: [yaml\n"])
-    def test_several(self, tail: str) -> None:
-        """What follows the first is neither read nor changed."""
+    def test_later_documents_are_ignored_and_preserved(self, tail: str) -> None:
         raw = b"---\n" + pod_of(self.FLAGS) + tail.encode()
         changed = manifest.edit(raw, {"initial-cluster-state": "existing"}, PATH)
         assert read(changed).settings["initial-cluster-state"] == "existing"
         assert changed.endswith(tail.encode())
 
-    def test_json(self) -> None:
-        """With tabs, which YAML does not allow; it stays JSON."""
+    def test_tab_indented_json_is_still_json_after_an_edit(self) -> None:
         data = YAML(typ="safe", pure=True).load(pod_of(self.FLAGS).decode())
         raw = json.dumps(data, indent="\t").encode()
         changed = manifest.edit(raw, {"initial-cluster-state": "existing"}, PATH)
@@ -349,8 +332,7 @@ class TestDocuments:
         assert before["spec"]["containers"][0]["command"].pop() == "--initial-cluster-state=new"
         assert before == after
 
-    def test_a_relative_dir(self) -> None:
-        """Below the container's own working directory; where that is the image's, it is not guessed."""
+    def test_relative_data_dir_needs_an_explicit_working_dir(self) -> None:
         raw = pod_of("[etcd, --name=m1, --data-dir=data]", more="\n    workingDir: /var/lib/etcd")
         assert read(raw).settings["data-dir"] == "/srv/etcd/data"
         with pytest.raises(RequorumError, match="working directory is unknown"):
@@ -358,7 +340,7 @@ class TestDocuments:
 
 
 class TestCopies:
-    """A copy in kubelet's folder runs as well, however it starts etcd."""
+    """kubelet also runs any copy of the manifest in its directory, however that copy starts etcd."""
 
     @pytest.mark.parametrize(
         ("raw", "runs"),
@@ -372,8 +354,7 @@ class TestCopies:
             (pod_of("[kube-apiserver]", metadata="{name: etcd}"), False),
         ],
     )
-    def test_seen_by_the_fence(self, tmp_path: Path, raw: bytes, runs: bool) -> None:
-        """By its name or by its data."""
+    def test_fence_recognizes_a_copy_by_pod_name_or_data_dir(self, tmp_path: Path, raw: bytes, runs: bool) -> None:
         path = tmp_path / "copy.yaml"
         path.write_bytes(raw)
         deployment = StaticPodDeployment(manifests=("/m/etcd.yaml",), pod="etcd-cp1", node="cp1")

@@ -1,4 +1,4 @@
-"""What a member measures of itself, as the versions of etcd write it."""
+"""Parsing a member's /metrics page."""
 
 from requorum.etcd import metrics
 
@@ -14,16 +14,14 @@ etcd_server_proposals_applied_total 416
 """
 
 
-def test_figures() -> None:
-    """Large numbers are written in powers of ten."""
-    told = metrics.parse(PAGE)
-    assert told is not None
-    assert (told.member_id, told.version, told.has_leader) == (0x8E9E05C52164694D, "3.5.30", True)
-    assert (told.revision, told.committed, told.applied) == (1_000_000_321, 417, 416)
+def test_values_are_parsed_including_scientific_notation() -> None:
+    parsed = metrics.parse(PAGE)
+    assert parsed is not None
+    assert (parsed.member_id, parsed.version, parsed.has_leader) == (0x8E9E05C52164694D, "3.5.30", True)
+    assert (parsed.revision, parsed.committed, parsed.applied) == (1_000_000_321, 417, 416)
 
 
-def test_a_page_that_lacks_one() -> None:
-    """Nothing is made up for what is not told."""
+def test_every_metric_except_is_learner_is_required() -> None:
     for line in PAGE.splitlines()[1:]:
-        left = PAGE.replace(line, "")
-        assert (metrics.parse(left) is None) == ("learner" not in line), line
+        incomplete = PAGE.replace(line, "")
+        assert (metrics.parse(incomplete) is None) == ("learner" not in line), line

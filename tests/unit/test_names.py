@@ -1,4 +1,4 @@
-"""A host, a member name and a member ID mean the same, and a voter is tied to a host only on evidence."""
+"""Host names, member names and member IDs are interchangeable. A voter is matched to a host only on evidence."""
 
 from dataclasses import replace
 
@@ -17,7 +17,7 @@ from .clusters import cluster, damaged, host, serving, steps, stopped, unreachab
 from .evidence import GONE, config, db, peers, url
 
 NAMELESS = (*peers(1, 2), replace(peers(3)[0], name=""))
-"""What the disks say about a member that was replaced: ``member add`` records no name."""
+"""The member list on the disks after m3 was replaced: ``member add`` records no name."""
 SPARE = stopped(4, db=GONE, log=GONE, tail=GONE)
 
 
@@ -86,7 +86,7 @@ def test_a_member_without_a_name_moves_to_another_host(name):
 
 
 @pytest.mark.parametrize("name", ["host3", "m3", "3"])
-def test_an_unreachable_host_must_be_vouched_for_under_every_name(name):
+def test_unreachable_host_blocks_a_replacement_under_every_name(name):
     silent = host("host3", unreachable="no route", address=Address(host="10.0.0.3"))
     survey = cluster(serving(1), serving(2), replace(unreachable(3), name="host3"), SPARE, hosts=[silent])
     with pytest.raises(RequorumError) as caught:
@@ -120,7 +120,7 @@ def test_a_rebuilt_member_is_known_by_its_old_and_its_new_id():
     assert {names.from_plan(plan).host(name, "") for name in ("3", f"{new:x}")} == {"host3"}
 
 
-def test_a_run_goes_on_without_a_member_that_the_disks_know_only_by_id():
+def test_run_continues_without_a_member_known_only_by_id():
     two = two_of_three()
     three = cluster(*two.members, stopped(3, db=db(90, of=NAMELESS)))
     agreed = skip_hosts(make_plan(three, decide(three), run="r1", tools="/opt"), {"host3": "no route"})

@@ -40,7 +40,7 @@ def read(content):
 
 @pytest.mark.parametrize("etcd", ["{}", "{deployment: process, config: a}"])
 @pytest.mark.parametrize(("words", "local"), [("no No OFF false 'false' n 0", False), ("yes ON True 'true' y 1", True)])
-def test_booleans(etcd, words, local):
+def test_boolean_spellings_are_accepted(etcd, words, local):
     for word in words.split():
         assert read(f"{HOST}    local: {word}\n    etcd: {etcd}").hosts[0].address.local is local
 
@@ -97,7 +97,7 @@ def test_an_incomplete_acceptance_does_not_block_a_recovery():
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le"])
-def test_byte_order_marks_and_line_ends(encoding):
+def test_byte_order_marks_and_all_line_endings_are_accepted(encoding):
     for end in ("\n", "\r\n", "\r"):
         assert read(("\ufeff" + FULL.replace("\n", end)).encode(encoding)) == read(FULL)
 
@@ -106,7 +106,7 @@ def test_another_encoding_is_reported_with_its_line():
     assert "line 6: not valid UTF-8" in refusal(saved(FULL.encode("latin-1"))).message
 
 
-def test_yaml_1_2_syntax():
+def test_yaml_1_2_syntax_is_accepted():
     text = f"%YAML 1.2\n---\n{SCHEMA}hosts:\n  n1: &a.b {{address: fd00::1, port: 022, ssh_args: [:a, no]}}\n  n2: *a.b"
     address = read(text).hosts[1].address
     assert (address.host, address.port, address.ssh_args) == ("fd00::1", 22, (":a", "no"))
@@ -127,12 +127,12 @@ def test_written_strings_read_back(word):
 @settings(max_examples=examples(600))
 @given(WORDS)
 def test_files_from_the_init_of_earlier_releases_read_back(word):
-    data, out, writer = {"n1": {"user": word}, "ssh_args": [word, word]}, io.StringIO(), YAML()
+    data, buffer, writer = {"n1": {"user": word}, "ssh_args": [word, word]}, io.StringIO(), YAML()
     writer.default_flow_style = None
-    writer.dump(data, out)
+    writer.dump(data, buffer)
     with contextlib.suppress(YAMLError):
-        if YAML(typ="safe", pure=True).load(out.getvalue()) == data:
-            assert native_yaml.value_of(native_yaml.parse(out.getvalue())) == data
+        if YAML(typ="safe", pure=True).load(buffer.getvalue()) == data:
+            assert native_yaml.value_of(native_yaml.parse(buffer.getvalue())) == data
 
 
 @settings(max_examples=examples(600))

@@ -1,4 +1,4 @@
-"""An inventory that lies here is taken by default only where nobody else could have written it."""
+"""An inventory in the working directory is loaded automatically only if no other user could have written it."""
 
 import os
 from pathlib import Path
@@ -13,18 +13,18 @@ INVENTORY = "schema: requorum/Inventory/v1\ncluster: demo\nhosts: {m1: {ssh_args
 
 
 @pytest.fixture(params=["requorum.yaml", "inventory.yaml"])
-def here(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """An inventory in the current folder."""
+def inventory(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """An inventory in the working directory."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("SUDO_UID", raising=False)
-    made = tmp_path / str(request.param)
-    made.write_text(INVENTORY)
-    made.chmod(0o644)
-    return made
+    path = tmp_path / str(request.param)
+    path.write_text(INVENTORY)
+    path.chmod(0o644)
+    return path
 
 
 def refused(path: Path) -> str:
-    """Why it is not taken; it is when it is named."""
+    """Return why the inventory is not loaded automatically, and check that it loads when named explicitly."""
     with pytest.raises(Refused) as err:
         open_inventory(None)
     assert err.value.code == "inventory-not-trusted"
@@ -34,37 +34,35 @@ def refused(path: Path) -> str:
 
 
 @pytest.mark.root
-def test_the_operators_own(here: Path) -> None:
-    """Root's own, also where root's private group may write."""
-    here.chmod(0o664)
+def test_own_inventory_is_trusted_even_if_writable_by_a_private_group(inventory: Path) -> None:
+    inventory.chmod(0o664)
     assert open_inventory(None).cluster == "demo"
 
 
 @pytest.mark.root
-def test_of_somebody_else(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another user's; it is the operator's own where they became root by sudo."""
-    os.chown(here, SOMEBODY, 0)
-    assert f"is owned by user {SOMEBODY}" in refused(here)
+def test_inventory_of_another_user_is_trusted_only_if_that_user_ran_sudo(
+    inventory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    os.chown(inventory, SOMEBODY, 0)
+    assert f"is owned by user {SOMEBODY}" in refused(inventory)
     monkeypatch.setenv("SUDO_UID", str(SOMEBODY))
     assert open_inventory(None).cluster == "demo"
 
 
 @pytest.mark.root
 @pytest.mark.parametrize(("mode", "group", "why"), [(0o646, 0, "world-writable"), (0o664, SOMEBODY, "group-writable")])
-def test_written_by_others(here: Path, mode: int, group: int, why: str) -> None:
-    """The file, or the folder in which it could be replaced."""
-    for path, more in ((here, 0), (here.parent, 0o1111)):
+def test_file_or_directory_writable_by_others_is_not_trusted(inventory: Path, mode: int, group: int, why: str) -> None:
+    for path, extra_bits in ((inventory, 0), (inventory.parent, 0o1111)):
         os.chown(path, 0, group)
-        path.chmod(mode | more)
-        assert why in refused(here)
+        path.chmod(mode | extra_bits)
+        assert why in refused(inventory)
         path.chmod(0o755)
 
 
-def test_a_link(here: Path, tmp_path: Path) -> None:
-    """Where it leads counts as well."""
+def test_symlink_into_a_world_writable_directory_is_not_trusted(inventory: Path, tmp_path: Path) -> None:
     other = tmp_path / "public"
     other.mkdir()
     other.chmod(0o1777)
-    here.rename(other / "x.yaml")
-    here.symlink_to(other / "x.yaml")
-    assert "world-writable" in refused(here)
+    inventory.rename(other / "x.yaml")
+    inventory.symlink_to(other / "x.yaml")
+    assert "world-writable" in refused(inventory)

@@ -1,5 +1,7 @@
-"""Manifests out of kubelet's folder and back: killed between any two changes, the original is never lost, never run twice,
-and whoever goes on finishes."""
+"""Moving manifests out of kubelet's directory and back.
+
+After a crash between any two changes, the original is neither lost nor run twice, and a retry completes the operation.
+"""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -26,18 +28,17 @@ Step = Callable[[Connection, Path], None]
 
 
 class Killed(Exception):
-    """The process died."""
+    """A simulated crash."""
 
 
 class Mortal(LocalConnection):
-    """This machine, on which a process dies before its change number ``at``."""
+    """A local connection that crashes instead of making a change, once it has made ``left`` changes."""
 
     def __init__(self, left: int) -> None:
         super().__init__()
         self.left = left
 
     def call(self, function: Any, *args: Any, **kwargs: Any) -> Any:
-        """Call it, or die."""
         if function in CHANGES:
             if self.left == 0:
                 raise Killed
@@ -47,37 +48,37 @@ class Mortal(LocalConnection):
 
 @pytest.fixture
 def manifest(tmp_path: Path) -> Path:
-    """etcd's manifest in kubelet's folder, beside another one."""
-    folder = tmp_path / "manifests"
-    folder.mkdir()
-    (folder / "kube-apiserver.yaml").write_bytes(b"other")
-    (folder / "etcd.yaml").write_bytes(ORIGINAL)
-    return folder / "etcd.yaml"
+    """etcd's manifest, in a kubelet directory that also contains the API server's."""
+    directory = tmp_path / "manifests"
+    directory.mkdir()
+    (directory / "kube-apiserver.yaml").write_bytes(b"other")
+    (directory / "etcd.yaml").write_bytes(ORIGINAL)
+    return directory / "etcd.yaml"
 
 
 def fence(host: Connection, manifest: Path) -> None:
-    """Fenced by run A."""
+    """Fence the manifest for run A."""
     parked_manifests.fence(host, manifest, "A")
 
 
 def lift(host: Connection, manifest: Path) -> None:
-    """Changed by run A."""
+    """Lift run A's fence by installing a changed manifest."""
     parked_manifests.replace(host, manifest, "A", CHANGED)
 
 
 def take_over(host: Connection, manifest: Path) -> None:
-    """Fenced by hand, and then by run A."""
+    """Fence the manifest as ``requorum fence`` does, and then for run A."""
     parked_manifests.fence(host, manifest, "fence-X")
     parked_manifests.fence(host, manifest, "A")
 
 
 def release(host: Connection, manifest: Path) -> None:
-    """Rolled back."""
+    """Roll back run A."""
     parked_manifests.release(host, manifest, "A")
 
 
 def hold(host: Connection, manifest: Path) -> None:
-    """Rolled back to a fence of before."""
+    """Roll back run A to an earlier fence."""
     parked_manifests.transfer_fence(host, manifest, "A", "fence-X")
 
 
@@ -94,33 +95,32 @@ WAYS: dict[str, tuple[tuple[Step, ...], bytes | None]] = {
 
 
 def somewhere(manifest: Path) -> set[bytes]:
-    """All that lies in kubelet's folder and beside it."""
+    """Return the contents of all files in kubelet's directory and in the parking directory."""
     paths = [*manifest.parent.iterdir()]
-    beside = parked_manifests.parking_dir(manifest.parent)
-    paths += beside.iterdir() if beside.exists() else ()
+    parking_dir = parked_manifests.parking_dir(manifest.parent)
+    paths += parking_dir.iterdir() if parking_dir.exists() else ()
     return {path.read_bytes() for path in paths}
 
 
 @pytest.mark.parametrize("name", WAYS)
-def test_killed_between_any_two_changes(manifest: Path, name: str) -> None:
-    """It dies before each change, is done again from the step that it died in, and ends as if it had never died."""
-    steps, end = WAYS[name]
-    deaths = at = 0
+def test_retry_after_a_crash_at_any_change_gives_the_same_result(manifest: Path, name: str) -> None:
+    steps, expected = WAYS[name]
+    crashes = at = 0
     while True:
         for path in [*manifest.parent.iterdir()]:
             path.unlink()
-        beside = parked_manifests.parking_dir(manifest.parent)
-        for path in [*beside.iterdir()] if beside.exists() else []:
+        parking_dir = parked_manifests.parking_dir(manifest.parent)
+        for path in [*parking_dir.iterdir()] if parking_dir.exists() else []:
             path.unlink()
         manifest.with_name("kube-apiserver.yaml").write_bytes(b"other")
         manifest.write_bytes(ORIGINAL)
-        mortal, died = Mortal(at), False
+        host, crashed = Mortal(at), False
         for step in steps:
             try:
-                step(mortal, manifest)
+                step(host, manifest)
             except Killed:
-                died = True
-                deaths += 1
+                crashed = True
+                crashes += 1
                 assert ORIGINAL in somewhere(manifest), f"lost before change {at}"
                 assert "etcd.yaml" in parked_manifests.list_names(LocalConnection(), manifest.parent), (
                     f"not found before change {at}"
@@ -131,93 +131,90 @@ def test_killed_between_any_two_changes(manifest: Path, name: str) -> None:
                         not (manifest.exists() and manifest.read_bytes() == ORIGINAL)
                         or parked_manifests.fenced_by(LocalConnection(), manifest) == ""
                     )
-                mortal = Mortal(-1)
-                step(mortal, manifest)
-        assert (manifest.read_bytes() if manifest.exists() else None) == end, f"died before change {at}"
+                host = Mortal(-1)
+                step(host, manifest)
+        assert (manifest.read_bytes() if manifest.exists() else None) == expected, f"died before change {at}"
         assert ORIGINAL in somewhere(manifest)
-        if not died:
+        if not crashed:
             break
         at += 1
-    assert deaths >= len(steps)
+    assert crashes >= len(steps)
 
 
-def test_an_original_that_is_kept_is_no_fence(manifest: Path) -> None:
-    """Run A is finished, and the operator has moved all manifests away: nothing of A comes back to life."""
-    here = LocalConnection()
-    fence(here, manifest)
-    lift(here, manifest)
-    assert parked_manifests.fenced_by(here, manifest) == ""
+def test_backup_of_the_original_is_not_a_fence(manifest: Path) -> None:
+    """If the operator removes the manifest after run A has finished, A's backup must not be taken for a parked
+    manifest.
+    """
+    host = LocalConnection()
+    fence(host, manifest)
+    lift(host, manifest)
+    assert parked_manifests.fenced_by(host, manifest) == ""
     manifest.unlink()
-    assert parked_manifests.fenced_by(here, manifest) == ""
-    assert parked_manifests.list_names(here, manifest.parent) == ["kube-apiserver.yaml"]
+    assert parked_manifests.fenced_by(host, manifest) == ""
+    assert parked_manifests.list_names(host, manifest.parent) == ["kube-apiserver.yaml"]
 
 
-def test_what_somebody_writes_meanwhile_is_not_overwritten(manifest: Path) -> None:
-    """A configuration tool writes the manifest while it is fenced: everybody says so, and leaves it as it is."""
-    here = LocalConnection()
-    fence(here, manifest)
+def test_manifest_recreated_while_fenced_is_not_overwritten(manifest: Path) -> None:
+    host = LocalConnection()
+    fence(host, manifest)
     manifest.write_bytes(FOREIGN)
     for step in (lift, release, fence):
         with pytest.raises(RequorumError, match="recreated while it was fenced"):
-            step(here, manifest)
+            step(host, manifest)
     assert manifest.read_bytes() == FOREIGN
     assert ORIGINAL in somewhere(manifest)
 
 
-def test_nothing_passes_through_kubelets_folder(manifest: Path) -> None:
-    """Held for another, the original is never where kubelet reads."""
-    seen: list[bytes] = []
+def test_transferring_a_fence_never_exposes_the_manifest_to_kubelet(manifest: Path) -> None:
+    exposed: list[bytes] = []
 
     class Watching(LocalConnection):
         def call(self, function: Any, *args: Any, **kwargs: Any) -> Any:
             result = function(*args, **kwargs)
-            seen.extend([manifest.read_bytes()] if manifest.exists() else [])
+            exposed.extend([manifest.read_bytes()] if manifest.exists() else [])
             return result
 
-    here = Watching()
-    fence(here, manifest)
-    lift(here, manifest)
-    fence(here, manifest)
-    seen.clear()
-    hold(here, manifest)
-    assert seen == []
-    assert parked_manifests.fenced_by(here, manifest) == "fence-X"
-    assert parked_manifests.read(here, manifest) == ORIGINAL
+    host = Watching()
+    fence(host, manifest)
+    lift(host, manifest)
+    fence(host, manifest)
+    exposed.clear()
+    hold(host, manifest)
+    assert exposed == []
+    assert parked_manifests.fenced_by(host, manifest) == "fence-X"
+    assert parked_manifests.read(host, manifest) == ORIGINAL
 
 
 def let_go(host: Connection, manifest: Path, run: str) -> None:
-    """A run ends."""
     parked_manifests.release(host, manifest, run)
 
 
-def test_shared_by_two_clusters(manifest: Path) -> None:
-    """kubelet gets it back when the last run gives it up, whoever that is; to let go twice changes nothing."""
-    here = LocalConnection()
+def test_shared_manifest_is_restored_when_the_last_run_releases_it(manifest: Path) -> None:
+    host = LocalConnection()
     for first, second in (("A", "B"), ("B", "A")):
-        parked_manifests.fence_shared(here, manifest, "A")
-        parked_manifests.fence_shared(here, manifest, "B")
-        parked_manifests.fence_shared(here, manifest, "B")
-        assert parked_manifests.fences(here, manifest) == ("A", "B")
+        parked_manifests.fence_shared(host, manifest, "A")
+        parked_manifests.fence_shared(host, manifest, "B")
+        parked_manifests.fence_shared(host, manifest, "B")
+        assert parked_manifests.fences(host, manifest) == ("A", "B")
         for _ in range(2):
-            let_go(here, manifest, first)
+            let_go(host, manifest, first)
             assert not manifest.exists()
-            assert parked_manifests.fences(here, manifest) == (second,)
-            assert parked_manifests.read(here, manifest) == ORIGINAL
-        let_go(here, manifest, second)
+            assert parked_manifests.fences(host, manifest) == (second,)
+            assert parked_manifests.read(host, manifest) == ORIGINAL
+        let_go(host, manifest, second)
         assert manifest.read_bytes() == ORIGINAL
-        assert parked_manifests.fences(here, manifest) == ()
+        assert parked_manifests.fences(host, manifest) == ()
         assert not parked_manifests.parking_dir(manifest.parent).exists()
 
 
 class Interleaved(LocalConnection):
-    """Before one of its changes another run does something."""
+    """A local connection that calls ``other`` before its call number ``at``, to simulate a concurrent run."""
 
     def __init__(self, at: int, other: Callable[[], None]) -> None:
         super().__init__()
         self.left, self.other = at, other
 
     def call(self, function: Any, *args: Any, **kwargs: Any) -> Any:
-        """Let the other run act first, when its turn has come."""
         if self.left == 0:
             self.other()
         self.left -= 1
@@ -225,8 +222,7 @@ class Interleaved(LocalConnection):
 
 
 @pytest.mark.parametrize("at", range(16))
-def test_two_let_go_at_the_same_time(manifest: Path, at: int) -> None:
-    """Wherever the one is when the other does it: kubelet has the manifest in the end, and it is never lost."""
+def test_concurrent_releases_restore_the_manifest(manifest: Path, at: int) -> None:
     parked_manifests.fence_shared(LocalConnection(), manifest, "A")
     parked_manifests.fence_shared(LocalConnection(), manifest, "B")
     let_go(Interleaved(at, lambda: let_go(LocalConnection(), manifest, "B")), manifest, "A")
@@ -236,8 +232,8 @@ def test_two_let_go_at_the_same_time(manifest: Path, at: int) -> None:
 
 
 @pytest.mark.parametrize("at", range(16))
-def test_one_comes_when_the_other_goes(manifest: Path, at: int) -> None:
-    """Whoever comes holds it once it has looked again, as it does before data moves; and gives it back."""
+def test_fence_that_races_with_a_release_holds_once_repeated(manifest: Path, at: int) -> None:
+    """A run repeats the fence before it moves any data."""
     parked_manifests.fence_shared(LocalConnection(), manifest, "A")
     let_go(Interleaved(at, lambda: parked_manifests.fence_shared(LocalConnection(), manifest, "B")), manifest, "A")
     parked_manifests.fence_shared(LocalConnection(), manifest, "B")

@@ -1,4 +1,4 @@
-"""Plans for hosts without Python, and the disk space that a plan is refused without."""
+"""Plans for hosts without Python, and the disk space that plans require."""
 
 import dataclasses
 
@@ -14,12 +14,13 @@ from .test_plan import holed, plan_of
 
 
 def surveyed(*, python, **place):
-    """Three members that need a rebuild; ``python`` says for each whether its host has one."""
+    """Return a survey of three members that need a rebuild. ``python`` says which hosts have Python."""
     members = [holed(number) for number in (1, 2, 3)]
     members = [dataclasses.replace(member, place=dataclasses.replace(member.place, **place)) for member in members]
     members = [dataclasses.replace(member, host=f"host-{member.name}") for member in members]
     hosts = tuple(
-        HostEvidence(name=member.host, roles=("etcd",), python=has) for member, has in zip(members, python, strict=True)
+        HostEvidence(name=member.host, roles=("etcd",), python=has_python)
+        for member, has_python in zip(members, python, strict=True)
     )
     return dataclasses.replace(survey(*members), hosts=hosts)
 
@@ -43,10 +44,10 @@ def test_this_machine_builds_only_when_no_host_can(python):
     ids=["nothing is copied", "a member is full", "the copies fit", "the copies do not fit"],
 )
 def test_space_is_checked_at_plan_time(python, place, fits):
-    seen = surveyed(python=(python,) * 3, **place)
+    evidence = surveyed(python=(python,) * 3, **place)
     if fits:
-        space.require_space(plan_of(seen), seen)
+        space.require_space(plan_of(evidence), evidence)
         return
     with pytest.raises(RequorumError) as raised:
-        space.require_space(plan_of(seen), seen)
+        space.require_space(plan_of(evidence), evidence)
     assert raised.value.code == "no-space"

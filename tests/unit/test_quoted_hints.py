@@ -21,16 +21,16 @@ def unquoted(tree):
     for string in ast.walk(tree):
         if not isinstance(string, ast.JoinedStr):
             continue
-        text, holes = "", []
+        text, fields = "", []
         for part in string.values:
             if isinstance(part, ast.FormattedValue) and not part.format_spec:
-                holes.append((len(text), part.value))
+                fields.append((len(text), part.value))
             text += part.value if isinstance(part, ast.Constant) else "/X"
         commands = [
-            found for found in suggestions.find(text) if not text.startswith(("etcd /", "etcdutl /"), found.start)
+            command for command in suggestions.find(text) if not text.startswith(("etcd /", "etcdutl /"), command.start)
         ]
-        for offset, value in holes:
-            inside = OPTION.search(text[:offset]) or any(found.start < offset < found.end for found in commands)
+        for offset, value in fields:
+            inside = OPTION.search(text[:offset]) or any(command.start < offset < command.end for command in commands)
             if inside and not QUOTED.search(code := ast.unparse(value)) and not HARMLESS.search(code):
                 yield value
 
@@ -41,10 +41,10 @@ def test_the_check_finds_an_unquoted_name():
 
 
 def test_every_name_in_a_suggested_command_is_quoted():
-    found = [
+    violations = [
         f"{path.relative_to(SOURCE)}:{value.lineno}: {ast.unparse(value)}"
         for path in sorted(SOURCE.rglob("*.py"))
         if not path.match("ssh/client.py")  # its ProxyCommand is run, not printed
         for value in unquoted(ast.parse(path.read_text()))
     ]
-    assert not found, "\n".join(found)
+    assert not violations, "\n".join(violations)

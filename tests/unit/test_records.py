@@ -1,4 +1,4 @@
-"""Records that are read in runs come to what they come to when they are read in one go."""
+"""Reading MVCC records in parts and joining them gives the same result as reading them in one pass."""
 
 import gzip
 import itertools
@@ -24,7 +24,7 @@ WANTED = KeyFilter(keys={b"a"}, ranges=((b"c", b"e"),), leases={7})
 
 @dataclass(frozen=True)
 class Change:
-    """One record: a key that is written (in a lease or none), or deleted; without a key a mark."""
+    """An MVCC record: a put with an optional lease, a tombstone, or a marker if the key is empty."""
 
     main: int
     sub: int
@@ -35,30 +35,30 @@ class Change:
 
 @st.composite
 def histories(draw: st.DrawFn) -> list[Change]:
-    """Records in the order of their revisions, with gaps, several in a transaction, and marks between them."""
-    out, main = [], draw(st.integers(1, 3))
+    """Generate records in revision order, with gaps, multi-key transactions and markers."""
+    changes, main = [], draw(st.integers(1, 3))
     for _ in range(draw(st.integers(0, 25))):
         main += draw(st.sampled_from([1, 1, 1, 2, 5]))
         if draw(st.integers(0, 9)) == 0:
-            out.append(Change(main, 0, b"", False, 0))
+            changes.append(Change(main, 0, b"", False, 0))
             continue
         for sub in range(draw(st.integers(1, 3))):
             key, lease = draw(st.sampled_from([b"a", b"b", b"c", b"d"])), draw(st.sampled_from([0, 0, 7]))
-            out.append(Change(main, sub, key, draw(st.booleans()), lease))
-    return out
+            changes.append(Change(main, sub, key, draw(st.booleans()), lease))
+    return changes
 
 
 def varint(value: int) -> bytes:
-    """A number as protobuf writes it."""
-    out = bytearray()
+    """Encode a protobuf varint."""
+    encoded = bytearray()
     while value > 0x7F:
-        out.append(value & 0x7F | 0x80)
+        encoded.append(value & 0x7F | 0x80)
         value >>= 7
-    return bytes([*out, value])
+    return bytes([*encoded, value])
 
 
 def leaf(changes: Sequence[Change]) -> Leaves:
-    """A leaf with these records (mvccpb.KeyValue: key 1, mod_revision 3, lease 6)."""
+    """Build a leaf page with these records (mvccpb.KeyValue fields: key 1, mod_revision 3, lease 6)."""
     data, items = b"", []
     for change in changes:
         name = struct.pack(">qcq", change.main, b"_", change.sub) + (b"t" if change.deleted else b"")
@@ -72,7 +72,7 @@ def leaf(changes: Sequence[Change]) -> Leaves:
 
 
 @pytest.mark.parametrize(
-    ("numbers", "compact", "told"),
+    ("numbers", "compact", "expected"),
     [
         ((0, 1, 2), 0, []),
         ((0, 2), 0, ["revision 7 has sub revision 2 where 1 was expected"]),
@@ -81,53 +81,53 @@ def leaf(changes: Sequence[Change]) -> Leaves:
         ((1 << 43,), 6, [f"revision 7 has sub revision {1 << 43} where 0 was expected"]),
     ],
 )
-def test_changes_of_a_revision_are_numbered(numbers: Sequence[int], compact: int, told: Sequence[str]) -> None:
-    """From 0 on, unless a compaction has removed some. A run that others come before cannot tell of its first change; whoever
-    joins it can."""
+def test_sub_revisions_must_count_from_zero_unless_compacted(
+    numbers: Sequence[int], compact: int, expected: Sequence[str]
+) -> None:
+    """A continuation cannot check its first sub revision, so ``join`` checks it."""
     changes = [Change(7, sub, b"a", False, 0) for sub in numbers] + [Change(8, 0, b"b", False, 0)]
-    assert faults(Records(WANTED, compact), changes) == told
+    assert faults(Records(WANTED, compact), changes) == expected
     rest = Records(WANTED, compact, continuation=True)
     unseen = numbers[0] != 0
-    assert faults(rest, changes) == ([] if unseen else told)
+    assert faults(rest, changes) == ([] if unseen else expected)
     if unseen:
-        assert read([Change(6, 0, b"a", False, 0)], compact).join(rest) == (not told)
+        assert read([Change(6, 0, b"a", False, 0)], compact).join(rest) == (not expected)
 
 
 @pytest.mark.parametrize(
     ("following", "joined"), [(Change(7, 1, b"b", False, 0), True), (Change(7, 2, b"b", False, 0), False)]
 )
-def test_changes_are_numbered_across_runs(following: Change, joined: bool) -> None:
-    """A revision may be cut anywhere."""
+def test_sub_revisions_must_be_consecutive_across_parts(following: Change, joined: bool) -> None:
     rest = read([following, Change(8, 0, b"b", False, 0)], 0, rest=True)
     assert read([Change(7, 0, b"a", False, 0)], 0).join(rest) == joined
 
 
 def faults(records: Records, changes: Sequence[Change]) -> list[str]:
-    """What is said of records while they are read."""
+    """Return the faults reported while reading the changes."""
     texts: list[str] = []
     records.read(leaf(changes), lambda _pgid, _kind, why: texts.append(why))
     return texts
 
 
 def read(changes: Sequence[Change], compact: int, *, rest: bool = False) -> Records:
-    """These records, two in a leaf."""
-    out = Records(WANTED, compact, continuation=rest)
+    """Read the changes, two per leaf page, and fail on any fault."""
+    reader = Records(WANTED, compact, continuation=rest)
 
     def note(pgid: int, kind: str, why: str) -> None:
         raise AssertionError(f"page {pgid}: {kind}: {why}")
 
     for offset in range(0, len(changes), 2):
-        out.read(leaf(changes[offset : offset + 2]), note)
-    return out
+        reader.read(leaf(changes[offset : offset + 2]), note)
+    return reader
 
 
 def known(read: Records, kept: int) -> tuple[object, ...]:
-    """Everything that is asked of them; of the states the last ``kept``."""
+    """Return everything that callers use from a reader, with only the last ``kept`` states."""
     states = read.finish()
     last: tuple[array[int], ...] = (states.revisions[-kept:], states.live[-kept:], states.totals[-kept:])
     assert len(states.revisions) == len(states.live) == len(states.totals)
-    living = sorted((key, number) for part in read.live_checksums.shards for key, number in zip(*part, strict=True))
-    return read.last_main, living, read.live, read.gaps, last
+    checksums = sorted((key, number) for part in read.live_checksums.shards for key, number in zip(*part, strict=True))
+    return read.last_main, checksums, read.live, read.gaps, last
 
 
 @settings(deadline=None, max_examples=examples(400))
@@ -138,8 +138,10 @@ def known(read: Records, kept: int) -> tuple[object, ...]:
     kept=st.sampled_from([1, 2, 5, 100_000]),
     chunk=st.sampled_from([1, 2, 100_000]),
 )
-def test_runs_come_to_the_whole(history: list[Change], cuts: list[int], compact: int, kept: int, chunk: int) -> None:
-    """Cut anywhere, within a transaction too; where most states were forgotten; and with keys that are settled by the chunk."""
+def test_joined_parts_equal_a_single_pass(
+    history: list[Change], cuts: list[int], compact: int, kept: int, chunk: int
+) -> None:
+    """The cases include splits within a transaction, few retained digests, and small key batches."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(records, "DIGESTS_KEPT", kept)
         whole = read(history, compact)
@@ -151,8 +153,7 @@ def test_runs_come_to_the_whole(history: list[Change], cuts: list[int], compact:
         assert known(joined, kept) == known(whole, kept)
 
 
-def test_what_cannot_come_behind_is_refused() -> None:
-    """A run whose revisions lie before those that were read."""
+def test_parts_out_of_revision_order_are_not_joined() -> None:
     early, late = [[Change(main, 0, b"a", False, 0)] for main in (5, 9)]
     assert not read(late, 0).join(read(early, 0, rest=True))
     assert read(early, 0).join(read(late, 0, rest=True))
@@ -160,25 +161,24 @@ def test_what_cannot_come_behind_is_refused() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rest", [False, True])
-def test_a_key_takes_few_bytes(rest: bool) -> None:
-    """Millions of keys live: Python's own objects are there for one chunk of them at a time."""
-    keys, read = 50_000, Records(KeyFilter(), 0, continuation=rest)
+def test_peak_memory_is_under_60_bytes_per_key(rest: bool) -> None:
+    """A db can have millions of live keys, so only one batch at a time may be held as Python objects."""
+    keys, reader = 50_000, Records(KeyFilter(), 0, continuation=rest)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(records, "BATCH_KEYS", 1000)
         patch.setattr(records, "DIGESTS_KEPT", 100)
         tracemalloc.start()
         for main in range(1, keys, 10):
             changes = [Change(main + n, 0, b"/key/%d" % (main + n), False, 0) for n in range(10)]
-            read.read(leaf(changes), lambda _pgid, _kind, why: pytest.fail(why))
-        read.flush()
+            reader.read(leaf(changes), lambda _pgid, _kind, why: pytest.fail(why))
+        reader.flush()
         _, peak = tracemalloc.get_traced_memory()
         tracemalloc.stop()
-    assert len(read.live_checksums) == keys
+    assert len(reader.live_checksums) == keys
     assert peak < 60 * keys
 
 
-def test_a_backup_that_was_compressed(tmp_path: Path) -> None:
-    """It is called what it is, not a damaged db."""
+def test_compressed_backup_is_reported_as_compressed(tmp_path: Path) -> None:
     saved = tmp_path / "etcd.db.gz"
     saved.write_bytes(gzip.compress(bytes(9000)))
     with pytest.raises(EtcdFileError, match="is compressed; decompress it with `gzip -d`"):

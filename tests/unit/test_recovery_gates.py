@@ -1,4 +1,4 @@
-"""Planning a recovery: refusals and their exit codes, warnings, and what changes after the second survey."""
+"""Planning a recovery: refusals and their exit codes, warnings, and changes after the re-survey."""
 
 from dataclasses import replace
 
@@ -78,24 +78,24 @@ def test_rebuild_from_a_named_source_warns_of_what_is_given_up(surveyed, code):
     assert code in dict(warnings(plan))
 
 
-def test_second_survey_keeps_the_finished_steps_and_replans_the_rest():
+def test_resurvey_keeps_the_finished_steps_and_replans_the_rest():
     hosts = [host(f"host{n}") for n in (1, 2, 3)]
-    agreed, now = (
+    approved, replanned = (
         plan_for(cluster(*(disk(n, deployment=POD) for n in (1, 2, 3)), hosts=hosts)) for disk in (stopped, damaged)
     )
-    plan = effective_plan.apply_decision(agreed, effective_plan.make_decision(agreed, now))
-    done = steps(agreed).index("look again") + 1
-    assert (agreed.kind, plan.kind) == ("start as is", "rebuild")
-    assert plan.phases == (*agreed.phases[:done], *now.phases[done:])
+    plan = effective_plan.apply_decision(approved, effective_plan.make_decision(approved, replanned))
+    done = steps(approved).index("look again") + 1
+    assert (approved.kind, plan.kind) == ("start as is", "rebuild")
+    assert plan.phases == (*approved.phases[:done], *replanned.phases[done:])
     assert steps(plan)[-2] == "unpin images host1 host2 host3"
 
 
 def test_member_that_becomes_startable_is_reported_if_it_has_no_binaries():
-    agreed, now = (
+    approved, replanned = (
         plan_for(cluster(*TWO, disk(3, tools=GONE, deployment=SystemdDeployment()))) for disk in (damaged, stopped)
     )
-    assert effective_plan.members_without_binaries(agreed, now) == ("m3",)
-    assert effective_plan.members_without_binaries(now, now) == ()
+    assert effective_plan.members_without_binaries(approved, replanned) == ("m3",)
+    assert effective_plan.members_without_binaries(replanned, replanned) == ()
 
 
 def test_outage_estimate_grows_with_the_largest_disk_and_with_static_pods():

@@ -208,8 +208,8 @@ def test_run_continues_without_the_new_host_only_after_promotion():
 
 
 @pytest.mark.parametrize("pids", [(), (7,)])
-def test_a_running_member_that_seems_ahead_is_to_be_stopped_first(pids):
-    """A member that replicates but answers no client is read later than the others, so under load it seems ahead."""
+def test_hint_advises_stopping_a_running_member_that_seems_ahead(pids):
+    """A member that replicates but does not respond to clients is read last, so under load it seems to be ahead."""
     third = stopped(3, 5000)
     with pytest.raises(RequorumError) as refused:
         plan_for(*QUORUM, replace(third, process=replace(third.process, pids=pids)))

@@ -1,4 +1,4 @@
-"""Every statement of loss names the writes that a rollback set aside, until they are back."""
+"""Every loss statement mentions the writes that a rollback set aside, until they are restored."""
 
 from dataclasses import replace
 
@@ -46,7 +46,7 @@ def with_snapshot(path, revision, run=RUN):
 
 
 @pytest.mark.parametrize("evidence", [SOUND, broken()], ids=["start as is", "rebuild"])
-def test_the_verdict_the_plan_and_the_hooks_know_the_writes(evidence, tmp_path):
+def test_verdict_plan_and_hooks_report_the_set_aside_writes(evidence, tmp_path):
     evidence = keeping(evidence, RUN)
     verdict, plan = decide(evidence), plan_of(evidence)
     assert (verdict.rolled_back_writes, plan.rolled_back_writes, plan.loss_at_most) == (LACKING, LACKING, 0)
@@ -58,7 +58,7 @@ def test_the_verdict_the_plan_and_the_hooks_know_the_writes(evidence, tmp_path):
 
 
 @pytest.mark.parametrize("loss", [{}, {"unproven": "why"}, {"loss_at_most": 2}, {"loss_at_most": -1}])
-def test_the_last_question_names_the_writes(loss, tmp_path):
+def test_confirmation_prompt_mentions_the_set_aside_writes(loss, tmp_path):
     journal = Journal(directory=tmp_path, plan=replace(plan_of(keeping(SOUND, RUN)), **loss))
     with Connections({}) as connections:
         question = confirm.prompt_text(Context(journal=journal, connections=connections, ask=lambda _: False))
@@ -76,7 +76,7 @@ def test_the_last_question_names_the_writes(loss, tmp_path):
     ],
     ids=["undone", "undo cleaned up", "undo rolled back", "snapshot from before the writes", "undo of the undo"],
 )
-def test_writes_are_reported_until_they_are_back(runs, expected):
+def test_writes_are_reported_until_they_are_restored(runs, expected):
     assert rolled_back.writes_by_run(keeping(SOUND, *runs)) == expected
 
 
