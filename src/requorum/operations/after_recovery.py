@@ -47,8 +47,8 @@ _ROW_KIND = cast("StepKind", "hook")
 def run_and_report(report: R, at: HostSelection, operator: Operator, *, planned_now: bool = False) -> R:
     """Run the hooks of a finished run, and return ``report`` with their results. Failures become warnings.
 
-    Set ``planned_now`` if this process created the plan from the inventory. If that plan has no hooks, the inventory is
-    not read again.
+    Set ``planned_now`` if this process created the plan from the inventory. The inventory is then reloaded only if the
+    plan has hooks.
     """
     expected, inventory = True, None
     try:
@@ -81,10 +81,10 @@ def run_and_report(report: R, at: HostSelection, operator: Operator, *, planned_
 def run_and_report_all(
     reports: Iterable[R], at: HostSelection, operator: Operator, worlds: Sequence[ClusterAccess] = ()
 ) -> Iterator[R]:
-    """Yield each report with its hook results. The runs must have been planned by this process.
+    """Run the after-recovery hooks of several runs, and yield each run's report with its hook results.
 
-    Hooks start only after all the runs have ended, because the clusters share the API servers. The connections in
-    ``worlds`` are closed first.
+    The runs must have been planned by this process. Hooks start only after all the runs have ended, because the
+    clusters share the API servers. The connections in ``worlds`` are closed first.
     """
     waiting: list[R] = []
     try:
@@ -105,7 +105,10 @@ def run_and_report_all(
 
 
 def _disconnect(connections: Connections) -> None:
-    """Close the host connections, which could block a hook that runs requorum. They reopen on their next use."""
+    """Close the host connections so that they cannot block a hook that calls requorum.
+
+    Each connection reopens on its next use.
+    """
     for name in connections.names():
         connections[name].close()
 
@@ -145,7 +148,7 @@ def load_hook_inventory(plan: Plan, at: HostSelection) -> Inventory:
 
 
 def inherit_hooks(inventory: Inventory, earlier: Plan, at: HostSelection) -> Inventory:
-    """Return ``inventory`` with the hooks of the inventory file that was used for the plan ``earlier``."""
+    """Return ``inventory`` with its hooks taken from the inventory file from which the plan ``earlier`` was made."""
     try:
         return replace(inventory, after_recovery=load_hook_inventory(earlier, at).after_recovery)
     except RequorumError as err:
@@ -165,7 +168,7 @@ def run_pending(
     without: Sequence[str] = (),
     repeat: bool = False,
 ) -> Hooks:
-    """Run the inventory's hooks, starting at the first that has not succeeded and stopping at the first failure.
+    """Run the inventory's hooks in order from the first one that has not succeeded, and stop if one fails.
 
     - ``need_all``: require every API server to be ready, instead of at least one
     - ``wait``: maximum seconds to wait for the API servers

@@ -117,9 +117,10 @@ class Blockers:
         return self.typed(command, run, *["--take-over"] * any(lock.needs_take_over for lock in locks))
 
     def awaited(self, run: str) -> MemberEvidence | None:
-        """Return the only member that a partial rollback has not yet restored, or None.
+        """Return the member that a partial rollback is waiting for, or None.
 
-        The result is also None unless that member is down and a majority of the members are serving.
+        A member is returned only if it is the last one left to roll back, it is down, and a majority of the members are
+        serving.
         """
         # The verdict is no use here: it may be undecided while the skipped member's disk is ahead of the others.
         majority_serving = 2 * sum(map(is_serving_voter, self.survey.members)) > len(self.survey.members)

@@ -68,7 +68,7 @@ def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revisio
 
 
 def comparison_summary(world: ClusterAccess, survey: Survey) -> tuple[Proof | None, str, Level]:
-    """Return the comparison result, error message and severity from :func:`compare_members`."""
+    """Compare the serving members' data, and return the result, an error message and the error's severity."""
     return compare_members(world, survey)[:3]
 
 

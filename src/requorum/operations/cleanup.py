@@ -50,7 +50,10 @@ class _Options:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Approved:
-    """A run that is safe to clean up. It is ``abandoned`` if a later run or newer data superseded it midway."""
+    """A run that is safe to clean up.
+
+    ``abandoned`` is true if the run never finished, and a later run or newer data has superseded it.
+    """
 
     context: Context
     without: tuple[str, ...]
@@ -96,7 +99,7 @@ def clean_up(
 
 
 def _clean_up_remains(run: str, selection: HostSelection, operator: Operator, options: _Options) -> Cleaned | None:
-    """Clean up on hosts that missed an earlier cleanup of the run. Return None if there are none."""
+    """Delete a run's files from the hosts that missed its earlier cleanup. Return None if no such host is found."""
     known = journals.exists_locally(run)
     plan = journals.load_plan(run) if known else records.archived_plan(run)
     with (
@@ -274,7 +277,7 @@ def _idle_seconds(journal: Journal) -> float:
 
 
 def _current_data(context: Context) -> list[DataExtent]:
-    """Read the extent of each member's current data, for comparison with the data that the cleanup would delete.
+    """Read the IDs and revision of each member's current data, to compare with the data to be deleted.
 
     To save time, return an empty list for a shutdown or startup that has no data to delete.
     """

@@ -1,7 +1,7 @@
 """Delete a run's remaining files from hosts that were down when the run was cleaned up.
 
-The first cleanup deleted the plan from most members, so the remaining copies cannot be cross-checked. The paths to
-delete therefore come from a survey, in which each host reports only its own files.
+The first cleanup deleted the run's plan from most members, so the remaining copies of the plan cannot be verified
+against a majority. The paths to delete come from a survey instead, in which each host reports only its own files.
 """
 
 import contextlib
@@ -82,7 +82,7 @@ def find_in_survey(run: str, world: ClusterAccess, judged: SurveyAndVerdict, wit
 
 
 def require_deletable(remains: Remains) -> None:
-    """Raise Refused if the run may still hold a fence or lock, or if another run has locked a host that has its files."""
+    """Raise Refused if the run may still hold a fence or lock, or if another run has locked a host to be cleaned up."""
     for item in remains.blockers.items():
         same_run = item.run == remains.run
         if item.host and (same_run or (item.kind == "lock" and item.host in remains.hosts)):
@@ -129,7 +129,8 @@ def _find_newer_data(
 ) -> NewerData | None:
     """Return the run's snapshots and set-aside data if they may hold writes that the cluster lacks, or else None.
 
-    Ruling that out requires the run's archived journal on this machine.
+    The data can be compared with the cluster only if this machine has the run's archived journal. Without that journal,
+    all of the data is returned.
     """
     data = tuple(location for member in members for location in _data_locations(run, blockers.world, member))
     if not data:

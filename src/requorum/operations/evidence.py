@@ -47,7 +47,10 @@ class EvidenceArchive:
 
 
 def collect(run: str, at: HostSelection, target: Path) -> EvidenceArchive:
-    """Write a run's plan, journals, survey and server logs to the archive ``target``. Raises UsageError if it exists."""
+    """Write a run's plan, journals, survey and server logs to the archive ``target``.
+
+    Raises UsageError if ``target`` already exists.
+    """
     if target.exists():
         raise UsageError(f"{target} already exists", hint="choose a different file name with `--save FILE`")
     with recover.open_run(run, at) as journal:

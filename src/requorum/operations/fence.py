@@ -50,8 +50,8 @@ def fence(world: ClusterAccess, operator: Operator, *, powered_off: Sequence[str
     Each etcd fence is verified by trying to start etcd. Hosts in ``powered_off`` are skipped. A failure on one host is
     reported in the result and does not affect the others.
 
-    Raises Refused if etcd has deleted or moved data files open, or if the cluster is live and the operator does not
-    confirm. Raises Unreachable if no host responds.
+    Raises Refused if a running etcd still uses data files that were deleted or moved, or if the cluster is live and the
+    operator does not confirm. Raises Unreachable if no host responds.
     """
     assessment = surveys.assess(surveys.survey_hosts(world, (), powered_off, in_full=False))
     surveys.require_files_in_place(assessment.survey)
@@ -69,8 +69,8 @@ def lift(
 ) -> Fences:
     """Lift the fences set by :func:`fence` and restart the services.
 
-    Locks and service fences that ended runs left behind are also removed. Members are started a short time apart, so
-    that their startup checks of their peers do not block each other.
+    This also removes any locks and service fences that belong to runs that have ended. Members are started a short time
+    apart, so that their startup checks of their peers do not block each other.
 
     - ``powered_off``: hosts or members that are known to be powered off
     - ``run``: release only this run's fences, locks and image pins, even if the members have no record of it
@@ -96,8 +96,9 @@ def lift(
 def _manual_fences(blockers: Blockers) -> tuple[str, ...]:
     """Return the names of the manual fences to lift.
 
-    These are normally the fences on the etcd members. An interrupted lift can leave fences only on other services, so
-    the fallback is every manual fence that does not belong to another cluster.
+    Normally these are the manual fences on this cluster's etcd members. An interrupted lift may have unfenced etcd but
+    not the Kubernetes services. If no member has a manual fence, the result is therefore every manual fence on the
+    hosts that does not belong to another cluster.
     """
     manual = {fence.run for fence in blockers.fences if fence.run.startswith(MANUAL_FENCE_PREFIX)}
     return _member_fences(blockers.survey) or tuple(run for run in manual if not blockers.is_neighbours(run))
@@ -211,7 +212,7 @@ def _fence(run: str, connection: Connection, target: Target) -> str:
 def _release_leftovers(is_finished: leftover_fences.IsFinished, connection: Connection, target: Target) -> list[str]:
     """Release the locks and service fences that finished runs left on a host, and return their names.
 
-    Raises _EtcdStillFencedError if such a run has also fenced etcd, because that fence must stay.
+    Raises _EtcdStillFencedError if a finished run still fences etcd itself. That fence is not lifted.
     """
     released = leftover_fences.release(connection, is_finished) if _uses_systemd(target) else []
     if isinstance(target, HostEvidence) or target.known_deployment is None:

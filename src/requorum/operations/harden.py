@@ -1,7 +1,7 @@
 """Set ``initial-cluster-state`` to ``existing`` on a running cluster, one member at a time.
 
-etcd reads this setting only when it starts without a WAL, so it needs no restart. However, kubelet restarts a static
-pod whenever its manifest changes. Each change is an atomic rename, so an interrupted command can be rerun.
+etcd reads this setting only when it starts without a WAL, so the change needs no restart. However, kubelet restarts a
+static pod whenever its manifest changes. Each change is an atomic rename, so an interrupted command can be rerun.
 """
 
 from collections.abc import Iterator

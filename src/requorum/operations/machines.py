@@ -103,7 +103,10 @@ def _power_off_host(host: Connection, *, seconds: float, local_hosts: list[str])
 
 
 def _request_power_off(host: Connection, local_hosts: list[str]) -> bool:
-    """Request a power-off and return True. If the host is this machine, add it to ``local_hosts`` and return False."""
+    """Ask a remote host to power off, and return True.
+
+    If the host is this machine, defer the power-off: add the host to ``local_hosts`` and return False.
+    """
     if machine.is_this_machine(host):
         local_hosts.append(host.name)
         return False

@@ -222,7 +222,11 @@ def _require_restartable(assessment: SurveyAndVerdict, looping: Sequence[PlanMem
 
 
 def _break_crash_loop(access: ClusterAccess, member: PlanMember, stack: contextlib.ExitStack) -> None:
-    """Make kubelet start etcd without its back-off delay, then stop kubelet before the liveness probe kills etcd again."""
+    """Get a crash-looping etcd pod to serve.
+
+    This makes kubelet start the pod without the back-off delay. It then stops kubelet, so that the failing liveness
+    probe cannot kill etcd again.
+    """
     host, config = access.connections[member.host], member.config
     deadline, reason = time.monotonic() + prove.HEALTH_SECONDS, "kubelet has not started etcd"
     while time.monotonic() < deadline:
@@ -305,7 +309,10 @@ def _usage(members: Sequence[Endpoint]) -> tuple[Usage, ...]:
 
 
 def _require_free_space(members: Sequence[PlanMember], report: Maintenance) -> None:
-    """Raise Refused if a host lacks space for the db copy that defragmentation writes. Running out would crash etcd."""
+    """Raise Refused if a host lacks space for the db copy that defragmentation writes.
+
+    etcd crashes if the disk fills up during defragmentation.
+    """
     needed = max(db.in_use for db in report.dbs) + shutdown.SPARE_BYTES
     for member in members:
         if member.place.free < needed:
@@ -377,7 +384,7 @@ def _reclaim_space(
 
 
 def _save_snapshot(clients: Sequence[Endpoint], members: Sequence[PlanMember], report: Maintenance) -> str:
-    """Save a snapshot, replacing any earlier maintenance snapshot on that host, and return its ``HOST:PATH``.
+    """Save a snapshot, replacing any earlier maintenance snapshot on the same host, and return its ``HOST:PATH``.
 
     Return an empty string if no host has space for both the snapshot and the defragmentation.
     """

@@ -1,7 +1,7 @@
 """Operate on several clusters that share hosts, such as Kubespray's etcd and etcd-events.
 
-The clusters also share kubelet and the API servers. These are stopped once, and restarted when the last cluster is
-serving.
+The clusters also share kubelet and the API servers. Those services are stopped once, and restarted when the last
+cluster is serving.
 """
 
 import contextlib
@@ -102,7 +102,8 @@ def cluster_error_context(
 ) -> Iterator[None]:
     """Add the name of the cluster ``world`` to errors raised in the block, if ``worlds`` has several clusters.
 
-    ``done`` describes the changes already made to other clusters. If there are any, the error becomes StoppedMidway.
+    ``done`` describes the changes already made to other clusters. If ``done`` is not empty, the error is re-raised as
+    StoppedMidway.
     """
     try:
         yield

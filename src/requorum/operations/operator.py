@@ -107,7 +107,7 @@ class Operator:
     def gate_outage(self, plan: Plan) -> None:
         """Ask for permission to stop the services that ``plan`` affects, and raise Refused if it is denied.
 
-        A member replacement is exempt, because it has its own prompt before it stops a serving member.
+        Nothing is asked for a member replacement, which shows its own prompt before stopping a serving member.
         """
         if not self.yes and plan.kind != "replace member" and not self.agree(outage.announcement(plan), plan.cluster):
             raise Refused("not confirmed", code="not-confirmed", changed="nothing was changed")

@@ -184,7 +184,7 @@ def _check_prerequisites(
 ) -> Iterator[CheckResult]:
     """Check that a host has the free space, configuration and container images that a recovery needs.
 
-    The required space includes building the recovery snapshot, since any member may be chosen to do so.
+    Any member may be chosen to build the recovery snapshot, so every member's host needs space for that too.
     """
     db_size = _largest_db(survey)
     space_needed, images = {}, [image for pod in host.pods for image in pod.images]

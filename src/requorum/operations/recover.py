@@ -290,8 +290,8 @@ def _require_report(recovery: Recovery | None) -> Recovery:
 def _require_plan_current(plan: Plan, connections: Connections, binaries: Binaries | None, operator: Operator) -> None:
     """Survey the cluster again, and raise Refused if a saved plan no longer matches the disks.
 
-    If the plan still applies but guarantees less than when it was saved, ask the operator whether to continue. In
-    unattended mode, raise Refused instead of asking.
+    If the plan still applies but its outcome is now worse (for example, more writes would be lost), ask the operator
+    whether to continue. In unattended mode, raise Refused instead of asking.
     """
     survey = resurvey.survey_again(plan, connections, binaries)
     verdict = decide(survey)
@@ -443,7 +443,7 @@ def _unrecovered_warnings(journal: Journal) -> list[Reason]:
 
 
 def service_warning_texts(journal: Journal) -> list[str]:
-    """Return the text of :func:`service_warnings`."""
+    """Return the warnings from :func:`service_warnings` as plain strings."""
     return [reason.text for reason in service_warnings(journal)]
 
 

@@ -68,7 +68,9 @@ def roll_back(
 
 
 def finish_fenced(run: str, at: HostSelection, operator: Operator) -> bool:
-    """Finish a partial rollback, leaving etcd fenced on the remaining hosts. The caller must obtain confirmation.
+    """Finish a partial rollback, leaving etcd fenced on the hosts that this call rolls back.
+
+    This does not prompt, so the caller must get the operator's confirmation first.
 
     Return False without changing anything if a later run has superseded this one. Raises UsageError if the run is not
     being rolled back.
@@ -137,7 +139,10 @@ def writes_since(context: Context) -> int:
 
 @contextlib.contextmanager
 def _discard_if_fetched(run: str) -> Iterator[None]:
-    """On exit, delete any copy of the run that the block fetched from the hosts, unless another command is using it."""
+    """On exit, delete the local copy of a run if it was fetched from the hosts inside the ``with`` block.
+
+    The copy is kept if another command is using it.
+    """
     directory = state_directory() / "runs" / run
     fetched = journals.is_run_name(run) and not directory.exists()
     try:
@@ -209,8 +214,8 @@ def _require_journal(context: Context) -> None:
 def _count_affected_writes(context: Context, first_revision: int, current: Sequence[DataExtent]) -> Count:
     """Count the writes made since the recovery that the rollback will revert.
 
-    An interrupted rollback may already have moved some data away, so the result is never lower than the count that the
-    earlier attempt recorded in the journal.
+    An interrupted rollback may already have set some data aside, which would make a new count too low. The count that
+    the interrupted rollback recorded in the journal is therefore used as a minimum.
     """
     journal = context.journal
     if journal.state != journals.ROLLING_BACK:

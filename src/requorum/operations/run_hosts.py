@@ -77,7 +77,8 @@ def inventory_from_plan(plan: Plan) -> Inventory:
 def _matches_plan(inventory: Inventory, plan: Plan) -> bool:
     """Return whether an inventory describes the same cluster and members as a plan.
 
-    Members that run as plain processes all share this machine's address, so their configuration files must match too.
+    For members that run as local processes, the configuration file paths must match too, because all such members have
+    this machine's address.
     """
     by_name, planned = {host.name: host for host in inventory.hosts}, inventory_from_plan(plan)
     return inventory.cluster == planned.cluster and all(

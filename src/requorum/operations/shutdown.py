@@ -63,8 +63,8 @@ def plan_shutdown(
     - ``take_over``: take over an existing lock; set this only if its holder is known to be dead
     - ``gate_name``: called with each cluster's name, and may raise Refused to reject it
 
-    Raises Refused, Locked or Unreachable. In a forced shutdown, an error in any cluster but the first only skips that
-    cluster, unless another shutdown is in progress.
+    Raises Refused, Locked or Unreachable. In a forced shutdown, an error in the second or a later cluster is not
+    raised, and that cluster is skipped. An error caused by a concurrent shutdown is always raised.
     """
     wanted = replace(wanted, force=wanted.force or math.isfinite(within))
     skipped: list[str] = []

@@ -73,7 +73,7 @@ def other_clusters(world: ClusterAccess, survey: Survey, seconds: float) -> dict
 
 
 def check_workers_as_text(at: HostSelection, wanted: PowerSettings, back_by: datetime.date | None) -> list[str]:
-    """Return the text of :func:`check_workers`."""
+    """Return the reasons not to shut down the workers (see :func:`check_workers`) as plain strings."""
     return [reason.text for reason in check_workers(at, wanted, back_by)]
 
 

@@ -357,7 +357,8 @@ def _finish_after_recovery(
 def _reachable_hosts(cluster_access: ClusterAccess, off: Sequence[str]) -> list[str]:
     """Return the names of the reachable hosts. Raises Unreachable if a host that is not in ``off`` is down.
 
-    If ``off`` contains member names or IDs, which cannot be mapped to hosts yet, raise only if every host is down.
+    ``off`` lists the powered-off hosts. It may also contain member names or IDs, which cannot be mapped to hosts before
+    the survey. In that case, Unreachable is raised only if no host responds.
     """
 
     def error_of(name: str) -> Unreachable | None:

@@ -29,7 +29,10 @@ def assess(survey: Survey, seen_revision: int = 0) -> SurveyAndVerdict:
 
 
 def require_files_in_place(survey: Survey) -> None:
-    """Raise Refused if a running etcd has deleted or moved data files open, because stopping it could lose them."""
+    """Raise Refused if a running etcd still uses data files that were deleted or moved.
+
+    Stopping that etcd could lose the data in those files.
+    """
     if refusal := leftovers.refusal(survey):
         raise Refused(refusal, code="open-files-displaced", changed="nothing was changed")
 

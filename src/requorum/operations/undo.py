@@ -1,7 +1,8 @@
 """Undo a rollback by recovering from the data that it set aside, including writes that exist only in the WAL.
 
-The data is replayed into a snapshot on its own host, and an ordinary recovery starts from that snapshot. The undo is
-therefore verified, journaled and reversible like any other run, and never modifies the set-aside data.
+A snapshot is built from the set-aside db and WAL on the host that stores them, and an ordinary recovery starts from
+that snapshot. The undo is therefore verified, journaled and reversible like any other run, and never modifies the
+set-aside data.
 """
 
 from collections.abc import Sequence

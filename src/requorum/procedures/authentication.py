@@ -29,7 +29,11 @@ class UserStore:
 
 
 def user_store(survey: Survey, source: Source | None = None) -> UserStore:
-    """Locate the db with the etcd users for a rebuild from ``source``, or else the most up-to-date member's db."""
+    """Locate the db that holds the etcd user accounts that the cluster will start with.
+
+    This is the db of the recovery source ``source``. If ``source`` is None, it is the most up-to-date intact db among
+    the members.
+    """
     dbs = [
         (holder.host, holder.sound_db)
         for holders in (survey.members, survey.snapshots if source else ())

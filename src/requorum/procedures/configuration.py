@@ -8,7 +8,7 @@ CORRUPT_CHECK = "experimental-initial-corrupt-check"
 def permanent_settings(plan: Plan, member: PlanMember) -> dict[str, str]:
     """Return the permanent settings to write before a member's first start.
 
-    If the data dir is wiped later, they make etcd refuse to start instead of bootstrapping a new cluster.
+    If the data dir is wiped later, these settings make etcd refuse to start instead of bootstrapping a new cluster.
     """
     if plan.kind == "replace member":
         return {"initial-cluster": plan.initial_cluster, "initial-cluster-state": "existing"}
@@ -27,8 +27,8 @@ def first_start_settings(plan: Plan, member: PlanMember) -> dict[str, str]:
     The check is redundant after a rebuild, because the members' dbs have the same SHA-256. It is also slow: members
     that start simultaneously wait 15 s for each other.
 
-    Since etcd 3.6 the check is a feature gate, and etcd refuses to start if the gate conflicts with the 3.5 setting. On
-    those versions the check stays enabled, and the members' starts are staggered instead.
+    Since etcd 3.6 the check is a feature gate, and etcd refuses to start if the gate conflicts with the equivalent 3.5
+    setting. On 3.6 and later, the check therefore stays enabled, and the members' starts are staggered instead.
     """
     if not has_corruption_check(plan, member) or not member.deployment.takes_variables:
         return {}

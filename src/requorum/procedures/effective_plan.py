@@ -14,7 +14,7 @@ from requorum.verdict.model import Finding, RolledBackWrites, Source
 from requorum.warning_codes import WarningCode
 
 _CARRIED_OVER: tuple[WarningCode, ...] = ("control-plane-not-stopped", "unspecified")
-"""The codes of warnings that stay in the plan after the re-survey, because it cannot recheck them.
+"""The codes of warnings that stay in the plan after the re-survey, which cannot recheck them.
 
 The re-survey does not visit control-plane hosts, and the cause of an ``unspecified`` warning is unknown.
 """

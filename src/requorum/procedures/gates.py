@@ -151,7 +151,10 @@ def require_separate_data_dirs(survey: Survey) -> None:
 
 
 def _check_exclusions(survey: Survey, without: Sequence[str]) -> None:
-    """Raise Refused if the members named by ``--without``, which stay unfenced, are running or could form a quorum."""
+    """Raise Refused if the members excluded with ``--without`` are running, or are numerous enough to form a quorum.
+
+    Excluded members are not fenced, so they could form a separate cluster.
+    """
     if without and len(without) >= majority(len(survey.members)):
         raise Refused(
             f"cannot exclude {', '.join(without)}: these members would stay unfenced, and as a majority they "
@@ -227,7 +230,10 @@ def _check_members(survey: Survey, without: Sequence[str]) -> None:
 
 
 def _require_voters_surveyed(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> None:
-    """Raise Refused if a voter was neither surveyed nor declared powered off. Unfenced voters could form a quorum."""
+    """Raise Refused if a voter was neither surveyed nor declared powered off.
+
+    Such voters cannot be fenced, so they could form a separate cluster.
+    """
     if voters := [name for name in verdict.unsurveyed if name not in powered_off]:
         cluster_names = names.from_survey(survey)
         labels = [cluster_names.label(voter) for voter in voters]
@@ -261,7 +267,10 @@ def choose_source(survey: Survey, verdict: Verdict, source_id: str, powered_off:
 
 
 def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str] = ()) -> None:
-    """Raise an error that explains why there is nothing to rebuild from. NoSource means that every disk was read."""
+    """Raise an error that explains why there is nothing to rebuild from.
+
+    The error is NoSource only if every disk was read. Otherwise it is Unreachable or Refused.
+    """
     for finding in verdict.findings:
         if finding.code == "snapshot-other-cluster":
             text = f"{finding.subject}: {finding.text}"
@@ -297,7 +306,7 @@ def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str]
 def unread_files(survey: Survey) -> tuple[str, ...]:
     """Describe each db, WAL and snapshot that was not read in full because of permissions, I/O errors or damage.
 
-    A file that was supplied as a snapshot but is not one is omitted.
+    Files that were supplied as snapshots but turned out not to be etcd snapshots are omitted.
     """
     unread = []
     for member in survey.members:

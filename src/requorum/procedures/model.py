@@ -190,7 +190,7 @@ class PlanHook:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """The complete input of a run.
+    """Everything that a run needs in order to execute: its members, hosts, steps and parameters.
 
     - ``run``, ``made``: the run ID and the time of the survey.
     - ``proof``: the reasoning for the verdict.
@@ -200,12 +200,12 @@ class Plan:
     - ``first``: the initial quorum, which starts before the other members in a "start as is" plan.
     - ``highest``: the members with the most up-to-date WAL.
     - ``spares``: substitutes for ``first`` members whose hosts are lost. One of ``highest`` must still start first.
-    - ``warnings``: if there are any, a finished run exits with code 3.
+    - ``warnings``: problems to report to the operator. A run that finishes with warnings exits with code 3.
     - ``dangers``: the survey's danger-level findings, or None if an older release did not record them.
     - ``warning_reasons``, ``danger_findings``: the code and subject of each warning and each danger.
     - ``replaces``: the ID of the member that a replacement removes, or 0 if the cluster no longer lists it.
     - ``joins``: the ``initial-cluster`` value for the new member of a replacement.
-    - ``lost``: the member to remove if the run adds no replacement, because ``kubeadm join`` must do that.
+    - ``lost``: the member to remove in a removal-only run. The operator adds a new one with ``kubeadm join``.
     - ``named``: whether the operator chose the recovery source, accepting that other disks may disagree with it.
     - ``unproven``: why acknowledged writes may be missing from every disk, or empty if that is ruled out.
     - ``seen_revision``: the value of ``--seen-revision``, a revision that the cluster is known to have reached.
@@ -213,7 +213,8 @@ class Plan:
     - ``full``: whether a db has reached its quota, so that the run must free space.
     - ``earlier_runs``: the runs that still had files on the members at planning time.
     - ``without_python``: the hosts whose dbs and WALs are copied to the operator's machine to be read.
-    - ``rolled_back_writes``: writes that a rollback set aside and that stay unavailable, on top of ``loss_at_most``.
+    - ``rolled_back_writes``: writes that an earlier rollback set aside and this run does not restore. They are not
+      included in ``loss_at_most``.
     """
 
     schema: Literal["requorum/Plan/v1"] = "requorum/Plan/v1"
@@ -267,7 +268,7 @@ class Plan:
 
     @property
     def adds_member(self) -> bool:
-        """Whether the plan adds a replacement member. :attr:`replaced` is valid only if it does."""
+        """Whether the plan adds a replacement member. :attr:`replaced` is valid only for such a plan."""
         return self.kind == "replace member" and not self.lost
 
     @property

@@ -1,7 +1,7 @@
 """Resolve a host name, member name or hexadecimal member ID that the operator entered.
 
-Every option and argument that takes such a name uses :class:`NameResolver`. The host of a voter whose disk was not read
-is never guessed. After a wrong guess, ``--powered-off HOST`` would mark a voter as off that may still be running.
+Every option and argument that takes such a name uses :class:`NameResolver`. If a voter's disk was not read, the
+resolver never guesses its host. With a wrong guess, ``--powered-off HOST`` could mark a running voter as powered off.
 """
 
 from collections import Counter
@@ -276,7 +276,10 @@ def _overlap(first: Node, second: Node) -> bool:
 
 
 def _merge(node: Node, voter: Node, *, read: bool) -> Node:
-    """Merge ``voter`` into ``node``. With ``read``, keep the name and peer URLs from the node's etcd configuration."""
+    """Merge ``voter`` into ``node``.
+
+    ``read`` is true if the node's etcd configuration was read. The node then keeps its configured name and peer URLs.
+    """
     return replace(
         node,
         members=node.members if read else _distinct([*voter.members, *node.members]),

@@ -87,7 +87,10 @@ def make_plan(
 
 
 def _unsurveyed_labels(survey: Survey, verdict: Verdict) -> dict[str, str]:
-    """Map each unsurveyed voter to a display name. A member ID is the last resort, because a rebuild changes it."""
+    """Map each unsurveyed voter to a display name.
+
+    A member ID is used only if no name is known, because a rebuild changes the IDs.
+    """
     if not verdict.unsurveyed:
         return {}
     cluster_names = names.from_survey(survey)
@@ -306,8 +309,9 @@ def _choose_builder(survey: Survey, members: Sequence[PlanMember], source: Sourc
     """Choose the member on whose host the recovery snapshot is built.
 
     Older etcd binaries cannot open a db that newer ones restored. In a mixed-version cluster, the candidates are
-    therefore the members whose minor version matches the data, or else those with the oldest version. Among them,
-    prefer a host with Python, then the host that has the source's files, then the host with the most free space.
+    therefore the members whose etcd minor version matches that of the recovery source, or else those with the oldest
+    version. Among them, prefer a host with Python, then the host that has the source's files, then the host with the
+    most free space.
     """
     without_python = {host.name for host in survey.hosts if not host.python}
     data_minor = versions.data_minor([member for member in survey.members if member.name == source.member])

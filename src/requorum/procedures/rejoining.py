@@ -1,4 +1,4 @@
-"""Choose the damaged members that rejoin with an empty data dir after the others have started as is."""
+"""Choose the damaged members that rejoin with an empty data dir after the others have started on their own data."""
 
 from requorum.evidence.model import DiskLayout, Survey
 from requorum.verdict.cluster.identity import recorded_peers

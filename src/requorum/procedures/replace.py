@@ -227,7 +227,7 @@ def _others_needing_binaries(plan: Plan) -> tuple[PlanMember, ...]:
 def _new_member_needing_binaries(plan: Plan) -> tuple[PlanMember, ...]:
     """Select the new member if its host lacks etcd binaries.
 
-    The member must be fenced before it gets the binaries. Extracting them from an image may start the container
+    The member must be fenced before it gets the binaries. Extracting binaries from an image may start the container
     runtime, and kubelet would then start an unfenced etcd on the old data.
     """
     return tuple(member for member in members_needing_binaries(plan) if member.role == "replace")
@@ -259,8 +259,8 @@ def is_serving_voter(member: MemberEvidence) -> bool:
 def restart_blocker(member: MemberEvidence) -> str:
     """Return why a running member would fail to restart, or an empty string.
 
-    etcd reads its WAL only at startup, so it keeps serving with a damaged WAL. The db is not checked, because it
-    changes while it is being read.
+    etcd reads its WAL only at startup, so it keeps serving with a damaged WAL. The db is not checked, because a running
+    etcd modifies it while it is being read.
     """
     wal = member.wal
     return wal.refusals[0] if member.status and wal and wal.faults and wal.refusals else ""

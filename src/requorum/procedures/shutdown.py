@@ -303,7 +303,7 @@ def shutdown_plan(
 def _open_record(survey: Survey) -> ShutdownRecord | None:
     """Return the record of the last shutdown, or None if there is none or a startup has followed it.
 
-    The result omits the old disks of members whose replacements are now serving.
+    If a member has since been replaced and the new member is serving, the old member's disk is omitted from the result.
     """
     if (record := shutdown_record.active_record(survey.members)) is None:
         return None
@@ -316,7 +316,7 @@ def _open_record(survey: Survey) -> ShutdownRecord | None:
 
 
 def record_caveats(survey: Survey, verdict: Verdict) -> Iterator[str]:
-    """Yield each reason why the shutdown record cannot confirm that all dbs are intact and all WALs end together."""
+    """Yield why the shutdown record cannot confirm that all dbs are intact and all WALs end at the same entry."""
     disks = [disk for member in survey.members if (disk := shutdown_record.disk_state(member))]
     if verdict.start is None:
         yield f"cannot confirm that the members can start as is: {verdict.summary}"
@@ -329,10 +329,11 @@ def record_caveats(survey: Survey, verdict: Verdict) -> Iterator[str]:
 
 
 def merge_records(previous: ShutdownRecord | None, new_record: ShutdownRecord, survey: Survey) -> ShutdownRecord:
-    """Merge the records of two shutdowns that had no startup between them.
+    """Merge the shutdown records of two shutdowns that had no startup between them.
 
-    If a disk no longer matches the previous record, the result keeps its previously recorded state. A startup can then
-    still detect that the disk was swapped. Details that the new record lacks are carried over if they are still valid.
+    If a disk no longer matches ``previous``, the result keeps that disk's entry from ``previous``, so that the next
+    startup still detects the change. Values that ``new_record`` lacks, such as the hash, are taken from ``previous`` if
+    they are still valid.
     """
     if previous is None:
         return new_record

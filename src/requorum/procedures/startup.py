@@ -146,9 +146,9 @@ def _join_blocker(survey: Survey, member: MemberEvidence) -> str:
 
 
 def is_starting_up(survey: Survey) -> bool:
-    """Return whether a majority is starting on its own, as after a reboot, and some members have no leader yet.
+    """Return whether a majority of members are starting on their own, as after a reboot, and some have no leader yet.
 
-    If so, the caller should wait for the election before it evaluates the disks.
+    The caller should then wait for the election before it evaluates the disks.
     """
     kubelets = {
         host.name

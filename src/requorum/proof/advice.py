@@ -1,7 +1,7 @@
 """Advise on members that are down while others are serving.
 
-Replacing such a member is usually right. However, it loses data if the stopped disk has the only copy of acknowledged
-writes, or if the serving members are not the original cluster.
+The usual advice is to replace the stopped member. However, a replacement loses data if that member's disk has the only
+copy of acknowledged writes, or if the serving members are not the original cluster.
 """
 
 from requorum import shellwords

@@ -161,9 +161,9 @@ def bootstrapping_members(survey: Survey) -> list[MemberEvidence]:
 def without_accepted(
     findings: Sequence[Finding], accepted: Sequence[Accepted]
 ) -> tuple[list[Finding], tuple[Accepted, ...]]:
-    """Remove the warnings that the inventory silences, and return the remaining findings and the entries that matched.
+    """Remove the warnings that are silenced by the inventory entries in ``accepted``.
 
-    Danger-level findings are never removed.
+    Return the remaining findings, and the entries that silenced a warning. Danger-level findings are never removed.
     """
     names = {entry.name for entry in accepted if entry.name}
     silenced = [finding for finding in findings if finding.level == "warning" and finding.name in names]

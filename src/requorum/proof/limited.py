@@ -50,8 +50,8 @@ def verify(members: Sequence[Endpoint], min_revision: int, denied: Denied) -> Pr
 def _wait_for_revision(members: Sequence[Endpoint], min_revision: int) -> list[_State]:
     """Wait until every member has a leader and has reached a target revision.
 
-    The target is the highest revision in the first poll, or ``min_revision`` if that is higher. It is not updated
-    later, because the members might never catch up with a moving target while clients are writing.
+    The target is the highest revision in the first poll, or ``min_revision`` if that is higher. The target then stays
+    fixed, because the members might never catch up with a moving target while clients are writing.
     """
     target = 0
     for _ in attempts(prove.SETTLE_SECONDS, 0.3):

@@ -167,7 +167,10 @@ def compare(
 
 
 def queryable_members(members: Sequence[Endpoint]) -> list[Endpoint]:
-    """Return the members whose status can be queried. A learner cannot be queried if that needs a password login."""
+    """Return the members whose status can be queried.
+
+    Learners are omitted if the query requires a password login, which learners do not support.
+    """
     return [
         member
         for member, inaccessible in zip(members, parallel_map(_is_inaccessible_learner, members), strict=True)
@@ -234,9 +237,9 @@ def _query_status(member: Endpoint, *, log_in: bool = True) -> dict[str, Any]:
 def hash_at(member: Endpoint, revision: int, size: int, *, try_latest: bool = False) -> tuple[int, int]:
     """Return the member's hash at ``revision`` and its compact revision. The db's ``size`` in bytes sets the timeout.
 
-    With ``try_latest``, first request the hash of the latest revision, and use it if that revision is ``revision``.
-    This avoids a problem seen when the compact revision is requested by number: older etcd versions fail, and newer
-    ones return the pre-compaction hash until they restart.
+    With ``try_latest``, first request the hash without specifying a revision, and use the response if the member is at
+    ``revision``. This works around a problem that was observed when the requested revision equals the compact revision.
+    Older etcd versions reject such a request, and newer ones return the pre-compaction hash until they restart.
     """
     response = etcdctl_json(
         member, ["endpoint", "hashkv", f"--rev={0 if try_latest else revision}"], timeout_for_size(size)
@@ -275,8 +278,9 @@ def wait_healthy(member: Endpoint, exit_reason: ExitReason, seconds: float = HEA
 def _serves_despite_health(member: Endpoint) -> bool:
     """Return whether the member is serving even though its /health endpoint reports a failure.
 
-    A learner always fails /health, because it cannot serve a linearizable read. etcd 3.5.1 was also seen to fail if two
-    alarms of the same type are active, because the ``exclude`` parameter of /health ignores only one of them.
+    A learner always fails /health, because it cannot serve a linearizable read. etcd 3.5.1 was also seen to fail
+    /health if two alarms of the same type are active, because the ``exclude`` parameter of /health ignores only one of
+    them.
     """
     with contextlib.suppress(RequorumError):
         try:

@@ -50,7 +50,10 @@ class History:
 
 
 def take_sample(host: Connection, member: MemberEvidence, db_in_use: int) -> History:
-    """Sample a running member, save the sample and return the history. Errors on the history file are ignored."""
+    """Measure a running member's db size and clocks, save the sample, and return the member's sample history.
+
+    Errors in reading or writing the history file are ignored.
+    """
     if member.status is None or member.known_deployment is None:
         return History()
     try:

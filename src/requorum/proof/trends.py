@@ -28,8 +28,8 @@ _PLAIN_LOG_LINE = re.compile(r"^(\S+ \S+) W \| .*(?:heartbeat on time \(exceeded
 def growth_findings(member: str, samples: Sequence[Sample], quota: int) -> Iterator[Finding]:
     """Yield a finding if the db will reach its quota within a year at its current growth rate.
 
-    A db's size rises and falls with each compaction cycle. To ignore that, the growth is measured from the smallest
-    size in the first half of the sampled period to the smallest size in the second half.
+    A db's size rises and falls with each compaction cycle. To filter out these swings, the growth is measured from the
+    smallest size in the first half of the sampled period to the smallest size in the second half.
     """
     sized = [sample for sample in samples if sample.db_in_use]
     if quota <= 0 or not sized or (span := sized[-1].at - sized[0].at) < HOUR:
@@ -58,7 +58,8 @@ def growth_findings(member: str, samples: Sequence[Sample], quota: int) -> Itera
 def suspension_findings(member: str, history: History) -> Iterator[Finding]:
     """Yield a finding if the member's host was suspended.
 
-    The level is warning if this happened in the last day while etcd was running, and info otherwise.
+    The finding is a warning if the host was suspended in the last day while etcd was running. Otherwise it is
+    informational.
     """
     if not history.samples:
         return

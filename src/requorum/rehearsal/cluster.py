@@ -19,7 +19,10 @@ from requorum.rehearsal.gateway import Gateway, RequestFailed
 
 START_SECONDS = 60.0
 PORTS = (10_000, 32_000)
-"""The port range for members. It is below the ephemeral range, so a port is still free when its member restarts."""
+"""The port range for members.
+
+It is below the ephemeral range, so that no outgoing connection takes a member's port while the member is down.
+"""
 MAX_RESERVED_PORTS = 400
 """The maximum number of reserved ports, each of which costs a file descriptor. The oldest is released first."""
 _RESERVED: deque[socket.socket] = deque()
@@ -185,7 +188,8 @@ def kill_processes_under(root: Path) -> int:
     """Kill every process whose command line contains a path under ``root``, and return the number of signals sent.
 
     Members that requorum started are not children of the rehearsal, so they must be found by path. The scan repeats
-    until none is left, because one may have just spawned another, and ports are freed only on exit.
+    until no process matches, because a process may spawn a child just before it is killed, and keeps its ports until it
+    has exited.
     """
     signals_sent = 0
     for _ in attempts(KILL_SECONDS, 0.02):

@@ -1,7 +1,7 @@
-"""Functions that each damage a data dir in one way, using a random generator to choose the position.
+"""Damage a data dir. Each function causes one kind of damage, and takes a random generator to choose the position.
 
-The damage matrix in ``tests/damage`` uses them by name to test the verdicts. A function raises :class:`NotApplicable`
-if the data dir lacks its target, such as a second WAL file.
+The damage matrix in ``tests/damage`` looks these functions up by name to test the verdicts. A function raises
+:class:`NotApplicable` if the data dir lacks the file or record to damage, such as a second WAL file.
 """
 
 import os
@@ -126,7 +126,7 @@ def last_wal_halved(data_dir: Path, rng: Random) -> None:
 
 
 def middle_wal_cut(data_dir: Path, rng: Random) -> None:
-    """Truncate the second-to-last WAL file in the middle of a record."""
+    """Truncate the second-to-last WAL file in the middle of a WAL record."""
     _require_wal_files(data_dir, 2)
     path = segments(data_dir)[-2]
     last = [record for record in _entries(data_dir) if record.path == path][-1]
@@ -274,7 +274,7 @@ def leaf_zeroed(data_dir: Path, rng: Random) -> None:
 
 
 def last_leaf_zeroed(data_dir: Path, rng: Random) -> None:
-    """Zero the leaf page that contains the newest records."""
+    """Zero the leaf page that contains the newest key-value records."""
     path, offset, page = _choose_leaf(data_dir, rng, "last")
     write_at(path, offset, bytes(len(page.data)))
 

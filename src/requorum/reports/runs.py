@@ -44,7 +44,7 @@ class Recovery:
     - ``proof``: the result of verifying the running cluster
     - ``warnings``: all warnings, including those from the verification
     - ``removed``: the member that was removed without a replacement, if any
-    - ``rolled_back_writes``: writes that remain set aside by earlier rollbacks, in addition to ``predicted_lost_max``
+    - ``rolled_back_writes``: writes that earlier rollbacks set aside; not included in ``predicted_lost_max``
     """
 
     schema: str = "requorum/Recovery/v1"

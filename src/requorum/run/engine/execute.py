@@ -50,8 +50,8 @@ class Progress(Protocol):
 def execute(context: Context, progress: Progress, until: str = "") -> Proof | None:
     """Run the remaining steps, and return the cluster verification result, if there is one.
 
-    If ``until`` names a step kind, stop after that phase and return None. The first phase that fails raises a single
-    RequorumError.
+    If ``until`` names a step kind, stop after the phase with steps of that kind and return None. If a phase fails, its
+    failures are raised as a single RequorumError.
     """
     journal, number = context.journal, 0
     context = replace(context, data_moved=registry.data_moved(journal))
@@ -211,8 +211,8 @@ def _retry_on_disconnect(context: Context, action: Callable[[], T]) -> T:
     """Call ``action``, and retry if the connection to a host drops.
 
     A dropped connection leaves the outcome unknown. Retrying is safe because every step inspects the disk and does only
-    the remaining work, and duplicate journal lines are harmless. The retry runs once the host responds and the previous
-    call has ended there.
+    the remaining work, and duplicate journal lines are harmless. Before retrying, wait until the host responds and has
+    finished executing the previous call.
     """
     for attempt in range(1, MAX_ATTEMPTS + 1):
         try:

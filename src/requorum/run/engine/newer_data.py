@@ -1,8 +1,8 @@
 """Check whether a run's set-aside data or snapshots may contain writes that the current cluster lacks.
 
 Deleting such data could lose writes permanently. A higher revision does not prove that the cluster has those writes,
-because its history may have diverged. Every subsequent run must also have preserved the history up to the data's
-revision, and the last of those runs must have started the current cluster.
+because its history may have diverged. Two more conditions must hold: every later run preserved the history up to the
+data's revision, and the last of those runs started the current cluster.
 """
 
 from collections.abc import Sequence
@@ -118,7 +118,7 @@ def _newer_after_rollback(
 
 
 def _unrecovered_data(context: Context) -> NewerData | None:
-    """Return the data that a finished run set aside, or None if the run provably recovered every write in it."""
+    """Return the old data that a finished run set aside, or None if the run provably recovered all of its writes."""
     plan = context.plan
     old = data_extent.locations(context, ("old", "copy"), data_extent.reachable_members(context))
     dropped = stage.audit_of(context.journal).differ or any(

@@ -149,7 +149,7 @@ def _available_members(journal: Journal, skipped: dict[str, str]) -> list[PlanMe
 def _lock(context: Context, member: PlanMember, skipped: dict[str, str]) -> bool:
     """Lock a member for the rollback. Return True if the lock file could not be written because the disk has failed.
 
-    The rollback then continues under the existing lock file that the run's previous process left.
+    In that case, the rollback relies on the lock file that the run wrote earlier.
     """
     host, inherited = context.host(member), False
     try:
@@ -177,10 +177,11 @@ def _unlock(context: Context, member: PlanMember, skipped: dict[str, str], *, in
 
 
 def _require_strays_stopped(context: Context, skipped: dict[str, str]) -> None:
-    """Raise StoppedMidway if a member that the run started on its existing data still responds and was not rolled back.
+    """Raise StoppedMidway if a member that missed the rollback still responds.
 
-    The other members are back on their old WALs, which lack the votes that they cast during the run. If they restarted
-    now, they could elect a second leader for the same term, and the members' data would diverge.
+    This applies only to runs that started the members on their existing data. The rolled-back members have their old
+    WALs again, which lack the votes that they cast during the run. If they restarted now, they could elect a second
+    leader for the same term, and the members' data would diverge.
     """
     plan, journal = context.plan, context.journal
     if plan.kind != "start as is":

@@ -34,7 +34,8 @@ def lacks_record(journal: Journal, hosts: Collection[str]) -> bool:
 def is_stale(journal: Journal, step: Step) -> bool:
     """Return whether a completed staging step must be repeated because its host has taken over building the snapshot.
 
-    Staging creates the restored db only on the build host, so the first attempt created only the member's WAL.
+    Staging creates a WAL on every host, but a restored db only on the host that builds the snapshot. A host that took
+    over the build after it was staged therefore has no restored db yet.
     """
     if step.kind != "restore beside" or step.member != journal.plan.source_on:
         return False

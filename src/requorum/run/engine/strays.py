@@ -28,8 +28,9 @@ _UNFENCING = ("configure", "join anew")
 
 
 def on_hosts(journal: Journal, hosts: Collection[str]) -> list[PlanMember]:
-    """Return the members on ``hosts`` that may still be unfenced after a run that starts members on their existing
-    data.
+    """Return the members on ``hosts`` that the run may have left unfenced.
+
+    The list is empty unless the run starts the members on their existing data.
     """
     members = journal.plan.members if journal.plan.kind == "start as is" else ()
     return [member for member in members if member.host in hosts and _may_be_unfenced(journal, member)]
@@ -39,7 +40,7 @@ def _may_be_unfenced(journal: Journal, member: PlanMember) -> bool:
     """Return whether the run may have left a member unfenced.
 
     A member's steps are recorded only on its own host and on the machine that executed the run. If the host is
-    unavailable, its progress is inferred from that of the other members.
+    unavailable, the member's progress is inferred from that of the other members.
     """
     numbered = [(number, step) for number, phase in enumerate(journal.plan.phases) for step in phase.steps]
     member_steps = [(number, step) for number, step in numbered if step.member == member.name]
@@ -71,7 +72,8 @@ def begin_hold(journal: Journal) -> None:
 def members_on_hold(journal: Journal) -> list[PlanMember]:
     """Return the members that a partial rollback may have left fenced, and that completing the rollback should unfence.
 
-    The list is empty if another recovery has finished since, because unfencing them could then create a second cluster.
+    The list is empty if another recovery has finished since this run, because unfencing the members could then create a
+    second cluster.
     """
     if HOLD not in journal.begun or run_order.later_runs(journal):
         return []

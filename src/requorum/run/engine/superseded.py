@@ -89,8 +89,8 @@ def refusal(run: str, superseded: Superseded) -> Refused:
 def _superseded_on(context: Context, hosts: set[str], why: str, first: str = "") -> Superseded | None:
     """Check whether a later change on ``hosts`` supersedes the run. Return the details, or None.
 
-    An unfinished run is superseded only on hosts where its rollback would still move data and its fence is no longer in
-    place.
+    An unfinished run is superseded on a host only if the run has moved data, the host has not been rolled back yet, and
+    the run's fence on that host is gone.
     """
     journal = context.journal
     if journal.state == journals.FINISHED:

@@ -92,7 +92,10 @@ def later_runs(journal: Journal) -> list[LaterRun]:
 
 
 def mark_earlier_runs(journal: Journal) -> None:
-    """Record this run in the journals of earlier runs, before its own journal is cleaned up."""
+    """Append a summary of this run to the journals of earlier runs.
+
+    The summary shows that those runs were superseded, even after a cleanup has deleted this run's own journal.
+    """
     facts = msgspec.to_builtins(replace(_summary(journal), reversible=False))
     for other in _other_runs(journal):
         if other.plan and is_later(journal.plan, other.plan):
@@ -132,7 +135,8 @@ def _restored_run(snapshot: str) -> str:
 def _read_summary(journal: Journal, plan: Plan) -> LaterRun:
     """Summarize the run of ``plan`` from its journal.
 
-    ``plan`` came from a host and is untrusted, so work directories that the current run does not use are ignored.
+    ``plan`` came from a host and is untrusted. Its work directories are therefore ignored unless the run of ``journal``
+    uses them too.
     """
     own_directories = {(member.host, member.place.work) for member in journal.plan.members}
     foreign = {
@@ -177,7 +181,10 @@ def _local_plan(run: str) -> Plan | None:
 
 
 def _runs_on(host: Connection, member: PlanMember, excluded_run: str) -> list[_OtherRun]:
-    """Return the runs in a member's work directory, omitting ``excluded_run``, startups and shutdowns with no snapshot."""
+    """Return the runs in a member's work directory, except ``excluded_run``.
+
+    A startup or shutdown is included only if its directory contains a snapshot.
+    """
     runs, work = [], Path(member.place.work)
     try:
         names = [

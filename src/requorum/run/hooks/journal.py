@@ -20,12 +20,12 @@ SUCCEEDED = "succeeded"
 
 
 def begin(journal: Journal, hook: Hook, host: str) -> None:
-    """Record the start of a hook. Raise RequorumError if the journal cannot be written."""
+    """Record the start of a hook. Raises RequorumError if the journal cannot be written."""
     journal.write(BEGIN, local_only=True, hook=hook.name, digest=_digest(hook), host=host)
 
 
 def end(journal: Journal, hook: Hook, state: str, status: int | None) -> None:
-    """Record the outcome of a hook. Raise RequorumError if the journal cannot be written."""
+    """Record the outcome of a hook. Raises RequorumError if the journal cannot be written."""
     journal.write(END, local_only=True, hook=hook.name, digest=_digest(hook), state=state, status=status)
 
 
@@ -43,8 +43,8 @@ def pending(journal: Journal) -> tuple[str, ...]:
 def due(journal: Journal) -> set[str]:
     """Return the names of the hooks that this machine is responsible for.
 
-    If this machine finished the run or attempted any hook, these are all planned and attempted hooks. Otherwise there
-    are none, because it cannot know whether another machine ran them.
+    A machine that finished the run or attempted any hook is responsible for every planned or attempted hook. On any
+    other machine the result is empty, because that machine cannot know whether the hooks ran elsewhere.
     """
     lines = list(_lines(journal))
     tried = {str(line.get("hook")) for line in lines if line.get("event") == BEGIN}

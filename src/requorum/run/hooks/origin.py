@@ -1,7 +1,7 @@
 """Record which inventory defines the hooks of a run, so that ``resume RUN`` and ``hooks RUN`` work without -i.
 
 A plan is copied to the hosts and may be fetched from them, so it is not trusted to supply hook commands or to name the
-inventory. This record never leaves the operator's machine.
+inventory. The inventory's location is therefore stored only on the operator's machine.
 """
 
 import contextlib

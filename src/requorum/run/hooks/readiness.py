@@ -28,8 +28,8 @@ class Readiness:
 def probe(journal: Journal, connections: Connections, *, need_all: bool) -> Readiness:
     """Check once whether the cluster is ready for hooks. One ready API server is enough unless ``need_all`` is set.
 
-    Even ``need_all`` ignores hosts that are unreachable or whose member remains fenced, because they stay down until
-    they are replaced.
+    Hosts that are unreachable or whose member remains fenced are always ignored, because they stay down until they are
+    replaced.
     """
     plan = journal.plan
     reachable = set(connections.names()) - journal.absent.keys()

@@ -1,8 +1,8 @@
 """The journal of a run: one JSON line before and after each action, synced to disk before the run continues.
 
 The journal is in the operator's state directory. Each member's lines are also stored on its host, next to the files
-that the run set aside. A host is trusted only about itself: its lines about other members are ignored, and cluster-wide
-lines need a majority.
+that the run set aside. A host is trusted only about itself: its lines about other members are ignored, and a
+cluster-wide line is accepted only if a majority of hosts have it.
 """
 
 import datetime
@@ -153,7 +153,8 @@ class Journal:
     def leave_out(self, hosts: Mapping[str, str]) -> None:
         """Exclude hosts from the run. ``hosts`` maps each name to the reason.
 
-        This changes only the in-memory state. The hosts are recorded on disk after the remaining members are locked.
+        This changes only the in-memory state. The exclusions are written to the journal after the remaining members are
+        locked.
         """
         self.left_out.update(hosts)
         self._update_plan()
@@ -204,8 +205,8 @@ class Journal:
     def result(self, kind: StepKind, target: str, result_type: type[R]) -> R | None:
         """Return the recorded result of a step, or None if the step has not completed.
 
-        ``target`` is the step's member or host, or empty for a cluster-wide step. Raise UsageError if the result cannot
-        be decoded.
+        ``target`` is the step's member or host, or empty for a cluster-wide step. Raises UsageError if the result
+        cannot be decoded.
         """
         for phase in self.plan.phases:
             for step in phase.steps:
@@ -313,7 +314,7 @@ def _run_directory(run: str) -> Path:
 
 
 def load(run: str, connections: Connections | None = None, absent: Mapping[str, str] | None = None) -> Journal:
-    """Open the journal of an existing run. Raise UsageError if it is missing or unreadable.
+    """Open the journal of an existing run. Raises UsageError if it is missing or unreadable.
 
     The members' copies are also read, except on ``absent`` hosts. They may contain lines that were lost locally, or
     that another machine wrote when it continued the run.

@@ -1,8 +1,8 @@
 """Merge the journal copies from the members' hosts, keeping only the lines that can be trusted.
 
 A host is trusted only about its own steps. A cluster-wide line, such as the re-survey's decision or the end of the run,
-must be identical on a majority of hosts. A line on fewer hosts is either forged, or was being written when the
-operator's machine failed, in which case nothing acted on it.
+must be identical on a majority of hosts. A line on fewer hosts is safe to ignore. Either it is forged, or the
+operator's machine failed while writing it and so never acted on it.
 """
 
 from collections import Counter

@@ -33,7 +33,8 @@ _BAD_LOCK_HINT = (
 BUSY_FILE = "busy"
 """The name of the file that a connection locks with flock while it works on a host.
 
-After a connection drops, the next one uses this file to wait for the unfinished work.
+After a connection drops, the next connection waits for this lock, and thus for any work that is still running on the
+host.
 """
 
 
@@ -167,13 +168,13 @@ def acquire(
     command: str = "resume",
     has_ended: Callable[[str], bool] = lambda _run: False,
 ) -> str:
-    """Acquire a member's lock. If it is taken over from a shutdown or startup, return that run's name.
+    """Acquire a member's lock. If the lock is taken over from a shutdown or startup, return that run's name.
 
-    ``command`` is the subcommand to suggest in hints. ``over`` returns whether a given run has ended, in which case
-    that run's lock is stale and is replaced.
+    ``command`` is the subcommand to suggest in hints. ``has_ended`` returns whether a given run has ended, in which
+    case that run's lock is stale and is replaced.
 
-    Raise Locked if another run, or another process of this run, holds the lock. Raise OSError if the lock is available
-    but the disk is not writable.
+    Raises Locked if another run, or another process of this run, holds the lock. Raises OSError if the lock is
+    available but the disk is not writable.
     """
     if not read(host, member):
         host.call(files.make_dir, path_of(member).parent)
@@ -301,7 +302,10 @@ def check(host: Connection, member: PlanMember, run: str) -> None:
 
 
 def release(host: Connection, member: PlanMember, run: str, *, inherited: bool = False) -> None:
-    """Release the run's lock if this process holds it or, with ``inherited``, if any process of the run does."""
+    """Release the run's lock on a member if this process holds it.
+
+    With ``inherited``, also release a lock that another process of the same run holds.
+    """
     lock = read(host, member)
     if lock.get("run") == run and (inherited or _is_held_by_this_process(lock)):
         host.call(files.remove_created, path_of(member))

@@ -29,7 +29,7 @@ class PreviousRuns:
 
 
 def read(survey: Survey, connections: Connections, *, take_over: bool) -> PreviousRuns:
-    """Return the state left by earlier runs. Raise Locked if another run is active or a recovery is unfinished."""
+    """Return the state left by earlier runs. Raises Locked if another run is active or a recovery is unfinished."""
     members = [
         recover.planned_member(member, "keep", "", survey, "", "")
         for member in survey.members

@@ -46,7 +46,7 @@ class HostReport:
 def fetch(run: str, inventory: Inventory, connections: Connections, binaries_dir: str = "") -> None:
     """Fetch a run's plan, but not its journal, from the hosts and store it on this machine.
 
-    ``binaries_dir`` is the local directory of the etcd binaries. Raise UsageError if no host has the plan. Raise
+    ``binaries_dir`` is the local directory of the etcd binaries. Raises UsageError if no host has the plan. Raises
     Refused if no majority has the same plan, or if the plan does not match these hosts.
     """
     if not journals.is_run_name(run):
@@ -125,7 +125,7 @@ def _without_local_settings(plan: Plan) -> Plan:
 
 
 def _with_inventory_addresses(plan: Plan, inventory: Inventory) -> Plan:
-    """Return the plan with host addresses from the inventory. Raise Refused if the inventory lacks a host."""
+    """Return the plan with host addresses from the inventory. Raises Refused if the inventory lacks a host."""
     addresses = {host.name: host.address for host in inventory.hosts}
     hosts = {host.name: host for host in plan.hosts}
     names = dict.fromkeys((*hosts, *(member.host for member in plan.members)))
@@ -150,7 +150,7 @@ def workers_of(inventory: Inventory) -> tuple[PlanHost, ...]:
 def _reconcile_plan(plan: Plan, reports: Sequence[HostReport], binaries_dir: str) -> Plan:
     """Return the plan with the binary paths that each member's host reports.
 
-    Raise Refused if a host reports directories or a deployment that differ from the plan.
+    Raises Refused if a host reports directories or a deployment that differ from the plan.
     """
     by_host = {report.host: report for report in reports if not report.fault}
     members = tuple(

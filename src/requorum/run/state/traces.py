@@ -159,7 +159,7 @@ def work_dirs(layout: DiskLayout) -> list[Path]:
 def run_entries(connection: Connection, layout: DiskLayout, configs: Sequence[str]) -> dict[str, list[Entry]]:
     """Return each run's files on a host: the contents of its work directories and its saved originals of ``configs``.
 
-    Files that belong to no run are listed under an empty string.
+    Files that belong to no run are listed under the key ``""``.
     """
     paths: dict[Path, str] = {}
     for config in map(Path, configs):
@@ -204,7 +204,7 @@ def runs_pods(survey: Survey, host: str) -> bool:
 
 
 def pins(connection: Connection) -> dict[str, tuple[str, ...]]:
-    """Return the images that each run has pinned. Raise RequorumError if the container runtime does not respond."""
+    """Return the images that each run has pinned. Raises RequorumError if the container runtime does not respond."""
     images: dict[str, tuple[str, ...]] = {}
     for run, image in connection.call(image_pins.list_pins, kubelet.read(connection).socket):
         images[run] = (*images.get(run, ()), image)

@@ -71,7 +71,7 @@ class Context:
 
     @property
     def source(self) -> Source:
-        """The recovery source, as updated by the survey after fencing. Raise RequorumError if the plan has none."""
+        """The recovery source, as updated by the survey after fencing. Raises RequorumError if the plan has none."""
         if self.plan.source is None:
             raise RequorumError("this plan has no recovery source")
         return self.plan.source
@@ -128,7 +128,7 @@ class Context:
     def down_reason(self, config: MemberConfig) -> str:
         """Return why a started member is no longer running, or an empty string if it is running.
 
-        Raise RequorumError after Ctrl-C or if etcd is hung, so that callers stop waiting for the member.
+        Raises RequorumError after Ctrl-C or if etcd is hung, so that callers stop waiting for the member.
         """
         self.check_interrupt()
         member = self.plan.member(config.name)

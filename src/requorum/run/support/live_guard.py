@@ -50,7 +50,8 @@ def refuse_if_live(context: Context, members: Sequence[PlanMember], changed: str
 def responding_url(context: Context, members: Sequence[PlanMember]) -> str:
     """Return a client or peer URL of ``members`` that accepts connections, or an empty string.
 
-    The members' own hosts are unreachable, so each URL is probed from every reachable host.
+    This is meant for members whose hosts are unavailable. Each URL is probed from the other members' hosts, or from
+    this machine if none of them is available.
     """
     unavailable = {*context.journal.absent, *context.journal.left_out, *(member.host for member in members)}
     others = [context.host(member) for member in context.plan.members if member.host not in unavailable]
@@ -77,7 +78,7 @@ def refuse_if_responding(plan: Plan, peers: Sequence[Peer], hosts: Sequence[Conn
 def _probe_urls(probes: Sequence[tuple[Connection, str]]) -> list[bool]:
     """Probe each URL from the paired host, and return whether each responded.
 
-    Raise RequorumError if no host could probe a URL, because the member behind it may still be running.
+    Raises RequorumError if no host could probe a URL, because the member behind it may still be running.
     """
     probed: set[str] = set()
     failures: dict[str, str] = {}

@@ -94,7 +94,7 @@ def kept_members(context: Context) -> list[PlanMember]:
 
 
 def change_membership(context: Context, *args: str) -> Any:
-    """Change the cluster's membership with etcdctl. Raise QuorumLost if the cluster has lost quorum.
+    """Change the cluster's membership with etcdctl. Raises QuorumLost if the cluster has lost quorum.
 
     Retry on "unhealthy cluster", which etcd reports briefly after a member starts or the membership changes.
     """

@@ -28,7 +28,10 @@ def directory(plan: Plan) -> Path:
 
 
 def remove(plan: Plan) -> None:
-    """Remove any local copies of host files that a killed process left behind (on Linux, only dangling symlinks)."""
+    """Remove any local copies of host files that a killed process left behind.
+
+    On Linux, a killed process leaves only dangling symlinks, not the copied data.
+    """
     shutil.rmtree(directory(plan), ignore_errors=True)
 
 
@@ -85,7 +88,8 @@ def mirror_of(context: Context, host: str) -> Mirror | None:
 def reader(context: Context, host: str, *, files: Iterable[str | Path] = (), dirs: Iterable[str] = ()) -> Connection:
     """Return a connection that can read the given paths of a host, copying them locally if the host has no Python.
 
-    If the files cannot be read, return the connection to the host itself, whose shell will report the error.
+    If the files cannot be copied because they are unreadable, return the direct connection to the host. The caller then
+    gets the error when it reads them.
     """
     mirror = mirror_of(context, host)
     if mirror is None:

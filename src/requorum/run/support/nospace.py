@@ -1,7 +1,7 @@
 """Clear a NOSPACE alarm. A cluster that has exceeded its quota rejects writes until the alarm is disarmed.
 
 Compaction and defragmentation are tried first; both preserve the current value of every etcd key. A member's quota is
-raised only if they do not free enough space.
+raised only if these two steps do not free enough space.
 """
 
 from collections.abc import Sequence
@@ -31,11 +31,11 @@ _MIB = 1 << 20
 
 
 def clear_alarm(context: Context, members: Sequence[Endpoint], proof: Proof) -> tuple[Reason, ...]:
-    """Free space, disarm the NOSPACE alarm, and check that etcd accepts writes. Return a warning that lists what was
-    done.
+    """Free space, disarm the NOSPACE alarm, and check that etcd accepts writes.
 
-    Return no warning if NOSPACE is not active, CORRUPT is also active, or not enough space can be freed. A member
-    replacement must not disturb clients, so it skips compaction and restarts only the new member.
+    On success, return a warning that lists the actions taken. Return an empty tuple, without disarming any alarm, if
+    NOSPACE is not active, CORRUPT is also active, or not enough space can be freed. A member replacement must not
+    disturb clients, so it skips compaction and restarts only the new member.
     """
     if proof.alarms != (alarms.NOSPACE,) and not _is_alarm_imminent(context, proof):
         return ()

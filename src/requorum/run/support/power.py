@@ -92,8 +92,8 @@ def _terminate_subprocesses(host: Connection) -> None:
 def poll(context: Context, probe: Callable[[], T], seconds: float, accept: Callable[[T], object] = lambda _: True) -> T:
     """Call ``probe`` until ``accept`` is true for its result, and return that result.
 
-    A RequorumError from ``probe`` is ignored for ``seconds``. After that, return the result of one final call, or raise
-    its error.
+    For up to ``seconds``, ``probe`` is also retried if it raises RequorumError. At the timeout, it is called once more,
+    and its result or error is passed to the caller.
     """
     for remaining in attempts(seconds, min(1.0, seconds / 20)):
         if not remaining:
@@ -109,7 +109,7 @@ def poll(context: Context, probe: Callable[[], T], seconds: float, accept: Calla
 def kubectl(context: Context) -> Kubectl | None:
     """Return a kubectl client for the cluster, or None if it has no Kubernetes.
 
-    Kubernetes may still be starting, so this may wait. Raise RequorumError if it cannot be reached.
+    Kubernetes may still be starting, so this may wait. Raises RequorumError if it cannot be reached.
     """
     plan = context.plan
     hosts = [context.connections[host.name] for host in plan.hosts if host.name not in context.journal.left_out]

@@ -46,7 +46,8 @@ def do(context: Context, member: PlanMember) -> Configured:
 def undo(context: Context, member: PlanMember) -> None:
     """Fence the member again and stop its etcd, which may have been running since this step started.
 
-    For a replaced member, also set aside the files that etcd wrote, because no install step exists to do that.
+    For a replaced member, also set aside the files that the new etcd wrote. In a rebuild, undoing the install step sets
+    such files aside, but a replacement has no install step.
     """
     driver, host = kinds.driver_for(member.deployment), context.host(member)
     driver.fence(host, member.deployment, context.plan.run)

@@ -53,8 +53,8 @@ def do(context: Context, member: PlanMember) -> CopiedBinaries:
 def _extract_from_image(context: Context, member: PlanMember) -> CopiedBinaries:
     """Extract the binaries from the member's own image, so that the version matches exactly.
 
-    A 3.5 image may lack etcdutl. Its etcdctl can also restore snapshots, and is then hard-linked as etcdutl. Unlike a
-    copy, a link cannot be left half-written if the run is killed.
+    An etcd 3.5 image may lack etcdutl. In that case etcdctl, which can also restore snapshots in 3.5, is hard-linked as
+    etcdutl. A link is used because a copy could be left half-written if the run is killed.
     """
     host, directory = context.host(member), Path(member.tools.folder)
     image = member.deployment.image

@@ -69,9 +69,13 @@ def do(context: Context, member: PlanMember) -> Locked:
 def _is_lock_stale(context: Context, member: PlanMember, run: str) -> bool:
     """Return whether the lock that ``run`` holds on a member is stale.
 
-    The lock is stale if ``run`` has ended. It is also stale if its holder is inactive, and the members locked so far
-    form a majority and have no record of ``run``. That happens if this member's host was down while ``run`` was being
-    cleaned up or discarded.
+    The lock is stale if ``run`` has ended. It is also stale if all of the following are true:
+
+    - The lock's holder is inactive.
+    - The current run has already locked a majority of the members.
+    - None of those members has a directory for ``run``.
+
+    The second case arises if this member's host was down while ``run`` was being cleaned up or discarded.
     """
     if takeover.has_ended(context.connections, context.members, run):
         return True

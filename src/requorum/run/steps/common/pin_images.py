@@ -20,7 +20,11 @@ from requorum.shellwords import Line, comment, line, operands
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pinned:
-    """The images pinned on a host. ``pressure`` describes the kubelet disk threshold that is crossed, if any."""
+    """The container images that were pinned on a host.
+
+    ``pressure`` is a warning if the run's files would put kubelet under disk pressure, or if the check for disk
+    pressure failed. Otherwise it is empty.
+    """
 
     images: tuple[str, ...] = ()
     pressure: str = ""
@@ -34,7 +38,7 @@ def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
 
 
 def do(context: Context, host: PlanHost) -> Pinned:
-    """Pin the images, and check whether the run's disk usage will cross one of kubelet's thresholds."""
+    """Pin a host's static pod images, and check whether the run's files will put kubelet under disk pressure."""
     needed_bytes = {
         member.place.data_dir: space_needed(context, member) for member in context.members if member.host == host.name
     }

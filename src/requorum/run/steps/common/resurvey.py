@@ -42,7 +42,7 @@ def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
 def do(context: Context, _: None) -> ResurveyResult:
     """Survey the fenced members' disks again, and return the resulting updates to the plan.
 
-    Raise Refused if recovery is no longer possible, or if the updated plan is worse than the approved one and the
+    Raises Refused if recovery is no longer possible, or if the updated plan is worse than the approved one and the
     operator cannot be asked because of ``--yes``.
     """
     agreed = skip_hosts(context.journal.agreed, context.journal.left_out)
@@ -113,8 +113,9 @@ def require_reachable(survey: Survey) -> None:
 def replan(agreed: Plan, survey: Survey, verdict: Verdict) -> Plan:
     """Return a new plan for the current state of the disks.
 
-    The approved source is kept if it still exists, and either the operator chose it explicitly or no alternative loses
-    fewer writes. Raise RequorumError if a safety check refuses the plan or no source is left.
+    The new plan keeps the approved recovery source if that source still exists and no alternative loses fewer writes. A
+    source that the operator chose explicitly is kept even if a better one exists. Raises RequorumError if a safety
+    check refuses the plan or no source is left.
     """
     if verdict.cluster_id != agreed.cluster_id:
         raise Refused(
@@ -158,8 +159,8 @@ def _has_better_option(verdict: Verdict, source: Source) -> bool:
 def reference_members(verdict: Verdict) -> tuple[str, ...]:
     """Return the members whose dbs the rebuilt snapshot is checked against.
 
-    The snapshot must contain all their records up to its own revision. A db that disagrees with the majority is
-    excluded.
+    The snapshot must contain every key-value record in those dbs, up to the snapshot's revision. A db that disagrees
+    with the majority is excluded.
     """
     return tuple(
         dict.fromkeys(

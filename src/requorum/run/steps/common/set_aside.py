@@ -27,8 +27,8 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
 def do(context: Context, member: PlanMember) -> SetAside:
     """Move etcd's files to the run's work directories, leaving the original directories and any other files in place.
 
-    For a replaced member, the other files are moved too, because an etcd that starts empty clears its WAL directory
-    (wal.Create).
+    The exception is a member that is being replaced. Its other files are moved too, because an etcd that starts without
+    data clears its WAL directory (wal.Create).
     """
     require_fenced(context, member)
     host, data_dir = context.host(member), Path(member.place.data_dir)
@@ -43,7 +43,7 @@ def do(context: Context, member: PlanMember) -> SetAside:
 
 
 def undo(context: Context, member: PlanMember) -> None:
-    """Restore the old WAL and db. Raise RequorumError if any set-aside file is not back in place afterward."""
+    """Restore the old WAL and db. Raises RequorumError if any set-aside file is not back in place afterward."""
     move_in(context, member, "old", displaced="rolled-back")
     host, marker = context.host(member), context.work_dir(member) / "made-data-dir"
     recorded = STEP.result_in(context.journal, member.name)

@@ -28,7 +28,8 @@ def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
 def do(context: Context, host: PlanHost) -> Unpinned:
     """Unpin a host's images, unless its member stays fenced.
 
-    A fenced member's image is unused until the member is replaced, which may take days, so kubelet could delete it.
+    A fenced member's image stays unused until the member is replaced, which may take days. Without the pin, kubelet
+    could garbage-collect the image in that time.
     """
     deployments = [member.deployment for member in context.members if member.host == host.name]
     if any(

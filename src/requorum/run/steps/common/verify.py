@@ -63,8 +63,8 @@ def _nospace_commands(plan: Plan) -> tuple[Line, ...]:
 def do(context: Context, _: None) -> Proof:
     """Verify the cluster, and raise RequorumError for the first check that fails.
 
-    A resumed run repeats the checks, because the power may have failed in the meantime. It returns the result of the
-    original verification, because a rollback counts new writes from the revision in that result.
+    A resumed run repeats the checks, because the power may have failed in the meantime. The result of the first
+    verification is still the one returned, because a rollback counts new writes from the revision in that result.
     """
     url_warnings = _update_peer_urls(context)
     rejoining = [member.rejoins for member in context.plan.members if member.rejoins]

@@ -23,7 +23,7 @@ def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
 
 
 def do(context: Context, _: None) -> LeaderElected:
-    """Wait for the members that were started first to become healthy. Raise RequorumError on timeout."""
+    """Wait for the members that were started first to become healthy. Raises RequorumError on timeout."""
     plan = context.plan
     for member in plan.started:
         if member.name in plan.first:

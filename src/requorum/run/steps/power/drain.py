@@ -28,7 +28,7 @@ def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
 
 
 def do(context: Context, _: None) -> Outcome:
-    """Drain the nodes. Raise RequorumError if pods remain, unless the shutdown is forced or the operator confirms."""
+    """Drain the nodes. Raises RequorumError if pods remain, unless the shutdown is forced or the operator confirms."""
     if not (cordoned := cordon.STEP.result_in(context.journal)) or cordoned.warnings:
         # `kubectl drain` would cordon the nodes itself, and they would not be marked as cordoned by requorum.
         return add_warnings(Outcome(), Reason(code="nodes-not-drained", text="no node was drained"))

@@ -29,8 +29,8 @@ WRITER_SECONDS = 3.0
 class Quiesced:
     """The state that all members agreed on before the shutdown.
 
-    ``hash`` is the KV hash at ``revision``, and ``compacted`` is the compaction revision. They are unset if the members
-    were not compared.
+    ``hash`` is the KV hash at ``revision``, and ``compacted`` is the compaction revision. These fields are unset if the
+    members were not compared.
     """
 
     hash: str = ""
@@ -58,7 +58,7 @@ def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
 
 
 def do(context: Context, _: None) -> Quiesced:
-    """Quiesce and compare the members. Raise RequorumError if they differ, unless the shutdown is forced.
+    """Quiesce and compare the members. Raises RequorumError if they differ, unless the shutdown is forced.
 
     If some members have already stopped, reuse the result of an earlier attempt.
     """
@@ -129,8 +129,8 @@ def _block_clients(context: Context, members: Sequence[Endpoint]) -> list[str]:
 def _renew_leases(members: Sequence[Endpoint]) -> None:
     """Renew all leases by transferring leadership, because a new leader resets every TTL (lessor.Promote).
 
-    Otherwise the API servers' leases would expire seconds after they stop, and each expiry would add an entry to the
-    leader's WAL.
+    Without the renewal, the API servers' leases would expire seconds after the servers stop, and each expiry would add
+    an entry to the leader's WAL.
     """
     rows = parallel_map(prove.endpoint_status, members)
     leader = next((member for member, row in zip(members, rows, strict=True) if row.leader), None)

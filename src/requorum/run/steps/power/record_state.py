@@ -38,7 +38,7 @@ def runbook_lines(_: Plan, __: None) -> tuple[Line, ...]:
 
 
 def do(context: Context, _: None) -> ShutdownRecord:
-    """Write the shutdown record to the hosts and this machine. Raise RequorumError if any member has restarted."""
+    """Write the shutdown record to the hosts and this machine. Raises RequorumError if any member has restarted."""
     plan = context.plan
     survey = resurvey.survey_again(plan, context.connections, context.local_binaries)
     resurvey.require_reachable(survey)

@@ -1,7 +1,7 @@
 """Stop all followers in parallel, then the leader. This avoids an election, so all WALs end at the same entry.
 
-A leader that still considers a follower connected spends 15 s trying to transfer leadership to it. The leader is
-therefore stopped only after it has noticed that all followers are gone.
+A leader that still considers a follower connected spends 15 s trying to transfer leadership to that follower. The
+leader is therefore stopped only after it has noticed that all followers are gone.
 """
 
 from requorum.deployments import kinds

@@ -34,7 +34,7 @@ def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
 def do(context: Context, _: None) -> Outcome:
     """Uncordon the nodes that a shutdown cordoned, leaving other cordons in place.
 
-    Raise RequorumError if nodes listed in the shutdown record cannot be uncordoned.
+    Raises RequorumError if nodes listed in the shutdown record cannot be uncordoned.
     """
     startup_check = verify_startup.STEP.result_in(context.journal)
     if startup_check is None or startup_check.proof is None:

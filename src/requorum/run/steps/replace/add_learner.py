@@ -42,8 +42,8 @@ def do(context: Context, _: None) -> Added:
 def undo(context: Context, _: None) -> None:
     """Remove the member that this run added, even if it became a voter after the rollback started.
 
-    This is safe because the cluster was healthy without it. A member that another run has since added at the same peer
-    URL is not removed.
+    This is safe because the cluster was healthy without that member. A member that another run has since added at the
+    same peer URL is not removed.
     """
     response = member_api.run_etcdctl(context, member_api.kept_members(context), "member", "list")
     if int(response["header"]["cluster_id"]) != context.plan.cluster_id:

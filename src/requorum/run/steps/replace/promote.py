@@ -33,7 +33,7 @@ def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
 
 
 def do(context: Context, _: None) -> Promoted:
-    """Promote the learner, retrying until it has caught up with the leader. Raise QuorumLost if quorum is lost."""
+    """Promote the learner, retrying until it has caught up with the leader. Raises QuorumLost if quorum is lost."""
     learner = context.plan.replaced
     started_at = time.monotonic()
     for _attempt in attempts(CATCH_UP_SECONDS, 0.2):
@@ -71,7 +71,7 @@ def do(context: Context, _: None) -> Promoted:
 
 
 def _report_progress(context: Context) -> None:
-    """Report the learner's applied index relative to that of an existing member."""
+    """Report the learner's catch-up progress as its applied index and the applied index of an existing member."""
     learner = context.plan.replaced
     applied = []
     for member in (learner, context.plan.speaker):

@@ -48,7 +48,7 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
 
 
 def do(context: Context, member: PlanMember) -> Rejoined:
-    """Remove the member, set its data aside, start it as an empty learner, and promote it once it has caught up."""
+    """Remove the member, set its data aside, re-add it as a learner with no data, and promote it once caught up."""
     replacement, failed, proof = _replacement_context(context, member), "", None
     try:
         _join(replacement)
@@ -107,7 +107,8 @@ def _verify(context: Context, members: Sequence[PlanMember]) -> Proof:
 def undo(context: Context, member: PlanMember) -> None:
     """Stop the member, set its new data aside, and restore its old data.
 
-    The membership change needs no undo, because the other members roll back to copies that predate it.
+    The membership change needs no undo, because the other members roll back to copies of their data from before the
+    change.
     """
     replacement = _replacement_context(context, member)
     configure.undo(replacement, replacement.plan.replaced)

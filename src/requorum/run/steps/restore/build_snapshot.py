@@ -112,7 +112,10 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
 
 
 def _build(context: Context, member: PlanMember, recipe: Recipe) -> BuiltSnapshot:
-    """Build the snapshot on the member's host. Without Python there, control the temporary etcd from this machine."""
+    """Build the snapshot on the member's host.
+
+    If that host has no Python, this machine controls the temporary etcd remotely.
+    """
     work, binaries = context.work_dir(member), context.binaries_of(member)
     if mirror := mirrors.mirror_of(context, member.host):
         return remote.build(mirror, recipe, _entries(context), work / "source.db", work / "bench", binaries)
@@ -122,7 +125,7 @@ def _build(context: Context, member: PlanMember, recipe: Recipe) -> BuiltSnapsho
 
 
 def reference_dbs(context: Context) -> list[audit.Db]:
-    """Return the members' dbs whose records the built snapshot must contain."""
+    """Return the members' dbs whose key-value records the built snapshot must contain."""
     decision, plan = context.journal.decision, context.plan
     names = decision.witnesses if decision is not None else ()
 
@@ -134,7 +137,7 @@ def reference_dbs(context: Context) -> list[audit.Db]:
 
 
 def built_snapshot(context: Context) -> BuiltSource:
-    """Return the snapshot that this run built. Raise RequorumError if the journal has no record of it."""
+    """Return the snapshot that this run built. Raises RequorumError if the journal has no record of it."""
     source = STEP.result_in(context.journal, context.plan.source_on)
     if source is None:
         raise RequorumError("the journal has no record of the built snapshot")

@@ -45,7 +45,7 @@ def do(context: Context, member: PlanMember) -> Copied:
 def verify_copies(context: Context, member: PlanMember) -> None:
     """Check that the backup copies of a member's WAL and db match the originals, which etcd is about to modify.
 
-    A copy that differs is redone once. Raise RequorumError if it still differs.
+    A copy that differs is redone once. Raises RequorumError if it still differs.
     """
     host = context.host(member)
     for part in parts(context, member, "copy"):

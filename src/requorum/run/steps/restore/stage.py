@@ -1,11 +1,11 @@
 """Stage the restored data next to each member's old data.
 
-The snapshot is restored only once, on the host that built it. In parallel, it is read in full and compared with the
-members' dbs. The restored db is then compared with the snapshot.
+The snapshot is restored only once, on the host that built it. During the restore, the snapshot is also read in full and
+compared with the members' dbs. The restored db is then compared with the snapshot.
 
 The WAL and ``.snap`` file that ``etcdutl snapshot restore`` creates depend only on the membership. The other members
-therefore create theirs from an empty db and receive the restored db afterward. All members get an identical db, with
-half the disk writes and space that copying and restoring the snapshot on each host would take.
+therefore create these two files from an empty db and receive the restored db afterward. All members get an identical
+db, with half the disk writes and space that copying and restoring the snapshot on each host would take.
 """
 
 from dataclasses import dataclass, field
@@ -129,9 +129,9 @@ def audit_of(journal: Journal) -> Audit:
 def _audit_snapshot(context: Context, member: PlanMember, built: Path) -> Audit:
     """Check the integrity of the built snapshot, and compare it with the members' dbs.
 
-    If the snapshot was built from an already verified db on the same host, comparing their pages replaces the integrity
-    check. Raise Refused if a db has records that the snapshot lacks, unless the operator chose the recovery source
-    explicitly.
+    If the snapshot was built from an already verified db on the same host, the snapshot's pages are compared with that
+    db's instead of being checked from scratch. Raises Refused if a db has key-value records that the snapshot lacks,
+    unless the operator chose the recovery source explicitly.
     """
     plan, member_dbs = context.plan, build_snapshot.reference_dbs(context)
     host = _reader(context, member, built)
@@ -154,8 +154,9 @@ def _audit_snapshot(context: Context, member: PlanMember, built: Path) -> Audit:
 
 
 def _reader(context: Context, member: PlanMember, *paths: Path) -> Connection:
-    """Return a connection that can read ``paths``, copying them locally if the host has no Python. Copy errors
-    propagate.
+    """Return a connection that can read ``paths``, copying them locally if the host has no Python.
+
+    Errors that occur while copying are raised to the caller.
     """
     mirror = mirrors.mirror_of(context, member.host)
     if mirror is None:
@@ -185,7 +186,7 @@ def restored_db(context: Context, member: PlanMember) -> Path:
 
 
 def _verify_restored_db(context: Context, member: PlanMember) -> str:
-    """Return the SHA-256 of the restored db. Raise RequorumError if its contents differ from the snapshot."""
+    """Return the SHA-256 of the restored db. Raises RequorumError if its contents differ from the snapshot."""
     host, db = context.host(member), restored_db(context, member)
     snapshot = str(context.work_dir(member) / "source.db")
     try:
