@@ -44,7 +44,10 @@ def _from_package() -> Optional[Callable[..., int]]:
 
 
 def _read_bundled(name: str) -> bytes:
-    """Read a file from the zip bundle that contains this module. Raises AttributeError or OSError if either is missing."""
+    """Read a file from the zip bundle that contains this module.
+
+    Raises AttributeError or OSError if the module was not loaded from a bundle, or if the file is missing.
+    """
     loader = globals()["__loader__"]
     return bytes(loader.get_data(f"{loader.archive}/requorum/{name}"))
 

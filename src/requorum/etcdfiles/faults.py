@@ -42,7 +42,7 @@ class EtcdFileError(Exception):
 
     @property
     def cause(self) -> FileErrorCode:
-        """The error code, derived from the underlying OSError if there is one, and otherwise as passed to the constructor."""
+        """The file error code of the underlying OSError if there is one, or else the code given to the constructor."""
         return code_of_errno(self.__cause__.errno) if isinstance(self.__cause__, OSError) else self._cause
 
 
@@ -94,9 +94,8 @@ def advise(fd: int, advice: Literal["WILLNEED", "DONTNEED"], offset: int = 0, si
 def end_of_data(fd: int) -> int:
     """Return an offset after which the file has only holes and preallocated space. Moves the file position.
 
-    Call this before reading the file, because ext4 and XFS were observed to report preallocated space as data once it
-    is cached. Each read caches more through readahead, so relying on :func:`next_data` would read a whole 64 MB WAL
-    file.
+    Call this before the first read. ext4 and XFS were observed to report preallocated space as data once readahead has
+    cached it, so alternating reads with :func:`next_data` would end up reading a whole 64 MB WAL file.
     """
     try:
         hole = os.lseek(fd, 0, os.SEEK_HOLE)

@@ -42,7 +42,10 @@ UNKNOWN: dict[UnknownCode, str] = {
     "skipped": "The survey did not collect this value.",
     "undetermined": "The value depends on other evidence that is missing or inconclusive.",
     "failed": "The value could not be read because of an error that has no specific code.",
-    "unspecified": "The saved survey gives no cause that this version of requorum recognizes. The value is treated as unread.",
+    "unspecified": (
+        "The saved survey omits the cause, or gives one that this version of requorum does not know. The value is "
+        "treated as not read, rather than as absent."
+    ),
 }
 
 NO_DATA_CODES: tuple[UnknownCode, ...] = ("absent", "empty")
@@ -69,13 +72,16 @@ LOG_REFUSAL: dict[LogRefusalCode, str] = {
     "wal-gap": "Entries are missing in the middle of the WAL.",
     "snap-ahead-of-db": "The newest .snap file is ahead of the db.",
     "db-ahead-of-wal": "The db is ahead of the WAL, so etcd would skip new entries as already applied.",
-    "unspecified": "The saved survey gives no reason that this version of requorum recognizes.",
+    "unspecified": (
+        "etcd cannot safely start from this WAL. The saved survey omits the reason code, or has one that this "
+        "version of requorum does not know."
+    ),
 }
 
 ComparisonKind = Literal["records", "revision", "not-compared"]
 
 COMPARISON: dict[ComparisonKind, str] = {
-    "records": "The members' records were compared, up to revision `up_to`.",
+    "records": "The members' key-value records were compared up to revision `up_to`.",
     "revision": "The comparison checked which revision each member reached after applying WAL entry `up_to`.",
     "not-compared": "The members could not be compared.",
 }

@@ -31,7 +31,7 @@ class Comparison:
 
     @classmethod
     def records(cls, revision: int, stands: tuple[MemberValue, ...]) -> Comparison:
-        """Return a comparison of the records up to ``revision``."""
+        """Return a comparison of the members' db records up to ``revision``."""
         return cls(kind="records", up_to=revision, what=f"the records up to revision {revision}", stands=stands)
 
     @classmethod
@@ -46,7 +46,7 @@ class Comparison:
 
     @property
     def records_up_to(self) -> int:
-        """The revision up to which records were compared, or 0 if this is not a comparison of records."""
+        """The revision up to which db records were compared, or 0 for any other kind of comparison."""
         return self.up_to if self.of_records else 0
 
     @property

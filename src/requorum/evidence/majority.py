@@ -44,10 +44,13 @@ def could_not_compare(member: MemberEvidence, disjoint: Sequence[Comparison]) ->
 
 
 def max_unconfirmed_writes(member: MemberEvidence, disjoint: Sequence[Comparison]) -> int:
-    """Return an upper bound on the number of the member's newest writes that were not found in the other dbs.
+    """Return an upper bound on how many of the member's newest writes were not found in the other members' dbs.
 
-    The other members may never have had these writes, or may have overwritten or deleted the keys since. Only a member
-    whose WAL shares no entry with the others is checked. Return 0 if it was not checked or if the dbs conflict.
+    These writes are not necessarily lost, because the other members may have since overwritten or deleted the same
+    keys.
+
+    ``disjoint`` has the db comparisons for members whose WALs do not overlap the others'. Return 0 if the member's db
+    was not compared, or if it was found to differ (see :func:`max_unique_writes`).
     """
     comparisons = [comparison for comparison in _comparisons_for(member, disjoint) if comparison.of_records]
     if not comparisons or not all(comparison.agreed for comparison in comparisons):

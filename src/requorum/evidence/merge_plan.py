@@ -97,7 +97,10 @@ def _wal(member: MemberEvidence) -> LogEvidence:
 def _best_plan(
     followed: MemberEvidence, group: Sequence[MemberEvidence], bases: Sequence[MemberEvidence]
 ) -> MergePlan | None:
-    """Return the best merge plan for one timeline, or None. A db with records that contradict the WAL is a last resort."""
+    """Return the best WAL merge plan for one timeline, or None if no merge is possible or needed.
+
+    The plan uses a db whose records contradict the WAL only if there is no alternative.
+    """
     segments = _reconstruct_wal(followed, [member for member in group if member is not followed])
     sound = [
         member
@@ -238,9 +241,9 @@ def last_shared_index(term_ranges: Iterable[TermRange], others: Sequence[_Segmen
 
 
 def _contradicts(term_ranges: Sequence[TermRange], known: Sequence[_Segment], index: int) -> bool:
-    """Return whether two WALs disagree on a term before their shared entry ``index``.
+    """Return whether two WALs that share entry ``index`` have different terms for an earlier entry.
 
-    If so, they belong to different raft groups, even if their cluster IDs are equal.
+    This cannot happen within one raft group, so such WALs are unrelated even if their cluster IDs are equal.
     """
     for entries in term_ranges:
         for segment in known:

@@ -315,9 +315,9 @@ class ReplayResult:
 
 
 NO_COMPARABLE_RECORDS = "nothing"
-"""The ``MemberValue.value`` of a snapshot that cannot be compared because all its records are newer than the dbs.
+"""The placeholder ``MemberValue.value`` for a snapshot that has too little in common with the dbs to be compared.
 
-It is also used if the snapshot has no checksum and matches fewer than half of a db's live keys.
+Either all of its records are newer than the dbs, or it has no checksum and matches fewer than half of a db's live keys.
 """
 NOT_COMPARED = "the dbs could not be compared"
 SHORT_END = "short"

@@ -36,7 +36,7 @@ def member_rebuild_records(member: MemberEvidence) -> tuple[LeftoverRun, ...]:
 def writes_between(low: int, high: int, records: Sequence[LeftoverRun]) -> int:
     """Return an upper bound on the number of writes after revision ``low``, up to and including ``high``.
 
-    ``records`` describe one rebuild. The revisions that its revision bump skipped are subtracted.
+    If ``records`` (the work directories of one rebuild) show a revision bump, the skipped revisions are excluded.
     """
     if high <= low:
         return 0

@@ -117,11 +117,13 @@ def shared_applied_index(
     single_cluster: bool,
     forks: Sequence[Fork],
 ) -> int:
-    """Return the index up to which ``wal``, the WAL of ``other``, is certain to match what ``member`` applied.
+    """Return the index up to which the WAL of ``other`` is certain to match the entries that ``member`` applied.
 
-    This is the commit index of ``other``, or the last index at which both members have the same term, whichever is
-    higher. Return 0 if they belong to different clusters or timelines. A member without a WAL has no known cluster ID,
-    so it is compared (by its db's index and term) only if ``single_cluster`` is set.
+    This is the higher of two indexes: the commit index of ``other``, and the last index at which both members have the
+    same term. Return 0 if the members belong to different clusters or timelines.
+
+    If ``member`` has no WAL, its cluster ID is unknown. In that case, use its db's index and term if ``single_cluster``
+    is set, and otherwise return 0.
     """
     if member.wal:
         if member.wal.cluster_id != wal.cluster_id or find_fork_point(other, member, forks):
@@ -164,8 +166,8 @@ def _known_terms(member: MemberEvidence, wal: LogEvidence) -> tuple[TermRange, .
 def _first_term_mismatch(term_ranges: Sequence[TermRange], other: Sequence[TermRange]) -> int:
     """Return the first index at which two WALs must have different terms, or 0.
 
-    One WAL may lack the entry at that index. Terms never decrease along a log, so the term of any later entry in that
-    WAL is an upper bound on the term of the missing one.
+    A mismatch can be detected even if one WAL lacks the entry. Terms never decrease, so the missing entry's term cannot
+    exceed that of any later entry in the same WAL.
     """
     indexes = []
     for own_entries in term_ranges:
@@ -183,8 +185,8 @@ def _first_term_mismatch(term_ranges: Sequence[TermRange], other: Sequence[TermR
 def share_term_after_fork(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]) -> bool:
     """Return whether both WALs have entries of the same term at or after their fork point, which raft does not allow.
 
-    A term has one leader, and two logs with entries of that term both match the leader's log up to those entries. Two
-    leaders can share a term only if a member voted twice, after its disk was wiped or rolled back.
+    Entries of one term come from one leader, so the WALs should be identical up to those entries. If they are not, the
+    term had two leaders. That is possible only if a member voted twice after its disk was wiped or rolled back.
     """
     fork = find_fork_point(member, other, forks)
     if not fork:
@@ -198,9 +200,11 @@ def share_term_after_fork(member: MemberEvidence, other: MemberEvidence, forks: 
 
 
 def is_superseded(member: MemberEvidence, by: MemberEvidence, forks: Sequence[Fork]) -> bool:
-    """Return whether the member's WAL differs from that of ``by`` only in a deposed leader's uncommitted entries.
+    """Return whether the WALs of ``member`` and ``by`` differ only because ``member`` has obsolete, uncommitted
+    entries.
 
-    This requires that ``by`` is more up to date, and that the member has no known commit from the fork point on.
+    A deposed leader leaves such entries. The WAL of ``by`` must be more up to date, and ``member`` must have no entry
+    at or after the fork point that is known to be committed.
     """
     # Compare the last entries, not the terms at the fork point: a leader can be deposed before it replicates anything.
     fork = find_fork_point(member, by, forks)

@@ -189,9 +189,8 @@ def _compare_members(
 ) -> _ComparisonResults:
     """Compare the members' WALs and dbs with each other.
 
-    If any member responds, the only dbs checked are those of stopped members whose WAL does not overlap the live
-    cluster's. Otherwise all dbs are compared, and WAL merges are planned without the dbs that disagree with the
-    majority.
+    If no member responds, compare all dbs and plan WAL merges, excluding any db that disagrees with the majority.
+    Otherwise, compare a db only if its member is stopped and its WAL does not overlap the live cluster's.
     """
 
     def connection_of(evidence: MemberEvidence | SnapshotEvidence) -> Connection:

@@ -183,11 +183,14 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "disk-io-errors": "The member's disk returns I/O errors.",
     "must-not-start": "The member must not be started on its current files.",
     "db-ahead-of-wal": "The db is ahead of its WAL, so etcd would skip new entries as already applied.",
-    "db-contradicted": "The db contradicts its WAL, its own records or the other members.",
+    "db-contradicted": "The db is internally inconsistent, or contradicts its WAL or the other members.",
     "data-diverged": "The member's data differs from the majority's.",
     "data-not-compared": "The WAL shares no entry with the other members' WALs, and the dbs could not be compared.",
-    "writes-not-confirmed": "The member is so far behind that its newest writes can no longer be found on the other members.",
-    "torn-tail": "The end of the WAL is damaged, but no quorum can have acknowledged those entries.",
+    "writes-not-confirmed": (
+        "A lagging member's newest writes were not found on the other members. Either those keys were later "
+        "changed or deleted, or the other members were rolled back."
+    ),
+    "torn-tail": "The last WAL entries are damaged, but they never reached a quorum and so were never acknowledged.",
     "divergent-timeline": "The WAL diverges from the timeline that the verdict is based on.",
     "wal-recreated": "The WAL was re-created or restored, so it cannot show which writes were acknowledged.",
     "disk-rolled-back": "The disk lacks entries that the member once had, so it cannot show which writes were acknowledged.",
@@ -205,7 +208,8 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "db-ahead-of-repair": "A db contains writes that etcd's automatic repair truncated from the WAL.",
     "snapshot-ahead": "A snapshot is ahead of every disk.",
     "snapshot-unconfirmed": (
-        "A snapshot has writes that are in no db, and the WALs may lack them because a disk was wiped or rolled back."
+        "A snapshot has writes that no member's db has. A disk was wiped or rolled back, so the WALs may lack "
+        "those writes too."
     ),
     "snapshot-other-incarnation": "A snapshot is, or may be, from another incarnation of the cluster.",
     "snapshot-other-cluster": "A snapshot was rejected because it is from a cluster with different members.",
@@ -220,13 +224,13 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "quota-exceeded": "The db has reached its quota.",
     "quota-nearly-full": "The db is close to its quota.",
     "would-bootstrap": "The data dir is empty, and starting the member would bootstrap a new cluster.",
-    "member-dir-renamed": "The `member` directory was renamed, so etcd would start empty.",
+    "member-dir-renamed": "The `member` directory was renamed, so etcd would start without its data.",
     "open-files-displaced": "A running etcd uses files that were moved or deleted.",
     "run-unfinished": "A recovery, replacement or rollback has not finished.",
-    "writes-rolled-back": "A rollback set aside writes that no recovery source includes.",
+    "writes-rolled-back": "`requorum rollback` set aside data with writes that are in none of the available recovery sources.",
     "run-keeps-data": "Data that a finished run set aside stays on disk until you run `requorum cleanup RUN`.",
     "data-moved": "The data dir is empty, but a leftover directory contains data.",
-    "leftover-ahead": "A leftover directory is ahead of the data dir.",
+    "leftover-ahead": "A leftover directory has newer etcd data than the data dir.",
     "leftover-directory": "A leftover directory contains etcd data that is not ahead of the data dir.",
     "neighbor-cluster": "A nearby directory belongs to another cluster on the same host.",
     "leftover-wal": "etcd repaired the WAL and kept the original file.",
@@ -238,15 +242,17 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "v2-keys": "The cluster has v2 keys, which no db or snapshot contains.",
     "shutdown-mismatch": "The disk differs from the shutdown record.",
     "disks-swapped": "Disks were swapped between members.",
-    "shutdown-covers-truncation": "A WAL file is truncated, but every disk matches the shutdown record.",
+    "shutdown-covers-truncation": (
+        "A WAL file is shorter than etcd's preallocated size, but every disk still has the data recorded at shutdown."
+    ),
     "shutdown-snapshot": "A snapshot was saved before the cluster was shut down.",
     "members-not-compared": "The data of the running members could not be compared.",
-    "member-behind": "A member has not applied all entries.",
+    "member-behind": "A member is lagging behind the others in applying raft entries.",
     "member-not-serving": "The cluster has quorum, but some members are not serving.",
     "shut-down": "The cluster was shut down and has not been started since.",
     "quorum-lost": "No quorum is serving.",
     "quorum-unknown": "Too few members could be inspected to tell whether a quorum is serving.",
-    "quorum-in-doubt": "Members are serving, but the survey found reasons to doubt their data.",
+    "quorum-in-doubt": "Members are serving, but the survey found signs that their data may be wrong or incomplete.",
     "stopped-disk-ahead": "A stopped member's disk has, or may have, writes that the running cluster lacks.",
     "initial-cluster-state-new": "`initial-cluster-state` is `new`, so a wiped member could bootstrap an empty cluster.",
     "restart-would-fail": "The member is running but would fail to restart.",
@@ -257,19 +263,22 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "no-revision-bump": "This etcd version cannot bump the revision during a restore.",
     "quorum-margin": "The number of additional voter failures that the cluster can tolerate.",
     "member-unstarted": "A member was added and has never started.",
-    "unlisted-member": "A process or db has a member ID that the cluster does not list for that member.",
+    "unlisted-member": "A running etcd, its files and the cluster's member list do not all agree on the member IDs.",
     "nodes-cordoned": "Nodes are still cordoned from a shutdown.",
-    "last-shutdown": "The time of the last shutdown record, if any.",
+    "last-shutdown": "The time of the last `requorum shutdown`, if one is recorded.",
     "last-backup": "The time of the last backup, if any.",
     "db-growth": "At its current rate of growth the db will reach its quota.",
     "host-suspended": "The host was, or may have been, suspended or paused.",
     "power-run-unfinished": "A shutdown or startup has not finished.",
     "fence-left": "etcd, kubelet or the control plane is fenced by a run that is no longer active.",
     "lock-left": "A member's lock is unreadable or was left by a run that has ended.",
-    "ups-misconfigured": "The UPS hook would not shut this cluster down.",
+    "ups-misconfigured": "The UPS hook is not set up correctly, so it would not shut this cluster down during a power failure.",
     "cron-misconfigured": "A job in the user's crontab would not find the requorum executable.",
     "probe-failed": "A check could not be performed. The message gives the reason.",
-    "lesser-etcd-bug": "This etcd version has a bug that affects at most one member, or that Kubernetes does not trigger.",
+    "lesser-etcd-bug": (
+        "This etcd version has a minor known bug, which either affects only a single member or is not triggered by "
+        "Kubernetes."
+    ),
     "images-at-risk": "The container runtime may delete its images after a power cut.",
     "state-dir-unwritable": "A run would be unable to write its journal on this machine.",
     "not-root": "Stopping the host's systemd units requires root.",
@@ -355,8 +364,8 @@ DOUBTS: Final[Mapping[DoubtCode, str]] = {
     "too-few-wals": "Too few voters' WALs were read to the end to prove that they contain every acknowledged write.",
     "no-wal": "No WAL is left to show what was written after the dbs were saved.",
     "no-disk": "No disk is left to show what was written after the snapshot.",
-    "committed-on-other-timeline": "Voters that must have held a committed entry are on another timeline now.",
-    "applied-beyond-wals": "A db has applied entries that are in fewer than a quorum of the WALs.",
+    "committed-on-other-timeline": "Some voters that must have stored a committed entry now have WALs from a different timeline.",
+    "applied-beyond-wals": "A db has applied entries that a quorum must once have stored, but too few WALs still contain them.",
     "commit-beyond-wals": "A WAL records a commit index that is beyond the end of every WAL.",
     "commit-ahead": "A server log or shutdown record shows a committed entry that no disk has.",
     "removed-member-ahead": "The db of a removed member has a higher revision than any remaining member.",
@@ -365,21 +374,28 @@ DOUBTS: Final[Mapping[DoubtCode, str]] = {
         "A member was started with `--force-new-cluster` and may have discarded writes or acknowledged new ones on "
         "its own."
     ),
-    "quorum-rolled-back": "A lagging member has writes that the other members lost before they resumed serving.",
+    "quorum-rolled-back": (
+        "The cluster kept running after being rolled back or restored. A member that appears to be lagging still "
+        "has writes that the others lost."
+    ),
     "data-diverged": "Members applied the same WAL with different results.",
     "restored-alone": "One member was restored from a snapshot whose data the other members lack.",
-    "restored-member-joined": "A member took part in the cluster while running on restored or copied data.",
+    "restored-member-joined": (
+        "A member ran in the cluster with restored or copied data, and may have acknowledged writes that the "
+        "others lack."
+    ),
     "other-timeline-unreadable": "The WAL of another timeline or cluster cannot be read to the end.",
     "data-before-restore": "A leftover directory from before a restore may contain writes that the data dirs lack.",
     "db-ahead-of-repair": "A db contains writes that etcd's automatic repair truncated from the WAL.",
-    "db-beyond-wals": "A member without a WAL has a db that differs from the other members' data and is ahead of every WAL.",
+    "db-beyond-wals": "A member has no WAL. Its db differs from the other members' dbs and is ahead of all their WALs.",
     "db-other-incarnation": "A db and the WALs are, or may be, from different incarnations of the cluster.",
-    "db-contradicted": "The db to rebuild from contradicts its WAL, its own records or the other members.",
-    "db-altered": "The db to rebuild from has a record that does not match its WAL.",
+    "db-contradicted": "The db chosen for the rebuild is internally inconsistent, or contradicts its WAL or the other members.",
+    "db-altered": "The db chosen for the rebuild has a key-value record that does not match the WAL.",
     "merge-unproven": "A gap in a WAL was filled from another member's WAL, and the entry used may differ from the missing one.",
     "snapshot-ahead": "A snapshot is ahead of every disk.",
     "snapshot-unconfirmed": (
-        "A snapshot has writes that are in no db, and the WALs may lack them because a disk was wiped or rolled back."
+        "A snapshot has writes that no member's db has. A disk was wiped or rolled back, so the WALs may lack "
+        "those writes too."
     ),
     "snapshot-other-incarnation": "The snapshot is, or may be, from another incarnation of the cluster.",
     "snapshot-bad-checksum": "The snapshot's checksum is wrong.",
@@ -387,8 +403,8 @@ DOUBTS: Final[Mapping[DoubtCode, str]] = {
     "not-counted": (
         "The disk to rebuild from was excluded, for example because it belongs to another cluster or a removed member."
     ),
-    "ambiguous": "It is not known which cluster, timeline or data is the right one.",
-    "cross-check-disagrees": "The independent cross-check found a larger loss than the main computation.",
+    "ambiguous": "It is unclear which cluster, timeline or version of the data to recover.",
+    "cross-check-disagrees": "A second, independent count of the lost writes found more than the first.",
 }
 
 Doubt = Reason[DoubtCode]
@@ -409,12 +425,15 @@ ExcludedCode = Literal[
 
 EXCLUSIONS: Final[Mapping[ExcludedCode, str]] = {
     "re-bootstrapped": "The WAL contains only its bootstrap entries, while other WALs contain more.",
-    "rejoined": "The member has existed since bootstrap, but its WAL was created after term 1, so it was wiped and rejoined.",
+    "rejoined": (
+        "The member was wiped and then rejoined: it is one of the initial members, but its WAL was created after "
+        "term 1."
+    ),
     "restored": "The disk was restored from a snapshot while the others were not.",
     "db-not-from-wal": "Replaying this WAL cannot produce the member's db.",
     "copied-disk": "The disk has the member ID of another disk.",
     "unsafe-no-fsync": "The member runs with `unsafe-no-fsync`.",
-    "copy-ahead": "Another member has a more up-to-date copy of this member's disk.",
+    "copy-ahead": "Another member's disk has this member's ID and a more up-to-date WAL.",
     "leftover-ahead": "A leftover directory contains a longer copy of this WAL.",
     "contradicts-quorum": (
         "The WAL lacks entries that a quorum must have stored, or is inconsistent with the result of a leader election."
@@ -454,7 +473,7 @@ LEFT_BEHIND: Final[Mapping[LeftBehindCode, str]] = {
     "index-drift": "The db lacks writes that its consistent index marks as applied (etcd#13766).",
     "copied-disk": "The disk has another member's ID.",
     "member-removed": "The member was removed from the cluster.",
-    "db-contradicted": "The db contradicts its WAL, its own records or the other members.",
+    "db-contradicted": "The db is internally inconsistent, or contradicts its WAL or the other members.",
     "data-diverged": "The member's data differs from the majority's.",
     "not-counted": "The disk was excluded, for example because it belongs to another cluster or a removed member.",
 }
@@ -486,13 +505,14 @@ NO_START: Final[Mapping[NoStartCode, str]] = {
     "newest-wal-unfit": "The member with the most up-to-date WAL cannot start.",
     "damaged-beyond-end": "A WAL has damaged entries beyond the end of the other WALs.",
     "no-electable-voter": "None of the startable members is a voter according to its own WAL.",
-    "learner-ahead": "Only a member that cannot be elected has the newest entries.",
+    "learner-ahead": "The newest entries exist only on a member that cannot become leader, such as a learner.",
     "commit-beyond-wals": "A committed entry is missing from the WALs of all startable members.",
     "unproven": "It is not proven that the disks contain every acknowledged write.",
     "writes-elsewhere": "Another timeline or a leftover directory contains writes that would be lost.",
     "snapshot-ahead": "A snapshot is ahead of every disk.",
     "snapshot-unconfirmed": (
-        "A snapshot has writes that are in no db, and the WALs may lack them because a disk was wiped or rolled back."
+        "A snapshot has writes that no member's db has. A disk was wiped or rolled back, so the WALs may lack "
+        "those writes too."
     ),
     "revision-ahead": "The cluster once served a higher revision than any disk or snapshot contains.",
 }

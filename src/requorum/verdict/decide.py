@@ -208,7 +208,7 @@ def _append_uncounted(sources: tuple[Source, ...], uncounted: Sequence[Source]) 
 def _apply_cross_check(
     survey: Survey, cluster: ClusterView, cases: Sequence[TimelineCase], observed: _Observed
 ) -> tuple[Source, ...]:
-    """Return the sources with each loss marked unproven and increased by the extra writes that the cross-check found."""
+    """Return the recovery sources, adding the lost writes that the cross-check found and marking each loss as unproven."""
     extra_writes = count_missed_writes(survey, observed.sources[0], cluster.cluster_id) if observed.sources else 0
     adjusted = []
     for source in observed.sources:

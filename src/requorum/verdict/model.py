@@ -71,13 +71,16 @@ class Loss:
         return Loss(at_most=0, exact=False, why=(), unproven="").unbounded(doubt)
 
     def doubted(self, doubt: Doubt | None) -> "Loss":
-        """Return a copy marked as unproven for the reason ``doubt``, unless it is None or the loss is already unproven."""
+        """Return a copy of this loss marked as unproven because of ``doubt``.
+
+        The loss is unchanged if ``doubt`` is None or the loss is already unproven.
+        """
         if doubt is None or self.unproven:
             return self
         return replace(self, unproven=doubt.text, unproven_code=doubt.code)
 
     def unbounded(self, doubt: Doubt) -> "Loss":
-        """Return an unproven copy with no upper bound, with ``doubt`` as the first reason."""
+        """Return a copy of this loss that is unproven and has no upper bound, listing ``doubt`` as the first reason."""
         return replace(
             self.doubted(doubt), at_most=-1, exact=False, why=(doubt.text, *self.why), unknown_code=doubt.code
         )

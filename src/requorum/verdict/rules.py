@@ -305,8 +305,8 @@ RULES = (
         letter="H",
         code="altered-db-ahead",
         outcome=model.UNDECIDED,
-        why="a db has a record that does not match its WAL, but has newer data than any recovery source "
-        "without that db",
+        why="a db has a key-value record that does not match the WAL, but recovering without that db would "
+        "lose newer writes",
         clusters="one",
         alive="none",
         data="same",
@@ -500,7 +500,10 @@ _FACT_DESCRIPTIONS = {
 
 
 def describe_facts(code: str) -> list[tuple[str, list[str]]]:
-    """Describe each condition of the rule ``code``, paired with the letters of the rules that the condition eliminates."""
+    """Return a (description, letters) pair for each condition of the rule ``code``.
+
+    ``letters`` identifies the other rules in the table that this condition is the first to rule out.
+    """
     rule, candidates, steps = _rule_by_code(code), list(RULES), []
     for fact, descriptions in _FACT_DESCRIPTIONS.items():
         if value := getattr(rule, fact):

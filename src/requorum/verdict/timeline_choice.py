@@ -65,12 +65,15 @@ def evaluate_timeline(survey: Survey, cluster: ClusterView) -> TimelineCase:
 def choose_timeline(
     survey: Survey, cases: Sequence[TimelineCase]
 ) -> tuple[TimelineCase, Literal["one", "decided", "open"]]:
-    """Return the timeline to recover, and "one" (no alternative), "decided" or "open" (the operator must choose).
+    """Return the timeline to recover, and a status: "one" (no alternative), "decided" or "open" (the operator must
+    choose).
 
-    A timeline that contains the writes of all others is chosen. Otherwise a timeline must be followed by a majority of
-    the voters from before the fork. It must also either lose the fewest writes, or have a proven loss and fork after
-    ``MAX_EARLY_FORK_INDEX``. A late fork suggests that a minority ran ``--force-new-cluster``, whereas an early one may
-    mean that the majority was re-bootstrapped.
+    A timeline that contains the writes of all others is always chosen. Any other timeline needs a majority of the
+    voters from before the fork, and must meet one of these conditions:
+
+    - It loses the fewest writes.
+    - Its loss is proven, and the fork is after ``MAX_EARLY_FORK_INDEX``. A late fork suggests that a minority ran
+      ``--force-new-cluster``, whereas an early one may mean that the majority was re-bootstrapped.
     """
     ids = {case.cluster.cluster_id for case in cases}
     if len(cases) == 1 or len(ids) > 1:
@@ -151,8 +154,9 @@ def all_sources(cases: Sequence[TimelineCase], ambiguity: str) -> tuple[Source, 
 def _other_incarnation_members(survey: Survey, case: TimelineCase) -> tuple[str, ...]:
     """Return the members whose dbs may be from a different incarnation of the cluster than the WALs.
 
-    Such dbs and the WALs may each have writes that the other lacks. The result is empty if the cluster can be rebuilt
-    without these dbs at a known loss. It is also empty for a quick survey, which cannot tell this case from damage.
+    Such dbs and the WALs may each have writes that the other lacks. The result is empty if a rebuild without these dbs
+    has a known maximum loss. It is also empty for a quick survey, which cannot distinguish such a db from a damaged
+    one.
     """
     other_incarnations = other_incarnation_dbs(case.cluster, case.baseline)
     others = [

@@ -166,9 +166,10 @@ def _restore(recipe: Recipe, build_dir: Path, binaries: Binaries) -> Path:
 
 
 def _copy_past_bad_sectors(db: str, copy: Path) -> bool:
-    """Copy a db, skipping bad sectors in its unused pages, which would make ``etcdutl snapshot restore`` fail.
+    """Copy a db that has bad sectors only in unused pages, and return whether a usable copy was made.
 
-    Return False if the db has no bad sectors or has other damage.
+    ``etcdutl snapshot restore`` would fail on the original. Return False if the db has no bad sectors or has other
+    damage.
     """
     bad = BadBlocks()
     try:
@@ -253,7 +254,7 @@ def decode(entries: Iterable[bytes]) -> list[Entry]:
 
 
 def write_entries(directory: Path, entries: tuple[bytes, ...]) -> WalPart:
-    """Write encoded entries from another host as a new WAL in ``folder``, replacing the directory's contents."""
+    """Write encoded entries from another host as a new WAL in ``directory``, replacing its contents."""
     files.remove_created(directory)
     decoded = decode(entries)
     writing.write_wal(
@@ -317,10 +318,10 @@ def _run_etcd(data_dir: Path, build_dir: Path, sockets: str, binaries: Binaries)
 
 
 def _apply(last: int, data_dir: Path, build_dir: Path, binaries: Binaries) -> None:
-    """Run the temporary etcd until it has applied every entry, then stop it cleanly.
+    """Run the temporary etcd until it has applied every entry, then stop it cleanly with SIGTERM.
 
-    etcd starts responding shortly before it installs its SIGTERM handler, so the signal can kill it before the applied
-    entries reach the db. In that case, start etcd again to reapply them from the WAL.
+    etcd starts responding shortly before it installs its signal handler, so SIGTERM can kill it before it flushes the
+    db. If that happens, etcd is restarted and reapplies the entries from the WAL.
     """
     for _ in range(MAX_STARTS):
         with _socket_dir() as sockets, _run_etcd(data_dir, build_dir, sockets, binaries) as process:
@@ -377,7 +378,7 @@ def _fail_if_fatal(build_dir: Path) -> None:
 
 
 def fail_if_fatal(log: str) -> None:
-    """Raise RequorumError if the temporary etcd's server log contains a panic or a fatal error."""
+    """Check the temporary etcd's server log. Raises RequorumError if it contains a panic or a fatal error."""
     if output.is_fatal(log):
         raise RequorumError(
             f"the temporary etcd failed to start from the recovery source: {_fatal_line(log)}",
@@ -447,7 +448,7 @@ def digests(db: str, key: str, marks: tuple[int, ...]) -> Digests:
 
 
 def check_revision(recipe: Recipe, revision: int) -> None:
-    """Raise RequorumError unless a built db has the revision that was predicted."""
+    """Check a built db's revision. Raises RequorumError if it does not match the recipe's prediction."""
     if revision != recipe.revision and (recipe.exact or revision > recipe.revision):
         qualifier = "" if recipe.exact else "at most "
         raise RequorumError(

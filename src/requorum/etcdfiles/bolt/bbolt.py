@@ -27,7 +27,7 @@ ELEMENT_SIZE = LEAF_ELEMENT.size
 """The size of an element header, which is the same in branch and leaf pages."""
 MAX_DEPTH = 64
 MAX_FILE_BYTES = 1 << 40
-"""The size above which a db is rejected as invalid. Disk capacity sets no limit, because a file can be sparse."""
+"""The file size above which a db is rejected as invalid. A sparse file can report a size far larger than its disk."""
 MAX_READAHEAD_PAGES = 16
 """The maximum number of pages to read in one call before a page's overflow count is known."""
 
@@ -288,7 +288,7 @@ def bucket_of(item: LeafItem, pgid: int) -> Bucket:
 
 
 def parse_bucket(value: checksum.Buffer, pgid: int) -> Bucket:
-    """Parse ``value`` as a bucket header. Raises BadPage for the containing page, ``pgid``, if it is invalid."""
+    """Parse ``value``, read from page ``pgid``, as a bucket header. Raises BadPage if the header is invalid."""
     if len(value) < _BUCKET.size:
         raise BadPage(pgid, "a bucket header is too short")
     root, _ = _BUCKET.unpack_from(value)

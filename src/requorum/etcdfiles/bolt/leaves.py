@@ -22,7 +22,10 @@ Spans = List[Tuple[int, int, int]]
 
 
 class Leaves(NamedTuple):
-    """The items of consecutive validated leaf pages, as offsets into ``data``. ``buckets`` indexes the nested buckets."""
+    """The keys and values of consecutive validated leaf pages, which ``items`` locates in the buffer ``data``.
+
+    ``buckets`` lists the positions in ``items`` that hold a nested bucket instead of a value.
+    """
 
     data: bytes
     items: Items
@@ -37,10 +40,11 @@ class Leaves(NamedTuple):
 def read_valid_siblings(
     bolt: Bolt, visited: bytearray, pgids: Sequence[int], bounds: Sequence[Optional[bytes]]
 ) -> Generator[Leaves, None, int]:
-    """Yield the children of a branch until one is not a valid leaf, and return the number of leaves yielded.
+    """Yield the leaf pages ``pgids`` in batches, stopping at the first page that is not a valid leaf.
 
-    The keys of child ``n`` must be at least ``bounds[n]`` and below ``bounds[n + 1]``, where None means unbounded.
-    ``visited`` has one flag per page, and is updated with the pages of the yielded leaves.
+    The generator returns the number of pages yielded. The keys of ``pgids[n]`` must be at least ``bounds[n]`` and below
+    ``bounds[n + 1]``, where None means unbounded. Each yielded page is marked in ``visited``, which has one flag per
+    page.
     """
     size = bolt.meta.page_size
     last_page = min(bolt.meta.hwm, bolt.file_size // size)

@@ -133,7 +133,9 @@ class Tree:
         return page
 
     def validate_leaf(self, page: Page, low: Optional[bytes], high: Optional[bytes]) -> Optional[Leaves]:
-        """Return a leaf's items if they fit in the page and are sorted within [low, high). Otherwise record the damage."""
+        """Return a leaf's items if they fit in the page and their keys are sorted and in [low, high). Otherwise report
+        damage.
+        """
         raw, offset = page.data, bbolt.HEADER_SIZE
         limit, last = len(raw), b""
         items: Items = []

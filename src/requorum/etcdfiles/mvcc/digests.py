@@ -18,11 +18,11 @@ from requorum.etcdfiles.protowire import WireError
 _MASK = (1 << 128) - 1
 _DIGEST_BYTES = 16
 _BLOCK = 64
-"""The SHA-256 block size in bytes. The hash key is padded to one block, so that it is hashed only once."""
+"""The SHA-256 block size in bytes. Padding the hash key to a full block lets every db record reuse its hash state."""
 _KEY_FIELD, _LONG = 0x0A, 0x80
 """The protobuf tag of ``KeyValue.key``, and the smallest length that needs a multi-byte varint."""
 _KEY_ID_MASK = (1 << 56) - 1
-"""The mask that shortens the hash of an etcd key to 56 bits, so that each of millions of ints takes at most 32 bytes."""
+"""The mask that shortens the hash of an etcd key to 56 bits. This saves memory: such a Python int fits in 32 bytes."""
 
 
 @dataclass(frozen=True)

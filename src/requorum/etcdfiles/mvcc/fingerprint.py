@@ -1,9 +1,12 @@
 """Detect whether a db's data has changed, by reading only a few pages.
 
-The file's mtime is unsuitable, because a crash-looping etcd commits an empty transaction on every start. bbolt is
-copy-on-write (freelist.go), so the fingerprint uses each bucket's root page id instead. Two changes can bring back the
-same id, so the fingerprint also includes the consistent index, which every write advances. A compaction deletes records
-in the background without advancing that index, so a db with an unfinished compaction has no fingerprint.
+The file's mtime is unsuitable, because a crash-looping etcd commits an empty transaction on every start. The
+fingerprint uses each bucket's root page id instead, since bbolt moves the root whenever the bucket changes. A later
+change can reuse the old page (freelist.go), so the fingerprint also includes the consistent index, which every write
+advances.
+
+A db with an unfinished compaction has no fingerprint, because compaction deletes records in the background without
+advancing the consistent index.
 """
 
 import os

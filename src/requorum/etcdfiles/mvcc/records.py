@@ -17,7 +17,7 @@ from requorum.etcdfiles.mvcc.keytable import KeyTable
 from requorum.etcdfiles.protowire import WireError
 
 DIGESTS_KEPT = 100_000
-"""The number of recent revisions whose digests are kept. It exceeds the lag between members that are killed together."""
+"""The number of recent revisions whose digests are kept, enough to overlap between members that crashed together."""
 BATCH_KEYS = 200_000
 """The minimum number of keys to buffer before :meth:`Records.flush`. A large db buffers an eighth of its live keys."""
 _SPREAD = 0x9E3779B97F4A7C15
@@ -198,10 +198,10 @@ class Records:
             self._sums[position] = (self._sums[position] + total) & _MASK
 
     def _replace_keys(self, touched: KeyTable, current: KeyTable, begin: int) -> Tuple[int, Dict[int, int]]:
-        """Update ``live_checksums``, and return the amounts to add to the digests to cancel the replaced checksums.
+        """Replace the checksums of the changed keys in ``live_checksums``, and return ``(total, changes)``.
 
-        The first result applies to all digests from position ``begin`` on. The second maps each position after
-        ``begin`` to an additional amount that applies from that position on.
+        Both results are corrections that remove the old checksums from the array of per-revision digests. Add ``total``
+        to every digest from position ``begin`` on, and ``changes[n]`` to every digest from position ``n`` on.
         """
         total = 0
         changes: Dict[int, int] = {}

@@ -40,9 +40,10 @@ class SurvivorMatch:
 
     @property
     def same_timeline(self) -> bool:
-        """Whether the comparison found no evidence that the dbs are on different timelines.
+        """Whether the two dbs appear to be on the same timeline.
 
-        A single differing record is tolerated as likely corruption, unless its key exists only in the older db.
+        One mismatched key is attributed to corruption and tolerated. A key that exists only in the older db is not
+        tolerated.
         """
         # Each key has two hashes: one for its creation, and one for its last modification.
         mismatches = max((self.missing + 1) // 2, self.only_in_older)

@@ -112,10 +112,10 @@ def align_with_wal(facts: DbFacts, wal: Log) -> Optional[WalAlignment]:
 
 
 def align_with_entries(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> Optional[WalAlignment]:
-    """Find the entry that wrote a db's latest revision among the last entries of another WAL on the same timeline.
+    """Find the entry that wrote a db's latest revision, searching the last entries of another member's WAL.
 
-    ``entries`` must be consecutive. ``begins_empty`` means that the WAL started with an empty store, even if
-    ``entries`` omits its start. In that case, the revision after entry N is at most N + 1.
+    ``entries`` must be consecutive and on the db's timeline. Set ``begins_empty`` if the store was empty before entry
+    1, even if ``entries`` starts later. The revision after entry N is then known to be at most N + 1.
     """
     by_index = {entry.index: entry for entry in entries}
     if not by_index:
@@ -172,7 +172,10 @@ def _align(facts: DbFacts, wal: _Entries) -> Optional[WalAlignment]:
 
 
 def _too_few_entries(wal: _Entries, revision: int, index: int) -> bool:
-    """Return whether the store started empty and ``index`` entries, at one revision each, cannot reach ``revision``."""
+    """Return whether ``revision`` is too high to result from applying ``index`` entries to an empty store.
+
+    Return False unless the WAL begins with an empty store.
+    """
     return revision > 1 + index and wal.begins_empty
 
 
@@ -188,7 +191,7 @@ def _may_reject_writes(facts: DbFacts, wal: _Entries) -> bool:
 
 
 def _initial_snapshot_index(wal: Log) -> int:
-    """Return the index of the leader's or restore's snapshot that a WAL starts from, or 0 if the store started empty."""
+    """Return the index of the snapshot that a WAL begins with (sent by a leader or written by a restore), or 0 if none."""
     snapshots = sorted(snapshot.index for snapshot in wal.marks if snapshot.index)
     if not snapshots:
         return 0
@@ -229,7 +232,10 @@ def _latest_revisions(facts: DbFacts, count: int) -> List[_Record]:
 
 
 def _discard_if_stale(bolt: bbolt.Bolt, facts: DbFacts, records: List[_Record]) -> List[_Record]:
-    """Return ``records``, or an empty list if two transactions committed during the read and may have reused pages."""
+    """Return the db records that were just read, or an empty list if a running etcd may have overwritten their pages.
+
+    bbolt can reuse those pages once it has committed two or more transactions since ``facts`` was read.
+    """
     bolt.reload()
     return records if bolt.meta.txid < facts.txid + 2 else []
 
@@ -263,7 +269,10 @@ class _Matcher:
         self.exact = False
 
     def match_from(self, top: int, missing: int) -> _Match:
-        """Match revisions with WAL entries, backward from index ``top``. Up to ``missing`` revisions may be newer."""
+        """Match the db's revisions with WAL entries, working backward from index ``top``.
+
+        Up to ``missing`` of the latest revisions may be skipped, because they may come from entries that the WAL lacks.
+        """
         total = len(self.records)
         # With an unknown starting revision, chance matches are likely, so count only exact matches of keys and values.
         self.exact = missing > 0

@@ -31,9 +31,9 @@ MAX_WAL_BYTES = 1 << 29
 MIN_MATCHES = 5
 """The number of revisions that must match WAL entries, in order, to rule out a chance match."""
 MAX_MISSES = 1000
-"""The number of consecutive unmatched records after which all older records are assumed to predate the WAL."""
+"""The limit on consecutive db records that match no WAL entry. Beyond it, the rest are assumed to predate the WAL."""
 MAX_LOOKBACK = 20_000
-"""The maximum number of older records to search for a key's previous version when checking only recent records."""
+"""The maximum number of db records to search backward for a key's previous version."""
 
 
 @dataclass(frozen=True)
@@ -116,9 +116,9 @@ def check_provenance(
 
 
 def matches_wal_since(facts: DbFacts, wal: Log, revision: int) -> bool:
-    """Return whether each db record after ``revision`` matches ``wal.entries`` and follows its key's previous version.
+    """Return whether each db record after ``revision`` matches a WAL entry and is the next version of its key.
 
-    The result is also False if the db cannot be read. Use :func:`check_provenance` to tell the two cases apart.
+    Return False if the db cannot be read. Use :func:`check_provenance` to distinguish that from a mismatch.
     """
     try:
         puts: Set[int] = set()
@@ -367,8 +367,9 @@ def _first_unmatched_delete(written: _WalWrites, first: int, last: int, deletes:
 def _suffix_base_revision(facts: DbFacts, written: _WalWrites) -> int:
     """Return a revision after which every db record must come from the WAL's last gapless range of entries.
 
-    Counting entries is imprecise, because conditional writes can fail, so the records are matched with the entries. The
-    result is the oldest revision with ``MIN_MATCHES`` ordered matches at or below it, or else the db's revision.
+    Counting the entries would be imprecise, because conditional writes can fail. Instead, db records are matched with
+    entries, newest first. The oldest matches could be coincidences, so the result is the oldest revision that has
+    ``MIN_MATCHES`` matches at or below it. With too few matches, return the db's current revision.
     """
     hits: List[int] = []
     low, missed = facts.consistent_index, 0
@@ -386,7 +387,7 @@ def _suffix_base_revision(facts: DbFacts, written: _WalWrites) -> int:
 
 
 class _Version(NamedTuple):
-    """The position of a record in its key's history."""
+    """The position of a db record in its key's history."""
 
     revision: int
     created: int

@@ -18,7 +18,7 @@ from requorum.etcdfiles.wal import waldir
 from requorum.etcdfiles.wal.waldir import Log
 
 QUICK_CHECK_RECORDS = 10_000
-"""The number of records to check, oldest first, when the db is not read in full."""
+"""The number of a db's oldest records to compare with the WAL if the db is not read in full."""
 
 
 def is_recreated_wal(facts: DbFacts, wal: Log, *, in_full: bool) -> bool:

@@ -102,9 +102,7 @@ class AlarmChange:
 
 @dataclass(frozen=True)
 class Other:
-    """A request that changes no key. If ``membership`` is set, it concerns members and is valid only in its own
-    cluster.
-    """
+    """A request that changes no key. ``membership`` marks one about members, which another cluster must not replay."""
 
     kind: str
     membership: bool

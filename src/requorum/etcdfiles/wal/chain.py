@@ -45,7 +45,7 @@ def read_budget(size: int) -> int:
 
 
 FoundRecord = Tuple[int, int, int, int, bytes]
-"""A record found after damage, as (start offset, end offset, type, stored CRC, data)."""
+"""A WAL record found after a damaged region, as (start offset, end offset, type, stored CRC, data)."""
 
 
 def parse_entry_header(data: bytes) -> Optional[Tuple[int, int, int, int]]:
@@ -83,7 +83,7 @@ def parse_entry_header(data: bytes) -> Optional[Tuple[int, int, int, int]]:
 
 
 class Chains:
-    """The candidate records between a damaged offset and the end of a segment, and the CRC links between them."""
+    """The possible WAL records between a damaged offset and the end of a segment, and the CRC links between them."""
 
     def __init__(
         self,
@@ -139,7 +139,7 @@ class Chains:
         return self.offsets[chosen], self.ends[chosen], self.kinds[chosen], self.crcs[chosen], data
 
     def _find_candidates(self, begin: int, max_candidates: int) -> None:
-        """Collect every candidate record whose frame length agrees with the length encoded in the record."""
+        """Collect the possible WAL records: byte sequences whose frame length matches their protobuf-encoded length."""
         base = (begin + 7) // 8 * 8
         while base < self.size and len(self.offsets) < max_candidates:
             data = next_data(self.fd, base)
@@ -192,7 +192,7 @@ class Chains:
         self.sizes.append(size)
 
     def _data(self, number: int) -> bytes:
-        """Read the data field of a candidate record, without the padding."""
+        """Read the data field of a candidate WAL record, without the padding."""
         size = self.sizes[number]
         if not size:
             return b""
@@ -203,7 +203,7 @@ class Chains:
         return 3 + len(protowire.varint(self.crcs[number])) + 1 + len(protowire.varint(self.sizes[number]))
 
     def _link(self) -> None:
-        """Mark the candidates whose CRC chain reaches the end of the segment, working backward."""
+        """Mark the candidate WAL records whose CRC chain reaches the end of the segment, working backward."""
         following = -1
         for number in range(len(self.offsets) - 1, -1, -1):
             if self.budget < 0:
@@ -230,7 +230,7 @@ class Chains:
         return number if number < len(self.offsets) and self.offsets[number] == offset else -1
 
     def _crc_continues(self, number: int, following: int) -> bool:
-        """Return whether the CRC of candidate ``following`` continues from the CRC of candidate ``number``."""
+        """Return whether the CRC of the candidate WAL record ``following`` continues from that of candidate ``number``."""
         crc = self.crcs[number]
         if self.kinds[following] == CRC:
             return self.crcs[following] == crc
@@ -249,7 +249,7 @@ class Chains:
         return self._required_seeds[following] == crc
 
     def _is_truncated(self, offset: int) -> bool:
-        """Return whether the file ends in the middle of the record that starts at ``offset``."""
+        """Return whether the file ends in the middle of the WAL record that starts at ``offset``."""
         header = read_tolerant(self.fd, min(_HEADER_BYTES, self.size - offset), offset, self.bad_blocks)
         length = int.from_bytes(header[:7], "little")
         return len(header) < 16 or (length > self.size - offset - 8 and header[8] == 0x08 and header[10] == 0x10)
@@ -266,7 +266,11 @@ class Chains:
         return False
 
     def _find_isolated_chain(self, first: int, confirmed: int, offset: int, previous_index: int) -> Optional[int]:
-        """Return the first record of a CRC chain between two damaged regions, or None if a client could have forged it."""
+        """Return the first WAL record of a valid CRC chain between two damaged regions, or None if there is no such
+        chain.
+
+        A chain is ignored if it could be part of a client's value that merely looks like WAL records.
+        """
         stop = confirmed if confirmed >= 0 else len(self.offsets)
         until = self.offsets[confirmed] if confirmed >= 0 else self.data_end
         next_index = self._first_index(confirmed) if confirmed >= 0 and previous_index else 0

@@ -134,7 +134,7 @@ class WalReader:
     start: int = 0
     """The index of the snapshot to start reading from. Entries up to this index are skipped."""
     previous_crc: Optional[int] = None
-    """The CRC stored in the previous record, or None if unknown."""
+    """The CRC stored in the previous WAL record, or None if unknown."""
     first_index: int = 1
     position: int = 0
     """The index of the last entry (even if damaged) or of the snapshot that the log continues from, or 0 if unknown."""
@@ -143,7 +143,7 @@ class WalReader:
     leader_snapshots: List[int] = field(default_factory=list)
     """The indexes of the snapshots received from the leader. The log can continue after any of them."""
     max_hidden: int = 0
-    """The maximum number of entries in the damaged data since the last intact entry."""
+    """The maximum number of entries that could fit in the damaged bytes since the last intact entry."""
     committed: int = 0
     """The commit index of the latest hard state. After damage, it is not updated until an intact entry is read."""
     known_commit: int = 0

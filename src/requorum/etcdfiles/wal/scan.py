@@ -39,10 +39,10 @@ _CHUNK = 1 << 20
 _ZEROES = bytes(_CHUNK)
 _LENGTH_MASK = (1 << 56) - 1
 _POLL_SECONDS, _MAX_POLLS, _MAX_UNCHANGED = 0.02, 50, 5
-"""Polling limits for a record that etcd is writing: seconds between reads, total reads, and reads without a change."""
+"""The limits for polling a partly written WAL record: seconds between reads, total reads, and reads without a change."""
 
 _MAX_WRITE_SECONDS = 10.0
-"""The maximum time, in seconds, that etcd is assumed to need to finish writing a record."""
+"""The maximum time, in seconds, that etcd is assumed to need to finish writing a WAL record."""
 
 CLEAN, TORN, CUT, BROKEN = "clean", "torn", "cut", "broken"
 ETCD_2_MESSAGE = (
@@ -184,7 +184,7 @@ class Scan:
             self.stop_at(CUT, min(self.offset, self.size), "cut", "the file ends in the middle of a WAL frame")
 
     def stop_at(self, end: str, offset: int, kind: str, detail: str) -> None:
-        """End the scan at an incomplete record, and report it as damage unless etcd is still writing the file."""
+        """End the scan at an incomplete WAL record, and report it as damage unless etcd is still writing the file."""
         if self.being_written():
             self.growing = True
             return
@@ -196,9 +196,9 @@ class Scan:
         return self.live and time.time() - os.fstat(self.fd).st_mtime < _MAX_WRITE_SECONDS
 
     def wait_for_writer(self) -> bool:
-        """Wait for etcd to finish writing the current record, and return whether to read it again.
+        """Wait for etcd to finish writing the current WAL record, and return whether to read it again.
 
-        The wait ends when the record is complete or stops changing. It happens only once per offset.
+        The wait ends when the record is complete or stops changing. The scan waits at most once for each record.
         """
         if not self.live and _size_and_mtime(self.fd) == self.stamp:
             return False
@@ -219,7 +219,9 @@ class Scan:
         return True
 
     def parse_fast(self) -> Optional[Record]:
-        """Parse the current record on the fast path. Return None unless it has etcd's usual framing and a valid CRC."""
+        """Parse the current WAL record on the fast path. Return None unless it has etcd's usual framing and a valid
+        CRC.
+        """
         offset = self.offset
         start = offset - self.base
         chunk = self.chunk
@@ -301,9 +303,10 @@ class Scan:
         return None
 
     def parse_untyped(self, offset: int, end: int) -> Optional[Record]:
-        """Parse a frame that has no known record type, and return it with type 0, or None if it is not a record.
+        """Parse a WAL frame whose record type is invalid. Return a record with type 0, or None if the frame has no
+        record.
 
-        The CRC does not cover the type, so a valid CRC means that the data is intact.
+        The CRC covers only the data, so it can confirm that the data is intact even though the type is damaged.
         """
         parsed = self.parse_record(offset + 8, any_type=True)
         if parsed is None or self.previous is None or crc32c(parsed[2], self.previous) != parsed[1]:
@@ -338,7 +341,10 @@ class Scan:
         return kind, crc, self.bytes_at(at + pos, length), pos + length
 
     def chain_continues(self, offset: int, crc: int) -> bool:
-        """Return whether the record at ``offset``, or the next segment if none follows, continues the chain from ``crc``."""
+        """Return whether the CRC of the WAL record at ``offset`` continues from ``crc``.
+
+        If ``offset`` is past the segment's last record, check the next segment's initial CRC instead.
+        """
         parsed = self.parse_record(offset + 8) if offset + 8 < self.size else None
         if parsed is None:
             return self.following == crc and (offset >= self.size or self.only_zeroes(offset))
@@ -346,7 +352,7 @@ class Scan:
         return stored == crc if kind == CRC else crc32c(data, crc) == stored
 
     def resync(self, offset: int) -> Optional[Record]:
-        """Return the first record at or after ``offset`` that the CRC chain confirms, or None."""
+        """Return the first WAL record at or after ``offset`` that is part of a verified CRC chain, or None."""
         header = parse_entry_header(self.last_entry)
         record = None
         for _ in range(_MAX_UNCHANGED if self.live else 1):
@@ -420,7 +426,7 @@ class Scan:
 
 
 _PADDED = [b"\0\0\0\0"] + [bytes((0, 0, 0, 0x80 | pad)) for pad in range(1, 8)]
-"""The upper four bytes of the length field for a record under 4 GiB, indexed by the amount of padding."""
+"""The upper four bytes of the length field for a WAL record under 4 GiB, indexed by the amount of padding."""
 
 
 def _size_and_mtime(fd: int) -> Tuple[int, int]:

@@ -81,9 +81,9 @@ def with_provenance(
 ) -> list[MemberEvidence]:
     """Check db records against the WAL entries that should have written them, and return the updated members.
 
-    An undamaged db is checked if no majority of dbs was compared at its newest revision, if it differs from another db,
-    or if its member was removed from the cluster. A few mismatches mean that records were altered. If most records do
-    not match, the db is from another incarnation of the cluster.
+    An undamaged db is checked in three cases: no majority of dbs confirms its newest revision, it differs from another
+    db, or its member was removed from the cluster. A few mismatched records indicate corruption. If most records do not
+    match, the db is from another incarnation of the cluster.
     """
     differing = {result.member for comparison in comparisons if not comparison.agreed for result in comparison.stands}
     checked = []
@@ -228,8 +228,8 @@ def _complete_up_to(wal: LogEvidence) -> int:
 def _settled_revision(member: MemberEvidence, db: DbEvidence, comparisons: Sequence[Comparison]) -> int:
     """Return the revision up to which a db's records do not need to be checked against a WAL.
 
-    This is the highest revision at which the db was part of a comparison that had a majority. A db that is already
-    known to mismatch its WAL needs no further check, so its own revision is returned.
+    This is the highest revision at which the db was compared with other dbs and most of the compared dbs agreed. If the
+    db is already known to contradict its WAL, return its current revision so that the check is skipped.
     """
     if db.alignment and db.alignment.kind not in _UNCORRECTED_ALIGNMENTS:
         return db.revision
@@ -302,8 +302,8 @@ def _db_files(members: Sequence[MemberEvidence], connection_of: ConnectionOf) ->
 def _compare_snapshot(pairs: Sequence[_Pair]) -> list[Comparison]:
     """Compare one snapshot with the members' dbs by digest.
 
-    If no digests can be compared and the snapshot is newer than every db, fall back to the older records that the
-    snapshot still contains, and stop at the first db that has all of them.
+    A snapshot that is newer than every db may have no comparable digest. In that case, take the snapshot's records that
+    are old enough to be in a db, and try each db until one has them all.
     """
     results = [result for pair in pairs for result in pairwise.compare(*pair, "digest")]
     if results or not pairs or any(file.db.revision >= snapshot.db.revision for file, snapshot, _ in pairs):

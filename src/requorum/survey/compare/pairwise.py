@@ -40,8 +40,9 @@ class DbFile:
         return "" if state is None else f"{state[0]:x}"
 
     def hash_keys(self, revision: int, hash_key: str) -> tuple[bytes, bool]:
-        """Hash the keys from ``revision`` that the db still has. Also return whether these are all of that revision's
-        keys.
+        """Hash the keys that were live at ``revision``, and return ``(hashes, complete)``.
+
+        ``complete`` is False if compaction may have removed some of those keys from the db.
         """
         hashes = self.host.call(data_dir.surviving_hashes, self.db.path, revision, hash_key)
         if hashes is None:
@@ -58,8 +59,8 @@ class LiveDb:
     member: MemberEvidence
 
     def hash_keys(self, revision: int, hash_key: str) -> tuple[bytes, bool]:
-        """Hash the keys from ``revision`` that etcd still has. Also return whether these are all of that revision's
-        keys.
+        """Hash the keys that the running member had at ``revision``. Return the hashes and whether they cover every
+        key.
         """
         config, binaries = self.member.known_config, self.member.binaries
         if config is None or binaries is None:

@@ -1,8 +1,8 @@
 """Count the writes since a snapshot restore, to work out the snapshot's revision as exactly as possible.
 
-A survey normally decodes only the end of a WAL, and assumes that every earlier entry is a write. That is too imprecise
-if a disk from before the restore is still present, because the disk must be kept if it has even one write that the
-snapshot lacked.
+A survey normally decodes only the end of a WAL and assumes that every earlier entry is a write, which underestimates
+the snapshot's revision. The exact value matters if a disk from before the restore is still present. That disk must be
+kept if it has even one write that the snapshot lacked.
 """
 
 from __future__ import annotations

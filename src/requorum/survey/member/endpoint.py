@@ -1,8 +1,8 @@
 """Send requests to a running member. All etcdctl calls to members go through this module.
 
-A request is first sent with the member's own TLS files. Only if etcd denies it is it repeated with the operator's
-credentials, so a cluster that does not need them never receives them. A password login is also more fragile: it needs
-quorum, adds a raft entry and fails on a learner.
+A request is first sent with the member's own TLS files, and is retried with the operator's credentials only if etcd
+denies it. This keeps the credentials from clusters that do not need them. It also avoids needless password logins,
+which require quorum, add a raft entry and fail on a learner.
 """
 
 from collections.abc import Callable, Sequence

@@ -183,8 +183,8 @@ def with_hashes(
 ) -> list[MemberEvidence]:
     """Return the members, adding a KV hash to each voter that has a leader.
 
-    All hashes are taken at the lowest revision among those voters. They are needed because members with different data
-    still report themselves as healthy.
+    All hashes are taken at the lowest revision among those voters. Comparing the hashes reveals members whose data has
+    diverged, which a health check does not detect.
     """
     serving = [member for member in members if member.status and member.status.leader and not member.status.learner]
     queried = [member for member in serving if member.known_config and member.binaries]

@@ -20,9 +20,8 @@ from requorum.survey.readers import cache
 def applied_index(facts: DbFacts, wal: Log, verified: DbScan | None, aligned: alignment.WalAlignment | None) -> int:
     """Return the index of the last WAL entry that is reflected in the db's data.
 
-    This is normally the consistent index, which can be too high because of etcd#13766 or a flipped bit. To detect that,
-    find the entry that wrote the db's last revision, and check whether any later entry up to the consistent index
-    should have written another.
+    This is normally the consistent index, but etcd#13766 or a flipped bit can make that index too high. The sign is an
+    entry at or below the consistent index that should have created a newer revision than the db has.
     """
     consistent, revision = facts.consistent_index, facts.last_revision
     if revision < 2 or facts.damage or facts.revision != revision:
@@ -73,7 +72,7 @@ def _index_before_missing_write(
 
 
 def _may_be_denied(entry: Entry, store: simulate.Store) -> bool:
-    """Return True if the stored permissions cannot tell whether etcd allowed or denied the entry's request."""
+    """Return True if it is unclear from the db's users and roles whether etcd allowed or denied the entry's request."""
     try:
         return (
             store.policy is not None

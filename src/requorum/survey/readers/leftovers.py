@@ -216,8 +216,8 @@ class _Scanner:
     def is_db(self, entry: os.DirEntry[str], *, beside: bool = False) -> bool:
         """Return whether a file has a bbolt header.
 
-        An unreadable file is reported as skipped. If it is ``beside`` the data dir, it is reported only if its name
-        suggests etcd data.
+        An unreadable file is added to the skipped paths. For a file outside the data dir (``beside``), this happens
+        only if its name suggests etcd data.
         """
         try:
             if not stat.S_ISREG(entry.stat(follow_symlinks=False).st_mode):

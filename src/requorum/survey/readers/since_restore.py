@@ -49,7 +49,7 @@ def read_since_restore(wal_dir: str, restored_at: int, db: DbEvidence) -> Change
 
 
 def _bump_amount(db: DbEvidence, writes: int) -> int:
-    """Return the amount added by ``--bump-revision``: the gap between its empty marker record and the previous record."""
+    """Return the amount added by ``--bump-revision``, from the revision gap before the empty db record that it writes."""
     marker = 0
     with Bolt(db.path) as bolt:
         bucket = bolt.bucket(b"key")

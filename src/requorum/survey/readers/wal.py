@@ -189,10 +189,10 @@ def _before_repair(
 
 
 def _fork_point(wal: Log, before: Log) -> int:
-    """Return the first index at which a WAL and its copy from before a repair have different terms, or 0.
+    """Return the first index at which a repaired WAL and the original (``before``) may have different terms, or 0.
 
-    If the entries on both sides of an unreadable range have the same term, the range has that term too. Otherwise the
-    fork point may be anywhere in the range.
+    Unreadable entries in the original are known to have a given term only if the entries on both sides of them have it.
+    Otherwise any of the unreadable entries may be the fork point.
     """
     indexes = [
         max(term_range.first, other.first)
@@ -234,10 +234,10 @@ def _is_blank(wal: Log) -> bool:
 
 
 def _creation_term(wal: Log) -> int:
-    """Return the term in which a WAL was created, or 0 if its first segment is gone.
+    """Return the raft term in which a WAL was created, or 0 if its first segment is gone.
 
-    The WAL of an initial or restored member has entries before its first hard state (``wal.Save`` in etcd), and was
-    created in term 1. A member that joins later first saves a hard state with the leader's term, which is returned.
+    The order of the first WAL records shows the term (``wal.Save`` in etcd). An initial or restored member writes
+    entries first, in term 1. A member that joins later writes a hard state first, which contains the leader's term.
     """
     if wal.segments[0].seq:
         return 0

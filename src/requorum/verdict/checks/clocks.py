@@ -11,7 +11,7 @@ MAX_SKEW_SECONDS = 2.0
 def skews(survey: Survey) -> dict[str, float]:
     """Return the skew in seconds of each host whose clock is wrong. A positive skew means that the clock is ahead.
 
-    Skew is measured from the time that most clocks agree on. This machine's clock takes part and breaks ties.
+    The reference is the time that most clocks agree on, including this machine's. In a tie, this machine's clock wins.
     """
     offsets = {host.name: host.clock_ahead for host in survey.hosts if not host.unreachable}
     if not offsets or max(offsets.values()) - min(offsets.values()) <= MAX_SKEW_SECONDS:

@@ -217,10 +217,10 @@ def _unfinished_run_hint(run: str, records: Sequence[tuple[MemberEvidence, Lefto
 
 
 def describe_moved_data(survey: Survey) -> str:
-    """Tell the operator to move data back into the data dirs if they are all empty, or return an empty string.
+    """Return advice to move data back into the data dirs, or an empty string unless they are all empty.
 
-    This applies if an unfinished run has set the data aside. It also applies if a nearby directory has a WAL that is
-    ahead of its db, because restoring only that db would lose the newest writes.
+    The advice is given only in two cases. Either an unfinished run has set the data aside, or a leftover directory has
+    a WAL with entries that its db has not applied. Restoring that db alone would lose those entries.
     """
     if any(member.readable_db or member.wal for member in survey.members):
         return ""
@@ -235,13 +235,14 @@ def describe_moved_data(survey: Survey) -> str:
         return ""
     locations = ", ".join(f"{name}: {directory.path}" for name, directory in newest_dirs)
     return (
-        f"the data dirs are empty, but data was found nearby ({locations}); restoring only a db would lose the "
-        "newest writes in its WAL, so move the data back into the data dirs and rerun the command"
+        f"the data dirs are empty, but data was found nearby ({locations}); move the data back into the data "
+        "dirs and rerun the command; do not restore from a db file alone, because the newest writes may exist "
+        "only in the WAL files"
     )
 
 
 def unread_data_reason(survey: Survey) -> Reason[ReadState] | None:
-    """Return why usable data may exist although none was found, or None if nothing was set aside or left unread."""
+    """Explain that usable data may still exist because files were set aside or unreadable. Return None if none were."""
     if run := _describe_set_aside(survey):
         return Reason("not set aside", run)
     if any(has_unread_files(member) for member in survey.members):
@@ -259,9 +260,9 @@ def _describe_set_aside(survey: Survey) -> str:
 
 
 def _unfinished_runs(survey: Survey) -> dict[str, list[tuple[MemberEvidence, LeftoverRun]]]:
-    """Return the members' records of each unfinished run, keyed by run name.
+    """Return the members' work directories for each unfinished run, keyed by run name.
 
-    A member can miss the end of a run, so a run is considered finished once a majority has recorded its end.
+    A run is considered finished if the journals of most members say so, because a member's journal can be out of date.
     """
     by_run: dict[str, list[tuple[MemberEvidence, LeftoverRun]]] = {}
     for member in survey.members:
@@ -275,7 +276,7 @@ def _unfinished_runs(survey: Survey) -> dict[str, list[tuple[MemberEvidence, Lef
 
 
 def _runs_holding_data(survey: Survey) -> dict[str, list[tuple[MemberEvidence, LeftoverRun]]]:
-    """Return the members' records of the unfinished runs that have set data aside, keyed by run name."""
+    """Return the members' work directories for each unfinished run that has set data aside, keyed by run name."""
     holding = {name: [pair for pair in records if pair[1].holds] for name, records in _unfinished_runs(survey).items()}
     return {name: records for name, records in holding.items() if records}
 

@@ -18,7 +18,7 @@ from requorum.evidence.timelines import cluster_restore_revision, find_fork_poin
 from requorum.verdict.cluster.wal_checks import is_running
 
 MAX_IN_FLIGHT = 16
-"""How many revisions apart two members may be merely because clients wrote between the two status requests."""
+"""The largest revision difference between two members that is attributed to client writes during the survey."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,7 +59,7 @@ class _LiveCluster:
 
     @property
     def recorded_restore(self) -> int:
-        """The revision from which requorum rebuilt this cluster, or 0 unless every serving member has a record of it."""
+        """The revision from which requorum rebuilt this cluster, or 0 unless every serving member's journal shows it."""
         clusters = {status.cluster_id for status in self.statuses} - {0}
         runs_by_member = [member.leftovers.runs if member.leftovers else () for member in self.members]
         return min(
@@ -86,7 +86,8 @@ def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = Tr
     """Return evidence that ``member``'s disk is ahead of the live cluster, or None if there is none.
 
     If ``estimate`` is true, also report a disk with writes after the revision at which the live cluster was restored.
-    This can be a false alarm, because after ``requorum cleanup`` only a lower bound on that revision is known.
+    This can be a false alarm: ``requorum cleanup`` deletes the journal with the exact revision, leaving only a lower
+    bound.
     """
     serving = [(peer, peer.status) for peer in survey.members if peer.status and peer.status.leader]
     if not serving or any(peer.name == member.name for peer, _ in serving):

@@ -141,7 +141,7 @@ def shares_members(member: MemberEvidence, members: Sequence[MemberEvidence], ch
 
 
 def _lists_only_other_members(member: MemberEvidence, ids: Collection[int]) -> bool:
-    """Return whether the member's db lists peers and none of them is in ``ids``. Return False if ``ids`` is empty."""
+    """Return whether the db's member list and ``ids`` are both non-empty and have no member ID in common."""
     peer_ids = {peer.id for peer in member.sound_db.peers} if member.sound_db else set()
     return bool(peer_ids and ids) and not peer_ids & set(ids)
 

@@ -167,7 +167,7 @@ def _was_forced(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bo
 
 
 def _joined_after_restore(member: MemberEvidence, members: Sequence[MemberEvidence], reason: str) -> bool:
-    """Return whether a member received raft entries after it alone was restored or given an unrelated db.
+    """Return whether a member received raft entries while running on a restored or copied db that its peers lacked.
 
     Bootstrap entries are ignored, because they are not client writes.
     """
@@ -185,10 +185,10 @@ def _joined_after_restore(member: MemberEvidence, members: Sequence[MemberEviden
 def _check_restored_alone(
     member: MemberEvidence, others: Sequence[MemberEvidence], compared: Sequence[Comparison]
 ) -> str:
-    """Explain why ``others`` lack the snapshot that ``member`` was restored from, or return an empty string.
+    """Return a message if ``member`` was restored from a snapshot whose data ``others`` lack, or else an empty string.
 
-    This happens when a backup is restored on one member and the others are started empty. They have then either not
-    reached the snapshot's revision, or reached it with different records.
+    This happens when a backup is restored on one member and the others are started with empty data dirs. The others are
+    then either below the snapshot's revision, or have reached it with different data.
     """
     snapshot_revision = member_restore_revision(member, count_bootstrap_entries(others))
     reached = max(map(_unbumped_revision, others), default=0)
@@ -203,12 +203,12 @@ def _check_restored_alone(
     if snapshot_revision > reached:
         return (
             f"the db was restored from a snapshot at revision {snapshot_revision} or later, but the other "
-            f"members started empty and have only reached revision {reached}"
+            f"members started with empty data dirs and have only reached revision {reached}"
         )
     if others_empty:
         return (
-            "the db was restored from a snapshot, but the other members started empty and their dbs have no "
-            "records to compare it with yet"
+            "the db was restored from a snapshot, but the other members started with empty data dirs and their "
+            "dbs still contain no keys"
         )
     names = {other.name for other in others}
     for comparison in compared:
@@ -221,8 +221,8 @@ def _check_restored_alone(
             and own_values[0] not in other_values
         ):
             return (
-                "the db was restored from a snapshot, but the other members started empty and have different "
-                f"records up to revision {comparison.records_up_to}"
+                "the db was restored from a snapshot, but the other members started with empty data dirs and "
+                f"have different records up to revision {comparison.records_up_to}"
             )
     return ""
 
@@ -243,10 +243,11 @@ def _is_redundant(name: str, db: DbEvidence, compared: Sequence[Comparison], oth
 
 
 def describe_separate_restore(wal: LogEvidence | Unknown, others: Sequence[LogEvidence | Unknown]) -> str:
-    """Return a message if this WAL starts from a restore while another WAL of the same cluster starts empty.
+    """Return a message if a snapshot restore created this WAL, but another WAL of the cluster begins with an empty
+    store.
 
-    Otherwise return an empty string. A restore with the cluster's own token produces the same IDs and bootstrap
-    entries, so only the initial contents of the store distinguish the two.
+    Otherwise return an empty string. Comparing IDs or bootstrap entries would not detect this, because a restore that
+    reuses the cluster token reproduces them.
     """
     if not isinstance(wal, LogEvidence) or not wal.restored_at:
         return ""
@@ -262,7 +263,7 @@ def describe_separate_restore(wal: LogEvidence | Unknown, others: Sequence[LogEv
 
 
 def _check_separate_restore(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str:
-    """Return a message if the member's WAL (or else its db) shows a restore while other members started empty."""
+    """Return a message if the member was restored from a snapshot while other members began with empty data dirs."""
     others = [other.wal for other in members if other is not member and other.wal]
     if member.wal or not member_restore_revision(member, count_bootstrap_entries(members)):
         return describe_separate_restore(member.log, others)
@@ -295,9 +296,10 @@ def _check_index_beyond_wals(member: MemberEvidence, db: DbEvidence, members: Se
 
 
 def _check_compact_revision(member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence]) -> str:
-    """Return a message if the db's compact revision is after its last record and appears in no WAL or other db.
+    """Return a message if the db's compact revision exceeds its last written revision, and no WAL or other db confirms
+    it.
 
-    etcd would adopt that unconfirmed value as the store's current revision.
+    At startup, etcd would raise the current revision to that possibly corrupt value.
     """
     if db.revision == db.last_revision or (db.last_revision < 2 and db.revision < 2):
         return ""
@@ -317,8 +319,9 @@ def _check_compact_revision(member: MemberEvidence, db: DbEvidence, members: Seq
 def _check_member_list(member: MemberEvidence, db: DbEvidence) -> str:
     """Return a message if the member lists of the db and the WAL have no member in common.
 
-    This detects a db and a WAL from two different restores. Their indexes would match, because every restore writes one
-    entry per member. etcd 3.6 and later crash if a WAL entry changes a member that the db does not list.
+    This detects a db and a WAL from two different restores, which is dangerous: etcd 3.6 and later crash if an entry
+    changes a member that the db does not list. Comparing indexes would miss it, because every restore writes one entry
+    per member.
     """
     if member.wal is None:
         return ""
@@ -388,7 +391,8 @@ def _compactions_conflict(
 ) -> bool:
     """Return whether two dbs' compact revisions differ in a way that replication lag cannot explain.
 
-    Either the newer db has the lower compact revision, or a WAL that spans both dbs' indexes lacks that compaction.
+    This is so if the newer db has the lower compact revision. It is also so if a WAL has all entries between the two
+    dbs' indexes, yet no entry requests the newer db's compaction.
     """
     first, last = sorted((db.consistent_index, other.consistent_index))
     lower, higher = (db, other) if db.consistent_index <= other.consistent_index else (other, db)

@@ -30,10 +30,10 @@ class ForcedSplit:
 
 
 def find_forced_split(member: MemberEvidence, others: Iterable[MemberEvidence]) -> ForcedSplit | None:
-    """Return evidence that the member became the only voter by force, or None if there is none.
+    """Return evidence that ``--force-new-cluster`` made the member the only voter, or None if there is none.
 
-    Either its WAL removes all other voters at once, or it is already the only voter when its WAL begins and another
-    disk of the cluster has no record of the change.
+    One sign is a WAL that removes all other voters at once. The other is a WAL that begins with the member as the only
+    voter, while another member's WAL still lists both of them as voters.
     """
     wal = member.wal
     if wal is None or not wal.voter_sets or wal.voter_sets[-1].voters != (wal.member_id,):
@@ -136,8 +136,8 @@ def _continues_after_split(member: MemberEvidence, split: ForcedSplit, head: Mem
 def check_forced_head(cluster: ClusterView, members: Sequence[MemberEvidence]) -> Doubt | None:
     """Return why ``--force-new-cluster`` may have dropped acknowledged writes from the most up-to-date WAL, or None.
 
-    To rule that out, at least half of the former voters must have complete WALs. Entries that they wrote after being
-    removed are treated as a separate timeline.
+    Such a loss can be ruled out only if at least half of the original voters have complete WALs. Any entries that the
+    removed voters wrote after the split are treated as a separate timeline.
     """
     head = cluster.head
     others = [

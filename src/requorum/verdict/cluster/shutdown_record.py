@@ -140,7 +140,9 @@ def _describe_damage(wal: LogEvidence, db: DbEvidence) -> str:
 
 
 def swapped_disks_hint(survey: Survey) -> str:
-    """Return advice if members have each other's disks and none of those disks is missing, or else an empty string."""
+    """Return advice on undoing a disk swap between members. Return "" if there was no swap or a swapped disk is
+    missing.
+    """
     record = active_record(survey.members)
     owners = {disk.member_id: disk.member for disk in record.disks} if record else {}
     swapped = {

@@ -78,8 +78,8 @@ def _with_db_ahead_of_wal(counted: Sequence[MemberEvidence]) -> set[str]:
 def _was_ever_member(peer_id: int, counted: Sequence[MemberEvidence]) -> bool:
     """Return whether any db or WAL shows that ``peer_id`` was once a member.
 
-    An ID that appears nowhere must not be reported as removed. The entry that added it was lost, either from the
-    member's own WAL or because the other members were later re-bootstrapped or rolled back.
+    This distinguishes a removed member from one whose "add member" entry was lost. That entry can be missing from the
+    member's own WAL, or be lost when the other members are re-bootstrapped or rolled back.
     """
     removed = {removed_id for other in counted if other.readable_db for removed_id in other.readable_db.removed}
     wals = [other.wal for other in counted if other.wal]
@@ -105,9 +105,9 @@ def _earlier_voter_sets(wals: Sequence[LogEvidence], applicable: Sequence[VoterS
 
 
 def _change_from_db(member: MemberEvidence) -> tuple[VoterSet, ...]:
-    """Return the db's voter set if it reveals a membership change among the WAL's unreadable entries.
+    """Return a tuple with the db's voter set if it reflects a membership change that is unreadable in the WAL.
 
-    Only entries after the last readable change are considered. The result has one item or none.
+    Otherwise return an empty tuple. Only entries after the WAL's last readable membership change are considered.
     """
     wal, db = member.wal, member.sound_db
     if wal is None or db is None:

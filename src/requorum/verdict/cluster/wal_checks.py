@@ -175,7 +175,7 @@ def _check_recreated(
 def _member_with_longer_copy(member: MemberEvidence, with_wals: Sequence[MemberEvidence]) -> str:
     """Return the name of another member that has a longer copy of this member's WAL, or an empty string.
 
-    The acknowledged writes are in the longer WAL, whichever of the two is the original.
+    It does not matter which disk was copied from which, because the longer WAL has the acknowledged writes.
     """
     names = [
         other.name
@@ -284,10 +284,12 @@ def _check_elections(
     sets: Sequence[VoterSet],
     head: MemberEvidence,
 ) -> tuple[tuple[str, ...], str]:
-    """Find an election in the WAL of ``head`` that needed invalid votes. Return those voters and an explanation.
+    """Find a leader election that could not have been won without invalid votes. Return those voters and an
+    explanation.
 
-    A vote is invalid if the voter's log ends in a later term than the candidate's (Raft paper, section 5.4.1), or if
-    the voter's disk was wiped. Only members in ``candidates`` are returned, because the rest are already untrusted.
+    Each term change in the WAL of ``head`` is checked. A vote is invalid if the voter's log ends in a later term than
+    the winner's (Raft paper, section 5.4.1), or if the voter's disk was wiped. Only voters in ``candidates``, the
+    members whose WALs are still trusted, are returned.
     """
     if not sets or head.wal is None:
         return (), ""

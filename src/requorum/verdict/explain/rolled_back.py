@@ -21,7 +21,9 @@ def writes_by_run(survey: Survey) -> dict[str, int]:
 
 
 def writes_missing_from(survey: Survey, source: Source | None) -> tuple[RolledBackWrites, ...]:
-    """Return the rolled-back writes that a rebuild from ``source``, or a plain restart if it is None, would omit."""
+    """Return the writes that rollbacks set aside and that ``source`` lacks. Pass None for a restart on the existing
+    data.
+    """
     lacking = _unrestored_writes(survey, [source.db] if source else [])
     for run in records_of(survey, source.db) if source else ():
         # Without its WAL, a db restores only the writes that it had applied.
@@ -31,7 +33,7 @@ def writes_missing_from(survey: Survey, source: Source | None) -> tuple[RolledBa
 
 
 def records_of(survey: Survey, path: str) -> tuple[LeftoverRun, ...]:
-    """Return the members' records of the run whose rollback set aside the db at ``path``, if there is such a run."""
+    """Return the members' work directories for the run whose rollback set aside the db at ``path``, if any."""
     return tuple(run for run in _runs(survey) if _is_data_of(run, path))
 
 

@@ -89,7 +89,7 @@ class LossBaseline:
     def reached_revision(self) -> int:
         """The newest revision on the disks, excluding WAL writes that etcd may have rejected as unauthorized.
 
-        Including them could overstate the revision, so that a newer snapshot or ``--seen-revision`` would go unnoticed.
+        This value is compared with snapshots and ``--seen-revision``, where an overestimate could hide missing writes.
         """
         return self.state.revision - self.maybe_denied
 

@@ -53,9 +53,9 @@ class DivergentWrites:
 def writes_in_leftover_dirs(cluster: ClusterView, last: int, survey: Survey) -> tuple[DivergentWrites, ...]:
     """Return the writes of this cluster that exist only in leftover directories.
 
-    At most two directories are reported: the one with the most writes among those that extend past entry ``last``, and
-    the one with the most overwritten writes. Members that now have another cluster ID are searched too, because they
-    may have re-bootstrapped after their data was moved.
+    Two kinds of directory qualify: those whose WAL extends past entry ``last``, and those with entries that the cluster
+    later overwrote. For each kind, only the directory with the most writes is reported. Members that now have another
+    cluster ID are searched too, because they may have re-bootstrapped after their data was moved.
     """
     ahead: list[DivergentWrites] = []
     overwritten: list[DivergentWrites] = []
@@ -129,10 +129,10 @@ def _writes_in_dir(member: MemberEvidence, directory: LeftoverDir, fork: int, de
 
 
 def _first_overwritten_index(member: MemberEvidence, directory: LeftoverDir, cluster: ClusterView) -> int:
-    """Return the first index in a member's leftover directory that a later term has overwritten, or 0.
+    """Return the index of the first entry in a member's leftover directory that the cluster later overwrote, or 0.
 
-    Raft normally overwrites only unacknowledged entries. But this member rejoined with an empty data dir, so it may
-    have helped to elect a leader that lacked acknowledged ones.
+    Raft normally overwrites only unacknowledged entries. However, a member that rejoins with an empty data dir can help
+    to elect a leader that lacks acknowledged entries, which are then overwritten too.
     """
     wal, head_wal = member.wal, cluster.head_wal
     if wal is None or head_wal is None or wal.member_id != directory.member_id:
@@ -327,9 +327,8 @@ def _differs_up_to(revision: int, member: MemberEvidence, cluster: ClusterView, 
 def successor_members(cluster: ClusterView, members: Sequence[MemberEvidence]) -> tuple[MemberEvidence, ...]:
     """Return the members that served as separate one-member clusters after this cluster stopped.
 
-    Their writes are in none of this cluster's WALs, so recovering it will lose them. Disks from larger clusters are not
-    returned, because a single such member cannot serve. Neither are disks of the cluster that this one was rebuilt
-    from.
+    Recovering this cluster loses the writes that those members accepted. A lone member of a larger cluster is excluded,
+    because it had no quorum to accept writes. So is a member of the older cluster from which this one was rebuilt.
     """
     head_wal = cluster.head_wal
     with_wals = [member for member in cluster.counted if member.wal] or cluster.counted
@@ -354,10 +353,12 @@ def successor_members(cluster: ClusterView, members: Sequence[MemberEvidence]) -
 def predecessor_members(
     cluster: ClusterView, members: Sequence[MemberEvidence], disjoint: Sequence[Comparison]
 ) -> tuple[MemberEvidence, ...]:
-    """Return the members with a disk from before the cluster was restored or re-bootstrapped, whose writes may be lost.
+    """Return the members whose disks predate a restore or re-bootstrap of the cluster and may have writes that it
+    lacks.
 
-    If the current WAL still contains its first entry, the cluster is recent and the operator may have overlooked these
-    disks, so all are returned. Otherwise a disk is returned only if it is known to have writes that the cluster lacks.
+    If the cluster's WAL still goes back to its first entry, the cluster is new and the operator may have overlooked
+    the old disks, so all such members are returned. Otherwise a member is returned only if a db comparison found writes
+    that the cluster lacks.
     """
     head_wal = cluster.head_wal
     if head_wal is None:

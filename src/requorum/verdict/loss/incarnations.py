@@ -48,8 +48,8 @@ def _describe_untrusted_db(member: MemberEvidence, reason: str) -> str:
 def _rejoined_member_ahead(member: MemberEvidence, cluster: ClusterView) -> str:
     """Return the name of a wiped and rejoined member whose WAL is longer than that of ``member``, or an empty string.
 
-    This applies only if the db of ``member`` is ahead of its own WAL. The rejoined member may have voted for a
-    different leader, so its later entries may not be the ones that the db applied.
+    This is checked only if the db of ``member`` has applied entries that are missing from its own WAL. The longer WAL
+    cannot be trusted to have those same entries, because the wiped member may have voted for a different leader.
     """
     wal, db = member.wal, member.readable_db
     if wal is None or db is None or db.consistent_index <= wal.last_index:

@@ -29,9 +29,9 @@ def bump_for(loss: Loss, index: int, baseline: LossBaseline, cluster: ClusterVie
 
 
 def cover_earlier_bumps(source: Source, baseline: LossBaseline) -> Source:
-    """Increase the revision bump of ``source`` if the cluster's revision was already bumped after that data was saved.
+    """Increase the revision bump of a recovery source that predates an earlier bump of the cluster's revision.
 
-    :func:`bump_for` counts WAL entries, so it misses an earlier bump, which raised the revision without writing any.
+    :func:`bump_for` cannot account for the earlier bump, because it counts WAL entries and a bump writes none.
     """
     gap = baseline.state.revision - source.revision
     return replace(source, bump=source.bump + gap) if source.bump and gap >= MIN_BUMP else source

@@ -19,7 +19,7 @@ NO_CHECKSUM = (
 )
 BAD_CHECKSUM = "the snapshot's checksum is wrong; all records are readable, but some values may be corrupt"
 _LOST_VOTE_CODES = ("rejoined", "re-bootstrapped", "copy-ahead", "leftover-ahead", "contradicts-quorum")
-"""The codes for a wiped or rolled-back disk. Its member may have lost its raft vote and voted twice in one term."""
+"""The reason codes that indicate a wiped or rolled-back disk, whose member may have voted twice in one raft term."""
 
 
 def evaluate_snapshots(
@@ -134,10 +134,12 @@ def _ahead_finding(snapshot: SnapshotEvidence, revisions: str, run: str) -> Find
 
 
 def _possible_double_voter(db: DbEvidence, survey: Survey, cluster: ClusterView, baseline: LossBaseline) -> str:
-    """Return a member whose lost raft vote may mean that the WALs lack the snapshot's writes, or an empty string.
+    """Return the name of a wiped or rolled-back member if it makes a snapshot's writes unverifiable, or an empty
+    string.
 
-    Writes that no db has applied can be matched to the WALs only by index and term, which assumes one leader per term.
-    A member whose disk was wiped or rolled back can vote twice in a term and so help to elect a second leader.
+    If a snapshot has writes that no db has applied, only its index and term show that the WALs have the same writes.
+    This assumes one leader per term. A member that lost its disk state can break the assumption by voting twice in a
+    term.
     """
     applied = [
         member.sound_db.revision
@@ -163,9 +165,9 @@ def _may_be_torn(snapshot: SnapshotEvidence, db: DbEvidence, survey: Survey, clu
 
 
 def _continues_snapshot(leftover: DivergentWrites, snapshot: SnapshotEvidence, db: DbEvidence) -> bool:
-    """Return whether a leftover directory contains the snapshot as its db, or has a WAL that reaches the snapshot.
+    """Return whether the snapshot is a leftover directory's db, or is covered by that directory's WAL.
 
-    The WAL must end in the snapshot's term, at or after the snapshot's index.
+    A WAL covers the snapshot if it ends in the snapshot's term, at or after the snapshot's index.
     """
     return leftover.db == snapshot.path or (0 < db.term == leftover.term and db.consistent_index <= leftover.last)
 

@@ -148,9 +148,10 @@ def _demote_if_altered(source: Source, cluster: ClusterView) -> Source:
 
 
 def _account_for_incarnations(source: Source, other_incarnations: Mapping[str, str]) -> Source:
-    """Remove the upper bound from an unproven loss if any db is from another incarnation of the cluster.
+    """Mark a recovery source's loss as unknown if it is unproven and a db may be from another incarnation of the
+    cluster.
 
-    Unless the WALs provably contain every acknowledged write, any number of such writes may exist only in that db.
+    Such a db may contain any number of acknowledged writes that are in no WAL.
     """
     loss = source.loss
     db_owner = source.member if source.db else ""
@@ -170,10 +171,10 @@ def loss_order(loss: Loss) -> tuple[bool, int, bool, bool]:
 
 
 def _rank(source: Source, contradicted: bool) -> tuple[object, ...]:
-    """Return the sort key of a source. Lower is better.
+    """Return the sort key of a recovery source. Lower is better.
 
-    Sources with an unknown loss are ordered by revision. If two sources end at the same entry, a db that passed its
-    checks is preferred.
+    Sources with an unknown loss are ordered by revision. If two sources end at the same entry, the one whose db passed
+    the consistency checks is preferred.
     """
     revision_order = 0 if source.loss.known else -source.revision
     return (

@@ -46,7 +46,7 @@ _CODE_BY_WAL_REFUSAL: dict[LogRefusalCode, LeftBehindCode] = {
     "db-ahead-of-wal": "db-ahead-of-wal",
 }
 MAX_INDEX_DRIFT = 64
-"""The largest number of entries by which a consistent index is assumed to run ahead of the data due to etcd#13766.
+"""The largest gap, in entries, between a db's consistent index and its data that is attributed to etcd#13766.
 
 That bug affects etcd 3.5.0 to 3.5.2. A larger gap is reported as a general index mismatch.
 """
@@ -172,8 +172,8 @@ def start_as_is(
 def _pending_voter_sets(startable: Sequence[MemberEvidence], cluster: ClusterView) -> list[VoterSet]:
     """Return the voter sets in the startable members' WALs that are newer than those in ``cluster.voter_sets``.
 
-    Such a change takes effect once it is replicated. For example, a WAL may end with its own member's removal, in which
-    case ``cluster.voter_sets`` was taken from another WAL.
+    These membership changes take effect if they are replicated after the start. ``cluster.voter_sets`` can lack them
+    because it is not taken from a WAL that ends with its own member's removal, for example.
     """
     last = cluster.voter_sets[-1]
     return [
