@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 
 from requorum.evidence.leftovers import LeftoverRun
 from requorum.evidence.model import MemberEvidence
+from requorum.grammar import format_count
 
 MIN_BUMP = 1_000_000
 """The smallest revision bump that requorum applies."""
@@ -55,8 +56,8 @@ def may_include_bump(count: int) -> bool:
 def format_max_writes(count: int) -> str:
     """Format an upper bound on a number of writes, such as "at most 3 writes"."""
     if may_include_bump(count):
-        return f"an unknown number of writes (at most {count} revisions, which may include a revision bump)"
-    return f"at most {count} write{'s' * (count != 1)}"
+        return f"an unknown number of writes (at most {format_count(count, 'revision')}, which may include a revision bump)"
+    return f"at most {format_count(count, 'write')}"
 
 
 def _runs(member: MemberEvidence) -> Iterator[LeftoverRun]:

@@ -5,6 +5,7 @@ If there are any, an interactive run asks for confirmation again, and an unatten
 
 from collections import Counter
 
+from requorum.grammar import format_count
 from requorum.procedures.model import Plan
 from requorum.reasons import reasons_of
 from requorum.verdict.explain.rolled_back import format_writes
@@ -67,7 +68,7 @@ def _compare_loss(approved: Plan, current: Plan) -> tuple[str, ...]:
     known = current.loss_at_most >= 0
     if approved.loss_at_most < 0 or (known and current.loss_at_most <= approved.loss_at_most):
         return ()
-    bound = f"at most {current.loss_at_most} writes lost" if known else "the loss is unknown"
+    bound = f"at most {format_count(current.loss_at_most, 'write')} lost" if known else "the loss is unknown"
     loss = loss_text(current.source.loss) if current.source else bound
     before = loss_text(approved.source.loss) if approved.source else "no write lost"
     return (f"more writes may be lost than you approved (now: {loss}; approved: {before})",)

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from typing import Literal
 
 from requorum.evidence.model import HostEvidence, MemberEvidence, Survey, Unknown
+from requorum.grammar import format_count
 from requorum.proof.access import Problem
 from requorum.survey.member.endpoint import CREDENTIALS_HINT
 from requorum.verdict import model
@@ -192,7 +193,7 @@ def _loss_since_backup(survey: Survey) -> str:
     if lost_revisions < 0:
         return f"unknown, because {newest.path} has a higher revision than the disks; it may be from an earlier cluster"
     return (
-        f"about {lost_revisions} revisions written since backup {newest.path} (last modified "
+        f"about {format_count(lost_revisions, 'revision')} written since backup {newest.path} (last modified "
         f"{newest.modified}), provided that the backup is intact and from this cluster; run "
         "`requorum survey --verify` to check the backup"
     )

@@ -7,6 +7,7 @@ from typing import Literal
 from requorum.evidence.model import (
     Survey,
 )
+from requorum.grammar import join_names
 from requorum.verdict.checks import leftovers
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
@@ -101,7 +102,7 @@ def manual_choice_reason(
         return Reason("restored alone", f"{name}: {reason}; {_YOU_CHOOSE}")
     if names := case.cluster.with_unique_writes or _other_incarnation_members(survey, case):
         text = (
-            f"{' and '.join(names)}: the db and the WALs are from different incarnations of the cluster, and "
+            f"{join_names(names)}: the db and the WALs are from different incarnations of the cluster, and "
             f"each may have writes that the other lacks; {_YOU_CHOOSE}"
         )
         return Reason("lagging diverged" if case.cluster.with_unique_writes else "other incarnation", text)

@@ -10,6 +10,7 @@ import click
 from requorum import errors
 from requorum.cli import options
 from requorum.errors import RequorumError, UsageError
+from requorum.grammar import format_count
 
 if TYPE_CHECKING:
     from requorum.deployments.values import AnySpec
@@ -88,7 +89,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
         ) from err
     if not files.create_exclusively(save.absolute(), text.encode()):
         raise UsageError(f"{save} already exists")
-    console.console().print(f"wrote {save}: {len(data['hosts'])} hosts in cluster {name}")
+    console.console().print(f"wrote {save}: {format_count(len(data['hosts']), 'host')} in cluster {name}")
     for host in omitted:
         console.console().print(
             f"omitted {host}: {surveyed[host].unreachable or 'neither etcd nor an API server was found'}"

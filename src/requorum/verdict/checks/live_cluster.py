@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from requorum.evidence.model import LiveEvidence, MemberEvidence, Survey
+from requorum.grammar import join_names
 from requorum.verdict.checks.members import is_inaccessible
 from requorum.verdict.checks.stopped_disk import MAX_IN_FLIGHT, ahead_of_live
 from requorum.verdict.cluster.db_checks import describe_separate_restore
@@ -77,7 +78,7 @@ def check_live_cluster(survey: Survey, cluster: ClusterView, snapshots: Sequence
     if conflict := _find_data_conflict(serving):
         return LiveState(serving=tuple(serving), alive=alive, conflict=conflict.code, text=conflict.text)
     if foreign:
-        names = " and ".join(member.name for member in foreign)
+        names = join_names(member.name for member in foreign)
         text = _describe_other_cluster(foreign, cluster)
         advice = f"to keep the other members' data, stop etcd only on {names}, then replace {names}"
         return LiveState(serving=tuple(serving), alive=alive, conflict="two clusters", text=text, advice=advice)
@@ -129,7 +130,7 @@ def _describe_other_cluster(foreign: Sequence[MemberEvidence], cluster: ClusterV
     names = [member.name for member in foreign]
     size = max(1, *(len(_status_of(member).members) for member in foreign))
     return (
-        f"{' and '.join(names)} {'is' if len(names) == 1 else 'are'} serving cluster "
+        f"{join_names(names)} {'is' if len(names) == 1 else 'are'} serving cluster "
         f"{_status_of(foreign[0]).cluster_id:x} ({size} {'member' if size == 1 else 'members'}), which was restored or "
         f"bootstrapped separately; most disks belong to cluster {cluster.cluster_id:x}"
     )

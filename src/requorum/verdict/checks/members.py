@@ -13,6 +13,7 @@ from requorum.evidence.model import (
     Unknown,
 )
 from requorum.evidence.revision_bumps import may_include_bump
+from requorum.grammar import format_count
 from requorum.verdict.checks import clocks, leftovers, settings, versions
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.view import ClusterView
@@ -195,7 +196,7 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
                 Finding(code="data-not-compared", level="warning", subject=member.name, text=NOT_COMPARED_WARNING)
             )
         if member in cluster.counted and (count := max_unconfirmed_writes(member, survey.untied)):
-            last_writes = "last writes" if may_include_bump(count) else f"last {count} writes"
+            last_writes = "last writes" if may_include_bump(count) else f"last {format_count(count, 'write')}"
             text = (
                 "this member lags so far that its WAL no longer overlaps the other members' WALs, and its "
                 f"{last_writes} were not found in their dbs. Either the affected keys were later changed or "

@@ -15,6 +15,7 @@ from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, Membe
 from requorum.evidence.ranges import count, within
 from requorum.evidence.revision_bumps import format_max_writes
 from requorum.evidence.timelines import cluster_restore_revision, find_fork_point, known_commit, wals_overlap
+from requorum.grammar import format_count
 from requorum.verdict.cluster.wal_checks import is_running
 
 MAX_IN_FLIGHT = 16
@@ -207,7 +208,7 @@ def _check_forced_fork(member: MemberEvidence, running: _LiveCluster, forks: Seq
     text = (
         f"the live {len(running.ids)}-member cluster ({running.names}) may have been started with "
         f"--force-new-cluster: {member.name}'s WAL lists more members and diverges at entry {min(forks)}, with "
-        f"at most {_max_writes_from(member, min(forks))} writes from that entry on"
+        f"at most {format_count(_max_writes_from(member, min(forks)), 'write')} from that entry on"
     )
     return DiskAhead(code="forced", text=text, detail=text)
 
@@ -223,7 +224,7 @@ def _check_commit(member: MemberEvidence, running: _LiveCluster, forks: Sequence
     return DiskAhead(
         code="disk ahead",
         text=f"{member.name} is ahead of the live cluster ({running.names}), which has lost committed {entries} "
-        f"(at most {_max_writes_from(member, first)} writes)",
+        f"(at most {format_count(_max_writes_from(member, first), 'write')})",
         detail=f"the disk records entry {committed} as committed, but the live cluster lacks entry {first}",
     )
 

@@ -14,6 +14,7 @@ from requorum.evidence.model import (
     Survey,
 )
 from requorum.evidence.timelines import highest_revision
+from requorum.grammar import join_names
 from requorum.verdict.codes import Reason
 from requorum.verdict.model import Finding
 from requorum.verdict.rules import Clusters
@@ -62,7 +63,7 @@ def choose_cluster(
         )
         findings.append(Finding(code="other-cluster", level="danger", subject=name, text=text))
     if len(leading) > 1:
-        ids = " and ".join(f"{cluster_id:x}" for cluster_id in leading)
+        ids = join_names(f"{cluster_id:x}" for cluster_id in leading)
         reason = f"the disks belong to different clusters, and {ids} are tied for the most disks"
         return leading[0], Reason("equal", reason), tuple(leading[1:])
     if ahead := _minority_member_ahead(survey, members, leading[0]):

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from requorum.evidence.model import MAX_COMPACTIONS, Comparison, DbEvidence, LogEvidence, MemberEvidence, Unknown
 from requorum.evidence.timelines import count_bootstrap_entries, member_restore_revision
+from requorum.grammar import join_names
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.model import Finding
 
@@ -45,13 +46,13 @@ class DbChecks:
             # A conditional write may have succeeded on this member only, and every Kubernetes write is conditional.
             return Reason(
                 "restored-member-joined",
-                f"{' and '.join(self.restored_and_joined)} ran in the cluster on copied or restored data, and may have "
+                f"{join_names(self.restored_and_joined)} ran in the cluster on copied or restored data, and may have "
                 "acknowledged writes that the other members lack",
             )
         if self.forced:
             return Reason(
                 "forced-member",
-                f"{' and '.join(self.forced)} removed all other members (possibly with `--force-new-cluster`), "
+                f"{join_names(self.forced)} removed all other members (possibly with `--force-new-cluster`), "
                 "and may since have acknowledged writes that the WAL does not show",
             )
         return None

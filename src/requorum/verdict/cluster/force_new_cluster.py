@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from requorum.evidence.model import LogEvidence, MemberEvidence
+from requorum.grammar import join_names
 from requorum.verdict.cluster.db_checks import describe_separate_restore
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import majority, read_quorum, was_read_to_end
@@ -163,7 +164,7 @@ def check_forced_head(cluster: ClusterView, members: Sequence[MemberEvidence]) -
             "forced-member",
             f"{head.name} {split.description}; some former voters' disks were rolled back and their earlier "
             f"contents are unknown: a quorum once had entry {committed}, but it is now missing from the WAL on "
-            f"{' and '.join(lacking)}",
+            f"{join_names(lacking)}",
         )
     complete = voters_with_complete_wals(others, split.former_voters, initial_member_ids(members))
     ahead = [member for member in others if split.index and _continues_after_split(member, split, head)]
@@ -173,7 +174,7 @@ def check_forced_head(cluster: ClusterView, members: Sequence[MemberEvidence]) -
             "forced-member",
             f"{head.name} {split.description}; {head.name} then became leader without a quorum of the former "
             "voters, and never received the newer entries on "
-            f"{' and '.join(sorted(member.name for member in ahead))}",
+            f"{join_names(sorted(member.name for member in ahead))}",
         )
     required = read_quorum(len(split.former_voters))
     if len(complete) >= required:
@@ -198,7 +199,7 @@ def describe_forced_live_member(stopped: Sequence[MemberEvidence], serving: Sequ
         if others:
             return (
                 f"{member.name} is serving alone and may have been forcibly split from the cluster: it "
-                f"{split.description}; {' and '.join(other.name for other in others)} may have writes that "
+                f"{split.description}; {join_names(other.name for other in others)} may have writes that "
                 f"{member.name} lacks"
             )
     return ""

@@ -19,6 +19,7 @@ from requorum.evidence.model import (
     VoterSet,
 )
 from requorum.evidence.timelines import is_on_timeline, timeline_heads
+from requorum.grammar import join_names
 from requorum.verdict.cluster.cluster_id import Ambiguity, choose_cluster, cluster_id_of
 from requorum.verdict.cluster.db_checks import DbChecks, check_dbs
 from requorum.verdict.cluster.identity import Identities, identify_members, member_id, recorded_peers
@@ -229,7 +230,7 @@ def _rolled_back_doubt(names: Sequence[str]) -> Doubt | None:
         return None
     return Reason(
         "quorum-rolled-back",
-        f"{' and '.join(names)} {'has' if len(names) == 1 else 'have'} writes that the other members lack; the "
+        f"{join_names(names)} {'has' if len(names) == 1 else 'have'} writes that the other members lack; the "
         "others kept running after being rolled back or restored, so more acknowledged writes may be missing",
     )
 
@@ -251,7 +252,7 @@ def _divergence_doubt(
         if names:
             return Reason(
                 "data-diverged",
-                f"{' and '.join(names)} may have acknowledged writes that the other members lack: applying the "
+                f"{join_names(names)} may have acknowledged writes that the other members lack: applying the "
                 f"same WAL gave different results for {comparison.what}",
             )
     return None

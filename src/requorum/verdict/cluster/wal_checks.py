@@ -16,6 +16,7 @@ from requorum.evidence.model import (
     VoterSet,
 )
 from requorum.evidence.timelines import known_commit
+from requorum.grammar import join_names
 from requorum.verdict.cluster.db_checks import describe_separate_restore
 from requorum.verdict.cluster.identity import Identities, member_id
 from requorum.verdict.codes import ExcludedCode, Reason
@@ -264,7 +265,7 @@ def _check_lost_commit(
     if others:
         return tuple(suspects), (
             f"{premise} {_format_wals_end(suspects)} earlier, as does the re-created, truncated or restored "
-            f"data on {' and '.join(others)}; {' and '.join(suspects)} may have lost entries rather than "
+            f"data on {join_names(others)}; {join_names(suspects)} may have lost entries rather than "
             "lagged, and so cannot prove which writes were acknowledged"
         )
     return tuple(suspects), (
@@ -274,7 +275,7 @@ def _check_lost_commit(
 
 
 def _format_wals_end(names: Sequence[str]) -> str:
-    return f"the WAL of {names[0]} ends" if len(names) == 1 else f"the WALs of {' and '.join(names)} end"
+    return f"the WAL of {names[0]} ends" if len(names) == 1 else f"the WALs of {join_names(names)} end"
 
 
 def _check_elections(
@@ -312,7 +313,7 @@ def _check_elections(
             continue
         return tuple(sorted(set(ineligible.values()) & {member.name for member in candidates})), (
             "a disk was wiped or rolled back, and writes may have been acknowledged on two timelines: the "
-            f"leader of term {entries.term} needed votes from {' and '.join(sorted(ineligible.values()))}, "
+            f"leader of term {entries.term} needed votes from {join_names(sorted(ineligible.values()))}, "
             f"which could not validly vote for it (their WALs have a later term than {head.name}'s entry "
             f"{previous.last}, or were re-created in term {entries.term} or later)"
         )

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from requorum.evidence.leftovers import LeftoverRun
 from requorum.evidence.model import Survey
+from requorum.grammar import format_count
 from requorum.shellwords import quote
 from requorum.verdict.explain.text import loss_text
 from requorum.verdict.model import Finding, RolledBackWrites, Source
@@ -68,7 +69,7 @@ def _unrestored_writes(survey: Survey, dbs: Sequence[str]) -> dict[str, int]:
 
 def format_writes(count: int) -> str:
     """Format a number of writes, such as "3 writes". A negative count means that the number is unknown."""
-    return "an unknown number of writes" if count < 0 else f"{count} write{'s' * (count != 1)}"
+    return "an unknown number of writes" if count < 0 else format_count(count, "write")
 
 
 def format_caveat(lacking: Sequence[RolledBackWrites]) -> str:

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from requorum.evidence.model import Fork, LogEvidence, MemberEvidence, Survey
+from requorum.grammar import format_count, join_names
 from requorum.verdict.model import Source, StartAsIs
 
 _Span = tuple[int, int]
@@ -108,7 +109,7 @@ def _check_snapshot(survey: Survey, source: Source, cluster: int) -> tuple[int, 
     if count <= source.loss.at_most:
         return 0, ""
     return count, (
-        f"{source.id} was expected to lose at most {source.loss.at_most} writes, but the disks have {count} "
+        f"{source.id} was expected to lose at most {format_count(source.loss.at_most, 'write')}, but the disks have {count} "
         f"writes after revision {shared}"
     )
 
@@ -176,8 +177,9 @@ def _check_choice(survey: Survey, choice: _Choice) -> tuple[int, str]:
     if count > choice.at_most:
         index = min(first for spans in lacking.values() for first, _ in spans)
         return count, (
-            f"{choice.name} was expected to lose at most {choice.at_most} writes, but lacks {count} entries "
-            f"that still exist on {' and '.join(sorted(names))}, starting at entry {index}"
+            f"{choice.name} was expected to lose at most {format_count(choice.at_most, 'write')}, "
+            f"but lacks {format_count(count, 'entry', 'entries')} "
+            f"that still exist on {join_names(sorted(names))}, starting at entry {index}"
         )
     return _check_revisions(survey, choice)
 
@@ -407,7 +409,7 @@ def _check_revisions(survey: Survey, choice: _Choice) -> tuple[int, str]:
         )
         if differ and differing > choice.at_most:
             return differing, (
-                f"{choice.name} was expected to lose at most {choice.at_most} writes, but {member.name}'s db "
+                f"{choice.name} was expected to lose at most {format_count(choice.at_most, 'write')}, but {member.name}'s db "
                 f"has different records from revision {agreed + 1} to {db.last_revision}"
             )
         newer = db.last_revision - choice.revision
@@ -415,7 +417,7 @@ def _check_revisions(survey: Survey, choice: _Choice) -> tuple[int, str]:
         if newer > choice.at_most:
             return newer, (
                 f"{choice.name} reaches revision {choice.revision} and was expected to lose at most "
-                f"{choice.at_most} writes, but {member.name}'s db has records up to revision {db.last_revision}"
+                f"{format_count(choice.at_most, 'write')}, but {member.name}'s db has records up to revision {db.last_revision}"
             )
     return 0, ""
 

@@ -17,6 +17,7 @@ from requorum.evidence.timelines import (
     max_writes_from,
     wals_overlap,
 )
+from requorum.grammar import join_names
 from requorum.verdict.cluster.cluster_id import shares_members
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
@@ -45,7 +46,7 @@ class DivergentWrites:
     def text(self) -> str:
         """A sentence that says where the writes are and how many there can be."""
         return (
-            f"{' and '.join(self.names)} {self.description} (from entry {self.fork}, "
+            f"{join_names(self.names)} {self.description} (from entry {self.fork}, "
             f"{revision_bumps.format_max_writes(self.writes)})"
         )
 

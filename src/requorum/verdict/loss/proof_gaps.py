@@ -10,6 +10,7 @@ from typing import Literal
 from requorum.evidence.leftovers import CUT_OFF_LOG
 from requorum.evidence.model import Fork, MemberEvidence, VoterSet
 from requorum.evidence.timelines import find_fork_point
+from requorum.grammar import join_names
 from requorum.verdict.cluster import force_new_cluster, shutdown_record
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView
@@ -82,7 +83,7 @@ def _check_applied_entries(cluster: ClusterView) -> Doubt | None:
                 "applied-beyond-wals",
                 f"some disks were rolled back or wiped: {holder.name}'s db has applied entry "
                 f"{db.applied_index}, so a quorum once had that entry, but it is now missing from the WAL on "
-                f"{' and '.join(sorted(lacking.values()))}",
+                f"{join_names(sorted(lacking.values()))}",
             )
     return None
 
@@ -142,7 +143,7 @@ def _check_committed_entries(cluster: ClusterView, forks: Sequence[Fork]) -> Dou
                 "committed-on-other-timeline",
                 f"some disks were rolled back or wiped, and their earlier contents are unknown: {holder.name} "
                 f"records entry {commit} as committed, so a quorum once had that entry, but the WAL now follows "
-                f"a different timeline on {' and '.join(sorted(lacking.values()))}",
+                f"a different timeline on {join_names(sorted(lacking.values()))}",
             )
     return None
 

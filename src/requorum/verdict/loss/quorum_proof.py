@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from requorum.evidence.merge_plan import last_shared_index
 from requorum.evidence.timelines import known_commit
+from requorum.grammar import join_names
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import read_quorum, was_read_to_end
@@ -71,4 +72,4 @@ def start_loss(proof: QuorumProof | None) -> Loss:
 
 
 def _assumption(suspects: Sequence[str]) -> str:
-    return f"{ASSUMPTION}, except on {' and '.join(suspects)}" if suspects else ASSUMPTION
+    return f"{ASSUMPTION}, except on {join_names(suspects)}" if suspects else ASSUMPTION

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from requorum.evidence import revision_bumps
 from requorum.evidence.model import NO_COMPARABLE_RECORDS, Comparison, DbEvidence, SnapshotEvidence, Survey
+from requorum.grammar import format_count
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Reason
 from requorum.verdict.explain import rolled_back
@@ -127,7 +128,8 @@ def _ahead_finding(snapshot: SnapshotEvidence, revisions: str, run: str) -> Find
         )
         return Finding(code="snapshot-ahead", level="info", subject=snapshot.path, text=text)
     text = (
-        f"the snapshot is {revisions} revisions ahead of every disk; the disks may have lost data or been restored "
+        f"the snapshot is {format_count(revisions, 'revision')} ahead of every disk; the disks may "
+        "have lost data or been restored "
         "from an older backup"
     )
     return Finding(code="snapshot-ahead", level="danger", subject=snapshot.path, text=text)

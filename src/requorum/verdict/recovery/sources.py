@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from requorum.evidence.model import MemberEvidence, MergedWal, Survey
+from requorum.grammar import format_count
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason, text_of
 from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_loss, last_matching_index, state_after
@@ -48,7 +49,7 @@ def rank_sources(
         attribution = f" according to {origin}" if logged_revision > survey.seen_revision else ""
         text = (
             f"the cluster once reached revision {served_revision}{attribution}, but the usable data on the "
-            f"disks {verb} {shortfall} revisions behind"
+            f"disks {verb} {format_count(shortfall, 'revision')} behind"
         )
         doubt: Doubt = Reason("revision-ahead", text)
         sources = [_add_loss(source, max(shortfall, lacking), doubt) for source in sources]
@@ -60,9 +61,12 @@ def rank_sources(
         ]
         findings.append(Finding(code="revision-ahead", level="danger", subject="cluster", text=text))
     elif ahead:
-        text = f"a snapshot is {ahead} revisions ahead of every disk, so the disks have reverted to an older state"
+        text = (
+            f"a snapshot is {format_count(ahead, 'revision')} ahead of every disk, so the disks "
+            "have reverted to an older state"
+        )
         if baseline.maybe_denied:
-            text = f"a snapshot has later entries than every disk and is up to {ahead} revisions ahead"
+            text = f"a snapshot has later entries than every disk and is up to {format_count(ahead, 'revision')} ahead"
         doubt = Reason("snapshot-ahead", text)
         # These writes are already included in each loss.
         leftover_writes = max((leftover.writes for leftover in baseline.leftover_dirs), default=0)
@@ -79,7 +83,7 @@ def rank_sources(
         ]
     if unconfirmed > lacking:
         text = (
-            f"a snapshot has {unconfirmed} writes not found in any db; the WALs may lack them because a disk was "
+            f"a snapshot has {format_count(unconfirmed, 'write')} not found in any db; the WALs may lack them because a disk was "
             "wiped or rolled back"
         )
         doubt = Reason("snapshot-unconfirmed", text)

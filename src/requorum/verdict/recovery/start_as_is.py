@@ -28,6 +28,7 @@ from requorum.evidence.model import (
     VoterSet,
 )
 from requorum.evidence.timelines import highest_revision, known_commit
+from requorum.grammar import join_names
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import format_needed, has_unreadable_after, majority, may_have_reached
@@ -117,7 +118,7 @@ def start_as_is(
         return None, (
             Reason(
                 "damaged-beyond-end",
-                f"the WAL of {' and '.join(damaged_tails)} is damaged after entry {best[1]}, where the other WALs end; "
+                f"the WAL of {join_names(damaged_tails)} is damaged after entry {best[1]}, where the other WALs end; "
                 "the damaged entries may have been acknowledged",
             )
         )
@@ -201,7 +202,7 @@ def _check_electable(startable: Sequence[MemberEvidence], cluster: ClusterView) 
     if learner is None or _last_entry(learner) <= voters_end:
         return None
     torn = [member.name for member in voters if may_have_reached(member, voters_end[1] + 1)]
-    torn_note = f"; the WAL of {' and '.join(torn)} appears to end in a torn write before those entries" if torn else ""
+    torn_note = f"; the WAL of {join_names(torn)} appears to end in a torn write before those entries" if torn else ""
     return Reason(
         "learner-ahead",
         f"{learner.name} has entries from index {voters_end[1] + 1} onward that no voter has, and would discard them "
