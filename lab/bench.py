@@ -234,7 +234,11 @@ def _measure_size(lab: Lab, megabytes: int, rounds: int, work: Path) -> dict[str
 
 
 def _without_stall(timing: Timing, fastest_start: float) -> Timing:
-    """Replace the duration of the start phase with ``fastest_start`` if it is more than ``STALL_SECONDS`` longer."""
+    """Return ``timing`` without the time lost to a stall in its start phase.
+
+    A start phase has stalled if it exceeds ``fastest_start`` by more than ``STALL_SECONDS``. Its duration is then
+    replaced with ``fastest_start``.
+    """
     excess = timing.phases["start"] - fastest_start
     return (
         Timing(total=timing.total - excess, phases=timing.phases | {"start": fastest_start})

@@ -32,7 +32,10 @@ VERSIONS = ("3.4.23", WHEEL, STABLE, "3.5.19", "3.5.21", NEWEST, "3.6.16", "3.7.
 CI_VERSIONS = ("3.4.23", WHEEL, STABLE, "3.5.19", "3.6.16", "3.7.3")
 """The versions that the integration tests use."""
 ETCDUTL_FROM = {"3.4.23": STABLE}
-"""The etcd version that supplies etcdutl to each version without one. etcdctl 3.4 restores snapshots incorrectly."""
+"""For each etcd version that ships without etcdutl, the version to take etcdutl from.
+
+etcdctl 3.4 is no substitute, because it restores snapshots incorrectly.
+"""
 
 
 def directory_for(version: str) -> Path:

@@ -132,7 +132,8 @@ def network_unit(address: str, gateway: str) -> str:
 def inventory_groups(identities: Sequence[HostIdentity]) -> dict[str, list[HostIdentity]]:
     """Return the hosts in each Kubespray group.
 
-    By default, every host is in every group. A host without etcd becomes the only control-plane host.
+    By default, every host is in every group. If the lab has a host without etcd, that host is the only one in the
+    control-plane group.
     """
     control = [identity for identity in identities if not identity.etcd_name]
     return {

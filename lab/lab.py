@@ -224,8 +224,8 @@ class Lab:
     def ssh(self, host: str, command: str | Sequence[str], check: bool = True, timeout: float = 60.0) -> str:
         """Run a script or command on a host over ssh, and return its stdout. Raises LabError on failure.
 
-        With ``check=False``, the command may fail. A failure of ssh itself still raises, because its empty output could
-        be mistaken for a result.
+        With ``check=False``, the command's exit status is ignored. A failure of ssh itself still raises, because its
+        empty output could be mistaken for a result.
         """
         script = command if isinstance(command, str) else shlex.join(command)
         argv = network.enter(self.name, ["ssh", "-F", self.ssh_config, "-o", "BatchMode=yes", host, script])

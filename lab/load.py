@@ -45,7 +45,8 @@ def write(lab: Lab, operations_file: Path, *, count: int, seconds: float, seed: 
     """Send writes to the lab's members, and return the number that were acknowledged.
 
     The writers stop after ``seconds``, on SIGTERM, or when none gets a response. Finished operations are appended to
-    ``operations_file``, which is synced before returning. If this process is killed, the file lacks the last 0.1 s.
+    ``operations_file``, which is synced before returning. If this process is killed, the operations from the last 0.1 s
+    are not recorded.
     """
     stopping = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):

@@ -22,7 +22,7 @@ def epoch() -> int:
 
 
 def run_tool(*argv: str | Path, cwd: Path = ROOT, **extra_env: str) -> str:
-    """Run a build tool in a reproducible environment, and return its output. Raise LabError if it fails."""
+    """Run a build tool in a reproducible environment, and return its output. Raises LabError if it fails."""
     env = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
     env["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{env['PATH']}"
     env |= {"SOURCE_DATE_EPOCH": str(epoch()), "TZ": "UTC", "PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": "1"}

@@ -52,7 +52,8 @@ def build(wheel: Path, work: Path, target: Path) -> None:
 def _move_if_absent(source: str, target: str) -> None:
     """Move a file unless ``target`` exists.
 
-    Wheels are merged oldest Python first, and a stable-ABI module runs only on its own and newer Python versions.
+    Wheels are merged in order of Python version, so the file built for the oldest Python is kept. That build of a
+    stable-ABI module also runs on every newer version.
     """
     if not Path(target).exists():
         Path(source).rename(target)

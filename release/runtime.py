@@ -27,7 +27,7 @@ _UNUSED = (
 
 
 def ensure_cached() -> Path:
-    """Return the cached directory of the bundled Python, downloading it if needed. Raise LabError on failure."""
+    """Return the cached directory of the bundled Python, downloading it if needed. Raises LabError on failure."""
     return rootfs.cached_build("python", (LOCK.read_text(), *_UNUSED), _fetch)
 
 

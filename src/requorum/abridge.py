@@ -48,7 +48,10 @@ def _merged_text(group: Sequence[Reason]) -> str:
 
 
 def abridged_warnings(reasons: Iterable[Reason]) -> list[str]:
-    """Return :func:`grouped_warnings`, but replace all except the first few of each per-worker warning with a count."""
+    """Return :func:`grouped_warnings`, abridged for clusters with many worker nodes.
+
+    If a warning is issued once per worker, show its first few occurrences and the number of remaining ones.
+    """
     counts = Counter[str]()
     shown = []
     for reason in reasons:

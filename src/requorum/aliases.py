@@ -1,7 +1,7 @@
 """Keep the released Python API importable under its old module paths and names.
 
-An old path imports the current module itself, so classes keep their identity. Nothing is imported ahead of use.
-This file must load on any Python 3, so that the command line can report an interpreter that is too old.
+An old path imports the current module itself, so classes keep their identity. Modules are imported only on demand. This
+file must load on any Python 3, so that the command line can report an interpreter that is too old.
 """
 
 import functools
@@ -214,7 +214,8 @@ ALIASES = {
 }
 """Maps each old name to the current one, relative to ``requorum``.
 
-A key is ``old_module``, ``module:old_name`` or ``module:Class.old_attribute``. Only its last part is old.
+A key is ``old_module``, ``module:old_name`` or ``module:Class.old_attribute``. In the last two forms, ``module`` and
+``Class`` are the current names.
 """
 
 _PREFIX = "requorum."

@@ -87,8 +87,8 @@ def _build_dataclass(data: Any, shape: Any, *, upgrade: bool) -> Any:
 def _select_variant(data: Any, variants: tuple[Any, ...]) -> Any:
     """Return the member type of a union that matches ``data``.
 
-    Null selects None, and an object with the fields of ``Unknown`` selects that class. If the union has several other
-    types, the object's ``kind`` field selects one.
+    Null selects None, and an object with the fields of ``Unknown`` selects that class. Otherwise, if more than one type
+    remains, the object's ``kind`` field decides.
     """
     candidates = []
     for variant in variants:

@@ -23,7 +23,10 @@ _WIDE_ENCODINGS = {
 
 
 class LimitError(UsageError):
-    """An input exceeds a limit in docs/reference/limits.md, or may be endless. Do not retry it with another parser."""
+    """An input exceeds a limit in docs/reference/limits.md, or has no known size, as with a pipe or device.
+
+    Callers must not retry such an input with another parser.
+    """
 
 
 class Malformed(ValueError):
@@ -75,7 +78,7 @@ def encoding_of(raw: bytes) -> str:
 
 
 def decode(raw: bytes) -> str:
-    """Decode a file's contents and strip any byte order mark. Raise Malformed if the encoding is invalid."""
+    """Decode a file's contents and strip any byte order mark. Raises Malformed if the encoding is invalid."""
     encoding = encoding_of(raw)
     try:
         return raw.decode(encoding).removeprefix("\ufeff")

@@ -90,16 +90,19 @@ WARNINGS: dict[WarningCode, str] = {
     "source-chosen-over-start": "The operator chose a rebuild, although the members could start from their existing data.",
     "source-chosen-over-best": "The operator chose a recovery source other than the one that requorum ranks highest.",
     "rebuilt-after-rollback": (
-        "The cluster is rebuilt with a new cluster ID, because a member that an earlier rollback did not reach "
-        "could otherwise join it with different data."
+        "An earlier rollback skipped a member. The cluster is rebuilt with a new cluster ID, so that the "
+        "skipped member cannot rejoin with different data."
     ),
-    "source-differs": "The chosen recovery source lacks records that exist on other disks.",
+    "source-differs": "The chosen recovery source lacks key-value records that exist on other disks.",
     "set-aside-data-incomplete": "Undoing the rollback may not have restored every write.",
     "v2-keys-dropped": "Keys in etcd's v2 store are not copied to the rebuilt cluster.",
-    "revision-not-bumped": "This etcd version cannot bump the revision, so Kubernetes components must be restarted.",
+    "revision-not-bumped": (
+        "This etcd version does not support `--bump-revision`, so Kubernetes components must be restarted to "
+        "refresh their caches."
+    ),
     "minor-upgrade": "Starting the member upgrades its data to a newer minor version of etcd.",
     "member-stays-fenced": "The member stays fenced until it is replaced.",
-    "member-off": "The member is powered off and must be replaced when it is back.",
+    "member-off": "The member's host is powered off. Replace the member when the host is back online.",
     "member-dropped": "The member is powered off and is not part of the rebuilt cluster.",
     "member-excluded": (
         "The member was excluded from the recovery with `--without`, but its disk was still surveyed and used for "
@@ -112,10 +115,10 @@ WARNINGS: dict[WarningCode, str] = {
     "member-behind": "The member is lagging and did not catch up before the timeout.",
     "member-not-serving": "Some members of the cluster are not serving.",
     "members-differ": "The members serve different data.",
-    "members-not-compared": "The members' data was not compared.",
+    "members-not-compared": "requorum could not confirm that all members have the same data.",
     "credentials-unconfirmed": "The etcd credentials are missing, or cannot be checked before etcd starts.",
     "restart-clients": "Clients that hold an authentication token from before the restore must be restarted.",
-    "leader-unknown": "The leader could not be identified, so it may not have been stopped last.",
+    "leader-unknown": "The shutdown normally stops the leader last, but could not identify the leader.",
     "data-not-compared": "The member's data could not be compared with that of the other members; keep a copy of its data dir.",
     "peer-url-changed": "The member's configured peer URL differs from the one in the member list.",
     "peer-url-updated": "The member's peer URL was updated in the member list.",
@@ -124,12 +127,12 @@ WARNINGS: dict[WarningCode, str] = {
     "alarm-active": "An etcd alarm is active.",
     "quota-freed": "A db had reached its quota, and requorum freed space so that etcd accepts writes again.",
     "quota-nearly-full": "A db is still at or close to its quota.",
-    "probe-kills-etcd": "kubelet's probe kills etcd while an alarm is active.",
+    "probe-kills-etcd": "The etcd pod's probe fails while an alarm is active, which makes kubelet kill etcd.",
     "snapshot-not-saved": "No snapshot was saved.",
     "snapshot-not-verified": "The saved snapshot was not fully verified.",
-    "control-plane-not-stopped": "The host's Kubernetes control plane could not be stopped and must be restarted.",
+    "control-plane-not-stopped": "The host's Kubernetes control plane could not be stopped. Restart it once etcd is back.",
     "apiserver-not-ready": "An API server is not ready.",
-    "service-held": "A service was not started, because another unfinished run has also fenced it.",
+    "service-held": "A service was not started, because another unfinished run still has it fenced.",
     "hook-failed": "An after-recovery hook failed or was interrupted; the remaining hooks did not run.",
     "hook-timed-out": "An after-recovery hook timed out and was killed; the remaining hooks did not run.",
     "hook-not-run": "Some after-recovery hooks have not run yet, for example because no API server was ready.",
@@ -144,7 +147,7 @@ WARNINGS: dict[WarningCode, str] = {
     "pods-not-ready": "Not all pods are ready.",
     "no-kubernetes": "A Kubernetes option was given, but the etcd cluster holds no Kubernetes data.",
     "rollout-in-progress": "A Kubernetes rollout is in progress.",
-    "upgrade-in-progress": "Not all etcd members, or not all kubelets, run the same version.",
+    "upgrade-in-progress": "The etcd members run different versions, or the kubelets do.",
     "member-change-in-progress": "A membership change is in progress: a member has not started yet or is still a learner.",
     "config-changed": "The member's configuration has changed since its etcd was started.",
     "certificate-expiring": "A TLS certificate expires soon, or before the planned startup.",
@@ -159,11 +162,11 @@ WARNINGS: dict[WarningCode, str] = {
     "cluster-not-stopped": "Another cluster on these hosts was not stopped.",
     "cluster-not-started": "Another cluster on these hosts is not running.",
     "worker-unreachable": "A Kubernetes worker node cannot be reached.",
-    "host-left-out": "The host was left out of the startup.",
+    "host-left-out": "`requorum startup` skipped the host.",
     "host-not-off": "requorum could not confirm that the host powered off.",
     "client-still-writing": "A client kept writing until etcd stopped.",
     "shutdown-cut-short": "The shutdown skipped some steps so that etcd could be stopped in the time available.",
-    "shutdown-record-doubt": "The shutdown record does not confirm that all disks are intact and end at the same entry.",
+    "shutdown-record-doubt": "The shutdown record does not confirm that all disks are intact and all WALs end at the same entry.",
     "shutdown-record-ignored": "A host's copy of the shutdown record is missing, unreadable, outdated or from another cluster.",
-    "unspecified": "The warning was saved without a code, and its text is not recognized.",
+    "unspecified": "The code of a saved warning is missing or is unknown to this version of requorum.",
 }

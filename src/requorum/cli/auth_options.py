@@ -45,7 +45,10 @@ OPTIONS = (
 
 
 def pop_credentials(values: dict[str, Any]) -> EtcdAuth:
-    """Remove the credential options from a command's arguments and return them. Raise UsageError if they are invalid."""
+    """Remove the credential options from a command's arguments and return them.
+
+    Raises UsageError if they are invalid.
+    """
     from requorum.operations.credentials import EtcdAuth
 
     ask = values.pop("ask_etcd_pass")

@@ -17,7 +17,7 @@ _HINT = "use a template such as -o jsonpath='{.verdict.kind}'; for range and oth
 
 
 def parse(template: str) -> list[TemplatePart]:
-    """Split a template into literal text and compiled paths. Raise UsageError if it is invalid."""
+    """Split a template into literal text and compiled paths. Raises UsageError if it is invalid."""
     parts = re.split(r"\{([^{}]*)\}", template)
     if len(parts) == 1 or re.search("[{}]", "".join(parts)):
         raise UsageError(f"jsonpath={template}: each path must be enclosed in braces", hint=_HINT)

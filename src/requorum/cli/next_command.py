@@ -21,7 +21,8 @@ def format_command(*words: str) -> str:
 def on_hosts(survey: Survey, verdict: Verdict, where: Sequence[str], more: Sequence[str] = ()) -> str:
     """Return the command to run next after a survey of the hosts.
 
-    ``where`` holds the options that select the hosts. ``more`` holds source options, such as ``--snapshot``.
+    ``where`` holds the options that select the hosts. ``more`` holds the recovery source options, such as
+    ``--snapshot``.
     """
     if is_shut_down(survey, verdict) and not more:
         return format_command("startup", *where)
@@ -59,8 +60,9 @@ def start_commands(survey: Survey, verdict: Verdict) -> list[str]:
 
 
 def can_choose_source(survey: Survey, verdict: Verdict) -> bool:
-    """Return whether the verdict is undecided and ``--source`` can resolve it, which requires that no member is
-    serving.
+    """Return whether the operator can resolve an undecided verdict with ``--source``.
+
+    This requires at least one recovery source, and is not possible while a member is serving.
     """
     return verdict.kind == model.UNDECIDED and bool(verdict.sources) and not gates.members_with_leader(survey)
 

@@ -131,7 +131,7 @@ def _survey(answers: _Answers) -> SurveyAndVerdict:
 
 
 def _offer_login(answers: _Answers, cluster: hosts.ClusterAccess, survey: Survey) -> None:
-    """Offer the password prompt, once, if the cluster needs credentials and none were given."""
+    """Offer to prompt for the etcd password if credentials are needed but missing. The offer is made only once."""
     if answers.login_offered or not (problem := access.check_on_disk(survey, cluster.connections)):
         return
     answers.login_offered = True
@@ -273,7 +273,7 @@ def _missing_members(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
 
 
 def _confirm_powered_off(answers: _Answers, unreachable: list[str]) -> list[str]:
-    """Ask whether each unreachable host is powered off, and return their names. Raise Refused on any "no"."""
+    """Ask whether each unreachable host is powered off, and return their names. Raises Refused on any "no"."""
     for name in unreachable:
         _print(
             f"{name} could not be reached. Bring it back online if you can, because its disk may have the newest "

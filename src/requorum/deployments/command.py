@@ -85,7 +85,7 @@ def _join_script(words: Sequence[str]) -> str:
 
 
 def parse(words: Sequence[str], location: str) -> Command:
-    """Extract etcd's command line from ``words``. Raise RequorumError if the command is not supported."""
+    """Extract etcd's command line from ``words``. Raises RequorumError if the command is not supported."""
     if not words:
         raise RequorumError(f"{location}: the command line is empty", hint="check that this is the unit that runs etcd")
     program = os.path.basename(words[0])
@@ -193,7 +193,7 @@ def _parse_shell(words: Sequence[str], location: str) -> Command:
 
 
 def split_simple_command(script: str, shell: str, location: str) -> list[str]:
-    """Split a shell script into words. Raise RequorumError unless it is a single command with literal arguments."""
+    """Split a shell script into words. Raises RequorumError unless it is a single command with literal arguments."""
     try:
         parts = shlex.split(script.strip(), posix=True)
     except ValueError as err:

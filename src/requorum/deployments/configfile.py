@@ -42,7 +42,10 @@ class Entry:
 
 
 def parse_entries(raw: bytes, path: str) -> list[Entry]:
-    """Return the settings in the order in which etcd applies them. Raise RequorumError if the file cannot be parsed."""
+    """Return the settings in the order in which etcd applies them.
+
+    Raises RequorumError if the file cannot be parsed.
+    """
     parsed = _load(raw, path)
     return list(_iter_entries(parsed.text, parsed.root, _TOP_KEYS, ""))
 

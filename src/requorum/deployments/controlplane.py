@@ -19,7 +19,7 @@ from requorum.hosts.system import cri, net, processes
 from requorum.polling import attempts
 
 COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
-"""The control plane components, in the order in which they are stopped and started."""
+"""The Kubernetes control plane components in start order, with the API server first."""
 READY_SECONDS = 120.0
 GRACE_SECONDS = processes.STOP_SECONDS / 2
 """The seconds that a control plane process gets between SIGTERM and SIGKILL if etcd may still be serving."""
@@ -92,8 +92,8 @@ def stop(
 ) -> None:
     """Stop the pods' processes, killing any that outlive ``grace`` seconds. kubelet must already be stopped.
 
-    Also stop all processes that run one of ``programs``, because ``pods`` omits a pod whose manifest was moved
-    manually. If the container runtime responds, wait until it reports that the containers are gone.
+    A pod whose manifest was moved manually is missing from ``pods``. To cover such pods, processes that run one of
+    ``programs`` are stopped too. If the container runtime responds, wait until it reports that the containers are gone.
     """
     command_lines = [component.command for pod in pods if (component := _read_component(host, Path(pod.manifest)))]
     host.call(processes.stop_processes, command_lines, programs, grace)

@@ -66,7 +66,7 @@ def _effective_assignments(text: str, statement: re.Pattern[str] = _STATEMENT) -
 
 
 def read(host: Connection, path: str) -> str:
-    """Read and validate an env file, and return its text. Raise OSError or RequorumError on failure."""
+    """Read and validate an env file, and return its text. Raises OSError or RequorumError on failure."""
     text = hostfile.decode(hostfile.read(host, path))
     check(text, path)
     return text

@@ -18,7 +18,7 @@ class OverLimit(UsageError):
 
 
 def read(host: Connection, path: Path | str) -> bytes:
-    """Read a file from a host. Raise OSError on failure, or OverLimit if the file exceeds :data:`MAX_BYTES`."""
+    """Read a file from a host. Raises OSError on failure, or OverLimit if the file exceeds :data:`MAX_BYTES`."""
     raw = host.call(files.read_head, Path(path), MAX_BYTES + 1)
     check_size(raw, str(path))
     return raw

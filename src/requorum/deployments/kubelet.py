@@ -95,7 +95,7 @@ def runtime_problem(host: Connection) -> str:
 def missing_image_problem(host: Connection, image: str) -> str:
     """Return a message if the host lacks an image that a pod needs.
 
-    Return an empty string if no image is known to be missing or the container runtime is down.
+    Return an empty string otherwise, or if the check is impossible because the container runtime is down.
     """
     socket = read(host).socket
     name = "" if host.call(cri.diagnose_runtime, socket) else host.call(image_pins.find_missing_image, socket, image)
@@ -123,7 +123,7 @@ def disk_pressure(host: Connection, planned_bytes: Mapping[str, int]) -> str:
 def _file_system(host: Connection, directory: str) -> FileSystem:
     """Return the file system of a directory, or of its nearest existing parent.
 
-    Raise ProgramError if ``df`` fails, and IndexError or ValueError if its output is unexpected.
+    Raises ProgramError if ``df`` fails, and IndexError or ValueError if its output is unexpected.
     """
     path = next(
         (path for path in (Path(directory), *Path(directory).parents) if host.call(files.check_exists, path)), Path("/")
@@ -142,8 +142,8 @@ def is_running(host: Connection) -> bool:
 def unfence(host: Connection, manifest: Path, fenced_by: str) -> None:
     """Lift the fences on kubelet, except those that belong to a run on another etcd cluster.
 
-    A fence is lifted if its run is ``fenced_by``, is a shutdown or startup, or has fenced or changed ``manifest``. Any
-    other fence keeps kubelet stopped until the run that owns the fence ends.
+    A fence is lifted if it belongs to the run ``fenced_by``, to a shutdown or startup, or to a run that fenced or
+    changed ``manifest``. Any other fence keeps kubelet stopped until its run ends.
     """
     (unit,) = host.call(systemd.show_units, [UNIT])
     foreign = _foreign_fences(host, unit, manifest, fenced_by)
@@ -211,7 +211,7 @@ def _expand_wildcards(host: Connection, pattern: Path) -> list[Path]:
 def _read_config(host: Connection, flags: Mapping[str, str], cwd: str) -> dict[str, Any]:
     """Read the config files that kubelet's flags specify.
 
-    Without such flags, read kubeadm's default config file, because a wrapper script may be passing it to kubelet.
+    If the flags specify none, read kubeadm's default config file, which a wrapper script may be passing to kubelet.
     """
     drop_ins = flags.get("config-dir", "")
     path = flags.get("config", "" if drop_ins else CONFIG)

@@ -30,7 +30,7 @@ class AmbiguousDropIn(RequorumError):
 
 
 def read(host: Connection, path: str, drop_in_dir: str) -> dict[str, Any]:
-    """Return the kubelet config fields that requorum uses. Raise OSError or RequorumError if they cannot be read.
+    """Return the kubelet config fields that requorum uses. Raises OSError or RequorumError if they cannot be read.
 
     Either path may be empty. kubelet resolves relative paths and fills in the eviction defaults only for the main file,
     before it applies the drop-ins.
@@ -65,7 +65,8 @@ def _check_drop_in(patch: document.Document, main: Mapping[str, Any]) -> None:
     """Raise RequorumError if kubelet rejects a drop-in or its effect depends on the kubelet version.
 
     kubelet 1.31 merges drop-ins using its internal field names, while 1.34 uses the public ones. The results differ if
-    a key has the wrong case, or if it overrides a value from the main file with null or another type.
+    a key has the wrong case, or if the drop-in replaces a value from the main config file with null or with a value of
+    a different type.
     """
     kubeobject.check(patch, "", _KIND, {})
     if patch.repeated_line:

@@ -88,7 +88,7 @@ class PodSummary:
 def detect_etcd(raw: bytes, path: str) -> PodSummary | None:
     """Return a summary of the pod if the manifest appears to start etcd, otherwise None.
 
-    Unlike :func:`read`, this also recognizes unsupported ways of starting etcd. Raise OverLimit if the file is too
+    Unlike :func:`read`, this also recognizes unsupported ways of starting etcd. Raises OverLimit if the file is too
     large or too deeply nested.
     """
     try:
@@ -124,7 +124,7 @@ def read_pod(raw: bytes, path: str) -> Pod | None:
 def read(raw: bytes, path: str, node: Node | None = None) -> EtcdPod | None:
     """Parse etcd's pod manifest. Return None if the manifest does not run etcd.
 
-    ``node`` supplies values for the downward API. Raise RequorumError if the manifest is invalid or unsupported, or if
+    ``node`` supplies values for the downward API. Raises RequorumError if the manifest is invalid or unsupported, or if
     one of etcd's paths is not on a hostPath volume.
     """
     data = _load(raw, path)
@@ -284,7 +284,7 @@ def _require_mapping(data: Any, path: str, label: str) -> dict[str, Any]:
 
 
 def _mapping_list(data: Mapping[str, Any], key: str, path: str) -> list[Any]:
-    """Return the list of mappings under ``key``. Raise RequorumError if the value has another type."""
+    """Return the list of mappings under ``key``. Raises RequorumError if the value has another type."""
     items = data.get(key) or []
     if not isinstance(items, list):
         raise RequorumError(f"{path}: {key} must be a list")

@@ -17,7 +17,7 @@ def unresolved_names(host: Connection, config: MemberConfig) -> tuple[str, ...]:
 
 
 def equivalent_peer_urls(host: Connection, config: MemberConfig, registered: Sequence[str]) -> tuple[str, ...]:
-    """Return the peer URLs in ``registered`` that are not in the member's configuration but still reach it.
+    """Return the peer URLs in ``registered`` that are not in the member's configuration but still point to the member.
 
     For example, the cluster may have recorded an IP address while the configuration uses a host name with the same
     port.
@@ -50,7 +50,7 @@ def nonlocal_listen_addresses(host: Connection, config: MemberConfig) -> list[st
 
 
 def _listens_at(config: MemberConfig, name: str) -> bool:
-    """Return whether etcd may accept peer connections at ``name``. Return True if only a DNS lookup could tell."""
+    """Return whether etcd may accept peer connections at ``name``. Assume so if deciding would need a DNS lookup."""
     try:
         bound = [ip_address(_host_and_port(url)[0]) for url in config.listen_peer_urls]
         return not bound or any(address.is_unspecified or address == ip_address(name) for address in bound)

@@ -68,7 +68,7 @@ def _holders(host: Connection, manifest: Path) -> list[str]:
 
 
 def read(host: Connection, manifest: Path) -> bytes:
-    """Read a manifest, whether or not it is fenced. Raise OSError or OverLimit on failure."""
+    """Read a manifest, whether or not it is fenced. Raises OSError or OverLimit on failure."""
     run = fenced_by(host, manifest)
     return hostfile.read(host, fenced_path(manifest, run) if run else manifest)
 
@@ -76,7 +76,7 @@ def read(host: Connection, manifest: Path) -> bytes:
 def fence(host: Connection, manifest: Path, run: str) -> None:
     """Move a manifest out of the manifest directory, taking over any other run's fence. This is idempotent.
 
-    Raise RequorumError if the manifest was recreated after this run fenced it.
+    Raises RequorumError if the manifest was recreated after this run fenced it.
     """
     target = fenced_path(manifest, run)
     if not host.call(files.check_exists, manifest):
@@ -114,7 +114,7 @@ def fence_shared(host: Connection, manifest: Path, run: str) -> None:
 def release(host: Connection, manifest: Path, run: str) -> None:
     """Restore the original of a manifest that ``run`` fenced or changed. This does not start kubelet.
 
-    If another run has also fenced the manifest, it stays fenced until that run releases it. Raise RequorumError if the
+    If another run has also fenced the manifest, it stays fenced until that run releases it. Raises RequorumError if the
     manifest was recreated while it was fenced.
     """
     original, fenced = original_path(manifest, run), fenced_path(manifest, run)
@@ -169,7 +169,7 @@ def transfer_fence(host: Connection, manifest: Path, run: str, holder: str) -> N
 
 
 def set_aside(host: Connection, manifest: Path, run: str) -> None:
-    """Set a fenced manifest aside, so that it returns to the manifest directory only on a rollback."""
+    """Set a fenced manifest aside, so that only a rollback puts it back in the manifest directory."""
     fenced = fenced_path(manifest, run)
     if host.call(files.check_exists, fenced):
         host.call(files.rename_durably, fenced, original_path(manifest, run))
@@ -178,7 +178,7 @@ def set_aside(host: Connection, manifest: Path, run: str) -> None:
 def replace(host: Connection, manifest: Path, run: str, raw: bytes) -> None:
     """Install ``raw`` in place of a fenced manifest, keeping the original.
 
-    Raise RequorumError if the manifest was recreated while it was fenced.
+    Raises RequorumError if the manifest was recreated while it was fenced.
     """
     original, fenced = original_path(manifest, run), fenced_path(manifest, run)
     if not host.call(files.check_exists, original):

@@ -33,7 +33,7 @@ class Variables:
     unknown: dict[str, str] = field(default_factory=dict)
 
     def expand(self, text: str, location: str) -> str:
-        """Expand ``$(NAME)`` references in ``text``. Raise RequorumError if a referenced value is unknown."""
+        """Expand ``$(NAME)`` references in ``text``. Raises RequorumError if a referenced value is unknown."""
 
         def value(match: re.Match[str]) -> str:
             name = match.group(1)
@@ -49,7 +49,7 @@ class Variables:
         return _REFERENCE.sub(value, text)
 
     def resolved_values(self) -> dict[str, str]:
-        """Return the resolved variables. Raise RequorumError if the value of an ETCD_* variable is unknown."""
+        """Return the resolved variables. Raises RequorumError if the value of an ETCD_* variable is unknown."""
         for name, reason in self.unknown.items():
             if name.startswith("ETCD_"):
                 raise RequorumError(
@@ -60,7 +60,10 @@ class Variables:
 
 
 def resolve(container: Mapping[str, Any], metadata: Mapping[str, Any], node: Node, path: str) -> Variables:
-    """Resolve a container's environment variables. Raise RequorumError if ``env`` is invalid or ``envFrom`` is used."""
+    """Resolve a container's environment variables.
+
+    Raises RequorumError if ``env`` is invalid or ``envFrom`` is used.
+    """
     if container.get("envFrom"):
         raise RequorumError(
             f"{path}: envFrom refers to variables that are defined outside the manifest",

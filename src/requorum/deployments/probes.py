@@ -1,7 +1,8 @@
 """Keep kubelet's liveness probe from killing etcd.
 
-Every probe, ``/livez`` included, reads from the db and so hangs during a defragmentation. With kubeadm's settings, kubelet kills
-etcd after about two minutes of that. A probe of ``/health`` also fails while an alarm is active, unless it excludes the alarm.
+Every probe, ``/livez`` included, reads from the db and so hangs during a defragmentation. With kubeadm's settings,
+kubelet kills etcd after about two minutes of failed probes. A probe of ``/health`` also fails while an alarm is active,
+unless it excludes the alarm.
 """
 
 import contextlib
@@ -19,7 +20,7 @@ from requorum.hosts.system import commands, systemd
 
 TIMER = "requorum-kubelet-back"
 RESTART_MINUTES = 35
-"""The minutes until a systemd timer restarts a paused kubelet. This exceeds the timeout of one defragmentation."""
+"""The minutes until a systemd timer restarts a paused kubelet. A defragmentation times out before then."""
 _PROBE = re.compile(rb"^[^#\n]*\blivenessProbe\b", re.MULTILINE)
 _ALARM_SENSITIVE_PROBE = re.compile(rb"""^[^#\n]*\bpath["']?: *["']?/health(?!\S*exclude=NOSPACE)""", re.MULTILINE)
 

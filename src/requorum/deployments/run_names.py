@@ -15,7 +15,7 @@ def is_power_run(run: str) -> bool:
 def held_by(fence: str) -> str:
     """Return the run whose partial rollback left this fence, or an empty string for any other fence.
 
-    Such a fence keeps a rolled-back member stopped, because it could silently diverge from a member that has not been
-    rolled back. See :mod:`requorum.run.engine.strays`.
+    A rollback that skips a host can leave other members fenced. Otherwise, the skipped member could rejoin them with
+    its newer data, and the members would silently diverge. See :mod:`requorum.run.engine.strays`.
     """
     return fence.removesuffix(HELD) if fence.endswith(HELD) else ""

@@ -113,8 +113,8 @@ PATH_SETTINGS = (
 def resolve_directories(values: Mapping[str, Any], working_dir: str, path: str) -> dict[str, Any]:
     """Return the settings with ``data-dir`` and ``wal-dir`` resolved against etcd's working directory.
 
-    ``data-dir`` defaults to ``NAME.etcd``, as in etcd. Raise RequorumError if a path is relative and ``working_dir`` is
-    unknown (empty or ``~``).
+    ``data-dir`` defaults to ``NAME.etcd``, as in etcd. Raises RequorumError if either path is relative and the working
+    directory is unknown. An unknown ``working_dir`` is passed as an empty string or ``~``.
     """
     resolved = dict(values)
     if not resolved.get("data-dir"):
@@ -132,7 +132,7 @@ def resolve_directories(values: Mapping[str, Any], working_dir: str, path: str) 
 
 
 def from_yaml(raw: bytes, path: str) -> dict[str, Any]:
-    """Return a config file's settings by flag name. Raise RequorumError if ``data-dir`` or ``wal-dir`` is invalid.
+    """Return a config file's settings by flag name. Raises RequorumError if ``data-dir`` or ``wal-dir`` is invalid.
 
     Other invalid values are reported later as hazards, so that the member's disk is still surveyed.
     """
@@ -150,7 +150,7 @@ def from_yaml(raw: bytes, path: str) -> dict[str, Any]:
 
 
 def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] | None = None) -> MemberConfig:
-    """Build a member's configuration from its settings. Raise RequorumError if a required one is missing or invalid.
+    """Build a member's configuration from its settings. Raises RequorumError if a required one is missing or invalid.
 
     ``path`` identifies the settings' source in error messages. ``client`` holds etcdctl's TLS files, if they are
     configured separately.

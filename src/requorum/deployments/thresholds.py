@@ -53,7 +53,7 @@ class FileSystem:
 def from_settings(flags: Mapping[str, str], config: Mapping[str, object]) -> tuple[Threshold, ...]:
     """Return kubelet's disk thresholds, most severe first.
 
-    Setting any hard threshold disables the default ones, unless ``mergeDefaultEvictionSettings`` is true.
+    Setting any hard eviction threshold disables the default ones, unless ``mergeDefaultEvictionSettings`` is true.
     """
     hard, soft = _signals(flags, config, "Hard"), _signals(flags, config, "Soft")
     if hard is None or config.get("mergeDefaultEvictionSettings"):
@@ -78,10 +78,10 @@ def _signals(flags: Mapping[str, str], config: Mapping[str, object], kind: str) 
 def describe_crossed(
     thresholds: tuple[Threshold, ...], watched: Mapping[str, FileSystem], planned_bytes: Mapping[str, int]
 ) -> str:
-    """Describe the first threshold that would be crossed after the planned writes, or return an empty string.
+    """Describe the first of kubelet's free-space thresholds that a disk would be below after the planned writes.
 
-    ``watched`` maps eviction signals to file systems. ``planned_bytes`` maps devices to the number of bytes to be
-    written.
+    Return an empty string if enough space would remain. ``watched`` maps eviction signals to file systems.
+    ``planned_bytes`` maps devices to the number of bytes to be written.
     """
     for threshold in thresholds:
         disk = watched.get(threshold.signal)

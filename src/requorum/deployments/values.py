@@ -88,7 +88,10 @@ class DeploymentInfo(Protocol):
 
     @property
     def sealed_by(self) -> str:
-        """The container runtime's socket if requorum cannot extract binaries with that runtime, or an empty string."""
+        """The socket of the container runtime, if that runtime prevents copying the etcd binaries out of the image.
+
+        This applies to static pods on runtimes other than containerd. For all other deployments, the value is empty.
+        """
 
     @property
     def version(self) -> str:

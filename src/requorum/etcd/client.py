@@ -38,7 +38,10 @@ def ctl(
     cwd: str | None = None,
     login: Credentials | None = None,
 ) -> str:
-    """Run etcdctl and return its output; raises ProgramError. A certificate in ``login`` overrides the one in ``flags``."""
+    """Run etcdctl and return its output. Raises ProgramError if it fails.
+
+    A certificate in ``login`` overrides the one in ``flags``.
+    """
     argv, env, dial = [binaries.etcdctl, *flags], {"ETCDCTL_API": "3"}, min(seconds, DIAL_SECONDS)
     if login and login.password:
         env.update(ETCDCTL_USER=login.user, ETCDCTL_PASSWORD=login.password)

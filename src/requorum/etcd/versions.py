@@ -34,7 +34,7 @@ class KnownBug:
 
 
 _UNFIXED = 9999
-"""A patch number above any real one. It ends the affected range of a bug that a minor version has not fixed."""
+"""A patch number above any real one. It marks a bug as still unfixed in a minor version."""
 _EARLY_INDEX = ((3, 5, 0), (3, 5, 2))
 KNOWN_BUGS: tuple[KnownBug, ...] = (
     KnownBug(
@@ -144,7 +144,10 @@ def _first_fixed(bug: KnownBug, version: Version) -> Version:
 
 
 def fixed_in(version: str) -> str:
-    """Return the earliest patch release with all available fixes that ``version`` lacks, or "" if it lacks none."""
+    """Return the patch release to upgrade to from ``version``, or an empty string if no known bug has a newer fix.
+
+    The result is the earliest release of the same minor version that contains every available fix.
+    """
     parsed = parse(version)
     last_affected = [
         last for bug in KNOWN_BUGS for first, last in bug.versions if first[:2] == parsed[:2] and parsed <= last

@@ -198,7 +198,7 @@ class SshConnection:
             flock.wait(self.name, lambda: channel.call(flock.acquire, (path,), {}), self._notify)
 
     def _hold_without_python(self, shell: Shell, paths: Collection[str]) -> None:
-        """Lock ``paths`` by adding them to this connection's :func:`session_tag`, once no other connection holds them."""
+        """Wait until no other connection holds ``paths``, then lock them by adding them to the :func:`session_tag`."""
         with activity.waiting(self.name, lambda: _EARLIER_WORK):
             shell.wait_for_others(self._tag, self._notify, paths)
             self._tag = session_tag(self._master_tag, {*self._locked_paths, *paths})

@@ -22,8 +22,9 @@ POWER_OFF = (
 )
 """The power-off commands, which are tried in order until one succeeds.
 
-The first can fail: since systemd 257, block inhibitors also apply to root, and overriding them may need polkit. The
-second succeeds if logind is already shutting down, so that kubelet keeps its grace period. The third bypasses logind.
+``systemctl poweroff`` can fail: since systemd 257, block inhibitors also apply to root, and overriding them may need
+polkit. The ``busctl`` query succeeds if logind is already shutting down the host, which avoids cutting kubelet's grace
+period short. The last resort is to start ``poweroff.target``, which bypasses logind.
 """
 
 
@@ -40,7 +41,7 @@ class TimeService:
 
 
 def probe(host: Connection, *argv: str) -> commands.Completed:
-    """Run a program in the C locale, and return its output. Raises ProgramError."""
+    """Run a program in the C locale, and return its output. Raises ProgramError if it fails."""
     # Map every failure to status 1: `ip` exits with 255, which looks like a lost ssh connection.
     command = ("sh", "-c", '"$@" || exit 1', "sh", *argv)
     return host.call(commands.run, command, seconds=COMMAND_SECONDS, env={"LC_ALL": "C"})
@@ -55,12 +56,15 @@ def output_or_empty(host: Connection, *argv: str) -> str:
 
 
 def boot_id(host: Connection) -> str:
-    """Return the random id that the host's kernel generates at each boot. Raises OSError."""
+    """Return the random id that the host's kernel generates at each boot. Raises OSError if it is unreadable."""
     return host.call(files.read_file, Path("/proc/sys/kernel/random/boot_id")).decode(errors="replace").strip()
 
 
 def is_this_machine(host: Connection) -> bool:
-    """Return whether ``host`` is the machine that runs requorum, even if it is reached over ssh. Raises OSError."""
+    """Return whether ``host`` is the machine that runs requorum, even if it is reached over ssh.
+
+    Raises OSError on failure.
+    """
     return host.local or (capabilities.has_proc() and boot_id(host) == boot_id(LocalConnection()))
 
 

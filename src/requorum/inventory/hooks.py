@@ -61,7 +61,7 @@ class AfterRecovery:
 def parse(
     declared: Field, path: Path, roles: Mapping[str, Sequence[str]], main: str, others: Collection[str]
 ) -> AfterRecovery:
-    """Parse and validate the list of hooks from the inventory at ``path``. Raises Invalid.
+    """Parse and validate the list of hooks from the inventory at ``path``. Raises Invalid if a hook is malformed.
 
     ``roles`` maps each host to its roles. ``main`` is the name of the main cluster, and ``others`` names the remaining
     clusters.

@@ -176,7 +176,7 @@ def parse_accepted(accepted: Field) -> tuple[Accepted, ...]:
 
 
 def invalid_accepted_note(problem: str) -> str:
-    """Return the note for an invalid ``accepted`` entry. It is not an error, so that it cannot block a recovery."""
+    """Return the note for an invalid ``accepted`` entry. Unlike an error, a note cannot block a recovery."""
     return f"the list of accepted warnings is ignored: {problem}; {_ACCEPTED_EXAMPLE}"
 
 

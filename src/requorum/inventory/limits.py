@@ -26,7 +26,10 @@ class Budget:
     spent: int = 0
 
     def spend(self, count: int) -> None:
-        """Add ``count`` items to the total before they are processed. Raise OverLimit if the total exceeds the limit."""
+        """Add ``count`` items to the total before they are processed.
+
+        Raises OverLimit if the total exceeds the limit.
+        """
         self.spent += count
         self.limit.check(self.spent)
 

@@ -23,7 +23,10 @@ _TAGS = ("", *(CORE + name for name in ("map", "seq", "str", "int", "float", "bo
 
 
 def parse(text: str) -> Node | None:
-    """Parse YAML text with libyaml, falling back to a slower parser for YAML 1.2 syntax. Raises Malformed."""
+    """Parse YAML text with libyaml, falling back to a slower parser for YAML 1.2 syntax.
+
+    Raises Malformed if the text is invalid.
+    """
     if len(text) > _MAX_SLOW_CHARACTERS:
         return yaml_tree.parse(text)
     try:

@@ -82,7 +82,10 @@ def is_merge(key: Node) -> bool:
 
 
 def merge_sources(node: MapNode) -> Iterator[MapNode]:
-    """Yield the mappings that ``node`` merges with ``<<``, lowest precedence first. Raises Malformed."""
+    """Yield the mappings that ``node`` merges with ``<<``, lowest precedence first.
+
+    Raises Malformed if a merged value is not a mapping.
+    """
     for key, value in node.pairs:
         if is_merge(key):
             for source in reversed(value.items) if isinstance(value, ListNode) else [value]:

@@ -1,8 +1,8 @@
 """Detect stored objects that can keep Kubernetes from working after a recovery, and suggest commands to fix them.
 
 A fail-closed admission webhook that runs in the cluster can block the re-creation of its own pod (OCPBUGS-6729). An API
-server record without a lease stays in the endpoints of the ``kubernetes`` service forever (kubernetes#86812). requorum
-reports both problems but does not fix them.
+server whose ``masterleases`` key has no lease stays in the endpoints of the ``kubernetes`` service forever
+(kubernetes#86812). requorum reports both problems but does not fix them.
 """
 
 from collections.abc import Sequence

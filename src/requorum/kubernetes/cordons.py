@@ -21,7 +21,7 @@ MIN_BATCH = 20
 MAX_BATCH = 250
 """The maximum number of nodes per kubectl call.
 
-A batch is passed as one argument. With the longest node names that is 80 kB, and Linux allows 128 KiB.
+A batch is passed as one argument. With the longest node names, it takes 80 kB of Linux's 128 KiB limit.
 """
 ATTEMPTS = 3
 _OWNER = {
@@ -36,7 +36,7 @@ _OWNER = {
 def set_cordoned(
     kubectl: Kubectl, targets: Sequence[Object], *, cordon: bool, before_batch: Callable[[], object] = str
 ) -> None:
-    """Cordon or uncordon nodes, with control-plane nodes last. Raises RequorumError.
+    """Cordon or uncordon nodes, with control-plane nodes last. Raises RequorumError on failure.
 
     Rejected patches are retried, and nodes that were deleted in the meantime are skipped. ``before_batch`` is called
     before each batch and can raise to stop the work.

@@ -40,7 +40,7 @@ class Kubectl:
         return f"kubectl on {self.host.name}" + (f" with {self.kubeconfig}" if self.kubeconfig else "")
 
     def run(self, *args: str, seconds: float = KUBECTL_SECONDS) -> str:
-        """Return kubectl's output; raises ProgramError."""
+        """Run kubectl and return its output. Raises ProgramError if it fails."""
         return self.host.call(commands.run, self._argv(*args), seconds=seconds, env=self._env()).out
 
     def patch_nodes(self, names: Sequence[str], patch: str) -> None:
@@ -50,11 +50,11 @@ class Kubectl:
         self.host.call(calls.kubectl_patch, argv, nodes=names, env=self._env(), seconds=KUBECTL_SECONDS + len(names))
 
     def get(self, shape: type[T], *args: str, seconds: float = KUBECTL_SECONDS) -> T:
-        """Run ``kubectl get`` and decode the output as the struct type ``shape``. Raises RequorumError."""
+        """Run ``kubectl get`` and decode the output as the struct type ``shape``. Raises RequorumError on failure."""
         return self._read(shape, [*args, "-o=json"], seconds)
 
     def items(self, path: str, *, selector: str = "", page_size: int = PAGE_SIZE) -> Iterator[Object]:
-        """Yield the objects at an API path that match a field selector. Raises RequorumError.
+        """Yield the objects at an API path that match a field selector. Raises RequorumError on failure.
 
         Each page is a separate call, because ``kubectl get`` would collect all pages in memory before printing.
         """

@@ -117,7 +117,8 @@ class Object(_Part, frozen=True):
     def cordoned_by_us(self, recorded: Collection[str]) -> bool:
         """Return whether a shutdown cordoned this node and no other field manager owns the cordon.
 
-        If the cordon has no known owner, check whether the node is among the names ``recorded`` by the last shutdown.
+        If managedFields shows no known owner for the cordon, fall back to ``recorded``, the names of the nodes that the
+        last shutdown cordoned.
         """
         owners = {entry.manager for entry in self.metadata.managed_fields if entry.fields_v1.spec.unschedulable}
         owners.discard(UNKNOWN_MANAGER)

@@ -18,7 +18,7 @@ _RESULTS = {
     "warning": "no critical problems were found; review the warnings above",
     "critical": "fix the problems marked 'danger' above",
 }
-"""The last line of the check report, by state. It replaces a summary that would repeat one of the findings."""
+"""The last line of the check report for each overall state other than "ok"."""
 READINESS_LABELS = {"ok": "ready", "warning": "ready, with warnings", "critical": "not ready"}
 
 

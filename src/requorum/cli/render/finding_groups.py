@@ -48,8 +48,8 @@ def generalize_paths(survey: Survey, findings: Sequence[Finding]) -> list[Findin
 def shorten(findings: Sequence[Finding], *, only_damage: bool) -> list[Finding]:
     """Shorten non-essential findings by replacing their text with the generic description of their finding code.
 
-    A text is replaced only if that saves space. With ``only_damage``, shorten only reports of file damage that several
-    members have at different offsets.
+    A text is replaced only if that saves space. With ``only_damage``, a finding is shortened only if it reports file
+    damage and another member has the same kind of damage with different details.
     """
     shortened: list[Finding] = []
     for group in _group_by(findings, lambda finding: (finding.level, finding.code)):

@@ -48,7 +48,7 @@ def _print_power_off(planned: Plan, *, commands: bool) -> None:
 def report_shutdown(reports: Iterable[Shutdown], output: str, host_args: Sequence[str]) -> int:
     """Print each cluster's shutdown report, and return the exit code.
 
-    Raise StoppedMidway if a service may still be running.
+    Raises StoppedMidway if a service may still be running.
     """
     printed = []
     for report in reports:

@@ -91,7 +91,7 @@ class TextProgress:
         )
 
     def _lines(self, actions: Mapping[str, str]) -> list[str]:
-        """Return a status line for each running step and transfer, then for the current action of each remaining host."""
+        """Return a status line for each running step and transfer, followed by the activity on hosts that have no step."""
         now, remaining = time.monotonic(), dict(actions)
         lines = [
             f"{name:<12} {now - started:.0f} s  {'; '.join(filter(None, [detail, remaining.pop(host, '')]))}".rstrip()

@@ -20,7 +20,7 @@ def suppressed() -> Iterator[None]:
 def should_print(part: Hashable, content: object = None) -> bool:
     """Return whether to print the report section ``part``, and remember its ``content``.
 
-    The result is False only inside :func:`suppressed`, if the section was last printed with the same content.
+    The result is False only if :func:`suppressed` is active and the content is unchanged since it was last printed.
     """
     shown = _SHOWN.get()
     if shown is None:

@@ -18,7 +18,10 @@ _KIND_LABELS = {
 
 
 def without_redundant(sources: Sequence[Source]) -> list[Source]:
-    """Return ``sources`` without each db-only source that ranks below the same member's db plus WAL."""
+    """Return the ranked recovery sources, omitting redundant ones.
+
+    A source that uses only a member's db is redundant if a higher-ranked source uses that member's db and WAL.
+    """
     return [
         source
         for rank, source in enumerate(sources)

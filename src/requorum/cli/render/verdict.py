@@ -42,8 +42,8 @@ def print_verdict(
 
     - ``explain``: print everything, including the matching rule and the proof.
     - ``following``: the command to run next.
-    - ``needs``: the reason why that command would be refused.
-    - ``named``: the source that the operator has chosen.
+    - ``needs``: why the ``following`` command would be refused.
+    - ``named``: the recovery source that the operator has chosen.
     - ``notices``: lines to print above the verdict because they override it, such as unfinished runs.
     - ``one_screen``: on a terminal, omit details to fit ``MAX_ROWS``. Do not use this before a confirmation prompt.
     """

@@ -1,8 +1,8 @@
 """Show what a command is waiting for, in temporary status lines below its output.
 
 Every write to standard output or standard error passes through :meth:`Display.writing`, which erases the status lines
-first. They are never drawn during a prompt, after an unfinished line, with ``--log-json``, or if standard error is not
-a terminal.
+first. The status lines are never drawn during a prompt, after an unfinished line, with ``--log-json``, or if standard
+error is not a terminal.
 """
 
 import atexit

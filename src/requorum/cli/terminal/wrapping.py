@@ -33,7 +33,10 @@ class Row:
 
 
 def wrap_message(line: str, columns: int, mark: int = 0) -> list[Row]:
-    """Wrap prose that may contain commands. If ``mark`` is given, indent continuation rows to ``line[mark]``."""
+    """Wrap prose that may contain commands.
+
+    If ``mark`` is given, align continuation rows with that offset in ``line``.
+    """
     if text.width(line) <= columns:
         return [Row("", 0, len(line))]
     label = _LABEL.match(line)

@@ -123,7 +123,10 @@ def _build_deployment(
 
 
 def _inspect(host: Connection, run: RunCommand, location: str, kind: str, name: str) -> dict[str, Any]:
-    """Inspect an image or volume. Raise RequorumError if it does not exist or the container engine does not respond."""
+    """Inspect an image or volume.
+
+    Raises RequorumError if it does not exist or the container engine does not respond.
+    """
     engine = run.engine[0]
     try:
         output = host.call(commands.run, [*run.engine, kind, "inspect", name], seconds=ENGINE_SECONDS).out
@@ -193,7 +196,7 @@ def env_files(deployment: ContainerDeployment) -> list[str]:
 def read_config(host: Connection, deployment: ContainerDeployment) -> MemberConfig:
     """Read the member's configuration and translate its paths to host paths.
 
-    Raise RequorumError if the configuration is unreadable, unsupported or incomplete.
+    Raises RequorumError if the configuration is unreadable, unsupported or incomplete.
     """
     unit = replace(deployment.service, working_dir=deployment.folder)
     paths: dict[str, str] = {}

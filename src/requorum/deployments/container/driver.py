@@ -38,7 +38,7 @@ def fenced_by(host: Connection, deployment: ContainerDeployment) -> str:
 
 
 def prepare_fence(host: Connection, deployment: ContainerDeployment) -> None:
-    """Prepare the fence of the container's systemd unit."""
+    """Add an inactive fence condition to the container's unit, so that fencing it needs no extra ``daemon-reload``."""
     systemd.prepare_fence(host, deployment.service)
 
 
@@ -76,7 +76,7 @@ def _change_flags_and_variables(
 ) -> None:
     """Apply ``changes`` to the container's command line or env file.
 
-    Settings that are already on the command line are overridden in requorum's drop-in. The others go into the
+    Settings that are already on the command line are overridden in a systemd drop-in. The others go into the
     container's last env file, or into the drop-in if there is no env file.
     """
     service, run_command = deployment.service, deployment.run

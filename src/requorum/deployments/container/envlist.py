@@ -15,7 +15,10 @@ _MAX_LINE_BYTES = 1 << 16
 
 
 def assignments(raw: bytes, engine: str, path: str) -> list[tuple[int, str]]:
-    """Return the number and text of each line that sets a variable. Raise RequorumError if the engine rejects the file."""
+    """Return the number and text of each line that sets a variable.
+
+    Raises RequorumError if the engine rejects the file.
+    """
     text, entries = hostfile.decode(raw), []
     for number, raw_line in enumerate((text.removeprefix("\ufeff") if engine == "docker" else text).split("\n"), 1):
         line = raw_line.removesuffix("\r").lstrip(" \t" if engine == "podman" else None)

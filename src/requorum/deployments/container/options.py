@@ -53,7 +53,7 @@ REMOTE_ENGINE_OPTIONS = ("-H", "--host", "-c", "--context", "--connection", "-r"
 
 
 def parse(words: Sequence[str], location: str) -> RunCommand:
-    """Parse a container engine's ``run`` command. Raise RequorumError if it is not supported."""
+    """Parse a container engine's ``run`` command. Raises RequorumError if it is not supported."""
     engine = os.path.basename(words[0])
     run_index = next((number for number, word in enumerate(words) if word == "run"), 0)
     if not run_index:
@@ -133,7 +133,7 @@ def _validate(run: RunCommand, location: str) -> RunCommand:
 def mounts(run: RunCommand, location: str) -> list[tuple[str, str]]:
     """Return each mount as a pair of its container path and its source, which is a host path or a volume name.
 
-    Raise RequorumError for a mount that does not expose the host's files unchanged.
+    Raises RequorumError for a mount that does not expose the host's files unchanged.
     """
     pairs = []
     for value in run.all("volume"):
@@ -164,7 +164,7 @@ def _validate_mount(
 
 
 def host_path(path: str, mounted: Sequence[tuple[str, str]], location: str) -> str:
-    """Translate a container path to a host path. Raise RequorumError if no mount contains it."""
+    """Translate a container path to a host path. Raises RequorumError if no mount contains it."""
     path = posixpath.normpath(path)
     matching = [mount for mount in mounted if f"{path}/".startswith(f"{mount[0].rstrip('/')}/")]
     if not matching:

@@ -1,4 +1,4 @@
-"""Prevent a container engine from restarting etcd despite the systemd fence.
+"""Prevent a container engine from restarting etcd while its systemd unit is fenced.
 
 Whenever dockerd starts, it restarts containers that have a restart policy, even if their unit is disabled (observed
 with Docker 20.10).

@@ -76,7 +76,7 @@ class Document:
     """The line number of a duplicate key, or 0 if there is none."""
 
     def with_text(self, text: str) -> "Document":
-        """Parse ``text`` as a new version of this file. Raise RequorumError if it is invalid."""
+        """Parse ``text`` as a new version of this file. Raises RequorumError if it is invalid."""
         return _parse(text, self.path, self.bom, self.is_json)
 
     def encoded(self) -> bytes:
@@ -234,7 +234,7 @@ class _Builder:
 
 
 def _overlay(old: Node | None, new: Node) -> Node:
-    """Merge the values of a repeated JSON key as Go does, by decoding the later value on top of the earlier one."""
+    """Merge the values of a repeated JSON key as Go does, with the later value taking precedence."""
     if old and isinstance(old.value, dict) and isinstance(new.value, dict):
         later = {key: _overlay(old.value.get(key), node) for key, node in new.value.items()}
         return replace(new, value=old.value | later)

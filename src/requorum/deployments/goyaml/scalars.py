@@ -35,7 +35,7 @@ def parse_unquoted(text: str) -> Scalar:
 
 
 def parse_tagged(text: str, tag: str) -> Scalar:
-    """Return the value of a tagged scalar, or its text if the tag is unknown. Raise ValueError on a type mismatch."""
+    """Return the value of a tagged scalar, or its text if the tag is unknown. Raises ValueError on a type mismatch."""
     name = tag.removeprefix(TAG)
     if name == "binary":
         return base64.b64decode(text.replace("\n", ""), validate=True).decode(errors="replace")

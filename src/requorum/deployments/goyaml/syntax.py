@@ -20,7 +20,8 @@ _MAX_RESTARTS = 20
 class _Chunks(io.BytesIO):
     """A byte stream that is read in chunks of the same size as go-yaml's input buffer.
 
-    This makes libyaml stop reading where go-yaml does, so both ignore invalid bytes far past the first document.
+    This makes libyaml stop reading where go-yaml does. Neither parser then sees invalid bytes that appear long after
+    the end of the first document.
     """
 
     def read(self, _: int | None = -1, /) -> bytes:
@@ -44,7 +45,7 @@ def json_events(text: str) -> Iterator[Any]:
 
 
 def yaml_events(text: str) -> Iterator[Any]:
-    """Yield the parser events for ``text``. Raise YAMLError for invalid YAML.
+    """Yield the parser events for ``text``. Raises YAMLError for invalid YAML.
 
     Like go-yaml, also reject an escaped slash, and an unquoted value with a ``?`` inside brackets or braces.
     """

@@ -1,7 +1,7 @@
 """The driver for a plain ``etcd --config-file CONFIG`` process, started manually or by any supervisor.
 
 To fence the member, the config file is set aside and replaced with an invalid file that names the run. etcd then exits
-before it touches the data dir, even after a reboot. :func:`verify_fence` tests this.
+before it touches the data dir, even after a reboot. :func:`verify_fence` checks that etcd rejects the file.
 
 An etcd that is started without that config file cannot be fenced. Every step that moves data therefore first checks
 that no process is using the files.
@@ -62,7 +62,7 @@ def real_config_path(host: Connection, deployment: ProcessDeployment) -> Path:
 
 
 def read_config(host: Connection, deployment: ProcessDeployment) -> MemberConfig:
-    """Read the member's configuration. Raise RequorumError if the file is unreadable or incomplete."""
+    """Read the member's configuration. Raises RequorumError if the file is unreadable or incomplete."""
     path = real_config_path(host, deployment)
     try:
         raw = hostfile.read(host, path)
@@ -104,7 +104,7 @@ def fence(host: Connection, deployment: ProcessDeployment, run: str) -> None:
 def verify_fence(host: Connection, deployment: ProcessDeployment, etcd: Path, directories: Sequence[Path]) -> str:
     """Try to start etcd with the fenced config file, and return its error message.
 
-    Raise RequorumError if etcd does not fail or a process is using ``directories``.
+    etcd is expected to reject the file. Raises RequorumError if it does not, or if a process is using ``directories``.
     """
     try:
         host.call(commands.run, [etcd, "--config-file", deployment.config_file], seconds=FENCE_CHECK_SECONDS, cwd="/")

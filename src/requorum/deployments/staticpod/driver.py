@@ -97,9 +97,10 @@ def find(host: Connection, spec: StaticPodSpec) -> StaticPodDeployment | None:
 
 
 def _may_be_manifest(host: Connection, path: Path) -> bool:
-    """Return whether a file that is too large or complex for requorum to parse may be a manifest that kubelet loads.
+    """Return whether kubelet might load a file as a manifest, without parsing the file.
 
-    Return False for binary files, such as a stray snapshot or archive.
+    This check is for files that exceed requorum's parsing limits. It rules out files that are too large for kubelet,
+    and binary files such as a stray snapshot or archive.
     """
     if host.call(files.read_size_or_zero, path) > KUBELET_MAX_BYTES:
         return False
@@ -124,7 +125,10 @@ def _node(deployment: StaticPodDeployment) -> Node:
 
 
 def read_config(host: Connection, deployment: StaticPodDeployment) -> MemberConfig:
-    """Read the member's configuration. Raise RequorumError if the manifest is unreadable, unsupported or incomplete."""
+    """Read the member's configuration.
+
+    Raises RequorumError if the manifest is unreadable, unsupported or incomplete.
+    """
     path = Path(deployment.manifest)
     try:
         pod = manifest.read(parked_manifests.read(host, path), str(path), _node(deployment))
@@ -174,8 +178,8 @@ def fence(host: Connection, deployment: StaticPodDeployment, run: str) -> None:
 def stop(host: Connection, deployment: StaticPodDeployment, directories: Sequence[Path]) -> tuple[int, ...]:
     """Stop the fenced pod, and return the PIDs of any processes that had to be signaled.
 
-    A running kubelet is first given time to terminate the pod, because it would restart a container that was stopped
-    externally. kubelet needs the container runtime for that, so the runtime is started if it is down.
+    If kubelet is running, it would restart a container that requorum stopped, so it is first given time to terminate
+    the pod itself. The container runtime is started if it is down, because kubelet cannot terminate a pod without it.
     """
     if kubelet.is_running(host):
         ensure_runtime(host, deployment.socket)
@@ -194,7 +198,7 @@ def stop(host: Connection, deployment: StaticPodDeployment, directories: Sequenc
 def verify_fence(host: Connection, deployment: StaticPodDeployment, _: Path, directories: Sequence[Path]) -> str:
     """Check that the member is stopped and cannot restart, and return a description of the result.
 
-    Raise RequorumError if the member still has a manifest, container, process or open port. If kubelet is fenced, also
+    Raises RequorumError if the member still has a manifest, container, process or open port. If kubelet is fenced, also
     check that it cannot be started. If kubelet is running, check that it has terminated the pod's sandbox.
     """
     directory = Path(deployment.manifest).parent
@@ -245,7 +249,7 @@ def _may_start_member(host: Connection, path: Path, deployment: StaticPodDeploym
 
 
 def _wait_until_gone(host: Connection, deployment: StaticPodDeployment, *, sandbox: bool) -> None:
-    """Wait until the runtime reports no running containers for the pod. Raise RequorumError on a timeout.
+    """Wait until the runtime reports no running containers for the pod. Raises RequorumError on a timeout.
 
     If ``sandbox`` is true, also wait for the pod's sandbox to stop, and treat an unresponsive runtime as an error.
     """
@@ -297,7 +301,7 @@ def change_settings(host: Connection, deployment: StaticPodDeployment, run: str,
 
 
 def clear_temporary_settings(_: Connection, __: StaticPodDeployment) -> None:
-    """Do nothing. Static pods get no temporary settings, because removing them would restart the pod."""
+    """Do nothing. Temporary settings are never applied to a static pod, because clearing them would restart it."""
 
 
 def restore_config(host: Connection, deployment: StaticPodDeployment, run: str, holder: str = "") -> None:
@@ -328,7 +332,7 @@ def start(host: Connection, deployment: StaticPodDeployment, _: Path) -> None:
 
 
 def ensure_runtime(host: Connection, socket: str) -> None:
-    """Start the container runtime if it does not respond. Raise RequorumError if it still does not respond."""
+    """Start the container runtime if it does not respond. Raises RequorumError if it still does not respond."""
     if not host.call(cri.diagnose_runtime, socket):
         return
     unit = next((unit for part, unit in RUNTIME_UNITS.items() if part in socket), "containerd.service")
@@ -365,8 +369,8 @@ def start_blocker(host: Connection, deployment: StaticPodDeployment) -> str:
 def failure_reason(host: Connection, deployment: StaticPodDeployment, directories: Sequence[Path]) -> str:
     """Return why a started member has failed, such as an etcd crash or a pod that kubelet cannot run.
 
-    Return an empty string if the member is running, may still start, or cannot be checked because the host has no
-    Python.
+    Return an empty string if the member is running or may still start. The result is also empty on a host without
+    Python, where the check cannot run.
     """
     if not host.has_python:
         return ""
@@ -412,10 +416,10 @@ def supervisor_problem(host: Connection, deployment: StaticPodDeployment) -> str
 
 
 def remove_set_aside(host: Connection, deployment: StaticPodDeployment, run: str) -> None:
-    """Delete the original manifest that ``run`` set aside.
+    """Delete the backup that ``run`` made of the member's manifest.
 
-    Any additional manifests for the same member are kept. The run did not put them back, so the set-aside files are the
-    only copies.
+    If the member had duplicate manifests, the run moved them out of kubelet's manifest directory. Those duplicates are
+    not deleted, because no other copy of them exists.
     """
     parked_manifests.remove_original(host, Path(deployment.manifest), run)
 

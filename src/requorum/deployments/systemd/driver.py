@@ -30,7 +30,7 @@ def find(host: Connection, spec: UnitSpec) -> SystemdDeployment | None:
 
 
 def read_config(host: Connection, deployment: SystemdDeployment) -> MemberConfig:
-    """Read the member's configuration. Raise RequorumError if it is unreadable, unsupported or incomplete."""
+    """Read the member's configuration. Raises RequorumError if it is unreadable, unsupported or incomplete."""
     return unitsettings.read_config(host, deployment)
 
 
@@ -53,7 +53,7 @@ def fence(host: Connection, deployment: SystemdDeployment, run: str) -> None:
 
 
 def verify_fence(host: Connection, deployment: SystemdDeployment, _: Path, directories: Sequence[Path]) -> str:
-    """Try to start the fenced unit. Raise RequorumError if it starts or a process is using ``directories``."""
+    """Try to start the fenced unit. Raises RequorumError if it starts or a process is using ``directories``."""
     state = host.call(systemd.verify_fence, deployment.unit)
     running = host.call(processes.find_holders, list(directories))
     if running:

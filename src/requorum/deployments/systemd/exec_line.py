@@ -24,8 +24,9 @@ _DIGITS = {"x": (2, 16), "u": (4, 16), "U": (8, 16)}
 def split(text: str, *, escapes: bool, keep_unknown: bool = False) -> list[str]:
     """Split ``text`` into words and remove their quotes.
 
-    Set ``escapes`` for a line of a unit file, in which C escapes are decoded and an unclosed quote raises ValueError.
-    Clear it for the value of a variable. With ``keep_unknown``, unknown escapes are left unchanged, as in ExecStart.
+    Pass ``escapes=True`` for a line of a unit file, in which C escapes are decoded and an unclosed quote raises
+    ValueError. Pass False for the value of a variable. With ``keep_unknown``, unknown escapes are left unchanged, as in
+    ExecStart.
     """
     words: list[str] = []
     position = 0
@@ -70,7 +71,10 @@ def _read_word(text: str, position: int, escapes: bool, keep_unknown: bool) -> t
 
 
 def _read_escape(text: str, position: int) -> tuple[str, int]:
-    """Decode the escape sequence at ``position`` and return it with its end offset. Raise ValueError if it is invalid."""
+    """Decode the escape sequence at ``position`` and return it with its end offset.
+
+    Raises ValueError if it is invalid.
+    """
     char = text[position]
     if char in _ESCAPES:
         return _ESCAPES[char], position + 1

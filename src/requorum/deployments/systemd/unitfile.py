@@ -113,7 +113,7 @@ def variable_location(lines: Sequence[Assignment], variable: str) -> str:
 
 
 def parse_exec_start(unit: Unit, lines: Sequence[Assignment]) -> ExecStart:
-    """Parse the unit's ExecStart. Raise RequorumError if the argument boundaries cannot be determined."""
+    """Parse the unit's ExecStart. Raises RequorumError if the argument boundaries cannot be determined."""
     exec_lines = [line for line in lines if line.key == "ExecStart"]
     exec_lines = exec_lines[max((number + 1 for number, line in enumerate(exec_lines) if not line.value), default=0) :]
     reported = list(unit.argv)

@@ -94,7 +94,7 @@ class Environment(NamedTuple):
 
 
 def read_invocation(host: Connection, deployment: SystemdDeployment) -> Invocation:
-    """Return the command line and environment of the unit's etcd. Raise RequorumError if they cannot be determined."""
+    """Return the command line and environment of the unit's etcd. Raises RequorumError if they cannot be determined."""
     if deployment.odd:
         message, _, hint = deployment.odd.partition("\n")
         raise RequorumError(message, hint=hint or "configure etcd directly in its unit or env file")
@@ -167,7 +167,7 @@ def environment(host: Connection, deployment: SystemdDeployment) -> Environment:
 
 
 def read_config(host: Connection, deployment: SystemdDeployment) -> MemberConfig:
-    """Read the member's configuration. Raise RequorumError if it is unreadable, unsupported or incomplete."""
+    """Read the member's configuration. Raises RequorumError if it is unreadable, unsupported or incomplete."""
     invocation = read_invocation(host, deployment)
     return build_config(host, invocation, deployment, lambda flag: _flag_location(deployment, invocation, flag))
 

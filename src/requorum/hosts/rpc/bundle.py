@@ -100,7 +100,7 @@ def _cached_bytecode(path: Path, source: bytes) -> bytes:
     """Return a module's cached bytecode, or empty bytes if the cache is missing or stale.
 
     The result is an unchecked hash-based pyc (PEP 552). A host with the same Python version can then skip compilation,
-    and other versions ignore it.
+    and other versions ignore the bytecode.
     """
     try:
         raw = Path(importlib.util.cache_from_source(str(path))).read_bytes()

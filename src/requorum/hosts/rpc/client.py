@@ -40,7 +40,8 @@ class Channel:
         """Run a function on the host and return its result. Raises the function's error, or ConnectionLost.
 
         A timeout closes the channel, but the function may still be running on the host. The next connection waits for
-        it to finish, so a retry never overlaps with it (see :mod:`requorum.hosts.system.flock`).
+        the function to finish, so a retry never overlaps with the original call (see
+        :mod:`requorum.hosts.system.flock`).
         """
         seconds = call_timeout(function, kwargs.get("seconds"))
         request_id, pending_call = self._send(function, args, kwargs)

@@ -153,7 +153,11 @@ class Shell:
         flock.wait(self.name, lambda: self._find_lock_holder(tag, paths), notify)
 
     def keep_tag_visible(self, pid: int) -> None:
-        """Hold this connection's locks until ``pid`` exits, by starting an idle process with its :func:`session_tag`."""
+        """Hold this connection's locks until ``pid`` exits.
+
+        This starts an idle process with the :func:`session_tag` in its environment, where other connections look for
+        locks.
+        """
         self.check_output(
             'sh -c "$1" requorum-hold "$2" </dev/null >/dev/null 2>&1 &', _script("keep_tag_visible"), pid
         )

@@ -36,8 +36,8 @@ class ScriptTimedOut(ConnectionLost):
 class RootShells:
     """A thread-safe pool of root shells on one host.
 
-    Opening a shell can be slow because of sudo. If all shells are busy, a call therefore first waits for one to become
-    free, for as long as the last shell took to open. Only then does it open another. ``tag`` returns the value of
+    Opening a shell can be slow because of sudo. If all shells are busy, a call therefore waits for a free one before it
+    opens another. The wait is limited to the time that the previous shell took to open. ``tag`` returns the value of
     ``REQUORUM_SESSION`` for each script, which identifies the connection and its locks.
     """
 

@@ -82,7 +82,7 @@ _CLOSED = re.compile(r"(kex|ssh)_exchange_identification: |Connection (closed|re
 _NO_RESPONSE = re.compile(r"connect to host |timed out|stdio forwarding failed")
 _PERMANENT = re.compile(r"not found|no such file|authentication failures|unable to negotiate|prohibited")
 DROP_SECONDS = 2.5
-"""The threshold that distinguishes an overloaded sshd from a dead host when a connection closes before login.
+"""The time in seconds that distinguishes an overloaded sshd from a dead host when a connection closes before login.
 
 An overloaded sshd closes the connection immediately. A proxy in front of a dead host closes it only after ARP times
 out, which takes 3 s.

@@ -78,9 +78,10 @@ class Limiter:
             self._slots = min(self._slots + 1 / SLOTS, SLOTS)
 
     def record_unreachable(self) -> None:
-        """Record a login that reached no sshd, by slightly shortening :attr:`overdue_seconds`.
+        """Record that a login could not reach its host's sshd.
 
-        If all hosts are off, this lets the queued logins start sooner.
+        This slightly shortens the time for which a pending login occupies a slot (:attr:`overdue_seconds`). If all
+        hosts are off, the queued logins then start sooner.
         """
         with self._changed:
             self._usual_seconds *= 0.95

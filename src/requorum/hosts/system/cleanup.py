@@ -22,8 +22,8 @@ TREES = ("old", "copy", "new", "rolled-back")
 def remove_run(directory: Path, data_dir: Path, wal_dir: Path) -> tuple[str, ...]:
     """Delete a run's directory, except for the operator's own files, and return the paths of the files that remain.
 
-    A file is the operator's if neither etcd nor the run created it. It is deleted only if ``data_dir`` or ``wal_dir``
-    has a separate, identical copy. Symlinks in ``directory`` are never followed. The function is idempotent.
+    A file is the operator's if neither etcd nor the run created it. Such a file is kept unless an identical copy exists
+    in ``data_dir`` or ``wal_dir``. Symlinks in ``directory`` are never followed. The function is idempotent.
     """
     if not directory.is_dir() or directory.is_symlink():
         remove_created(directory)

@@ -95,8 +95,8 @@ def run(
 ) -> Completed:
     """Run a program to completion. On failure, raise the matching subclass of :class:`ProgramError`.
 
-    With ``tied``, the program is killed if this process dies. That requires a full fork of this process, which can take
-    longer than a small program takes to run.
+    With ``tied``, the program is killed if this process dies. This option is slow for short programs, because it
+    requires a full fork of this process.
     """
     args = [os.fspath(word) for word in argv]
     try:
@@ -135,7 +135,10 @@ def run(
 def _limited_output(
     child: subprocess.Popen[bytes], args: list[str], seconds: float, max_bytes: int
 ) -> tuple[bytes, bytes]:
-    """Wait for a program and return its stdout and stderr. Raise TooMuchOutput once they exceed ``max_bytes`` together."""
+    """Wait for a program and return its stdout and stderr.
+
+    Raises TooMuchOutput once they exceed ``max_bytes`` together.
+    """
     assert child.stdout is not None
     assert child.stderr is not None
     stdout: list[bytes] = []

@@ -2,8 +2,8 @@
 
 kubelet keeps images that containerd reports as pinned. Each run labels the images that it pins, so that it never
 removes a pin that another run or tool still needs. Older containerd versions do not support pins (observed with
-1.6.20). For those, a run can keep a spare copy of the image in a namespace that kubelet does not see. The copy takes no
-extra space.
+1.6.20). With those versions, a run can keep a spare copy of the image in a namespace that kubelet does not see. The
+copy takes no extra space.
 
 Without containerd and ctr, images are not protected. The functions raise RequorumError if containerd does not respond.
 """
@@ -38,9 +38,10 @@ def read_containerd_setting(name: str) -> str:
 @composite
 @time_limit(900.0)
 def find_missing_image(socket: str, image: str) -> str:
-    """Return the name of ``image`` or the sandbox image if it is known to be missing, and otherwise an empty string.
+    """Check for ``image`` and the pod sandbox image, and return the name of the first one that is missing.
 
-    Deleted images are first restored from any spare copies that :func:`pin` made.
+    Return an empty string if neither is known to be missing. Deleted images are first restored from any spare copies
+    that :func:`pin` made.
     """
     ctr = cri.ctr_argv(socket)
     for namespace in cri.query(socket, [*ctr, "namespaces", "list", "--quiet"]).split() if ctr else ():

@@ -14,7 +14,10 @@ _RUN = 'lsof -w -n -P -F pcfa -- "$@"; [ $? -le 1 ]'
 
 
 def find_writers(paths: Sequence[str]) -> dict[int, str]:
-    """Return the name, by pid, of every other process that has one of ``paths`` open for writing. Raises RequorumError."""
+    """Return the names of the other processes that have one of ``paths`` open for writing, keyed by pid.
+
+    Raises RequorumError if lsof fails.
+    """
     if not paths:
         return {}
     try:

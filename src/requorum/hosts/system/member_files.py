@@ -64,9 +64,9 @@ def is_etcd_file(name: str, *, wal: bool) -> bool:
 def move(source: Path, target: Path, work: Path, *, wal: bool, others: bool = False) -> int:
     """Durably move etcd's files to another directory on the same file system, and return how many were moved.
 
-    ``target`` and its new parents get the owners, modes and labels of ``source`` and its parents, which stay in place.
-    An interrupted move can be repeated. Raises FileExistsError instead of overwriting a file. ``work`` is the run's
-    directory.
+    The ``source`` directory itself is not moved. If ``target`` or its parents must be created, they get the owner, mode
+    and extended attributes of the corresponding source directories. An interrupted move can be repeated. Raises
+    FileExistsError instead of overwriting a file. ``work`` is the run's directory.
     """
     if not source.is_dir():
         return 0
@@ -125,7 +125,8 @@ def _copy_file(path: Path, target: Path) -> None:
 def _make_matching_dir(directory: Path, reference: Path, work: Path, names: Sequence[str] = ()) -> None:
     """Create a directory and its missing parents, with the metadata of ``reference`` and its parents.
 
-    The directory appears atomically, already containing copies of the files in ``reference`` that ``names`` lists.
+    The files listed in ``names`` are copied from ``reference``. The directory and these files appear in one atomic
+    step.
     """
     if directory.is_dir():
         return

@@ -47,7 +47,8 @@ def find_displaced(pid: int, inodes: set[tuple[int, int]]) -> Sequence[OpenFile]
     """Return the db and WAL files that an etcd process has open but that are no longer in its data dir.
 
     ``inodes`` identifies the files in the data dir. After etcd receives a snapshot from the leader, it keeps the old db
-    open for a while. A db is therefore reported only if the process has no db open in its data dir.
+    open for a while. To avoid a false alarm, a db is not reported if the process also has the data dir's current db
+    open.
     """
     files = [file for file in list_open_files(pid) if _ETCD_FILE.fullmatch(os.path.basename(file.path))]
     in_place = {os.path.basename(file.path) == "db" for file in files if file.inode in inodes}

@@ -331,8 +331,8 @@ def stop_processes(
     """Stop the matching processes, wait for them to exit, and return their pids. Raises RequorumError on timeout.
 
     A process matches if its command line equals one of ``lines``, or if it runs one of ``programs`` in the host's
-    network namespace. The second rule finds a service whose arguments have changed, but not an unrelated pod that runs
-    the same program in its own namespace.
+    network namespace. Matching by program finds a service whose arguments have changed. The namespace condition
+    excludes unrelated pods that run the same program.
     """
     command_lines = {tuple(line) for line in lines}
     signaled_at: dict[int, float] = {}

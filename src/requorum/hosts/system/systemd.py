@@ -332,7 +332,7 @@ def unfence(names: Sequence[str], runs: Sequence[str] = (), *, reload: bool = Tr
 
 @composite
 def reload_if_stale(names: Sequence[str]) -> None:
-    """Reload systemd if a deleted fence drop-in is still loaded, to clear its "changed on disk" warning."""
+    """Reload systemd if a deleted fence drop-in is still loaded, to clear the "changed on disk" warning."""
     loaded = [Path(path) for unit in show_units(names) for path in unit.drop_ins]
     if any(path.name.startswith(_FENCE_PREFIX) and not files.check_exists(path) for path in loaded):
         _reload()
@@ -356,9 +356,10 @@ def _runtime_paths(name: str) -> tuple[Path, Path]:
 
 @composite
 def prepare(name: str) -> str:
-    """Write a runtime drop-in that refers to a member's fence and temporary environment file, and return its path.
+    """Write a runtime drop-in that lets a unit be fenced without further reloads, and return the drop-in's path.
 
-    The drop-in has no effect while neither file exists. It lasts until :func:`clear_overrides` or the next boot.
+    The drop-in blocks the unit from starting if its fence file exists, and loads a temporary environment file if there
+    is one. It lasts until :func:`clear_overrides` or the next boot.
     """
     drop_in, env = _runtime_paths(name)
     if not files.check_exists(drop_in):

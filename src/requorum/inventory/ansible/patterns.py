@@ -18,10 +18,10 @@ _MAPPED_IPV4 = ("::", "0:0:0:0:0:")
 
 
 def expand(pattern: str) -> tuple[list[str], int]:
-    """Return the host names that a pattern expands to, and its port (0 if none). Raises Malformed.
+    """Return the host names that a pattern expands to, and its port (0 if none).
 
-    As in Ansible, a port is split off only if the rest is a valid host name or address. Otherwise it is part of the
-    name.
+    Raises Malformed if the pattern is invalid. As in Ansible, a port is split off only if the rest is a valid host name
+    or address. Otherwise it is part of the name.
     """
     if "[" in pattern:
         limits.RANGE_PATTERN.check(len(pattern))
