@@ -182,7 +182,8 @@ def _ahead_of_disks(
     """Return the first sign that the disks may lack writes, from a snapshot or a revision that clients saw, or None."""
     for finding in case.findings:
         if finding.code == "snapshot-ahead" or finding.code == "revision-ahead":
-            return Reason(finding.code, f"{finding.subject}: {finding.text}")
+            prefix = "" if finding.subject == "cluster" else f"{finding.subject}: "
+            return Reason(finding.code, prefix + finding.text)
     for finding in case.findings:
         if finding.code == "snapshot-unconfirmed":
             return Reason(finding.code, f"{finding.subject}: {finding.text}")
