@@ -15,12 +15,13 @@ _MISSING_FILE_CODES = ("wal-missing", "wal-not-read", "db-missing", "db-not-read
 _DAMAGE_CODES = ("wal-damaged", "wal-truncated", "db-damaged")
 _BROAD_CODES = ("hazardous-setting", "wal-recreated")
 """Finding codes with several possible causes. Their generic description is too vague to replace a finding's text."""
-_DATA_AT_RISK_CODES = ("data-not-compared", "writes-not-confirmed", "writes-rolled-back")
+_DATA_AT_RISK_CODES = ("data-not-compared", "snapshot-ahead", "writes-not-confirmed", "writes-rolled-back")
 
 
 def is_essential(finding: Finding) -> bool:
     """Return whether a finding must be printed in full: its level is "danger", or it explains how to preserve data."""
-    return finding.level == "danger" or finding.code in _DATA_AT_RISK_CODES
+    truncated_wal = finding.code == "leftover-wal" and finding.level != "info"
+    return finding.level == "danger" or truncated_wal or finding.code in _DATA_AT_RISK_CODES
 
 
 def print_findings(screen: console.Screen, findings: Iterable[Finding]) -> None:
