@@ -20,12 +20,15 @@ SPARE_DESCRIPTORS = 8
 
 
 class Task(Generic[R]):
-    """A function call that starts immediately in its own thread. With ``daemon``, it does not delay process exit."""
+    """A function call that starts immediately in its own thread.
+
+    The task does not delay process exit if ``daemon`` is set or if a daemon thread creates it.
+    """
 
     def __init__(self, function: Callable[[], R], *, daemon: bool = False) -> None:
         self._finished = threading.Event()
         self._error: BaseException | None = None
-        threading.Thread(target=self._run, args=(function,), daemon=daemon).start()
+        threading.Thread(target=self._run, args=(function,), daemon=daemon or None).start()
 
     def _run(self, function: Callable[[], R]) -> None:
         try:
@@ -60,11 +63,13 @@ def in_background(function: Callable[[], R]) -> Iterator[Task[R]]:
         task.wait()
 
 
-def parallel_map(function: Callable[[T], R], targets: Iterable[T], *, limit: int = MAX_THREADS) -> list[R]:
+def parallel_map(
+    function: Callable[[T], R], targets: Iterable[T], *, limit: int = MAX_THREADS, abandon: bool = False
+) -> list[R]:
     """Call ``function`` on each target, at most ``limit`` at a time, and return the results in order.
 
     If any calls fail, wait for the rest and then raise the error of the first failed target. Ctrl-C cancels the calls
-    that have not started.
+    that have not started. It waits for the running calls, unless ``abandon`` is set.
     """
     pending = collections.deque(enumerate(targets))
     results: dict[int, R] = {}
@@ -89,7 +94,7 @@ def parallel_map(function: Callable[[T], R], targets: Iterable[T], *, limit: int
             worker.wait()
     finally:
         pending.clear()
-        for worker in workers:
+        for worker in () if abandon else workers:
             worker.wait()
     if errors:
         raise errors[min(errors)]

@@ -222,7 +222,7 @@ def _short_names(dirs: Sequence[Path]) -> list[str]:
 
 
 def _run_jobs(jobs: Sequence[Callable[[], T]]) -> list[T]:
-    return parallel_map(lambda job: job(), jobs, limit=MAX_PARALLEL_READS)
+    return parallel_map(lambda job: job(), jobs, limit=MAX_PARALLEL_READS, abandon=True)
 
 
 def _run_together(

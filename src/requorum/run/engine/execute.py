@@ -14,7 +14,7 @@ from typing import Any, Protocol, TypeVar
 import msgspec
 
 from requorum.errors import Locked, Refused, RequorumError, StoppedMidway, Unreachable
-from requorum.hosts.parallel import in_background, parallel_map
+from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.rpc.client import ConnectionLost
 from requorum.hosts.system import commands, files, net
 from requorum.procedures import configuration
@@ -94,11 +94,11 @@ def _interruptible(context: Context) -> Iterator[None]:
             if context.interrupted() and time.monotonic() < context.deadline:
                 parallel_map(partial(_terminate_subprocesses, context), context.members)
 
-    with in_background(watch) as watcher:
-        try:
-            yield
-        finally:
-            finished.set()
+    watcher = Task(watch, daemon=True)
+    try:
+        yield
+    finally:
+        finished.set()
     watcher.result()
 
 
@@ -131,6 +131,7 @@ def _run_phase(context: Context, steps: list[Step], progress: Progress) -> list[
     """Run the steps of one phase, wait for all started steps, and return the failures in the order they occurred."""
     failures: list[tuple[Step, Exception]] = []
     journal_lock, progress_lock = threading.Lock(), threading.Lock()
+    aborted = threading.Event()
 
     def report(step: Step, state: str, detail: str) -> None:
         with progress_lock:
@@ -143,6 +144,8 @@ def _run_phase(context: Context, steps: list[Step], progress: Progress) -> list[
             _retry_on_disconnect(context, partial(_check_locks, context, step))
             with journal_lock:
                 _write(context, journals.BEGIN, step)
+            if aborted.is_set():
+                return
             result = msgspec.to_builtins(_retry_on_disconnect(context, partial(step_type.do, context, target)))
             with journal_lock:
                 _write(context, journals.DONE, step, result=result)
@@ -160,19 +163,22 @@ def _run_phase(context: Context, steps: list[Step], progress: Progress) -> list[
     spacing = start.STAGGER_SECONDS if step_type.staggered and configuration.needs_staggered_start(context.plan) else 0
 
     def run_spaced(position: int) -> None:
-        time.sleep(position * spacing)
-        run(steps[position])
+        if not aborted.wait(position * spacing):
+            run(steps[position])
 
-    if step_type.interactive:  # Ctrl-C reaches a prompt only on the main thread
-        for step in steps:
-            run(step)
-    elif step_type.sequential:
-        for step in steps:
-            parallel_map(run, [step])  # in a thread, so that Ctrl-C cannot cut a journal write short
-            if failures:
-                break
-    else:
-        parallel_map(run_spaced, range(len(steps)), limit=MAX_PARALLEL_STEPS)
+    try:
+        if step_type.interactive:  # Ctrl-C reaches a prompt only on the main thread
+            for step in steps:
+                run(step)
+        elif step_type.sequential:
+            for step in steps:
+                parallel_map(run, [step], abandon=True)  # in a thread, so that Ctrl-C cannot tear a journal write
+                if failures:
+                    break
+        else:
+            parallel_map(run_spaced, range(len(steps)), limit=MAX_PARALLEL_STEPS, abandon=True)
+    finally:
+        aborted.set()  # after a second Ctrl-C, no waiting step may start
     return failures
 
 

@@ -275,5 +275,5 @@ def _undo_all(
             return
         report(step, "undone")
 
-    parallel_map(undo, steps, limit=1 if step_type.undo_sequential else execute.MAX_PARALLEL_STEPS)
+    parallel_map(undo, steps, limit=1 if step_type.undo_sequential else execute.MAX_PARALLEL_STEPS, abandon=True)
     return failures
