@@ -322,7 +322,7 @@ def play(killed: Killed, wanted: Mapping[str, Sequence[str]], rng: Random, work:
         if wreck.fingerprint(member.data_dir) != before[member.name]
     ]
     if _unseen(killed, wanted) and lost is not None:
-        lost, wrong = (), [name for name in wrong if "is not what was written" not in name]
+        lost, wrong = (), [name for name in wrong if "differs from what the client wrote" not in name]
     wrong += misjudged(killed, wanted, verdict, source, lost)
     if not wrong:
         cleared(work)
@@ -370,7 +370,7 @@ def misjudged(
                 if any("value flipped" in some for some in wanted.values())
                 else [f"a tie without a difference: {said}"]
             )
-        if verdict.sources and not majority and "the db is of another life than the logs" in verdict.summary:
+        if verdict.sources and not majority and "the WALs are from different incarnations" in verdict.summary:
             return []  # of a leader that others had deposed only the log may be left, and of those only dbs
         reaching = [name for name in whole if _reaches_back(killed, name)]
         return [f"nothing could be done although {sound} and {reaching} are whole: {said}"] if sound or reaching else []

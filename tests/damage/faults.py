@@ -5,6 +5,7 @@ is never changed; and an exit code that says "nothing changed" is true.
 """
 
 import contextlib
+import re
 import signal
 import threading
 from collections import Counter
@@ -205,7 +206,7 @@ def _no_host_is_left(operator: Operator, kind: str) -> bool:
     return (
         kind == "member replace"
         and scene.dead[0].name not in scene.hosts.up
-        and "name another: --with HOST" in operator.said[-1]
+        and "fix the problem, or choose another host with `--with HOST`" in operator.said[-1]
         and len(originals.serving(scene.made.members)) == len(scene.made.members) - 1
     )
 
@@ -214,7 +215,7 @@ def _judged(scene: Scene, operator: Operator, ended: Ended) -> Iterator[tuple[st
     """What is wrong at the end, by its kind."""
     last = operator.typed[-1]
     if last.startswith("rollback"):
-        left = [member for member in scene.dead if f"{member.name}: " in ended.out]
+        left = [member for member in scene.dead if re.search(rf"{member.name}(, \w+)*: ", ended.out)]
         done = [member for member in scene.dead if member not in left]
         if changed := scene.before.changed(done, held=bool(left)):
             yield "false_exit_codes", f"{last} ended with {ended.code}, and not as they were are {', '.join(changed)}"
@@ -226,7 +227,7 @@ def _judged(scene: Scene, operator: Operator, ended: Ended) -> Iterator[tuple[st
             if again.code or (changed := scene.before.changed(scene.dead)):
                 yield "dead_ends", f"{last} ended with {again.code} on a host that is well again: {', '.join(changed)}"
         return
-    if ended.code in (0, 3) and "prove" in ended.err and len(originals.serving(scene.made.members)) < 2:
+    if ended.code in (0, 3) and "verify the cluster" in ended.err and len(originals.serving(scene.made.members)) < 2:
         mended(scene)  # a majority served when it was proven: what it needs fell ill after that
     for member in scene.made.members:
         left_out = f"--without {member.name}" in last  # not fenced where its disk was full: its old data is its own

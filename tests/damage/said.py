@@ -18,10 +18,7 @@ from requorum import operations
 COMMAND_SECONDS = 240.0
 HANGS = -1
 """What stands for the exit code of a command that did not end in time."""
-_MODULES = (
-    *("survey_cmd", "plan_cmd", "recover_cmd", "rebuild_cmd", "check_cmd"),
-    *("rollback_cmd", "member_cmd", "render", "progress"),
-)
+_MODULES = ("survey", "plan", "recover", "rebuild", "check", "rollback", "member")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -235,7 +232,7 @@ def of_recovery(ended: Ended, verdict: Mapping[str, Any]) -> list[Claim]:
     about = str(ended.json.get("source") or "start")
     warned = " ".join(str(warning) for warning in ended.json.get("warnings", ()))
     at_most = -1 if predicted is None else int(predicted)
-    doubted = ended.json.get("unproven") or re.search(r"not proven|unproven|cannot be known|cannot be proven", warned)
+    doubted = ended.json.get("unproven") or re.search(r"not proven|unproven", warned)
     proven = ended.code == 0 or not doubted
     if ended.code == 0:
         at_most = max(at_most, 0)
@@ -270,6 +267,6 @@ def of_plan(ended: Ended) -> list[Claim]:
     words = ended.message
     if ended.code and replaced_in(words):
         return [Claim(by="plan", kind="replace", text=words, about=replaced_in(words))]
-    if ended.code and re.search(r"nothing to recover|all \d+ members serve", words):
+    if ended.code and re.search(r"nothing to recover|all \d+ members are serving", words):
         return [Claim(by="plan", kind="healthy", text=words)]
     return []

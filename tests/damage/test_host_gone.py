@@ -100,7 +100,7 @@ def test_quorum_is_lost_while_a_new_member_catches_up(lost: str, killed: cases.K
         run = world.requorum.run_name()
         resume, rollback, recover = commands(ended.hint)
         assert (resume, rollback, recover) == (f"resume {run}", f"rollback {run}", f"recover --powered-off {goes.name}")
-        assert "quorum is lost" in ended.err
+        assert "the cluster has lost quorum" in ended.err
         if lost == "the host for good":
             typist = Typist(world.requorum, world.made.inventory, world.made.yes, backwards=False)
             typist.follow(rollback)

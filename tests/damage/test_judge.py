@@ -275,7 +275,7 @@ class TestWhatWasSaid:
 
     def test_exit_3(self) -> None:
         """Unproven, where a warning says so."""
-        claim = said.of_recovery(ended(3, predicted_lost_max=2, warnings=["that is not proven: …"]), {})[0]
+        claim = said.of_recovery(ended(3, predicted_lost_max=2, warnings=["the loss is not proven"]), {})[0]
         assert (claim.at_most, claim.proven) == (2, False)
         claim = said.of_recovery(ended(3, predicted_lost_max=2, warnings=["an alarm"]), {})[0]
         assert (claim.at_most, claim.proven) == (2, True)
@@ -289,7 +289,7 @@ class TestWhatWasSaid:
             ("no write lost as far as the disks show (unproven)", (0, False)),
             ("at most 12 writes lost", (12, True)),
             ("1 write lost (unproven)", (1, False)),
-            ("loss cannot be known", None),
+            ("unknown number of writes lost", None),
         ],
     )
     def test_words(self, text: str, wanted: tuple[int, bool] | None) -> None:
@@ -298,7 +298,7 @@ class TestWhatWasSaid:
 
     def test_advice(self) -> None:
         """Whoever is told to replace a member is told that the others have everything."""
-        text = "2 of 3 members serve and have a leader; replace m1, m-2 (never restore one)"
+        text = "2 of 3 members are serving; replace m1, m-2 (never restore a single member from a snapshot)"
         assert said.replaced_in(text) == ("m1", "m-2")
         answer = {"state": "critical", "summary": f"cluster: {text}", "findings": [{"text": text}]}
         assert "replace" in {claim.kind for claim in said.of_check(ended(1, **answer))}

@@ -26,16 +26,16 @@ def test_every_step_can_be_aimed_at(command):
 @pytest.mark.parametrize(
     ("message", "down", "expected"),
     [
-        (f"requorum resume {RUN} -i FILE --without node3, or", {"node3"}, [f"resume {RUN} --without node3"]),
-        (f"requorum resume {RUN} --without node3", set(), []),
+        (f"`requorum resume {RUN} -i FILE --without node3`, or", {"node3"}, [f"resume {RUN} --without node3"]),
+        (f"run `requorum resume {RUN} --without node3`", set(), []),
         (
-            f"requorum resume {RUN} goes on (--without node3: with the others)",
+            f"run `requorum resume {RUN}` to continue (add `--without node3` to use only the other hosts)",
             {"node3"},
             [f"resume {RUN}", f"resume {RUN} --without node3"],
         ),
-        ("--powered-off HOST starts the others", {"node1"}, ["startup --powered-off node1"]),
-        ("requorum member replace etcd2 --with HOST; requorum fence --lift", set(), ["fence --lift"]),
-        ("put that right, then type the command again", set(), ["startup"]),
+        ("If a host is already off, add `--powered-off HOST`.", {"node1"}, ["startup --powered-off node1"]),
+        ("`requorum member replace etcd2 --with HOST`; `requorum fence --lift`", set(), ["fence --lift"]),
+        ("fix the problem, then rerun this command", set(), ["startup"]),
     ],
 )
 def test_suggestions_are_read_from_a_message(message, down, expected):

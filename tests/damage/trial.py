@@ -363,7 +363,7 @@ def _usable(stage: Stage) -> str:
 def _refused(stage: Stage, out: Outcome, why: str, verdict: Mapping[str, Any]) -> None:
     """Nothing was recovered: whether a careful expert would have."""
     out.refused = why
-    if stage.operators_call or stage.named(why) or "have one data dir" in why:  # only the operator can give one another
+    if stage.operators_call or stage.named(why) or "share a data dir" in why:  # only the operator can give one another
         return
     if out.majority_untouched:
         out.needless.append(f"refused: {why}")

@@ -82,7 +82,7 @@ class Operator:
         """Type a command, and again with each confirmation that it asks for."""
         answer, discard = self._run(command), ()
         for _ in range(3):
-            if name := re.search(r"for this cluster: --confirm (\S+)", answer.advice):
+            if name := re.search(r"`--confirm (\S+)` to confirm this cluster", answer.advice):
                 self.cluster_names.append(name[1])
             elif answer.error == "writes-since-recovery" and (
                 count := re.search(r"--discard-writes (\d+)", answer.advice)

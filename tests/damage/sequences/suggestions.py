@@ -12,9 +12,9 @@ _OPTION = rf"--(?:without|powered-off) (?:{_NAME}|HOST\b|NAME\b)|--discard-write
 _FLAG = rf"{_OPTION}|--run {RUN}|--(?:lift|force|hold|verify)\b"
 _VERB = rf"(?:resume|rollback|cleanup) {RUN}|member replace {_NAME}|recover|startup|shutdown|fence|check|survey|status"
 _SUGGESTION = re.compile(
-    rf"\brequorum (?P<command>(?:{_VERB})\b(?: -i \S+)?(?: (?:{_FLAG}))*)(?P<unusable> --(?:with|cluster|ready|undo)\b)?"
-    rf"|(?P<bracket>\()?(?P<options>(?:{_OPTION})(?: (?:{_OPTION}))*)"
-    r"|(?P<again>the same command|(?:command|it) again|rerun (?:this|the) command)"
+    rf"\brequorum (?P<command>(?:{_VERB})\b(?: -i [^\s`]+)?(?: (?:{_FLAG}))*)(?P<unusable> --(?:with|cluster|ready|undo)\b)?"
+    rf"|(?P<bracket>\(add `)?(?P<options>(?:{_OPTION})(?: (?:{_OPTION}))*)"
+    r"|(?P<again>[Rr]erun (?:this|the) command)"
 )
 
 
