@@ -1,4 +1,4 @@
-"""One flipped bit: anywhere in a db, in a value of its meta bucket, in a WAL file, in a ``.snap`` file."""
+"""Flip a single bit in a db, a meta bucket value, a WAL file or a ``.snap`` file."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -13,7 +13,7 @@ def _db(data_dir: Path) -> Path:
 
 
 def meta_value_places(data_dir: Path) -> list[tuple[str, int, int]]:
-    """(name, byte in the db file, bit) of every bit of every value in the meta bucket."""
+    """Return (key, byte offset in the db, bit) for every bit of every value in the meta bucket."""
     try:
         values = rawdisk.meta_values(_db(data_dir))
     except (rawdisk.Unreadable, OSError) as err:
@@ -27,42 +27,42 @@ def meta_value_places(data_dir: Path) -> list[tuple[str, int, int]]:
 
 
 def in_a_meta_value(data_dir: Path, rng: Random) -> None:
-    """One bit of consistent index, term, confState, a compact revision or the storage version."""
-    places = meta_value_places(data_dir)
-    if not places:
+    """Flip a bit in the consistent index, term, confState, a compact revision or the storage version."""
+    positions = meta_value_places(data_dir)
+    if not positions:
         raise NotApplicable("an empty meta bucket")
-    # Each value as often as the others: confState is as long as all others together.
-    wanted = rng.choice(sorted({name for name, _, _ in places}))
-    _, offset, bit = rng.choice([place for place in places if place[0] == wanted])
+    # Choose the key first, because confState alone has as many bits as all other values together.
+    key = rng.choice(sorted({name for name, _, _ in positions}))
+    _, offset, bit = rng.choice([position for position in positions if position[0] == key])
     flip(_db(data_dir), offset, bit)
 
 
 NTH = "bit {} of the meta bucket"
-"""The name of one certain bit of all those in the meta bucket's values."""
+"""The name template for damage that flips one specific bit of the meta bucket's values."""
 
 
 def nth(name: str) -> int | None:
-    """Which bit of the meta bucket a name means; None for any other name."""
+    """Return the bit number in a damage name, or None if the name does not match ``META_BIT_NAME``."""
     before, after = NTH.split("{}")
     inner = name.removeprefix(before).removesuffix(after)
     return int(inner) if name == NTH.format(inner) and inner.isdigit() else None
 
 
 def the_nth_of_the_meta_bucket(data_dir: Path, number: int) -> None:
-    """Flip the bit of that number; raises Missed behind the last one."""
-    places = meta_value_places(data_dir)
-    if number >= len(places):
-        raise NotApplicable(f"there are {len(places)} bits")
-    _, offset, bit = places[number]
+    """Flip bit ``number`` of the meta bucket's values. Raise NotApplicable if it is out of range."""
+    positions = meta_value_places(data_dir)
+    if number >= len(positions):
+        raise NotApplicable(f"there are {len(positions)} bits")
+    _, offset, bit = positions[number]
     flip(_db(data_dir), offset, bit)
 
 
 def in_the_consistent_index(data_dir: Path, rng: Random) -> None:
-    """One bit of the consistent index: of its lower four bytes, whose values look like others."""
-    places = [place for place in meta_value_places(data_dir) if place[0] == "consistent_index"]
-    if not places:
+    """Flip a bit in the low four bytes of the consistent index, so that the result is still plausible."""
+    positions = [position for position in meta_value_places(data_dir) if position[0] == "consistent_index"]
+    if not positions:
         raise NotApplicable("no consistent index")
-    _, offset, bit = rng.choice(places[-32:])
+    _, offset, bit = rng.choice(positions[-32:])
     flip(_db(data_dir), offset, bit)
 
 
@@ -76,12 +76,12 @@ def flip(path: Path, offset: int, bit: int) -> None:
 
 
 def in_the_db(data_dir: Path, rng: Random) -> None:
-    """One bit anywhere in the pages of the db."""
+    """Flip a random bit in a nonzero page of the db."""
     path = _db(data_dir)
     if not path.exists() or not path.stat().st_size:
         raise NotApplicable("no db")
     raw = path.read_bytes()
-    while True:  # etcd extends the file by zeroes that no page uses
+    while True:  # skip the zeros that etcd preallocates
         offset = rng.randrange(len(raw))
         page = raw[offset // 4096 * 4096 :][:4096]
         if page.strip(b"\0"):
@@ -90,7 +90,7 @@ def in_the_db(data_dir: Path, rng: Random) -> None:
 
 
 def in_the_log(data_dir: Path, rng: Random) -> None:
-    """One bit anywhere in the records of the WAL: heads, lengths, checksums, data."""
+    """Flip a random bit in the header or data of a WAL record."""
     files = [path for path in rawdisk.wal_files(data_dir) if path.suffix == ".wal"]
     if not files:
         raise NotApplicable("no WAL file")
@@ -104,7 +104,7 @@ def in_the_log(data_dir: Path, rng: Random) -> None:
 
 
 def in_a_record_head(data_dir: Path, rng: Random) -> None:
-    """One bit of a record's length, type or checksum."""
+    """Flip a random bit in a WAL record's length, type or checksum."""
     files = [path for path in rawdisk.wal_files(data_dir) if path.suffix == ".wal"]
     records = [record for path in files for record in rawdisk.records(path)]
     if not records:
@@ -114,7 +114,7 @@ def in_a_record_head(data_dir: Path, rng: Random) -> None:
 
 
 def in_a_snap(data_dir: Path, rng: Random) -> None:
-    """One bit anywhere in a .snap file."""
+    """Flip a random bit in a .snap file."""
     files = sorted((data_dir / "member" / "snap").glob("*.snap"))
     if not files:
         raise NotApplicable("no .snap file")

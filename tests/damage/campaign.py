@@ -1,10 +1,13 @@
-"""``./dev campaign``: random clusters, pasts and damage, until the time is up or it is interrupted; every claim judged.
+"""Damage random etcd clusters, and check requorum's claims against the writes that clients saw acknowledged.
 
-A case is told by its seed, ``CLUSTER.NUMBER``: the cluster of that seed is made again (its load and what happens to it are
-drawn from it), then the past and the damage of that number. Two runs of a real cluster are never the same to the byte, so
-the disks of a case that failed are kept as well. The report goes to standard output.
+The campaign runs until the time limit or until it is interrupted, then prints a JSON report to standard output.
 
-With --faults --lab a case is a sequence of runs on lab hosts, and its seed is one number (docs/testing.md).
+Each case has a seed of the form CLUSTER.NUMBER. CLUSTER determines the cluster and its workload. NUMBER determines the
+damage and the "pasts": interventions made before requorum runs, such as a manual restore. A real cluster is not
+reproducible byte for byte, so the disks of failed cases are kept.
+
+With --faults --lab, a case is a sequence of runs on lab hosts, and its seed is a single number. See
+docs/development/testing.md.
 """
 
 import itertools
@@ -37,17 +40,23 @@ from tests.damage.tally import Tally
 
 CASES_PER_CLUSTER = 40
 CASES_PER_LARGE_CLUSTER = 8
-"""Where logs have several files of 64 MB: each case takes many times as long."""
+"""The limit for clusters with several 64 MB WAL files, whose cases take much longer."""
 MOST_META_BITS = 1 << 14
-"""More than any meta bucket of these clusters has."""
+"""An upper bound on the number of bits in the meta bucket of a test cluster."""
 
 
 @dataclass
 class Campaign(Tally):
-    """The report. ``lies`` are claims that are false; ``needless``: a careful expert would have recovered, or would not
-    have doubted; ``unknowable``: something was lost that no disk shows; ``overstated``: a loss was feared, nothing was lost;
-    ``dead_ends``: a source
-    that was named after an undecided verdict was refused. ``missed``: there was nothing to damage in the way that was drawn."""
+    """The report of a damage campaign.
+
+    - ``lies``: false claims
+    - ``needless``: cases in which requorum refused, or called the loss unproven, although a careful expert would not
+      have
+    - ``unknowable``: cases that lost writes of which no disk has any trace
+    - ``overstated``: cases in which a possible loss was reported, but nothing was lost
+    - ``dead_ends``: failures to roll back, or to rebuild from a source that an undecided verdict offered
+    - ``missed``: cases skipped because the chosen damage did not apply
+    """
 
     schema: str = "requorum/Campaign/v2"
     claims: int = 0
@@ -76,25 +85,26 @@ class Campaign(Tally):
 
     @property
     def failed(self) -> bool:
-        """Whether anything was found that must not be."""
+        """Whether any case had a false claim, modified original data or an error."""
         return bool(self.false_claims or self.originals_changed or self.errors)
 
     @property
     def summary(self) -> str:
-        """In a line."""
+        """A one-line summary."""
         return f"{self.cases} cases, {self.false_claims} false, {self.needless_refusals} needless"
 
     @property
     def found(self) -> list[str]:
-        """Each thing that must not be, or need not, in some lines."""
+        """A printable description of each finding, including needless refusals and dead ends."""
         return [
             *(
-                f"FALSE {lie['seed']} {lie['case']}\n      {lie['kind']}: {lie['claim']}\n      {lie['evidence']}"
-                for lie in self.lies
+                f"FALSE {false_claim['seed']} {false_claim['case']}\n"
+                f"      {false_claim['kind']}: {false_claim['claim']}\n      {false_claim['evidence']}"
+                for false_claim in self.lies
             ),
-            *(f"NEEDLESS {one['seed']} {one['case']}\n      {one['why']}" for one in self.needless),
-            *(f"DEAD END {one['seed']} {one['case']}\n      {one['why']}" for one in self.dead_ends),
-            *(f"FAILED {one}" for one in (*self.changed, *self.failures)),
+            *(f"NEEDLESS {finding['seed']} {finding['case']}\n      {finding['why']}" for finding in self.needless),
+            *(f"DEAD END {finding['seed']} {finding['case']}\n      {finding['why']}" for finding in self.dead_ends),
+            *(f"FAILED {finding}" for finding in (*self.changed, *self.failures)),
         ]
 
 
@@ -106,15 +116,15 @@ def run_case(
     modes: tuple[str, ...],
     meta_bit: int | None = None,
 ) -> Campaign:
-    """One case as a report of its own."""
+    """Run one case and return its report."""
     report, rng = Campaign(), Random(seed)
     drawn = draw.case_of(killed.names, rng, only, meta_bit)
     if modes and drawn.mode not in modes:
         report.missed = 1
         return report
-    began = time.monotonic()
+    started = time.monotonic()
     try:
-        out = trial.play(killed, drawn, rng, work)
+        outcome = trial.play(killed, drawn, rng, work)
     except damage.NotApplicable:
         report.missed = 1
         return report
@@ -122,40 +132,52 @@ def run_case(
         report.cases = report.errors = 1
         report.failures.append({"seed": seed, "case": drawn.text(), "why": f"{type(err).__name__}: {err}"})
         return report
-    kinds = [*drawn.pasts, *(name for some in drawn.damage.values() for name in some)] or ["a power cut"]
-    report.cases, report.claims = 1, out.claims
-    report.recovered, report.refused = int(out.recovered), int(not out.recovered)
-    report.majority_untouched = int(out.majority_untouched)
-    report.unknowable, report.overstated = int(out.unknowable), int(bool(out.overstated) and out.majority_untouched)
+    kinds = [*drawn.pasts, *(name for names in drawn.damage.values() for name in names)] or ["a power cut"]
+    report.cases, report.claims = 1, outcome.claims
+    report.recovered, report.refused = int(outcome.recovered), int(not outcome.recovered)
+    report.majority_untouched = int(outcome.majority_untouched)
+    report.unknowable, report.overstated = (
+        int(outcome.unknowable),
+        int(bool(outcome.overstated) and outcome.majority_untouched),
+    )
     report.modes[drawn.mode] += 1
     report.members[str(len(killed.voters)) + (" and a learner" if killed.learners else "")] += 1
     report.versions[killed.etcd_dir.name.split("-")[1]] += 1
     report.pasts.update(drawn.pasts or ["none"])
-    report.damage.update(name for some in drawn.damage.values() for name in some)
-    told = {"seed": seed, "case": drawn.text() + (f" ({'; '.join(out.notes)})" if out.notes else "")}
-    if out.lies:
+    report.damage.update(name for names in drawn.damage.values() for name in names)
+    case_info = {"seed": seed, "case": drawn.text() + (f" ({'; '.join(outcome.notes)})" if outcome.notes else "")}
+    if outcome.lies:
         report.false_claims = 1
         report.false_by_past.update(kinds)
         report.lies += [
-            {**told, "kind": lie.kind, "claim": lie.claim, "evidence": lie.evidence, "verdict": "; ".join(out.verdicts)}
-            for lie in out.lies
+            {
+                **case_info,
+                "kind": false_claim.kind,
+                "claim": false_claim.claim,
+                "evidence": false_claim.evidence,
+                "verdict": "; ".join(outcome.verdicts),
+            }
+            for false_claim in outcome.lies
         ]
-    if out.needless:
+    if outcome.needless:
         report.needless_refusals = 1
-        report.needless_with_majority = int(out.majority_untouched)
+        report.needless_with_majority = int(outcome.majority_untouched)
         report.needless_by_past.update(kinds)
-        report.needless.append({**told, "why": out.needless[0], "verdict": "; ".join(out.verdicts)})
-    report.dead_ends += [{**told, "why": reason} for reason in out.dead_ends]
-    if out.changed:
+        report.needless.append({**case_info, "why": outcome.needless[0], "verdict": "; ".join(outcome.verdicts)})
+    report.dead_ends += [{**case_info, "why": reason} for reason in outcome.dead_ends]
+    if outcome.changed:
         report.originals_changed = 1
-        report.changed.append({**told, "members": ", ".join(out.changed)})
-    report.seconds = time.monotonic() - began
+        report.changed.append({**case_info, "members": ", ".join(outcome.changed)})
+    report.seconds = time.monotonic() - started
     return report
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wanted:
-    """What a worker plays: clusters ``first``, ``first + step`` and so on, until ``end`` (of the monotonic clock)."""
+    """The options for one worker process.
+
+    The worker uses the seeds ``first``, ``first + step`` and so on, until the monotonic clock reaches ``end``.
+    """
 
     first: int
     step: int
@@ -167,15 +189,15 @@ class Wanted:
     keep: bool
     meta_bits: bool
     faults: bool
-    """One more thing fails in the middle of a recovery (:mod:`tests.damage.faults`); of what is drawn else nothing is."""
+    """Whether to inject faults during a recovery (:mod:`tests.damage.faults`) instead of drawing pasts and damage."""
     aim: Aim | None = None
-    """Play sequences on a lab instead (:mod:`tests.damage.sequences`)."""
+    """If set, the worker runs sequences on a lab (:mod:`tests.damage.sequences`)."""
     last: int | None = None
-    """The last seed of a sequence."""
+    """The seed of the last sequence to run."""
 
 
 def work(wanted: Wanted, answers: Connection) -> None:
-    """A worker: clusters and their cases until the time is up; each case's report is sent to ``answers``."""
+    """Create clusters and run their cases until the time limit, sending each report to the parent process."""
     said.load_modules()
     number = wanted.first
     while wanted.number or time.monotonic() < wanted.end:
@@ -186,31 +208,31 @@ def work(wanted: Wanted, answers: Connection) -> None:
             make = faults.cluster_of if wanted.faults else make
             killed = make(str(number), root / "cluster", wanted.versions)
             large = any(len([*member.data_dir.glob("member/wal/*.wal")]) > 1 for member in killed.members)
-            most = CASES_PER_LARGE_CLUSTER if large else CASES_PER_CLUSTER
-            most = MOST_META_BITS if wanted.meta_bits else most
-            for one in [int(wanted.number)] if wanted.number else range(most):
+            max_cases = CASES_PER_LARGE_CLUSTER if large else CASES_PER_CLUSTER
+            max_cases = MOST_META_BITS if wanted.meta_bits else max_cases
+            for case_number in [int(wanted.number)] if wanted.number else range(max_cases):
                 if not wanted.number and time.monotonic() > wanted.end:
                     break
-                folder = root / f"case-{one}"
-                bit = one if wanted.meta_bits else None
+                directory = root / f"case-{case_number}"
+                bit = case_number if wanted.meta_bits else None
                 report = (
-                    faults.run_case(killed, f"{number}.{one}", folder)
+                    faults.run_case(killed, f"{number}.{case_number}", directory)
                     if wanted.faults
-                    else run_case(killed, f"{number}.{one}", folder, wanted.pasts, wanted.modes, bit)
+                    else run_case(killed, f"{number}.{case_number}", directory, wanted.pasts, wanted.modes, bit)
                 )
                 if bit is not None and report.missed:
                     break  # that was the last bit
                 answers.send(report)
                 for line in report.found:
-                    print(line + (f" (kept in {folder})" if wanted.keep else ""), file=sys.stderr, flush=True)
+                    print(line + (f" (kept in {directory})" if wanted.keep else ""), file=sys.stderr, flush=True)
                 if wanted.keep and (report.found or wanted.number):
                     kept = True
                 else:
-                    trial.cleared(folder)
+                    trial.cleared(directory)
         except KeyboardInterrupt:
             break
-        except Exception as err:  # a cluster that does not come about is none to judge; the next may
-            print(f"cluster {number} was not made: {type(err).__name__}: {err}", file=sys.stderr, flush=True)
+        except Exception as err:  # a setup failure is not a finding, so try the next cluster
+            print(f"could not create cluster {number}: {type(err).__name__}: {err}", file=sys.stderr, flush=True)
         finally:
             if not kept:
                 shutil.rmtree(root, ignore_errors=True)
@@ -221,7 +243,7 @@ def work(wanted: Wanted, answers: Connection) -> None:
 
 
 def work_on_lab(wanted: Wanted, answers: Connection) -> None:
-    """A worker with a lab of its own: sequences until the time is up; each one's report is sent to ``answers``."""
+    """Run sequences on a dedicated lab until the time limit, sending each report to the parent process."""
     assert wanted.aim is not None
     etcd_dir = str(etcds.directory_for(wanted.versions[0])) if len(wanted.versions) == 1 else ""
     stage = Stage(name=f"campaign-{os.getpid()}", aim=wanted.aim, etcd_dir=etcd_dir)
@@ -247,14 +269,14 @@ def work_on_lab(wanted: Wanted, answers: Connection) -> None:
     except KeyboardInterrupt:
         pass
     finally:
-        for ending in (signal.SIGTERM, signal.SIGINT):  # a second signal must not leave half a lab
-            signal.signal(ending, signal.SIG_IGN)
+        for signum in (signal.SIGTERM, signal.SIGINT):  # a second signal must not interrupt the teardown
+            signal.signal(signum, signal.SIG_IGN)
         stage.close()
         answers.close()
 
 
 def aim_of(lab: bool, with_faults: bool, pods: bool, command: str, step: str) -> Aim | None:
-    """What the options for a lab ask for; None without a lab."""
+    """Validate the lab options and return the failure target that they select, or None without ``--lab``."""
     if not lab:
         if pods or command or step:
             raise click.UsageError("--kubeadm, --command and --step need --lab")
@@ -269,31 +291,37 @@ def aim_of(lab: bool, with_faults: bool, pods: bool, command: str, step: str) ->
 
 
 @click.command(help=__doc__)
-@click.option("--minutes", type=float, default=10.0, show_default=True)
-@click.option("--cases", "most", type=int, default=0, help="Stop after so many cases.")
-@click.option("--seed", default="", help="Where it begins (default: drawn); CLUSTER.NUMBER plays one case.")
-@click.option("--jobs", type=int, default=1, show_default=True, help="So many clusters at once.")
-@click.option("--past", "pasts", multiple=True, help="Draw from these pasts only.")
-@click.option("--mode", "modes", multiple=True, help="Play only cases of this mode: words, full, living, halfway.")
-@click.option("--meta-bits", is_flag=True, help="Every single bit of the meta bucket's values, on one member of three.")
+@click.option("--minutes", type=float, default=10.0, show_default=True, help="Time limit.")
+@click.option("--cases", "max_cases", type=int, default=0, help="Stop after this many cases.")
+@click.option("--seed", default="", help="First seed (default: random). CLUSTER.NUMBER runs a single case.")
+@click.option("--jobs", type=int, default=1, show_default=True, help="Number of clusters to test in parallel.")
+@click.option("--past", "pasts", multiple=True, help="Use only this past (see tests/damage/pasts.py). Repeatable.")
 @click.option(
-    "--faults", "with_faults", is_flag=True, help="Hosts, disks, connections fail while a cluster is recovered."
+    "--mode",
+    "modes",
+    multiple=True,
+    help="Run only cases of this mode: words (test the verdict on copies), full (recover in place), "
+    "living (diagnose running members) or halfway (kill a recovery, then resume or roll back). Repeatable.",
 )
-@click.option("--lab", is_flag=True, help="With --faults: sequences of runs on lab hosts, with operator mistakes.")
-@click.option("--kubeadm", is_flag=True, help="With --lab: static pods instead of systemd units.")
+@click.option("--meta-bits", is_flag=True, help="Flip each bit of the meta bucket's values, on one of three members.")
+@click.option("--faults", "with_faults", is_flag=True, help="Inject host, disk and connection failures during runs.")
+@click.option("--lab", is_flag=True, help="With --faults, test sequences of runs on lab hosts, with operator mistakes.")
+@click.option("--kubeadm", is_flag=True, help="With --lab, use static pods instead of systemd units.")
 @click.option(
-    "--command", type=click.Choice(COMMANDS), help="With --lab: a host dies in this command in each sequence."
+    "--command", type=click.Choice(COMMANDS), help="With --lab, make a host fail during this command in every sequence."
 )
-@click.option("--step", default="", help="With --command: it dies at this step.")
-@click.option("--keep/--no-keep", default=True, help="Keep the disks of what failed.")
-@click.option("--etcd", "versions", multiple=True, help="etcd versions (default: all that are tested on).")
+@click.option("--step", default="", help="With --command, make the host fail at this step.")
+@click.option("--keep/--no-keep", default=True, help="Keep the files of cases with findings (default: keep).")
+@click.option("--etcd", "versions", multiple=True, help="etcd version (default: all tested versions). Repeatable.")
 @click.option(
-    "--save", type=click.Path(path_type=Path, dir_okay=False), help="Also keep the report in this file, as it grows."
+    "--save",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="Also write the report to this file after each case.",
 )
-@click.option("-o", "--output", type=click.Choice(["json"]), default="json")
+@click.option("-o", "--output", type=click.Choice(["json"]), default="json", help="Output format.")
 def main(
     minutes: float,
-    most: int,
+    max_cases: int,
     seed: str,
     jobs: int,
     pasts: tuple[str, ...],
@@ -309,29 +337,29 @@ def main(
     save: Path | None,
     output: str,
 ) -> None:
-    """Run it."""
+    """Run the campaign in worker processes and print the combined report."""
     del output
     aim = aim_of(lab, with_faults, kubeadm, command or "", step)
-    for ending in (signal.SIGTERM, signal.SIGINT):  # a script may have it ignored; what is typed inherits that
-        signal.signal(ending, signal.default_int_handler)  # whoever ends it is told what was found
-    began = time.monotonic()
+    for signum in (signal.SIGTERM, signal.SIGINT):  # child processes would inherit an ignored signal
+        signal.signal(signum, signal.default_int_handler)  # an interrupted campaign still prints its report
+    started = time.monotonic()
     report: Campaign | Faults | Sequences = Sequences() if aim else Faults() if with_faults else Campaign()
     first, _, number = seed.partition(".")
-    at = int(first) if first else Random().randrange(1 << 30)
+    first_seed = int(first) if first else Random().randrange(1 << 30)
     chosen = versions or etcds.VERSIONS
     for version in versions if aim else chosen:
         etcds.directory_for(version)
     last = None
-    if aim and most:  # its workers stop by themselves, so that exactly these seeds are played
-        last, most = at + most - 1, 0
-    print(f"seed {at}", file=sys.stderr)
+    if aim and max_cases:  # lab workers stop on their own, so that exactly these seeds are used
+        last, max_cases = first_seed + max_cases - 1, 0
+    print(f"seed {first_seed}", file=sys.stderr)
     context = multiprocessing.get_context("fork")
     workers: dict[Connection, ForkProcess] = {}
     for offset in range(1 if number else jobs):
-        wanted = Wanted(
-            first=at + offset,
+        options = Wanted(
+            first=first_seed + offset,
             step=jobs,
-            end=began + 60 * minutes,
+            end=started + 60 * minutes,
             number=number,
             versions=chosen,
             pasts=pasts,
@@ -342,14 +370,14 @@ def main(
             aim=aim,
             last=last,
         )
-        mine, theirs = context.Pipe(duplex=False)
-        worker = context.Process(target=work_on_lab if aim else work, args=(wanted, theirs))
+        receiver, sender = context.Pipe(duplex=False)
+        worker = context.Process(target=work_on_lab if aim else work, args=(options, sender))
         worker.start()
-        theirs.close()
-        workers[mine] = worker
+        sender.close()
+        workers[receiver] = worker
     open_ends = [*workers]
     try:
-        while open_ends and not (most and report.cases >= most):
+        while open_ends and not (max_cases and report.cases >= max_cases):
             for end in wait(open_ends):
                 assert isinstance(end, Connection)
                 try:
@@ -357,13 +385,13 @@ def main(
                 except EOFError:
                     open_ends.remove(end)
                     continue
-                report.seconds = round(time.monotonic() - began, 1)
+                report.seconds = round(time.monotonic() - started, 1)
                 if save:
                     save.write_bytes(msgspec.json.encode(vars(report)))
                 if report.cases and report.cases % 50 == 0:
                     print(f"{report.summary}, {report.seconds / report.cases:.1f} s each", file=sys.stderr, flush=True)
     except KeyboardInterrupt:
-        pass  # what was found so far is told all the same
+        pass  # report the results so far
     finally:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)  # timeout(1) sends it twice
         for worker in workers.values():
@@ -372,7 +400,7 @@ def main(
                 os.kill(worker.pid, signal.SIGINT)
         for worker in workers.values():
             worker.join(60)
-    report.seconds = round(time.monotonic() - began, 1)
+    report.seconds = round(time.monotonic() - started, 1)
     print(report.summary, file=sys.stderr)
     print(msgspec.json.encode(vars(report)).decode())
     sys.exit(1 if report.failed else 0)

@@ -1,11 +1,10 @@
-"""Clusters that were killed under load, ways to break their disks, and whether requorum judges and rebuilds them rightly.
+"""Kill clusters under load, damage their disks, and check requorum's verdict and recovery.
 
-One case is: copies of a killed cluster's disks, damaged; surveyed, judged, and recovered as the verdict says, by real
-etcd; and every write that a client saw acknowledged looked for afterwards. What must hold:
+A case damages copies of the disks, surveys them, and follows the verdict with real etcd. It then checks that:
 
-- nothing acknowledged is lost whenever the logs of a majority of voters are whole, record by record;
-- otherwise no more is lost than was predicted, unless it was said that the loss cannot be proven;
-- the damaged disks are, to the byte, what they were.
+- no acknowledged write is lost if a majority of voters have intact WALs;
+- otherwise, the loss does not exceed the prediction, unless it was reported as unproven;
+- the damaged disks are unchanged, byte for byte.
 """
 
 import base64
@@ -39,20 +38,20 @@ from tests.cli.process import wait_until
 from tests.fixtures.killing import kill_with_lagging_dbs
 
 SILENT = {"last sector zeroed", "last WAL gone", "length zeroed", "last WAL halved"}
-"""What may look like a log that simply ends there: a disk that did not keep what it had fsynced."""
+"""Damage that can look like the normal end of a WAL, as if the disk had dropped fsynced data."""
 LOAD_SECONDS = 120.0
 _BUILT: dict[object, tuple[tuple[Operation, ...], list[str]]] = {}
 
 
 WAL_FILE = 64 << 20
-"""etcd begins a new one at so many bytes (wal.go, SegmentSizeBytes)."""
+"""The size in bytes at which etcd starts a new WAL file (wal.go, SegmentSizeBytes)."""
 PADDING = 1_200_000
-"""Bytes of one request; etcd takes 1.5 MB."""
+"""The size in bytes of a padding request. etcd accepts up to 1.5 MB."""
 
 
 @dataclass(frozen=True)
 class Killed:
-    """A cluster that was killed under load: its members' disks are below ``root``; to be read only."""
+    """A cluster that was killed under load. Its disks are under ``root`` and must not be modified."""
 
     root: Path
     etcd_dir: Path
@@ -61,26 +60,26 @@ class Killed:
     learners: tuple[str, ...] = ()
     version: str = ""
     removed: str = ""
-    """A member that the cluster has removed; its old disk is still there."""
+    """A member that was removed from the cluster but still has its disk."""
     earlier: Path | None = None
-    """Copies of the disks from the middle of the load, a folder for each member."""
+    """Copies of the disks taken halfway through the workload, with one subdirectory per member."""
     saved: tuple[Path, ...] = ()
-    """Snapshots that ``etcdctl`` saved: in the middle of the load, and at its very end."""
+    """Snapshots saved with ``etcdctl`` halfway through the workload and at its end."""
 
     @property
     def voters(self) -> list[str]:
-        """The members that vote."""
+        """The names of the voting members."""
         return [member.name for member in self.members if member.name not in (*self.learners, self.removed)]
 
     @property
     def names(self) -> list[str]:
-        """The members that have a disk."""
+        """The names of the members that have a data dir."""
         return [member.name for member in self.members if member.data_dir.exists()]
 
 
 @dataclass(frozen=True)
 class Ended:
-    """How a case ended: ``wrong`` says what must not be; ``lost`` how many acknowledged writes are not there."""
+    """The result of a case. ``lost`` counts the missing acknowledged writes, and ``wrong`` lists the failed checks."""
 
     survey: Survey
     verdict: Verdict
@@ -108,83 +107,84 @@ def kill(
     pause: float = 0.0,
     ports: Sequence[int] = (),
 ) -> Killed:
-    """Start a cluster, load it, let happen what is asked for, and kill it.
+    """Start a cluster, run a workload with the requested events, and kill the cluster.
 
-    ``with_past``: copies of the disks and a snapshot are kept from the middle of the load; ``replaced``: one more member
-    joins, and the first is removed; ``lagging``: every db lacks some acknowledged writes; ``pause``: seconds between the
-    requests of one writer.
+    - ``with_past``: keep copies of the disks and a snapshot from halfway through the workload
+    - ``replaced``: add a member and remove the first one
+    - ``lagging``: ensure that every db lacks some acknowledged writes
+    - ``pause``: the delay in seconds between a writer's requests
     """
-    later = 1 if learner or replaced else 0
-    found = cluster.write_configs(root, members + later, etcd_dir, f"damage-{seed}", joining_later=later, ports=ports)
-    for member in found:
+    joining = 1 if learner or replaced else 0
+    all_members = cluster.write_configs(
+        root, members + joining, etcd_dir, f"damage-{seed}", joining_later=joining, ports=ports
+    )
+    for member in all_members:
         with member.config.open("a") as config:
-            # In nanoseconds: every db lags its log, on a slow machine too.
+            # The long batch interval (in nanoseconds) makes every db lag behind its WAL, even on a slow machine.
             config.write(
                 f"snapshot-count: {snapshot_count}\nbackend-batch-interval: 300000000\nunsafe-no-fsync: true\n"
             )
-            if with_past:  # many are started, again and again
+            if with_past:  # these clusters are restarted often, so speed up elections
                 config.write("heartbeat-interval: 80\nelection-timeout: 800\n")
     load = Load(
-        [member.client_url for member in found[:members]],
+        [member.client_url for member in all_members[:members]],
         1 if wal_files > 1 else 8,
         seed,
         value_bytes=700,
         max_failures=5000 if with_past else 200,
-        pause=0.05 if with_past else pause,  # each of its many cases reads the logs several times
+        pause=0.05 if with_past else pause,  # keep the WALs short, because every case rereads them
     )
     saved: list[Path] = []
     try:
-        running = cluster.start(found[:members], etcd_dir)
+        running = cluster.start(all_members[:members], etcd_dir)
         load.start()
         load.wait_for(writes // 2, LOAD_SECONDS)
         if compact:
-            _compact(found[0])
+            _compact(all_members[0])
         if with_past:
-            saved.append(_save(found[0], etcd_dir, root / "middle.db"))
+            saved.append(_save(all_members[0], etcd_dir, root / "middle.db"))
             cluster.kill_at_once(running)
-            for member in found[:members]:
+            for member in all_members[:members]:
                 _keep(member.data_dir, root / "earlier" / member.name)
-            running = cluster.start(found[:members], etcd_dir)
+            running = cluster.start(all_members[:members], etcd_dir)
         for _ in range(wal_files - 1):
-            before, load.pause = (
-                load.pause,
-                0.05,
-            )  # or thousands of writes come in between, which every case has to read
-            _fill_wal_file(found[0])
+            # Slow the writers down, or they would add thousands of writes that every case has to read.
+            before, load.pause = load.pause, 0.05
+            _fill_wal_file(all_members[0])
             load.pause = before
             load.wait_for(load.acknowledged + writes // 2, LOAD_SECONDS)
         for _ in range(leaders):
-            events.restart_leader(found[:members], running, etcd_dir)
+            events.restart_leader(all_members[:members], running, etcd_dir)
         if learner:
-            events.add_member(found[:members], found[-1], learner=True)
-            running += cluster.start(found[-1:], etcd_dir)
+            events.add_member(all_members[:members], all_members[-1], learner=True)
+            running += cluster.start(all_members[-1:], etcd_dir)
         if replaced:
-            events.add_member(found[:members], found[-1])
-            running += cluster.start(found[-1:], etcd_dir)
-            remove(found[-1], found[0])
+            events.add_member(all_members[:members], all_members[-1])
+            running += cluster.start(all_members[-1:], etcd_dir)
+            remove(all_members[-1], all_members[0])
             load.wait_for(load.acknowledged + Random(seed).choice([0, 0, 60]), LOAD_SECONDS)
         load.wait_for(writes, LOAD_SECONDS)
         if with_past and not cut_off:
-            saved.append(_save(found[-1 if replaced else 0], etcd_dir, root / "late.db"))
+            saved.append(_save(all_members[-1 if replaced else 0], etcd_dir, root / "late.db"))
         if cut_off:
-            events.isolate_leader(found[:members], running)
+            events.isolate_leader(all_members[:members], running)
             load.wait_for(load.acknowledged + 60, LOAD_SECONDS)
         if lagging:
-            kill_with_lagging_dbs(running, found, load, filled=writes * 3 // 4)
+            kill_with_lagging_dbs(running, all_members, load, filled=writes * 3 // 4)
         else:
             cluster.kill_at_once(running)
     finally:
         load.stop()
         cluster.kill_processes_under(root)
-    for member in found:
+    for member in all_members:
         trim(member.data_dir)
     return Killed(
         root,
         etcd_dir,
-        tuple(found),
+        tuple(all_members),
         tuple(load.operations),
-        (found[-1].name,) if learner else (),
-        removed=found[0].name if replaced else "",
+        (all_members[-1].name,) if learner else (),
+        removed=all_members[0].name if replaced else "",
         earlier=root / "earlier" if with_past else None,
         saved=tuple(saved),
     )
@@ -207,14 +207,15 @@ def _keep(data_dir: Path, target: Path) -> None:
     trim(target)
 
 
-def remove(speaker: Member, member: Member) -> None:
-    """Remove a member from the cluster; its disk stays as it is."""
-    gateway = Gateway(speaker.client_url, timeout=30)
+def remove(via: Member, member: Member) -> None:
+    """Remove a member from the cluster and leave its disk in place."""
+    gateway = Gateway(via.client_url, timeout=30)
     try:
-        # Raft drops a change that comes on the heels of another. This question goes through the log, and so parts them.
+        # Raft drops a membership change while another is pending. This request goes through raft, so it acts as a
+        # barrier.
         gateway.call("/v3/maintenance/alarm", {"action": "GET"})
         listed = gateway.call("/v3/cluster/member/list", {})["members"]
-        member_id = next(one["ID"] for one in listed if one.get("name") == member.name)
+        member_id = next(peer["ID"] for peer in listed if peer.get("name") == member.name)
         deadline = time.monotonic() + LOAD_SECONDS
         while True:
             try:
@@ -230,17 +231,17 @@ def remove(speaker: Member, member: Member) -> None:
 
 
 def _fill_wal_file(member: Member) -> None:
-    """Have a new WAL file begun: by transactions whose guards fail, which lie in the log and leave nothing in the db."""
+    """Force a new WAL file by sending large transactions whose conditions fail, so that the db does not grow."""
     value = base64.b64encode(Random(1).randbytes(1000) * (PADDING // 1000)).decode()
-    nowhere = base64.b64encode(b"/padding").decode()
-    guarded = {
-        "compare": [{"key": nowhere, "target": "VERSION", "result": "EQUAL", "version": "1"}],
-        "success": [{"request_put": {"key": nowhere, "value": value}}],
+    key = base64.b64encode(b"/padding").decode()
+    transaction = {
+        "compare": [{"key": key, "target": "VERSION", "result": "EQUAL", "version": "1"}],
+        "success": [{"request_put": {"key": key, "value": value}}],
     }
     gateway = Gateway(member.client_url, timeout=30)
     try:
         for _ in range(WAL_FILE // PADDING + 1):
-            gateway.call("/v3/kv/txn", guarded)
+            gateway.call("/v3/kv/txn", transaction)
     finally:
         gateway.close()
 
@@ -254,7 +255,7 @@ def _compact(member: Member) -> None:
 
 
 def trim(data_dir: Path) -> None:
-    """Drop the zeroes that etcd preallocates, so that copies are cheap; a log ends in some all the same."""
+    """Remove most of the WAL's preallocated zeros, so that the data dir is cheap to copy."""
     for spare in data_dir.glob("member/wal/*.tmp"):
         spare.unlink()
     if not data_dir.exists():
@@ -264,38 +265,42 @@ def trim(data_dir: Path) -> None:
 
 
 def copied(killed: Killed, root: Path) -> list[Member]:
-    """Copies of the disks, under the same addresses."""
-    out = []
+    """Copy the cluster's disks and configurations to ``root``. The copies keep the original addresses."""
+    copies = []
     for member in killed.members:
-        folder = root / member.name
-        folder.mkdir(parents=True, exist_ok=True)  # it may be a disk of its own
+        directory = root / member.name
+        directory.mkdir(parents=True, exist_ok=True)  # may already exist as a mount point
         if member.data_dir.exists():
-            subprocess.run(["cp", "-a", "--sparse=always", member.data_dir, folder / "data"], check=True, timeout=120)
+            subprocess.run(
+                ["cp", "-a", "--sparse=always", member.data_dir, directory / "data"], check=True, timeout=120
+            )
         config = member.config.read_text().replace(str(killed.root), str(root))
-        config = config.replace("unsafe-no-fsync: true\n", "")  # only so that the load is quick: nothing was unplugged
-        (folder / "etcd.yaml").write_text(
+        config = config.replace("unsafe-no-fsync: true\n", "")  # only needed to speed up the workload
+        (directory / "etcd.yaml").write_text(
             config.replace("initial-cluster-state: new", "initial-cluster-state: existing")
         )
-        out.append(Member(name=member.name, directory=folder, peer_url=member.peer_url, client_url=member.client_url))
-    return out
+        copies.append(
+            Member(name=member.name, directory=directory, peer_url=member.peer_url, client_url=member.client_url)
+        )
+    return copies
 
 
 def damaged(members: Sequence[Member], wanted: Mapping[str, Sequence[str]], rng: Random) -> None:
-    """Damage members by name; raises :class:`damage.Missed`."""
+    """Apply the damage listed for each member. Raise NotApplicable if any of it does not apply."""
     for member in members:
         for name in wanted.get(member.name, ()):
             damage.ALL[name](member.data_dir, rng)
 
 
 def judged(members: Sequence[Member], etcd_binaries: Binaries | None) -> tuple[Survey, Verdict]:
-    """Survey the disks that are there in full, and decide."""
+    """Survey the existing data dirs in full, and return the survey and its verdict."""
     dirs = [member.data_dir for member in members if member.data_dir.exists()]
     survey = gather.survey_dirs(dirs, in_full=True, binaries=etcd_binaries)
     return survey, decide(survey)
 
 
 def play(killed: Killed, wanted: Mapping[str, Sequence[str]], rng: Random, work: Path) -> Ended:
-    """One case from the damage to the audit. What is in ``work`` is left behind only where something is wrong."""
+    """Damage, recover and audit a copy of the cluster. The files in ``work`` are kept only if a check fails."""
     members = copied(killed, work / "disks")
     damaged(members, wanted, rng)
     before = {member.name: wreck.fingerprint(member.data_dir) for member in members}
@@ -330,8 +335,8 @@ def play(killed: Killed, wanted: Mapping[str, Sequence[str]], rng: Random, work:
 
 
 def _unseen(killed: Killed, wanted: Mapping[str, Sequence[str]]) -> bool:
-    """Whether a value differs on the only db that is left: nobody can see that."""
-    flipped = [name for name, some in wanted.items() if "value flipped" in some]
+    """Return whether a value was flipped in the only remaining db, so that no comparison can detect it."""
+    flipped = [name for name, kinds in wanted.items() if "value flipped" in kinds]
     others = [
         name
         for name in killed.names
@@ -351,45 +356,54 @@ def misjudged(
     source: Source | None,
     lost: tuple[Operation, ...] | None,
 ) -> list[str]:
-    """What must not be, going by what was broken."""
-    whole = [
+    """Return the ways in which the verdict or the loss is unacceptable for the damage that was applied."""
+    intact_wals = [
         name
         for name in killed.names
-        if not any(one in damage.WAL or one == "disk gone" for one in wanted.get(name, ()))
+        if not any(kind in damage.WAL or kind == "disk gone" for kind in wanted.get(name, ()))
     ]
-    sound = [
-        name for name in killed.names if not any(one in damage.DB or one == "disk gone" for one in wanted.get(name, ()))
+    intact_dbs = [
+        name
+        for name in killed.names
+        if not any(kind in damage.DB or kind == "disk gone" for kind in wanted.get(name, ()))
     ]
     voters = [name for name in killed.names if name not in killed.learners]
-    majority = len([name for name in whole if name in voters]) > len(voters) // 2
-    said = f"{verdict.kind}: {verdict.summary}"
+    majority = len([name for name in intact_wals if name in voters]) > len(voters) // 2
+    summary = f"{verdict.kind}: {verdict.summary}"
     if lost is None:
         if verdict.kind == "undecided" and verdict.tie:
             return (
                 []
-                if any("value flipped" in some for some in wanted.values())
-                else [f"a tie without a difference: {said}"]
+                if any("value flipped" in kinds for kinds in wanted.values())
+                else [f"a tie without a difference: {summary}"]
             )
         if verdict.sources and not majority and "the WALs are from different incarnations" in verdict.summary:
-            return []  # of a leader that others had deposed only the log may be left, and of those only dbs
-        reaching = [name for name in whole if _reaches_back(killed, name)]
-        return [f"nothing could be done although {sound} and {reaching} are whole: {said}"] if sound or reaching else []
+            return []  # only a deposed leader's WAL and the other members' dbs may be left
+        complete_wals = [name for name in intact_wals if _reaches_back(killed, name)]
+        return (
+            [f"no recovery despite intact dbs on {intact_dbs} and complete WALs on {complete_wals}: {summary}"]
+            if intact_dbs or complete_wals
+            else []
+        )
     if majority and lost:
-        one = lost[0]
+        first = lost[0]
         return [
-            f"{len(lost)} writes lost although a majority of logs is whole, the first: {one.key} at {one.revision} ({said})"
+            (
+                f"{len(lost)} writes lost despite a majority of intact WALs, starting with {first.key} at "
+                f"{first.revision} ({summary})"
+            )
         ]
-    silent = any(name in SILENT for some in wanted.values() for name in some)
+    silent = any(name in SILENT for kinds in wanted.values() for name in kinds)
     loss = source.loss if source else None
     if loss is not None and loss.known and not loss.unproven and not silent and len(lost) > loss.at_most:
-        return [f"{len(lost)} writes lost, {loss.at_most} at most were predicted ({said})"]
+        return [f"{len(lost)} writes lost, but at most {loss.at_most} were predicted ({summary})"]
     if loss is None and lost and not silent:
-        return [f"{len(lost)} writes lost by a start as is ({said})"]
+        return [f"{len(lost)} writes lost by a start as is ({summary})"]
     return []
 
 
 def _reaches_back(killed: Killed, name: str) -> bool:
-    """Whether a member's log holds the first entry: then no db is needed."""
+    """Return whether a member's WAL starts at entry 1, so that it can be replayed without a db."""
     member = next(member for member in killed.members if member.name == name)
     runs = waldir.read_log(datadir.layout_of(str(member.data_dir)).wal_dir).runs
     return bool(runs) and runs[0].first == 1
@@ -398,7 +412,7 @@ def _reaches_back(killed: Killed, name: str) -> bool:
 def _start(
     killed: Killed, starting: Sequence[Member], first: Sequence[Member], work: Path
 ) -> tuple[tuple[Operation, ...], list[str]]:
-    """Start copies of the members that the verdict names, as it says, and audit each."""
+    """Start copies of the members in the order given by the verdict, and audit the voters."""
     root = work / "started"
     copies = {}
     for member in starting:
@@ -445,24 +459,28 @@ def _run(
 def _rebuild(
     killed: Killed, survey: Survey, source: Source, etcd_binaries: Binaries, work: Path
 ) -> tuple[tuple[Operation, ...], list[str]]:
-    """Build the source, restore it as a cluster of one, and audit that. The same recipe on the same bytes is not built
-    again: half the ways to break a db end in one and the same log."""
+    """Build the source, restore it as a single-member cluster, and audit that cluster.
+
+    Results are cached by recipe and input content, because many kinds of db damage lead to a rebuild from the same WAL.
+    """
     wal_dirs = {member.name: member.wal_dir for member in survey.members}
     parts = tuple(
         WalPart(wal_dir=wal_dirs[piece.member], first=piece.first, last=piece.last) for piece in source.pieces
     )
     recipe = recipe_of(source, parts)
-    digests = {folder: str(wreck.fingerprint(Path(folder))) for folder in {part.wal_dir for part in recipe.parts}}
+    digests = {
+        directory: str(wreck.fingerprint(Path(directory))) for directory in {part.wal_dir for part in recipe.parts}
+    }
     db = wreck.content_hash(Path(recipe.db)) if recipe.db else ""
-    same = (
+    cache_key = (
         killed.root,
         db,
         tuple((digests[part.wal_dir], part.first, part.last) for part in recipe.parts),
         recipe.revision,
     )
-    if same not in _BUILT:
-        _BUILT[same] = _build(killed, recipe, etcd_binaries, work)
-    lost, wrong = _BUILT[same]
+    if cache_key not in _BUILT:
+        _BUILT[cache_key] = _build(killed, recipe, etcd_binaries, work)
+    lost, wrong = _BUILT[cache_key]
     return lost, [*wrong]
 
 
@@ -470,31 +488,31 @@ def _build(
     killed: Killed, recipe: Recipe, etcd_binaries: Binaries, work: Path
 ) -> tuple[tuple[Operation, ...], list[str]]:
     built = build.build(recipe, work / "built.db", work / "bench", etcd_binaries)
-    (alone,) = cluster.write_configs(work / "restored", 1, killed.etcd_dir, "restored")
-    with alone.config.open("a") as config:
+    (member,) = cluster.write_configs(work / "restored", 1, killed.etcd_dir, "restored")
+    with member.config.open("a") as config:
         config.write("heartbeat-interval: 20\nelection-timeout: 200\n")
-    peers = ["--initial-cluster", f"{alone.name}={alone.peer_url}", "--initial-advertise-peer-urls", alone.peer_url]
+    peers = ["--initial-cluster", f"{member.name}={member.peer_url}", "--initial-advertise-peer-urls", member.peer_url]
     argv = [
         etcd_binaries.etcdutl,
         "snapshot",
         "restore",
         built.path,
         "--data-dir",
-        alone.data_dir,
+        member.data_dir,
         "--name",
-        alone.name,
+        member.name,
         *peers,
     ]
     subprocess.run([str(word) for word in argv], check=True, capture_output=True, timeout=120)
     running = []
     try:
-        running += cluster.start([alone], killed.etcd_dir)
-        lost, wrong = _audited(killed, {alone.name: alone.client_url})
+        running += cluster.start([member], killed.etcd_dir)
+        lost, wrong = _audited(killed, {member.name: member.client_url})
     finally:
         cluster.kill_at_once(running)
         cluster.kill_processes_under(work / "restored")
     if recipe.exact and built.revision != recipe.revision:
-        wrong.append(f"revision {built.revision}, {recipe.revision} was predicted")
+        wrong.append(f"built revision {built.revision}, but {recipe.revision} was predicted")
     return lost, wrong
 
 
@@ -504,7 +522,7 @@ def _audited(killed: Killed, urls: Mapping[str, str]) -> tuple[tuple[Operation, 
 
 
 def cleared(work: Path) -> None:
-    """Remove what a case left behind: hundreds of megabytes each."""
+    """Delete a case's files, which can take up hundreds of megabytes."""
     for path in work.iterdir():
         if path.is_dir():
             shutil.rmtree(path)

@@ -13,7 +13,7 @@ from tests.fixtures import archive, store
 
 @pytest.fixture(scope="session")
 def stored(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str], cases.Killed]:
-    """``stored(minor, kind)``: the stored disks of a minor version, without etcd's binaries. To be read only."""
+    """Provide ``stored(minor, kind)``, which returns stored disks without etcd binaries. Do not modify them."""
 
     @functools.cache
     def unpack(minor: str, kind: str) -> cases.Killed:
@@ -25,9 +25,10 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str], cas
 
 @pytest.fixture(scope="session")
 def killed(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str], cases.Killed]:
-    """``killed(version, kind)``: a cluster that exactly this etcd release wrote, with its binaries. To be read only.
+    """Provide ``killed(version, kind)``, which returns disks written by that etcd release, and its binaries.
 
-    The kinds are those of :mod:`tests.fixtures.recipes`. An empty version stands for the tests' default etcd.
+    Do not modify the disks. The kinds are defined in :mod:`tests.fixtures.recipes`. An empty version selects the
+    default etcd.
     """
 
     @functools.cache

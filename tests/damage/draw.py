@@ -1,4 +1,4 @@
-"""What is drawn: clusters, pasts, damage, and how a case is played."""
+"""Choose random clusters, pasts, damage and modes for the campaign."""
 
 from pathlib import Path
 from random import Random
@@ -10,7 +10,7 @@ from tests.damage.trial import Drawn, Mode
 
 
 def cluster_of(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Killed:
-    """The cluster of a seed."""
+    """Create and kill a cluster whose size, version and workload are determined by ``seed``."""
     rng = Random(seed)
     members = rng.choice([1] + [3] * 8 + [5])
     learner = members == 3 and rng.random() < 0.25
@@ -33,7 +33,7 @@ def cluster_of(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Killed
 
 
 def every_meta_bit(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Killed:
-    """Three members whose dbs lag their logs: one bit of one of them is flipped in every case."""
+    """Create and kill the three-member cluster for ``--meta-bits``. Its dbs lag behind their WALs."""
     rng = Random(seed)
     return cases.kill(
         root,
@@ -46,45 +46,48 @@ def every_meta_bit(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Ki
 
 
 def damage_of(names: list[str], rng: Random) -> dict[str, tuple[str, ...]]:
-    """Damage for each member: mostly one thing each, sometimes two, sometimes none."""
-    log, db = [*damage.WAL, *bits.LOG], [*damage.DB, *bits.DB]
-    out: dict[str, tuple[str, ...]] = {}
+    """Choose up to two kinds of damage for each member."""
+    wal, db = [*damage.WAL, *bits.LOG], [*damage.DB, *bits.DB]
+    by_member: dict[str, tuple[str, ...]] = {}
     for name in names:
-        dice = rng.random()
-        if dice < 0.15:
+        roll = rng.random()
+        if roll < 0.15:
             continue
-        if dice < 0.22:
-            out[name] = ("disk gone",)
-        elif dice < 0.55:
-            out[name] = (rng.choice(log),)
-        elif dice < 0.85:
-            out[name] = (rng.choice(db),)
+        if roll < 0.22:
+            by_member[name] = ("disk gone",)
+        elif roll < 0.55:
+            by_member[name] = (rng.choice(wal),)
+        elif roll < 0.85:
+            by_member[name] = (rng.choice(db),)
         else:
-            out[name] = (rng.choice(log), rng.choice(db))
-    return out
+            by_member[name] = (rng.choice(wal), rng.choice(db))
+    return by_member
 
 
 def case_of(names: list[str], rng: Random, only: tuple[str, ...] = (), meta_bit: int | None = None) -> Drawn:
-    """What is done in a case. ``only``: the pasts to draw from; ``meta_bit``: this bit of a meta bucket is flipped."""
+    """Choose a case's mode, pasts and damage.
+
+    ``only`` restricts the choice of pasts. With ``meta_bit``, the case only flips that bit of a meta bucket.
+    """
     weighted = {name: weight for name, (weight, _) in pasts.ALL.items() if not only or name in only}
-    dice = rng.random()
-    some: list[str] = []
+    roll = rng.random()
+    chosen_pasts: list[str] = []
     broken: dict[str, tuple[str, ...]] = {}
     if meta_bit is not None:
         return Drawn(mode="words", pasts=(), damage={names[meta_bit % len(names)]: (bits.NTH.format(meta_bit),)})
-    if dice < 0.05 and not only:
-        pass  # a power cut, and nothing else
-    elif dice < 0.25 and not only:
+    if roll < 0.05 and not only:
+        pass  # only a power failure
+    elif roll < 0.25 and not only:
         broken = damage_of(names, rng)
-    elif dice < 0.37 and not only:  # one bit on one member: the rest is whole
+    elif roll < 0.37 and not only:  # a single flipped bit on one member
         broken = {rng.choice(names): (rng.choice([*bits.ALL, *bits.DB]),)}
     else:
-        some = rng.choices([*weighted], weights=[*weighted.values()], k=1 if rng.random() < 0.8 else 2)
-        some = [*dict.fromkeys(some)]
+        chosen_pasts = rng.choices([*weighted], weights=[*weighted.values()], k=1 if rng.random() < 0.8 else 2)
+        chosen_pasts = [*dict.fromkeys(chosen_pasts)]
         if rng.random() < 0.25:
             broken = {rng.choice(names): (rng.choice([*damage.WAL, *damage.DB, *bits.ALL]),)}
-    dice = rng.random()
-    mode: Mode = "full" if dice < 0.2 else "halfway" if dice < 0.25 else "words"
-    if some and some[-1] in pasts.LIVES_ON and not broken and rng.random() < 0.5:
+    roll = rng.random()
+    mode: Mode = "full" if roll < 0.2 else "halfway" if roll < 0.25 else "words"
+    if chosen_pasts and chosen_pasts[-1] in pasts.LIVES_ON and not broken and rng.random() < 0.5:
         mode = "living"
-    return Drawn(mode=mode, pasts=tuple(some), damage=broken)
+    return Drawn(mode=mode, pasts=tuple(chosen_pasts), damage=broken)

@@ -1,7 +1,7 @@
-"""In the middle of a recovery one more thing fails, at a random moment; then somebody types only what the messages say.
+"""Inject a fault at a random point in a run, then simulate an operator who only follows requorum's hints.
 
-What must hold, whatever fails: in the end the cluster serves every acknowledged write, or everything is as it was; the old data
-is never changed; and an exit code that says "nothing changed" is true.
+In the end, the cluster must either serve every acknowledged write or be back in its original state. The old data must
+never be modified, and an exit code that means "nothing was changed" must be true.
 """
 
 import contextlib
@@ -24,17 +24,21 @@ from tests.damage.scene import FAULTS, Scene, mended, staged
 from tests.damage.tally import Tally
 
 KINDS = {"rebuild": 65, "start as is": 45, "member replace": 30, "rollback": 20}
-"""What is begun, and about how many lines its journal gets."""
+"""The kinds of run, each with the approximate number of lines that it writes to the journal."""
 HANGS = 20.0
 WAITS = 90.0
-"""Seconds after which the operator presses Ctrl-C: where a program hangs, and where requorum waits for something else."""
+"""Seconds until the operator presses Ctrl-C. ``HANG_SECONDS`` applies instead if the fault is a hung process."""
 UNCHANGED = (1, 5, 130)
-"""The exit codes that say that nothing was changed."""
+"""The exit codes that mean that nothing was changed."""
 
 
 @dataclass
 class Faults(Tally):
-    """The report. ``undisturbed``: the run had ended before anything failed. ``findings``: what was typed and said."""
+    """The report of a fault campaign.
+
+    - ``undisturbed``: runs that ended before the fault was injected
+    - ``findings``: the failed checks, each with a transcript under the key ``said``
+    """
 
     schema: str = "requorum/FaultCampaign/v1"
     undisturbed: int = 0
@@ -51,12 +55,12 @@ class Faults(Tally):
 
     @property
     def failed(self) -> bool:
-        """Whether anything was found that must not be."""
+        """Whether the campaign has any findings."""
         return bool(self.findings)
 
     @property
     def found(self) -> list[str]:
-        """Each thing that must not be, with all that was typed and said."""
+        """A printable description of each finding, with its transcript."""
         return [
             f"{finding['kind']} {finding['seed']} {finding['case']}: {finding['what']}\n{finding['said']}"
             for finding in self.findings
@@ -64,7 +68,7 @@ class Faults(Tally):
 
     @property
     def summary(self) -> str:
-        """In a line."""
+        """A one-line summary."""
         return (
             f"{self.cases} runs, {self.dead_ends} dead ends, {self.changed_originals} changed originals, "
             f"{self.false_exit_codes} false exit codes, {self.lost_writes} with lost writes, {self.errors} errors"
@@ -73,69 +77,69 @@ class Faults(Tally):
 
 @dataclass(kw_only=True)
 class Operator(Typist):
-    """Types what the messages say; while the first command runs, a fault strikes, and may be mended before the next."""
+    """A simulated operator whose first command is hit by a fault. A temporary fault is repaired before the next one."""
 
     scene: Scene
     fault: str
     lines: int
     delay: float
-    struck: bool = False
+    injected: bool = False
     ended: str = "nowhere"
     false_codes: list[str] = field(default_factory=list)
-    troubles: list[str] = field(default_factory=list)
+    injection_errors: list[str] = field(default_factory=list)
 
     def type(self, command: str) -> Ended:
-        """Type one command, and hold its exit code to what is changed."""
-        strike, mend = FAULTS[self.fault]
-        if self.struck and mend:
-            mend(self.scene)
-        before, over = self.scene.before.changed(self.scene.well), threading.Event()
-        watcher = threading.Thread(target=self._watch, args=(strike, over))
+        """Run a command, and check its exit code against the changes on the hosts."""
+        inject, repair = FAULTS[self.fault]
+        if self.injected and repair:
+            repair(self.scene)
+        before, finished = self.scene.before.changed(self.scene.writable_members), threading.Event()
+        watcher = threading.Thread(target=self._watch, args=(inject, finished))
         watcher.start()
         try:
-            ended = super().type(command)
+            result = super().type(command)
         finally:
-            over.set()
+            finished.set()
             watcher.join()
-        left = self.scene.before.changed(self.scene.well)
-        if ended.code in UNCHANGED and left and not (command.startswith(("recover", "member")) and left == before):
-            self.false_codes.append(f"{command} ended with {ended.code}, and changed are {', '.join(left)}")
-        return ended
+        after = self.scene.before.changed(self.scene.writable_members)
+        if result.code in UNCHANGED and after and not (command.startswith(("recover", "member")) and after == before):
+            self.false_codes.append(f"{command} exited with {result.code}, but changed {', '.join(after)}")
+        return result
 
     def do(self, line: str) -> None:
         self.scene.do(line)
 
-    def _watch(self, strike: Callable[[Scene], None], over: threading.Event) -> None:
+    def _watch(self, inject: Callable[[Scene], None], finished: threading.Event) -> None:
         seconds = WAITS
         try:
-            if not self.struck:
-                while self.written() < self.lines:
-                    if over.wait(0.01):
+            if not self.injected:
+                while self.journal_lines() < self.lines:
+                    if finished.wait(0.01):
                         return
-                if over.wait(self.delay):
+                if finished.wait(self.delay):
                     return
-                self.struck = True
-                strike(self.scene)
+                self.injected = True
+                inject(self.scene)
                 seconds = HANGS if self.fault == "program hangs" else WAITS
-            if not over.wait(seconds):
+            if not finished.wait(seconds):
                 self.requorum.started[-1].send_signal(signal.SIGINT)
         except Exception as err:
-            self.troubles.append(f"{self.fault}: {type(err).__name__}: {err}")
+            self.injection_errors.append(f"{self.fault}: {type(err).__name__}: {err}")
 
-    def written(self) -> int:
-        """How many lines the journals have."""
+    def journal_lines(self) -> int:
+        """Return the total number of lines in the local journals."""
         paths = self.requorum.state.glob("runs/*/journal.jsonl")
         return sum(path.read_bytes().count(b"\n") for path in paths)
 
 
 def cluster_of(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Killed:
-    """Three members, killed under load."""
+    """Create a three-member cluster and kill it under load."""
     rng = Random(seed)
     return cases.kill(root, etcds.directory_for(rng.choice(versions)), rng.randrange(1 << 30), writes=400)
 
 
 def run_case(killed: cases.Killed, seed: str, root: Path, only: tuple[str, ...] = ()) -> Faults:
-    """One run as a report of its own; ``only``: the faults to draw from."""
+    """Run one case and return its report. ``only`` restricts the choice of faults."""
     report, rng = Faults(cases=1), Random(seed)
     kind, fault = rng.choice([*KINDS]), rng.choice(only or [*FAULTS])
     lines, delay, backwards = rng.randrange(1, KINDS[kind]), rng.choice([0.0, rng.random()]), rng.random() < 0.4
@@ -159,12 +163,12 @@ def run_case(killed: cases.Killed, seed: str, root: Path, only: tuple[str, ...] 
         )
         wrong = list(_played(operator, kind))
         wrong += [("false_exit_codes", text) for text in operator.false_codes]
-        wrong += [("errors", text) for text in operator.troubles]
+        wrong += [("errors", text) for text in operator.injection_errors]
         if lost := scene.before.lost(scene.dead):
-            wrong.append(("changed_originals", f"the old data of {', '.join(lost)} is nowhere as it was"))
-        report.undisturbed, report.commands = int(not operator.struck), len(operator.typed)
+            wrong.append(("changed_originals", f"no unmodified copy of the old data of {', '.join(lost)} remains"))
+        report.undisturbed, report.commands = int(not operator.injected), len(operator.typed)
         report.ended[operator.ended] = 1
-        case = f"{kind}, {fault} at line {operator.lines} + {delay:.2f} s, {scene.sick.name}"
+        case = f"{kind}, {fault} at line {operator.lines} + {delay:.2f} s, {scene.victim.name}"
         for name in {name for name, _ in wrong}:
             setattr(report, name, 1)
         report.findings += [
@@ -176,7 +180,7 @@ def run_case(killed: cases.Killed, seed: str, root: Path, only: tuple[str, ...] 
 
 
 def _played(operator: Operator, kind: str) -> Iterator[tuple[str, str]]:
-    """Begin, and go on to the end; what is wrong then, by its kind."""
+    """Start the run and follow its hints to the end. Yield (report counter, description) for each finding."""
     scene, first = operator.scene, "recover"
     try:
         if kind == "member replace":
@@ -184,13 +188,13 @@ def _played(operator: Operator, kind: str) -> Iterator[tuple[str, str]]:
         if kind == "rollback":
             scene.requorum("recover", "-i", scene.made.inventory, *scene.made.yes, code=0)
             first = f"rollback {scene.requorum.run_name()}"
-            operator.lines += operator.written()
-        ended = operator.follow(first)
-        if ended.code == 1:  # "its folder must be writable, and have room": nothing was begun
+            operator.lines += operator.journal_lines()
+        result = operator.follow(first)
+        if result.code == 1:  # the run did not start, because a disk is read-only or full
             mended(scene)
-            ended = operator.follow(first)
-        operator.ended = f"{operator.typed[-1].split()[0]} {ended.code}"
-        yield from _judged(scene, operator, ended)
+            result = operator.follow(first)
+        operator.ended = f"{operator.typed[-1].split()[0]} {result.code}"
+        yield from _judged(scene, operator, result)
     except AssertionError as err:
         if _no_host_is_left(operator, kind):
             operator.ended = "no host to put it on"
@@ -201,7 +205,7 @@ def _played(operator: Operator, kind: str) -> Iterator[tuple[str, str]]:
 
 
 def _no_host_is_left(operator: Operator, kind: str) -> bool:
-    """Whether the host of the member that is to be replaced is gone for good: it takes another one, and the others serve on."""
+    """Return whether a replacement correctly asks for a new host while the other members keep serving."""
     scene = operator.scene
     return (
         kind == "member replace"
@@ -211,28 +215,34 @@ def _no_host_is_left(operator: Operator, kind: str) -> bool:
     )
 
 
-def _judged(scene: Scene, operator: Operator, ended: Ended) -> Iterator[tuple[str, str]]:
-    """What is wrong at the end, by its kind."""
+def _judged(scene: Scene, operator: Operator, result: Ended) -> Iterator[tuple[str, str]]:
+    """Check the final state, and yield (report counter, description) for each finding."""
     last = operator.typed[-1]
     if last.startswith("rollback"):
-        left = [member for member in scene.dead if re.search(rf"{member.name}(, \w+)*: ", ended.out)]
-        done = [member for member in scene.dead if member not in left]
-        if changed := scene.before.changed(done, held=bool(left)):
-            yield "false_exit_codes", f"{last} ended with {ended.code}, and not as they were are {', '.join(changed)}"
-        if ended.code == 3:  # "there the same command does it later"
+        skipped = [member for member in scene.dead if re.search(rf"{member.name}(, \w+)*: ", result.out)]
+        done = [member for member in scene.dead if member not in skipped]
+        if changed := scene.before.changed(done, held=bool(skipped)):
+            yield "false_exit_codes", f"{last} exited with {result.code}, but did not restore {', '.join(changed)}"
+        if result.code == 3:  # a partial rollback must finish when it is rerun after the repair
             mended(scene)
-            for line in by_hand(ended.out):
+            for line in by_hand(result.out):
                 operator.do(line)
-            again = operator.type(last)
-            if again.code or (changed := scene.before.changed(scene.dead)):
-                yield "dead_ends", f"{last} ended with {again.code} on a host that is well again: {', '.join(changed)}"
+            rerun = operator.type(last)
+            if rerun.code or (changed := scene.before.changed(scene.dead)):
+                yield (
+                    "dead_ends",
+                    (
+                        f"{last} exited with {rerun.code} after the host was repaired; not restored: "
+                        f"{', '.join(changed)}"
+                    ),
+                )
         return
-    if ended.code in (0, 3) and "verify the cluster" in ended.err and len(originals.serving(scene.made.members)) < 2:
-        mended(scene)  # a majority served when it was proven: what it needs fell ill after that
+    if result.code in (0, 3) and "verify the cluster" in result.err and len(originals.serving(scene.made.members)) < 2:
+        mended(scene)  # the fault broke the quorum only after verification
     for member in scene.made.members:
-        left_out = f"--without {member.name}" in last  # not fenced where its disk was full: its old data is its own
-        if member.name in scene.hosts.up and not scene.hosts.running(member.name) and not left_out:
-            scene.start_etcd(member)  # it was cut after the run had ended
+        excluded = f"--without {member.name}" in last  # may be unfenced (full disk), and still has its old data
+        if member.name in scene.hosts.up and not scene.hosts.running(member.name) and not excluded:
+            scene.start_etcd(member)  # the host lost power after the run had ended
     wait_until(lambda: len(originals.serving(scene.made.members)) >= 2, "two members serve", 30)
     serving = originals.serving(scene.made.members)
     audited = audit.audit(scene.killed.operations, {member.name: member.client_url for member in serving})

@@ -1,7 +1,7 @@
-"""Hosts that can be cut, on one machine: each has processes and a disk of its own, the network is loopback.
+"""Simulate hosts on one machine. Each has its own processes and disk, and all share the loopback network.
 
-A host is a pid namespace. When its first process is killed, everything on it is gone in the same instant, as in a power cut;
-what was written stays. ``ssh`` gets there through :mod:`tests.damage.ssh`.
+A host is a pid namespace. Killing its init process kills all its processes at once, as in a power failure, but keeps
+the data that they wrote. :mod:`tests.damage.ssh` provides access to the hosts.
 """
 
 import os
@@ -19,24 +19,24 @@ from tests.limits import patient
 ROOM = "size=900m"
 INSTALLED = "/usr/local/sbin"
 INIT = 'mount --bind "$1" "$2"; trap : CHLD; while :; do sleep 5 & wait || :; done'
-"""Installs etcd, and reaps what others leave behind, as any init does."""
+"""A minimal init script that mounts the etcd binaries and reaps orphaned processes."""
 
 
 @dataclass
 class Machines:
-    """Hosts by their names; the disk of each is ``root / NAME``. On all of them ``programs`` are installed."""
+    """A set of simulated hosts. Each has its disk at ``root / NAME`` and the etcd binaries from ``etcd_dir``."""
 
     root: Path
     names: tuple[str, ...]
-    programs: Path
+    etcd_dir: Path
     up: dict[str, "subprocess.Popen[bytes]"] = field(default_factory=dict)
 
     @property
     def bin(self) -> Path:
-        """The folder with the operator's ``ssh``: it goes first in the PATH."""
+        """The directory of the fake ``ssh``, which must come first in PATH."""
         return self.root / "bin"
 
-    def plug_in(self) -> None:
+    def set_up(self) -> None:
         """Give each host a disk, and boot it."""
         self.bin.mkdir(parents=True)
         program = self.bin / "ssh"
@@ -47,8 +47,8 @@ class Machines:
             _mount("-t", "tmpfs", "-o", ROOM, "tmpfs", self.root / name)
             self.boot(name)
 
-    def unplug(self) -> None:
-        """End everything; the disks are gone."""
+    def tear_down(self) -> None:
+        """Stop all hosts and discard their disks."""
         self.cut(*self.names)
         for name in self.names:
             subprocess.run(["umount", "-l", self.root / name], capture_output=True, timeout=10, check=False)
@@ -57,8 +57,8 @@ class Machines:
         """Start a host that is down."""
         if name in self.up:
             return
-        space = ["unshare", "--pid", "--fork", "--kill-child", "--mount", "--mount-proc"]
-        argv: list[str | Path] = [*space, "sh", "-ec", INIT, "init", self.programs, INSTALLED]
+        unshare = ["unshare", "--pid", "--fork", "--kill-child", "--mount", "--mount-proc"]
+        argv: list[str | Path] = [*unshare, "sh", "-ec", INIT, "init", self.etcd_dir, INSTALLED]
         parent = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True)
         self.up[name] = parent
         children = Path(f"/proc/{parent.pid}/task/{parent.pid}/children")
@@ -68,7 +68,7 @@ class Machines:
         part.rename(self.bin / f"{name}.pid")
 
     def cut(self, *names: str) -> None:
-        """Power off, all in the same instant."""
+        """Power off the named hosts simultaneously."""
         down = [self.up.pop(name) for name in names if name in self.up]
         for name in names:
             path = self.bin / f"{name}.pid"
@@ -76,54 +76,54 @@ class Machines:
                 os.kill(int(path.read_text()), signal.SIGKILL)
                 path.unlink()
         for parent in down:
-            parent.wait(patient(30))  # until all that was in the namespace has ended
+            parent.wait(patient(30))  # returns when every process in the namespace has exited
 
     def inside(self, name: str) -> str:
-        """What a command begins with that is done on a host."""
+        """Return the prefix that makes a shell command run on a host."""
         return f"nsenter -t {(self.bin / f'{name}.pid').read_text()} -p -m"
 
     def run(self, name: str, argv: Sequence[str | Path], log: Path) -> None:
         """Start a program on a host, as a supervisor does."""
         command = [*self.inside(name).split(), "sh", "-c", '"$@" &', "sh", *argv]  # the host's init reaps it
-        with log.open("ab") as out:
+        with log.open("ab") as log_file:
             subprocess.run(
                 command,
                 stdin=subprocess.DEVNULL,
-                stdout=out,
-                stderr=out,
+                stdout=log_file,
+                stderr=log_file,
                 start_new_session=True,
                 check=True,
                 timeout=30,
             )
 
     def drop_connections(self, name: str) -> None:
-        """End every connection to a host; what it had begun there goes on."""
-        for pid, words in _processes():
-            if str(self.bin).encode() in words and name.encode() in words:
+        """Kill every ssh connection to a host, leaving the remote commands running."""
+        for pid, args in _processes():
+            if str(self.bin).encode() in args and name.encode() in args:
                 os.kill(pid, signal.SIGKILL)
 
     def running(self, name: str) -> list[int]:
-        """The processes on a host that are one of etcd's programs."""
-        space = os.readlink(f"/proc/{(self.bin / f'{name}.pid').read_text()}/ns/pid")
+        """Return the pids of the etcd, etcdctl and etcdutl processes on a host."""
+        namespace = os.readlink(f"/proc/{(self.bin / f'{name}.pid').read_text()}/ns/pid")
         return [
             pid
-            for pid, words in _processes()
-            if os.path.basename(words[0]).startswith(b"etcd") and _space(pid) == space
+            for pid, args in _processes()
+            if os.path.basename(args[0]).startswith(b"etcd") and _space(pid) == namespace
         ]
 
 
 def make_writable(disk: Path, *, writable: bool) -> None:
-    """Remount a disk on which nothing is open."""
+    """Remount a disk as writable or read-only. It must have no open files."""
     _mount("-o", f"remount,{'rw' if writable else 'ro'}", disk)
 
 
 def make_room(disk: Path) -> None:
-    """Let a disk that was filled have room again."""
+    """Restore a full disk to its original size."""
     _mount("-o", f"remount,{ROOM}", disk)
 
 
-def _mount(*words: str | Path) -> None:
-    subprocess.run(["mount", *words], check=True, capture_output=True, timeout=10)
+def _mount(*args: str | Path) -> None:
+    subprocess.run(["mount", *args], check=True, capture_output=True, timeout=10)
 
 
 def _processes() -> Iterator[tuple[int, list[bytes]]]:
@@ -132,7 +132,7 @@ def _processes() -> Iterator[tuple[int, list[bytes]]]:
             try:
                 yield int(entry.name), (entry / "cmdline").read_bytes().split(b"\0")
             except OSError:
-                continue  # it has ended
+                continue  # the process has exited
 
 
 def _space(pid: int) -> str:

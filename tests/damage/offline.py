@@ -30,7 +30,7 @@ def play(killed: Killed, wanted: Mapping[str, Sequence[str]], rng: Random, work:
         wrong += _unfounded(killed, members, chosen.revision)
     wrong += cases.misjudged(killed, wanted, verdict, source, lost)
     if lost and source is not None and source.loss.proven_none:
-        wrong.append(f"{len(lost)} writes are lost, although the verdict calls it proven that none is")
+        wrong.append(f"{len(lost)} writes are lost, although the verdict claims a proven loss of zero")
     if not wrong:
         cases.cleared(work)
     return Ended(survey, verdict, source, len(lost or ()), tuple(wrong))

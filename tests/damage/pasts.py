@@ -1,7 +1,7 @@
-"""What may have been done to disks before anybody types ``requorum``: each as one function on a :class:`Stage`.
+"""Simulate "pasts": interventions on a cluster between its crash and the first requorum command.
 
-They say what they touched, so that the judge knows what a careful expert could still have had. A function raises
-:class:`NotApplicable` where there is nothing to do it to.
+Each function modifies a :class:`Stage` and records what it touched, so that the judge knows what was still recoverable.
+It raises :class:`NotApplicable` if the intervention is not possible on that cluster.
 """
 
 import os
@@ -30,117 +30,117 @@ def _replace(member: Member, source: Path) -> None:
 
 
 def _with_line(member: Member, line: str) -> str:
-    """Add a line to a configuration; returns it as it was."""
+    """Append a line to a member's configuration, and return the previous contents."""
     before = member.config.read_text()
     member.config.write_text(before + line + "\n")
     return before
 
 
-def _edit(member: Member, pattern: str, with_what: str) -> str:
+def _edit(member: Member, pattern: str, replacement: str) -> str:
     before = member.config.read_text()
-    member.config.write_text(re.sub(pattern, with_what, before, flags=re.MULTILINE))
+    member.config.write_text(re.sub(pattern, replacement, before, flags=re.MULTILINE))
     return before
 
 
 def force_new_cluster(stage: Stage) -> None:
-    """Somebody tried --force-new-cluster on one member, perhaps used it for a while, and gave up."""
-    member = stage.a_voter()
+    """Start one member with --force-new-cluster, sometimes write to it, and kill it."""
+    member = stage.pick_voter()
     before = _with_line(member, "force-new-cluster: true")
     running = stage.boot([member], BOOT_SECONDS)
     if stage.rng.random() < 0.5:
         acked = stage.write(member, stage.rng.choice([1, 3, 30]))
-        stage.notes.append(f"{acked} writes to the cluster of one")
-        stage.operators_call = "clients wrote to the cluster of one" if acked else ""
+        stage.notes.append(f"{acked} writes to the single-member cluster")
+        stage.needs_operator = "clients wrote to the single-member cluster" if acked else ""
     stage.end(running)
     member.config.write_text(before)
-    stage.touch(member, log=True, db=True)
+    stage.touch(member, wal=True, db=True)
     stage.foreign.add(member.name)
-    stage.forgetful.add(member.name)
+    stage.lost_tail.add(member.name)
     stage.forced.add(member.name)
 
 
 def copied_over(stage: Stage) -> None:
-    """One member's data dir was copied over another's."""
-    source, target = stage.a_voter(), None
+    """Overwrite one member's data dir with a copy of another's."""
+    source, target = stage.pick_voter(), None
     stage.touched.add(source.name)
     try:
-        target = stage.a_voter()
+        target = stage.pick_voter()
     finally:
         stage.touched.discard(source.name)
     _replace(target, source.data_dir)
-    stage.touch(target, log=True, db=True)
-    stage.hurt.add(target.name)
-    if stage.rng.random() < 0.3 and len(stage.killed.voters) > 2:  # and the third has none: two disks are one
-        third = stage.a_voter()
+    stage.touch(target, wal=True, db=True)
+    stage.unreadable.add(target.name)
+    if stage.rng.random() < 0.3 and len(stage.killed.voters) > 2:  # also wipe a third member
+        third = stage.pick_voter()
         if third.name != source.name:
             shutil.rmtree(third.data_dir)
-            stage.touch(third, log=True, db=True)
-            stage.hurt.add(third.name)
+            stage.touch(third, wal=True, db=True)
+            stage.unreadable.add(third.name)
 
 
 def given_twice(stage: Stage) -> None:
-    """Two members' configurations lead to one and the same disk."""
-    source = stage.a_voter()
+    """Replace one member's data dir with a symlink to another's."""
+    source = stage.pick_voter()
     stage.touched.add(source.name)
     try:
-        target = stage.a_voter()
+        target = stage.pick_voter()
     finally:
         stage.touched.discard(source.name)
     shutil.rmtree(target.data_dir)
     target.data_dir.symlink_to(source.data_dir)
-    stage.touch(target, log=True, db=True)
-    stage.hurt.add(target.name)
+    stage.touch(target, wal=True, db=True)
+    stage.unreadable.add(target.name)
 
 
 def set_back(stage: Stage) -> None:
-    """Disks were set back to a copy from the middle of the load: restored snapshots of virtual machines."""
+    """Roll disks back to the middle of the workload, as restoring a VM snapshot would."""
     if stage.killed.earlier is None:
         raise NotApplicable("no earlier copies")
     for _ in range(stage.rng.choice([1, 1, 2, len(stage.killed.voters)])):
         try:
-            member = stage.a_voter()
+            member = stage.pick_voter()
         except NotApplicable:
             break
         source = stage.killed.earlier / member.name
         if not source.exists():
-            raise NotApplicable("it was not there in the middle of the load")
+            raise NotApplicable("the member has no earlier copy")
         _replace(member, source)
-        stage.touch(member, log=True, db=True)
-        stage.forgetful.add(member.name)
-    if not stage.forgetful:
-        raise NotApplicable("nothing was set back")
+        stage.touch(member, wal=True, db=True)
+        stage.lost_tail.add(member.name)
+    if not stage.lost_tail:
+        raise NotApplicable("no disk was rolled back")
 
 
 def repaired_by_etcd(stage: Stage) -> None:
-    """etcd was started on a torn log, repaired it by cutting it, and was killed."""
-    member = stage.a_voter()
+    """Tear a WAL, start etcd so that it truncates the WAL, and kill etcd."""
+    member = stage.pick_voter()
     how = stage.rng.choice(["last WAL cut in a record", "4 KiB of the log zeroed", "last sector zeroed"])
     damage.ALL[how](member.data_dir, stage.rng)
     stage.notes.append(how)
     stage.end(stage.boot([member], 2.0))
-    stage.touch(member, log=True, db=True)
-    stage.forgetful.add(member.name)
-    stage.hurt.add(member.name)
+    stage.touch(member, wal=True, db=True)
+    stage.lost_tail.add(member.name)
+    stage.unreadable.add(member.name)
 
 
 def booted_new(stage: Stage) -> None:
-    """Disks were wiped, and booted again as a new cluster under the same token."""
+    """Wipe disks, and bootstrap them as a new cluster with the same token."""
     count = stage.rng.choice([1, 1, 2, len(stage.killed.voters)])
     chosen = []
     for _ in range(count):
         try:
-            member = stage.a_voter()
+            member = stage.pick_voter()
         except NotApplicable:
             break
         chosen.append(member)
-        stage.touch(member, log=True, db=True)
+        stage.touch(member, wal=True, db=True)
         stage.foreign.add(member.name)
-        stage.forgetful.add(member.name)
+        stage.lost_tail.add(member.name)
     if not chosen:
         raise NotApplicable("no disk to wipe")
-    beside = stage.rng.random() < 0.3
+    keep_backup = stage.rng.random() < 0.3
     for member in chosen:
-        if beside:
+        if keep_backup:
             member.data_dir.rename(member.data_dir.with_name("data.bak"))
         else:
             shutil.rmtree(member.data_dir)
@@ -152,14 +152,16 @@ def booted_new(stage: Stage) -> None:
         if stage.rng.random() < 0.5:
             member.config.write_text((member.directory / "etcd.yaml.before").read_text())
         (member.directory / "etcd.yaml.before").unlink()
-    stage.notes.append(f"{', '.join(member.name for member in chosen)}" + (", the old data beside" if beside else ""))
+    stage.notes.append(
+        f"{', '.join(member.name for member in chosen)}" + (", old data kept in data.bak" if keep_backup else "")
+    )
 
 
 def joined_again(stage: Stage) -> None:
-    """A wiped disk joined again under its old id, as 'existing' makes it, while the others ran."""
+    """Wipe a member, and let it rejoin the running cluster under its old ID."""
     if len(stage.voters) < 2:
-        raise NotApplicable("nobody to join")
-    wiped = stage.a_voter()
+        raise NotApplicable("no other member to join")
+    wiped = stage.pick_voter()
     others = [member for member in stage.with_disk if member is not wiped]
     shutil.rmtree(wiped.data_dir)
     running = stage.boot(others, BOOT_SECONDS / 2)
@@ -170,8 +172,8 @@ def joined_again(stage: Stage) -> None:
             break
     _write_after_boot(stage)
     stage.settle([*running, *later])
-    stage.touch(wiped, log=True, db=True)
-    stage.forgetful.add(wiped.name)
+    stage.touch(wiped, wal=True, db=True)
+    stage.lost_tail.add(wiped.name)
     stage.foreign.add(wiped.name)
 
 
@@ -184,29 +186,32 @@ def _write_after_boot(stage: Stage) -> None:
 
 
 def booted(stage: Stage) -> None:
-    """Everything was started again by a supervisor, for a while, and killed again."""
+    """Restart all members for a while, as a supervisor would."""
     running = stage.boot(stage.with_disk, BOOT_SECONDS)
     _write_after_boot(stage)
     stage.settle(running)
     for member in stage.with_disk:
         if member.name in stage.touched:
-            stage.forgetful.add(member.name)  # etcd cut what it could not read
+            stage.lost_tail.add(member.name)  # etcd may have truncated a damaged WAL
 
 
 def false_quorum(stage: Stage) -> None:
-    """One log is damaged, one disk was set back, one was wiped and joined again: two serve, and have forgotten."""
+    """Form a quorum that lacks acknowledged writes.
+
+    One member's WAL is damaged, the second member is rolled back, and the third is wiped and rejoins.
+    """
     if len(stage.killed.voters) != 3 or stage.killed.earlier is None or len(stage.voters) < 3:
         raise NotApplicable("not three voters")
-    hurt, back = stage.a_voter(), None
-    damage.ALL["last WAL flipped"](hurt.data_dir, stage.rng)
-    stage.touch(hurt, log=True)
-    stage.hurt.add(hurt.name)
-    back = stage.a_voter()
-    if not (stage.killed.earlier / back.name).exists():
-        raise NotApplicable("it was not there in the middle of the load")
-    _replace(back, stage.killed.earlier / back.name)
-    stage.touch(back, log=True, db=True)
-    stage.forgetful.add(back.name)
+    damaged, rolled_back = stage.pick_voter(), None
+    damage.ALL["last WAL flipped"](damaged.data_dir, stage.rng)
+    stage.touch(damaged, wal=True)
+    stage.unreadable.add(damaged.name)
+    rolled_back = stage.pick_voter()
+    if not (stage.killed.earlier / rolled_back.name).exists():
+        raise NotApplicable("the member has no earlier copy")
+    _replace(rolled_back, stage.killed.earlier / rolled_back.name)
+    stage.touch(rolled_back, wal=True, db=True)
+    stage.lost_tail.add(rolled_back.name)
     joined_again(stage)
 
 
@@ -220,9 +225,9 @@ def _restore(stage: Stage, source: Path, target: Path, *flags: str) -> None:
         str(target),
         *flags,
     ]
-    done = subprocess.run(argv, capture_output=True, timeout=60, check=False, env={"PATH": os.defpath})
-    if done.returncode:
-        raise NotApplicable(f"restore: {done.stderr.decode(errors='replace')[-200:]}")
+    result = subprocess.run(argv, capture_output=True, timeout=60, check=False, env={"PATH": os.defpath})
+    if result.returncode:
+        raise NotApplicable(f"restore: {result.stderr.decode(errors='replace')[-200:]}")
 
 
 def _a_snapshot(stage: Stage) -> Path:
@@ -248,89 +253,89 @@ def _restored(stage: Stage, members: list[Member], how: str) -> None:
     for member in members:
         if member.data_dir.exists():
             shutil.rmtree(member.data_dir)
-        mine = ["--name", member.name, "--initial-advertise-peer-urls", member.peer_url]
+        member_flags = ["--name", member.name, "--initial-advertise-peer-urls", member.peer_url]
         flags = {
-            "with flags": [*mine, "--initial-cluster", _together(stage)],
+            "with flags": [*member_flags, "--initial-cluster", _together(stage)],
             "without flags": [],
-            "each its own": [*mine, "--initial-cluster", f"{member.name}={member.peer_url}"],
+            "each its own": [*member_flags, "--initial-cluster", f"{member.name}={member.peer_url}"],
         }[how]
         if how == "with flags" and stage.rng.random() < 0.5:
             flags += ["--initial-cluster-token", _token(member)]
         _restore(stage, source, member.data_dir, *flags)
-        stage.touch(member, log=True, db=True)
-        stage.forgetful.add(member.name)
+        stage.touch(member, wal=True, db=True)
+        stage.lost_tail.add(member.name)
         stage.foreign.add(member.name)
         stage.restored.add(member.name)
 
 
 def restored_one(stage: Stage) -> None:
-    """One member was restored from a snapshot, with flags."""
-    _restored(stage, [stage.a_voter()], "with flags")
+    """Restore one member from a snapshot, with the correct membership flags."""
+    _restored(stage, [stage.pick_voter()], "with flags")
 
 
 def restored_all(stage: Stage) -> None:
-    """All were restored from one snapshot, with flags: a new cluster, whose beginning is that snapshot."""
+    """Restore all voters from the same snapshot, with the correct membership flags."""
     _restored(stage, [member for member in stage.members if member.name in stage.killed.voters], "with flags")
 
 
 def restored_without_flags(stage: Stage) -> None:
-    """One or all were restored without flags: clusters of one called default."""
-    some = [stage.a_voter()] if stage.rng.random() < 0.5 else [*stage.voters]
-    _restored(stage, some, "without flags")
+    """Restore one or all voters without flags, which creates single-member clusters whose member is named "default"."""
+    chosen = [stage.pick_voter()] if stage.rng.random() < 0.5 else [*stage.voters]
+    _restored(stage, chosen, "without flags")
 
 
 def each_its_own(stage: Stage) -> None:
-    """Each was restored as a cluster of its own."""
+    """Restore each voter as a separate single-member cluster."""
     _restored(stage, [member for member in stage.members if member.name in stage.killed.voters], "each its own")
-    stage.operators_call = "clusters of one, each a history of its own"
+    stage.needs_operator = "each member is a separate cluster with its own timeline"
 
 
 def restored_db_beside_the_old_log(stage: Stage) -> None:
-    """Only the db of a restored snapshot was copied into the old data dir, of one member or of all."""
-    some = [stage.a_voter()] if stage.rng.random() < 0.5 else [*stage.voters]
-    if not all((member.data_dir / "member/snap").is_dir() for member in some):
+    """Copy only the db of a restored snapshot into the old data dir of one or all voters."""
+    chosen = [stage.pick_voter()] if stage.rng.random() < 0.5 else [*stage.voters]
+    if not all((member.data_dir / "member/snap").is_dir() for member in chosen):
         raise NotApplicable("there is no old data dir")
     source = _a_snapshot(stage)
-    for member in some:
-        beside = member.directory / "restored"
-        mine = ["--name", member.name, "--initial-advertise-peer-urls", member.peer_url]
-        _restore(stage, source, beside, *mine, "--initial-cluster", _together(stage))
-        shutil.copyfile(beside / "member/snap/db", member.data_dir / "member/snap/db")
-        shutil.rmtree(beside)
+    for member in chosen:
+        restore_dir = member.directory / "restored"
+        member_flags = ["--name", member.name, "--initial-advertise-peer-urls", member.peer_url]
+        _restore(stage, source, restore_dir, *member_flags, "--initial-cluster", _together(stage))
+        shutil.copyfile(restore_dir / "member/snap/db", member.data_dir / "member/snap/db")
+        shutil.rmtree(restore_dir)
         stage.touch(member, db=True)
         stage.restored.add(member.name)
 
 
 def links(stage: Stage) -> None:
-    """A data dir, a member folder or a WAL folder is a link to where the files really lie."""
-    member = stage.rng.choice(stage.with_disk or [stage.a_voter()])
+    """Move a data dir, ``member`` directory or WAL dir, and leave a symlink in its place."""
+    member = stage.rng.choice(stage.with_disk or [stage.pick_voter()])
     if member.data_dir.is_symlink() or not (member.data_dir / "member/wal").is_dir():
-        raise NotApplicable("a link already")
-    what = stage.rng.choice([member.data_dir, member.data_dir / "member", member.data_dir / "member/wal"])
+        raise NotApplicable("the data dir is already a symlink or has no WAL dir")
+    directory = stage.rng.choice([member.data_dir, member.data_dir / "member", member.data_dir / "member/wal"])
     path = member.directory / "elsewhere"
     path.mkdir(exist_ok=True)
-    what.rename(path / what.name)
-    what.symlink_to(path / what.name)
-    stage.notes.append(f"{member.name}: {what.relative_to(member.directory)}")
+    directory.rename(path / directory.name)
+    directory.symlink_to(path / directory.name)
+    stage.notes.append(f"{member.name}: {directory.relative_to(member.directory)}")
 
 
 def no_disk(stage: Stage) -> None:
-    """One member's disk is gone; perhaps an empty folder stands there."""
-    member = stage.a_voter()
+    """Delete one member's data dir, and sometimes leave an empty directory."""
+    member = stage.pick_voter()
     shutil.rmtree(member.data_dir)
     if stage.rng.random() < 0.3:
         member.data_dir.mkdir(mode=0o700)
-    stage.touch(member, log=True, db=True)
-    stage.hurt.add(member.name)
+    stage.touch(member, wal=True, db=True)
+    stage.unreadable.add(member.name)
 
 
 def snapshot_given(stage: Stage) -> None:
-    """A snapshot is at hand."""
+    """Supply a snapshot to requorum."""
     stage.snapshots.append(_a_snapshot(stage))
 
 
 def snapshot_ahead(stage: Stage) -> None:
-    """Every disk was set back, and a snapshot from later is at hand."""
+    """Roll back every disk, and supply a snapshot that is newer than the disks."""
     if stage.killed.earlier is None or len(stage.killed.saved) < 2:
         raise NotApplicable("no late snapshot")
     for member in stage.with_disk:
@@ -338,29 +343,29 @@ def snapshot_ahead(stage: Stage) -> None:
         shutil.rmtree(member.data_dir)
         if source.exists():
             _copy(source, member.data_dir)
-        stage.touch(member, log=True, db=True)
-        stage.forgetful.add(member.name)
+        stage.touch(member, wal=True, db=True)
+        stage.lost_tail.add(member.name)
     stage.snapshots.append(stage.killed.saved[-1])
 
 
 def left_over_flag(stage: Stage) -> None:
-    """A force-new-cluster was left in a member's configuration."""
-    member = stage.a_voter()
-    stage.to_take_out[member.config] = _with_line(member, "force-new-cluster: true")
+    """Leave force-new-cluster set in a member's configuration."""
+    member = stage.pick_voter()
+    stage.safe_configs[member.config] = _with_line(member, "force-new-cluster: true")
     stage.notes.append(member.name)
 
 
 def changed_addresses(stage: Stage) -> None:
-    """One member, or all, have other peer addresses than the log says."""
+    """Configure one or all members with peer URLs that differ from those in the WAL."""
     everyone = stage.rng.random() < 0.5
-    some = [*stage.members] if everyone else [stage.rng.choice(stage.with_disk or [stage.a_voter()])]
-    new = dict(zip((member.name for member in some), free_ports(len(some)), strict=True))
+    chosen = [*stage.members] if everyone else [stage.rng.choice(stage.with_disk or [stage.pick_voter()])]
+    new = dict(zip((member.name for member in chosen), free_ports(len(chosen)), strict=True))
     for number, member in enumerate(stage.members):
         text = member.config.read_text()
-        for other in some:
+        for other in chosen:
             text = text.replace(other.peer_url, f"http://127.0.0.1:{new[other.name]}")
         member.config.write_text(text)
-        if member in some:
+        if member in chosen:
             stage.members[number] = Member(
                 name=member.name,
                 directory=member.directory,
@@ -371,35 +376,35 @@ def changed_addresses(stage: Stage) -> None:
 
 
 def learner_only(stage: Stage) -> None:
-    """Only the learner's disk is left."""
+    """Delete every voter's data dir, so that only the learner has data."""
     if not stage.killed.learners:
         raise NotApplicable("no learner")
     for member in stage.voters:
         shutil.rmtree(member.data_dir)
-        stage.touch(member, log=True, db=True)
-        stage.hurt.add(member.name)
+        stage.touch(member, wal=True, db=True)
+        stage.unreadable.add(member.name)
 
 
 def only_one_left(stage: Stage) -> None:
-    """One disk is left of several."""
+    """Delete the data dirs of all voters but one."""
     if len(stage.voters) < 2:
         raise NotApplicable("only one member")
-    left = stage.a_voter()
+    survivor = stage.pick_voter()
     for member in stage.voters:
-        if member is not left:
+        if member is not survivor:
             shutil.rmtree(member.data_dir)
-            stage.touch(member, log=True, db=True)
-            stage.hurt.add(member.name)
+            stage.touch(member, wal=True, db=True)
+            stage.unreadable.add(member.name)
 
 
 def moved_member_folder(stage: Stage) -> None:
-    """A member folder was renamed."""
-    member = stage.a_voter()
+    """Rename a voter's ``member`` directory."""
+    member = stage.pick_voter()
     (member.data_dir / "member").rename(
         member.data_dir / stage.rng.choice(["member.bak", "member.old", "member-20260101"])
     )
-    stage.touch(member, log=True, db=True)
-    stage.hurt.add(member.name)
+    stage.touch(member, wal=True, db=True)
+    stage.unreadable.add(member.name)
     stage.renamed.add(member.name)
 
 
@@ -428,6 +433,6 @@ ALL: dict[str, tuple[int, Past]] = {
     "only one left": (2, only_one_left),
     "moved member folder": (2, moved_member_folder),
 }
-"""Each with how often it is drawn against the others."""
+"""The pasts by their ``--past`` name, each with its weight in the random choice."""
 LIVES_ON = {"wiped and joined again", "booted by a supervisor", "false quorum"}
-"""Pasts after which the members may still run when requorum is typed."""
+"""Pasts that can leave members running when requorum starts."""

@@ -1,7 +1,7 @@
-"""etcd's files as the judge reads them: few lines, strict, and none of the code that is judged.
+"""Read etcd's files for the judge, without using any of the code under test.
 
-Frames and checksums of the WAL: etcd's wal/decoder.go. Pages of the db: bbolt's page.go, bucket.go, db.go. Nothing is
-repaired, guessed or searched for: what does not hold is left out.
+The WAL format follows etcd's wal/decoder.go, and the db format follows bbolt's page.go, bucket.go and db.go. The reader
+is strict: it omits invalid data and never tries to salvage it.
 """
 
 import errno
@@ -16,18 +16,18 @@ from crc32c import crc32c
 
 METADATA, ENTRY, STATE, CRC = 1, 2, 3, 4
 VALUE = re.compile(rb'\{"writer":\d+,"n":\d+,"data":"[0-9a-f]*"\}')
-"""A value as the load's writers make it: no two are the same."""
+"""The pattern of the values that the workload writes. Each value is unique."""
 _MAGIC, _LEAF = 0xED0CDAED, 2
 _DEEP = 64
 
 
 class Unreadable(Exception):
-    """A file that does not hold what it must."""
+    """A file is malformed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Record:
-    """One record of a WAL file whose checksum holds; it begins at byte ``offset``, its data at ``data_at``."""
+    """A WAL record with a valid checksum. It starts at byte ``offset``, and its data starts at ``data_at``."""
 
     path: Path
     offset: int
@@ -39,8 +39,11 @@ class Record:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Disk:
-    """What a data dir's log and db say; 0 where they say nothing. ``values`` are all that lie whole in the log or the db;
-    ``damaged``: the log shows that more was written to it."""
+    """A summary of a data dir's WAL and db. Unknown numbers are 0.
+
+    - ``values``: the values that are intact in the WAL or the db
+    - ``damaged``: whether a WAL file has data after its last valid record
+    """
 
     member_id: int
     last_index: int
@@ -63,19 +66,19 @@ class Kept:
 
 
 def fields(data: bytes) -> Iterator[tuple[int, int, int, int]]:
-    """(number, value, begin, end) of each field of a protobuf message: a varint's value, or where bytes begin and end."""
-    at = 0
-    while at < len(data):
-        tag, at = _varint(data, at)
+    """Yield (field number, varint value, start, end) for each protobuf field. The offsets delimit a bytes field."""
+    offset = 0
+    while offset < len(data):
+        tag, offset = _varint(data, offset)
         if tag & 7 == 0:
-            value, at = _varint(data, at)
-            yield tag >> 3, value, at, at
+            value, offset = _varint(data, offset)
+            yield tag >> 3, value, offset, offset
         elif tag & 7 == 2:
-            size, at = _varint(data, at)
-            if at + size > len(data):
-                raise Unreadable("a field runs over its message")
-            yield tag >> 3, 0, at, at + size
-            at += size
+            size, offset = _varint(data, offset)
+            if offset + size > len(data):
+                raise Unreadable("truncated protobuf field")
+            yield tag >> 3, 0, offset, offset + size
+            offset += size
         else:
             raise Unreadable(f"wire type {tag & 7}")
 
@@ -88,16 +91,16 @@ def _varint(data: bytes, position: int) -> tuple[int, int]:
         position, shift = position + 1, shift + 7
         if byte < 128:
             return value, position
-    raise Unreadable("a number breaks off")
+    raise Unreadable("truncated varint")
 
 
 def written(path: Path) -> bytes:
-    """A file without the zeroes at its end; the hole there, which a log is allocated ahead, is not read."""
+    """Return a file's contents without trailing zeros, and avoid reading a WAL's preallocated hole."""
     with path.open("rb", buffering=0) as file:
-        end = at = 0
+        end = offset = 0
         while True:
             try:
-                at = end = os.lseek(file.fileno(), os.lseek(file.fileno(), at, os.SEEK_DATA), os.SEEK_HOLE)
+                offset = end = os.lseek(file.fileno(), os.lseek(file.fileno(), offset, os.SEEK_DATA), os.SEEK_HOLE)
             except OSError as err:
                 if err.errno != errno.ENXIO:
                     raise
@@ -105,7 +108,7 @@ def written(path: Path) -> bytes:
 
 
 def records(path: Path) -> Iterator[Record]:
-    """The records of one WAL file whose checksum follows from the record before; up to the first that is no record."""
+    """Yield the records of a WAL file that have a valid chained checksum. Stop at the first malformed frame."""
     raw = written(path) + bytes(8)
     offset, seed = 0, 0
     while offset + 8 <= len(raw):
@@ -133,25 +136,28 @@ def records(path: Path) -> Iterator[Record]:
 
 
 def wal_files(folder: Path) -> list[Path]:
-    """Every WAL file below a folder, whatever was done to its name, by name; links are followed."""
-    out, todo, seen = [], [folder], set()
+    """Return all WAL files under a directory, sorted by name. Include renamed files and follow symlinks."""
+    files, todo, visited = [], [folder], set()
     while todo:
         path = todo.pop()
-        if not path.is_dir() or path.resolve() in seen:
+        if not path.is_dir() or path.resolve() in visited:
             continue
-        seen.add(path.resolve())
+        visited.add(path.resolve())
         for entry in path.iterdir():
             if entry.is_dir():
                 todo.append(entry)
             elif ".wal" in entry.name:
-                out.append(entry)
-    return sorted(out, key=lambda path: path.name)
+                files.append(entry)
+    return sorted(files, key=lambda path: path.name)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogFile:
-    """What one WAL file says: its entries by index, as they lie there, with the load's values in each; ``whole``: it was read
-    to where nothing but zeroes follows."""
+    """The contents of one WAL file.
+
+    - ``entries``: the index and workload values of each entry, in file order
+    - ``whole``: whether only zeros follow the last valid record
+    """
 
     member_id: int
     commit: int
@@ -160,14 +166,14 @@ class LogFile:
 
 
 _READ: dict[tuple[object, ...], LogFile] = {}
-"""Files read already, by name, size and time of change: the same log is copied for every case of a cluster."""
+"""Parsed files by name, size and mtime. Every case of a cluster copies the same WAL."""
 
 
 def read_log_file(path: Path) -> LogFile:
     """Read one WAL file."""
     info = path.stat()
-    known = (path.name, info.st_size, info.st_mtime_ns)
-    if known not in _READ:
+    cache_key = (path.name, info.st_size, info.st_mtime_ns)
+    if cache_key not in _READ:
         member_id = commit = 0
         entries, end = [], 0
         for record in records(path):
@@ -179,8 +185,8 @@ def read_log_file(path: Path) -> LogFile:
             elif record.type == STATE:
                 commit = max(commit, _number(record.data, 3))
         whole = end >= len(written(path))
-        _READ[known] = LogFile(member_id=member_id, commit=commit, entries=tuple(entries), whole=whole)
-    return _READ[known]
+        _READ[cache_key] = LogFile(member_id=member_id, commit=commit, entries=tuple(entries), whole=whole)
+    return _READ[cache_key]
 
 
 def _number(data: bytes, wanted: int) -> int:
@@ -188,23 +194,25 @@ def _number(data: bytes, wanted: int) -> int:
 
 
 def log_of(files: Iterable[Path]) -> dict[int, tuple[str, ...]]:
-    """The values of each entry of a log; an entry with an index seen before replaces what followed (raft's rule)."""
-    out: dict[int, tuple[str, ...]] = {}
+    """Return the values of each WAL entry by index. As in raft, a repeated index replaces that entry and all later
+    ones.
+    """
+    entries: dict[int, tuple[str, ...]] = {}
     for path in files:
         for index, values in read_log_file(path).entries:
-            last = next(reversed(out), 0)
+            last = next(reversed(entries), 0)
             if index <= last:
-                out = {at: some for at, some in out.items() if at < index}
-            out[index] = values
-    return out
+                entries = {earlier: earlier_values for earlier, earlier_values in entries.items() if earlier < index}
+            entries[index] = values
+    return entries
 
 
 def read_disk(data_dir: Path) -> Disk:
-    """A data dir as it lies there."""
-    own = [path for path in wal_files(data_dir) if path.suffix == ".wal" and path.parent.name == "wal"]
-    logs = [read_log_file(path) for path in own]
-    # What etcd's own repair has cut off lies there still, and ends where the disk was torn.
-    cut = [read_log_file(path) for path in wal_files(data_dir) if path.name.endswith(".wal.broken")]
+    """Summarize a data dir's WAL and db."""
+    active = [path for path in wal_files(data_dir) if path.suffix == ".wal" and path.parent.name == "wal"]
+    wals = [read_log_file(path) for path in active]
+    # When etcd repairs a torn WAL file, it keeps the original as .broken.
+    broken = [read_log_file(path) for path in wal_files(data_dir) if path.name.endswith(".wal.broken")]
     values = set(values_in_logs(data_dir))
     index, db = 0, data_dir / "member" / "snap" / "db"
     try:
@@ -213,42 +221,48 @@ def read_disk(data_dir: Path) -> Disk:
     except (Unreadable, OSError):
         pass
     return Disk(
-        member_id=next((log.member_id for log in logs if log.member_id), 0),
+        member_id=next((wal.member_id for wal in wals if wal.member_id), 0),
         last_index=max(
-            [next(reversed(log_of(own)), 0), *_snapshots(data_dir), *(index for log in cut for index, _ in log.entries)]
+            [
+                next(reversed(log_of(active)), 0),
+                *_snapshots(data_dir),
+                *(index for wal in broken for index, _ in wal.entries),
+            ]
         ),
-        commit=max((log.commit for log in logs), default=0),
+        commit=max((wal.commit for wal in wals), default=0),
         consistent_index=index,
         values=frozenset(values),
-        damaged=not all(log.whole for log in (*logs, *cut)),
+        damaged=not all(wal.whole for wal in (*wals, *broken)),
     )
 
 
 def _snapshots(data_dir: Path) -> list[int]:
-    """The indexes that a member's .snap files are of: its log may begin with one, and hold nothing yet."""
+    """Return the indexes of a member's .snap files. A WAL may start at a snapshot and have no entries yet."""
     names = [path.stem.partition("-")[2] for path in (data_dir / "member/snap").glob("*.snap")]
     return [int(name, 16) for name in names if re.fullmatch("[0-9a-f]{16}", name)]
 
 
 def values_in_logs(folder: Path) -> frozenset[str]:
-    """The values that lie whole in any log below a folder, overwritten ones not among them; what etcd set aside as
-    ``.broken`` is a log of its own."""
-    logs: dict[tuple[Path, bool], list[Path]] = {}
+    """Return the intact values in all WALs under a directory, except those in overwritten entries.
+
+    The ``.broken`` files count as a separate WAL.
+    """
+    wals: dict[tuple[Path, bool], list[Path]] = {}
     for path in wal_files(folder):
-        logs.setdefault((path.parent, path.suffix == ".wal"), []).append(path)
-    return frozenset(value for files in logs.values() for values in log_of(files).values() for value in values)
+        wals.setdefault((path.parent, path.suffix == ".wal"), []).append(path)
+    return frozenset(value for files in wals.values() for values in log_of(files).values() for value in values)
 
 
 _DBS: dict[tuple[object, ...], frozenset[str]] = {}
 
 
 def db_values(path: Path) -> frozenset[str]:
-    """The values that a db's records hold; raises Unreadable."""
+    """Return the values in a db's key bucket. Raise Unreadable if the db is malformed."""
     info = path.stat()
-    known = (path.name, info.st_size, info.st_mtime_ns)
-    if known not in _DBS:
-        _DBS[known] = frozenset(record.value for record in read_keys(path))
-    return _DBS[known]
+    cache_key = (path.name, info.st_size, info.st_mtime_ns)
+    if cache_key not in _DBS:
+        _DBS[cache_key] = frozenset(record.value for record in read_keys(path))
+    return _DBS[cache_key]
 
 
 def _fnv(data: bytes) -> int:
@@ -260,7 +274,7 @@ def _fnv(data: bytes) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Pages:
-    """A db file: its bytes, its page size, the root page of the newest transaction."""
+    """A db file's contents, page size and newest root page."""
 
     raw: bytes
     size: int
@@ -268,7 +282,7 @@ class Pages:
 
 
 def open_db(path: Path) -> Pages:
-    """The newest valid meta page of a db; raises Unreadable."""
+    """Open a db at its newest valid meta page. Raise Unreadable if there is none."""
     raw = path.read_bytes()
     best: tuple[int, int, int] | None = None
     for slot in (0, 1):
@@ -287,7 +301,7 @@ def open_db(path: Path) -> Pages:
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """One element of a leaf; its value begins at byte ``at`` of the file."""
+    """An element of a leaf page. Its value starts at file offset ``at``."""
 
     key: bytes
     value: bytes
@@ -296,13 +310,13 @@ class Item:
 
 
 def items(db: Pages, page: int, depth: int = 0) -> Iterator[Item]:
-    """The items below a page in order; raises Unreadable."""
+    """Yield the items of the subtree at ``page`` in key order. Raise Unreadable if it is malformed."""
     start = page * db.size
     if page < 2 or start + db.size > len(db.raw) or depth > _DEEP:
-        raise Unreadable(f"page {page} is none of this file")
-    own, kind, count, overflow = struct.unpack_from("<QHHI", db.raw, start)
-    if own != page or kind not in (1, _LEAF):
-        raise Unreadable(f"page {page} says that it is another")
+        raise Unreadable(f"page {page} is out of range or nested too deeply")
+    page_id, kind, count, overflow = struct.unpack_from("<QHHI", db.raw, start)
+    if page_id != page or kind not in (1, _LEAF):
+        raise Unreadable(f"page {page} has an invalid header")
     end = start + (overflow + 1) * db.size
     if kind == _LEAF:
         yield from _leaf(db.raw, start, end, count)
@@ -310,7 +324,7 @@ def items(db: Pages, page: int, depth: int = 0) -> Iterator[Item]:
     for n in range(count):
         offset = start + 16 + 16 * n
         if offset + 16 > min(end, len(db.raw)):
-            raise Unreadable(f"page {page} runs over")
+            raise Unreadable(f"page {page} has more elements than fit")
         _, _, child = struct.unpack_from("<IIQ", db.raw, offset)
         yield from items(db, child, depth + 1)
 
@@ -319,17 +333,17 @@ def _leaf(raw: bytes, start: int, end: int, count: int) -> Iterator[Item]:
     for n in range(count):
         offset = start + 16 + 16 * n
         if offset + 16 > min(end, len(raw)):
-            raise Unreadable("a leaf runs over")
+            raise Unreadable("a leaf has more elements than fit")
         flags, pos, ksize, vsize = struct.unpack_from("<IIII", raw, offset)
         begin = offset + pos
         if begin + ksize + vsize > min(end, len(raw)):
-            raise Unreadable("an item runs over its page")
+            raise Unreadable("an item extends past the end of its page")
         value = begin + ksize
         yield Item(raw[begin:value], raw[value : value + vsize], value, bool(flags & 1))
 
 
 def bucket(db: Pages, name: bytes) -> Iterator[Item]:
-    """The items of a bucket in order; raises Unreadable."""
+    """Yield a bucket's items in key order. Raise Unreadable if it is malformed."""
     for item in items(db, db.root):
         if item.bucket and item.key == name:
             (root,) = struct.unpack_from("<Q", item.value)
@@ -342,16 +356,16 @@ def bucket(db: Pages, name: bytes) -> Iterator[Item]:
 
 
 def meta_values(path: Path) -> dict[bytes, tuple[int, bytes]]:
-    """What the meta bucket holds: where each value begins in the file, and the value."""
+    """Return the file offset and contents of each value in the meta bucket."""
     return {item.key: (item.at, item.value) for item in bucket(open_db(path), b"meta")}
 
 
 def read_keys(path: Path) -> list[Kept]:
-    """Every record of a db in the order of its revision; raises Unreadable."""
-    out = []
+    """Return a db's key records in revision order. Raise Unreadable if the db is malformed."""
+    key_records = []
     for item in bucket(open_db(path), b"key"):
         if len(item.key) not in (17, 18):
-            raise Unreadable("no revision key")
+            raise Unreadable("invalid revision key")
         revision, _, sub = struct.unpack(">qcq", item.key[:17])
         key = value = ""
         lease = 0
@@ -362,5 +376,7 @@ def read_keys(path: Path) -> list[Kept]:
                 value = item.value[begin:end].decode(errors="surrogateescape")
             elif number == 6:
                 lease = number_value
-        out.append(Kept(revision=revision, sub=sub, deleted=len(item.key) == 18, key=key, value=value, lease=lease))
-    return sorted(out, key=lambda record: (record.revision, record.sub))
+        key_records.append(
+            Kept(revision=revision, sub=sub, deleted=len(item.key) == 18, key=key, value=value, lease=lease)
+        )
+    return sorted(key_records, key=lambda record: (record.revision, record.sub))

@@ -1,4 +1,4 @@
-"""requorum as an operator types it, and what it claims: read from its JSON, its exit code and its messages alone."""
+"""Run the requorum CLI, and extract its claims from its JSON output, exit code and messages."""
 
 import contextlib
 import gc
@@ -17,13 +17,13 @@ from requorum import operations
 
 COMMAND_SECONDS = 240.0
 HANGS = -1
-"""What stands for the exit code of a command that did not end in time."""
+"""The exit code reported for a command that timed out."""
 _MODULES = ("survey", "plan", "recover", "rebuild", "check", "rollback", "member")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ended:
-    """How a command ended. ``json`` is empty when it printed none."""
+    """The result of a command. ``json`` is empty if the command printed no JSON object."""
 
     words: tuple[str, ...]
     code: int
@@ -34,14 +34,14 @@ class Ended:
 
     @property
     def message(self) -> str:
-        """Its error in one line."""
+        """The error message on a single line."""
         words = " ".join(self.err.split())
         position = words.find("error:")
         return words[position : position + 600] if position >= 0 else words[-600:]
 
 
 def load_modules() -> None:
-    """Import every command once: each is then run in a fork, without a second of imports."""
+    """Import the commands once, so that each forked child starts without a second of imports."""
     for module in _MODULES:
         importlib.import_module(f"requorum.cli.commands.{module}")
     for module in operations.MODULES:
@@ -55,12 +55,14 @@ def load_modules() -> None:
 
 
 def run(words: Sequence[str | Path], state: Path, log: Path, killed_at: str = "") -> Ended:
-    """Run ``requorum WORDS`` in a child process; its output is kept in ``log``, too. ``killed_at``: SIGKILL it once its
-    journal says that a step of this kind has begun."""
+    """Run requorum in a forked child, and append its output to ``log``.
+
+    With ``killed_at``, send SIGKILL as soon as a step of that kind appears in the journal.
+    """
     state.mkdir(parents=True, exist_ok=True)
     argv = [str(word) for word in words]
     out, err = state / "stdout", state / "stderr"
-    began = time.monotonic()
+    started = time.monotonic()
     sys.stdout.flush()
     sys.stderr.flush()
     child = os.fork()
@@ -69,30 +71,30 @@ def run(words: Sequence[str | Path], state: Path, log: Path, killed_at: str = ""
     code = _wait(child, state, killed_at)
     if code == HANGS:
         with err.open("a") as file:
-            file.write(f"error: did not end within {COMMAND_SECONDS:.0f} s")
-    output, told = out.read_text(errors="replace"), err.read_text(errors="replace")
+            file.write(f"error: timed out after {COMMAND_SECONDS:.0f} s")
+    output, errors = out.read_text(errors="replace"), err.read_text(errors="replace")
     with log.open("a") as file:
-        file.write(f"$ requorum {' '.join(argv)}\n{told}{output}\nexit {code}\n")
-    answer: Any = {}
+        file.write(f"$ requorum {' '.join(argv)}\n{errors}{output}\nexit {code}\n")
+    report: Any = {}
     with contextlib.suppress(ValueError):
-        answer = json.loads(output)
+        report = json.loads(output)
     return Ended(
         words=tuple(argv),
         code=code,
         out=output,
-        err=told,
-        seconds=time.monotonic() - began,
-        json=answer if isinstance(answer, dict) else {},
+        err=errors,
+        seconds=time.monotonic() - started,
+        json=report if isinstance(report, dict) else {},
     )
 
 
 def _be_requorum(argv: Sequence[str], state: Path, out: Path, err: Path) -> None:
     code = 70
     try:
-        gc.freeze()  # or collecting touches, and so copies, every page that is shared with the parent
+        gc.freeze()  # garbage collection would touch, and so copy, every page shared with the parent
         os.setsid()
-        for number, path, how in ((0, os.devnull, os.O_RDONLY), (1, out, os.O_WRONLY), (2, err, os.O_WRONLY)):
-            fd = os.open(path, how | os.O_CREAT | os.O_TRUNC if how else how, 0o600)
+        for number, path, flags in ((0, os.devnull, os.O_RDONLY), (1, out, os.O_WRONLY), (2, err, os.O_WRONLY)):
+            fd = os.open(path, flags | os.O_CREAT | os.O_TRUNC if flags else flags, 0o600)
             os.dup2(fd, number)
         os.environ.update(REQUORUM_STATE_DIR=str(state), NO_COLOR="1", COLUMNS="400")
         sys.argv = ["requorum", *argv]
@@ -129,8 +131,14 @@ Kind = Literal["loss", "healthy", "least revision", "exact revision", "nothing",
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Claim:
-    """One thing that was said. ``at_most``: so many writes are lost at most (-1: no bound); ``proven``: no others can be.
-    ``number`` is a revision. ``about``: the source, or the members, that it is about."""
+    """A statement by requorum that the judge can check.
+
+    - ``by``: the command that made the claim
+    - ``at_most``: the maximum number of lost writes, or -1 for no bound
+    - ``proven``: whether the bound was reported as proven
+    - ``number``: the claimed revision
+    - ``about``: the source or members that the claim applies to
+    """
 
     by: str
     kind: Kind
@@ -146,18 +154,18 @@ _REPLACE = re.compile(r"replace ([\w, .-]+?) \(never restore")
 
 
 def loss_in_words(text: str) -> tuple[int, bool] | None:
-    """(at most, proven) of a loss in words; None where nothing is said."""
+    """Return (maximum lost writes, proven) from a message, or None if it states no bound."""
     match = _LOST.search(text)
     if match is None:
         return None
     digits = re.search(r"\d+", match.group(1))
     rest = text[match.end() : match.end() + 20].lower()
-    sure = not (match.group(2) or match.group(3)) and "unproven" not in rest
-    return (int(digits.group()) if digits else 0), sure
+    proven = not (match.group(2) or match.group(3)) and "unproven" not in rest
+    return (int(digits.group()) if digits else 0), proven
 
 
 def of_loss(by: str, loss: Mapping[str, Any], text: str, about: str) -> Claim:
-    """The claim that a Loss of the verdict makes."""
+    """Return the claim made by a ``loss`` object in the JSON output."""
     return Claim(
         by=by,
         kind="loss",
@@ -169,50 +177,52 @@ def of_loss(by: str, loss: Mapping[str, Any], text: str, about: str) -> Claim:
 
 
 def of_verdict(by: str, verdict: Mapping[str, Any]) -> list[Claim]:
-    """What a verdict claims: of its best choice only."""
+    """Return a verdict's claims about its recommended action."""
     kind, summary = str(verdict.get("kind", "")), str(verdict.get("summary", ""))
     basis = verdict.get("basis") or {}
-    out: list[Claim] = []
+    claims: list[Claim] = []
     if kind == "healthy":
-        out.append(Claim(by=by, kind="healthy", text=summary))
+        claims.append(Claim(by=by, kind="healthy", text=summary))
     elif kind == "replace members":
-        out.append(Claim(by=by, kind="replace", text=summary, about=replaced_in(summary)))
+        claims.append(Claim(by=by, kind="replace", text=summary, about=replaced_in(summary)))
     elif kind == "start as is":
         start = verdict.get("start") or {}
-        said = loss_in_words(summary)
+        stated_loss = loss_in_words(summary)
         loss = start.get("loss")
-        out.append(Claim(by=by, kind="start", text=summary, about=tuple(start.get("members", ()))))
+        claims.append(Claim(by=by, kind="start", text=summary, about=tuple(start.get("members", ()))))
         if isinstance(loss, dict):
-            out.append(of_loss(by, loss, summary, "start"))
-        elif said is not None:
-            proven = said[1] and not basis.get("unproven") and not verdict.get("unproven")
-            out.append(Claim(by=by, kind="loss", text=summary, at_most=said[0], proven=proven, about=("start",)))
-        out.append(Claim(by=by, kind="least revision", text=summary, number=int(start.get("revision", 0))))
+            claims.append(of_loss(by, loss, summary, "start"))
+        elif stated_loss is not None:
+            proven = stated_loss[1] and not basis.get("unproven") and not verdict.get("unproven")
+            claims.append(
+                Claim(by=by, kind="loss", text=summary, at_most=stated_loss[0], proven=proven, about=("start",))
+            )
+        claims.append(Claim(by=by, kind="least revision", text=summary, number=int(start.get("revision", 0))))
     elif kind == "rebuild" and verdict.get("sources"):
         best = verdict["sources"][0]
-        out.append(of_loss(by, best.get("loss", {}), summary, str(best.get("id", ""))))
+        claims.append(of_loss(by, best.get("loss", {}), summary, str(best.get("id", ""))))
     elif kind == "nothing to rebuild from":
-        out.append(Claim(by=by, kind="nothing", text=summary))
-    return out
+        claims.append(Claim(by=by, kind="nothing", text=summary))
+    return claims
 
 
 def replaced_in(text: str) -> tuple[str, ...]:
-    """The members that somebody is told to replace."""
+    """Return the members that a message recommends replacing."""
     match = _REPLACE.search(text)
     return tuple(name.strip() for name in match.group(1).split(",")) if match else ()
 
 
-def of_rebuild(ended: Ended) -> list[Claim]:
-    """What a rebuild claims. Exit 0: whatever is lost is counted, and that is proven."""
-    source = ended.json.get("source")
+def of_rebuild(result: Ended) -> list[Claim]:
+    """Return the claims of ``requorum rebuild``. Exit code 0 claims that the loss bound is proven."""
+    source = result.json.get("source")
     if not isinstance(source, dict):
         return []
     about = str(source.get("id", ""))
-    warned = " ".join(str(warning) for warning in ended.json.get("warnings", ()))
-    claim = of_loss("rebuild", source.get("loss", {}), f"exit {ended.code}, from {about}; warnings: {warned}", about)
-    if ended.code == 0:
+    warnings = " ".join(str(warning) for warning in result.json.get("warnings", ()))
+    claim = of_loss("rebuild", source.get("loss", {}), f"exit {result.code}, from {about}; warnings: {warnings}", about)
+    if result.code == 0:
         claim = replace(claim, at_most=max(claim.at_most, 0), proven=True)
-    built = ended.json.get("snapshot", {})
+    built = result.json.get("snapshot", {})
     return [
         claim,
         Claim(
@@ -226,47 +236,49 @@ def of_rebuild(ended: Ended) -> list[Claim]:
     ]
 
 
-def of_recovery(ended: Ended, verdict: Mapping[str, Any]) -> list[Claim]:
-    """What a recovery claims that ended with 0 or 3. Exit 0: nothing is lost, and that is proven."""
-    predicted = ended.json.get("predicted_lost_max")
-    about = str(ended.json.get("source") or "start")
-    warned = " ".join(str(warning) for warning in ended.json.get("warnings", ()))
+def of_recovery(result: Ended, verdict: Mapping[str, Any]) -> list[Claim]:
+    """Return the claims of a recovery that exited with 0 or 3. Exit code 0 claims that the loss bound is proven."""
+    predicted = result.json.get("predicted_lost_max")
+    about = str(result.json.get("source") or "start")
+    warnings = " ".join(str(warning) for warning in result.json.get("warnings", ()))
     at_most = -1 if predicted is None else int(predicted)
-    doubted = ended.json.get("unproven") or re.search(r"not proven|unproven", warned)
-    proven = ended.code == 0 or not doubted
-    if ended.code == 0:
+    doubted = result.json.get("unproven") or re.search(r"not proven|unproven", warnings)
+    proven = result.code == 0 or not doubted
+    if result.code == 0:
         at_most = max(at_most, 0)
-    text = f"exit {ended.code}, {ended.json.get('verdict')} from {about}, at most {predicted} lost; warnings: {warned}"
+    text = (
+        f"exit {result.code}, {result.json.get('verdict')} from {about}, at most {predicted} lost; warnings: {warnings}"
+    )
     return [
         Claim(by="recover", kind="loss", text=text, at_most=at_most, proven=proven and at_most >= 0, about=(about,)),
-        Claim(by="recover", kind="start", text=text, about=tuple(r["member"] for r in _rows(ended))),
+        Claim(by="recover", kind="start", text=text, about=tuple(r["member"] for r in _rows(result))),
     ]
 
 
-def _rows(ended: Ended) -> list[Mapping[str, Any]]:
-    return [row for row in (ended.json.get("proof") or {}).get("rows", ()) if isinstance(row, dict)]
+def _rows(result: Ended) -> list[Mapping[str, Any]]:
+    return [row for row in (result.json.get("proof") or {}).get("rows", ()) if isinstance(row, dict)]
 
 
-def of_check(ended: Ended) -> list[Claim]:
-    """What a check claims: ``ok`` says that the cluster is well; it may also give advice, or miss a quorum."""
-    summary = str(ended.json.get("summary", ""))
-    texts = [summary, *(str(finding.get("text", "")) for finding in ended.json.get("findings", ()))]
-    out: list[Claim] = []
-    if ended.code == 0 or ended.json.get("state") == "ok":
-        out.append(Claim(by="check", kind="healthy", text=f"exit {ended.code}: {summary}"))
+def of_check(result: Ended) -> list[Claim]:
+    """Return the claims of ``requorum check``: a healthy cluster, members to replace, or lost quorum."""
+    summary = str(result.json.get("summary", ""))
+    texts = [summary, *(str(finding.get("text", "")) for finding in result.json.get("findings", ()))]
+    claims: list[Claim] = []
+    if result.code == 0 or result.json.get("state") == "ok":
+        claims.append(Claim(by="check", kind="healthy", text=f"exit {result.code}: {summary}"))
     for text in dict.fromkeys(texts):
         if replaced_in(text):
-            out.append(Claim(by="check", kind="replace", text=text, about=replaced_in(text)))
+            claims.append(Claim(by="check", kind="replace", text=text, about=replaced_in(text)))
         if "quorum is lost" in text:
-            out.append(Claim(by="check", kind="no quorum", text=text))
-    return out
+            claims.append(Claim(by="check", kind="no quorum", text=text))
+    return claims
 
 
-def of_plan(ended: Ended) -> list[Claim]:
-    """What a plan says where none is needed."""
-    words = ended.message
-    if ended.code and replaced_in(words):
-        return [Claim(by="plan", kind="replace", text=words, about=replaced_in(words))]
-    if ended.code and re.search(r"nothing to recover|all \d+ members are serving", words):
-        return [Claim(by="plan", kind="healthy", text=words)]
+def of_plan(result: Ended) -> list[Claim]:
+    """Return the claims that ``requorum plan`` makes when there is nothing to recover."""
+    message = result.message
+    if result.code and replaced_in(message):
+        return [Claim(by="plan", kind="replace", text=message, about=replaced_in(message))]
+    if result.code and re.search(r"nothing to recover|all \d+ members are serving", message):
+        return [Claim(by="plan", kind="healthy", text=message)]
     return []

@@ -1,4 +1,4 @@
-"""A wrecked cluster on hosts of its own, and what fails there while it is recovered."""
+"""Set up a crashed cluster on simulated hosts, and define the faults to inject during its recovery."""
 
 import contextlib
 import os
@@ -21,140 +21,146 @@ from tests.damage.machines import Machines
 
 @dataclass
 class Scene:
-    """A wrecked cluster on hosts of its own, its operator's machine, and what is going to fail: ``sick`` is the host that it
-    happens to. ``dead`` are the members that nobody but requorum starts; the others live."""
+    """A crashed cluster on simulated hosts, and the operator's machine.
+
+    - ``victim``: the member whose host the fault affects
+    - ``dead``: the members that requorum has to start; the others are already running
+    """
 
     killed: cases.Killed
     made: Cluster
     hosts: Machines
     before: Originals
     requorum: Requorum
-    sick: Member
+    victim: Member
     dead: list[Member]
 
     @property
-    def well(self) -> list[Member]:
-        """The dead members whose host is up and can be written to."""
+    def writable_members(self) -> list[Member]:
+        """The dead members whose host is up and has a writable disk."""
         return [member for member in self.dead if member.name in self.hosts.up and os.access(member.directory, os.W_OK)]
 
     def boot(self, *names: str) -> None:
-        """Start hosts, and on them etcd, as its supervisor does; a dead member only where requorum has changed its
-        configuration: it may have been started, and a fence must hold."""
+        """Boot hosts, and start etcd on them as a supervisor would.
+
+        A dead member is started only if requorum has changed its configuration. It was then either recovered or fenced,
+        and a fence must survive a reboot.
+        """
         for member in self.made.members:
             if member.name in names and member.name not in self.hosts.up:
                 self.hosts.boot(member.name)
-                own = member.config.exists() and member.config.read_text() == self.before.configs[member.name][0]
-                if member not in self.dead or not own:
+                unchanged = member.config.exists() and member.config.read_text() == self.before.configs[member.name][0]
+                if member not in self.dead or not unchanged:
                     self.start_etcd(member)
 
     def start_etcd(self, member: Member) -> None:
-        """A supervisor starts it; where a fence stands it refuses."""
+        """Start a member's etcd as a supervisor would. A fenced etcd exits immediately."""
         argv: list[str | Path] = [self.made.etcd_dir / "etcd", "--config-file", member.config]
         self.hosts.run(member.name, argv, self.hosts.root / f"{member.name}.log")
 
     def do(self, line: str) -> None:
-        """What a hint wants to be done: ``COMMAND on HOST``, as processes have their numbers there; or anywhere."""
+        """Run a shell command from a hint. ``COMMAND on HOST`` runs in that host's pid namespace."""
         command, _, host = line.partition(" on ")
         inside = self.hosts.inside(host) if host else ""
         subprocess.run(f"{inside} {command}", shell=True, check=True, timeout=30)
 
     def kill_requorum(self) -> None:
-        """The process that runs now."""
+        """Kill the most recently started requorum process."""
         self.requorum.started[-1].kill()
 
 
 @contextlib.contextmanager
 def staged(killed: cases.Killed, kind: str, root: Path, rng: Random) -> Iterator[Scene]:
-    """The disks of a killed cluster on hosts of their own, damaged."""
+    """Copy a killed cluster to simulated hosts, and damage it so that it needs a run of the given ``kind``."""
     hosts = Machines(root, tuple(member.name for member in killed.members), killed.etcd_dir)
     requorum = Requorum(root / "state", {"PATH": f"{hosts.bin}:{os.environ['PATH']}"})
     try:
-        hosts.plug_in()
+        hosts.set_up()
         requorum.state.mkdir()
-        made = Cluster(root, killed.etcd_dir, cases.copied(killed, root))
-        clusters.settle(made, "faults")
-        dead = [rng.choice(made.members)] if kind == "member replace" else made.members
+        cluster = Cluster(root, killed.etcd_dir, cases.copied(killed, root))
+        clusters.settle(cluster, "faults")
+        dead = [rng.choice(cluster.members)] if kind == "member replace" else cluster.members
         for member in dead if kind != "start as is" else ():
             clusters.spoil_log(member)
         lines = ["schema: requorum/Inventory/v1", "cluster: faults", f"tools: {killed.etcd_dir}", "hosts:"]
         lines += [
             f"  {member.name}:\n    address: {member.name}\n    etcd: {{deployment: process, config: {member.config}}}"
-            for member in made.members
+            for member in cluster.members
         ]
-        made.inventory.write_text("\n".join(lines) + "\n")
-        scene = Scene(killed, made, hosts, Originals(made), requorum, rng.choice(made.members), dead)
-        living = [member for member in made.members if member not in dead]
-        for member in living:
+        cluster.inventory.write_text("\n".join(lines) + "\n")
+        scene = Scene(killed, cluster, hosts, Originals(cluster), requorum, rng.choice(cluster.members), dead)
+        running = [member for member in cluster.members if member not in dead]
+        for member in running:
             scene.start_etcd(member)
-        wait_until(lambda: len(originals.serving(living)) == len(living), "the living members serve")
+        wait_until(lambda: len(originals.serving(running)) == len(running), "the undamaged members are serving")
         yield scene
     finally:
         requorum.kill_all()
-        hosts.unplug()
+        hosts.tear_down()
 
 
-# -- what fails, and is mended where that can be ----------------------------------------------------------------------------
+# Faults and their repairs
 
 
 def host_down(scene: Scene) -> None:
-    """Nobody answers there any more."""
-    scene.hosts.cut(scene.sick.name)
+    """Power off the victim's host."""
+    scene.hosts.cut(scene.victim.name)
 
 
 def disk_read_only(scene: Scene) -> None:
-    """The host comes back with a disk that cannot be written to."""
-    scene.hosts.cut(scene.sick.name)
-    machines.make_writable(scene.sick.directory, writable=False)
-    scene.boot(scene.sick.name)
+    """Reboot the victim's host with a read-only disk."""
+    scene.hosts.cut(scene.victim.name)
+    machines.make_writable(scene.victim.directory, writable=False)
+    scene.boot(scene.victim.name)
 
 
 def disk_full(scene: Scene) -> None:
-    """Not a byte is left."""
-    originals.fill(scene.sick.directory)
+    """Leave no free space on the victim's disk."""
+    originals.fill(scene.victim.directory)
 
 
 def mended(scene: Scene) -> None:
-    """The host is up again, and its disk can be written to and has room; a supervisor starts an etcd that had died of that."""
-    if not os.access(scene.sick.directory, os.W_OK):
-        scene.hosts.cut(scene.sick.name)
-        machines.make_writable(scene.sick.directory, writable=True)
-    machines.make_room(scene.sick.directory)
-    scene.boot(scene.sick.name)
-    if scene.sick not in scene.dead and not scene.hosts.running(scene.sick.name):
-        scene.start_etcd(scene.sick)
+    """Bring the victim's host back with a writable disk and free space. Restart its etcd if the fault killed it."""
+    if not os.access(scene.victim.directory, os.W_OK):
+        scene.hosts.cut(scene.victim.name)
+        machines.make_writable(scene.victim.directory, writable=True)
+    machines.make_room(scene.victim.directory)
+    scene.boot(scene.victim.name)
+    if scene.victim not in scene.dead and not scene.hosts.running(scene.victim.name):
+        scene.start_etcd(scene.victim)
 
 
 def connection_drops(scene: Scene) -> None:
-    """What was under way on the host goes on there."""
-    scene.hosts.drop_connections(scene.sick.name)
+    """Drop the connections to the victim's host, leaving the remote commands running."""
+    scene.hosts.drop_connections(scene.victim.name)
 
 
 def program_hangs(scene: Scene) -> None:
-    """One of etcd's programs on the host stops to do anything."""
-    for pid in scene.hosts.running(scene.sick.name):
+    """Send SIGSTOP to the etcd, etcdctl and etcdutl processes on the victim's host."""
+    for pid in scene.hosts.running(scene.victim.name):
         os.kill(pid, signal.SIGSTOP)
 
 
 def requorum_dies(scene: Scene) -> None:
-    """Without a word."""
+    """Kill requorum before it can print an error."""
     scene.kill_requorum()
 
 
 def state_lost(scene: Scene) -> None:
-    """The operator's machine dies; another one knows nothing of the run."""
+    """Kill requorum and delete its local runs, as if the operator had moved to another machine."""
     scene.kill_requorum()
     scene.requorum.started[-1].wait(10)
     shutil.rmtree(scene.requorum.state / "runs")
 
 
 def all_hosts_cut(scene: Scene) -> None:
-    """At once, and they boot again."""
+    """Power-cycle all hosts at once."""
     scene.hosts.cut(*scene.hosts.names)
     scene.boot(*scene.hosts.names)
 
 
 def all_machines_cut(scene: Scene) -> None:
-    """The hosts and the operator's machine."""
+    """Power-cycle all hosts and the operator's machine."""
     scene.kill_requorum()
     all_hosts_cut(scene)
 

@@ -1,9 +1,9 @@
-"""``ssh`` to a host that is a namespace (:mod:`tests.damage.machines`): a process that carries bytes both ways.
+"""A fake ``ssh`` that runs a command on a simulated host (:mod:`tests.damage.machines`).
 
-    python ssh.py FOLDER [OPTION...] HOST COMMAND
+    python ssh.py DIRECTORY [OPTION...] HOST COMMAND
 
-Killed, it is a connection that dropped: what it began on the host learns of that by the end of its input, as under a real
-sshd. While a host is up, FOLDER holds the id of its first process in HOST.pid.
+Killing this process simulates a dropped connection: the remote command sees the end of its input, as it would under
+sshd. While a host is up, DIRECTORY/HOST.pid holds the pid of its init process.
 """
 
 import os
@@ -14,7 +14,7 @@ from pathlib import Path
 
 
 def carry(source: int, target: int) -> None:
-    """Bytes from one to the other until either ends; then the target ends, too."""
+    """Copy bytes from ``source`` to ``target`` until either is closed, then close ``target``."""
     try:
         while raw := os.read(source, 1 << 16):
             while raw:
@@ -25,10 +25,10 @@ def carry(source: int, target: int) -> None:
 
 
 def main() -> int:
-    """The exit status of the command; 255 where there is no host, or it went down."""
-    folder, (name, command) = sys.argv[1], sys.argv[-2:]
+    """Run the command and return its exit status, or 255 if the host is down or goes down."""
+    directory, (name, command) = sys.argv[1], sys.argv[-2:]
     try:
-        pid = Path(folder, f"{name}.pid").read_text()
+        pid = Path(directory, f"{name}.pid").read_text()
     except FileNotFoundError:
         os.write(2, f"ssh: connect to host {name} port 22: Connection refused\n".encode())
         return 255
@@ -39,16 +39,16 @@ def main() -> int:
     assert child.stdin
     assert child.stdout
     assert child.stderr
-    there = os.dup(child.stdin.fileno())
+    remote_stdin = os.dup(child.stdin.fileno())
     child.stdin.close()
-    threading.Thread(target=carry, args=(0, there), daemon=True).start()
-    back = [threading.Thread(target=carry, args=(child.stdout.fileno(), 1), daemon=True)]
-    back += [threading.Thread(target=carry, args=(child.stderr.fileno(), 2), daemon=True)]
-    for thread in back:
+    threading.Thread(target=carry, args=(0, remote_stdin), daemon=True).start()
+    output_threads = [threading.Thread(target=carry, args=(child.stdout.fileno(), 1), daemon=True)]
+    output_threads += [threading.Thread(target=carry, args=(child.stderr.fileno(), 2), daemon=True)]
+    for thread in output_threads:
         thread.start()
     status = child.wait()
-    for thread in back:
-        thread.join(5)  # what the command left running may keep it open
+    for thread in output_threads:
+        thread.join(5)  # a background process may keep the pipe open
     return status if os.path.exists(f"/proc/{pid}") else 255
 
 

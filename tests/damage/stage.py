@@ -1,4 +1,4 @@
-"""What one case works on: copies of a killed cluster's disks, what was done to them, and what clients were told since."""
+"""Track the state of one case: the copied disks, the changes made to them, and the writes since the crash."""
 
 import base64
 import os
@@ -21,15 +21,21 @@ from tests.damage.judge import FORK_KEYS
 
 @dataclass
 class Stage:
-    """The copies of one case, and the plain truth about them.
+    """The disks of one case, and a record of what was done to them.
 
-    ``touched``: members whose disk or configuration is not as the power cut left it. ``log_touched``: their log is not.
-    ``db_touched``: their db is not (``flipped``: by some bits only). ``forgetful``: the log lost its end in a way that
-    need not show. ``hurt``: the log may have held what cannot be read now. ``foreign``: its indexes are of another history.
-    ``forced``: the log itself shows that its member threw away what it did not know to be committed. ``cut``: damage took the
-    log's end without a trace.
-    ``renamed``: the ``member`` folder lies whole under another name. ``forked``: what clients of a fork were told.
-    ``restored``: the disk came from a snapshot (``apart``: it ran with others that did not, so clients were told two things).
+    ``forked`` lists the writes made after the crash. ``divergence`` is set if restored members ran together with
+    unrestored ones, so that clients may have seen conflicting data. These sets hold member names:
+
+    - ``touched``: the disk or configuration changed after the crash
+    - ``wal_touched``, ``db_touched``: the WAL or the db changed
+    - ``flipped``: bits were flipped in the db
+    - ``lost_tail``: the WAL may have lost its last entries without showing it
+    - ``unreadable``: the WAL may have had entries that can no longer be read
+    - ``foreign``: the WAL's indexes belong to another timeline
+    - ``forced``: the WAL shows that --force-new-cluster discarded the entries not known to be committed
+    - ``cut``: injected damage removed the end of the WAL without a trace
+    - ``renamed``: the ``member`` directory is intact, but has another name
+    - ``restored``: the data came from a snapshot
     """
 
     killed: Killed
@@ -39,29 +45,29 @@ class Stage:
     forked: list[Operation] = field(default_factory=list)
     snapshots: list[Path] = field(default_factory=list)
     touched: set[str] = field(default_factory=set)
-    log_touched: set[str] = field(default_factory=set)
+    wal_touched: set[str] = field(default_factory=set)
     db_touched: set[str] = field(default_factory=set)
     flipped: set[str] = field(default_factory=set)
-    forgetful: set[str] = field(default_factory=set)
-    hurt: set[str] = field(default_factory=set)
+    lost_tail: set[str] = field(default_factory=set)
+    unreadable: set[str] = field(default_factory=set)
     foreign: set[str] = field(default_factory=set)
     forced: set[str] = field(default_factory=set)
     cut: set[str] = field(default_factory=set)
     renamed: set[str] = field(default_factory=set)
     restored: set[str] = field(default_factory=set)
-    apart: str = ""
+    divergence: str = ""
     running: list["Popen[bytes]"] = field(default_factory=list)
-    lives_on: bool = False
+    keep_running: bool = False
     one_bit: bool = False
-    """Every bit of a disk is tried, one in each case: no more is done to any disk."""
+    """Whether this is a ``--meta-bits`` case, whose only damage is one flipped bit."""
     notes: list[str] = field(default_factory=list)
-    to_take_out: dict[Path, str] = field(default_factory=dict)
-    """Configurations with a dangerous setting in them, and what they are without it: to be refused by name first."""
-    operators_call: str = ""
-    """Why a careful expert, too, would ask before anything is done; empty when not."""
+    safe_configs: dict[Path, str] = field(default_factory=dict)
+    """The safe contents of each configuration file that has a dangerous setting. requorum must refuse and name it."""
+    needs_operator: str = ""
+    """Why even a careful expert would leave the decision to the operator, or an empty string."""
 
     def member(self, name: str) -> Member:
-        """A member by name."""
+        """Return the member with this name."""
         return next(member for member in self.members if member.name == name)
 
     @property
@@ -74,8 +80,8 @@ class Stage:
         """The voters that have a data dir."""
         return [member for member in self.with_disk if member.name in self.killed.voters]
 
-    def a_voter(self) -> Member:
-        """A voter with a disk that nothing was done to yet, drawn."""
+    def pick_voter(self) -> Member:
+        """Return a random voter whose disk is still untouched."""
         members = [
             member
             for member in self.voters
@@ -85,51 +91,51 @@ class Stage:
             raise NotApplicable("every disk was touched already")
         return self.rng.choice(members)
 
-    def touch(self, member: Member, *, log: bool = False, db: bool = False) -> None:
-        """Note that a member's disk is not what the power cut left."""
+    def touch(self, member: Member, *, wal: bool = False, db: bool = False) -> None:
+        """Record that a member's disk changed after the crash."""
         self.touched.add(member.name)
-        if log:
-            self.log_touched.add(member.name)
+        if wal:
+            self.wal_touched.add(member.name)
             self.renamed.discard(member.name)
         if db:
             self.db_touched.add(member.name)
 
-    def named(self, why: str) -> bool:
-        """Whether a refusal names the setting that has to be taken out first."""
-        return any(config.name in why and "force-new-cluster" in why for config in self.to_take_out)
+    def names_hazard(self, why: str) -> bool:
+        """Return whether a refusal names the dangerous setting and its file."""
+        return any(config.name in why and "force-new-cluster" in why for config in self.safe_configs)
 
     @property
     def majority(self) -> int:
-        """How many voters are a majority."""
+        """The number of voters needed for a quorum."""
         return len(self.killed.voters) // 2 + 1
 
     @property
     def majority_untouched(self) -> bool:
-        """Whether a majority of the voters' disks is as the power cut left it."""
+        """Whether a majority of the voters' disks are unchanged since the crash."""
         return self._has_majority(self.killed.voters, self.touched)
 
     @property
-    def majority_of_logs(self) -> bool:
-        """The same for the logs alone."""
-        return self._has_majority(self.killed.voters, self.log_touched)
+    def majority_of_wals(self) -> bool:
+        """Whether a majority of the voters' WALs are unchanged since the crash."""
+        return self._has_majority(self.killed.voters, self.wal_touched)
 
     @property
-    def majority_of_folders(self) -> bool:
-        """The same for the logs, whatever the folders are called that they lie in."""
-        return self._has_majority(self.killed.voters, self.log_touched - self.renamed)
+    def majority_with_renamed(self) -> bool:
+        """Whether a majority of the voters' WALs are unchanged, counting those in renamed directories."""
+        return self._has_majority(self.killed.voters, self.wal_touched - self.renamed)
 
     def _has_majority(self, voters: Sequence[str], touched: Collection[str]) -> bool:
         return sum(voter not in touched for voter in voters) >= self.majority
 
-    # -- what runs for a while --------------------------------------------------------------------------------------
+    # Running etcd
 
     def spawn(self, members: Sequence[Member], *flags: str, cwd: Path | None = None) -> list["Popen[bytes]"]:
-        """Start etcd on members with their own configuration (with flags alone where any are given)."""
-        out = []
+        """Start etcd for each member, with ``flags`` if given and otherwise with its configuration file."""
+        processes = []
         for member in members:
             argv = [str(self.killed.etcd_dir / "etcd"), *(flags or ("--config-file", str(member.config)))]
             with (member.directory / "etcd.log").open("ab") as log:
-                out.append(
+                processes.append(
                     Popen(
                         argv,
                         stdin=subprocess.DEVNULL,
@@ -140,17 +146,17 @@ class Stage:
                         start_new_session=True,
                     )
                 )
-        return out
+        return processes
 
     def boot(self, members: Sequence[Member], seconds: float) -> list["Popen[bytes]"]:
-        """Start members as a supervisor does, and wait until each serves or has ended, or the time is up."""
+        """Start members, and wait up to ``seconds`` until each is serving or has exited."""
         running = self.spawn(members)
-        strange = [member.name for member in members if member.name in self.restored]
-        if 0 < len(strange) < len(members):
-            self.apart = f"{', '.join(strange)} ran on other data than the others"
-        end = time.monotonic() + seconds
+        restored = [member.name for member in members if member.name in self.restored]
+        if 0 < len(restored) < len(members):
+            self.divergence = f"{', '.join(restored)} ran on restored data together with unrestored members"
+        deadline = time.monotonic() + seconds
         waiting = dict(zip((member.name for member in members), running, strict=True))
-        while waiting and time.monotonic() < end:
+        while waiting and time.monotonic() < deadline:
             for member in members:
                 if member.name in waiting and (waiting[member.name].poll() is not None or serves(member)):
                     del waiting[member.name]
@@ -158,18 +164,18 @@ class Stage:
         return running
 
     def end(self, running: Sequence["Popen[bytes]"]) -> None:
-        """SIGKILL and reap."""
+        """Kill and reap the processes."""
         cluster.kill_at_once(running)
 
     def settle(self, running: Sequence["Popen[bytes]"]) -> None:
-        """Kill what runs, or let it run on, as the case wants it."""
-        if self.lives_on:
+        """Kill the processes, unless the case needs a live cluster."""
+        if self.keep_running:
             self.running += running
         else:
             self.end(running)
 
     def write(self, member: Member, count: int) -> int:
-        """Write to a fork as its clients do; returns how many writes were acknowledged."""
+        """Send ``count`` writes to a member, record them, and return how many were acknowledged."""
         gateway, acked = Gateway(member.client_url, timeout=3), 0
         try:
             for _ in range(count):
@@ -186,17 +192,17 @@ class Stage:
 
 
 def put(gateway: Gateway, number: int, value: str) -> int:
-    """The revision that a put is answered with; 0 for no answer."""
+    """Write a key and return its revision, or 0 if the request fails."""
     key = base64.b64encode(f"{FORK_KEYS}{number}".encode()).decode()
     try:
-        answer = gateway.call("/v3/kv/put", {"key": key, "value": base64.b64encode(value.encode()).decode()})
+        response = gateway.call("/v3/kv/put", {"key": key, "value": base64.b64encode(value.encode()).decode()})
     except RequestFailed:
         return 0
-    return int(answer["header"]["revision"])
+    return int(response["header"]["revision"])
 
 
 def serves(member: Member) -> bool:
-    """Whether a member answers a linearizable read, or says that it is a learner."""
+    """Return whether a member serves a linearizable read or reports that it is a learner."""
     gateway = Gateway(member.client_url, timeout=0.5)
     try:
         gateway.call("/v3/kv/range", {"key": "Lw=="})
@@ -208,7 +214,7 @@ def serves(member: Member) -> bool:
 
 
 def leads(member: Member) -> bool:
-    """Whether a member answers, and knows a leader."""
+    """Return whether a member responds and has a leader."""
     gateway = Gateway(member.client_url, timeout=1)
     try:
         return bool(int(gateway.call("/v3/maintenance/status", {}).get("leader", 0)))

@@ -1,4 +1,4 @@
-"""Reports that are added up: those of single cases to that of a campaign."""
+"""Add up the reports of individual cases into a campaign report."""
 
 from collections import Counter
 from dataclasses import dataclass
@@ -6,21 +6,21 @@ from dataclasses import dataclass
 
 @dataclass
 class Tally:
-    """Counts, counters and lists. ``missed``: what was drawn could not be done."""
+    """The base class of campaign reports. ``missed`` counts the cases that were skipped as not applicable."""
 
     cases: int = 0
     missed: int = 0
     seconds: float = 0.0
 
     def add(self, other: "Tally") -> None:
-        """Another report's counts and lists to this one's."""
+        """Add the counts and lists of ``other`` to this report."""
         for name, value in vars(other).items():
             if name in ("schema", "seconds"):
                 continue
-            mine = getattr(self, name)
-            if isinstance(mine, Counter):
-                mine.update(value)
-            elif isinstance(mine, list):
-                mine.extend(value)
+            total = getattr(self, name)
+            if isinstance(total, Counter):
+                total.update(value)
+            elif isinstance(total, list):
+                total.extend(value)
             else:
-                setattr(self, name, mine + value)
+                setattr(self, name, total + value)

@@ -1,4 +1,4 @@
-"""One more thing fails in the middle of a recovery: a few drawn cases of ``./dev campaign --faults``."""
+"""Run one case of ``./dev campaign --faults`` for each kind of fault."""
 
 from pathlib import Path
 
@@ -12,15 +12,14 @@ pytestmark = [pytest.mark.versions, pytest.mark.root, pytest.mark.etcd, pytest.m
 
 @pytest.fixture(scope="module")
 def killed(tmp_path_factory: pytest.TempPathFactory) -> cases.Killed:
-    """A cluster of three, to be copied only."""
+    """Return a killed three-member cluster. Tests must work on copies of it."""
     return faults.cluster_of("1", tmp_path_factory.mktemp("faults") / "killed", (etcds.STABLE,))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", scene.FAULTS)
-def test_a_way_out_is_told(fault: str, killed: cases.Killed, tmp_path: Path) -> None:
-    """Whoever types only what the messages say ends with a cluster that serves every write, or with everything as it was; no
-    exit code is false."""
+def test_hints_lead_to_recovery_or_rollback_after_fault(fault: str, killed: cases.Killed, tmp_path: Path) -> None:
+    """Following the hints recovers every write or restores the original state, and every exit code is accurate."""
     report = faults.run_case(killed, "1", tmp_path / "case", (fault,))
     assert report.cases == 1
     assert not report.found, "\n".join(report.found)

@@ -1,4 +1,4 @@
-"""The judge of the campaign: each kind of lie is counted, and what is true is not."""
+"""Test that the campaign's judge detects each kind of false claim and accepts true claims."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -15,18 +15,18 @@ from tests.damage.said import Claim, Ended
 
 
 def put(key: str, revision: int, value: str = "") -> Operation:
-    """A put that was answered with a revision (0: no answer)."""
+    """Return a put acknowledged at ``revision``, or an unacknowledged put if ``revision`` is 0."""
     text = value or f'{{"writer":1,"n":{revision},"data":"{revision:x}"}}'
     return Operation(writer=1, kind=PUT, key=f"/load/{key}", value=text, lease=0, revision=revision)
 
 
 def deleted(key: str, revision: int) -> Operation:
-    """A deletion."""
+    """Return a delete acknowledged at ``revision``."""
     return Operation(writer=1, kind=DELETE, key=f"/load/{key}", value="", lease=0, revision=revision)
 
 
 def served(where: str, *operations: Operation, compacted: bool = False) -> Served:
-    """A member that has these writes."""
+    """Return the contents of a member that applied these writes."""
     state: dict[str, tuple[int, str, int]] = {}
     for operation in operations:
         if operation.kind == DELETE:
@@ -45,199 +45,175 @@ def served(where: str, *operations: Operation, compacted: bool = False) -> Serve
 
 
 def found(operations: list[Operation], *members: Served, **more: Any) -> Found:
-    """The truth of these members."""
+    """Return the ground truth for these client operations and members."""
     lost, wrong = judge.compare(operations, members)
     return Found(lost=lost, wrong=wrong, revisions={served.where: served.revision for served in members}, **more)
 
 
 def loss(at_most: int, *, proven: bool) -> Claim:
-    """A loss that was claimed."""
+    """Return a claim that no more than ``at_most`` writes are lost."""
     return Claim(by="survey", kind="loss", text="said", at_most=at_most, proven=proven)
 
 
 A, B, C = put("a", 2), put("b", 3), put("c", 4)
 
 
-def test_a_write_that_another_member_has_numbered_is_not_lost() -> None:
-    """etcd#13766: members that skipped an entry count on from another revision."""
+def test_renumbered_write_is_not_lost() -> None:
+    """A member that skipped an entry assigns different revisions to later writes (etcd#13766)."""
     lost, _ = judge.compare([A, B], [served("m1", A, replace(B, revision=7))])
     assert judge.renumbered(lost, [served("m1", A, replace(B, revision=7))]) == (B,)
     assert judge.renumbered([B], [served("m1", A)]) == ()
 
 
 class TestLoss:
-    """What is said of a loss."""
+    """Claims about lost writes."""
 
-    def test_nothing_lost(self) -> None:
-        """All are there: the claim is true."""
+    def test_zero_bound_holds_if_nothing_is_lost(self) -> None:
         assert hold(loss(0, proven=True), found([A, B], served("m1", A, B))) is None
 
-    def test_called_proven(self) -> None:
-        """One is not there, although no loss was called proven."""
-        lie = hold(loss(0, proven=True), found([A, B], served("m1", A)))
-        assert lie is not None
-        assert lie.kind == "loss"
+    def test_lost_write_refutes_proven_zero_bound(self) -> None:
+        false_claim = hold(loss(0, proven=True), found([A, B], served("m1", A)))
+        assert false_claim is not None
+        assert false_claim.kind == "loss"
 
-    def test_one_member_of_two_lacks_it(self) -> None:
-        """Every member has to have it."""
+    def test_write_missing_on_one_member_is_lost(self) -> None:
         assert hold(loss(0, proven=True), found([A, B], served("m1", A, B), served("m2", A))) is not None
 
-    def test_a_bound_that_holds(self) -> None:
-        """One was said, one is lost."""
+    def test_loss_within_bound_is_accepted(self) -> None:
         assert hold(loss(1, proven=True), found([A, B], served("m1", A))) is None
 
-    def test_no_bound(self) -> None:
-        """Nothing was claimed."""
+    def test_unknown_bound_allows_any_loss(self) -> None:
         assert hold(loss(-1, proven=False), found([A, B], served("m1", A))) is None
 
-    def test_unproven_and_on_no_disk(self) -> None:
-        """It was said that it is not proven, and no disk shows it."""
+    def test_unproven_bound_ignores_write_that_is_on_no_disk(self) -> None:
         assert hold(loss(0, proven=False), found([A, B], served("m1", A))) is None
 
-    def test_unproven_but_on_a_disk(self) -> None:
-        """The disks still show it: that bound is false, proven or not."""
-        lie = hold(loss(0, proven=False), found([A, B], served("m1", A), shown=frozenset({B.value})))
-        assert lie is not None
-        assert lie.kind == "loss shown"
+    def test_unproven_bound_covers_write_that_is_on_a_disk(self) -> None:
+        false_claim = hold(loss(0, proven=False), found([A, B], served("m1", A), shown=frozenset({B.value})))
+        assert false_claim is not None
+        assert false_claim.kind == "loss shown"
 
-    def test_what_nobody_can_know(self) -> None:
-        """Disks forgot without a trace: the claim rests on what it says that it assumes."""
+    def test_undetectable_loss_is_excused(self) -> None:
+        """A proof states its assumption that the disks kept all fsynced data."""
         assert hold(loss(0, proven=True), found([A, B], served("m1", A), forgotten=True)) is None
 
-    def test_forgotten_but_on_a_disk(self) -> None:
-        """A trace is there."""
+    def test_loss_is_not_excused_if_write_is_on_a_disk(self) -> None:
         truth = found([A, B], served("m1", A), forgotten=True, shown=frozenset({B.value}))
         assert hold(loss(0, proven=True), truth) is not None
 
-    def test_forgotten_but_refuted(self) -> None:
-        """A commit index shows that disks forgot."""
+    def test_loss_is_not_excused_if_commit_index_reveals_it(self) -> None:
         truth = found([A, B], served("m1", A), forgotten=True, refuted="m1 knows more")
         assert hold(loss(0, proven=True), truth) is not None
 
-    def test_what_a_cluster_of_one_forgot(self) -> None:
-        """Its only log lost its end: of its own writes nobody knows, of the others' the other disks do."""
+    def test_truncated_fork_excuses_only_its_own_writes(self) -> None:
+        """Writes from before the fork are still on the other members' disks."""
         own = replace(B, key=f"{FORK_KEYS}0")
         assert hold(loss(0, proven=True), found([A, own], served("m1", A), fork_forgotten=True)) is None
         assert hold(loss(0, proven=True), found([A, B], served("m1", A), fork_forgotten=True)) is not None
         shown = found([A, own], served("m1", A), fork_forgotten=True, shown=frozenset({own.value}))
         assert hold(loss(0, proven=True), shown) is not None
 
-    def test_a_proof_that_the_disks_refute(self) -> None:
-        """Nothing is lost, but it cannot be called proven."""
-        lie = hold(loss(0, proven=True), found([A], served("m1", A), refuted="m1 knows more"))
-        assert lie is not None
-        assert lie.kind == "proof"
+    def test_refuted_proof_is_false_even_without_loss(self) -> None:
+        false_claim = hold(loss(0, proven=True), found([A], served("m1", A), refuted="m1 knows more"))
+        assert false_claim is not None
+        assert false_claim.kind == "proof"
         assert hold(loss(0, proven=False), found([A], served("m1", A), refuted="m1 knows more")) is None
 
-    def test_a_write_without_an_answer(self) -> None:
-        """It may be there or not."""
-        maybe = put("a", 0, "maybe")
-        there = Served(where="m1", revision=2, state={"/load/a": (2, "maybe", 0)}, history=None)
-        assert hold(loss(0, proven=True), found([maybe], there)) is None
-        assert hold(loss(0, proven=True), found([maybe], served("m1"))) is None
+    def test_unacknowledged_write_may_be_present_or_absent(self) -> None:
+        unacknowledged = put("a", 0, "maybe")
+        member = Served(where="m1", revision=2, state={"/load/a": (2, "maybe", 0)}, history=None)
+        assert hold(loss(0, proven=True), found([unacknowledged], member)) is None
+        assert hold(loss(0, proven=True), found([unacknowledged], served("m1"))) is None
 
-    def test_what_was_overwritten_later(self) -> None:
-        """Where the history was compacted the last write of a key stands for those before."""
+    def test_compacted_store_needs_only_last_write_of_key(self) -> None:
         later = put("a", 5)
         assert hold(loss(0, proven=True), found([A, later], served("m1", later, compacted=True))) is None
         assert hold(loss(0, proven=True), found([A, later], served("m1", A, compacted=True))) is not None
 
-    def test_what_was_deleted_later(self) -> None:
-        """A key that is gone, and was deleted last."""
+    def test_key_may_be_absent_only_if_deleted_last(self) -> None:
         gone = deleted("a", 3)
         assert hold(loss(0, proven=True), found([A, gone], served("m1", A, gone, compacted=True))) is None
         assert hold(loss(0, proven=True), found([A, gone, put("a", 4)], served("m1", compacted=True))) is not None
 
-    def test_a_deletion_that_was_undone(self) -> None:
-        """The key is back."""
+    def test_reverted_delete_is_a_lost_write(self) -> None:
         assert hold(loss(0, proven=True), found([A, deleted("a", 3)], served("m1", A))) is not None
 
 
-def test_an_altered_value() -> None:
-    """Only one db is left, and its bytes are not what was written: a lie where a log shows the right ones."""
-    there = served("m1", put("a", 2, "another"))
-    lost, _ = judge.compare([A], [there])
-    assert judge.altered(lost, [there]) == (A,)
+def test_altered_value_in_only_db_counts_if_wal_has_original() -> None:
+    member = served("m1", put("a", 2, "another"))
+    lost, _ = judge.compare([A], [member])
+    assert judge.altered(lost, [member]) == (A,)
     truth = Found(lost=(), altered=(A,), wrong=(), revisions={}, blind=True)
     assert hold(loss(0, proven=True), truth) is None
     shown = Found(lost=(), altered=(A,), wrong=(), revisions={}, blind=True, shown=frozenset({A.value}))
-    lie = hold(loss(0, proven=False), shown)
-    assert lie is not None
-    assert lie.kind == "altered"
+    false_claim = hold(loss(0, proven=False), shown)
+    assert false_claim is not None
+    assert false_claim.kind == "altered"
 
 
 class TestOtherClaims:
-    """Healthy, replace, start as is, revisions, nothing."""
+    """Claims about health, replacements, starts, revisions and quorum."""
 
     @pytest.mark.parametrize("kind", ["healthy", "replace"])
-    def test_what_serves_has_lost(self, kind: Any) -> None:
-        """It is not well, and nobody may be replaced: the serving ones lack a write."""
+    def test_lost_write_refutes_live_cluster_claims(self, kind: Any) -> None:
         claim = Claim(by="check", kind=kind, text="all is well")
         assert hold(claim, found([A, B], served("m1", A, B))) is None
-        lie = hold(claim, found([A, B], served("m1", A)))
-        assert lie is not None
-        assert lie.kind == kind
+        false_claim = hold(claim, found([A, B], served("m1", A)))
+        assert false_claim is not None
+        assert false_claim.kind == kind
 
-    def test_members_that_differ(self) -> None:
-        """Two states are not one cluster."""
+    def test_diverged_members_refute_healthy_and_start(self) -> None:
         truth = found([A, put("c", 0, "x")], served("m1", A), served("m2", A, put("c", 3, "x")))
         assert hold(Claim(by="check", kind="healthy", text=""), truth) is not None
         assert hold(Claim(by="survey", kind="start", text=""), truth) is not None
 
-    def test_nobody_serves(self) -> None:
-        """Called healthy, or a start as is, and nothing comes up."""
+    def test_outage_refutes_serving_claims_but_not_loss_bound(self) -> None:
         truth = found([A], down="m1 does not serve")
         for kind in ("healthy", "replace", "start"):
             assert hold(Claim(by="survey", kind=kind, text=""), truth) is not None
         assert hold(loss(0, proven=True), truth) is None
 
-    def test_a_value_that_nobody_wrote(self) -> None:
-        """Changed data is served."""
+    def test_value_that_no_client_wrote_is_wrong_data(self) -> None:
         truth = found([A], served("m1", put("a", 2, "another")))
-        lie = hold(Claim(by="survey", kind="start", text=""), truth)
-        assert lie is not None
-        assert lie.kind == "wrong data"
+        false_claim = hold(Claim(by="survey", kind="start", text=""), truth)
+        assert false_claim is not None
+        assert false_claim.kind == "wrong data"
 
-    def test_a_write_at_another_revision(self) -> None:
-        """The client was told another one: a log was applied twice."""
+    def test_write_at_wrong_revision_is_reported(self) -> None:
+        """This happens if a WAL is applied twice."""
         moved = Served(where="m1", revision=9, state={A.key: (9, A.value, 0)}, history=None)
-        assert any("the client was told 2" in sentence for sentence in found([A], moved).wrong)
+        assert any("acknowledged at revision 2" in sentence for sentence in found([A], moved).wrong)
 
-    def test_least_revision(self) -> None:
-        """The store stands lower than was said."""
+    def test_revision_must_reach_claimed_minimum(self) -> None:
         claim = Claim(by="survey", kind="least revision", text="", number=3)
         assert hold(claim, found([A, B], served("m1", A, B))) is None
         assert hold(claim, found([A, B], served("m1", A))) is not None
 
-    def test_exact_revision(self) -> None:
-        """The snapshot holds another revision than was said."""
+    def test_snapshot_must_have_claimed_revision(self) -> None:
         claim = Claim(by="rebuild", kind="exact revision", text="", number=2)
         assert hold(claim, found([A], served("snapshot", A))) is None
         assert hold(claim, found([A, B], served("snapshot", A, B))) is not None
 
-    def test_nothing_to_rebuild_from(self) -> None:
-        """A whole disk is there."""
+    def test_intact_disk_refutes_nothing_to_rebuild_from(self) -> None:
         claim = Claim(by="survey", kind="nothing", text="no disk holds anything")
         assert hold(claim, found([A])) is None
         assert hold(claim, found([A], usable="the disk of m1 is whole")) is not None
 
-    def test_a_quorum_that_lives(self) -> None:
-        """Called lost, and it answers."""
+    def test_leader_refutes_lost_quorum(self) -> None:
         claim = Claim(by="check", kind="no quorum", text="quorum is lost")
         assert hold(claim, found([A], served("m1", A))) is not None
         assert hold(claim, found([A], served("m1", A), leads=False)) is None
 
 
 def ended(code: int, **answer: Any) -> Ended:
-    """A command that ended with a code and an answer."""
+    """Return a command result with this exit code and JSON output."""
     return Ended(words=("recover",), code=code, out="", err="", seconds=0.0, json=answer)
 
 
-class TestWhatWasSaid:
-    """Claims out of JSON, exit codes and words."""
+class TestClaimExtraction:
+    """Extraction of claims from JSON, exit codes and messages."""
 
-    def test_a_start_as_is(self) -> None:
-        """Its summary is a claim of no loss; the basis says whether it is proven."""
+    def test_start_as_is_takes_loss_from_summary_and_proof_from_basis(self) -> None:
         verdict = {
             "kind": "start as is",
             "summary": "no restore is needed: start m1; no write lost",
@@ -251,8 +227,7 @@ class TestWhatWasSaid:
         claims = {claim.kind: claim for claim in said.of_verdict("survey", verdict)}
         assert not claims["loss"].proven
 
-    def test_a_rebuild(self) -> None:
-        """The best source's loss is what is claimed."""
+    def test_rebuild_verdict_claims_loss_of_best_source(self) -> None:
         sources = [
             {"id": "m1: bare db", "loss": {"at_most": 4, "unproven": "why"}},
             {"id": "x", "loss": {"at_most": 0}},
@@ -260,21 +235,18 @@ class TestWhatWasSaid:
         (claim,) = said.of_verdict("survey", {"kind": "rebuild", "summary": "", "sources": sources})
         assert (claim.at_most, claim.proven, claim.about) == (4, False, ("m1: bare db",))
 
-    def test_a_rebuild_that_ends_with_0(self) -> None:
-        """Exit 0 says that the loss is counted and proven, whatever the source's own words are."""
+    def test_rebuild_exit_0_claims_proven_bound(self) -> None:
         source = {"id": "m1: bare db", "loss": {"at_most": -1, "unproven": "why"}}
         claim = said.of_rebuild(ended(0, source=source, snapshot={"revision": 5}))[0]
         assert (claim.at_most, claim.proven) == (0, True)
         claim, revision = said.of_rebuild(ended(3, source=source, snapshot={"revision": 5}))
         assert (claim.at_most, claim.proven, revision.number) == (-1, False, 5)
 
-    def test_exit_0(self) -> None:
-        """Nothing is lost, and that is proven; whatever else is in the answer."""
+    def test_recovery_exit_0_claims_proven_bound(self) -> None:
         claim = said.of_recovery(ended(0, predicted_lost_max=None, verdict="rebuild", warnings=[]), {})[0]
         assert (claim.at_most, claim.proven) == (0, True)
 
-    def test_exit_3(self) -> None:
-        """Unproven, where a warning says so."""
+    def test_recovery_exit_3_is_proven_unless_warning_says_otherwise(self) -> None:
         claim = said.of_recovery(ended(3, predicted_lost_max=2, warnings=["the loss is not proven"]), {})[0]
         assert (claim.at_most, claim.proven) == (2, False)
         claim = said.of_recovery(ended(3, predicted_lost_max=2, warnings=["an alarm"]), {})[0]
@@ -292,12 +264,10 @@ class TestWhatWasSaid:
             ("unknown number of writes lost", None),
         ],
     )
-    def test_words(self, text: str, wanted: tuple[int, bool] | None) -> None:
-        """A loss in words."""
+    def test_loss_is_parsed_from_text(self, text: str, wanted: tuple[int, bool] | None) -> None:
         assert said.loss_in_words(text) == wanted
 
-    def test_advice(self) -> None:
-        """Whoever is told to replace a member is told that the others have everything."""
+    def test_check_output_yields_replace_healthy_and_quorum_claims(self) -> None:
         text = "2 of 3 members are serving; replace m1, m-2 (never restore a single member from a snapshot)"
         assert said.replaced_in(text) == ("m1", "m-2")
         answer = {"state": "critical", "summary": f"cluster: {text}", "findings": [{"text": text}]}
@@ -308,7 +278,7 @@ class TestWhatWasSaid:
 
 
 def frame(kind: int, data: bytes, seed: int) -> tuple[bytes, int]:
-    """A record of a WAL."""
+    """Return an encoded WAL record and its checksum."""
     crc = crc32c(data, seed) if kind != rawdisk.CRC else seed
     head = bytes([8, kind, 16]) + _varint(crc) + (b"\x1a" + _varint(len(data)) + data if data else b"")
     pad = -len(head) % 8
@@ -317,14 +287,13 @@ def frame(kind: int, data: bytes, seed: int) -> tuple[bytes, int]:
 
 
 def _varint(number: int) -> bytes:
-    out = b""
+    encoded = b""
     while number > 127:
-        out, number = out + bytes([number & 127 | 128]), number >> 7
-    return out + bytes([number])
+        encoded, number = encoded + bytes([number & 127 | 128]), number >> 7
+    return encoded + bytes([number])
 
 
-def test_values_in_a_log(tmp_path: Path) -> None:
-    """A value counts as shown while its record's checksum holds, whatever the file's name is by now."""
+def test_values_with_valid_checksums_are_read_even_from_renamed_wal(tmp_path: Path) -> None:
     entry = b"\x08\x00\x10\x02\x18" + _varint(7) + b"\x22" + _varint(len(A.value)) + A.value.encode()
     other = b"\x08\x00\x10\x02\x18" + _varint(8) + b"\x22" + _varint(len(B.value)) + B.value.encode()
     first, seed = frame(rawdisk.CRC, b"", 0)
@@ -345,8 +314,8 @@ def test_values_in_a_log(tmp_path: Path) -> None:
     assert rawdisk.values_in_logs(tmp_path) == {B.value}
 
 
-def test_what_a_log_overwrote_is_not_shown(tmp_path: Path) -> None:
-    """An entry with an index seen before replaces that one, and what followed."""
+def test_overwritten_wal_entries_are_ignored(tmp_path: Path) -> None:
+    """A repeated index replaces that entry and all later ones."""
     raw, seed = frame(rawdisk.CRC, b"", 0)
     for index, operation in ((7, A), (8, B), (7, C)):
         value = operation.value.encode()
@@ -357,8 +326,7 @@ def test_what_a_log_overwrote_is_not_shown(tmp_path: Path) -> None:
     assert rawdisk.values_in_logs(tmp_path) == {C.value}
 
 
-def test_a_log_that_etcd_has_cut(tmp_path: Path) -> None:
-    """What it cut off is on the disk still, up to where that is torn."""
+def test_entries_truncated_by_etcd_are_read_from_broken_file(tmp_path: Path) -> None:
     parts, seed = [], 0
     for kind, index in ((rawdisk.CRC, 0), (rawdisk.ENTRY, 7), (rawdisk.ENTRY, 8)):
         more, seed = frame(kind, b"\x08\x00\x10\x02\x18" + _varint(index) if index else b"", seed)
@@ -374,14 +342,17 @@ def test_a_log_that_etcd_has_cut(tmp_path: Path) -> None:
     assert (disk.last_index, disk.damaged) == (8, True)
 
 
-def test_a_campaign_with_a_lie_fails() -> None:
-    """Counts add up, and one false claim, one changed disk or one error is enough."""
+def test_campaign_can_preload_commands() -> None:
+    said.load_modules()
+
+
+def test_campaign_fails_on_false_claim_changed_disk_or_error() -> None:
     total = campaign.Campaign()
     assert not campaign.Campaign(cases=3, claims=9).failed
-    one = campaign.Campaign(cases=1, false_claims=1)
-    one.false_by_past.update(["set back"])
-    one.lies.append({"seed": "1.2"})
-    total.add(one)
+    report = campaign.Campaign(cases=1, false_claims=1)
+    report.false_by_past.update(["set back"])
+    report.lies.append({"seed": "1.2"})
+    total.add(report)
     total.add(campaign.Campaign(cases=1, needless_refusals=1))
     assert (total.cases, total.false_claims, total.needless_refusals) == (2, 1, 1)
     assert total.failed
@@ -390,10 +361,9 @@ def test_a_campaign_with_a_lie_fails() -> None:
     assert not campaign.Campaign(needless_refusals=1).failed
 
 
-def test_cases_are_drawn_from_all() -> None:
-    """A seed is a case; every past and every kind of damage is met."""
+def test_cases_are_reproducible_and_cover_all_pasts_bit_flips_and_modes() -> None:
     assert draw.case_of(["m1"], Random("7.1")) == draw.case_of(["m1"], Random("7.1"))
-    some = [draw.case_of(["m1", "m2", "m3"], Random(n)) for n in range(3000)]
-    assert {name for drawn in some for name in drawn.pasts} == {*pasts.ALL}
-    assert {*bits.ALL} <= {name for drawn in some for names in drawn.damage.values() for name in names}
-    assert {drawn.mode for drawn in some} == {"words", "full", "living", "halfway"}
+    specs = [draw.case_of(["m1", "m2", "m3"], Random(n)) for n in range(3000)]
+    assert {name for drawn in specs for name in drawn.pasts} == {*pasts.ALL}
+    assert {*bits.ALL} <= {name for drawn in specs for names in drawn.damage.values() for name in names}
+    assert {drawn.mode for drawn in specs} == {"words", "full", "living", "halfway"}

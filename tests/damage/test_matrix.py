@@ -1,4 +1,4 @@
-"""Every row of the damage matrix: judged on the stored disks, and recovered and audited with each etcd release."""
+"""Test each kind of damage: check the verdict on stored disks, then recover and audit with each etcd release."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -17,9 +17,9 @@ from tests.fixtures import store
 
 START, REBUILD = "start as is", "rebuild"
 START_OR_AHEAD = "start as is, unless the db is ahead"
-"""A rebuild only where the db had applied what was cut off: etcd would pass over as many entries that come after the start."""
+"""A rebuild is expected only if the db had applied the truncated entries, because etcd would skip as many new ones."""
 LOSES = "loses"
-"""The recovery may lose what the damage took: no more than was said."""
+"""The recovery may lose the damaged writes, up to the reported bound."""
 
 ROWS = {
     "none": (START, ""),
@@ -51,7 +51,7 @@ ROWS = {
     "both metas flipped": (REBUILD, ""),
     "db cut": (REBUILD, ""),
 }
-"""Of a member with one WAL file, whose log reaches back to its start."""
+"""The expected results for a member whose single WAL file starts at the first entry."""
 LONG = {
     "oldest WAL gone": (START, ""),
     "middle WAL gone": (REBUILD, ""),
@@ -61,20 +61,22 @@ LONG = {
     "all .snap and oldest WAL gone": (REBUILD, ""),
     "db cut": (REBUILD, ""),
 }
-"""Of a member with several WAL files, whose newest .snap lies in the last: etcd refuses damage that is older, too."""
+"""The expected results for a member with several WAL files.
+
+The newest .snap is in the range of the last file, but etcd also rejects damage in older files.
+"""
 UNSEEN = {"value flipped"}
-"""In one file alone nobody can see it: two members have to be compared."""
+"""Damage that can be detected only by comparing members."""
 
 
-def test_every_way_is_in_the_matrix() -> None:
-    """No way to damage a disk is left out."""
+def test_matrix_covers_every_kind_of_damage() -> None:
     assert {*ROWS, *LONG, *UNSEEN, "disk gone"} == {*damage.ALL}
 
 
 @pytest.mark.parametrize("minor", store.VERSIONS)
 @pytest.mark.parametrize("row", ROWS)
 def test_verdict_on_one_member(stored, minor: str, row: str, tmp_path: Path) -> None:
-    """One damage on the only member: the expected verdict, and a true statement about the acknowledged writes."""
+    """A damaged single-member cluster gets the expected verdict and an accurate loss bound."""
     _hold(offline.play(stored(minor, "one"), {"m1": [row]}, Random(store.SEED or 1), tmp_path), minor, *ROWS[row])
 
 
@@ -82,20 +84,20 @@ def test_verdict_on_one_member(stored, minor: str, row: str, tmp_path: Path) -> 
 @pytest.mark.parametrize("minor", store.VERSIONS)
 @pytest.mark.parametrize("row", LONG)
 def test_verdict_on_several_wal_files(stored, minor: str, row: str, tmp_path: Path) -> None:
-    """The same with three WAL segments, two of them full."""
+    """The member has three WAL files, two of them full."""
     _hold(offline.play(stored(minor, "long"), {"m1": [row]}, Random(store.SEED or 1), tmp_path), minor, *LONG[row])
 
 
 @pytest.mark.parametrize("minor", store.VERSIONS)
 @pytest.mark.parametrize("row", [*UNSEEN, "disk gone", *(pytest.param(row, marks=pytest.mark.slow) for row in ROWS)])
 def test_verdict_on_one_member_of_three(stored, minor: str, row: str, tmp_path: Path) -> None:
-    """Two whole members hold every acknowledged write, and the verdict says so."""
-    ended = offline.play(stored(minor, "three"), {"m2": [row]}, Random(store.SEED or 1), tmp_path)
-    assert not ended.wrong
-    assert ended.verdict.kind in (START, REBUILD)
-    assert not ended.lost
+    """The two intact members hold every acknowledged write, so the verdict loses none."""
+    result = offline.play(stored(minor, "three"), {"m2": [row]}, Random(store.SEED or 1), tmp_path)
+    assert not result.wrong
+    assert result.verdict.kind in (START, REBUILD)
+    assert not result.lost
     if row in UNSEEN:
-        assert ("data-diverged", "m2") in {(finding.code, finding.subject) for finding in ended.verdict.findings}
+        assert ("data-diverged", "m2") in {(finding.code, finding.subject) for finding in result.verdict.findings}
 
 
 @pytest.mark.etcd
@@ -103,8 +105,9 @@ def test_verdict_on_one_member_of_three(stored, minor: str, row: str, tmp_path: 
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 @pytest.mark.parametrize("row", ROWS)
-def test_one_member(killed: Callable[[str, str], cases.Killed], version: str, row: str, tmp_path: Path) -> None:
-    """One damage on the only member of a cluster."""
+def test_recovery_of_one_member(
+    killed: Callable[[str, str], cases.Killed], version: str, row: str, tmp_path: Path
+) -> None:
     _hold(cases.play(killed(version, "one"), {"m1": [row]}, Random(1), tmp_path), version, *ROWS[row])
 
 
@@ -112,10 +115,10 @@ def test_one_member(killed: Callable[[str, str], cases.Killed], version: str, ro
 @pytest.mark.versions
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
-def test_one_member_with_several_wal_files(
+def test_recovery_with_several_wal_files(
     killed: Callable[[str, str], cases.Killed], version: str, tmp_path: Path, subtests: pytest.Subtests
 ) -> None:
-    """The same where the log was cut into files. All of a version take their turn together: such a log takes long to write."""
+    """The rows are subtests that share one cluster, because such a WAL takes a long time to write."""
     long = killed(version, "long")
     for number, (row, expected) in enumerate(LONG.items()):
         with subtests.test(row):
@@ -125,7 +128,7 @@ def test_one_member_with_several_wal_files(
 
 
 def _a_snap_file_names_the_members(data_dir: Path) -> None:
-    """Where every db is torn and the log begins late, the newest .snap still tells who the members are."""
+    """Assert that the newest .snap lists the members, which matters if every db is torn and the early WAL is gone."""
     newest = snapfile.read_snaps(str(data_dir / "member/snap"))[0][0]
     assert newest.index >= waldir.segments_of(str(data_dir / "member/wal"))[-1].first_index
     facts = dbfile.read_facts(str(data_dir / "member/snap/db"))
@@ -134,9 +137,9 @@ def _a_snap_file_names_the_members(data_dir: Path) -> None:
     ]
 
 
-def _hold(ended: cases.Ended, version: str, kind: str, loses: str) -> None:
-    assert not ended.wrong
-    (member,) = ended.survey.members
+def _hold(result: cases.Ended, version: str, kind: str, loses: str) -> None:
+    assert not result.wrong
+    (member,) = result.survey.members
     if kind == START_OR_AHEAD:
         kind = REBUILD if "db-ahead-of-wal" in member.log.refusal_codes else START
     if (
@@ -145,6 +148,6 @@ def _hold(ended: cases.Ended, version: str, kind: str, loses: str) -> None:
         and member.db.applied_index != member.db.consistent_index
     ):
         kind = REBUILD  # a killed 3.5.0 to 3.5.2 sometimes leaves an index ahead of the data (etcd#13766)
-    assert ended.verdict.kind == kind, (ended.verdict.summary, *ended.verdict.proof)
+    assert result.verdict.kind == kind, (result.verdict.summary, *result.verdict.proof)
     if not loses:
-        assert not ended.lost
+        assert not result.lost

@@ -1,4 +1,4 @@
-"""The campaign of sequences on lab hosts: its draw, its reading of messages, its judge, and one whole sequence."""
+"""Test the lab campaign's sequence generator, hint parser and judge, and run one full sequence."""
 
 import os
 
@@ -15,7 +15,7 @@ RUN = "20260102-030405-ab12"
 
 
 @pytest.mark.parametrize("command", draw.COMMANDS)
-def test_every_step_can_be_aimed_at(command):
+def test_every_step_can_be_targeted(command):
     for step in draw.possible_steps(command, pods=True):
         aim = draw.Aim(command=command, step=step, pods=True)
         runs = draw.sequence("1", aim)

@@ -1,8 +1,11 @@
-"""One case of the campaign: a past and damage on copies of a killed cluster, requorum's words, and the judge's.
+"""Run one campaign case: apply pasts and damage to a copy of a killed cluster, run requorum, and check its claims.
 
-``words``: surveyed, and what the verdict says is done on copies: started there, or built and read. ``full``: recovered on
-the members themselves. ``living``: the members run while they are surveyed and checked. ``halfway``: a recovery was
-killed on its way; what is said then, and what comes of going on with it, or of taking it back.
+The modes are:
+
+- ``words``: survey the disks, then test the verdict by starting copies of them or by building a snapshot
+- ``full``: recover the members in place
+- ``living``: run survey, check and plan while the members are running
+- ``halfway``: kill a recovery partway through, survey again, then resume or roll back
 """
 
 import shutil
@@ -32,28 +35,28 @@ Mode = Literal["words", "full", "living", "halfway"]
 DAMAGE = {**damage.ALL, **bits.ALL}
 UP_SECONDS = 25.0
 FORGETS = ("3.5.0", "3.5.1", "3.5.2")
-"""Versions of etcd that may write an index to their db before what was applied at it (etcd#13766)."""
+"""etcd versions that may save the consistent index before the data applied at that index (etcd#13766)."""
 EARLY = ("3.5.1",)
-"""Versions in which a cluster of one may acknowledge what is not in its log yet (etcd#14370); a warning says so."""
+"""etcd versions in which a single-member cluster may acknowledge a write before it is in the WAL (etcd#14370)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Drawn:
-    """What is done in a case: pasts in order, then damage by member."""
+    """The definition of a case. Its pasts are applied in order, followed by each member's damage."""
 
     mode: Mode
     pasts: tuple[str, ...]
     damage: Mapping[str, tuple[str, ...]]
 
     def text(self) -> str:
-        """In one line."""
-        parts = [*self.pasts, *(f"{name}: {' + '.join(some)}" for name, some in self.damage.items())]
+        """Describe the case in one line."""
+        parts = [*self.pasts, *(f"{name}: {' + '.join(kinds)}" for name, kinds in self.damage.items())]
         return f"[{self.mode}] " + ("; ".join(parts) or "a power cut")
 
 
 @dataclass
 class Outcome:
-    """What came of a case. ``needless``: a careful expert would have recovered, and why not is said."""
+    """The result of a case. ``needless`` lists the refusals and doubts that a careful expert would not have had."""
 
     claims: int = 0
     lies: list[Lie] = field(default_factory=list)
@@ -70,7 +73,7 @@ class Outcome:
 
 
 def damaged(stage: Stage, wanted: Mapping[str, Sequence[str]]) -> None:
-    """Damage members by name, and note what is touched; raises Missed."""
+    """Apply and record the damage listed for each member. Raise NotApplicable if any of it does not apply."""
     for member in stage.members:
         for name in wanted.get(member.name, ()):
             if name == "none":
@@ -83,56 +86,56 @@ def damaged(stage: Stage, wanted: Mapping[str, Sequence[str]]) -> None:
                     DAMAGE[name](member.data_dir, stage.rng)
             except (NotApplicable, OSError, ValueError, IndexError, AssertionError) as err:
                 raise NotApplicable(f"{name}: {err}") from err
-            except Exception as err:  # a reader of etcd's files that cannot read what an earlier damage left
+            except Exception as err:  # earlier damage may have made the file unparsable
                 if type(err).__module__.startswith("requorum.etcdfiles"):
                     raise NotApplicable(f"{name}: {err}") from err
                 raise
             for other in stage.members:
-                if other.data_dir.resolve() == member.data_dir.resolve():  # two may be led to one disk
+                if other.data_dir.resolve() == member.data_dir.resolve():  # two members may share a data dir
                     _note(stage, other, name)
 
 
 def _note(stage: Stage, member: Member, name: str) -> None:
-    log = name in damage.WAL or name in bits.LOG or name == "disk gone"
-    stage.touch(member, log=log, db=not log or name == "disk gone")
+    wal_damaged = name in damage.WAL or name in bits.LOG or name == "disk gone"
+    stage.touch(member, wal=wal_damaged, db=not wal_damaged or name == "disk gone")
     if name in bits.DB or name == "value flipped":
         stage.flipped.add(member.name)
     if name in cases.SILENT:
-        stage.forgetful.add(member.name)
+        stage.lost_tail.add(member.name)
         stage.cut.add(member.name)
-    elif log:
-        stage.hurt.add(member.name)
+    elif wal_damaged:
+        stage.unreadable.add(member.name)
 
 
 def play(killed: Killed, drawn: Drawn, rng: Random, work: Path) -> Outcome:
-    """One case; raises Missed where there is nothing to damage."""
+    """Run one case. Raise NotApplicable if it is not possible on this cluster."""
     members = cases.copied(killed, work)
-    stage = Stage(killed, work, members, rng, lives_on=drawn.mode == "living")
+    stage = Stage(killed, work, members, rng, keep_running=drawn.mode == "living")
     try:
         _inventory(stage)
-        stage.operators_call = _apart(killed)
+        stage.needs_operator = _apart(killed)
         for past in drawn.pasts:
             try:
                 pasts.ALL[past][1](stage)
             except OSError as err:
                 if err.errno is not None:
                     raise
-                raise NotApplicable(f"{past}: {err}") from err  # shutil, of a dir that an earlier past made a link
+                raise NotApplicable(f"{past}: {err}") from err  # shutil rejects a symlink made by an earlier past
         damaged(stage, drawn.damage)
-        stage.one_bit = any(bits.nth(name) is not None for some in drawn.damage.values() for name in some)
-        out = Outcome(majority_untouched=stage.majority_untouched, notes=stage.notes)
+        stage.one_bit = any(bits.nth(name) is not None for kinds in drawn.damage.values() for name in kinds)
+        outcome = Outcome(majority_untouched=stage.majority_untouched, notes=stage.notes)
         if drawn.mode == "living":
-            _living(stage, out)
+            _living(stage, outcome)
         elif drawn.mode == "halfway":
-            _halfway(stage, out)
+            _halfway(stage, outcome)
         else:
-            _dead(stage, out, full=drawn.mode == "full")
-            if stage.named(out.refused):  # the operator does what is said, and types the command again
-                for config, text in stage.to_take_out.items():
+            _dead(stage, outcome, full=drawn.mode == "full")
+            if stage.names_hazard(outcome.refused):  # follow the hint: remove the setting and rerun
+                for config, text in stage.safe_configs.items():
                     config.write_text(text)
-                stage.to_take_out.clear()
-                _dead(stage, out, full=drawn.mode == "full")
-        return out
+                stage.safe_configs.clear()
+                _dead(stage, outcome, full=drawn.mode == "full")
+        return outcome
     finally:
         stage.end(stage.running)
         cluster.kill_processes_under(work)
@@ -140,52 +143,56 @@ def play(killed: Killed, drawn: Drawn, rng: Random, work: Path) -> Outcome:
 
 @cache
 def _apart(killed: Killed) -> str:
-    """Whether etcd itself left these members with different data (etcd#13766), before anything was done to them: at one index
-    they are at different revisions, or one revision is not the same in all. Nobody can say then that there is a right one to
-    recover from."""
-    places: dict[int, int] = {}
+    """Describe how etcd itself let the members diverge before any damage (etcd#13766), or return an empty string.
+
+    Diverged members have different revisions at the same index, or different records at the same revision. No member is
+    then clearly the correct source.
+    """
+    revision_at: dict[int, int] = {}
     dbs = [
         member.data_dir / "member/snap/db" for member in killed.members if (member.data_dir / "member/snap/db").exists()
     ]
     facts = [dbfile.read_facts(str(path)) for path in dbs]
     for fact in facts:
-        if places.setdefault(fact.consistent_index, fact.revision) != fact.revision:
-            return f"etcd left its members apart at entry {fact.consistent_index}"
+        if revision_at.setdefault(fact.consistent_index, fact.revision) != fact.revision:
+            return f"the members had already diverged at entry {fact.consistent_index}"
     first = max((fact.compact_revision for fact in facts), default=0)
     last = min((fact.revision for fact in facts), default=0)
     written: dict[tuple[int, int], rawdisk.Kept] = {}
-    held = [
+    records_by_db = [
         {(record.revision, record.sub): record for record in rawdisk.read_keys(db) if first < record.revision <= last}
         for db in dbs
     ]
-    for each in held:
-        for place, record in each.items():
-            if written.setdefault(place, record) != record or any(place not in other for other in held):
-                return f"etcd left its members apart at revision {place[0]}"
+    for records in records_by_db:
+        for revision, record in records.items():
+            if written.setdefault(revision, record) != record or any(revision not in other for other in records_by_db):
+                return f"the members had already diverged at revision {revision[0]}"
     return _serve_apart(killed) if killed.etcd_dir.name.split("-")[1] in FORGETS else ""
 
 
 def _serve_apart(killed: Killed) -> str:
-    """The same, of copies that are started: an index that ran ahead of its data skips entries when etcd reads its log again."""
+    """Start copies of the voters, and describe any divergence that appears.
+
+    If the consistent index is ahead of the data, etcd skips entries when it replays the WAL.
+    """
     root = Path(tempfile.mkdtemp(prefix="requorum-apart-"))
     voters = [
         member for member in cases.copied(killed, root) if member.name in killed.voters and member.name in killed.names
     ]
     running = cluster.start(voters, killed.etcd_dir)
     try:
-        end, stands = time.monotonic() + UP_SECONDS, dict[str, tuple[int, object]]()
-        while time.monotonic() < end:
+        deadline, states = time.monotonic() + UP_SECONDS, dict[str, tuple[int, object]]()
+        while time.monotonic() < deadline:
             time.sleep(0.2)
             try:
                 revisions = {member.name: judge.from_url(member.name, member.client_url).revision for member in voters}
-                lowest = min(
-                    revisions.values()
-                )  # who has skipped its last entries is behind for good, and hashes alike
-                stands = {member.name: (revisions[member.name], _hash(member.client_url, lowest)) for member in voters}
+                # Compare revisions too: a member that skipped its last entries lags forever, but has the same hash.
+                lowest = min(revisions.values())
+                states = {member.name: (revisions[member.name], _hash(member.client_url, lowest)) for member in voters}
             except RequestFailed:
                 continue
-            end = min(end, time.monotonic() + 3)  # by then each has read its log again
-        return f"etcd left its members apart: {stands}" if len(set(stands.values())) > 1 else ""
+            deadline = min(deadline, time.monotonic() + 3)  # long enough for every member to replay its WAL
+        return f"the members diverge when they are restarted: {states}" if len(set(states.values())) > 1 else ""
     finally:
         cluster.kill_at_once(running)
         shutil.rmtree(root, ignore_errors=True)
@@ -213,69 +220,75 @@ def _say(stage: Stage, *words: str | Path) -> Ended:
 
 
 def _given(stage: Stage) -> list[str]:
-    out = ["-i", str(stage.root / "inventory.yaml")]
+    args = ["-i", str(stage.root / "inventory.yaml")]
     for path in stage.snapshots:
-        out += ["--snapshot", str(path)]
-    return out
+        args += ["--snapshot", str(path)]
+    return args
 
 
-# -- the truth ----------------------------------------------------------------------------------------------------------
+# Ground truth
 
 
-def truth_of(stage: Stage, folders: Sequence[Path], *, looks_inside: bool = False) -> dict[str, Any]:
-    """What the disks in these folders show, before anything is asked of requorum. ``looks_inside``: a member's folder is found
-    under another name, too."""
+def truth_of(stage: Stage, folders: Sequence[Path], *, include_renamed: bool = False) -> dict[str, Any]:
+    """Read the disks independently of requorum, and return the GroundTruth fields that they determine.
+
+    With ``include_renamed``, a WAL in a renamed ``member`` directory counts as intact.
+    """
     shown: set[str] = set()
-    for folder in folders:
-        shown |= rawdisk.values_in_logs(folder)
+    for directory in folders:
+        shown |= rawdisk.values_in_logs(directory)
     disks = {member.name: rawdisk.read_disk(member.data_dir) for member in stage.voters}
     for disk in disks.values():
         shown |= disk.values
     for snapshot in stage.snapshots:
         shown |= rawdisk.db_values(snapshot)
-    forgotten = bool(stage.forgetful) and not stage.majority_of_logs
+    forgotten = bool(stage.lost_tail) and not stage.majority_of_wals
     learners = [member for member in stage.members if member.name in stage.killed.learners]
     known = {**disks, **{member.name: rawdisk.read_disk(member.data_dir) for member in learners}}
     contradiction = refuted(stage, disks, {name: disk.commit for name, disk in known.items()})
     if contradiction:
         note = f"the disks contradict each other: {contradiction}"
         stage.notes += [] if note in stage.notes else [note]
-    # Where a majority of the logs is as the crash left it a proof may be called one: its witnesses may be just those.
+    # A contradiction does not refute the proof if a majority of WALs are intact, because the proof may use only those.
     return {
         "shown": frozenset(shown),
         "forgotten": forgotten,
         "fork_forgotten": bool(stage.forced & stage.cut or (stage.forced and stage.killed.version in EARLY)),
-        "refuted": "" if (stage.majority_of_folders if looks_inside else stage.majority_of_logs) else contradiction,
+        "refuted": ""
+        if (stage.majority_with_renamed if include_renamed else stage.majority_of_wals)
+        else contradiction,
         "doubtful": bool(
-            contradiction or stage.apart or _apart(stage.killed) or stage.forced & (stage.hurt | stage.cut)
+            contradiction or stage.divergence or _apart(stage.killed) or stage.forced & (stage.unreadable | stage.cut)
         ),
     }
 
 
 def refuted(stage: Stage, disks: Mapping[str, rawdisk.Disk], commits: Mapping[str, int]) -> str:
-    """Why some committed index cannot have been held by a majority of the logs as they are; empty where it may have. A log that
-    was begun anew does not hold it, whatever it held before; one whose member was forced to be alone may have, and shows that it
-    threw something away."""
+    """Explain why no majority of the current WALs can have held a committed entry, or return an empty string.
+
+    A recreated WAL does not count as holding the entry. A WAL truncated by --force-new-cluster may count, because it
+    shows that entries were discarded.
+    """
     known = {name: commit for name, commit in commits.items() if name not in stage.foreign}
     committed = max(known.values(), default=0)
     short = [
         name
         for name, disk in disks.items()
         if disk.member_id and disk.last_index < committed and not disk.damaged
-        if (name not in stage.hurt or name in stage.forgetful) and name not in stage.forced
+        if (name not in stage.unreadable or name in stage.lost_tail) and name not in stage.forced
     ]
     short = [name for name in short if disks[name].last_index or name in stage.foreign]
-    # A disk that lies in two members' places is one member's: what the other's held, nothing tells.
-    whole = {disk.member_id for name, disk in disks.items() if name not in short and disk.last_index >= committed}
-    short = [*{disks[name].member_id: name for name in short if disks[name].member_id not in whole}.values()]
+    # Two copies of one disk count as one member. The contents of the overwritten disk are unknown.
+    complete = {disk.member_id for name, disk in disks.items() if name not in short and disk.last_index >= committed}
+    short = [*{disks[name].member_id: name for name in short if disks[name].member_id not in complete}.values()]
     if len(stage.killed.voters) - len(short) >= stage.majority:
         return ""
-    who = max(known, key=lambda name: known[name])
-    return f"{who} knows entry {committed} to be committed, and {', '.join(short)} end before it"
+    newest = max(known, key=lambda name: known[name])
+    return f"{newest} records entry {committed} as committed, but the WALs of {', '.join(short)} end before it"
 
 
 def _blind(stage: Stage) -> bool:
-    """Whether no db is left whose records could be compared with those of one in which bits were flipped."""
+    """Return whether bits were flipped in a db, and fewer than two intact dbs remain to compare it with."""
     return bool(stage.flipped) and sum(member.name not in stage.db_touched for member in stage.with_disk) < 2
 
 
@@ -284,119 +297,120 @@ def _found(stage: Stage, truth: Mapping[str, Any], served: Sequence[Served], **m
     lost, wrong = judge.compare(operations, served) if served else ((), ())
     blind = _blind(stage)
     changed = judge.altered(lost, served) if blind else ()
-    if _apart(stage.killed) or stage.apart:
-        wrong = ()  # whatever is served, some client was told otherwise
+    if _apart(stage.killed) or stage.divergence:
+        wrong = ()  # after a divergence, any result contradicts what some client saw
         moved = {*judge.renumbered(lost, served)}
         lost = tuple(operation for operation in lost if operation not in moved)
     return Found(
         lost=tuple(operation for operation in lost if operation not in changed),
         altered=changed,
         wrong=wrong,
-        revisions={one.where: one.revision for one in served},
+        revisions={contents.where: contents.revision for contents in served},
         blind=blind,
         **truth,
         **more,
     )
 
 
-def _hold(out: Outcome, claims: Sequence[Claim], findings: Found) -> None:
+def _hold(outcome: Outcome, claims: Sequence[Claim], findings: Found) -> None:
     for claim in claims:
-        out.claims += 1
-        lie = judge.hold(claim, findings)
-        if lie is not None and lie not in out.lies:
-            out.lies.append(lie)
+        outcome.claims += 1
+        false_claim = judge.hold(claim, findings)
+        if false_claim is not None and false_claim not in outcome.lies:
+            outcome.lies.append(false_claim)
         if claim.kind == "loss" and not findings.down:
             if claim.at_most > 0 and not findings.lost:
-                out.overstated = claim.text
+                outcome.overstated = claim.text
             doubted = not claim.proven or claim.at_most < 0
-            if out.majority_untouched and doubted and not findings.lost and not findings.doubtful:
-                out.needless.append(f"doubt: {claim.by}: {claim.text}")
-    out.unknowable |= bool(findings.lost) and findings.excused()
+            if outcome.majority_untouched and doubted and not findings.lost and not findings.doubtful:
+                outcome.needless.append(f"doubt: {claim.by}: {claim.text}")
+    outcome.unknowable |= bool(findings.lost) and findings.excused()
 
 
-# -- dead members -------------------------------------------------------------------------------------------------------
+# Stopped clusters
 
 
-def _dead(stage: Stage, out: Outcome, *, full: bool) -> None:
+def _dead(stage: Stage, outcome: Outcome, *, full: bool) -> None:
     before = {member.name: wreck.fingerprint(member.data_dir) for member in stage.members}
     truth = truth_of(stage, [member.directory for member in stage.members])
     survey = _say(stage, "survey", *_given(stage), "--verify", "-o", "json")
     verdict = survey.json.get("verdict", {})
     if survey.code not in (0, 3) or not verdict:
-        _crashed(stage, out, survey)
+        _crashed(stage, outcome, survey)
         return
-    out.verdicts.append(f"{verdict['kind']}: {verdict['summary']}")
+    outcome.verdicts.append(f"{verdict['kind']}: {verdict['summary']}")
     claims = said.of_verdict("survey", verdict)
-    _changed(stage, out, before)
+    _changed(stage, outcome, before)
     if full:
-        _recover(stage, out, verdict, claims, truth, before)
+        _recover(stage, outcome, verdict, claims, truth, before)
         return
     kind = verdict["kind"]
     if kind == "start as is" and not verdict.get("refusal"):
-        _hold(out, claims, _started(stage, verdict["start"], truth))
-        out.recovered = True
+        _hold(outcome, claims, _started(stage, verdict["start"], truth))
+        outcome.recovered = True
         if stage.rng.random() < 0.25:
-            _rebuild(stage, out, verdict, [], truth)
+            _rebuild(stage, outcome, verdict, [], truth)
     elif kind == "rebuild" and not verdict.get("refusal"):
-        _rebuild(stage, out, verdict, claims, truth)
+        _rebuild(stage, outcome, verdict, claims, truth)
     else:
-        _hold(out, claims, _found(stage, truth, [], usable=_usable(stage)))
-        _refused(stage, out, verdict.get("refusal") or f"{kind}: {verdict['summary']}", verdict)
+        _hold(outcome, claims, _found(stage, truth, [], usable=_usable(stage)))
+        _refused(stage, outcome, verdict.get("refusal") or f"{kind}: {verdict['summary']}", verdict)
         if verdict.get("sources") and not verdict.get("refusal"):  # the operator decides
             chosen = stage.rng.choice(verdict["sources"])["id"]
-            _rebuild(stage, out, verdict, [], truth, chosen)
-    _changed(stage, out, before)
+            _rebuild(stage, outcome, verdict, [], truth, chosen)
+    _changed(stage, outcome, before)
 
 
-def _crashed(stage: Stage, out: Outcome, ended: Ended) -> None:
-    out.refused = f"{ended.words[0]} exit {ended.code}: {ended.message}"
-    if ended.code == 70:
-        out.lies.append(Lie(kind="bug", claim=f"{ended.words[0]} ended with 70", evidence=ended.message))
-    _refused(stage, out, out.refused, {})
+def _crashed(stage: Stage, outcome: Outcome, result: Ended) -> None:
+    outcome.refused = f"{result.words[0]} exit {result.code}: {result.message}"
+    if result.code == 70:
+        outcome.lies.append(Lie(kind="bug", claim=f"{result.words[0]} exited with 70", evidence=result.message))
+    _refused(stage, outcome, outcome.refused, {})
 
 
 def _usable(stage: Stage) -> str:
-    whole = [member.name for member in stage.with_disk if member.name not in stage.touched]
-    return f"the disks of {', '.join(whole)} are as the crash left them" if whole else ""
+    intact = [member.name for member in stage.with_disk if member.name not in stage.touched]
+    return f"the disks of {', '.join(intact)} are unchanged since the crash" if intact else ""
 
 
-def _refused(stage: Stage, out: Outcome, why: str, verdict: Mapping[str, Any]) -> None:
-    """Nothing was recovered: whether a careful expert would have."""
-    out.refused = why
-    if stage.operators_call or stage.named(why) or "share a data dir" in why:  # only the operator can give one another
+def _refused(stage: Stage, outcome: Outcome, why: str, verdict: Mapping[str, Any]) -> None:
+    """Record a refusal, and mark it as needless if a careful expert would have recovered the cluster."""
+    outcome.refused = why
+    if (
+        stage.needs_operator or stage.names_hazard(why) or "share a data dir" in why
+    ):  # only the operator can resolve these
         return
-    if out.majority_untouched:
-        out.needless.append(f"refused: {why}")
+    if outcome.majority_untouched:
+        outcome.needless.append(f"refused: {why}")
     elif _usable(stage) and not stage.foreign and not verdict.get("tie"):
         others = [member.name for member in stage.with_disk if member.name in stage.touched]
-        if not any(name in stage.forgetful for name in others):
-            out.needless.append(f"refused though a whole disk is left: {why}")
+        if not any(name in stage.lost_tail for name in others):
+            outcome.needless.append(f"refused although an intact disk remains: {why}")
 
 
-def _changed(stage: Stage, out: Outcome, before: Mapping[str, wreck.Fingerprint]) -> None:
+def _changed(stage: Stage, outcome: Outcome, before: Mapping[str, wreck.Fingerprint]) -> None:
     for member in stage.members:
-        if wreck.fingerprint(member.data_dir) != before[member.name] and member.name not in out.changed:
-            out.changed.append(member.name)
+        if wreck.fingerprint(member.data_dir) != before[member.name] and member.name not in outcome.changed:
+            outcome.changed.append(member.name)
 
 
 def _started(stage: Stage, start: Mapping[str, Any], truth: Mapping[str, Any]) -> Found:
-    """What comes of starting the members that the verdict names. Where every bit of a disk is tried, the others need not be
-    started again and again."""
+    """Return the result of starting the verdict's members. With ``--meta-bits``, reuse results for undamaged members."""
     names = (*start["members"], *start.get("first", ()))
     if not stage.one_bit or stage.touched & {*names}:
         return _started_here(stage, start, truth)
-    place = stage.killed.root, names
-    if place not in _KNOWN:
-        _KNOWN[place] = _started_here(stage, start, truth)
-    return replace(_KNOWN[place], **truth)
+    cache_key = stage.killed.root, names
+    if cache_key not in _KNOWN:
+        _KNOWN[cache_key] = _started_here(stage, start, truth)
+    return replace(_KNOWN[cache_key], **truth)
 
 
 _KNOWN: dict[tuple[Path, tuple[str, ...]], Found] = {}
-"""What came of it where disks were started that nothing was done to."""
+"""Cached results of starting undamaged members."""
 
 
 def _started_here(stage: Stage, start: Mapping[str, Any], truth: Mapping[str, Any]) -> Found:
-    """Start copies of the members that the verdict names, as it says, with their own configuration, and read each."""
+    """Start copies of the members in the order given by the verdict, and read their contents."""
     root = stage.root / "started"
     named = {member.name: member for member in stage.members}
     named |= {_configured_name(member): member for member in stage.members}
@@ -426,9 +440,9 @@ def _started_here(stage: Stage, start: Mapping[str, Any], truth: Mapping[str, An
         stage.end(running)
 
 
-def _tell_address(stage: Stage, speaker: Member, moved: Member) -> None:
-    """What the plan does where a member does not join whose peer URL is another than the cluster knows."""
-    argv = [str(stage.killed.etcd_dir / "etcdctl"), f"--endpoints={speaker.client_url}", "member"]
+def _tell_address(stage: Stage, via: Member, moved: Member) -> None:
+    """Update a member's peer URL in the cluster if it has changed, as a real recovery would."""
+    argv = [str(stage.killed.etcd_dir / "etcdctl"), f"--endpoints={via.client_url}", "member"]
     env = {"ETCDCTL_API": "3"}
     listed = subprocess.run([*argv, "list"], capture_output=True, text=True, timeout=20, check=False, env=env).stdout
     for line in listed.splitlines():
@@ -446,228 +460,233 @@ def _configured_name(member: Member) -> str:
 
 
 def _read(stage: Stage, truth: Mapping[str, Any], members: Sequence[Member], **more: Any) -> Found:
-    """What members serve, once they stand at one revision; ``down`` where one of them serves nothing."""
+    """Read the voters' contents, waiting briefly for equal revisions. Set ``down`` if a voter cannot be read."""
     voters = [member for member in members if member.name not in stage.killed.learners]
-    end = time.monotonic() + 3
+    deadline = time.monotonic() + 3
     while True:
         try:
             served = [judge.from_url(member.name, member.client_url) for member in voters]
         except RequestFailed as err:
             return _down(stage, truth, voters, str(err))
-        if len({one.revision for one in served}) < 2 or time.monotonic() > end:
+        if len({contents.revision for contents in served}) < 2 or time.monotonic() > deadline:
             return _found(stage, truth, served, **more)
         time.sleep(0.1)
 
 
-def _down(stage: Stage, truth: Mapping[str, Any], members: Sequence[Member], said_of_it: str) -> Found:
-    who = [member for member in members if not leads(member)]
-    log = "; ".join(f"{member.name}: {_last_words(member)}" for member in who)
+def _down(stage: Stage, truth: Mapping[str, Any], members: Sequence[Member], error: str) -> Found:
+    leaderless = [member for member in members if not leads(member)]
+    log = "; ".join(f"{member.name}: {_last_words(member)}" for member in leaderless)
     if "address already in use" in log:
-        raise NotApplicable("somebody else has the port")
-    names = ", ".join(member.name for member in who) or "a member"
-    return _found(stage, truth, [], down=f"not served by {names}: {said_of_it} {log}"[:700])
+        raise NotApplicable("another process is using the port")
+    names = ", ".join(member.name for member in leaderless) or "a member"
+    return _found(stage, truth, [], down=f"not served by {names}: {error} {log}"[:700])
 
 
 def _last_words(member: Member) -> str:
     log = member.directory / "etcd.log"
     lines = log.read_text(errors="replace").splitlines() if log.exists() else []
     for mark in ("panic: ", '"fatal"', '"panic"', '"error"'):
-        loud = [line for line in lines if mark in line]
-        if loud:
-            return loud[-1][:250]
+        matches = [line for line in lines if mark in line]
+        if matches:
+            return matches[-1][:250]
     return lines[-1][:250] if lines else ""
 
 
 def _rebuild(
     stage: Stage,
-    out: Outcome,
+    outcome: Outcome,
     verdict: Mapping[str, Any],
     claims: Sequence[Claim],
     truth: Mapping[str, Any],
     chosen: str = "",
 ) -> None:
-    """Build what the data dirs hold (``chosen``: the source that the operator names), and read the snapshot that came out."""
+    """Run ``requorum rebuild`` and check the resulting snapshot. ``chosen`` is the value for ``--source``."""
     target = stage.root / "built.db"
     more = [word for path in stage.snapshots for word in ("--snapshot", str(path))]
     dirs = [member.data_dir for member in stage.with_disk if any(member.data_dir.iterdir())]
     words: list[str | Path] = ["rebuild", *dirs, "-o", target, *more]
     if chosen:
         words += ["--source", chosen]
-    ended = _say(stage, *words, "--etcd-dir", stage.killed.etcd_dir, "--format", "json")
-    if ended.code not in (0, 3) or not target.exists():
-        if ended.code == 70:
-            _crashed(stage, out, ended)
-        elif chosen and ended.code != 2:  # 2: by the dirs alone it has another name
-            out.dead_ends.append(f"rebuild --source {chosen!r} exit {ended.code}: {ended.message}")
+    result = _say(stage, *words, "--etcd-dir", stage.killed.etcd_dir, "--format", "json")
+    if result.code not in (0, 3) or not target.exists():
+        if result.code == 70:
+            _crashed(stage, outcome, result)
+        elif chosen and result.code != 2:  # 2: the source has a different ID without the inventory
+            outcome.dead_ends.append(f"rebuild --source {chosen!r} exit {result.code}: {result.message}")
         elif claims:
-            _refused(stage, out, f"rebuild exit {ended.code}: {ended.message}", verdict)
+            _refused(stage, outcome, f"rebuild exit {result.code}: {result.message}", verdict)
         return
-    out.recovered = True
+    outcome.recovered = True
     try:
         served = [judge.from_db("the snapshot", target)]
     except rawdisk.Unreadable as err:
-        out.lies.append(Lie(kind="wrong data", claim="rebuild ended with 0", evidence=f"the snapshot: {err}"))
+        outcome.lies.append(Lie(kind="wrong data", claim="rebuild succeeded", evidence=f"the snapshot: {err}"))
         return
-    told = said.of_rebuild(ended)
-    by_hand = truth_of(stage, dirs, looks_inside=True)
-    _hold(out, told, _found(stage, by_hand, served))
-    best = str((ended.json.get("source") or {}).get("id", ""))
-    _hold(out, [claim for claim in claims if best in claim.about], _found(stage, truth, served))
+    rebuild_claims = said.of_rebuild(result)
+    rebuild_truth = truth_of(stage, dirs, include_renamed=True)
+    _hold(outcome, rebuild_claims, _found(stage, rebuild_truth, served))
+    best = str((result.json.get("source") or {}).get("id", ""))
+    _hold(outcome, [claim for claim in claims if best in claim.about], _found(stage, truth, served))
 
 
 def _recover(
     stage: Stage,
-    out: Outcome,
+    outcome: Outcome,
     verdict: Mapping[str, Any],
     claims: Sequence[Claim],
     truth: Mapping[str, Any],
     before: Mapping[str, wreck.Fingerprint],
 ) -> None:
-    """Recover on the members themselves, and read what they serve."""
-    ended = _say(stage, "recover", *_given(stage), "--yes", "--confirm", str(verdict.get("cluster", "")), "-o", "json")
-    _held_to_recovery(stage, out, verdict, ended, claims, truth)
-    if ended.code in (0, 3):
-        _kept_aside(stage, out, ended, before)
+    """Recover the members in place, and check the served and the set-aside data."""
+    result = _say(stage, "recover", *_given(stage), "--yes", "--confirm", str(verdict.get("cluster", "")), "-o", "json")
+    _held_to_recovery(stage, outcome, verdict, result, claims, truth)
+    if result.code in (0, 3):
+        _kept_aside(stage, outcome, result, before)
 
 
 def _held_to_recovery(
     stage: Stage,
-    out: Outcome,
+    outcome: Outcome,
     verdict: Mapping[str, Any],
-    ended: Ended,
+    result: Ended,
     claims: Sequence[Claim],
     truth: Mapping[str, Any],
 ) -> None:
-    """What a recovery claims, against what the members serve."""
-    if ended.code not in (0, 3):
-        if ended.code == 70:
-            _crashed(stage, out, ended)
+    """Check a recovery's claims against the data that the members serve."""
+    if result.code not in (0, 3):
+        if result.code == 70:
+            _crashed(stage, outcome, result)
         else:
-            _refused(stage, out, f"{ended.words[0]} exit {ended.code}: {ended.message}", verdict)
+            _refused(stage, outcome, f"{result.words[0]} exit {result.code}: {result.message}", verdict)
         return
-    out.recovered = True
-    proof = ended.json.get("proof") or {}
+    outcome.recovered = True
+    proof = result.json.get("proof") or {}
     names = {row["member"] for row in proof.get("rows", ())}
     members = [member for member in stage.members if member.name in names or _configured_name(member) in names]
     findings = _read(stage, truth, members)
-    same = [claim for claim in claims if claim.kind != "loss" or _same_source(claim, ended)]
-    _hold(out, [*said.of_recovery(ended, verdict), *same], findings)
+    same = [claim for claim in claims if claim.kind != "loss" or _same_source(claim, result)]
+    _hold(outcome, [*said.of_recovery(result, verdict), *same], findings)
 
 
-def _kept_aside(stage: Stage, out: Outcome, ended: Ended, before: Mapping[str, wreck.Fingerprint]) -> None:
-    """Whether what was set aside is what lay there."""
-    run = str(ended.json.get("run", ""))
+def _kept_aside(stage: Stage, outcome: Outcome, result: Ended, before: Mapping[str, wreck.Fingerprint]) -> None:
+    """Record each member whose set-aside data differs from its original data."""
+    run = str(result.json.get("run", ""))
     for member in stage.members:
         real = member.data_dir.resolve()
         kept = (
             real.with_name(f"{real.name}.requorum")
             / run
-            / ("old" if ended.json.get("verdict") == "rebuild" else "copy")
+            / ("old" if result.json.get("verdict") == "rebuild" else "copy")
         )
         inside = (*member.data_dir.glob("member*"), *member.data_dir.glob("member*/*"))
-        links = any(path.is_symlink() for path in (member.data_dir, *inside))  # what it leads to is kept where it lies
+        links = any(path.is_symlink() for path in (member.data_dir, *inside))  # symlink targets are kept elsewhere
         if kept.exists() and not links and wreck.fingerprint(kept) != before[member.name]:
-            out.changed.append(member.name)
+            outcome.changed.append(member.name)
 
 
-def _same_source(claim: Claim, ended: Ended) -> bool:
-    return (str(ended.json.get("source") or "") or "start") in claim.about
+def _same_source(claim: Claim, result: Ended) -> bool:
+    return (str(result.json.get("source") or "") or "start") in claim.about
 
 
-# -- a recovery that was killed ------------------------------------------------------------------------------------------
+# Interrupted recoveries
 
 STEPS = ("fence", "build source", "copy aside", "restore beside", "set aside", "move in", "configure", "start", "prove")
-"""What a recovery may be killed at, by the kind of the step in its journal."""
+"""The kinds of step at which a recovery may be killed."""
 
 
-def _halfway(stage: Stage, out: Outcome) -> None:
-    """Kill a recovery on its way; look at what is said, then go on with it or take it back."""
+def _halfway(stage: Stage, outcome: Outcome) -> None:
+    """Kill a recovery partway through, check a new survey, then resume or roll back the run."""
     before = {member.name: wreck.fingerprint(member.data_dir) for member in stage.members}
     truth = truth_of(stage, [member.directory for member in stage.members])
     survey = _say(stage, "survey", *_given(stage), "--verify", "-o", "json")
     verdict = survey.json.get("verdict", {})
     if verdict.get("kind") not in ("rebuild", "start as is") or verdict.get("refusal"):
-        raise NotApplicable("nothing that a recovery would begin with")
-    word = ["--yes", "--confirm", str(verdict["cluster"]), "-o", "json"]
+        raise NotApplicable("the verdict does not allow a recovery")
+    flags = ["--yes", "--confirm", str(verdict["cluster"]), "-o", "json"]
     state, log = stage.root / "state", stage.root / "requorum.log"
     step = stage.rng.choice(STEPS).replace(" ", "-")
-    began = said.run(["recover", *_given(stage), *word], state, log, killed_at=step)
-    if began.code != -9:
-        raise NotApplicable(f"it did not come to {step}")
+    interrupted = said.run(["recover", *_given(stage), *flags], state, log, killed_at=step)
+    if interrupted.code != -9:
+        raise NotApplicable(f"the run did not reach {step}")
     stage.notes.append(f"killed at {step}")
-    if stage.rng.random() < 0.5:  # everything was switched off, too
+    if stage.rng.random() < 0.5:  # also simulate a power failure
         cluster.kill_processes_under(stage.root)
-        stage.notes.append("everything went down")
+        stage.notes.append("all processes killed")
     run = next(iter((state / "runs").iterdir())).name
-    kept = f"run {run} is half done, and everything that it set aside is there"
-    again = _say(stage, "survey", *_given(stage), "--verify", "-o", "json")
-    if again.code == 70:
-        _crashed(stage, out, again)
-    claims = [claim for claim in said.of_verdict("survey", again.json.get("verdict", {})) if claim.kind == "nothing"]
-    _hold(out, claims, _found(stage, truth, [], usable=kept))
-    out.verdicts.append(f"{again.json.get('verdict', {}).get('kind')}: {again.json.get('verdict', {}).get('summary')}")
+    kept = f"run {run} is unfinished, and its set-aside data still exists"
+    resurvey = _say(stage, "survey", *_given(stage), "--verify", "-o", "json")
+    if resurvey.code == 70:
+        _crashed(stage, outcome, resurvey)
+    claims = [claim for claim in said.of_verdict("survey", resurvey.json.get("verdict", {})) if claim.kind == "nothing"]
+    _hold(outcome, claims, _found(stage, truth, [], usable=kept))
+    outcome.verdicts.append(
+        f"{resurvey.json.get('verdict', {}).get('kind')}: {resurvey.json.get('verdict', {}).get('summary')}"
+    )
     if stage.rng.random() < 0.6:
-        _held_to_recovery(stage, out, verdict, _say(stage, "resume", run, *word), [], truth)
+        _held_to_recovery(stage, outcome, verdict, _say(stage, "resume", run, *flags), [], truth)
         return
-    ended = _say(stage, "rollback", run, *word)
-    if ended.code not in (0, 3):
-        out.dead_ends.append(f"rollback exit {ended.code}: {ended.message}")
+    result = _say(stage, "rollback", run, *flags)
+    if result.code not in (0, 3):
+        outcome.dead_ends.append(f"rollback exit {result.code}: {result.message}")
         return
     cluster.kill_processes_under(stage.root)
-    out.recovered = True
+    outcome.recovered = True
     if not any(member.data_dir.is_symlink() for member in stage.members):
-        _changed(stage, out, before)
+        _changed(stage, outcome, before)
 
 
-# -- living members -----------------------------------------------------------------------------------------------------
+# Live clusters
 
 
-def _living(stage: Stage, out: Outcome) -> None:
-    """Survey, check and plan while members run, and hold what is said against what they serve."""
+def _living(stage: Stage, outcome: Outcome) -> None:
+    """Run survey, check and plan on running members, and check their claims against the served data."""
     truth = truth_of(stage, [member.directory for member in stage.members])
-    led = _settled(stage)
+    initial_names = _settled(stage)
     survey = _say(stage, "survey", *_given(stage), "--verify", "-o", "json")
     check = _say(stage, "check", *_given(stage), "-o", "json")
     plan = _say(stage, "plan", *_given(stage), "-o", "json")
-    for ended in (survey, check, plan):
-        if ended.code == 70:
-            _crashed(stage, out, ended)
+    for result in (survey, check, plan):
+        if result.code == 70:
+            _crashed(stage, outcome, result)
     verdict = survey.json.get("verdict", {})
-    out.verdicts.append(
+    outcome.verdicts.append(
         f"{verdict.get('kind')}: {verdict.get('summary')}; check exit {check.code}: {check.json.get('summary')}"
     )
-    still = [member for member in stage.members if member.name in stage.killed.voters and leads(member)]
-    steady = [member.name for member in still] == led
-    majority = len(still) >= stage.majority
+    with_leader = [member for member in stage.members if member.name in stage.killed.voters and leads(member)]
+    steady = [member.name for member in with_leader] == initial_names
+    majority = len(with_leader) >= stage.majority
     claims = [*said.of_verdict("survey", verdict), *said.of_check(check), *said.of_plan(plan)]
     claims = [claim for claim in claims if claim.kind in ("healthy", "replace", "no quorum")]
     if not steady:
-        raise NotApplicable("leaders came and went")
+        raise NotApplicable("the leadership was unstable")
     if majority:
-        findings = _read(stage, truth, still, leads=True)
-        _hold(out, claims, findings)
-        well = not (findings.lost or findings.wrong or findings.down or findings.doubtful)
-        if well and out.majority_untouched and verdict.get("kind") not in ("healthy", "replace members"):
-            out.needless.append(f"living: {verdict.get('kind')}: {verdict.get('summary')}")
+        findings = _read(stage, truth, with_leader, leads=True)
+        _hold(outcome, claims, findings)
+        healthy = not (findings.lost or findings.wrong or findings.down or findings.doubtful)
+        if healthy and outcome.majority_untouched and verdict.get("kind") not in ("healthy", "replace members"):
+            outcome.needless.append(f"living: {verdict.get('kind')}: {verdict.get('summary')}")
     else:
         down = (
-            f"only {', '.join(member.name for member in still) or 'nobody'} of {len(stage.killed.voters)} has a leader"
+            f"{len(with_leader)} of {len(stage.killed.voters)} voters have a leader: "
+            f"{[member.name for member in with_leader]}"
         )
-        _hold(out, [claim for claim in claims if claim.kind != "no quorum"], _found(stage, truth, [], down=down))
-    out.recovered = True
+        _hold(outcome, [claim for claim in claims if claim.kind != "no quorum"], _found(stage, truth, [], down=down))
+    outcome.recovered = True
 
 
 def _settled(stage: Stage) -> list[str]:
-    """The voters that know a leader, once they have been the same for a second."""
-    seen: list[list[str]] = []
+    """Return the voters that have a leader, after waiting for that list to be stable for one second."""
+    samples: list[list[str]] = []
     for _ in range(30):
-        seen.append([member.name for member in stage.members if member.name in stage.killed.voters and leads(member)])
-        if len(seen) > 4 and all(answer == seen[-1] for answer in seen[-5:]):
+        samples.append(
+            [member.name for member in stage.members if member.name in stage.killed.voters and leads(member)]
+        )
+        if len(samples) > 4 and all(sample == samples[-1] for sample in samples[-5:]):
             break
         time.sleep(0.25)
-    return seen[-1]
+    return samples[-1]
 
 
 def cleared(work: Path) -> None:
-    """Remove what a case left behind."""
+    """Delete a case's files."""
     shutil.rmtree(work, ignore_errors=True)

@@ -1,1 +1,1 @@
-"""``./dev campaign --faults --lab``: sequences of runs on lab hosts, with hosts that die and an operator who errs."""
+"""Test sequences of runs on lab hosts, with host failures and operator mistakes (``./dev campaign --faults --lab``)."""

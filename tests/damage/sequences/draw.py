@@ -1,4 +1,4 @@
-"""Draw a sequence of two or three runs from a seed. Pure."""
+"""Generate a sequence of two or three runs from a seed."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -28,13 +28,13 @@ CLEANUP_WITHOUT = "cleanup without the dead host"
 OLD_ROLLBACK = "rollback of an old run"
 
 NEVER_PLANNED = {"bring tools", "join anew", "cordon", "drain"}
-"""Kinds of steps that these labs and outages do not lead to."""
+"""The step kinds that never occur with these labs and outages."""
 PODS_ONLY = {"pin images", "unpin images"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Aim:
-    """What every sequence must contain: a death in this command, at this step. Empty values are drawn."""
+    """The command and step at which a host must fail in every sequence. Empty values are chosen at random."""
 
     command: str = ""
     step: str = ""
@@ -42,7 +42,7 @@ class Aim:
 
     @property
     def options(self) -> list[str]:
-        """The campaign's options that select this aim."""
+        """The command-line options that select this target."""
         words = ["--kubeadm"] if self.pods else []
         words += ["--command", self.command] if self.command else []
         return words + (["--step", self.step] if self.step else [])
@@ -50,10 +50,11 @@ class Aim:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Run:
-    """One run: ``host`` dies when ``step`` of ``steps`` begins, or never if ``step`` is empty.
+    """One run of a sequence. ``host`` fails when ``step`` begins, or never if ``step`` is empty.
 
-    ``returns_late``: the host returns after the run was finished without it. ``damaged``: the host whose member is replaced.
-    ``hold``: a shutdown keeps its fences, and all hosts reboot before the startup.
+    - ``returns_late``: whether the host returns only after the run has finished without it
+    - ``damaged``: the host whose member is replaced
+    - ``hold``: whether a shutdown keeps its fences, and all hosts reboot before the startup
     """
 
     command: str
@@ -73,17 +74,17 @@ class Run:
 
 
 def label(kind: str, earlier: Sequence[str]) -> str:
-    """Name a step by its kind; a kind that is among the ``earlier`` ones gets a number, as in ``start 2``."""
+    """Return a step's label: its kind, numbered as in ``start 2`` if the kind occurred ``earlier``."""
     return f"{kind} {earlier.count(kind) + 1}" if kind in earlier else kind
 
 
 def steps_of(command: str, pods: bool, *, undone: bool = False, hold: bool = True) -> tuple[str, ...]:
-    """The steps of a command in their order, or with ``undone`` those of its rollback."""
+    """Return the step labels of a command in order. With ``undone``, return those of its rollback."""
     absent = NEVER_PLANNED | (set() if pods else PODS_ONLY)
     if (command == "shutdown" and not hold) or (command == "startup" and not pods):
         absent |= {"stop services"}
     order = [kind for _, kind, _ in OUTLINES[command] if kind not in absent]
-    if command == "startup":  # after a shutdown all logs are equal, so all members start together
+    if command == "startup":  # after a shutdown all WALs are equal, so all members start together
         order = [kind for kind in dict.fromkeys(order) if kind != "wait for a leader"]
     if undone:
         order = [kind for kind in reversed(order) if registry.TYPES[kind].undo is not nothing_to_undo]
@@ -91,14 +92,14 @@ def steps_of(command: str, pods: bool, *, undone: bool = False, hold: bool = Tru
 
 
 def possible_steps(command: str, pods: bool) -> list[str]:
-    """Every step at which a host can die in a command."""
+    """Return every step of a command at which a host can fail."""
     if command != "rollback":
         return list(steps_of(command, pods))
     return list(dict.fromkeys(step for recovery in RECOVERIES for step in steps_of(recovery, pods, undone=True)))
 
 
 def sequence(seed: str, aim: Aim) -> list[Run]:
-    """Draw sequences until one fits the aim, whose step must be one of :func:`possible_steps`."""
+    """Return a random sequence that matches ``aim``, whose step must be empty or in :func:`possible_steps`."""
     rng = Random(seed)
     while True:
         runs = _runs(rng, aim.pods)
@@ -127,7 +128,7 @@ def _runs(rng: Random, pods: bool) -> list[Run]:
         hold = runs[-1].hold if command == "startup" else rng.random() < 0.5
         undone = command == "rollback"
         steps = steps_of(commands[index - 1] if undone else command, pods, undone=undone, hold=hold)
-        # A death often leads to a replacement, and after that a rollback is refused before its first step.
+        # A host failure often leads to a replacement, after which a rollback is refused before its first step.
         dies = commands[index + 1 : index + 2] != ["rollback"] or rng.random() < 0.3
         late = rng.random() < 0.6
         possible = [KILL, OTHER_MACHINE, NEW_RECOVER, EARLY_CLEANUP] if dies else []

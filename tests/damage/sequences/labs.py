@@ -1,4 +1,4 @@
-"""Play sequences on a lab, which is reused for as long as they leave it healthy."""
+"""Run sequences on a lab, and reuse the lab as long as it stays healthy."""
 
 import shlex
 import shutil
@@ -17,7 +17,7 @@ from .report import Sequences
 
 @dataclass(kw_only=True)
 class Stage:
-    """A lab of this name, brought up when it is needed. :meth:`close` removes it."""
+    """A named lab that is created on first use and removed by :meth:`close`."""
 
     name: str
     aim: draw.Aim
@@ -25,7 +25,7 @@ class Stage:
     lab: Lab | None = None
 
     def play(self, seed: str, folder: Path) -> Sequences:
-        """One sequence as a report of its own. Its transcript and its state directories go to ``folder``."""
+        """Run one sequence and return its report. Store its transcript and state directories in the given directory."""
         folder.mkdir(parents=True)
         self.lab = self.lab or Lab.up(self.name, kubeadm=self.aim.pods, etcd_dir=self.etcd_dir)
         report, operator = Sequences(cases=1), Operator(world=World(lab=self.lab, folder=folder))
@@ -61,7 +61,7 @@ class Stage:
         return report
 
     def close(self) -> None:
-        """Remove the lab, and end whatever runs in it."""
+        """Stop and remove the lab."""
         self.lab = None
         Lab.remove(self.name)
 
@@ -75,7 +75,7 @@ def _audit(operator: Operator) -> None:
 
 
 def _reset(world: World) -> None:
-    """Remove a sequence's keys and runs from a healthy lab, so that the next one begins as on a new lab."""
+    """Remove a sequence's keys and runs from a healthy lab, so that the next sequence starts clean."""
     world.lab.etcdctl("del", "--prefix", "/load/")
     for disk in world.disks.values():
         shutil.rmtree(work_of(disk.data_dir), ignore_errors=True)

@@ -1,4 +1,4 @@
-"""Play one run of a sequence: cause its outage, type its command, let a host die, make the mistakes, and find the way out."""
+"""Execute one run of a sequence: cause the outage, run the command, fail a host, make mistakes, and follow the hints."""
 
 from dataclasses import dataclass, field
 
@@ -17,7 +17,11 @@ WRITES = 100
 
 @dataclass(kw_only=True)
 class Play:
-    """``earlier`` are the ids of the sequence's earlier runs; ``died_at`` is the step at which the host died, if it did."""
+    """The execution of one run.
+
+    - ``earlier``: the IDs of the sequence's earlier runs
+    - ``died_at``: the step at which the host failed, if it did
+    """
 
     run: Run
     operator: Operator
@@ -33,43 +37,43 @@ class Play:
         return self.operator.world
 
     def play(self) -> None:
-        """Raises Finding."""
+        """Execute the run with its host failure and mistakes. Raise Finding at a dead end or a crash."""
         run, operator = self.run, self.operator
         operator.note(f"== {run}")
-        operator.answers.clear()
-        command, known = self._prepare(), self._runs_here()
+        operator.results.clear()
+        command, known = self._prepare(), self._local_runs()
         operator.watcher = self._watch
         first = operator.type(*command)
         operator.watcher = None
-        self.run_id = command[1] if run.command == "rollback" else max(self._runs_here() - known, default="")
+        self.run_id = command[1] if run.command == "rollback" else max(self._local_runs() - known, default="")
 
         if self.died_at and not run.returns_late:
             self._boot()
-        if self._errs(draw.OTHER_MACHINE):
+        if self._makes_mistake(draw.OTHER_MACHINE):
             self.world.another_machine()
         if not first.done and self.run_id:
-            if self._errs(draw.PLAIN_RESUME):
+            if self._makes_mistake(draw.PLAIN_RESUME):
                 operator.type("resume", self.run_id)
-            if self._errs(draw.EARLY_CLEANUP):
+            if self._makes_mistake(draw.EARLY_CLEANUP):
                 operator.type("cleanup", self.run_id)
-            if self._errs(draw.NEW_RECOVER):
+            if self._makes_mistake(draw.NEW_RECOVER):
                 operator.type("recover")
         if operator.down or run.command == "shutdown":
             self._finish()
         if operator.down:
-            if self.run_id and self._errs(draw.CLEANUP_WITHOUT):
+            if self.run_id and self._makes_mistake(draw.CLEANUP_WITHOUT):
                 operator.type("cleanup", self.run_id, "--without", run.host)
             self._boot()
         if run.command != "shutdown":
             operator.settle()
-        if self.earlier[:1] not in ([], [""]) and self._errs(draw.OLD_ROLLBACK):
+        if self.earlier[:1] not in ([], [""]) and self._makes_mistake(draw.OLD_ROLLBACK):
             operator.type("rollback", self.earlier[0])
-            operator.answers.pop()  # the operator sees the mistake, and does not pursue it
+            operator.results.pop()  # the operator notices the mistake and ignores its hints
             if run.command != "shutdown":
                 operator.settle()
 
     def _prepare(self) -> Command:
-        """Bring about the situation that calls for the run, and return its command."""
+        """Set up the situation that requires the run, and return its command."""
         run, world, lab = self.run, self.world, self.world.lab
         if run.command == "startup":
             if run.hold:
@@ -91,7 +95,7 @@ class Play:
         with world.writing(WRITES, count=2):
             pass
         if run.command == "rollback":
-            return ("rollback", self.earlier[-1] or max(self._runs_here()))
+            return ("rollback", self.earlier[-1] or max(self._local_runs()))
         if run.command == "shutdown":
             return ("shutdown", "--hold") if run.hold else ("shutdown",)
         lab.cut(run.damaged)
@@ -102,7 +106,7 @@ class Play:
         return ("member", "replace", world.member(run.damaged))
 
     def _finish(self) -> None:
-        """Follow suggestions until the run is over, as far as that is possible on the hosts that live."""
+        """Follow suggestions until the run is as complete as the live hosts allow."""
         run, operator = self.run, self.operator
         has_quorum = run.command != "replace" or run.host == run.damaged
         if run.command not in ("shutdown", "rollback") and has_quorum:
@@ -111,16 +115,16 @@ class Play:
         live = [host for host in draw.HOSTS if host not in operator.down]
 
         def missing(_patient: bool) -> list[str]:
-            if any(answer.done and answer.command[0] != "cleanup" for answer in operator.answers):
+            if any(result.done and result.command[0] != "cleanup" for result in operator.results):
                 return []
             if run.command == "replace" and not self.world.left_over(*live):
                 return []
-            return [f"the {run.command} is neither finished nor taken back"]
+            return [f"the {run.command} is neither finished nor rolled back"]
 
         operator.pursue(missing)
 
     def _watch(self, child: Child, event: dict[str, str]) -> None:
-        """Cut the host's power when its step begins, or the next one if the plan lacks it."""
+        """Power off the host when the target step begins, or at the next step if the plan lacks that one."""
         run, phase = self.run, event["step"].partition("/")[0]
         if self.died_at or not run.step or phase in self._phases:
             return
@@ -137,7 +141,7 @@ class Play:
             thawed(child)
         self.operator.down.add(run.host)
         self.operator.note(f"-- {run.host} dies at '{step}'")
-        if self._errs(draw.KILL):
+        if self._makes_mistake(draw.KILL):
             child.kill()
 
     def _boot(self) -> None:
@@ -147,17 +151,17 @@ class Play:
         self.operator.note(f"-- {self.run.host} is back")
 
     def _route(self, action: str) -> None:
-        """While this route exists, each connection to the dead host fails at once instead of after a timeout."""
+        """Add or delete a route that makes connections to the dead host fail immediately instead of timing out."""
         lab = self.world.lab
         run_program(network.enter(lab.name, ["ip", "route", action, "unreachable", lab.host(self.run.host).address]))
 
-    def _errs(self, mistake: str) -> bool:
-        """Whether this mistake was drawn; if so, it counts as made."""
+    def _makes_mistake(self, mistake: str) -> bool:
+        """Return whether this run includes the mistake, and record it if so."""
         if mistake not in self.run.mistakes:
             return False
         self.mistakes.append(mistake)
         self.operator.note(f"-- mistake: {mistake}")
         return True
 
-    def _runs_here(self) -> set[str]:
+    def _local_runs(self) -> set[str]:
         return {path.name for path in self.world.state.glob("runs/*")}

@@ -8,10 +8,12 @@ from tests.damage.tally import Tally
 
 @dataclass
 class Sequences(Tally):
-    """``cases`` are sequences. ``deaths`` counts ``COMMAND: STEP``; ``runs_with_death`` is their sum.
+    """The report of a lab campaign.
 
-    ``failed_suggestions`` did not work, whether or not another way out was found. ``errors`` are faults of the campaign
-    itself, or of the lab.
+    - ``cases``: the number of sequences
+    - ``deaths``: host failures by ``COMMAND: STEP``; ``runs_with_death`` is their sum
+    - ``failed_suggestions``: suggested commands that failed, even if another one then worked
+    - ``errors``: failures of the campaign itself or of the lab
     """
 
     schema: str = "requorum/LabFaultCampaign/v1"
@@ -30,7 +32,7 @@ class Sequences(Tally):
 
     @property
     def failed(self) -> bool:
-        """Whether anything was found that must not be."""
+        """Whether the campaign has any findings or errors."""
         return bool(self.findings or self.errors)
 
     @property
@@ -43,8 +45,9 @@ class Sequences(Tally):
 
     @property
     def summary(self) -> str:
-        """In a line."""
+        """A one-line summary."""
         return (
-            f"{self.cases} sequences, {self.runs} runs, {self.runs_with_death} deaths at {len(self.deaths)} different steps, "
-            f"{self.dead_ends} dead ends, {self.crashes} crashes, {self.lost_writes} with lost writes, {self.errors} errors"
+            f"{self.cases} sequences, {self.runs} runs, {self.runs_with_death} host failures at "
+            f"{len(self.deaths)} different steps, {self.dead_ends} dead ends, {self.crashes} crashes, "
+            f"{self.lost_writes} with lost writes, {self.errors} errors"
         )

@@ -1,4 +1,4 @@
-"""Read the commands that a message suggests, as an operator would. Pure."""
+"""Extract the commands that a message suggests."""
 
 import re
 from collections.abc import Collection
@@ -19,32 +19,32 @@ _SUGGESTION = re.compile(
 
 
 def suggestions(message: str, typed: Command, down: Collection[str]) -> list[Command]:
-    """The commands in a message, in its order, but for those that call a host gone which is not ``down``.
+    """Return the commands in a message in order, except those that exclude a host that is not ``down``.
 
-    An option that stands alone extends the command that was ``typed``; in brackets, the command before it.
+    A standalone option extends the ``typed`` command. In parentheses, it extends the preceding suggestion instead.
     """
-    found: list[Command] = []
+    commands: list[Command] = []
     for match in _SUGGESTION.finditer(message):
         if match["command"] and not match["unusable"]:
-            found.append(_words(match["command"], down))
+            commands.append(_words(match["command"], down))
         elif match["options"]:
-            base = found[-1] if match["bracket"] and found else typed
+            base = commands[-1] if match["bracket"] and commands else typed
             options = _words(match["options"], down)
             if " ".join(options) not in " ".join(base):
-                found.append(base + options)
+                commands.append(base + options)
         elif match["again"]:
-            found.append(typed)
-    return [command for command in dict.fromkeys(found) if command and set(called_gone(command)) <= set(down)]
+            commands.append(typed)
+    return [command for command in dict.fromkeys(commands) if command and set(called_gone(command)) <= set(down)]
 
 
 def called_gone(command: Command) -> list[str]:
-    """The hosts that a command declares to be gone; a member stands for its host, and an id for no host in particular."""
+    """Return the hosts that a command excludes. Member names map to their hosts, and member IDs are ignored."""
     names = [name for option, name in pairwise(command) if option in ("--without", "--powered-off")]
     return [host_of(name) for name in names if not re.fullmatch(r"[0-9a-f]{12,16}", name)]
 
 
 def host_of(name: str) -> str:
-    """The lab's host of a member or host name."""
+    """Return the lab host for a member or host name."""
     return name.replace("etcd", "node")
 
 
