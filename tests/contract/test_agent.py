@@ -196,7 +196,7 @@ def test_the_fast_checksum_is_sent_along(tmp_path: Path, same_python: bool) -> N
     done = subprocess.run(
         [sys.executable, "-I", "-S", "-c", program], capture_output=True, text=True, timeout=60, check=True
     )
-    assert done.stdout.split() == ["crc32c" if same_python else "_from_library.<locals>.fast", "True"]
+    assert done.stdout.split() == ["crc32c" if same_python else "_from_ctypes.<locals>.fast", "True"]
 
 
 def test_several_processes_read_a_large_db_there(tmp_path: Path, disks_of: Path, agent: Agent) -> None:
@@ -210,8 +210,8 @@ def test_several_processes_read_a_large_db_there(tmp_path: Path, disks_of: Path,
     program = (
         f"import sys; sys.path.insert(0, {str(zipped)!r}); "
         "from requorum.etcdfiles.bolt import bbolt; from requorum.etcdfiles.mvcc import verify; "
-        f"walk = verify.Walk(bbolt.Bolt({str(db)!r}), verify.NOTHING, trailer=False, processes=3); "
-        "found = walk.run(); print(found.hash, found.live_keys, found.states.live[-1])"
+        f"walk = verify.Walk(bbolt.Bolt({str(db)!r}), verify.NO_KEYS, trailer=False, processes=3); "
+        "found = walk.run(); print(found.hash, found.live_keys, found.digests.live[-1])"
     )
     done = subprocess.run(
         [sys.executable, "-I", "-S", "-c", program], capture_output=True, text=True, timeout=60, check=True

@@ -42,7 +42,7 @@ def test_one_that_says_nothing(deployment: ProcessDeployment, tmp_path: Path) ->
     """Started, and silent; and a log that was begun anew since is read from its beginning."""
     process.start(LocalConnection(), deployment, Path("/bin/true"))
     deadline = time.monotonic() + 20
-    while "has written nothing to its log" not in (
+    while f"has written nothing to {deployment.log}" not in (
         reason := process.failure_reason(LocalConnection(), deployment, [tmp_path / "data"])
     ):
         assert time.monotonic() < deadline, reason
@@ -110,5 +110,5 @@ class TestUnits:
         deployment = SystemdDeployment(unit=f"{folder.name}.service")
         systemd.start(LocalConnection(), deployment, Path("etcd"))
         reason = systemd.failure_reason(LocalConnection(), deployment, ())
-        assert "systemd has not begun to start it" in reason
+        assert "systemd has not tried to start" in reason
         assert "last month" not in reason

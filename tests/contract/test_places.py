@@ -125,8 +125,8 @@ def _read_only(root: Path) -> None:
 @pytest.mark.parametrize(
     ("spoil", "said", "remedy"),
     [
-        (_db_is_a_link, "member/snap/db is a link to", "cp -p --remove-destination"),
-        (_wal_leads_nowhere, "member/wal is a link to", "mount the disk"),
+        (_db_is_a_link, "member/snap/db is a symlink to", "cp -p --remove-destination"),
+        (_wal_leads_nowhere, "member/wal is a symlink to", "mount the disk"),
         (_read_only, "is on a read-only file system", "remount,rw"),
     ],
 )
@@ -144,7 +144,7 @@ def test_obstacles(host: Connection, root: Path, spoil: Callable[[Path], None], 
 def test_what_is_to_be_typed_works(host: Connection, root: Path, spoil: Callable[[Path], None]) -> None:
     """As it stands."""
     spoil(root)
-    command = _place(host, root).remedy.partition(": ")[2].partition("; then plan")[0]
+    command = _place(host, root).remedy.split("`")[-2]  # the last command in backticks
     subprocess.run(["/bin/sh", "-ec", command], check=True, timeout=10)
     assert not (root / "data/member/snap/db").is_symlink()
     assert _place(host, root).obstacle == ""
@@ -186,4 +186,4 @@ def test_a_disk_that_was_not_mounted(path: str, mounted: str, wanted: str) -> No
     """Where one should be, an empty folder is no lost disk."""
     folder = disk_layout.Directory(path=path, volume=f"64769 {mounted}", root=False, linked=False)
     obstacle = disk_layout.missing_mount([folder], mounts.parse_fstab(FSTAB))
-    assert (obstacle.remedy.startswith(f"mount {wanted}, then") if obstacle else wanted == "") is True
+    assert (obstacle.remedy.startswith(f"run `mount {wanted}`, then") if obstacle else wanted == "") is True

@@ -79,7 +79,7 @@ def test_a_value_that_was_flipped(disks: Path) -> None:
     damage.value_flipped(data_dir, Random(1))
     found = told(data_dir, log_of(data_dir))
     assert found.unmatched == 1
-    assert "is a write that no entry of the log made" in found.why
+    assert "is a write that matches no WAL entry" in found.why
 
 
 @pytest.mark.slow

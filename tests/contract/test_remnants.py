@@ -164,7 +164,7 @@ def test_a_backup_of_another_life(lives: Callable[[Life], Path], tmp_path: Path)
     young = lives(lambda gateway: store(gateway, Random(3), 60, says="new"))
     verdict = judged(young, Path(db_of(old)))
     assert (verdict.rule, verdict.kind) == ("H", model.UNDECIDED)
-    assert "another life" in verdict.summary
+    assert "another incarnation" in verdict.summary
     assert [source.loss.known for source in verdict.sources if source.kind == model.SNAPSHOT] == [False]
 
 
@@ -186,4 +186,4 @@ def test_nothing_of_the_disks_time_is_left(lives: Callable[[Life], Path]) -> Non
     assert not surviving_keys.hash_survivors(db_of(later), dbfile.read_facts(db_of(early)).revision, KEY)
     source = next(source for source in judged(early, Path(db_of(later))).sources if source.kind == model.SNAPSHOT)
     assert not source.loss.known
-    assert "may be of another life" in source.loss.unproven
+    assert "may be incomplete or from another incarnation" in source.loss.unproven

@@ -105,7 +105,7 @@ def test_a_right_restore(made: Restored) -> None:
         assert (facts.bumped, facts.last_revision - RAISED) == (RAISED, dbfile.read_facts(str(db)).last_revision)
         raised = str(made.bumped / "member/snap/db")
         assert restored.describe_mismatch(raised, str(made.snapshot), bump=RAISED) == ""
-        assert "the snapshot has no" in restored.describe_mismatch(raised, str(made.snapshot), bump=0)
+        assert "not in the snapshot" in restored.describe_mismatch(raised, str(made.snapshot), bump=0)
 
 
 def test_a_term_that_etcd_3_4_does_not_keep(made: Restored) -> None:
@@ -137,7 +137,7 @@ def test_a_file_that_is_too_short(made: Restored, tmp_path: Path) -> None:
             with pytest.raises(EtcdFileError):
                 restored.describe_mismatch(str(short), str(made.snapshot), bump=0)
         else:
-            assert "bytes are there" in restored.describe_mismatch(str(short), str(made.snapshot), bump=0)
+            assert "is truncated to" in restored.describe_mismatch(str(short), str(made.snapshot), bump=0)
 
 
 def changed(made: Restored, db: Path, old: bytes, new: bytes, tmp_path: Path) -> str:
@@ -163,9 +163,9 @@ def test_raised_to_another_revision(made: Restored, tmp_path: Path) -> None:
         *_, last = bolt.items(restored._buckets(bolt)[b"key"])
         key = bytes(last.key)
     for other in (bytes([key[0] | 0x40]) + key[1:], key[:8] + b"-" + key[9:]):
-        assert "the snapshot has no" in changed(made, made.bumped, key, other, tmp_path)
+        assert "not in the snapshot" in changed(made, made.bumped, key, other, tmp_path)
     plain = str(made.plain / "member/snap/db")
-    assert "was not raised" in restored.describe_mismatch(plain, str(made.snapshot), bump=RAISED)
+    assert "was not bumped" in restored.describe_mismatch(plain, str(made.snapshot), bump=RAISED)
 
 
 def used(path: Path) -> bytes:

@@ -41,7 +41,7 @@ def host(hosts, told):
 @pytest.fixture
 def shell(host):
     assert not host.has_python
-    return host._connected()
+    return host._connect()
 
 
 def test_the_number_of_sudo_calls_does_not_grow_with_the_commands(hosts, host, told, tmp_path):
@@ -104,8 +104,8 @@ def test_a_long_script_does_not_hold_up_the_others(hosts, host, shell, tmp_path)
     fifo = tmp_path / "fifo"
     os.mkfifo(fifo)
     with ThreadPoolExecutor(2) as pool:
-        reader = pool.submit(shell.do, 'cat "$1"', fifo, seconds=60)
-        writer = pool.submit(shell.do, 'echo met > "$1"', fifo, seconds=60)
+        reader = pool.submit(shell.check_output, 'cat "$1"', fifo, seconds=60)
+        writer = pool.submit(shell.check_output, 'echo met > "$1"', fifo, seconds=60)
         assert (reader.result(), writer.result()) == ("met\n", "")
     assert hosts.sudo_calls == 3
 
@@ -117,7 +117,7 @@ def test_too_much_output_fails_only_that_script(shell, monkeypatch):
         with pytest.raises(RequorumError) as caught:
             shell.sh(script)
         assert not isinstance(caught.value, ConnectionLost)
-        assert shell.do("echo next") == "next\n"
+        assert shell.check_output("echo next") == "next\n"
 
 
 def test_a_shell_that_dies_is_a_lost_connection_and_is_replaced(host, shell):

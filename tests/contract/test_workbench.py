@@ -51,7 +51,7 @@ def test_an_etcd_that_is_ended_before_it_closes_its_db(tmp_path: Path, etcd_dir:
 def test_an_etcd_that_never_closes_its_db(tmp_path: Path, etcd_dir: Path) -> None:
     """No source is blamed for it, none is built, and nothing stays behind."""
     programs = heedless(tmp_path / "tools", etcd_dir, build.MAX_STARTS)
-    with pytest.raises(RequorumError, match="before it could close its db"):
+    with pytest.raises(RequorumError, match="did not shut down cleanly"):
         build.build(recipe(tmp_path / "wal"), tmp_path / "out.db", tmp_path / "bench", programs)
     assert not (tmp_path / "out.db").exists()
     assert not (tmp_path / "bench").exists()

@@ -14,7 +14,7 @@ def test_no_port_is_given_twice(monkeypatch: pytest.MonkeyPatch) -> None:
     script = f"from requorum.rehearsal import cluster; cluster.PORTS = ({mine}, {mine + 1}); cluster.free_ports(1)"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 1
-    assert "no 1 free ports" in done.stderr
+    assert "cannot find 1 free ports" in done.stderr
     monkeypatch.setattr(cluster, "PORTS", (mine, mine + 1))
-    with pytest.raises(OSError, match="no 1 free ports"):
+    with pytest.raises(OSError, match="cannot find 1 free ports"):
         cluster.free_ports(1)
