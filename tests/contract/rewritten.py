@@ -1,4 +1,4 @@
-"""A member's log, written anew with other entries."""
+"""Rewrite a member's WAL with different entries."""
 
 import shutil
 from collections.abc import Iterable
@@ -10,7 +10,7 @@ from requorum.etcdfiles.wal.waldir import Log
 
 
 def rewrite(wal_dir: Path, log: Log, entries: Iterable[Entry], commit: int) -> None:
-    """Write a log that was read anew in its place: with these entries, committed so far."""
+    """Replace the entries and commit index of the WAL in ``wal_dir``, keeping its IDs, snapshots, term and vote."""
     assert log.hard_state is not None
     shutil.rmtree(wal_dir)
     writing.write_wal(

@@ -1,4 +1,4 @@
-"""What is read and computed here is what etcd itself says of the same files."""
+"""The file readers and the replay simulator agree with a real etcd and etcdutl on the same files."""
 
 import json
 import os
@@ -23,8 +23,7 @@ from requorum.etcdfiles.wal import waldir
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, b64
 from requorum.rehearsal.gateway import KeyValue as Stored
-
-from .rewritten import rewrite
+from tests.contract.rewritten import rewrite
 
 MEMBERS = ("m1", "m2", "m3")
 STAGES = (
@@ -44,32 +43,31 @@ RunAlone = Callable[[Path, Path], AbstractContextManager[Gateway]]
 
 
 def run(*argv: str | Path) -> str:
-    """One program to its end; its output."""
+    """Run a command that must succeed, and return its output."""
     env = {"PATH": os.defpath, "ETCDCTL_API": "3"}
-    done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60, env=env)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+    result = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60, env=env)
+    assert result.returncode == 0, result.stderr
+    return result.stdout
 
 
 @dataclass(frozen=True)
 class Exercised:
-    """One member that was put through every kind of request, its db after each stage, and what it said at the end."""
+    """A member that served every kind of request, with its db after each stage and its final responses."""
 
     data_dir: Path
     peer_url: str
     stages: dict[str, Path]
-    answers: dict[str, Any]
+    responses: dict[str, Any]
     last_events: list[tuple[bool, Stored]]
 
 
 def put(key: str, value: str, **more: Any) -> dict[str, Any]:
-    """A put for the gateway."""
+    """Return a put request for the gRPC gateway."""
     return {"key": b64(key), "value": b64(value), **more}
 
 
 @pytest.fixture(scope="module")
 def exercised(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Exercised:
-    """See :class:`Exercised`."""
     root = tmp_path_factory.mktemp("exercised")
     (member,) = cluster.write_configs(root, 1, etcd_dir, "exercised")
     stages: dict[str, Path] = {}
@@ -82,7 +80,7 @@ def exercised(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Exerc
     try:
         (process,) = cluster.start([member], etcd_dir)
         gateway = Gateway(member.client_url)
-        answers, events = _exercise(gateway, save, etcdctl)
+        responses, events = _exercise(gateway, save, etcdctl)
         gateway.close()
         process.terminate()
         process.wait(30)
@@ -91,7 +89,7 @@ def exercised(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Exerc
     stages["stopped"] = member.data_dir / "member/snap/db"
     run(etcd_dir / "etcdutl", "snapshot", "restore", stages["roles"], "--data-dir", root / "restored")
     stages["restored"] = root / "restored/member/snap/db"
-    return Exercised(member.data_dir, member.peer_url, stages, answers, events)
+    return Exercised(member.data_dir, member.peer_url, stages, responses, events)
 
 
 def _exercise(
@@ -129,8 +127,8 @@ def _exercise(
     delete = {"request_delete_range": {"key": b64("/new/1"), "range_end": b64("/new/3")}}
     last = int(call("/v3/kv/txn", {"success": [{"request_put": put("/other", "w")}, delete]})["header"]["revision"])
     events = list(gateway.history(last, last))
-    answers = {"members": call("/v3/cluster/member/list", {}), "status": call("/v3/maintenance/status", {})}
-    member_id = answers["members"]["members"][0]["ID"]
+    responses = {"members": call("/v3/cluster/member/list", {}), "status": call("/v3/maintenance/status", {})}
+    member_id = responses["members"]["members"][0]["ID"]
     call("/v3/maintenance/alarm", {"action": "ACTIVATE", "memberID": member_id, "alarm": "NOSPACE"})
     save("alarm")
     call("/v3/maintenance/alarm", {"action": "DEACTIVATE", "memberID": member_id, "alarm": "NOSPACE"})
@@ -142,61 +140,72 @@ def _exercise(
     save("roles")
     call("/v3/auth/enable", {})
     save("auth enabled", "--user", "root:secret")
-    return answers, events
+    return responses, events
 
 
 def _transactions(gateway: Gateway) -> None:
-    """Guards of each kind that hold and fail, nested transactions, and requests that etcd refuses."""
+    """Send transactions with every kind of condition, nested transactions, and requests that etcd rejects."""
 
-    def refused(path: str, body: dict[str, Any]) -> None:
+    def expect_rejection(path: str, body: dict[str, Any]) -> None:
         with pytest.raises(Exception, match="etcdserver"):
             gateway.call(path, body)
 
     def txn(
-        guards: list[dict[str, Any]], success: list[dict[str, Any]], failure: list[dict[str, Any]]
+        conditions: list[dict[str, Any]], success: list[dict[str, Any]], failure: list[dict[str, Any]]
     ) -> dict[str, Any]:
-        return {"compare": guards, "success": success, "failure": failure}
+        return {"compare": conditions, "success": success, "failure": failure}
 
-    def guard(key: str, target: str, result: str, **value: str) -> dict[str, Any]:
+    def condition(key: str, target: str, result: str, **value: str) -> dict[str, Any]:
         return {"key": b64(key), "target": target, "result": result, **value}
 
     call, revision = gateway.call, gateway.revision()
-    s, f = [{"request_put": put("/t/s", "s")}], [{"request_put": put("/t/f", "f")}]
+    put_on_success, put_on_failure = [{"request_put": put("/t/s", "s")}], [{"request_put": put("/t/f", "f")}]
     read = [{"request_range": {"key": b64("/t/s")}}]
     for request in (
-        guard("/absent", "VALUE", "NOT_EQUAL", value=b64("x")),
-        guard("/absent", "MOD", "EQUAL", mod_revision="0"),
-        guard("/absent", "LEASE", "EQUAL", lease="0"),
-        guard("/k/000", "VERSION", "GREATER", version="1"),
-        guard("/k/000", "CREATE", "LESS", create_revision="3"),
-        guard("/k/000", "VALUE", "GREATER", value=b64("0")),
-        guard("/k/", "VERSION", "LESS", version="3", range_end=b64("/k0")),
-        guard("/k/", "VERSION", "EQUAL", version="2", range_end=b64("\0")),
-        guard("/none", "VERSION", "EQUAL", version="0", range_end=b64("/none0")),
+        condition("/absent", "VALUE", "NOT_EQUAL", value=b64("x")),
+        condition("/absent", "MOD", "EQUAL", mod_revision="0"),
+        condition("/absent", "LEASE", "EQUAL", lease="0"),
+        condition("/k/000", "VERSION", "GREATER", version="1"),
+        condition("/k/000", "CREATE", "LESS", create_revision="3"),
+        condition("/k/000", "VALUE", "GREATER", value=b64("0")),
+        condition("/k/", "VERSION", "LESS", version="3", range_end=b64("/k0")),
+        condition("/k/", "VERSION", "EQUAL", version="2", range_end=b64("\0")),
+        condition("/none", "VERSION", "EQUAL", version="0", range_end=b64("/none0")),
     ):
-        call("/v3/kv/txn", txn([request], s, f))
-        call("/v3/kv/txn", txn([request], s, read))
+        call("/v3/kv/txn", txn([request], put_on_success, put_on_failure))
+        call("/v3/kv/txn", txn([request], put_on_success, read))
         call(
             "/v3/kv/txn",
-            txn([request], [{"request_txn": txn([request], read, s)}], [{"request_txn": txn([request], f, read)}]),
+            txn(
+                [request],
+                [{"request_txn": txn([request], read, put_on_success)}],
+                [{"request_txn": txn([request], put_on_failure, read)}],
+            ),
         )
-    inner = txn([guard("/t/new", "VERSION", "EQUAL", version="0")], [{"request_put": put("/t/then", "")}], f)
+    inner = txn(
+        [condition("/t/new", "VERSION", "EQUAL", version="0")], [{"request_put": put("/t/then", "")}], put_on_failure
+    )
     call("/v3/kv/txn", txn([], [{"request_put": put("/t/new", "n")}, {"request_txn": inner}], []))
     call("/v3/kv/txn", txn([], [{"request_delete_range": {"key": b64("/absent")}}], []))
-    refused("/v3/kv/put", put("/t/x", "x", lease="12345"))
-    refused("/v3/kv/put", put("/absent", "", ignore_value=True))
-    refused("/v3/kv/txn", txn([], [*s, {"request_put": put("/t/x", "x", lease="12345")}], []))
-    refused("/v3/kv/txn", txn([], [*s, {"request_range": {"key": b64("/"), "revision": str(revision + 1000)}}], []))
-    refused("/v3/kv/txn", txn([], [*s, {"request_range": {"key": b64("/"), "revision": "2"}}], []))
-    refused("/v3/kv/compaction", {"revision": str(revision + 1000)})
-    call("/v3/kv/txn", txn([], [*s, {"request_range": {"key": b64("/"), "revision": str(revision)}}], []))
-    refused("/v3/lease/revoke", {"ID": "12345"})
-    refused("/v3/lease/grant", {"ID": "777", "TTL": "9000000001"})
-    refused("/v3/kv/put", put("/t/x", "x", lease="777"))
+    expect_rejection("/v3/kv/put", put("/t/x", "x", lease="12345"))
+    expect_rejection("/v3/kv/put", put("/absent", "", ignore_value=True))
+    expect_rejection("/v3/kv/txn", txn([], [*put_on_success, {"request_put": put("/t/x", "x", lease="12345")}], []))
+    expect_rejection(
+        "/v3/kv/txn",
+        txn([], [*put_on_success, {"request_range": {"key": b64("/"), "revision": str(revision + 1000)}}], []),
+    )
+    expect_rejection(
+        "/v3/kv/txn", txn([], [*put_on_success, {"request_range": {"key": b64("/"), "revision": "2"}}], [])
+    )
+    expect_rejection("/v3/kv/compaction", {"revision": str(revision + 1000)})
+    call("/v3/kv/txn", txn([], [*put_on_success, {"request_range": {"key": b64("/"), "revision": str(revision)}}], []))
+    expect_rejection("/v3/lease/revoke", {"ID": "12345"})
+    expect_rejection("/v3/lease/grant", {"ID": "777", "TTL": "9000000001"})
+    expect_rejection("/v3/kv/put", put("/t/x", "x", lease="777"))
 
 
 def assert_as_etcdutl(etcdutl: Path, db: Path) -> None:
-    """Hash, revision, total keys and total size are those of ``etcdutl snapshot status``, and nothing is damaged."""
+    """Assert that a db is undamaged, and has the hash, revision, key count and size that etcdutl reports."""
     status = json.loads(run(etcdutl, "snapshot", "status", "-w", "json", db))
     verified = verify.verify_db(str(db))
     assert {
@@ -211,8 +220,7 @@ def assert_as_etcdutl(etcdutl: Path, db: Path) -> None:
 
 
 @pytest.mark.parametrize("member", MEMBERS)
-def test_a_crashed_members_db_reads_as_etcdutl_reads_it(etcd_dir: Path, disks: Path, member: str) -> None:
-    """A db that was being written to when its member was killed is whole, without a gap, and reads the same."""
+def test_crashed_db_is_sound_and_matches_etcdutl(etcd_dir: Path, disks: Path, member: str) -> None:
     db = disks / member / "data/member/snap/db"
     assert_as_etcdutl(etcd_dir / "etcdutl", db)
     assert verify.verify_db(str(db)).sound
@@ -221,8 +229,7 @@ def test_a_crashed_members_db_reads_as_etcdutl_reads_it(etcd_dir: Path, disks: P
 
 
 @pytest.mark.parametrize("stage", STAGES)
-def test_every_kind_of_db_reads_as_etcdutl_reads_it(etcd_dir: Path, exercised: Exercised, stage: str) -> None:
-    """After deletes, compaction, defrag, leases, alarms, users: saved with its trailer, stopped, or restored."""
+def test_db_matches_etcdutl_after_each_stage(etcd_dir: Path, exercised: Exercised, stage: str) -> None:
     db = exercised.stages[stage]
     assert_as_etcdutl(etcd_dir / "etcdutl", db)
     verified = verify.verify_db(str(db))
@@ -235,21 +242,21 @@ def test_every_kind_of_db_reads_as_etcdutl_reads_it(etcd_dir: Path, exercised: E
 
 
 def read_by(processes: int, db: Path) -> verify.DbScan:
-    """A db in full, with so many processes; raises NotShared."""
+    """Scan a whole db with the given number of processes. Raises ParallelReadError if they cannot share the work."""
     everything = records.KeyFilter(ranges=((b"\0", b"\0"),))
     with bbolt.Bolt(str(db)) as bolt:
         return verify.Walk(bolt, everything, trailer=True, processes=processes).run()
 
 
-def test_several_processes_read_what_one_reads(exercised: Exercised, crashed: Path) -> None:
-    """All that is known of a db, wherever its tree is cut; only where there is nothing to share they do not begin."""
+def test_parallel_scan_matches_serial_scan(exercised: Exercised, crashed: Path) -> None:
+    """Only a db that is too small to split may refuse a parallel scan."""
     killed = {name: crashed / name / "data/member/snap/db" for name in MEMBERS}
     shared = set()
     for name, db in {**exercised.stages, **killed}.items():
-        alone = read_by(1, db)
+        serial = read_by(1, db)
         for processes in (2, 3, 4):
             try:
-                assert read_by(processes, db) == alone
+                assert read_by(processes, db) == serial
             except verify.ParallelReadError:
                 assert name not in killed
                 continue
@@ -257,22 +264,20 @@ def test_several_processes_read_what_one_reads(exercised: Exercised, crashed: Pa
     assert shared >= {*MEMBERS, "loaded", "deleted"}
 
 
-def test_nothing_is_reached_by_two_processes(crashed: Path) -> None:
-    """Each keeps account of the pages it has reached; together it shows where two have been at the same one."""
+def test_parallel_scan_detects_a_page_visited_twice(crashed: Path) -> None:
     with bbolt.Bolt(str(crashed / "m1/data/member/snap/db")) as bolt:
         bucket = bolt.bucket(b"key")
         assert bucket is not None
-        above, *trees = (tree.Tree(bolt) for _ in range(4))
-        first, second = above.split(bucket, 2)
-        for one, part in zip(trees, (first, second, [*second, first[-1]]), strict=True):
-            assert list(one.subtree_leaves(part))
-        assert trees[0].join(bytes(above.visited))
+        top, *trees = (tree.Tree(bolt) for _ in range(4))
+        first, second = top.split(bucket, 2)
+        for worker, part in zip(trees, (first, second, [*second, first[-1]]), strict=True):
+            assert list(worker.subtree_leaves(part))
+        assert trees[0].join(bytes(top.visited))
         assert trees[0].join(bytes(trees[1].visited))
         assert not trees[0].join(bytes(trees[2].visited))
 
 
-def test_several_processes_leave_a_damaged_db_to_one(crashed: Path, tmp_path: Path) -> None:
-    """Whichever part has a page that is gone: what is said is what one process says."""
+def test_damaged_db_falls_back_to_a_serial_scan(crashed: Path, tmp_path: Path) -> None:
     killed = crashed / "m1/data/member/snap/db"
     with bbolt.Bolt(str(killed)) as bolt:
         bucket = bolt.bucket(b"key")
@@ -291,8 +296,7 @@ def test_several_processes_leave_a_damaged_db_to_one(crashed: Path, tmp_path: Pa
         assert verify.verify_db(str(db)).damage == read_by(1, db).damage
 
 
-def test_a_snapshot_with_a_flipped_byte_is_found_out(exercised: Exercised, tmp_path: Path) -> None:
-    """The trailer tells what bbolt alone cannot."""
+def test_snapshot_checksum_detects_a_flipped_bit(exercised: Exercised, tmp_path: Path) -> None:
     raw = bytearray(exercised.stages["loaded"].read_bytes())
     raw[-dbfile.TRAILER - 1] ^= 1
     (tmp_path / "bad.db").write_bytes(raw)
@@ -302,7 +306,7 @@ def test_a_snapshot_with_a_flipped_byte_is_found_out(exercised: Exercised, tmp_p
 
 
 def last_leaf(db: Path) -> tuple[int, bbolt.Page]:
-    """The last leaf of the key bucket, and the byte it begins at."""
+    """Return the file offset and the page of the key bucket's last leaf."""
     with bbolt.Bolt(str(db)) as bolt:
         bucket = bolt.bucket(b"key")
         assert bucket is not None
@@ -312,30 +316,28 @@ def last_leaf(db: Path) -> tuple[int, bbolt.Page]:
         return page.pgid * bolt.meta.page_size, page
 
 
-def test_items_with_room_between_them_are_read_as_etcdutl_reads_them(
-    etcd_dir: Path, exercised: Exercised, tmp_path: Path
-) -> None:
-    """bbolt writes a leaf's items without a gap, but its format does not ask for it."""
-    saved, db = exercised.stages["defragmented"], tmp_path / "gap.db"  # one whose key bucket has pages of its own
+def test_leaf_with_gaps_between_items_matches_etcdutl(etcd_dir: Path, exercised: Exercised, tmp_path: Path) -> None:
+    """bbolt writes a leaf's items contiguously, but its format does not require that."""
+    saved, db = exercised.stages["defragmented"], tmp_path / "gap.db"  # its key bucket is not inline
     shutil.copy(saved, db)
     os.truncate(db, saved.stat().st_size - dbfile.TRAILER)
     start, page = last_leaf(db)
     element = bbolt.HEADER_SIZE + (page.elements - 1) * bbolt.ELEMENT_SIZE
     flags, pos, ksize, vsize = struct.unpack_from("<4I", page.data, element)
-    own, room = element + pos, 8
-    assert own + ksize + vsize + room <= len(page.data)
+    item_offset, gap = element + pos, 8
+    assert item_offset + ksize + vsize + gap <= len(page.data)
     with db.open("r+b") as file:
-        file.seek(start + own + room)
-        file.write(page.data[own : own + ksize + vsize])
+        file.seek(start + item_offset + gap)
+        file.write(page.data[item_offset : item_offset + ksize + vsize])
         file.seek(start + element)
-        file.write(struct.pack("<4I", flags, pos + room, ksize, vsize))
+        file.write(struct.pack("<4I", flags, pos + gap, ksize, vsize))
     assert_as_etcdutl(etcd_dir / "etcdutl", db)
     assert verify.verify_db(str(db)).hash == verify.verify_db(str(saved)).hash
 
 
 @pytest.fixture
 def without_last_leaf(exercised: Exercised, tmp_path: Path) -> Path:
-    """The compacted db whose last leaf of the key bucket is zeroes."""
+    """A compacted db with the last leaf of its key bucket zeroed."""
     path = tmp_path / "leaf.db"
     shutil.copy(exercised.stages["compacted"], path)
     start, page = last_leaf(path)
@@ -345,92 +347,85 @@ def without_last_leaf(exercised: Exercised, tmp_path: Path) -> Path:
     return path
 
 
-def test_a_lost_leaf_makes_no_gap_of_what_was_compacted(exercised: Exercised, without_last_leaf: Path) -> None:
-    """Revisions at or below the compact revision are no gaps, whichever page is lost."""
+def test_lost_leaf_does_not_turn_compacted_revisions_into_gaps(exercised: Exercised, without_last_leaf: Path) -> None:
     compacted = dbfile.read_facts(str(exercised.stages["compacted"])).compact_revision
     verified = verify.verify_db(str(without_last_leaf))
     assert verified.damage
     assert [gap for gap in verified.gaps if gap[0] <= compacted] == []
 
 
-def test_a_lost_leaf_hides_no_other_fact(exercised: Exercised, without_last_leaf: Path) -> None:
-    """What the other buckets say is said all the same: index, term, members, version, compact revision."""
-    whole = dbfile.read_facts(str(exercised.stages["compacted"]))
+def test_lost_leaf_does_not_hide_the_other_buckets(exercised: Exercised, without_last_leaf: Path) -> None:
+    intact = dbfile.read_facts(str(exercised.stages["compacted"]))
     facts = dbfile.read_facts(str(without_last_leaf))
     assert facts.damage
     assert (facts.consistent_index, facts.term, facts.compact_revision) == (
-        whole.consistent_index,
-        whole.term,
-        whole.compact_revision,
+        intact.consistent_index,
+        intact.term,
+        intact.compact_revision,
     )
     assert (facts.members, facts.cluster_version, facts.conf_state) == (
-        whole.members,
-        whole.cluster_version,
-        whole.conf_state,
+        intact.members,
+        intact.cluster_version,
+        intact.conf_state,
     )
 
 
-def test_live_keys_are_those_etcd_serves(exercised: Exercised) -> None:
-    """The live keys of a full reading: 60 written, 21 deleted; none after the delete of everything."""
+def test_live_keys_exclude_deleted_keys(exercised: Exercised) -> None:
+    """Of 60 keys, 21 are deleted before the first compaction, and the rest before the second."""
     everything = records.KeyFilter(ranges=((b"\0", b"\0"),))
     verified = verify.verify_db(str(exercised.stages["compacted"]), everything)
-    gone = {f"/k/{n:03}" for n in range(10, 30)} | {"/k/040"}
-    assert set(verified.live) == {f"/k/{n:03}".encode() for n in range(60)} - {key.encode() for key in gone}
+    deleted = {f"/k/{n:03}" for n in range(10, 30)} | {"/k/040"}
+    assert set(verified.live) == {f"/k/{n:03}".encode() for n in range(60)} - {key.encode() for key in deleted}
     assert verified.live_keys == 39
     assert verify.verify_db(str(exercised.stages["emptied"]), everything).live == {}
 
 
-def test_facts_are_what_the_member_said_of_itself(exercised: Exercised) -> None:
-    """Members, ids, version, alarms and auth from a few pages are those of etcd's own answers.
-
-    Early 3.5 releases (3.5.1 does, 3.5.30 does not) leave a member's client URLs out of the db.
-    """
+def test_db_metadata_matches_etcd_responses(exercised: Exercised) -> None:
+    """Early 3.5 releases omit a member's client URLs from the db: 3.5.1 does, and 3.5.30 does not."""
     facts = dbfile.read_facts(str(exercised.stages["stopped"]))
-    (record,) = exercised.answers["members"]["members"]
+    (record,) = exercised.responses["members"]["members"]
     (member,) = facts.members
     assert (member.id, member.name) == (int(record["ID"]), record["name"])
     assert member.peer_urls == tuple(record["peerURLs"])
     assert member.client_urls in ((), tuple(record["clientURLs"]))
     assert not member.learner
     assert member.id == identity.member_id([exercised.peer_url], "exercised")
-    log = waldir.read_log(str(exercised.data_dir / "member/wal"))
-    assert (log.member_id, log.cluster_id) == (member.id, identity.cluster_id([member.id]))
-    assert log.cluster_id == int(exercised.answers["members"]["header"]["cluster_id"])
+    wal = waldir.read_log(str(exercised.data_dir / "member/wal"))
+    assert (wal.member_id, wal.cluster_id) == (member.id, identity.cluster_id([member.id]))
+    assert wal.cluster_id == int(exercised.responses["members"]["header"]["cluster_id"])
     assert facts.conf_state is not None
     assert facts.conf_state.voters == (member.id,)
-    assert exercised.answers["status"]["version"].startswith(facts.cluster_version.rpartition(".")[0])
+    assert exercised.responses["status"]["version"].startswith(facts.cluster_version.rpartition(".")[0])
     assert [(alarm.member_id, alarm.kind) for alarm in facts.alarms] == [(member.id, "CORRUPT")]
     assert facts.auth_enabled
-    assert (facts.term, facts.consistent_index) == log.last
+    assert (facts.term, facts.consistent_index) == wal.last
     alarm = dbfile.read_facts(str(exercised.stages["alarm"]))
-    assert [one.kind for one in alarm.alarms] == ["NOSPACE"]
+    assert [active.kind for active in alarm.alarms] == ["NOSPACE"]
     assert not alarm.auth_enabled
     assert dbfile.read_facts(str(exercised.stages["loaded"])).alarms == ()
 
 
-def test_the_revision_of_an_emptied_store_is_the_compactions(exercised: Exercised) -> None:
-    """Where the compaction left no record, the compact revision is the store's."""
+def test_emptied_store_is_at_its_compact_revision(exercised: Exercised) -> None:
     facts = dbfile.read_facts(str(exercised.stages["emptied"]))
     assert facts.revision == facts.compact_revision
     assert facts.last_revision <= facts.revision
 
 
-def test_the_records_of_the_last_revision_are_its_events(exercised: Exercised) -> None:
-    """A transaction's records, in order, are what a watch of that revision shows."""
+def test_records_of_a_revision_match_its_watch_events(exercised: Exercised) -> None:
     with bbolt.Bolt(str(exercised.stages["stopped"])) as bolt:
         revision = dbfile.read_facts(bolt.path).last_revision
-        found = dbfile.records_at(bolt, revision)
-    assert [(gone, kv.key.decode(), kv.value.decode()) for gone, kv in found] == [
-        (gone, event.key, event.value) for gone, event in exercised.last_events
+        last_records = dbfile.records_at(bolt, revision)
+    assert [(deleted, kv.key.decode(), kv.value.decode()) for deleted, kv in last_records] == [
+        (deleted, event.key, event.value) for deleted, event in exercised.last_events
     ]
-    assert len(found) == 3
+    assert len(last_records) == 3
 
 
-def test_a_replay_from_nothing_comes_to_the_revision_of_the_store(exercised: Exercised) -> None:
-    """All entries of a member's life, refused requests included, applied to an empty store make etcd's revision."""
-    log = waldir.read_log(str(exercised.data_dir / "member/wal"))
+def test_replay_onto_an_empty_store_matches_the_db(exercised: Exercised) -> None:
+    """The WAL also contains requests that etcd rejected."""
+    wal = waldir.read_log(str(exercised.data_dir / "member/wal"))
     store = simulate.Store(1, 0, {}, set())
-    outcome = store.apply(log.entries[index] for index in sorted(log.entries))
+    outcome = store.apply(wal.entries[index] for index in sorted(wal.entries))
     verified = verify.verify_db(str(exercised.stages["stopped"]), records.KeyFilter(ranges=((b"\0", b"\0"),)))
     assert outcome.revision == verified.revision
     assert store.keys == verified.live
@@ -439,19 +434,19 @@ def test_a_replay_from_nothing_comes_to_the_revision_of_the_store(exercised: Exe
 
 @dataclass(frozen=True)
 class Predicted:
-    """What the simulator makes of a data dir: the revision, and the state of each key that the tail touches."""
+    """The outcome of a simulated replay, and the resulting state of each key that it touched."""
 
     outcome: simulate.Outcome
     keys: dict[bytes, KeyValue | None]
 
 
 def predict(data_dir: Path, commit: int | None = None) -> Predicted:
-    """Apply the entries above the db's consistent index, to ``commit`` or to the end of the log."""
+    """Simulate the entries after the db's consistent index, up to ``commit`` or the end of the WAL."""
     layout = datadir.layout_of(str(data_dir))
     facts = dbfile.read_facts(layout.db)
-    log = waldir.read_log(layout.wal_dir, from_index=facts.consistent_index + 1, keep_after=facts.consistent_index)
-    last = log.last[1] if commit is None else commit
-    tail: list[Entry] = [entry for index, entry in sorted(log.entries.items()) if index <= last]
+    wal = waldir.read_log(layout.wal_dir, from_index=facts.consistent_index + 1, keep_after=facts.consistent_index)
+    last = wal.last[1] if commit is None else commit
+    tail: list[Entry] = [entry for index, entry in sorted(wal.entries.items()) if index <= last]
     wanted = simulate.required_keys(tail)
     verified = verify.verify_db(layout.db, wanted)
     store = simulate.Store(facts.revision, facts.compact_revision, dict(verified.live), set(verified.leases))
@@ -462,7 +457,7 @@ def predict(data_dir: Path, commit: int | None = None) -> Predicted:
 
 
 def assert_as_served(predicted: Predicted, gateway: Gateway) -> None:
-    """etcd's revision is the predicted one, and so is every key that the log's tail touched."""
+    """Assert that etcd serves the predicted revision and the predicted state of each key."""
     assert predicted.outcome.exact
     assert gateway.revision() == predicted.outcome.revision
     served = {stored.key.encode(): stored for stored in gateway.read_all()}
@@ -486,10 +481,10 @@ def assert_as_served(predicted: Predicted, gateway: Gateway) -> None:
 
 
 @pytest.mark.parametrize("member", MEMBERS)
-def test_etcd_comes_to_the_predicted_revision_at_its_commit(
+def test_prediction_matches_etcd_at_the_commit_index(
     disks: Path, tmp_path: Path, run_alone: RunAlone, member: str
 ) -> None:
-    """A member forced to be alone applies its log to HardState.commit: the revision was known before it started."""
+    """With force-new-cluster, etcd applies its WAL up to HardState.commit."""
     data_dir = disks / member / "data"
     state = waldir.read_log(str(data_dir / "member/wal")).hard_state
     assert state is not None
@@ -499,30 +494,29 @@ def test_etcd_comes_to_the_predicted_revision_at_its_commit(
 
 
 @pytest.mark.parametrize("member", MEMBERS)
-def test_etcd_comes_to_the_predicted_revision_with_its_whole_log(
+def test_prediction_matches_etcd_with_the_whole_wal_committed(
     disks: Path, tmp_path: Path, run_alone: RunAlone, member: str
 ) -> None:
-    """With a WAL written anew whose commit covers everything, etcd applies the whole log, as predicted."""
     data_dir = disks / member / "data"
-    log = waldir.read_log(str(data_dir / "member/wal"))
-    assert log.hard_state is not None
+    wal = waldir.read_log(str(data_dir / "member/wal"))
+    assert wal.hard_state is not None
     predicted = predict(data_dir)
-    rewrite(data_dir / "member/wal", log, [log.entries[index] for index in sorted(log.entries)], log.last[1])
+    rewrite(data_dir / "member/wal", wal, [wal.entries[index] for index in sorted(wal.entries)], wal.last[1])
     assert predict(data_dir) == predicted
     with run_alone(data_dir, tmp_path / "alone") as gateway:
         assert_as_served(predicted, gateway)
 
 
-def test_a_restored_data_dir_is_read_in_all_its_parts(exercised: Exercised) -> None:
-    """What ``snapshot restore`` writes: one log entry, a mark, and a .snap with the new configuration."""
+def test_restored_wal_snap_and_db_agree(exercised: Exercised) -> None:
+    """``snapshot restore`` writes one WAL entry, a snapshot record, and a .snap file with the new configuration."""
     data_dir = exercised.stages["restored"].parent.parent.parent
-    log = waldir.read_log(str(data_dir / "member/wal"))
+    wal = waldir.read_log(str(data_dir / "member/wal"))
     snaps, damage = snapfile.read_snaps(str(data_dir / "member/snap"))
-    assert (damage, log.damage) == ((), ())
+    assert (damage, wal.damage) == ((), ())
     (snap,) = snaps
-    assert (snap.term, snap.index) == log.last == (1, 1)
-    assert snap.conf_state.voters == (log.member_id,)
-    assert (snap.index, snap.term) in {(mark.index, mark.term) for mark in log.marks}
+    assert (snap.term, snap.index) == wal.last == (1, 1)
+    assert snap.conf_state.voters == (wal.member_id,)
+    assert (snap.index, snap.term) in {(mark.index, mark.term) for mark in wal.marks}
     facts = dbfile.read_facts(str(exercised.stages["restored"]))
     assert (facts.term, facts.consistent_index) == (1, 1)
     assert [(member.id, member.peer_urls) for member in snap.members] == [

@@ -1,4 +1,4 @@
-"""Why a member died is said in its words since this start, whatever its log holds of starts before."""
+"""A member's failure reason comes from its latest start, even if its server log has older failures."""
 
 import time
 from pathlib import Path
@@ -18,15 +18,14 @@ OLD = '{"level":"fatal","ts":"2026-11-01T10:00:00Z","msg":"walpb: crc mismatch, 
 
 @pytest.fixture
 def deployment(tmp_path: Path) -> ProcessDeployment:
-    """A member whose configuration etcd does not take, and whose log tells of an older death."""
+    """A member with an invalid config, and a server log that records an older failure."""
     config, log = tmp_path / "etcd.yaml", tmp_path / "etcd.log"
     config.write_text(f"name: m1\ndata-dir: {tmp_path}/data\nlisten-peer-urls: nonsense\n")
     log.write_text(OLD)
     return ProcessDeployment(config=str(config), log=str(log))
 
 
-def test_a_death_of_now(deployment: ProcessDeployment, etcd_dir: Path, tmp_path: Path) -> None:
-    """Not the fatal line of a start before, but what etcd said now."""
+def test_reason_comes_from_the_latest_start(deployment: ProcessDeployment, etcd_dir: Path, tmp_path: Path) -> None:
     assert "last month" in process.failure_reason(LocalConnection(), deployment, [tmp_path / "data"]), (
         "nothing was started yet"
     )
@@ -38,8 +37,7 @@ def test_a_death_of_now(deployment: ProcessDeployment, etcd_dir: Path, tmp_path:
     assert "last month" not in reason
 
 
-def test_one_that_says_nothing(deployment: ProcessDeployment, tmp_path: Path) -> None:
-    """Started, and silent; and a log that was begun anew since is read from its beginning."""
+def test_silent_start_is_reported_and_a_rotated_log_is_reread(deployment: ProcessDeployment, tmp_path: Path) -> None:
     process.start(LocalConnection(), deployment, Path("/bin/true"))
     deadline = time.monotonic() + 20
     while f"has written nothing to {deployment.log}" not in (
@@ -51,9 +49,9 @@ def test_one_that_says_nothing(deployment: ProcessDeployment, tmp_path: Path) ->
     assert process.failure_reason(LocalConnection(), deployment, [tmp_path / "data"]).startswith("panic: new")
 
 
-def test_the_fence_leaves_the_log_marked(deployment: ProcessDeployment, tmp_path: Path) -> None:
-    """Where something else than requorum starts etcd once the fence is lifted; a rollback and a cleanup take the mark away."""
-    kept = deployment.config_file.read_bytes()
+def test_lifting_the_fence_marks_the_log_position_until_rollback(deployment: ProcessDeployment, tmp_path: Path) -> None:
+    """Another program may start etcd after the fence is lifted."""
+    original = deployment.config_file.read_bytes()
     process.fence(LocalConnection(), deployment, "r1")
     process.lift_fence(LocalConnection(), deployment, "r1", {}, {})
     with deployment.log_file.open("a") as log:
@@ -61,31 +59,31 @@ def test_the_fence_leaves_the_log_marked(deployment: ProcessDeployment, tmp_path
     assert '"now"' in process.failure_reason(LocalConnection(), deployment, [tmp_path / "data"])
     process.restore_config(LocalConnection(), deployment, "r1")
     assert sorted(path.name for path in tmp_path.iterdir()) == ["etcd.log", "etcd.yaml"]
-    assert deployment.config_file.read_bytes() == kept
+    assert deployment.config_file.read_bytes() == original
 
 
 JOURNAL = """#!/bin/sh
 case "$1" in
-_SYSTEMD_INVOCATION_ID=*) exec sed -n "s/^${1#*=} //p" FOLDER/journal;;
-*) exec sed "s/^[^ ]* //" FOLDER/journal;;
+_SYSTEMD_INVOCATION_ID=*) exec sed -n "s/^${1#*=} //p" DIRECTORY/journal;;
+*) exec sed "s/^[^ ]* //" DIRECTORY/journal;;
 esac
 """
 SYSTEMD = """#!/bin/sh
 case "$1" in
-show) printf '%s\\n' LoadState=loaded ActiveState=failed SubState=failed MainPID=0 "InvocationID=$(cat FOLDER/invocation)";;
-start) [ -e FOLDER/stuck ] || { echo b > FOLDER/invocation; echo 'b {"level":"fatal","msg":"now"}' >> FOLDER/journal; };;
+show) printf '%s\\n' LoadState=loaded ActiveState=failed SubState=failed MainPID=0 "InvocationID=$(cat DIRECTORY/invocation)";;
+start) [ -e DIRECTORY/stuck ] || { echo b > DIRECTORY/invocation; echo 'b {"level":"fatal","msg":"now"}' >> DIRECTORY/journal; };;
 esac
 """
 
 
 class TestUnits:
-    """A unit's journal holds every start of it, told apart by systemd's id of each."""
+    """A unit's journal covers all its starts, which are distinguished by systemd's invocation ID."""
 
     @pytest.fixture
-    def folder(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-        """A systemd and a journal of which the rest is real: the unit died under invocation "a" before."""
+    def directory(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+        """Stand-ins for systemctl and journalctl, with a unit that has already failed in invocation "a"."""
         for name, text in (("journalctl", JOURNAL), ("systemctl", SYSTEMD)):
-            (tmp_path / name).write_text(text.replace("FOLDER", str(tmp_path)))
+            (tmp_path / name).write_text(text.replace("DIRECTORY", str(tmp_path)))
             (tmp_path / name).chmod(0o755)
         (tmp_path / "journal").write_text(f"a {OLD}a etcd.service: Failed\n")
         (tmp_path / "invocation").write_text("a\n")
@@ -96,18 +94,17 @@ class TestUnits:
         )
         return tmp_path
 
-    def test_a_death_of_now(self, folder: Path) -> None:
-        """What it said under its new invocation, and not the fatal line that stands above it."""
-        deployment = SystemdDeployment(unit=f"{folder.name}.service")
+    def test_reason_comes_from_the_latest_invocation(self, directory: Path) -> None:
+        deployment = SystemdDeployment(unit=f"{directory.name}.service")
         systemd.start(LocalConnection(), deployment, Path("etcd"))
         reason = systemd.failure_reason(LocalConnection(), deployment, ())
         assert '"now"' in reason
         assert "last month" not in reason
 
-    def test_one_that_has_not_begun(self, folder: Path) -> None:
-        """It waits for another unit, or a condition failed: the reason of the start before is none of this one."""
-        (folder / "stuck").touch()
-        deployment = SystemdDeployment(unit=f"{folder.name}.service")
+    def test_pending_start_does_not_report_the_previous_failure(self, directory: Path) -> None:
+        """systemd may be waiting for another unit, or a start condition may have failed."""
+        (directory / "stuck").touch()
+        deployment = SystemdDeployment(unit=f"{directory.name}.service")
         systemd.start(LocalConnection(), deployment, Path("etcd"))
         reason = systemd.failure_reason(LocalConnection(), deployment, ())
         assert "systemd has not tried to start" in reason

@@ -1,4 +1,4 @@
-"""Members of one killed cluster hold the same as far as they go, and are found to: whatever is known of their past."""
+"""Comparing the dbs of a crashed cluster finds altered records, and reports no false differences."""
 
 from pathlib import Path
 from random import Random
@@ -20,41 +20,37 @@ NAMES = ("m1", "m2", "m3")
 
 
 def compared(disks: Path) -> tuple[Comparison, ...]:
-    """The comparisons of a survey in full."""
+    """Return the comparisons from a full survey."""
     dirs = [disks / name / "data" for name in NAMES]
     return gather.survey_dirs(dirs, in_full=True).compared
 
 
-def test_a_killed_cluster_holds_the_same(disks: Path) -> None:
-    """At each db's revision the others that have come so far have the same records, and all have the same revision after
-    the same entry."""
+def test_dbs_of_a_crashed_cluster_agree(disks: Path) -> None:
     comparisons = compared(disks)
     assert {len(comparison.stands) for comparison in comparisons} >= {3}
     assert any(comparison.what.startswith("the revision after entry") for comparison in comparisons)
     assert find_outvoted(comparisons) == ({}, "")
 
 
-def test_all_are_asked_the_same(disks: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where one member does not know any more what was long ago, all are compared by what is live: none is called another
-    for the length of its memory."""
+def test_missing_old_digests_do_not_cause_a_mismatch(disks: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """If one member has no digest for an old revision, all members are compared by their live keys."""
     revisions = sorted(dbfile.read_facts(str(disks / name / "data/member/snap/db")).revision for name in NAMES)
-    assert revisions[-1] > revisions[0] + 4, "the dbs stand too close to each other"
+    assert revisions[-1] > revisions[0] + 4, "the dbs' revisions are too close together"
     monkeypatch.setattr(records, "DIGESTS_KEPT", (revisions[0] + revisions[-1]) // 4)
     comparisons = compared(disks)
     assert {len(comparison.stands) for comparison in comparisons} >= {3}
     assert find_outvoted(comparisons) == ({}, "")
 
 
-def test_a_quick_look_forgets_nothing(disks: Path) -> None:
-    """Files that were read in full and have not changed are compared again without being read again."""
+def test_quick_survey_does_not_change_later_comparisons(disks: Path) -> None:
     first = compared(disks)
     gather.survey_dirs([disks / "m1" / "data"], in_full=False)
     assert compared(disks) == first
 
 
 @pytest.mark.parametrize("flipped", [False, True])
-def test_a_db_is_held_against_the_log_of_another(disks: Path, flipped: bool) -> None:
-    """Its own log is gone, and no other db is left to compare it with: a log that reaches back to the beginning tells."""
+def test_db_without_a_wal_is_checked_against_another_members_wal(disks: Path, flipped: bool) -> None:
+    """No other db remains, but the other member's WAL starts at the first entry."""
     damage.wal_gone(disks / "m1/data", Random(1))
     damage.db_and_snaps_gone(disks / "m2/data", Random(1))
     if flipped:
@@ -66,8 +62,7 @@ def test_a_db_is_held_against_the_log_of_another(disks: Path, flipped: bool) -> 
     assert db.of_its_log == (not flipped)
 
 
-def test_three_dbs_that_all_differ(disks: Path) -> None:
-    """No two agree: each is held against a log, two were altered, and the third is what was written."""
+def test_wals_identify_the_intact_db_when_all_three_differ(disks: Path) -> None:
     damage.value_flipped(disks / "m1/data", Random(1))
     damage.value_flipped(disks / "m2/data", Random(3))
     survey = gather.survey_dirs([disks / name / "data" for name in NAMES], in_full=True)
@@ -80,8 +75,7 @@ def test_three_dbs_that_all_differ(disks: Path) -> None:
 
 
 @pytest.mark.parametrize("flipped", [False, True])
-def test_what_one_db_alone_holds(disks: Path, flipped: bool) -> None:
-    """The others end before its newest records: they agree as far as they go, and only the log tells of the rest."""
+def test_records_in_only_one_db_are_checked_against_the_wal(disks: Path, flipped: bool) -> None:
     ends = sorted((dbfile.read_facts(str(disks / name / "data/member/snap/db")).revision, name) for name in NAMES)
     (_, (before, second), (last, ahead)) = ends
     if before == last:
@@ -105,9 +99,8 @@ def test_what_one_db_alone_holds(disks: Path, flipped: bool) -> None:
     assert verdict.sources[0].loss.proven_none
 
 
-def test_the_dbs_of_removed_members(tmp_path: Path, etcd_dir: Path) -> None:
-    """One is left of three, and its db is damaged. The others agree with each other, and are no members any more: their dbs are
-    what the logs wrote, so that its log can be replayed onto one."""
+def test_removed_members_db_can_be_the_base_for_a_replay(tmp_path: Path, etcd_dir: Path) -> None:
+    """The last member's db is damaged, but the two removed members' dbs match the WALs."""
     members = cluster.write_configs(tmp_path, 3, etcd_dir, "removed")
     running = cluster.start(members, etcd_dir)
     try:

@@ -1,4 +1,4 @@
-"""Copies of the files of a host without Python read exactly as the files do, and leave nothing behind."""
+"""Local copies of the files of a host without Python give the same results as the originals, and are cleaned up."""
 
 import pytest
 
@@ -7,15 +7,14 @@ from requorum.etcdfiles.mvcc import dbfile
 from requorum.hosts.shell.connection import Shell
 from requorum.survey.member.copies import Copies, Unreadable
 from requorum.survey.readers import data_dir as reading
-
-from .test_hosts import _open
+from tests.contract.test_hosts import _open
 
 
 @pytest.fixture
 def copies():
-    made = Copies()
-    yield made
-    made.close()
+    instance = Copies()
+    yield instance
+    instance.close()
 
 
 @pytest.fixture
@@ -23,7 +22,7 @@ def mirror(copies, tmp_path):
     return copies.mirror(Shell("m1", _open), tmp_path / "copies", lambda *_: None)
 
 
-def test_a_member_reads_the_same(disks, copies, mirror, tmp_path):
+def test_copied_member_gives_the_same_evidence(disks, copies, mirror, tmp_path):
     data, wal = str(disks / "m1/data"), str(disks / "m1/data/member/wal")
     mirror.copy_directory(f"{data}/member/snap")
     mirror.copy_directory(wal)

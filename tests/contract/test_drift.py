@@ -1,7 +1,6 @@
-"""A db whose index is ahead of its data, as etcd 3.5.0 to 3.5.2 leave behind (etcd#13766), and what is made of it.
+"""Recovery of a db whose consistent index is ahead of its data, as etcd 3.5.0 to 3.5.2 can leave it (etcd#13766).
 
-The fault is made on the disk of a killed member: its consistent index is raised in the db file to that of the next
-entries of its own log, whose writes the data lacks.
+The tests create this drift by raising the index in a crashed member's db, past WAL entries that it has not applied.
 """
 
 from collections.abc import Callable
@@ -26,7 +25,7 @@ from requorum.workbench import build
 
 
 def raise_index(data_dir: Path, by: int) -> None:
-    """Let a db claim ``by`` entries more than it holds."""
+    """Raise a db's consistent index without changing its data."""
     db = data_dir / "member" / "snap" / "db"
     index = dbfile.read_facts(str(db)).consistent_index
     raw = db.read_bytes()
@@ -36,33 +35,35 @@ def raise_index(data_dir: Path, by: int) -> None:
 
 
 def member(root: Path, name: str) -> MemberEvidence:
-    """One member of the crashed cluster, read in full."""
+    """Read one member of the crashed cluster in full."""
     return gather.read_dir(LocalConnection(), str(root / name / "data"), name, wal_dir="", in_full=True)
 
 
 def drifted(root: Path, name: str) -> bool:
-    """Whether etcd itself has left a member with the fault: 3.5.1, which these run on, does that now and then."""
+    """Return whether a member's index has drifted. etcd 3.5.1 sometimes causes this without the test's help."""
     db = member(root, name).db
     assert isinstance(db, DbEvidence)
     return db.applied_index != db.consistent_index
 
 
 def lagging(root: Path) -> str:
-    """The member whose log has most above its db, of those that etcd has left without the fault."""
+    """Return the member with the most unapplied WAL entries, among those without drift."""
 
     def lag(name: str) -> int:
-        found = member(root, name)
-        assert isinstance(found.tail, ReplayResult)
-        return found.tail.to_index - found.tail.from_index
+        evidence = member(root, name)
+        assert isinstance(evidence.tail, ReplayResult)
+        return evidence.tail.to_index - evidence.tail.from_index
 
     best = max((name for name in ("m1", "m2", "m3") if not drifted(root, name)), key=lag)
-    assert lag(best) > 8, "no db lags its log: the load was too light"
+    assert lag(best) > 8, "no db lags behind its WAL: the load was too light"
     return best
 
 
 @pytest.mark.parametrize("writes", [1, 3, 7])
-def test_the_replay_begins_where_the_data_ends(disks: Path, etcd_dir: Path, tmp_path: Path, writes: int) -> None:
-    """The missing writes are found, counted, and brought back by the replay; a start as is would lose them for good."""
+def test_replay_recovers_the_writes_that_the_index_skips(
+    disks: Path, etcd_dir: Path, tmp_path: Path, writes: int
+) -> None:
+    """Starting the member as is would lose them permanently."""
     name = lagging(disks)
     before = member(disks, name)
     assert isinstance(before.tail, ReplayResult)
@@ -73,7 +74,7 @@ def test_the_replay_begins_where_the_data_ends(disks: Path, etcd_dir: Path, tmp_
     assert isinstance(after.db, DbEvidence)
     assert isinstance(after.log, LogEvidence)
     assert after.db.consistent_index == indexes[writes - 1]
-    assert indexes[0] - 8 < after.db.applied_index < indexes[0], "what lies between wrote nothing"
+    assert indexes[0] - 8 < after.db.applied_index < indexes[0], "only entries without writes may be skipped"
     assert after.tail.revision == before.tail.revision
     assert "etcd#13766" in disk_start_blocker_text(after)
     recipe = build.Recipe(
@@ -87,18 +88,19 @@ def test_the_replay_begins_where_the_data_ends(disks: Path, etcd_dir: Path, tmp_
     assert built.revision == before.tail.revision
 
 
-def test_the_others_are_started_without_it(disks: Path) -> None:
-    """With two sound members left, and the highest log on one of them, the cluster starts as it is, and the one that drifted
-    stays behind."""
+def test_drifted_member_is_not_started_as_is(disks: Path) -> None:
+    """The others start as is only if neither has drifted and one has the most up-to-date WAL."""
     name = lagging(disks)
     raise_index(disks / name / "data", 8)
     names = ("m1", "m2", "m3")
-    survey = Survey(cluster="c", at="", verified=True, members=tuple(member(disks, one) for one in names))
+    survey = Survey(
+        cluster="c", at="", verified=True, members=tuple(member(disks, member_name) for member_name in names)
+    )
     verdict = decide(survey)
-    logs = {member.name: member.log.last for member in survey.members if isinstance(member.log, LogEvidence)}
-    highest = max(last for other, last in logs.items() if other != name)
-    fit = [other for other in names if not drifted(disks, other)]
-    if highest < logs[name] or len(fit) < 2:
+    wal_ends = {member.name: member.log.last for member in survey.members if isinstance(member.log, LogEvidence)}
+    highest = max(last for other, last in wal_ends.items() if other != name)
+    startable = [other for other in names if not drifted(disks, other)]
+    if highest < wal_ends[name] or len(startable) < 2:
         assert verdict.kind == "rebuild"
     else:
         assert verdict.start is not None, verdict.proof[0]
@@ -106,47 +108,47 @@ def test_the_others_are_started_without_it(disks: Path) -> None:
         assert [left.member for left in verdict.start.left_behind] == [name]
 
 
-def test_guarded_writes_alone_lie_between(etcd_dir: Path, tmp_path: Path) -> None:
-    """Kubernetes writes under guards only: of no such entry it is sure without the keys that it wrote, and there may be many."""
-    (one,) = cluster.write_configs(tmp_path, 1, etcd_dir, "guarded")
-    with one.config.open("a") as config:
+def test_drift_across_only_conditional_writes_is_detected(etcd_dir: Path, tmp_path: Path) -> None:
+    """Kubernetes writes are conditional, so a WAL entry alone does not show whether it changed anything."""
+    (node,) = cluster.write_configs(tmp_path, 1, etcd_dir, "guarded")
+    with node.config.open("a") as config:
         config.write(f"backend-batch-interval: {3600 * 10**9}\n")
     try:
-        running = cluster.start([one], etcd_dir)
-        gateway, key = Gateway(one.client_url), b64("/registry/pods/a")
+        running = cluster.start([node], etcd_dir)
+        gateway, key = Gateway(node.client_url), b64("/registry/pods/a")
         revision = int(gateway.call("/v3/kv/put", {"key": key, "value": b64("0")})["header"]["revision"])
-        gateway.call("/v3/maintenance/defragment", {})  # which commits
+        gateway.call("/v3/maintenance/defragment", {})  # forces a backend commit
         for count in range(80):
-            guard = {"key": key, "target": "MOD", "result": "EQUAL", "mod_revision": str(revision + count)}
+            condition = {"key": key, "target": "MOD", "result": "EQUAL", "mod_revision": str(revision + count)}
             put = {"request_put": {"key": key, "value": b64(f"{count + 1}")}}
-            assert gateway.call("/v3/kv/txn", {"compare": [guard], "success": [put]})["succeeded"]
+            assert gateway.call("/v3/kv/txn", {"compare": [condition], "success": [put]})["succeeded"]
         gateway.close()
         cluster.kill_at_once(running)
     finally:
         cluster.kill_processes_under(tmp_path)
-    before = gather.read_dir(LocalConnection(), str(one.data_dir), "m1", wal_dir="", in_full=True)
+    before = gather.read_dir(LocalConnection(), str(node.data_dir), "m1", wal_dir="", in_full=True)
     assert isinstance(before.db, DbEvidence)
     assert isinstance(before.log, LogEvidence)
     assert before.db.revision == revision
-    raise_index(one.data_dir, before.log.last_index - before.db.consistent_index)
-    after = gather.read_dir(LocalConnection(), str(one.data_dir), "m1", wal_dir="", in_full=True)
+    raise_index(node.data_dir, before.log.last_index - before.db.consistent_index)
+    after = gather.read_dir(LocalConnection(), str(node.data_dir), "m1", wal_dir="", in_full=True)
     assert isinstance(after.tail, ReplayResult)
-    assert after.tail.revision == revision + 80, "the index says that nothing is missing"
+    assert after.tail.revision == revision + 80, "the replay must include the writes that the index marks as applied"
     assert "etcd#13766" in disk_start_blocker_text(after)
 
 
-def skipped(data: Path, alone: AbstractContextManager[Gateway]) -> list[int]:
-    """The entries between where the data ends and where the index says, whose writes etcd lacks once it has started."""
+def skipped(data: Path, standalone: AbstractContextManager[Gateway]) -> list[int]:
+    """Return the entries between the applied and consistent indexes whose writes are missing after etcd starts."""
     db, _, _ = reading.read_member(str(data), str(data / "member" / "wal"), in_full=True)
     assert isinstance(db, DbEvidence)
-    log = waldir.read_log(str(data / "member" / "wal"))
-    with alone as gateway:
+    wal = waldir.read_log(str(data / "member" / "wal"))
+    with standalone as gateway:
         stored = {
             (deleted, kv.key.encode(), b"" if deleted else kv.value.encode())
             for deleted, kv in gateway.history(1, gateway.revision())
         }
     between = range(db.applied_index + 1, db.consistent_index + 1)
-    written = {index: simulate.possible_changes(requests.request_of(log.entries[index])) for index in between}
+    written = {index: simulate.possible_changes(requests.request_of(wal.entries[index])) for index in between}
     return [
         index for index, sets in written.items() if sets and not any(stored.issuperset(outcome) for outcome in sets)
     ]
@@ -155,13 +157,12 @@ def skipped(data: Path, alone: AbstractContextManager[Gateway]) -> list[int]:
 Alone = Callable[[Path, Path], AbstractContextManager[Gateway]]
 
 
-def test_where_the_data_ends(disks: Path, run_alone: Alone, tmp_path: Path) -> None:
-    """Where the data is said to end before the index, etcd itself skips the entries between: their writes are not there once
-    it has started. Shown on a db that was made so, and on each that etcd left so (seldom, and on 3.5.30, too)."""
-    made = lagging(disks)
-    raise_index(disks / made / "data", 8)
+def test_real_etcd_skips_the_entries_reported_as_drift(disks: Path, run_alone: Alone, tmp_path: Path) -> None:
+    """This covers the injected drift, and any that etcd caused itself, which is rare but also happens on 3.5.30."""
+    injected = lagging(disks)
+    raise_index(disks / injected / "data", 8)
     for name in ("m1", "m2", "m3"):
         db = member(disks, name).db
         assert isinstance(db, DbEvidence)
-        if name == made or db.applied_index != db.consistent_index:
+        if name == injected or db.applied_index != db.consistent_index:
             assert skipped(disks / name / "data", run_alone(disks / name / "data", tmp_path / name)), name

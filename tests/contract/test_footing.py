@@ -1,4 +1,4 @@
-"""A db's index is a claim: every bit of it flipped, and dbs that their log did not make, on the disks of a killed cluster."""
+"""Aligning a db with a WAL detects a corrupt consistent index, and a db that the WAL did not produce."""
 
 import os
 import shutil
@@ -22,27 +22,26 @@ from requorum.verdict import model
 from requorum.verdict.decide import decide
 
 BITS = (*range(24), 31, 32, 40, 47, 55, 63)
-"""Every bit that can move an index among entries that are there, and some far above."""
+"""Every bit whose flip can move the index to another existing entry, plus a sample of higher bits."""
 
 
 def member(root: Path, name: str) -> MemberEvidence:
-    """One member of the crashed cluster, read in full."""
+    """Read one member of the crashed cluster in full."""
     return gather.read_dir(LocalConnection(), str(root / name / "data"), name, wal_dir="", in_full=True)
 
 
-def db_of(one: MemberEvidence) -> DbEvidence:
-    """Its db."""
-    assert isinstance(one.db, DbEvidence)
-    return one.db
+def db_of(evidence: MemberEvidence) -> DbEvidence:
+    assert isinstance(evidence.db, DbEvidence)
+    return evidence.db
 
 
 def survey(members: list[MemberEvidence]) -> Survey:
-    """A survey in full of these."""
+    """Wrap members in a full survey."""
     return Survey(cluster="demo", at="2026-01-01T00:00:00+00:00", verified=True, members=tuple(members))
 
 
 def set_index(data_dir: Path, index: int) -> None:
-    """Let a db claim another index."""
+    """Overwrite a db's consistent index."""
     path = data_dir / "member" / "snap" / "db"
     old = dbfile.read_facts(str(path)).consistent_index.to_bytes(8, "big")
     raw = path.read_bytes()
@@ -51,7 +50,7 @@ def set_index(data_dir: Path, index: int) -> None:
 
 
 def halve_log(data_dir: Path) -> None:
-    """Let the log end cleanly, long before the db's index."""
+    """Truncate the WAL at a record boundary, at half the db's consistent index."""
     half = dbfile.read_facts(str(data_dir / "member/snap/db")).consistent_index // 2
     entries = (record for record in waldir.records_of(str(data_dir / "member/wal")) if record.type == chain.ENTRY)
     record = next(record for record in entries if messages.decode_entry(record.data).index > half)
@@ -60,16 +59,15 @@ def halve_log(data_dir: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_every_bit_of_the_index(disks: Path) -> None:
-    """Whichever bit of one member's index flips: its replay comes to the same revision as before, and nothing is lost. One
-    that would lose or repeat a write is not started; an index that is off by entries that write nothing does no harm."""
+def test_flipped_index_bit_loses_no_writes(disks: Path) -> None:
+    """A member that would skip or repeat a write is not started. Skipping entries without writes is harmless."""
     others = [member(disks, name) for name in ("m2", "m3")]
     before = member(disks, "m1")
-    true = db_of(before).applied_index
+    correct_index = db_of(before).applied_index
     assert isinstance(before.tail, ReplayResult)
     refuted = 0
     for bit in BITS:
-        set_index(disks / "m1" / "data", true ^ (1 << bit))
+        set_index(disks / "m1" / "data", correct_index ^ (1 << bit))
         flipped = member(disks, "m1")
         db = db_of(flipped)
         if isinstance(db.footing, WalAlignment) and db.footing.kind == "unclear":
@@ -80,44 +78,45 @@ def test_every_bit_of_the_index(disks: Path) -> None:
         moved = isinstance(db.footing, WalAlignment) and db.footing.kind == "moved"
         refuted += moved
         verdict = decide(survey([flipped, *others]))
-        if verdict.kind != model.START_AS_IS:  # etcd left another one without some of its data (adr 5)
+        if verdict.kind != model.START_AS_IS:  # etcd itself left another member's index ahead of its data
             assert verdict.kind == model.REBUILD
             assert verdict.sources[0].loss.proven_none
         elif moved:
             assert verdict.start is not None
             assert "m1" not in verdict.start.members
-        set_index(disks / "m1" / "data", true)
+        set_index(disks / "m1" / "data", correct_index)
     assert refuted > len(BITS) - 8
     assert db_of(member(disks, "m1")).footing == db_of(before).footing
 
 
 @pytest.mark.parametrize("bit", [20, 24, 47])
-def test_an_index_beyond_more_than_is_looked_at(disks: Path, monkeypatch: pytest.MonkeyPatch, bit: int) -> None:
-    """All records that are looked at might have come behind the log's end, by that index: they are found in it all the same."""
-    monkeypatch.setattr(alignment, "MAX_REVISIONS", 64)  # of these few hundred revisions, as 4096 of thousands
+def test_index_far_past_the_wal_is_corrected(disks: Path, monkeypatch: pytest.MonkeyPatch, bit: int) -> None:
+    """The index suggests that every examined record is newer than the WAL, but they are still found in it."""
+    monkeypatch.setattr(alignment, "MAX_REVISIONS", 64)  # scaled down for a db with a few hundred revisions
     before = member(disks, "m1")
     assert isinstance(before.tail, ReplayResult)
-    true = db_of(before).applied_index
-    set_index(disks / "m1" / "data", true | (1 << bit))
+    correct_index = db_of(before).applied_index
+    set_index(disks / "m1" / "data", correct_index | (1 << bit))
     after = member(disks, "m1")
     assert isinstance(db_of(after).footing, WalAlignment)
-    assert db_of(after).applied_index <= true
+    assert db_of(after).applied_index <= correct_index
     assert isinstance(after.tail, ReplayResult)
     assert after.tail.revision == before.tail.revision
 
 
-@pytest.mark.parametrize("known", [True, False], ids=["of this cluster", "of another"])
-def test_a_restored_db_beside_the_old_log(disks: Path, etcd_dir: Path, tmp_path: Path, known: bool) -> None:
-    """etcd would apply the whole log to it again. One of this cluster is found in the log where its data ends; another is
-    refuted, and nothing is built on it."""
+@pytest.mark.parametrize("same_cluster", [True, False], ids=["same cluster", "other cluster"])
+def test_restored_db_with_an_old_wal_is_not_started(
+    disks: Path, etcd_dir: Path, tmp_path: Path, same_cluster: bool
+) -> None:
+    """etcd would reapply the whole WAL. This cluster's db is realigned, and another cluster's is at most a last resort."""
     etcd_binaries = binaries.find([etcd_dir])
     source = disks / "m2" / "data" / "member" / "snap" / "db"
-    if not known:
+    if not same_cluster:
         other = tmp_path / "other.db"
         with bbolt.Bolt(str(source)) as bolt:
             ((_, last),) = dbfile.records_at(bolt, dbfile.read_facts(str(source)).last_revision)[:1]
-        begin = last.key[:3]
-        other.write_bytes(source.read_bytes().replace(begin, bytes(one ^ 1 for one in begin)))
+        prefix = last.key[:3]
+        other.write_bytes(source.read_bytes().replace(prefix, bytes(byte ^ 1 for byte in prefix)))
         source = other
     restored = tmp_path / "restored"
     commands.run(
@@ -134,30 +133,29 @@ def test_a_restored_db_beside_the_old_log(disks: Path, etcd_dir: Path, tmp_path:
     )
     target = disks / "m1" / "data" / "member" / "snap" / "db"
     shutil.copy(restored / "member" / "snap" / "db", target)
-    one = member(disks, "m1")
-    db = db_of(one)
+    evidence = member(disks, "m1")
+    db = db_of(evidence)
     assert isinstance(db.footing, WalAlignment)
-    verdict = decide(survey([one, member(disks, "m2"), member(disks, "m3")]))
+    verdict = decide(survey([evidence, member(disks, "m2"), member(disks, "m3")]))
     assert verdict.start is None or "m1" not in verdict.start.members
-    if known:
+    if same_cluster:
         assert db.footing.kind in ("moved", "unclear")
         index = db_of(member(disks, "m2")).applied_index
-        assert index - 16 <= db.applied_index <= index  # entries behind the last write may have written nothing
+        assert index - 16 <= db.applied_index <= index  # entries after the last write may have changed nothing
     else:
         assert db.footing.kind == "refuted"
         assert not [source.id for source in verdict.sources if source.db == str(target) and not source.last_resort]
 
 
 @pytest.mark.parametrize("index", [1 << 6, 100, 1 << 62])
-def test_a_db_without_a_log_beside_the_log_of_another(disks: Path, index: int) -> None:
-    """Nothing but its index says where it stands, and one bit of that flipped: the log of another member tells."""
+def test_index_of_a_db_without_a_wal_is_checked_against_another_wal(disks: Path, index: int) -> None:
     shutil.rmtree(disks / "m1" / "data" / "member" / "wal")
     (disks / "m2" / "data" / "member" / "snap" / "db").unlink()
     dirs = [disks / name / "data" for name in ("m1", "m2")]
-    honest = gather.survey_dirs(dirs, in_full=True)
-    before = db_of(honest.members[0])
+    baseline = gather.survey_dirs(dirs, in_full=True)
+    before = db_of(baseline.members[0])
     assert not isinstance(before.footing, WalAlignment)
-    best = decide(honest).sources[0]
+    best = decide(baseline).sources[0]
     set_index(disks / "m1" / "data", before.consistent_index ^ index)
     evidence = gather.survey_dirs(dirs, in_full=True)
     db = db_of(evidence.members[0])
@@ -165,64 +163,64 @@ def test_a_db_without_a_log_beside_the_log_of_another(disks: Path, index: int) -
     assert db.footing.kind in ("moved", "unclear")
     assert db.applied_index <= before.consistent_index
     if db.footing.kind == "moved":
-        told = decide(evidence).sources[0]
-        assert (told.revision, told.loss.at_most) == (best.revision, best.loss.at_most)
+        realigned = decide(evidence).sources[0]
+        assert (realigned.revision, realigned.loss.at_most) == (best.revision, best.loss.at_most)
 
 
-@pytest.mark.parametrize("holds", [True, False], ids=["its guard holds", "its guard does not hold"])
-def test_an_index_ahead_by_a_guarded_write(etcd_dir: Path, tmp_path: Path, holds: bool) -> None:
-    """As etcd 3.5.1 leaves it, in a db without a log: whether the entry wrote is asked of the state that decided."""
-    (one,) = cluster.write_configs(tmp_path / "cluster", 1, etcd_dir, "ahead")
-    running = cluster.start([one], etcd_dir)
-    gateway = Gateway(one.client_url)
+@pytest.mark.parametrize("succeeds", [True, False], ids=["condition true", "condition false"])
+def test_index_past_a_conditional_write_is_corrected_only_if_it_succeeded(
+    etcd_dir: Path, tmp_path: Path, succeeds: bool
+) -> None:
+    """etcd 3.5.1 can leave such an index. The db has no WAL of its own, and its keys determine the condition's result."""
+    (node,) = cluster.write_configs(tmp_path / "cluster", 1, etcd_dir, "ahead")
+    running = cluster.start([node], etcd_dir)
+    gateway = Gateway(node.client_url)
     try:
         mods = [
             int(gateway.call("/v3/kv/put", {"key": b64("/a"), "value": b64(str(n))})["header"]["revision"])
             for n in range(40)
         ]
-        running[0].terminate()  # what it has applied is on disk then
+        running[0].terminate()  # a clean shutdown commits everything that was applied
         running[0].wait(30)
-        with one.config.open("a") as config:
+        with node.config.open("a") as config:
             config.write(f"backend-batch-interval: {3600 * 10**9}\n")
-        running = cluster.start([one], etcd_dir)
+        running = cluster.start([node], etcd_dir)
         gateway.close()
-        gateway = Gateway(one.client_url)
-        guard = {
+        gateway = Gateway(node.client_url)
+        condition = {
             "key": b64("/a"),
             "target": "MOD",
             "result": "EQUAL",
-            "mod_revision": str(mods[-1] if holds else mods[0]),
+            "mod_revision": str(mods[-1] if succeeds else mods[0]),
         }
         put = {"request_put": {"key": b64("/a"), "value": b64("guarded")}}
-        answer = gateway.call("/v3/kv/txn", {"compare": [guard], "success": [put]})
-        assert bool(answer.get("succeeded")) == holds
+        response = gateway.call("/v3/kv/txn", {"compare": [condition], "success": [put]})
+        assert bool(response.get("succeeded")) == succeeds
     finally:
         gateway.close()
         cluster.kill_at_once(running)
-    for name, gone in (("m1", "member/wal"), ("m2", "member/snap/db")):
-        shutil.copytree(one.data_dir, tmp_path / name)
-        path = tmp_path / name / gone
+    for name, removed in (("m1", "member/wal"), ("m2", "member/snap/db")):
+        shutil.copytree(node.data_dir, tmp_path / name)
+        path = tmp_path / name / removed
         shutil.rmtree(path) if path.is_dir() else path.unlink()
-    log = waldir.read_log(str(one.data_dir / "member/wal"))
-    set_index(tmp_path / "m1", log.last[1])
+    wal = waldir.read_log(str(node.data_dir / "member/wal"))
+    set_index(tmp_path / "m1", wal.last[1])
     evidence = gather.survey_dirs([tmp_path / "m1", tmp_path / "m2"], in_full=True)
     db, best = db_of(evidence.members[0]), decide(evidence).sources[0]
-    assert (isinstance(db.footing, WalAlignment) and db.footing.kind == "moved") == holds, db.footing
-    assert (db.applied_index < log.last[1]) == holds
-    assert best.revision == mods[-1] + holds
+    assert (isinstance(db.footing, WalAlignment) and db.footing.kind == "moved") == succeeds, db.footing
+    assert (db.applied_index < wal.last[1]) == succeeds
+    assert best.revision == mods[-1] + succeeds
 
 
 @pytest.mark.parametrize("bit", [2, 5, 20, 50])
-def test_a_db_beyond_its_own_log_beside_the_log_of_another(disks: Path, bit: int) -> None:
-    """Its log has lost its second half, and one bit of its index is flipped: the highest log tells where it stands, so that what
-    was written since is neither forgotten nor written twice."""
+def test_index_past_a_truncated_wal_is_checked_against_another_wal(disks: Path, bit: int) -> None:
     dirs = [disks / name / "data" for name in ("m1", "m2", "m3")]
     dirs.sort(key=lambda path: -dbfile.read_facts(str(path / "member/snap/db")).consistent_index)
     halve_log(dirs[0])
     for other in dirs[1:]:
         (other / "member/snap/db").unlink()
-    honest = gather.survey_dirs(dirs, in_full=True)
-    before, best = db_of(honest.members[0]), decide(honest).sources[0]
+    baseline = gather.survey_dirs(dirs, in_full=True)
+    before, best = db_of(baseline.members[0]), decide(baseline).sources[0]
     assert isinstance(before.footing, WalAlignment)
     assert before.footing.kind == "beyond"
     set_index(dirs[0], before.consistent_index ^ (1 << bit))
@@ -231,9 +229,8 @@ def test_a_db_beyond_its_own_log_beside_the_log_of_another(disks: Path, bit: int
     assert (after.revision, after.loss) == (best.revision, best.loss), db_of(flipped.members[0]).footing
 
 
-def test_a_restored_db_beside_a_log_that_lost_its_end(disks: Path) -> None:
-    """The snapshot was taken after the last entry that is left, and a restore has set its index to 1: what the log makes is not
-    all that there was, although it is read from its first entry to its end."""
+def test_restored_db_newer_than_a_truncated_wal_leaves_the_loss_unproven(disks: Path) -> None:
+    """The restore reset the index to 1. The WAL is readable from start to end, but lacks the db's newest writes."""
     data_dir = disks / "m1/data"
     halve_log(data_dir)
     set_index(data_dir, 1)

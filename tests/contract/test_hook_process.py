@@ -16,7 +16,7 @@ STUBBORN_CHILD = '(trap "" TERM; exec sleep 600) & echo $! > "$0.new"; mv "$0.ne
 
 @pytest.fixture(params=["local", "python", "shell"])
 def run(request, tmp_path):
-    """``run(argv, seconds, interrupted)``."""
+    """``run(argv, seconds, interrupted)`` runs a hook in one of the three ways."""
     env = {"FACT": "it's $HOME"}
 
     def call(argv, seconds=60, interrupted=lambda: False):
@@ -37,25 +37,25 @@ def is_gone(pid_file):
 
 def test_arguments_environment_output_and_status(run):
     script = 'cat; printf "%s|" "$@" "$FACT" "$REQUORUM_SESSION"; echo error >&2; exit 124'
-    ended = run(["sh", "-c", script, "sh", "a b", "", "$(x);\n*"])
-    assert ended == HookExit(how="exited", status=124, output="a b||$(x);\n*|it's $HOME||error\n")
+    result = run(["sh", "-c", script, "sh", "a b", "", "$(x);\n*"])
+    assert result == HookExit(how="exited", status=124, output="a b||$(x);\n*|it's $HOME||error\n")
 
 
 def test_only_the_end_of_the_output_is_kept(run):
-    ended = run(["sh", "-c", "yes | head -c 3000000; echo end"])
-    assert (ended.status, ended.output[-4:]) == (0, "end\n")
-    assert len(ended.output) <= hook_process.MAX_OUTPUT
+    result = run(["sh", "-c", "yes | head -c 3000000; echo end"])
+    assert (result.status, result.output[-4:]) == (0, "end\n")
+    assert len(result.output) <= hook_process.MAX_OUTPUT
 
 
 def test_a_timeout_ends_the_whole_process_group(run, tmp_path):
-    ended = run(["sh", "-c", STUBBORN_CHILD + "wait", str(tmp_path / "pid")], seconds=1)
-    assert (ended.how, ended.status) == ("timed-out", None)
+    result = run(["sh", "-c", STUBBORN_CHILD + "wait", str(tmp_path / "pid")], seconds=1)
+    assert (result.how, result.status) == ("timed-out", None)
     wait_until(partial(is_gone, tmp_path / "pid"), "the child is killed")
 
 
 def test_a_child_does_not_outlive_its_hook(run, tmp_path):
-    ended = run(["sh", "-c", STUBBORN_CHILD, str(tmp_path / "pid")])
-    assert ended == HookExit(how="exited", status=0, output="started\n")
+    result = run(["sh", "-c", STUBBORN_CHILD, str(tmp_path / "pid")])
+    assert result == HookExit(how="exited", status=0, output="started\n")
     wait_until(partial(is_gone, tmp_path / "pid"), "the child is killed")
 
 

@@ -1,4 +1,4 @@
-"""A host whose Python is unsuitable or broken is served by its next Python. A stand-in for ssh runs the session here."""
+"""If a host's Python is unsuitable or broken, the next one is used. A stand-in for ssh runs the session locally."""
 
 import os
 import sys
@@ -22,8 +22,8 @@ BROKEN = {
 
 
 @pytest.fixture
-def reach(tmp_path, monkeypatch):
-    def through(script):
+def connect_with(tmp_path, monkeypatch):
+    def connect(script):
         scripts = {
             "ssh": 'for word; do :; done; exec sh -c "$word"',
             "id": "echo 0",
@@ -38,14 +38,14 @@ def reach(tmp_path, monkeypatch):
             assert hosts["host"].call(net.read_clock)
             assert hosts["host"].has_python
 
-    return through
+    return connect
 
 
 @pytest.mark.parametrize("fault", BROKEN)
-def test_a_broken_python(reach, fault):
-    reach(BROKEN[fault])
+def test_broken_python_does_not_prevent_the_agent_from_starting(connect_with, fault):
+    connect_with(BROKEN[fault])
 
 
 @pytest.mark.slow
-def test_pypy(reach):
-    reach(f'exec {python38.pypy()} "$@"')
+def test_agent_starts_when_pypy_is_configured(connect_with):
+    connect_with(f'exec {python38.pypy()} "$@"')

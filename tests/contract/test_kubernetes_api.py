@@ -44,7 +44,7 @@ def ours(kubectl, recorded=()):
     return [node.name for node in nodes.list_nodes(kubectl) if node.cordoned_by_us(recorded)]
 
 
-def test_all_pages_and_batches_with_the_control_plane_last(server, kubectl):
+def test_cordon_covers_all_pages_with_the_control_plane_last(server, kubectl):
     register(server, len(NAMES))
     kubectl.run("label", "node", NAMES[0], "node-role.kubernetes.io/control-plane=")
     cordons.set_cordoned(kubectl, [*kubectl.items(NODES, page_size=20)], cordon=True)
@@ -59,7 +59,7 @@ def test_a_node_that_was_deleted_meanwhile_is_skipped(server, kubectl):
     assert ours(kubectl) == NAMES[1:3]
 
 
-def test_nodes_without_managed_fields(server, kubectl):
+def test_cordon_ownership_is_tracked_without_managed_fields(server, kubectl):
     for name in NAMES[:3]:
         assert "managedFields" not in server.request("PATCH", f"{NODES}/{name}", STRIP)["metadata"]
     kubectl.run("cordon", NAMES[2])
@@ -76,7 +76,7 @@ def test_the_record_does_not_override_another_owner(kubectl):
     assert ours(kubectl, NAMES) == []
 
 
-def test_a_proxy_with_a_path_that_rejects_one_node(server, kubectl, tmp_path):
+def test_node_rejected_by_a_proxy_does_not_block_the_others(server, kubectl, tmp_path):
     (port,) = free_ports(1)
     config = json.loads(server.kubeconfig.read_text())
     config["clusters"][0]["cluster"] = {"server": f"http://127.0.0.1:{port}/clusters/a"}
@@ -105,7 +105,7 @@ def test_pods_are_selected_by_node(server, kubectl):
     assert nodes.pods_on(kubectl, NAMES[1]) == ["default/b"]
 
 
-def test_only_rollouts_that_continue_by_themselves_count(server, kubectl):
+def test_paused_and_manual_rollouts_are_not_reported(server, kubectl):
     labels = {"app": "a"}
     base = {
         "replicas": 5,

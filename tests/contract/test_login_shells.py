@@ -1,4 +1,4 @@
-"""What is sent to a host passes through the login shell of whoever logs in there, and arrives as it was sent."""
+"""Scripts, arguments and data pass through the ssh user's login shell unchanged."""
 
 import contextlib
 import os
@@ -23,20 +23,19 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
 
 @pytest.fixture(scope="module", autouse=True)
 def installed() -> None:
-    """The shells are there."""
+    """Install any missing shells."""
     rootfs.install_programs(SHELLS)
 
 
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize("noise", ["", "echo hello; echo careful >&2;"])
-def test_every_byte_arrives(tmp_path: Path, shell: str, noise: str) -> None:
-    """Words, scripts and data, whatever the shell makes of quotes and backslashes, and whatever it prints first."""
+def test_special_characters_and_banners_do_not_corrupt_data(tmp_path: Path, shell: str, noise: str) -> None:
     wrapper = tmp_path / "login"
     wrapper.write_text(f'#!/bin/sh\n{noise}\nexec {shell} -c "$1"\n')
     wrapper.chmod(0o755)
 
-    def opener(script: str, words: Sequence[str]) -> client.Session:
-        return client.Session([str(wrapper)], client.as_root(script, words, password=False), SECRET)
+    def opener(script: str, args: Sequence[str]) -> client.Session:
+        return client.Session([str(wrapper)], client.as_root(script, args, password=False), SECRET)
 
     host = Shell("here", opener)
     assert host.sh('printf %s "$1"; cat', ODD, data=b"\0\xff\n") == (
@@ -47,18 +46,17 @@ def test_every_byte_arrives(tmp_path: Path, shell: str, noise: str) -> None:
     (tmp_path / ODD.replace("/", "")).write_bytes(os.urandom(1000))
     for path in tmp_path.iterdir():
         assert host.call(files.read_file, path) == path.read_bytes()
-    with contextlib.closing(Shell("here", opener, RootShells("here", opener))) as kept:
-        assert kept.sh('printf %s "$1"; cat', ODD, data=b"\0\xff\n") == (0, ODD.encode() + b"\0\xff\n", "")
+    with contextlib.closing(Shell("here", opener, RootShells("here", opener))) as persistent:
+        assert persistent.sh('printf %s "$1"; cat', ODD, data=b"\0\xff\n") == (0, ODD.encode() + b"\0\xff\n", "")
 
 
-def test_a_password_is_in_no_command_line() -> None:
-    """It goes through a pipe: who lists the processes, here or there, does not see it."""
+def test_password_is_not_in_the_process_list() -> None:
     session = client.Session(["sh", "-c"], client.as_root("echo; cat; :", ["a-word"], password=True), SECRET)
     try:
         assert session.stdout.readline()
-        seen = b"".join(path.read_bytes() for path in Path("/proc").glob("[0-9]*/cmdline") if path.exists())
-        assert SECRET.encode() not in seen
-        assert b"a-word" in seen
+        command_lines = b"".join(path.read_bytes() for path in Path("/proc").glob("[0-9]*/cmdline") if path.exists())
+        assert SECRET.encode() not in command_lines
+        assert b"a-word" in command_lines
     finally:
         session.process.kill()
         session.end()

@@ -1,4 +1,4 @@
-"""A member's own files are moved, copied and compared, and nothing else; in Python and in plain shell alike."""
+"""Moving, copying and comparing a member's files affects only etcd's files, in Python and in the shell fallbacks."""
 
 import errno
 import os
@@ -23,66 +23,64 @@ OWN = ("db", f"{SEGMENT}.snap", "0000000000000abc.snap.db")
 OTHERS = ("saved.db", "etcd.yaml", ".hidden", "lost+found/#17", "backup/db")
 
 
-def _open(script: str, words: Sequence[str]) -> client.Session:
-    return client.Session(["sh", "-c"], client.as_root(script, words, password=False), "")
+def _open(script: str, args: Sequence[str]) -> client.Session:
+    return client.Session(["sh", "-c"], client.as_root(script, args, password=False), "")
 
 
 @pytest.fixture(params=["python", "shell"])
 def host(request: pytest.FixtureRequest) -> Connection:
-    """This machine, called in both ways."""
+    """A connection to this machine, through Python or the shell fallbacks."""
     return LocalConnection() if request.param == "python" else Shell("here", _open)
 
 
 @pytest.fixture
 def snap(tmp_path: Path) -> Path:
-    """A folder of snapshots with a db, of another owner, in which others left something."""
-    made = tmp_path / "it's a $HOME" / "data" / "member" / "snap"
-    _lay(made, (*OWN, *OTHERS))
-    for path in (made, *made.iterdir()):
+    """A snap directory that belongs to ``OWNER``, and contains both etcd's files and unrelated ones."""
+    directory = tmp_path / "it's a $HOME" / "data" / "member" / "snap"
+    _lay(directory, (*OWN, *OTHERS))
+    for path in (directory, *directory.iterdir()):
         os.chown(path, *OWNER)
-    made.chmod(0o750)
-    return made
+    directory.chmod(0o750)
+    return directory
 
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
-    """A small file system of its own."""
-    made = tmp_path / "disk"
-    made.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=8m", "tmpfs", made], check=True, timeout=10)
-    yield made
-    subprocess.run(["umount", "-l", made], check=True, timeout=10)
+    """A separate file system of 8 MiB."""
+    mount_point = tmp_path / "disk"
+    mount_point.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=8m", "tmpfs", mount_point], check=True, timeout=10)
+    yield mount_point
+    subprocess.run(["umount", "-l", mount_point], check=True, timeout=10)
 
 
-def _lay(folder: Path, names: Sequence[str]) -> None:
+def _lay(directory: Path, names: Sequence[str]) -> None:
     for name in names:
-        path = folder / name
+        path = directory / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(name)
 
 
-def _left(folder: Path) -> list[str]:
-    return sorted(str(path.relative_to(folder)) for path in folder.rglob("*") if not path.is_dir())
+def _left(directory: Path) -> list[str]:
+    return sorted(str(path.relative_to(directory)) for path in directory.rglob("*") if not path.is_dir())
 
 
-def test_moved_and_put_back(host: Connection, snap: Path) -> None:
-    """The folder stays with what is not etcd's; done twice, nothing changes; back again it is as it was to the byte."""
+def test_move_is_idempotent_and_reversible_and_skips_unrelated_files(host: Connection, snap: Path) -> None:
     data = snap.parent.parent
-    before, kept = wreck.fingerprint(data), data.with_name("data.requorum") / "old"
-    assert host.call(member_files.move, snap, kept / "member" / "snap", kept.parent, wal=False) == len(OWN)
-    assert host.call(member_files.move, snap, kept / "member" / "snap", kept.parent, wal=False) == 0
+    before, aside = wreck.fingerprint(data), data.with_name("data.requorum") / "old"
+    assert host.call(member_files.move, snap, aside / "member" / "snap", aside.parent, wal=False) == len(OWN)
+    assert host.call(member_files.move, snap, aside / "member" / "snap", aside.parent, wal=False) == 0
     assert _left(snap) == sorted(OTHERS)
-    assert _left(kept / "member" / "snap") == sorted(OWN)
-    made = (kept / "member" / "snap").stat()
-    assert (made.st_uid, made.st_gid, made.st_mode & 0o777) == (*OWNER, 0o750)
-    host.call(member_files.install_tree, kept, data, None)
-    host.call(member_files.install_tree, kept, data, None)
+    assert _left(aside / "member" / "snap") == sorted(OWN)
+    metadata = (aside / "member" / "snap").stat()
+    assert (metadata.st_uid, metadata.st_gid, metadata.st_mode & 0o777) == (*OWNER, 0o750)
+    host.call(member_files.install_tree, aside, data, None)
+    host.call(member_files.install_tree, aside, data, None)
     assert wreck.fingerprint(data) == before
-    assert not kept.exists()
+    assert not aside.exists()
 
 
-def test_nothing_is_moved_over_what_is_there(host: Connection, snap: Path, tmp_path: Path) -> None:
-    """It is an error, or what was there goes to a place of its own."""
+def test_existing_files_are_never_overwritten(host: Connection, snap: Path, tmp_path: Path) -> None:
     _lay(tmp_path / "old", ("db",))
     with pytest.raises(FileExistsError):
         host.call(member_files.move, snap, tmp_path / "old", tmp_path, wal=False)
@@ -96,8 +94,9 @@ def test_nothing_is_moved_over_what_is_there(host: Connection, snap: Path, tmp_p
     assert sorted(path.name for path in (tmp_path / "displaced").iterdir()) == ["db", "db.1"]
 
 
-def test_where_links_lead(host: Connection, snap: Path, tmp_path: Path) -> None:
-    """A link in the place of a folder is gone through, and stays; a folder that is missing is made of the new one."""
+def test_install_tree_follows_directory_symlinks_and_adds_missing_directories(
+    host: Connection, snap: Path, tmp_path: Path
+) -> None:
     real = tmp_path / "real"
     snap.rename(real)
     snap.symlink_to(real)
@@ -108,22 +107,20 @@ def test_where_links_lead(host: Connection, snap: Path, tmp_path: Path) -> None:
     assert _left(snap.parent / "wal") == ["0.tmp"]
 
 
-def test_all_that_lies_there(host: Connection, snap: Path, tmp_path: Path) -> None:
-    """Others' files too, where etcd would remove them; what belongs to the mount stays."""
+def test_move_can_include_unrelated_files_except_lost_and_found(host: Connection, snap: Path, tmp_path: Path) -> None:
     host.call(member_files.move, snap, tmp_path / "old", tmp_path, wal=False, others=True)
     assert _left(snap) == ["lost+found/#17"]
 
 
-def test_copied_and_compared(host: Connection, snap: Path, tmp_path: Path) -> None:
-    """A copy has owner, mode and content, whole or not at all; any difference is named."""
+def test_copy_preserves_files_and_comparison_names_a_difference(host: Connection, snap: Path, tmp_path: Path) -> None:
     copied = tmp_path / "copy"
     (tmp_path / ".copy.part").mkdir()
-    (tmp_path / ".copy.part" / "db").write_text("of an earlier try")
+    (tmp_path / ".copy.part" / "db").write_text("from an earlier attempt")
     os.link(snap / "db", tmp_path / "another name")
     assert host.call(member_files.copy, snap, copied, tmp_path, wal=False) == len(OWN)
     assert host.call(member_files.copy, snap, copied, tmp_path, wal=False) == 0
-    own = {name: seen for name, seen in wreck.fingerprint(snap).items() if name in OWN}
-    assert wreck.fingerprint(copied) == own
+    expected = {name: fingerprint for name, fingerprint in wreck.fingerprint(snap).items() if name in OWN}
+    assert wreck.fingerprint(copied) == expected
     assert not (copied / "db").samefile(snap / "db")
     assert host.call(member_files.find_difference, snap, copied, wal=False) == ""
     (copied / "db").write_text("dB")
@@ -132,8 +129,7 @@ def test_copied_and_compared(host: Connection, snap: Path, tmp_path: Path) -> No
     assert host.call(member_files.find_difference, snap, copied, wal=False) == "db"
 
 
-def test_second_names(host: Connection, snap: Path, tmp_path: Path) -> None:
-    """What has a second name gets a file of its own, with the same content; the rest stays the files that they were."""
+def test_breaking_hard_links_preserves_content(host: Connection, snap: Path, tmp_path: Path) -> None:
     os.link(snap / "db", tmp_path / "backup")
     before = wreck.fingerprint(snap)
     assert host.call(member_files.list_sizes, snap, wal=False) == tuple(f"{name} {len(name)}" for name in sorted(OWN))
@@ -144,8 +140,7 @@ def test_second_names(host: Connection, snap: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.root
-def test_a_trial(host: Connection, snap: Path, disk: Path) -> None:
-    """What a run will do is tried, and leaves nothing: a rename to another file system, a full, a read-only, a locked folder."""
+def test_probe_detects_separate_full_and_read_only_file_systems(host: Connection, snap: Path, disk: Path) -> None:
     work = snap.parent.parent.with_name("data.requorum") / "run"
     before = wreck.fingerprint(snap)
     assert host.call(member_files.probe_set_aside, snap, work, 1 << 20) == ""
@@ -158,8 +153,7 @@ def test_a_trial(host: Connection, snap: Path, disk: Path) -> None:
 
 
 @pytest.mark.root
-def test_locked_files(host: Connection, snap: Path) -> None:
-    """``chattr +i`` is seen, whoever asks; what is missing is not locked."""
+def test_immutable_files_are_detected(host: Connection, snap: Path) -> None:
     paths = [snap / "none", snap, snap / "db"]
     assert host.call(member_files.find_immutable, paths) == ""
     subprocess.run(["chattr", "+i", snap / "db"], check=True, timeout=10)
@@ -170,8 +164,8 @@ def test_locked_files(host: Connection, snap: Path) -> None:
 
 
 @pytest.mark.root
-def test_a_bind_mount_is_another_file_system(host: Connection, snap: Path) -> None:
-    """Though it has the same device number, nothing can be renamed into it."""
+def test_bind_mount_is_treated_as_another_file_system(host: Connection, snap: Path) -> None:
+    """A rename across a bind mount fails, even though the device number is the same."""
     subprocess.run(["mount", "--bind", snap, snap], check=True, timeout=10)
     try:
         assert "different file systems" in host.call(member_files.probe_set_aside, snap, snap.with_name("work"), 0)

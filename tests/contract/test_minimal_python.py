@@ -19,8 +19,7 @@ from requorum.hosts.substitutes import json as our_json
 from requorum.hosts.substitutes import shlex as our_shlex
 from requorum.hosts.system import append_only, commands, files, net
 from requorum.survey.readers import data_dir
-
-from .test_agent import Agent, _sent
+from tests.contract.test_agent import Agent, _sent
 
 MINIMAL = """
 __future__ _collections_abc _compat_pickle _py_abc _sitebuiltins _strptime _threading_local _weakrefset abc argparse ast base64
@@ -37,20 +36,20 @@ _bootlocale _colorize _sha2 _opcode_metadata
 
 
 def minimal_agent(folder, python=sys.executable):
-    """An agent whose Python finds only the modules of python3-minimal."""
+    """Start an agent whose Python can import only the modules of python3-minimal."""
     library = folder / "library"
     library.mkdir()
-    said = subprocess.run([python, "-I", "-S", "-c", "import sys; print(*sys.path)"], capture_output=True, check=True)
-    for directory in filter(Path.is_dir, map(Path, said.stdout.decode().split())):
+    result = subprocess.run([python, "-I", "-S", "-c", "import sys; print(*sys.path)"], capture_output=True, check=True)
+    for directory in filter(Path.is_dir, map(Path, result.stdout.decode().split())):
         for module in directory.iterdir():
             if module.name.partition(".")[0] in MINIMAL.split():
                 (library / module.name).symlink_to(module)
-    first = f"import os, sys; sys.path[:] = [{str(library)!r}]\n"
+    preamble = f"import os, sys; sys.path[:] = [{str(library)!r}]\n"
     # Debian's interpreters have it; conda's are built for an older C library.
-    first += (
+    preamble += (
         f"if not hasattr(os, 'memfd_create'): os.memfd_create = lambda _: os.open({str(folder)!r}, os.O_TMPFILE | 2)\n"
     )
-    return Agent(folder, python, first)
+    return Agent(folder, python, preamble)
 
 
 @pytest.fixture
@@ -67,11 +66,11 @@ def test_every_module_that_is_sent_imports(agent):
         request = {"id": 1, "call": f"{module}:__dir__", "args": {"tuple": []}, "kwargs": {"dict": []}}
         agent.child.stdin.write(json.dumps(request).encode() + b"\n")
         agent.child.stdin.flush()
-        assert "error" not in (answer := agent.answer()) or module == "requorum", (module, answer)
+        assert "error" not in (response := agent.read_response()) or module == "requorum", (module, response)
 
 
 @pytest.mark.parametrize("old", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["this version", "3.8"])
-def test_a_disk_reads_the_same(tmp_path, disks, old):
+def test_agent_returns_the_same_evidence_as_a_local_read(tmp_path, disks, old):
     agent = minimal_agent(tmp_path, python38.cpython() if old else sys.executable)
     try:
         assert read_with(agent.call, disks) == read_with(lambda read, *args, **kw: read(*args, **kw), disks)
@@ -83,7 +82,7 @@ def read_with(call, folder):
     return call(data_dir.read_member, str(folder / "m1/data"), str(folder / "m1/data/member/wal"), in_full=True)
 
 
-def test_files_and_programs_without_ctypes_and_shutil(agent, tmp_path):
+def test_files_and_commands_work_without_ctypes_and_shutil(agent, tmp_path):
     tree, outside = tmp_path / "tree", tmp_path / "outside"
     (tree / "deep").mkdir(parents=True)
     outside.mkdir()
@@ -95,12 +94,14 @@ def test_files_and_programs_without_ctypes_and_shutil(agent, tmp_path):
         agent.call(files.rename_durably, tree, outside)
     agent.call(files.remove_created, tree)
     assert (tree.exists(), (outside / "journal").exists()) == (False, True)
-    assert "KILL" in agent.call(commands.run, ["setpriv", "--dump"], seconds=30).out, "it must die with the agent"
+    assert "KILL" in agent.call(commands.run, ["setpriv", "--dump"], seconds=30).out, (
+        "the command must be killed when the agent exits"
+    )
     with pytest.raises(commands.NotFound):
         agent.call(commands.run, [tmp_path / "missing"], seconds=30)
 
 
-def test_http(agent):
+def test_health_probe_works_without_the_http_package(agent):
     class Health(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
             self.send_response(200)
@@ -131,25 +132,25 @@ def parsed(loads, text):
 
 
 @given(VALUES)
-def test_json_values(value):
+def test_json_substitute_matches_on_valid_values(value):
     assert our_json.dumps(value) == json.dumps(value)
     for text in (json.dumps(value, indent=1), json.dumps(value, ensure_ascii=False).encode(errors="surrogatepass")):
         assert parsed(our_json.loads, text) == parsed(json.loads, text)
 
 
 @given(st.lists(st.sampled_from(TOKENS), max_size=8).map("".join))
-def test_json_that_may_be_invalid(text):
+def test_json_substitute_matches_on_malformed_text(text):
     for document in (text, f"[{text}]", f'"{text}"', f'{{"a":{text}}}'):
         assert parsed(our_json.loads, document) == parsed(json.loads, document)
 
 
 @given(st.lists(st.text()))
-def test_shell_words(words):
+def test_shlex_substitute_quotes_identically(words):
     assert our_shlex.join(words) == shlex.join(words)
 
 
 @pytest.mark.parametrize("module", [dataclasses, our_dataclasses])
-def test_dataclasses(module):
+def test_dataclasses_substitute_behaves_identically(module):
     @module.dataclass(frozen=True, slots=True, kw_only=True)
     class Value:
         size: int = 1

@@ -1,4 +1,4 @@
-"""Disks whose log and db do not tell one life at first sight, though nothing of them was damaged: a real etcd made them."""
+"""Unusual member histories in which a db and a WAL are easily misjudged, such as restores and rejected writes."""
 
 import os
 import shutil
@@ -23,19 +23,18 @@ from requorum.survey.compare import dbs, merge
 from requorum.survey.readers import leftovers
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Verdict
+from tests.contract.rewritten import rewrite
 from tests.unit.test_simulate import PUT, log, put
-
-from .rewritten import rewrite
 
 Life = Callable[[Gateway], None]
 
 
-def live(member: Member, etcd_dir: Path, life: Life) -> None:
-    """Let a member live so, and end it in order: its db holds all that it has applied then."""
+def live(member: Member, etcd_dir: Path, workload: Life) -> None:
+    """Start a member, run a workload, and stop the member cleanly so that its db contains every applied write."""
     (process,) = cluster.start([member], etcd_dir)
     gateway = Gateway(member.client_url)
     try:
-        life(gateway)
+        workload(gateway)
         process.terminate()
         process.wait(30)
     finally:
@@ -44,33 +43,33 @@ def live(member: Member, etcd_dir: Path, life: Life) -> None:
 
 
 @pytest.fixture
-def alone(tmp_path: Path, etcd_dir: Path) -> Iterator[Callable[[Life], Member]]:
-    """``alone(life)``: one member that has lived so; called again, it goes on."""
+def standalone(tmp_path: Path, etcd_dir: Path) -> Iterator[Callable[[Life], Member]]:
+    """``standalone(workload)`` runs a workload on a one-member cluster. Later calls restart the same member."""
     (member,) = cluster.write_configs(tmp_path / "alone", 1, etcd_dir, "alone")
 
-    def lived(life: Life) -> Member:
-        live(member, etcd_dir, life)
+    def run(workload: Life) -> Member:
+        live(member, etcd_dir, workload)
         return member
 
-    yield lived
+    yield run
     cluster.kill_processes_under(tmp_path)
 
 
 def write(gateway: Gateway, *keys: str) -> None:
-    """A put for each."""
+    """Put the same value under each key."""
     for key in keys:
         gateway.call("/v3/kv/put", {"key": b64(key), "value": b64("ok")})
 
 
 def read(member: Member) -> MemberEvidence:
-    """A member read in full, and its db held against its log."""
-    one = gather.read_dir(LocalConnection(), str(member.data_dir), member.name, wal_dir="", in_full=True)
-    (held,) = dbs.with_provenance([one], (), lambda _: LocalConnection())
-    return held
+    """Read a member in full, and check its db against its WAL."""
+    evidence = gather.read_dir(LocalConnection(), str(member.data_dir), member.name, wal_dir="", in_full=True)
+    (checked,) = dbs.with_provenance([evidence], (), lambda _: LocalConnection())
+    return checked
 
 
 def verdict_on(member: MemberEvidence) -> Verdict:
-    """The verdict on it alone, with its log put together."""
+    """Return the verdict for a single member, using its merged WAL."""
     merged = merge.merge([member], lambda _: LocalConnection(), in_full=True)
     return decide(
         Survey(cluster="alone", at="2026-01-01T00:00:00+00:00", verified=True, members=(member,), merged=merged)
@@ -78,28 +77,27 @@ def verdict_on(member: MemberEvidence) -> Verdict:
 
 
 def footing(member: MemberEvidence) -> str:
-    """What ties its db to its log."""
+    """Return the kind of alignment between a member's db and WAL, or "" if there is none."""
     assert isinstance(member.db, DbEvidence)
     return member.db.footing.kind if isinstance(member.db.footing, WalAlignment) else ""
 
 
-def test_the_same_written_again_and_again(alone: Callable[[Life], Member]) -> None:
-    """The log has lost its end, and looks as if the db ended in it: the last writes are found there, and were made later."""
-    member = alone(lambda gateway: write(gateway, *(f"host/{number % 250}" for number in range(700))))
-    folder = member.data_dir / "member/wal"
-    whole = waldir.read_log(str(folder))
-    cut = [whole.entries[index] for index in sorted(whole.entries) if index <= 300]
-    rewrite(folder, whole, cut, 299)
-    found = read(member)
-    assert footing(found) in ("", "beyond")
-    assert not any(source.loss.proven_none for source in verdict_on(found).sources)
-    assert verdict_on(found).sources[0].revision == 701
+def test_repeated_writes_do_not_hide_a_truncated_wal(standalone: Callable[[Life], Member]) -> None:
+    """The db's last writes look identical to earlier ones that are still in the WAL."""
+    member = standalone(lambda gateway: write(gateway, *(f"host/{number % 250}" for number in range(700))))
+    wal_dir = member.data_dir / "member/wal"
+    intact = waldir.read_log(str(wal_dir))
+    remaining = [intact.entries[index] for index in sorted(intact.entries) if index <= 300]
+    rewrite(wal_dir, intact, remaining, 299)
+    evidence = read(member)
+    assert footing(evidence) in ("", "beyond")
+    assert not any(source.loss.proven_none for source in verdict_on(evidence).sources)
+    assert verdict_on(evidence).sources[0].revision == 701
 
 
-def test_writes_that_etcd_refused(alone: Callable[[Life], Member]) -> None:
-    """While an alarm is raised puts are in the log and write nothing: that does not speak against the db."""
+def test_writes_rejected_during_an_alarm_do_not_discredit_the_db(standalone: Callable[[Life], Member]) -> None:
 
-    def life(gateway: Gateway) -> None:
+    def workload(gateway: Gateway) -> None:
         write(gateway, *(f"a/{number}" for number in range(40)))
         alarm = {"action": "ACTIVATE", "memberID": "0", "alarm": "NOSPACE"}
         gateway.call("/v3/maintenance/alarm", alarm)
@@ -107,7 +105,7 @@ def test_writes_that_etcd_refused(alone: Callable[[Life], Member]) -> None:
             with pytest.raises(RequestFailed):
                 write(gateway, f"b/{number}")
 
-    member = read(alone(life))
+    member = read(standalone(workload))
     assert isinstance(member.db, DbEvidence)
     assert member.db.alarms
     assert member.db.revision == 41
@@ -115,9 +113,9 @@ def test_writes_that_etcd_refused(alone: Callable[[Life], Member]) -> None:
     assert {source.revision == 41 or not source.revision_exact for source in verdict_on(member).sources} == {True}
 
 
-def restored(alone: Callable[[Life], Member], tmp_path: Path, etcd_dir: Path) -> Member:
-    """A member that was restored from a snapshot, and has gone on."""
-    source = alone(lambda gateway: write(gateway, *(f"a/{number}" for number in range(60))))
+def restored(standalone: Callable[[Life], Member], tmp_path: Path, etcd_dir: Path) -> Member:
+    """Return a member that was restored from a snapshot and then received more writes."""
+    source = standalone(lambda gateway: write(gateway, *(f"a/{number}" for number in range(60))))
     (member,) = cluster.write_configs(tmp_path / "restored", 1, etcd_dir, "restored")
     subprocess.run(
         [
@@ -144,24 +142,23 @@ def restored(alone: Callable[[Life], Member], tmp_path: Path, etcd_dir: Path) ->
     return member
 
 
-def test_a_restored_log_does_not_tell_of_the_snapshot(
-    alone: Callable[[Life], Member], tmp_path: Path, etcd_dir: Path
+def test_wal_of_a_restored_member_is_no_source_without_its_db(
+    standalone: Callable[[Life], Member], tmp_path: Path, etcd_dir: Path
 ) -> None:
-    """It begins with entry 1, and what the snapshot held is in none of its entries: nothing was altered; nothing can be built
-    on such a log alone."""
-    member = restored(alone, tmp_path, etcd_dir)
-    found = read(member)
-    assert footing(found) == "records"
-    verdict = verdict_on(found)
+    """The WAL starts at entry 1, but contains none of the snapshot's data. That does not mean the db was altered."""
+    member = restored(standalone, tmp_path, etcd_dir)
+    evidence = read(member)
+    assert footing(evidence) == "records"
+    verdict = verdict_on(evidence)
     assert verdict.start is not None
     assert min(source.revision for source in verdict.sources) >= 61
     (member.data_dir / "member/snap/db").unlink()
     assert not verdict_on(read(member)).sources
 
 
-def test_what_was_there_before_a_restore_is_found(alone: Callable[[Life], Member], etcd_dir: Path) -> None:
-    """Under whatever name it lies beside, and although a restore makes new ids: it is this member's, by its peer URL."""
-    member = alone(lambda gateway: write(gateway, "a", "b"))
+def test_leftover_data_dir_is_recognized_by_its_peer_url(standalone: Callable[[Life], Member], etcd_dir: Path) -> None:
+    """A restore changes the member ID, and the directory may have any name."""
+    member = standalone(lambda gateway: write(gateway, "a", "b"))
     elsewhere = member.directory / "elsewhere"
     subprocess.run(
         [
@@ -179,36 +176,35 @@ def test_what_was_there_before_a_restore_is_found(alone: Callable[[Life], Member
         capture_output=True,
         timeout=60,
     )
-    own = read(member).log
-    assert isinstance(own, LogEvidence)
-    (folder,) = leftovers.scan(
-        str(member.data_dir), str(member.data_dir / "member/wal"), member_id=own.member_id
+    wal = read(member).log
+    assert isinstance(wal, LogEvidence)
+    (leftover,) = leftovers.scan(
+        str(member.data_dir), str(member.data_dir / "member/wal"), member_id=wal.member_id
     ).folders
-    assert folder.path == str(elsewhere)
-    assert folder.member_id not in (0, own.member_id)
+    assert leftover.path == str(elsewhere)
+    assert leftover.member_id not in (0, wal.member_id)
 
 
 @pytest.mark.slow
-def test_a_log_that_was_begun_anew_beside_an_old_db(alone: Callable[[Life], Member]) -> None:
-    """etcd passes over its entries up to the old db's index: they made nothing of it, and do not speak against it."""
-    member = alone(lambda gateway: write(gateway, *(f"a/{number}" for number in range(80))))
+def test_recreated_wal_does_not_discredit_an_old_db(standalone: Callable[[Life], Member]) -> None:
+    """etcd skips the new entries up to the old db's index, so they are not expected in the db."""
+    member = standalone(lambda gateway: write(gateway, *(f"a/{number}" for number in range(80))))
     shutil.rmtree(member.data_dir / "member/wal")
 
-    def unheard(gateway: Gateway) -> None:
+    def skipped_writes(gateway: Gateway) -> None:
         for number in range(3):
             with pytest.raises(RequestFailed):
                 write(gateway, f"b/{number}")
 
-    alone(unheard)
-    found = read(member)
-    assert footing(found) != "altered"
-    assert not any(source.loss.proven_none and source.revision < 81 for source in verdict_on(found).sources)
+    standalone(skipped_writes)
+    evidence = read(member)
+    assert footing(evidence) != "altered"
+    assert not any(source.loss.proven_none and source.revision < 81 for source in verdict_on(evidence).sources)
 
 
-def test_a_v2_request_far_behind_in_the_log(tmp_path: Path) -> None:
-    """It is found wherever it lies, behind much that looks like one."""
-    likeness = b"\x12\x03PUT\x1a"
-    entries = log(*((PUT, put(b"k", likeness + bytes(1 << 20))) for _ in range(6)), first=1)
+def test_v2_request_is_found_after_many_false_matches(tmp_path: Path) -> None:
+    false_match = b"\x12\x03PUT\x1a"
+    entries = log(*((PUT, put(b"k", false_match + bytes(1 << 20))) for _ in range(6)), first=1)
     request = protowire.bytes_field(2, b"PUT") + protowire.bytes_field(3, b"/1/k")
     entries.append(messages.Entry(messages.ENTRY_NORMAL, 2, 7, request))
     state = messages.HardState(2, 0, 7)
@@ -217,10 +213,11 @@ def test_a_v2_request_far_behind_in_the_log(tmp_path: Path) -> None:
     assert v2keys.read(str(tmp_path / "snap"), str(tmp_path / "wal")).examples == ("/k",)
 
 
-@pytest.mark.parametrize(("own", "born"), [(True, 1), (False, 2)])
-def test_who_founds_a_cluster_slowly(tmp_path: Path, own: bool, born: int) -> None:
-    """It hears of the others' leader before it has written anything: its own first entries stand before that leader's term. One
-    that was emptied and joins again has none."""
+@pytest.mark.parametrize(("bootstrapped", "first_term"), [(True, 1), (False, 2)])
+def test_slow_initial_member_is_distinguished_from_a_rejoined_one(
+    tmp_path: Path, bootstrapped: bool, first_term: int
+) -> None:
+    """Both first save the leader's term, but only an initial member writes its bootstrap entries before that."""
     first = [messages.Entry(messages.ENTRY_CONF_CHANGE, 1, 1, b"")]
     (tmp_path / "member/snap").mkdir(parents=True)
     writing.write_wal(
@@ -228,19 +225,21 @@ def test_who_founds_a_cluster_slowly(tmp_path: Path, own: bool, born: int) -> No
         member_id=1,
         cluster_id=1,
         marks=[messages.SnapshotRecord(0, 0, None)],
-        entries=first if own else [],
-        state=messages.HardState(2, 0, 1 if own else 0),
+        entries=first if bootstrapped else [],
+        state=messages.HardState(2, 0, 1 if bootstrapped else 0),
     )
     log = gather.read_dir(LocalConnection(), str(tmp_path), "m1", wal_dir="", in_full=True).log
     assert isinstance(log, LogEvidence), log
-    assert log.born_term == born
+    assert log.born_term == first_term
 
 
-def test_one_delete_looks_like_another(alone: Callable[[Life], Member]) -> None:
-    """Under leases and guards alone an entry may have written or not. The index was flipped to an earlier delete of the key that
-    was deleted last: the revisions before tell the two apart."""
+def test_identical_deletes_are_distinguished_by_earlier_revisions(standalone: Callable[[Life], Member]) -> None:
+    """The corrupt index points to an earlier delete of the key that was deleted last.
 
-    def life(gateway: Gateway) -> None:
+    All puts use a lease or a condition, so their entries alone do not show whether they succeeded.
+    """
+
+    def workload(gateway: Gateway) -> None:
         lease = gateway.call("/v3/lease/grant", {"TTL": "3600"})["ID"]
         never = {"compare": [{"key": b64("none"), "target": "VERSION", "result": "EQUAL", "version": "7"}]}
         put = {"request_put": {"key": b64("none"), "value": b64("x")}}
@@ -254,20 +253,20 @@ def test_one_delete_looks_like_another(alone: Callable[[Life], Member]) -> None:
         gateway.call("/v3/kv/put", {"key": b64("busy/0"), "value": b64("last"), "lease": lease})
         gateway.call("/v3/kv/deleterange", {"key": b64("busy/0")})
 
-    member = alone(life)
+    member = standalone(workload)
     db = member.data_dir / "member/snap/db"
     index = dbfile.read_facts(str(db)).consistent_index
     raw = db.read_bytes()
-    told = b"consistent_index"
+    index_key = b"consistent_index"
     for back in (5, 9, 17, 33, 65, 99):
-        db.write_bytes(raw.replace(told + index.to_bytes(8, "big"), told + (index - back).to_bytes(8, "big")))
-        found = read(member)
-        assert isinstance(found.db, DbEvidence)
-        assert found.db.applied_index >= index - 4, (back, found.db.footing)
+        db.write_bytes(raw.replace(index_key + index.to_bytes(8, "big"), index_key + (index - back).to_bytes(8, "big")))
+        evidence = read(member)
+        assert isinstance(evidence.db, DbEvidence)
+        assert evidence.db.applied_index >= index - 4, (back, evidence.db.footing)
 
 
-def test_a_log_that_etcd_has_repaired(disks: Path) -> None:
-    """It ends cleanly now, and no better than before: what was cut off may have been more than the half record that is left."""
+def test_wal_repaired_by_etcd_is_still_treated_as_truncated(disks: Path) -> None:
+    """The WAL now ends cleanly, but the truncation may have removed more than the partial record."""
     data_dir = disks / "m1/data"
     damage.last_wal_cut_in_a_record(data_dir, Random(1))
     before = gather.read_dir(LocalConnection(), str(data_dir), "m1", wal_dir="", in_full=True).log

@@ -1,4 +1,4 @@
-"""Where a member's files lie is found through links and mounts, by our own code and by plain shell alike."""
+"""Python and the shell fallbacks both find a member's disk layout through symlinks and mounts."""
 
 import subprocess
 from collections.abc import Callable, Iterator
@@ -13,8 +13,7 @@ from requorum.hosts.shell.connection import Shell
 from requorum.hosts.system import mounts
 from requorum.survey.member import shell_fallback
 from requorum.survey.readers import disk_layout
-
-from .test_hosts import _open
+from tests.contract.test_hosts import _open
 
 pytestmark = pytest.mark.timeout(180)
 shell_fallback.register()
@@ -24,58 +23,57 @@ SEGMENT = "0000000000000000-0000000000000000"
 
 @pytest.fixture(params=["python", "shell"])
 def host(request: pytest.FixtureRequest) -> Connection:
-    """This machine, called in both ways."""
+    """A connection to this machine, through Python or the shell fallbacks."""
     return LocalConnection() if request.param == "python" else Shell("here", _open)
 
 
 @pytest.fixture
 def root(tmp_path: Path) -> Iterator[Path]:
-    """A folder with a data dir and a disk of its own; what was mounted is unmounted."""
-    made = tmp_path / "it's $HOME"
+    """A directory with a data dir and a separate file system. All mounts under it are removed afterward."""
+    directory = tmp_path / "it's $HOME"
     for name in (f"wal/{SEGMENT}.wal", "snap/db"):
-        path = made / "data" / "member" / name
+        path = directory / "data" / "member" / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(b"x" * 10000)
-    (made / "disk").mkdir()
-    _mount("-t", "tmpfs", "-o", "size=8m", "tmpfs", made / "disk")
-    yield made
+    (directory / "disk").mkdir()
+    _mount("-t", "tmpfs", "-o", "size=8m", "tmpfs", directory / "disk")
+    yield directory
     points = [line.split()[1].replace("\\040", " ") for line in Path("/proc/mounts").read_text().splitlines()]
-    for point in reversed([point for point in points if point.startswith(str(made))]):
+    for point in reversed([point for point in points if point.startswith(str(directory))]):
         subprocess.run(["umount", "-l", point], check=True, timeout=10)
 
 
-def _mount(*words: str | Path) -> None:
-    subprocess.run(["mount", *words], check=True, timeout=10)
+def _mount(*args: str | Path) -> None:
+    subprocess.run(["mount", *args], check=True, timeout=10)
 
 
 def _place(host: Connection, root: Path) -> DiskLayout:
-    place = host.call(disk_layout.read_layout, datadir.layout_of(str(root / "data")))
-    assert isinstance(place, DiskLayout)
-    return place
+    layout = host.call(disk_layout.read_layout, datadir.layout_of(str(root / "data")))
+    assert isinstance(layout, DiskLayout)
+    return layout
 
 
 def _link(root: Path, part: str, target: str) -> None:
-    """Move a part of the data dir, and leave a link."""
+    """Move part of the data dir, and replace it with a symlink."""
     subprocess.run(["mv", root / "data" / part, root / target], check=True, timeout=10)
     (root / "data" / part).symlink_to(root / target)
 
 
 @pytest.mark.root
-def test_the_usual_place(host: Connection, root: Path) -> None:
-    """What a run keeps lies beside the data dir, the log with the rest."""
-    place = _place(host, root)
+def test_work_directory_is_next_to_the_data_dir_by_default(host: Connection, root: Path) -> None:
+    layout = _place(host, root)
     work = f"{root}/data.requorum"
-    assert (place.data_dir, place.snap_dir, place.wal_dir) == (
+    assert (layout.data_dir, layout.snap_dir, layout.wal_dir) == (
         *(f"{root}/data{part}" for part in ("", "/member/snap", "/member/wal")),
     )
-    assert (place.work, place.snap_work, place.wal_work, place.wal_apart) == (work, work, work, False)
-    assert (place.obstacle, place.read_only, place.wal_fixed) == ("", False, False)
-    assert 20000 <= place.used <= 40000
+    assert (layout.work, layout.snap_work, layout.wal_work, layout.wal_apart) == (work, work, work, False)
+    assert (layout.obstacle, layout.read_only, layout.wal_fixed) == ("", False, False)
+    assert 20000 <= layout.used <= 40000
 
 
 @pytest.mark.root
 @pytest.mark.parametrize(
-    ("part", "target", "snap_work", "wal_work", "apart"),
+    ("part", "target", "snap_work", "wal_work", "separate"),
     [
         ("member", "other", "data.requorum", "data.requorum", False),
         ("member", "disk/m1", "disk/m1.requorum", "disk/m1.requorum", False),
@@ -85,26 +83,25 @@ def test_the_usual_place(host: Connection, root: Path) -> None:
         ("member/wal", "data/log", "data.requorum", "data.requorum", True),
     ],
 )
-def test_links(
-    host: Connection, root: Path, part: str, target: str, snap_work: str, wal_work: str, apart: bool
+def test_work_directory_is_on_the_symlink_targets_file_system(
+    host: Connection, root: Path, part: str, target: str, snap_work: str, wal_work: str, separate: bool
 ) -> None:
-    """Work folders lie on the file system to which a link leads, beside the folder there."""
     _link(root, part, target)
-    place = _place(host, root)
-    assert place.work == f"{root}/data.requorum"
-    assert (place.snap_work, place.wal_work) == (f"{root}/{snap_work}", f"{root}/{wal_work}")
-    assert (place.wal_apart, place.wal_fixed, place.obstacle) == (apart, part == "member/wal", "")
-    assert place.used >= 20000
+    layout = _place(host, root)
+    assert layout.work == f"{root}/data.requorum"
+    assert (layout.snap_work, layout.wal_work) == (f"{root}/{snap_work}", f"{root}/{wal_work}")
+    assert (layout.wal_apart, layout.wal_fixed, layout.obstacle) == (separate, part == "member/wal", "")
+    assert layout.used >= 20000
 
 
 @pytest.mark.root
-def test_bind_mounts(host: Connection, root: Path) -> None:
-    """Nothing can be renamed out of one, though it is on the same device: what is set aside stays within."""
+def test_work_directory_is_inside_a_bind_mount(host: Connection, root: Path) -> None:
+    """Files cannot be renamed out of a bind mount, even on the same device."""
     for part in ("data", "data/member/wal"):
         _mount("--bind", root / part, root / part)
-    place = _place(host, root)
-    assert (place.work, place.snap_work) == (f"{root}/data/.requorum", f"{root}/data/.requorum")
-    assert (place.wal_work, place.wal_apart) == (f"{root}/data/member/wal/.requorum", True)
+    layout = _place(host, root)
+    assert (layout.work, layout.snap_work) == (f"{root}/data/.requorum", f"{root}/data/.requorum")
+    assert (layout.wal_work, layout.wal_apart) == (f"{root}/data/member/wal/.requorum", True)
 
 
 def _db_is_a_link(root: Path) -> None:
@@ -123,27 +120,27 @@ def _read_only(root: Path) -> None:
 
 @pytest.mark.root
 @pytest.mark.parametrize(
-    ("spoil", "said", "remedy"),
+    ("obstruct", "message", "remedy"),
     [
         (_db_is_a_link, "member/snap/db is a symlink to", "cp -p --remove-destination"),
         (_wal_leads_nowhere, "member/wal is a symlink to", "mount the disk"),
         (_read_only, "is on a read-only file system", "remount,rw"),
     ],
 )
-def test_obstacles(host: Connection, root: Path, spoil: Callable[[Path], None], said: str, remedy: str) -> None:
-    """What keeps a run from moving a member's files is named, with what to do."""
-    spoil(root)
-    place = _place(host, root)
-    assert said in place.obstacle
-    assert remedy in place.remedy
-    assert place.read_only is (spoil is _read_only)
+def test_obstacle_is_reported_with_a_remedy(
+    host: Connection, root: Path, obstruct: Callable[[Path], None], message: str, remedy: str
+) -> None:
+    obstruct(root)
+    layout = _place(host, root)
+    assert message in layout.obstacle
+    assert remedy in layout.remedy
+    assert layout.read_only is (obstruct is _read_only)
 
 
 @pytest.mark.root
-@pytest.mark.parametrize("spoil", [_db_is_a_link, _read_only])
-def test_what_is_to_be_typed_works(host: Connection, root: Path, spoil: Callable[[Path], None]) -> None:
-    """As it stands."""
-    spoil(root)
+@pytest.mark.parametrize("obstruct", [_db_is_a_link, _read_only])
+def test_suggested_command_removes_the_obstacle(host: Connection, root: Path, obstruct: Callable[[Path], None]) -> None:
+    obstruct(root)
     command = _place(host, root).remedy.split("`")[-2]  # the last command in backticks
     subprocess.run(["/bin/sh", "-ec", command], check=True, timeout=10)
     assert not (root / "data/member/snap/db").is_symlink()
@@ -151,14 +148,13 @@ def test_what_is_to_be_typed_works(host: Connection, root: Path, spoil: Callable
 
 
 @pytest.mark.root
-def test_a_file_that_may_not_be_changed(root: Path) -> None:
-    """``chattr +i`` protects a db from us, too, until it is taken away; on what is not etcd's it does not matter."""
+def test_immutable_flag_is_an_obstacle_only_on_etcd_files(root: Path) -> None:
     (root / "data" / "etcd.yaml").write_text("name: m1\n")
-    for name, named in (("etcd.yaml", False), ("member/snap/db", True), ("member/wal", True)):
+    for name, reported in (("etcd.yaml", False), ("member/snap/db", True), ("member/wal", True)):
         path = root / "data" / name
         subprocess.run(["chattr", "+i", path], check=True, timeout=10)
         try:
-            assert ("chattr" in _place(LocalConnection(), root).remedy) is named
+            assert ("chattr" in _place(LocalConnection(), root).remedy) is reported
         finally:
             subprocess.run(["chattr", "-i", path], check=True, timeout=10)
 
@@ -182,8 +178,8 @@ UUID=5  none                swap  sw        0 0
         ("/mnt/usb/wal", "/", ""),
     ],
 )
-def test_a_disk_that_was_not_mounted(path: str, mounted: str, wanted: str) -> None:
-    """Where one should be, an empty folder is no lost disk."""
-    folder = disk_layout.Directory(path=path, volume=f"64769 {mounted}", root=False, linked=False)
-    obstacle = disk_layout.missing_mount([folder], mounts.parse_fstab(FSTAB))
+def test_unmounted_fstab_entry_is_an_obstacle(path: str, mounted: str, wanted: str) -> None:
+    """An empty mount point does not mean that the data is lost."""
+    directory = disk_layout.Directory(path=path, volume=f"64769 {mounted}", root=False, linked=False)
+    obstacle = disk_layout.missing_mount([directory], mounts.parse_fstab(FSTAB))
     assert (obstacle.remedy.startswith(f"run `mount {wanted}`, then") if obstacle else wanted == "") is True

@@ -1,4 +1,4 @@
-"""What a db holds is held against the entries that wrote it, where no other db is there to compare it with."""
+"""Check a db's records against the WAL entries that wrote them, for when there is no other db to compare with."""
 
 import dataclasses
 import os
@@ -21,24 +21,24 @@ from requorum.survey.readers import data_dir as reading
 from tests.cli.process import wait_until
 
 PUT, TOMBSTONE = 17, 18
-"""How many bytes the key of such a record has."""
+"""The length in bytes of the bbolt key of each kind of record."""
 ONE_QUICK = ["m1", *(pytest.param(name, marks=pytest.mark.slow) for name in ("m2", "m3"))]
 
 
 def log_of(data_dir: Path) -> Log:
-    """The log of a member of a young cluster: it reaches back to the beginning."""
+    """Read a member's WAL. The cluster is new, so the WAL starts at the first entry."""
     return waldir.read_log(str(data_dir / "member/wal"), keep_after=1 << 62)
 
 
 def told(data_dir: Path, log: Log) -> provenance.Provenance:
-    """What the log says of the db beside it."""
+    """Check the db in a data dir against a WAL."""
     return provenance.check_provenance(dbfile.read_facts(str(data_dir / "member/snap/db")), log, begins_empty=True)
 
 
 def newest_of(db: Path) -> list[tuple[int, bytes, bytes]]:
-    """The records of a db, the newest first: the byte at which each begins, its key and its value.
+    """Return (file offset, key, value) for each record of a db, newest first.
 
-    Searching the file would not do: freed pages hold old copies, and branch pages the keys.
+    A plain search of the file would also match old copies in freed pages, and keys in branch pages.
     """
     with bbolt.Bolt(str(db)) as bolt:
         bucket = bolt.bucket(b"key")
@@ -51,121 +51,127 @@ def newest_of(db: Path) -> list[tuple[int, bytes, bytes]]:
 
 
 def unseen(data_dir: Path, bits: Iterable[int]) -> list[int]:
-    """Those of these bits of the db that can be flipped without the log's telling, and leave a sound db."""
-    db, log, found = data_dir / "member/snap/db", log_of(data_dir), []
+    """Flip each given bit of the db in turn, and return those that neither the WAL check nor the db scan detects."""
+    db, log, undetected = data_dir / "member/snap/db", log_of(data_dir), []
     raw = db.read_bytes()
     for bit in bits:
-        at = bit // 8
-        damage.write_at(str(db), at, bytes([raw[at] ^ 1 << bit % 8]))
+        offset = bit // 8
+        damage.write_at(str(db), offset, bytes([raw[offset] ^ 1 << bit % 8]))
         if not told(data_dir, log).why and verify.verify_db(str(db)).sound:
-            found.append(bit)
-        damage.write_at(str(db), at, raw[at : at + 1])
-    assert not told(data_dir, log).why, "of the db as it was nothing is told"
-    return found
+            undetected.append(bit)
+        damage.write_at(str(db), offset, raw[offset : offset + 1])
+    assert not told(data_dir, log).why, "the unmodified db must match its WAL"
+    return undetected
 
 
 @pytest.mark.parametrize("name", ["m1", "m2", "m3"])
-def test_nothing_is_said_of_a_power_cut(crashed: Path, name: str) -> None:
-    """Guards, deletes, leases and compactions leave nothing that no entry wrote."""
+def test_db_matches_its_wal_after_a_power_cut(crashed: Path, name: str) -> None:
+    """The workload includes conditional writes, deletes, leases and compactions."""
     data_dir = crashed / name / "data"
-    found = told(data_dir, log_of(data_dir))
-    assert (found.unmatched, found.why) == (0, "")
-    assert found.records > 20
+    result = told(data_dir, log_of(data_dir))
+    assert (result.unmatched, result.why) == (0, "")
+    assert result.records > 20
 
 
-def test_a_value_that_was_flipped(disks: Path) -> None:
-    """No etcd sees it, and no other db is there."""
+def test_flipped_value_is_detected(disks: Path) -> None:
     data_dir = disks / "m1/data"
     damage.value_flipped(data_dir, Random(1))
-    found = told(data_dir, log_of(data_dir))
-    assert found.unmatched == 1
-    assert "is a write that matches no WAL entry" in found.why
+    result = told(data_dir, log_of(data_dir))
+    assert result.unmatched == 1
+    assert "is a write that matches no WAL entry" in result.why
 
 
 @pytest.mark.slow
-def test_bits_of_the_newest_records(disks: Path) -> None:
-    """Of a key, of a value, of its lease, of the revisions in it: told by the log, or no sound db any more."""
+def test_bit_flips_in_the_newest_records_are_detected(disks: Path) -> None:
     data_dir = disks / "m1/data"
-    puts = [(at + len(key), value) for at, key, value in newest_of(data_dir / "member/snap/db") if len(key) == PUT]
+    puts = [
+        (offset + len(key), value) for offset, key, value in newest_of(data_dir / "member/snap/db") if len(key) == PUT
+    ]
     assert len(puts) >= 3
-    assert unseen(data_dir, (bit for at, value in puts[:3] for bit in range(at * 8, (at + len(value)) * 8, 41))) == []
+    assert (
+        unseen(
+            data_dir, (bit for offset, value in puts[:3] for bit in range(offset * 8, (offset + len(value)) * 8, 41))
+        )
+        == []
+    )
 
 
 @pytest.mark.slow
-def test_every_bit_of_a_revision(disks: Path) -> None:
-    """Where a record stands in the db is as little covered by anything as what is in it."""
+def test_every_bit_flip_in_a_revision_key_is_detected(disks: Path) -> None:
     data_dir = disks / "m1/data"
-    at = next(at for at, key, _ in newest_of(data_dir / "member/snap/db") if len(key) == PUT)
-    assert unseen(data_dir, range(at * 8, (at + PUT) * 8)) == []
+    offset = next(offset for offset, key, _ in newest_of(data_dir / "member/snap/db") if len(key) == PUT)
+    assert unseen(data_dir, range(offset * 8, (offset + PUT) * 8)) == []
 
 
 @pytest.mark.slow
-def test_every_bit_of_a_delete(disks: Path) -> None:
-    """It names a key, and holds nothing else: one of another key leaves what was deleted."""
+def test_every_bit_flip_in_a_tombstone_is_detected(disks: Path) -> None:
     data_dir = disks / "m1/data"
-    at, key, value = next(record for record in newest_of(data_dir / "member/snap/db") if len(record[1]) == TOMBSTONE)
-    assert unseen(data_dir, range(at * 8, (at + len(key + value)) * 8)) == []
+    offset, key, value = next(
+        record for record in newest_of(data_dir / "member/snap/db") if len(record[1]) == TOMBSTONE
+    )
+    assert unseen(data_dir, range(offset * 8, (offset + len(key + value)) * 8)) == []
 
 
 @pytest.mark.parametrize("name", ONE_QUICK)
-def test_entries_are_missing_in_between(disks: Path, name: str) -> None:
-    """What they wrote is not called foreign; a value that was flipped far from them is, as ever."""
+def test_wal_gap_causes_no_mismatch_and_hides_few_flipped_values(disks: Path, name: str) -> None:
     data_dir = disks / name / "data"
     db = data_dir / "member/snap/db"
-    whole = db.read_bytes()
+    original = db.read_bytes()
     damage.wal_block_zeroed(data_dir, Random(2))
     log = log_of(data_dir)
     assert log.readable_to(1) < log.last[1]
-    found = told(data_dir, log)
-    assert (found.unmatched, found.why) == (0, "")
-    assert found.records > 20
-    told_of = 0
+    result = told(data_dir, log)
+    assert (result.unmatched, result.why) == (0, "")
+    assert result.records > 20
+    detected = 0
     for seed in range(8):
-        db.write_bytes(whole)
+        db.write_bytes(original)
         damage.value_flipped(data_dir, Random(seed))
-        found = told(data_dir, log)
-        assert found.unmatched <= 1
-        told_of += found.unmatched
-    assert told_of > 5
+        result = told(data_dir, log)
+        assert result.unmatched <= 1
+        detected += result.unmatched
+    assert detected > 5
 
 
 @pytest.mark.parametrize("name", ["m1", "m2", "m3"])
-def test_the_log_has_lost_its_end(disks: Path, name: str) -> None:
-    """Nothing is behind the db's index that could corroborate it: what the first entries wrote is known all the same, guards and
-    deletes among them, as they began with an empty store."""
+def test_truncated_wal_still_matches_the_older_records(disks: Path, name: str) -> None:
+    """The WAL cannot confirm the db's index, but its entries' effects are known because the store started empty."""
     data_dir = disks / name / "data"
     facts = dbfile.read_facts(str(data_dir / "member/snap/db"))
-    half = (record for record in waldir.records_of(str(data_dir / "member/wal")) if record.type == chain.ENTRY)
-    record = next(record for record in half if messages.decode_entry(record.data).index > facts.consistent_index // 2)
+    entries = (record for record in waldir.records_of(str(data_dir / "member/wal")) if record.type == chain.ENTRY)
+    record = next(
+        record for record in entries if messages.decode_entry(record.data).index > facts.consistent_index // 2
+    )
     os.truncate(record.path, record.offset)
     log = log_of(data_dir)
     assert 0 < log.last[1] < facts.consistent_index
-    found = provenance.check_provenance(facts, log, begins_empty=True, index_known=False)
-    assert (found.unmatched, found.why) == (0, "")
-    assert found.records
+    result = provenance.check_provenance(facts, log, begins_empty=True, index_known=False)
+    assert (result.unmatched, result.why) == (0, "")
+    assert result.records
 
 
 @pytest.mark.parametrize("name", ["m1", "m2", "m3"])
-def test_only_the_newest_records_are_in_question(crashed: Path, name: str) -> None:
-    """The entries just below the db's index wrote them all; entries that are further back are not looked at."""
+def test_newest_records_are_matched_using_only_recent_entries(crashed: Path, name: str) -> None:
     db, wal_dir = crashed / name / "data/member/snap/db", crashed / name / "data/member/wal"
     facts = dbfile.read_facts(str(db))
     for back in (1, 10, 40):
         assert reading.written_since(str(db), str(wal_dir), facts.revision - back)
-    none = waldir.read_log(str(wal_dir), keep_after=facts.consistent_index)
-    assert not provenance.matches_wal_since(facts, none, facts.revision - 20), "a put is among them"
+    unapplied_only = waldir.read_log(str(wal_dir), keep_after=facts.consistent_index)
+    assert not provenance.matches_wal_since(facts, unapplied_only, facts.revision - 20), (
+        "a put cannot be matched without its entry"
+    )
 
 
 @pytest.mark.parametrize("name", ONE_QUICK)
-def test_a_log_that_does_not_reach_back(disks: Path, name: str) -> None:
-    """What its first entries met nobody knows, and so whether guarded writes came about; what they left tells that they did."""
+def test_flipped_values_are_detected_without_the_initial_state(disks: Path, name: str) -> None:
+    """The results of early conditional writes cannot be computed, but the records in the db show which succeeded."""
     data_dir = disks / name / "data"
     db, log = data_dir / "member/snap/db", log_of(data_dir)
-    whole = db.read_bytes()
+    original = db.read_bytes()
     facts = dbfile.read_facts(str(db))
-    found = provenance.check_provenance(facts, log, begins_empty=False)
-    assert (found.unmatched, found.why) == (0, "")
-    assert found.records > 20
+    result = provenance.check_provenance(facts, log, begins_empty=False)
+    assert (result.unmatched, result.why) == (0, "")
+    assert result.records > 20
     with bbolt.Bolt(str(db)) as bolt:
         bucket = bolt.bucket(b"key")
         assert bucket is not None
@@ -173,21 +179,20 @@ def test_a_log_that_does_not_reach_back(disks: Path, name: str) -> None:
     values = [record for record in newest if b'"data":"' in record]
     assert len(values) > 4
     for record in values:
-        spot = record.index(b'"data":"') + 9
-        db.write_bytes(whole.replace(record, record[:spot] + b"X" + record[spot + 1 :]))
+        offset = record.index(b'"data":"') + 9
+        db.write_bytes(original.replace(record, record[:offset] + b"X" + record[offset + 1 :]))
         assert provenance.check_provenance(dbfile.read_facts(str(db)), log, begins_empty=False).unmatched == 1
 
 
-def test_what_comes_on_top_of_a_log(disks: Path) -> None:
-    """Revisions that are there count, not one that the db says of itself: a bit of its last compaction may be wrong."""
+def test_corrupt_compact_revision_adds_no_extra_revisions(disks: Path) -> None:
     data_dir = disks / "m1/data"
     facts, log = dbfile.read_facts(str(data_dir / "member/snap/db")), log_of(data_dir)
     wrong = dataclasses.replace(facts, revision=1 << 53, compact_revision=1 << 53)
     assert provenance.check_provenance(wrong, log, begins_empty=True, index_known=False).extra_revisions == 0
 
 
-def test_a_put_that_keeps_the_value(etcd_dir: Path, tmp_path: Path) -> None:
-    """It leaves the same record as the put before it, and deletes between the two are no strangers."""
+def test_put_with_ignore_value_causes_no_mismatch(etcd_dir: Path, tmp_path: Path) -> None:
+    """Its record has the same value as the earlier put's, and a delete between the two must still match."""
     (member,) = cluster.write_configs(tmp_path, 1, etcd_dir, "kept")
     try:
         running = cluster.start([member], etcd_dir)
@@ -204,6 +209,6 @@ def test_a_put_that_keeps_the_value(etcd_dir: Path, tmp_path: Path) -> None:
         cluster.kill_at_once(running)
     finally:
         cluster.kill_processes_under(tmp_path)
-    found = told(member.data_dir, log_of(member.data_dir))
-    assert (found.unmatched, found.why) == (0, "")
-    assert found.records >= 6
+    result = told(member.data_dir, log_of(member.data_dir))
+    assert (result.unmatched, result.why) == (0, "")
+    assert result.records >= 6

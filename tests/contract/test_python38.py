@@ -7,8 +7,7 @@ import pytest
 from lab import python38
 from requorum.hosts.rpc import bundle
 from requorum.survey.readers import data_dir, leftovers
-
-from .test_agent import Agent
+from tests.contract.test_agent import Agent
 
 pytestmark = pytest.mark.slow
 
@@ -25,13 +24,13 @@ for name in zipfile.ZipFile(sys.argv[1]).namelist():
 def test_every_module_imports(tmp_path):
     (tmp_path / "bundle.zip").write_bytes(bundle.archive_bytes())
     argv = [python38.cpython(), "-I", "-c", IMPORT_ALL, tmp_path / "bundle.zip"]
-    done = subprocess.run(argv, capture_output=True, text=True, timeout=120, check=False)
-    assert done.returncode == 0, done.stderr
-    assert "requorum.survey.readers.live_keys" in done.stdout.split()
+    result = subprocess.run(argv, capture_output=True, text=True, timeout=120, check=False)
+    assert result.returncode == 0, result.stderr
+    assert "requorum.survey.readers.live_keys" in result.stdout.split()
 
 
 @pytest.mark.parametrize("read", [data_dir.read_member, leftovers.scan], ids=["data dir", "leftovers"])
-def test_a_disk_reads_the_same_as_here(read, disks_with_a_copy, tmp_path):
+def test_agent_returns_the_same_evidence_as_a_local_read(read, disks_with_a_copy, tmp_path):
     agent = Agent(tmp_path, python38.cpython())
     try:
         assert agent.hello["hello"][:2] == [3, 8]

@@ -36,8 +36,10 @@ CHANGES = {"initial-cluster-state": "existing", "initial-cluster-token": "1e3", 
 def by_etcd(etcd, words, variables):
     """Return the settings that etcd logs, or None if it rejects them."""
     with tempfile.TemporaryDirectory() as cwd:
-        done = subprocess.run([etcd, *words], env=variables, cwd=cwd, capture_output=True, timeout=60, check=False)
-    log = {row["msg"]: row for row in (json.loads(line) for line in done.stderr.splitlines() if line.startswith(b"{"))}
+        result = subprocess.run([etcd, *words], env=variables, cwd=cwd, capture_output=True, timeout=60, check=False)
+    log = {
+        row["msg"]: row for row in (json.loads(line) for line in result.stderr.splitlines() if line.startswith(b"{"))
+    }
     row = log.get("starting an etcd server")
     tls = log.get("starting with peer TLS", {}).get("tls-info", "")
     return row and {
@@ -73,35 +75,36 @@ def by_requorum(words, variables):
 
 
 @pytest.mark.parametrize(("version", "count"), SAMPLES)
-def test_config_files(tmp_path: Path, etcd_dir: Path, version: str, count: int) -> None:
-    """etcd also reads each edited file, and must see exactly the changes."""
+def test_config_files_are_parsed_and_edited_as_etcd_reads_them(
+    tmp_path: Path, etcd_dir: Path, version: str, count: int
+) -> None:
     etcd, path, accepted = (
         (etcds.directory_for(version) if version else etcd_dir) / "etcd",
         tmp_path / "etcd.yaml",
         Counter(),
     )
-    words = [f"--config-file={path}"]
+    args = [f"--config-file={path}"]
     for rng in hostfiles.cases(count):
         raw = hostfiles.etcd_config(rng, FIXED)
         path.write_bytes(raw)
-        expected = by_etcd(etcd, words, {})
-        assert by_requorum(words, {}) == expected, raw
+        expected = by_etcd(etcd, args, {})
+        assert by_requorum(args, {}) == expected, raw
         accepted[bool(expected)] += 1
         if expected:
             path.write_bytes(configfile.edit(raw, CHANGES, str(path)))
-            assert by_etcd(etcd, words, {}) == expected | CHANGES, raw
+            assert by_etcd(etcd, args, {}) == expected | CHANGES, raw
     print(f"{accepted[True]} accepted, {accepted[False]} rejected")
     assert accepted[True] > count / 4
 
 
 @pytest.mark.parametrize(("version", "count"), SAMPLES)
-def test_flags_and_variables(etcd_dir: Path, version: str, count: int) -> None:
+def test_flags_and_variables_are_parsed_like_etcd(etcd_dir: Path, version: str, count: int) -> None:
     etcd, accepted = (etcds.directory_for(version) if version else etcd_dir) / "etcd", Counter()
     for rng in hostfiles.cases(count):
-        words, variables = hostfiles.etcd_command(rng)
+        args, variables = hostfiles.etcd_command(rng)
         variables |= {settings.variable_name(name): value for name, value in FIXED.items()}
-        expected = by_etcd(etcd, words, variables)
-        assert by_requorum(words, variables) == expected, (words, variables)
+        expected = by_etcd(etcd, args, variables)
+        assert by_requorum(args, variables) == expected, (args, variables)
         accepted[bool(expected)] += 1
     print(f"{accepted[True]} accepted, {accepted[False]} rejected")
     assert accepted[True] > count / 5

@@ -1,4 +1,4 @@
-"""A db that etcd opened, and wrote nothing to that counts, is not read in full again; one that it wrote to is."""
+"""A cached db scan is reused if etcd only opened the db, and is discarded if etcd changed its data."""
 
 import random
 import subprocess
@@ -14,35 +14,37 @@ from requorum.rehearsal.gateway import Gateway, b64
 from requorum.survey.readers import cache
 
 
-def test_what_a_crash_loop_leaves_as_it_was(disks: Path, etcd_dir: Path, tmp_path: Path) -> None:
-    """etcd stops at the damage in its log, after it has committed a transaction to the db."""
+def test_crash_loop_does_not_invalidate_the_cache(disks: Path, etcd_dir: Path, tmp_path: Path) -> None:
+    """On each start, etcd commits a transaction to the db, and then fails on its damaged WAL."""
     data_dir = disks / "m1/data"
     damage.last_wal_flipped(data_dir, random.Random(1))
     db = data_dir / "member/snap/db"
     before, first = db.stat(), cache.read(str(db))
     txid = dbfile.read_facts(str(db)).txid
-    anywhere = "http://127.0.0.1:0"
-    argv = [str(etcd_dir / "etcd"), f"--data-dir={data_dir}", "--name=m1", f"--initial-cluster=m1={anywhere}"]
+    any_port = "http://127.0.0.1:0"
+    argv = [str(etcd_dir / "etcd"), f"--data-dir={data_dir}", "--name=m1", f"--initial-cluster=m1={any_port}"]
     argv += [
-        f"--{name}={anywhere}" for name in ("listen-peer-urls", "initial-advertise-peer-urls", "listen-client-urls")
+        f"--{name}={any_port}" for name in ("listen-peer-urls", "initial-advertise-peer-urls", "listen-client-urls")
     ]
-    argv.append(f"--advertise-client-urls={anywhere}")
+    argv.append(f"--advertise-client-urls={any_port}")
     for _ in range(3):
-        ended = subprocess.run(argv, capture_output=True, timeout=60, check=False)
-        assert ended.returncode != 0
+        result = subprocess.run(argv, capture_output=True, timeout=60, check=False)
+        assert result.returncode != 0
     assert db.stat().st_mtime_ns > before.st_mtime_ns
     assert dbfile.read_facts(str(db)).txid > txid
     assert cache.read(str(db)) is first
 
 
-def test_what_is_asked_later_is_read_at_once(disks: Path) -> None:
-    """A replay of other members' entries asks for keys that the db's own log does not touch."""
+def test_expected_keys_are_read_in_the_first_scan(disks: Path) -> None:
+    """Replaying other members' entries needs keys that the member's own WAL does not touch."""
     db = str(disks / "m1/data/member/snap/db")
     with Bolt(db) as bolt:
         bucket = bolt.bucket(b"key")
         assert bucket is not None
         deleted = {decode_key_value(item.value).key: dbfile.parse_revision(item.key)[2] for item in bolt.items(bucket)}
-    key = next(key for key, gone in deleted.items() if not gone)  # the load may have been cut off at a delete
+    key = next(
+        key for key, is_deleted in deleted.items() if not is_deleted
+    )  # the load may have been cut off at a delete
     cache.expect(db, KeyFilter({key}))
     first = cache.read(db)
     assert key in first.live
@@ -50,11 +52,11 @@ def test_what_is_asked_later_is_read_at_once(disks: Path) -> None:
     assert cache.read(db, KeyFilter({b"another"})) is not first
 
 
-def test_every_write_changes_what_a_db_holds(etcd_dir: Path, tmp_path: Path) -> None:
-    """Also where the same key is written again and again, and bbolt goes back and forth between the same pages."""
+def test_every_write_changes_the_fingerprint(etcd_dir: Path, tmp_path: Path) -> None:
+    """This must hold even if one key is rewritten and bbolt alternates between the same pages."""
     (member,) = cluster.write_configs(tmp_path, 1, etcd_dir, "alone")
     db = str(member.data_dir / "member/snap/db")
-    seen = []
+    fingerprints = []
     try:
         for number in range(6):
             running = cluster.start([member], etcd_dir)
@@ -64,16 +66,16 @@ def test_every_write_changes_what_a_db_holds(etcd_dir: Path, tmp_path: Path) -> 
             for process in running:
                 process.terminate()
                 process.wait(timeout=60)
-            seen.append(fingerprint_of(db))
+            fingerprints.append(fingerprint_of(db))
             assert cache.read(db).revision == dbfile.read_facts(db).revision
     finally:
         cluster.kill_processes_under(tmp_path)
-    assert None not in seen
-    assert len(set(seen)) == len(seen)
+    assert None not in fingerprints
+    assert len(set(fingerprints)) == len(fingerprints)
 
 
-def test_a_compaction_that_has_not_ended_tells_nothing(etcd_dir: Path, tmp_path: Path) -> None:
-    """It deletes records with no entry of the log."""
+def test_db_with_an_unfinished_compaction_has_no_fingerprint(etcd_dir: Path, tmp_path: Path) -> None:
+    """The compaction can delete more records without any new WAL entry."""
     (member,) = cluster.write_configs(tmp_path, 1, etcd_dir, "alone")
     db = member.data_dir / "member/snap/db"
     try:

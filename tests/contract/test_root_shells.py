@@ -22,19 +22,19 @@ ODD = "it's a \\' \\\\ $HOME `x` \"y\" %s\n\\n * é\n"
 
 @pytest.fixture
 def hosts(tmp_path, monkeypatch):
-    made = SlowHosts(tmp_path / "bin", python=False)
-    monkeypatch.setenv("PATH", made.path)
-    return made
+    stand_ins = SlowHosts(tmp_path / "bin", python=False)
+    monkeypatch.setenv("PATH", stand_ins.path)
+    return stand_ins
 
 
 @pytest.fixture
-def told():
+def notices():
     return []
 
 
 @pytest.fixture
-def host(hosts, told):
-    with Connections({"node1": Address(host="node1")}, notify=told.append) as connections:
+def host(hosts, notices):
+    with Connections({"node1": Address(host="node1")}, notify=notices.append) as connections:
         yield connections["node1"]
 
 
@@ -44,17 +44,17 @@ def shell(host):
     return host._connect()
 
 
-def test_the_number_of_sudo_calls_does_not_grow_with_the_commands(hosts, host, told, tmp_path):
+def test_the_number_of_sudo_calls_does_not_grow_with_the_commands(hosts, host, notices, tmp_path):
     hosts.break_dns()
     for number in range(10):
         host.call(files.write_durably, tmp_path / "file", b"%d" % number)
         assert host.call(files.read_file, tmp_path / "file") == b"%d" % number
     assert hosts.sudo_calls == 2, "the connection's own session, and one shell"
     assert host.call(commands.run, ["true"], seconds=60).err == ""
-    assert len(told) == 1
+    assert len(notices) == 1
 
 
-def test_every_byte_arrives(shell):
+def test_arguments_input_and_output_pass_through_unchanged(shell):
     data = bytes(range(256)) + os.urandom(1 << 20) + b"\n\n"
     assert shell.sh("sha256sum >/dev/null", data=data) == (0, b"", "")
     assert shell.sh('printf %s "$1" "$2"; cat; echo odd >&2; exit 7', ODD, "", data=data[:999]) == (
@@ -76,7 +76,7 @@ def test_every_byte_arrives(shell):
     ],
 )
 def test_a_script_does_not_affect_the_next(hosts, shell, script, expected):
-    """None of them reads its input, which looks like a request."""
+    """Each script leaves its input unread, and that input looks like a request to the shared shell."""
     state = 'pwd; umask; echo "$x"; cat'
     before = shell.sh(state)
     assert shell.sh(script, data=b"mark\n0\necho wrong\n" * 20000)[:2] == expected
@@ -85,7 +85,7 @@ def test_a_script_does_not_affect_the_next(hosts, shell, script, expected):
 
 
 def test_files_are_streamed_through_the_same_shell(hosts, host, tmp_path, monkeypatch):
-    """A stream has no size limit, and what is not read of it does not reach the next script."""
+    """A stream has no size limit, and its unread part does not leak into the next script's output."""
     monkeypatch.setattr(validation, "MAX_BYTES", 1000)
     data = os.urandom(3 << 20)
     (tmp_path / "file").write_bytes(data)
@@ -128,8 +128,7 @@ def test_a_shell_that_dies_is_a_lost_connection_and_is_replaced(host, shell):
 
 
 @pytest.mark.slow
-def test_a_script_that_overran_is_waited_for(host, shell, told, tmp_path):
-    """The next call logs in again, and does nothing before the script has ended."""
+def test_next_call_waits_for_a_timed_out_script(host, shell, notices, tmp_path):
     host.hold(str(tmp_path / "hold"))
     os.mkfifo(tmp_path / "fifo")
     with pytest.raises(ScriptTimedOut):
@@ -137,27 +136,27 @@ def test_a_script_that_overran_is_waited_for(host, shell, told, tmp_path):
     with ThreadPoolExecutor(1) as pool:
         ended = pool.submit(host.call, files.check_exists, tmp_path / "ended")
         try:
-            wait_until(lambda: told or ended.done(), "the wait is announced", 60)
+            wait_until(lambda: notices or ended.done(), "the wait is announced", 60)
         finally:
             (tmp_path / "fifo").write_text("\n")
         assert ended.result()
 
 
-def test_only_a_connection_that_holds_the_same_path_is_waited_for(hosts, host, told, tmp_path):
-    """The other process stands for a command on another cluster, and then for one on the same member."""
+def test_only_a_connection_that_holds_the_same_path_is_waited_for(hosts, host, notices, tmp_path):
+    """The other process first simulates a command on another cluster, and then one on the same member."""
     script = (
         "import sys; from requorum.hosts.ssh.address import Address; from requorum.hosts.connection import Connections\n"
         "with Connections({'node1': Address(host='node1')}) as hosts:\n"
         "    hosts['node1'].hold(sys.argv[1]); print(flush=True); sys.stdin.read()"
     )
-    theirs = str(tmp_path / "theirs")
-    argv = [sys.executable, "-c", script, theirs]
+    their_path = str(tmp_path / "theirs")
+    argv = [sys.executable, "-c", script, their_path]
     with ThreadPoolExecutor(1) as pool, subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
         assert other.stdout.readline()
-        held = pool.submit(host.hold, str(tmp_path / "ours"))
-        wait_until(lambda: told or held.done(), "the other path is held", 60)
-        assert told == []
-        held = pool.submit(host.hold, theirs)
-        wait_until(lambda: told or held.done(), "the wait is announced", 60)
-        assert not held.done()
-    held.result()
+        locking = pool.submit(host.hold, str(tmp_path / "ours"))
+        wait_until(lambda: notices or locking.done(), "the other path is held", 60)
+        assert notices == []
+        locking = pool.submit(host.hold, their_path)
+        wait_until(lambda: notices or locking.done(), "the wait is announced", 60)
+        assert not locking.done()
+    locking.result()

@@ -1,4 +1,4 @@
-"""The end of what a run had set aside: etcd's files and the run's go, all others stay; in Python and in plain shell alike."""
+"""Cleanup deletes the files of etcd and of the run, and keeps others, in Python and in the shell fallback."""
 
 import os
 from collections.abc import Sequence
@@ -25,28 +25,28 @@ OTHERS = (
 )
 
 
-def _open(script: str, words: Sequence[str]) -> client.Session:
-    return client.Session(["sh", "-c"], client.as_root(script, words, password=False), "")
+def _open(script: str, args: Sequence[str]) -> client.Session:
+    return client.Session(["sh", "-c"], client.as_root(script, args, password=False), "")
 
 
 @pytest.fixture(params=["python", "shell"])
 def host(request: pytest.FixtureRequest) -> Connection:
-    """This machine, called in both ways."""
+    """A connection to this machine, through Python or the shell fallbacks."""
     return LocalConnection() if request.param == "python" else Shell("here", _open)
 
 
 @pytest.fixture
 def run(tmp_path: Path) -> Path:
-    """The folder of a run beside a data dir, in a folder with an odd name."""
-    made = tmp_path / "it's a $HOME" / "data.requorum" / "20260101-000000-abcd"
-    made.mkdir(parents=True)
-    (made.parent.parent / "data").mkdir()
-    return made
+    """A run's work directory next to a data dir, under a path with special characters."""
+    directory = tmp_path / "it's a $HOME" / "data.requorum" / "20260101-000000-abcd"
+    directory.mkdir(parents=True)
+    (directory.parent.parent / "data").mkdir()
+    return directory
 
 
-def _lay(folder: Path, names: Sequence[str], content: str = "x") -> None:
+def _lay(directory: Path, names: Sequence[str], content: str = "x") -> None:
     for name in names:
-        path = folder / name
+        path = directory / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(content)
 
@@ -56,8 +56,7 @@ def _remove(host: Connection, run: Path) -> tuple[str, ...]:
     return host.call(cleanup.remove_run, run, data, data / "member" / "wal")
 
 
-def test_all_goes_that_etcd_and_the_run_made(host: Connection, run: Path) -> None:
-    """With nothing else in it the folder is gone, whatever the run kept there; a second time changes nothing."""
+def test_etcd_and_run_files_are_removed_idempotently(host: Connection, run: Path) -> None:
     for tree in cleanup.TREES:
         _lay(run / tree, ETCDS)
     _lay(run / "old-wal", (f"{SEGMENT}.wal", "1.tmp"))
@@ -69,24 +68,21 @@ def test_all_goes_that_etcd_and_the_run_made(host: Connection, run: Path) -> Non
 
 
 @pytest.mark.parametrize("tree", cleanup.TREES)
-def test_what_others_made_stays_where_it_lies(host: Connection, run: Path, tree: str) -> None:
-    """Each of those files is kept to the byte and named, none of etcd's is."""
+def test_unrelated_files_are_kept_and_listed(host: Connection, run: Path, tree: str) -> None:
     _lay(run / tree, (*ETCDS, *OTHERS))
     _lay(run, ("plan.json",))
     assert _remove(host, run) == tuple(sorted(str(run / tree / name) for name in OTHERS))
-    left = sorted(str(path.relative_to(run / tree)) for path in (run / tree).rglob("*") if path.is_file())
-    assert left == sorted(OTHERS)
+    remaining = sorted(str(path.relative_to(run / tree)) for path in (run / tree).rglob("*") if path.is_file())
+    assert remaining == sorted(OTHERS)
     assert os.listdir(run) == [tree]
 
 
-def test_a_wal_dir_of_its_own(host: Connection, run: Path) -> None:
-    """In a WAL dir that lay apart, WAL files are etcd's, a db is not."""
+def test_only_wal_files_are_removed_from_a_separate_wal_dir(host: Connection, run: Path) -> None:
     _lay(run / "old-wal", (f"{SEGMENT}.wal", f"{SEGMENT}.wal.broken", "0.tmp", "db", "README"))
     assert _remove(host, run) == tuple(str(run / "old-wal" / name) for name in ("README", "db"))
 
 
-def test_what_the_data_dir_has_as_well(host: Connection, run: Path) -> None:
-    """A copy of a file that is still in the data dir goes; one that differs stays, and so does one behind a link."""
+def test_copy_is_removed_only_if_the_data_dir_has_an_identical_regular_file(host: Connection, run: Path) -> None:
     data = run.parent.parent / "data"
     _lay(run / "copy", ("same", "other", "behind a link"))
     _lay(data, ("same",))
@@ -96,8 +92,8 @@ def test_what_the_data_dir_has_as_well(host: Connection, run: Path) -> None:
     assert (data / "same").read_text() == "x"
 
 
-def test_links_are_not_followed(host: Connection, run: Path, tmp_path: Path) -> None:
-    """Nothing is removed through a link; one in etcd's place goes itself, any other stays and is named."""
+def test_symlinks_are_not_followed(host: Connection, run: Path, tmp_path: Path) -> None:
+    """A symlink at one of etcd's paths is itself removed. An unrelated symlink is kept and listed."""
     outside = tmp_path / "outside"
     _lay(outside, (f"{SEGMENT}.wal", "db"))
     (run / "old" / "member").mkdir(parents=True)

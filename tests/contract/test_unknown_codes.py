@@ -1,4 +1,4 @@
-"""A file that cannot be read gets the same code over plain shell as with Python, and is never called absent."""
+"""An unreadable file gets the same reason code from the shell fallback as from Python, and is not reported absent."""
 
 import os
 import shutil
@@ -8,17 +8,16 @@ import pytest
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.shell.connection import Shell
 from requorum.survey.readers import data_dir as reader
-
-from .test_hosts import _open
+from tests.contract.test_hosts import _open
 
 
 def codes(connection, data_dir):
-    db, log, _ = connection.call(reader.read_member, str(data_dir), "", in_full=False)
-    return tuple(getattr(part, "code", "read") for part in (db, log))
+    db, wal, _ = connection.call(reader.read_member, str(data_dir), "", in_full=False)
+    return tuple(getattr(part, "code", "read") for part in (db, wal))
 
 
 @pytest.mark.parametrize(
-    ("harm", "expected"),
+    ("damage", "expected"),
     [
         (lambda member: shutil.rmtree(member), ("absent", "absent")),
         (lambda member: shutil.rmtree(member / "wal"), ("read", "absent")),
@@ -28,25 +27,25 @@ def codes(connection, data_dir):
     ],
     ids=["wiped", "no WAL", "no snap directory", "empty db", "overwritten db"],
 )
-def test_both_ways_agree(disks, harm, expected):
-    harm(disks / "m1/data/member")
+def test_shell_and_python_return_the_same_codes(disks, damage, expected):
+    damage(disks / "m1/data/member")
     assert codes(LocalConnection(), disks / "m1/data") == expected
     assert codes(Shell("m1", _open), disks / "m1/data") == expected
 
 
-def _open_unprivileged(script, words):
-    """Run a script to which file modes apply, also when the tests run as root."""
+def _open_unprivileged(script, args):
+    """Start a script that is subject to file permissions, even if the tests run as root."""
     if os.geteuid():
-        return _open(script, words)
-    return _open('exec setpriv --bounding-set=-dac_override,-dac_read_search sh -c "$@"', [script, "sh", *words])
+        return _open(script, args)
+    return _open('exec setpriv --bounding-set=-dac_override,-dac_read_search sh -c "$@"', [script, "sh", *args])
 
 
 @pytest.mark.parametrize(
-    ("closed", "expected"),
+    ("unreadable", "expected"),
     [("", ("denied", "denied")), ("member/snap/db", ("denied", "read")), ("member/wal", ("read", "denied"))],
 )
-def test_what_the_shell_may_not_read_is_denied(disks, closed, expected):
-    path = disks / "m1/data" / closed
+def test_shell_reports_permission_errors_as_denied(disks, unreadable, expected):
+    path = disks / "m1/data" / unreadable
     mode = path.stat().st_mode
     path.chmod(0)
     try:

@@ -1,9 +1,9 @@
-"""What this reader makes of a WAL is what etcd's own reader makes of it, in every version.
+"""requorum's WAL reader agrees with the reader of every etcd minor version.
 
-Each history is drawn from what raft may legally do to one member's log, and written as WAL bytes by a writer of the test's
-own: what deposed leaders left and later ones replaced, at any terms; snapshots of the member's own, and such as the leader
-sent, far ahead of the log or in contradiction to it; cuts between segments; changes of members, empty entries, hard states
-in between. ``--wal-histories N`` reads N of them for each version instead of a few hundred.
+Each history is a random sequence of legal raft events on one member, encoded by the test's own WAL writer. It can
+include overwritten entries at any term, local snapshots, leader snapshots that are far ahead of the log or conflict
+with it, segment cuts, membership changes, empty entries and hard states. ``--wal-histories N`` sets the number of
+histories per version, which defaults to 300.
 """
 
 import json
@@ -30,23 +30,23 @@ NO_STATE, NO_SNAPSHOT = HardState(0, 0, 0), SnapshotRecord(0, 0, None)
 
 @dataclass
 class Member:
-    """One member's raft log, as it is in memory, and all it ever wrote to its WAL."""
+    """One member's in-memory raft log, and everything that it wrote to its WAL."""
 
     draw: random.Random
     as_3_7: bool
-    """3.7 leaves out what is 0, earlier versions write it."""
+    """Whether to omit zero-valued fields, as etcd 3.7 does."""
     segments: dict[str, bytes] = field(default_factory=dict)
     name: str = ""
     crc: int = 0
     written: int = 0
-    """The index that the next segment is named after, less one (wal.go, enti)."""
+    """One less than the index in the next segment's name (wal.go, enti)."""
     identity: bytes = b""
     state: HardState = NO_STATE
     base: SnapshotRecord = NO_SNAPSHOT
-    """The snapshot that the log goes on from."""
+    """The snapshot that the log starts after."""
     log: list[Entry] = field(default_factory=list)
     pending: SnapshotRecord | None = None
-    """A snapshot that the leader sent, of which only the mark was written when etcd died: what it holds is committed."""
+    """A leader's snapshot whose WAL record was written just before a crash. The entries that it covers are committed."""
 
     @property
     def last(self) -> int:
@@ -54,11 +54,11 @@ class Member:
         return self.base.index + len(self.log)
 
     def term(self, index: int) -> int:
-        """The term of an entry, or of the snapshot that the log goes on from."""
+        """Return the term of an entry, or the base snapshot's term if that snapshot covers the index."""
         return self.log[index - self.base.index - 1].term if index > self.base.index else self.base.term
 
     def put(self, kind: int, data: bytes) -> None:
-        """One record, framed as etcd does."""
+        """Append one record with etcd's framing."""
         if kind != scan.CRC:
             self.crc = checksum.crc32c(data, self.crc)
         body = protowire.int_field(1, kind) + protowire.int_field(2, self.crc)
@@ -67,8 +67,8 @@ class Member:
         frame = struct.pack("<Q", len(body) | ((0x80 | pad) << 56 if pad else 0)) + body + bytes(pad)
         self.segments[self.name] += frame
 
-    def begin(self) -> None:
-        """A new segment, and what each begins with."""
+    def start_segment(self) -> None:
+        """Start a new segment, and write its header records."""
         self.name = f"{len(self.segments):016x}-{self.written + 1 if self.segments else 0:016x}.wal"
         self.segments[self.name] = b""
         self.put(scan.CRC, b"")
@@ -77,7 +77,7 @@ class Member:
             self.put_state(self.state)
 
     def put_state(self, state: HardState) -> None:
-        """A hard state; 3.7 writes no vote and no commit where there is none."""
+        """Append a hard state. etcd 3.7 omits a zero vote or commit index."""
         self.state = state
         data = messages.encode_hard_state(state)
         if self.as_3_7:
@@ -85,13 +85,13 @@ class Member:
             data = b"".join(protowire.int_field(number, value) for number, value in named if value)
         self.put(scan.STATE, data)
 
-    def put_mark(self, mark: SnapshotRecord) -> None:
-        """The mark of a snapshot (wal.go, SaveSnapshot)."""
-        self.put(scan.SNAPSHOT, messages.encode_snapshot_record(mark))
-        self.written = max(self.written, mark.index)
+    def put_snapshot(self, snapshot: SnapshotRecord) -> None:
+        """Append a snapshot record (wal.go, SaveSnapshot)."""
+        self.put(scan.SNAPSHOT, messages.encode_snapshot_record(snapshot))
+        self.written = max(self.written, snapshot.index)
 
     def append(self, first: int, count: int) -> None:
-        """Entries from ``first`` on, which replace what was there: of any terms that a leader's log may have."""
+        """Append entries with random legal terms, overwriting the log from index ``first``."""
         for index in range(first, first + count):
             term = self.draw.randint(max(self.term(index - 1), 1), self.state.term)
             if self.pending is not None and (index >= self.pending.index or term > self.pending.term):
@@ -107,17 +107,17 @@ class Member:
 
 
 def history(seed: int) -> Member:
-    """A member's life."""
+    """Return a member that has gone through a random sequence of events."""
     draw = random.Random(seed)
     member = Member(draw, draw.random() < 0.3)
     member.identity = messages.encode_wal_metadata(draw.getrandbits(64), draw.getrandbits(64))
-    member.begin()
-    member.put_mark(NO_SNAPSHOT)
+    member.start_segment()
+    member.put_snapshot(NO_SNAPSHOT)
     member.put_state(HardState(1, draw.choice((0, draw.getrandbits(63))), 0))
+    events = (_elected, _appends, _replaces, _commits, _snapshots, _is_sent_one, _cuts)
     for _ in range(draw.randint(1, 40)):
-        draw.choices((_elected, _appends, _replaces, _commits, _snapshots, _is_sent_one, _cuts), (2, 6, 3, 3, 1, 1, 1))[
-            0
-        ](member)
+        (event,) = draw.choices(events, (2, 6, 3, 3, 1, 1, 1))
+        event(member)
     if draw.random() < 0.7:
         member.segments[member.name] += bytes(draw.choice((8, 64, 4096)))
     return member
@@ -134,7 +134,7 @@ def _appends(member: Member) -> None:
 
 
 def _replaces(member: Member) -> None:
-    """A leader whose log differs: figures 7 and 8 of the raft paper. What is committed stays."""
+    """Overwrite uncommitted entries with a new leader's, as in figures 7 and 8 of the raft paper."""
     if member.last > member.state.commit:
         first = member.draw.randint(member.state.commit + 1, member.last)
         member.append(first, member.draw.randint(1, 5))
@@ -147,43 +147,44 @@ def _commits(member: Member) -> None:
 
 
 def _snapshots(member: Member) -> None:
-    """A snapshot of the member's own."""
     if member.state.commit > member.base.index:
         index = member.draw.randint(member.base.index + 1, member.state.commit)
         conf = member.draw.choice((None, ConfState((1, 2, 3), (4,))))
-        member.put_mark(SnapshotRecord(index, member.term(index), conf))
+        member.put_snapshot(SnapshotRecord(index, member.term(index), conf))
 
 
 def _is_sent_one(member: Member) -> None:
-    """A snapshot from the leader: ahead of the log, however far, or within it but of another term. One time in four etcd
-    dies before it writes the hard state, and goes on with the old log."""
+    """Receive a leader's snapshot that is ahead of the log, or within it but with a different term.
+
+    One time in four, etcd crashes before it writes the hard state, and continues with the old log.
+    """
     draw, state, pending = member.draw, member.state, member.pending
-    least = SnapshotRecord(state.commit + 1, member.term(state.commit), None) if pending is None else pending
-    index = max(member.last, least.index) + draw.choice((1, 3, 20, 5000, 2_000_000, 1 << 40))
-    if draw.random() < 0.5 and least.index <= member.last:
-        index = draw.randint(least.index, member.last)
-    term = draw.randint(max(least.term, 1), state.term)
+    earliest = SnapshotRecord(state.commit + 1, member.term(state.commit), None) if pending is None else pending
+    index = max(member.last, earliest.index) + draw.choice((1, 3, 20, 5000, 2_000_000, 1 << 40))
+    if draw.random() < 0.5 and earliest.index <= member.last:
+        index = draw.randint(earliest.index, member.last)
+    term = draw.randint(max(earliest.term, 1), state.term)
     if pending is not None and draw.random() < 0.5:
         index = pending.index
     if pending is not None and index == pending.index:
         term = pending.term
     if index <= member.last and term == member.term(index):
         return
-    mark = SnapshotRecord(index, term, draw.choice((None, ConfState((1, 2, 3)))))
-    member.put_mark(mark)
-    member.pending = mark
+    snapshot = SnapshotRecord(index, term, draw.choice((None, ConfState((1, 2, 3)))))
+    member.put_snapshot(snapshot)
+    member.pending = snapshot
     if pending is not None or draw.random() < 0.75:
-        member.base, member.log, member.pending = mark, [], None
+        member.base, member.log, member.pending = snapshot, [], None
         member.put_state(HardState(state.term, state.vote, index))
 
 
 def _cuts(member: Member) -> None:
-    member.begin()
+    member.start_segment()
 
 
 def _asked(program: Path, dirs: list[Path]) -> list[dict[str, object]]:
-    """What etcd's reader says of each WAL."""
-    done = subprocess.run(
+    """Return the output of etcd's reader for each WAL."""
+    result = subprocess.run(
         [program],
         input="".join(f"{path}\n" for path in dirs),
         capture_output=True,
@@ -191,11 +192,11 @@ def _asked(program: Path, dirs: list[Path]) -> list[dict[str, object]]:
         check=True,
         timeout=SECONDS,
     )
-    return [json.loads(line) for line in done.stdout.splitlines()]
+    return [json.loads(line) for line in result.stdout.splitlines()]
 
 
 def _as_said(log: waldir.Log, start: int) -> dict[str, object]:
-    """A log in the words of the Go program."""
+    """Convert a WAL to the output format of the Go reader."""
     state = log.hard_state or NO_STATE
     return {
         "metadata": messages.encode_wal_metadata(log.member_id, log.cluster_id).hex(),
@@ -209,68 +210,65 @@ def _as_said(log: waldir.Log, start: int) -> dict[str, object]:
     }
 
 
-def _difference(member: Member, folder: Path, answer: dict[str, object]) -> str:
-    """What this reader makes otherwise of a WAL than etcd's reader does, or than the member that wrote it."""
-    start: int = answer["start"][0]  # type: ignore[index]
-    as_etcd = waldir.read_log(str(folder), from_index=start, start=start)
-    if answer["error"] == "wal: snapshot not found":
-        # Where etcd died at the mark of a snapshot from the leader, and the leader then had the entries all the same, the
-        # mark can lie before the file that etcd begins to read at. It has read everything when it finds that.
-        answer["error"] = ""
-    if _as_said(as_etcd, start) != {name: answer[name] for name in ("metadata", "state", "entries", "error")}:
-        return f"etcd's reader, from {start}: {answer}\nthis one: {_as_said(as_etcd, start)}"
-    log = waldir.read_log(str(folder), key=b"key")
+def _difference(member: Member, directory: Path, etcd_result: dict[str, object]) -> str:
+    """Describe how requorum's result differs from etcd's or from the member's in-memory log, or return ""."""
+    start: int = etcd_result["start"][0]  # type: ignore[index]
+    as_etcd = waldir.read_log(str(directory), from_index=start, start=start)
+    if etcd_result["error"] == "wal: snapshot not found":
+        # If etcd crashed after recording a leader's snapshot and later received the entries instead, the record can
+        # precede the first segment that etcd reads. etcd reports this only after it has read everything.
+        etcd_result["error"] = ""
+    if _as_said(as_etcd, start) != {name: etcd_result[name] for name in ("metadata", "state", "entries", "error")}:
+        return f"etcd's reader, from {start}: {etcd_result}\nrequorum: {_as_said(as_etcd, start)}"
+    log = waldir.read_log(str(directory), key=b"key")
     for other in (log, as_etcd):
         if other.damage or other.unreadable or other.end != scan.CLEAN or other.found or other.growing:
-            return f"damage where there is none: {other.damage} {other.unreadable} {other.end} {other.found}"
-    held = [log.entries[index] for index in sorted(log.entries) if index > start and index not in log.superseded]
-    lived = [entry for entry in member.log if entry.index > start]
-    if held != lived:
-        return f"the member's log: {lived}\nread: {held}"
+            return f"false report of damage: {other.damage} {other.unreadable} {other.end} {other.found}"
+    actual = [log.entries[index] for index in sorted(log.entries) if index > start and index not in log.superseded]
+    expected = [entry for entry in member.log if entry.index > start]
+    if actual != expected:
+        return f"the member's log: {expected}\nread: {actual}"
     if log.hashes is None or len(log.hashes) != sum(run.last - run.first + 1 for run in log.runs):
-        return "not every whole entry is hashed"
-    if (member.base.index, member.base.term) not in {(mark.index, mark.term) for mark in log.marks}:
-        return f"the snapshot at {member.base.index} is not among the marks"
+        return "some intact entries have no hash"
+    if (member.base.index, member.base.term) not in {(snapshot.index, snapshot.term) for snapshot in log.marks}:
+        return f"the snapshot record at {member.base.index} is missing"
     return ""
 
 
 @pytest.mark.versions
 @pytest.mark.timeout(1800)
-def test_random_histories_read_alike(tmp_path: Path, pytestconfig: pytest.Config) -> None:
-    """Identity, hard state and every entry are what etcd's reader of each version says, and no damage is seen. The log
-    without what a later snapshot superseded is what the member itself had in memory."""
-    programs = {minor: walreaders.binary_for(minor) for minor in sorted(walreaders.MODULES)}
-    wrong: list[str] = []
-    entries, left = 0, int(pytestconfig.getoption("--wal-histories"))
-    while left > 0 and len(wrong) < 6:
-        seeds = [SEEDS.getrandbits(48) for _ in range(min(BATCH, left))]
+def test_random_wals_match_etcd_and_the_in_memory_log(tmp_path: Path, pytestconfig: pytest.Config) -> None:
+    readers = {minor: walreaders.binary_for(minor) for minor in sorted(walreaders.MODULES)}
+    differences: list[str] = []
+    entries, remaining = 0, int(pytestconfig.getoption("--wal-histories"))
+    while remaining > 0 and len(differences) < 6:
+        seeds = [SEEDS.getrandbits(48) for _ in range(min(BATCH, remaining))]
         members, dirs = [history(seed) for seed in seeds], [tmp_path / f"{seed:012x}" for seed in seeds]
-        for member, folder in zip(members, dirs, strict=True):
-            folder.mkdir()
+        for member, directory in zip(members, dirs, strict=True):
+            directory.mkdir()
             for name, raw in member.segments.items():
-                (folder / name).write_bytes(raw)
-        said = {minor: _asked(program, dirs) for minor, program in programs.items()}
-        for number, (seed, member, folder) in enumerate(zip(seeds, members, dirs, strict=True)):
-            for minor, answers in said.items():
-                difference = _difference(member, folder, answers[number])
+                (directory / name).write_bytes(raw)
+        results_by_minor = {minor: _asked(program, dirs) for minor, program in readers.items()}
+        for number, (seed, member, directory) in enumerate(zip(seeds, members, dirs, strict=True)):
+            for minor, results in results_by_minor.items():
+                difference = _difference(member, directory, results[number])
                 if difference:
-                    wrong.append(f"history {seed}, {minor}: {difference}")
+                    differences.append(f"history {seed}, {minor}: {difference}")
             entries += len(member.log)
-            shutil.rmtree(folder)
-        left -= len(seeds)
-    assert wrong == [], "\n".join(wrong)
+            shutil.rmtree(directory)
+        remaining -= len(seeds)
+    assert differences == [], "\n".join(differences)
     assert entries
 
 
-def test_the_histories_hold_what_raft_may_do() -> None:
-    """Among a few hundred there are all the kinds that are to be read: else the test above would prove little."""
-    seen = set()
+def test_random_histories_cover_every_kind_of_event() -> None:
+    covered = set()
     for seed in range(300):
         member = history(seed)
-        seen |= {"cut"} if len(member.segments) > 1 else set()
-        seen |= {"3.7"} if member.as_3_7 else set()
-        seen |= {"sent"} if member.base.index else set()
-        seen |= {"far"} if member.base.index > 1 << 20 else set()
+        covered |= {"cut"} if len(member.segments) > 1 else set()
+        covered |= {"3.7"} if member.as_3_7 else set()
+        covered |= {"sent"} if member.base.index else set()
+        covered |= {"far"} if member.base.index > 1 << 20 else set()
         order: list[tuple[int, int]] = []
         for raw in member.segments.values():
             offset = 0
@@ -280,11 +278,11 @@ def test_the_histories_hold_what_raft_may_do() -> None:
                 if body[1] == scan.ENTRY:
                     entry = messages.decode_entry(messages.as_bytes(body[3]))
                     if order and entry.index <= order[-1][0]:
-                        seen.add("replaced")
+                        covered.add("replaced")
                         replaced = [term for index, term in order if index == entry.index]
-                        seen |= {"by a lower term"} if replaced and entry.term < replaced[-1] else set()
+                        covered |= {"by a lower term"} if replaced and entry.term < replaced[-1] else set()
                     order.append((entry.index, entry.term))
-                    seen.add(f"type {entry.type}")
-                    seen |= {"empty"} if not entry.data else set()
+                    covered.add(f"type {entry.type}")
+                    covered |= {"empty"} if not entry.data else set()
     kinds = {"cut", "3.7", "sent", "far", "replaced", "by a lower term", "empty", "type 0", "type 1", "type 2"}
-    assert seen >= kinds
+    assert covered >= kinds

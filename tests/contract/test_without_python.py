@@ -1,4 +1,4 @@
-"""What a survey tells of a member over plain shell, against what it tells of the same disk with a Python there."""
+"""A survey gets the same evidence through the shell fallbacks as with Python on the host."""
 
 import dataclasses
 import os
@@ -16,86 +16,83 @@ from requorum.hosts.shell.connection import Shell
 from requorum.hosts.system import files
 from requorum.survey import gather
 from requorum.survey.compare import merge, wals
-
-from .rewritten import rewrite
-from .test_hosts import _open
+from tests.contract.rewritten import rewrite
+from tests.contract.test_hosts import _open
 
 NAMES = ("m1", "m2", "m3")
 
 
-def members(disks: Path, bare: tuple[str, ...]) -> tuple[list[MemberEvidence], dict[str, Connection]]:
-    """The disks as a survey reads them, some over plain shell."""
+def members(disks: Path, shell_only: tuple[str, ...]) -> tuple[list[MemberEvidence], dict[str, Connection]]:
+    """Read all members, using the shell fallbacks for those in ``shell_only``. Return the evidence and connections."""
     connections: dict[str, Connection] = {
-        name: Shell(name, _open) if name in bare else LocalConnection() for name in NAMES
+        name: Shell(name, _open) if name in shell_only else LocalConnection() for name in NAMES
     }
-    read = [
+    evidence = [
         gather.read_dir(connections[name], str(disks / name / "data"), name, wal_dir="", in_full=True) for name in NAMES
     ]
-    return read, connections
+    return evidence, connections
 
 
 def change(wal_dir: Path, index: int) -> None:
-    """Let a log hold another entry at an index, under the same term."""
-    log = waldir.read_log(str(wal_dir))
-    assert log.hard_state is not None
-    entries = [log.entries[at] for at in sorted(log.entries)]
+    """Replace the data of one WAL entry, keeping its term."""
+    wal = waldir.read_log(str(wal_dir))
+    assert wal.hard_state is not None
+    entries = [wal.entries[position] for position in sorted(wal.entries)]
     entries = [dataclasses.replace(entry, data=b"") if entry.index == index else entry for entry in entries]
-    rewrite(wal_dir, log, entries, log.hard_state.commit)
+    rewrite(wal_dir, wal, entries, wal.hard_state.commit)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("bare", [(), ("m1",), ("m2",), NAMES])
-def test_a_history_that_was_rewritten(disks: Path, bare: tuple[str, ...]) -> None:
-    """The entry from which on one log holds something else is found, wherever there is a Python."""
-    read, connections = members(disks, bare)
-    assert wals.find_forks(read, lambda member: connections[member.name]) == ()
-    (log,) = [member.log for member in read if member.name == "m2"]
-    assert isinstance(log, LogEvidence)
-    index = log.last_index - 40
+@pytest.mark.parametrize("shell_only", [(), ("m1",), ("m2",), NAMES])
+def test_fork_is_found_with_any_mix_of_shell_and_python_hosts(disks: Path, shell_only: tuple[str, ...]) -> None:
+    evidence, connections = members(disks, shell_only)
+    assert wals.find_forks(evidence, lambda member: connections[member.name]) == ()
+    (wal,) = [member.log for member in evidence if member.name == "m2"]
+    assert isinstance(wal, LogEvidence)
+    index = wal.last_index - 40
     change(disks / "m2/data/member/wal", index)
-    read, connections = members(disks, bare)
-    (fork,) = wals.find_forks(read, lambda member: connections[member.name])
+    evidence, connections = members(disks, shell_only)
+    (fork,) = wals.find_forks(evidence, lambda member: connections[member.name])
     assert (fork.index, fork.groups) == (index, (("m1", "m3"), ("m2",)))
 
 
 @pytest.mark.slow
-def test_a_log_that_etcd_has_cut(disks: Path) -> None:
-    """The copy that etcd kept of a segment before it cut it is read, and its entries can be had, over plain shell as well."""
+def test_shell_reads_the_broken_segment_that_etcd_kept_after_a_repair(disks: Path) -> None:
     (segment,) = (disks / "m2/data/member/wal").glob("*.wal")
     shutil.copy(segment, segment.with_name(f"{segment.name}.broken"))
     os.truncate(segment, len(segment.read_bytes().rstrip(b"\0")) - 2000)
     assert told(disks, segment, ()) == told(disks, segment, ("m2",))
 
 
-def told(disks: Path, segment: Path, bare: tuple[str, ...]) -> tuple[object, ...]:
-    """What is told of a log that etcd has cut, with its last entries."""
-    read, connections = members(disks, bare)
-    (own,) = [member.log for member in read if member.name == "m2"]
-    assert isinstance(own, LogEvidence)
-    assert own.wal_dir == f"{segment}.broken"
-    assert wals.find_forks(read, lambda member: connections[member.name]) == ()
-    piece = WalSlice(member="m2", first=own.last_index - 5, last=own.last_index, why="")
-    entries = [*merge.fetch_batches([piece], lambda name: (connections[name], own.wal_dir))]
-    return own.runs, own.last_index, own.commit, own.refusals, entries
+def told(disks: Path, segment: Path, shell_only: tuple[str, ...]) -> tuple[object, ...]:
+    """Return a summary of m2's repaired WAL, and its last entries."""
+    evidence, connections = members(disks, shell_only)
+    (wal,) = [member.log for member in evidence if member.name == "m2"]
+    assert isinstance(wal, LogEvidence)
+    assert wal.wal_dir == f"{segment}.broken"
+    assert wals.find_forks(evidence, lambda member: connections[member.name]) == ()
+    wal_slice = WalSlice(member="m2", first=wal.last_index - 5, last=wal.last_index, why="")
+    entries = [*merge.fetch_batches([wal_slice], lambda name: (connections[name], wal.wal_dir))]
+    return wal.runs, wal.last_index, wal.commit, wal.refusals, entries
 
 
 @pytest.mark.parametrize("replaced", [False, True], ids=["at rest", "written meanwhile"])
-def test_a_db_that_is_written_while_it_is_fetched_is_not_believed(disks, tmp_path, replaced):
-    """Its pages are fetched one by one, and etcd reuses them: a mix of two states must not count as evidence."""
+def test_db_modified_during_the_fetch_is_rejected(disks, tmp_path, replaced):
+    """Pages are fetched one by one while etcd reuses them, so the result could mix two states."""
     db = disks / "m1/data/member/snap/db"
     later = tmp_path / "later"
     shutil.copy(db, later)
     if replaced:
         advance_txid(later, 2)
-    tail = tmp_path / "bin/tail"  # the host's db moves on right after its first pages were fetched
+    tail = tmp_path / "bin/tail"  # replaces the db right after its first pages are fetched
     tail.parent.mkdir()
     tail.write_text(f'#!/bin/sh\n{shutil.which("tail")} "$@"\n[ ! -e {later} ] || mv {later} {db}\n')
     tail.chmod(0o755)
-    host = Shell("m1", lambda script, words: _open(f"PATH={tail.parent}:$PATH; {script}", words))
-    read = gather.read_dir(host, str(disks / "m1/data"), "m1", wal_dir="", in_full=False)
+    host = Shell("m1", lambda script, args: _open(f"PATH={tail.parent}:$PATH; {script}", args))
+    evidence = gather.read_dir(host, str(disks / "m1/data"), "m1", wal_dir="", in_full=False)
     assert not later.exists()
-    assert isinstance(read.log, LogEvidence)
-    assert (read.db.code == "changed") if replaced else read.db.sound
+    assert isinstance(evidence.log, LogEvidence)
+    assert (evidence.db.code == "changed") if replaced else evidence.db.sound
 
 
 def advance_txid(path, count):

@@ -1,4 +1,4 @@
-"""The throwaway etcd that a source is built in."""
+"""Building a snapshot when the temporary etcd does not shut down cleanly."""
 
 import shlex
 from pathlib import Path
@@ -16,7 +16,7 @@ ENTRIES = 40
 
 
 def heedless(folder: Path, etcd_dir: Path, times: int) -> binaries.Binaries:
-    """Programs whose etcd dies of SIGTERM at once, as one does that has only just begun to answer; this many times."""
+    """Return binaries whose etcd dies abruptly on SIGTERM in its first ``times`` runs, as a just-started etcd can."""
     folder.mkdir()
     for name in ("etcdctl", "etcdutl"):
         (folder / name).symlink_to(etcd_dir / name)
@@ -31,7 +31,7 @@ def heedless(folder: Path, etcd_dir: Path, times: int) -> binaries.Binaries:
 
 
 def recipe(folder: Path) -> build.Recipe:
-    """An empty db, and a log of some writes to replay onto it."""
+    """Write a WAL with some puts, and return a recipe that replays it onto an empty db."""
     entries = log(*((PUT, put(b"k%d" % number)) for number in range(ENTRIES)), first=1)
     writing.write_wal(
         str(folder), member_id=1, cluster_id=1, marks=[], entries=entries, state=messages.HardState(2, 0, ENTRIES)
@@ -40,18 +40,16 @@ def recipe(folder: Path) -> build.Recipe:
     return build.Recipe(db="", parts=(part,), revision=1 + ENTRIES, exact=True, saved_snapshot=False)
 
 
-def test_an_etcd_that_is_ended_before_it_closes_its_db(tmp_path: Path, etcd_dir: Path) -> None:
-    """What it had applied is not in its db then: it is started again, and the source comes to what was predicted."""
-    programs = heedless(tmp_path / "tools", etcd_dir, 1)
-    built = build.build(recipe(tmp_path / "wal"), tmp_path / "out.db", tmp_path / "bench", programs)
+def test_build_restarts_etcd_after_an_unclean_shutdown(tmp_path: Path, etcd_dir: Path) -> None:
+    etcd_binaries = heedless(tmp_path / "tools", etcd_dir, 1)
+    built = build.build(recipe(tmp_path / "wal"), tmp_path / "out.db", tmp_path / "bench", etcd_binaries)
     assert built.revision == 1 + ENTRIES
     assert (tmp_path / "tools" / "started").read_text() == "\n\n"
 
 
-def test_an_etcd_that_never_closes_its_db(tmp_path: Path, etcd_dir: Path) -> None:
-    """No source is blamed for it, none is built, and nothing stays behind."""
-    programs = heedless(tmp_path / "tools", etcd_dir, build.MAX_STARTS)
+def test_build_fails_and_cleans_up_if_every_shutdown_is_unclean(tmp_path: Path, etcd_dir: Path) -> None:
+    etcd_binaries = heedless(tmp_path / "tools", etcd_dir, build.MAX_STARTS)
     with pytest.raises(RequorumError, match="did not shut down cleanly"):
-        build.build(recipe(tmp_path / "wal"), tmp_path / "out.db", tmp_path / "bench", programs)
+        build.build(recipe(tmp_path / "wal"), tmp_path / "out.db", tmp_path / "bench", etcd_binaries)
     assert not (tmp_path / "out.db").exists()
     assert not (tmp_path / "bench").exists()

@@ -1,11 +1,11 @@
-"""requorum as a real process that ends itself (SIGKILL) or halts itself (SIGSTOP) at a given call.
+"""Run requorum as a real process that kills (SIGKILL) or suspends (SIGSTOP) itself at a given file system call.
 
-    python killer.py LOG NUMBER before|after kill|stop WORD...
+    python killer.py LOG NUMBER before|after kill|stop ARG...
 
-Every call that makes something durable or moves something is counted and written to LOG, one line each. Before or after
-call NUMBER the process sends itself the signal; number 0 only counts.
+Every fsync, rename, link and truncate is counted and written to LOG, one per line. The process signals itself before or
+after call NUMBER. If NUMBER is 0, it only counts.
 
-There are a thousand such runs: :func:`start` forks them from a process that has read requorum's modules already.
+The tests need about a thousand runs, so :func:`start` forks them from a process that has already imported requorum.
 """
 
 import multiprocessing
@@ -28,7 +28,7 @@ SIGNALS = {"kill": signal.SIGKILL, "stop": signal.SIGSTOP}
 
 
 class Killer:
-    """Counts calls, and sends this process a signal at one of them."""
+    """A call counter that signals this process at a given call."""
 
     def __init__(self, log: str, number: int, when: str, how: str) -> None:
         self.log = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND)
@@ -36,36 +36,36 @@ class Killer:
         self.when = when
         self.signal = SIGNALS[how]
         self.count = 0
-        self.gate = threading.Lock()
+        self.lock = threading.Lock()
 
     def counted(self, name: str, call: Callable[..., Any]) -> Callable[..., Any]:
-        """The call, counted."""
+        """Wrap a function so that its calls are counted and logged."""
 
-        def instead(*args: Any, **more: Any) -> Any:
-            with self.gate:
+        def wrapper(*args: Any, **kwargs: Any) -> Any:
+            with self.lock:
                 self.count += 1
                 number = self.count
             os.write(self.log, f"{name} {_where(args[0])}\n".encode())
-            self.end_at(number, "before")
-            done = call(*args, **more)
-            self.end_at(number, "after")
-            return done
+            self.signal_at(number, "before")
+            result = call(*args, **kwargs)
+            self.signal_at(number, "after")
+            return result
 
-        return instead
+        return wrapper
 
-    def end_at(self, number: int, when: str) -> None:
-        """End or halt this process if this is the moment."""
+    def signal_at(self, number: int, when: str) -> None:
+        """Signal this process if it has reached the chosen point."""
         if (number, when) == (self.number, self.when):
             os.kill(os.getpid(), self.signal)
 
 
-def _where(first: object) -> str:
-    """The path that a call is about."""
-    return os.readlink(f"/proc/self/fd/{first}") if isinstance(first, int) else str(first)
+def _where(target: object) -> str:
+    """Return the path for a call's first argument, which may be a file descriptor."""
+    return os.readlink(f"/proc/self/fd/{target}") if isinstance(target, int) else str(target)
 
 
 def run(words: Sequence[str]) -> None:
-    """requorum, counted, in this process."""
+    """Run requorum in this process, counting its calls."""
     killer = Killer(words[0], int(words[1]), words[2], words[3])
     for module, names in COUNTED:
         for name in names:
@@ -75,7 +75,7 @@ def run(words: Sequence[str]) -> None:
 
 
 def start(words: Sequence[str], folder: Path, env: dict[str, str]) -> ForkServerProcess:
-    """A process of its own that works in ``folder``, and writes to the files ``out`` and ``err`` there."""
+    """Start requorum in a child process, with its output in the files ``out`` and ``err`` of its working directory."""
     context = multiprocessing.get_context("forkserver")
     context.set_forkserver_preload([__name__])
     child = context.Process(target=_begin, args=(tuple(words), str(folder), env))
@@ -83,15 +83,15 @@ def start(words: Sequence[str], folder: Path, env: dict[str, str]) -> ForkServer
     return child
 
 
-def _begin(words: Sequence[str], folder: str, env: dict[str, str]) -> None:
-    os.chdir(folder)
+def _begin(args: Sequence[str], directory: str, env: dict[str, str]) -> None:
+    os.chdir(directory)
     os.environ.clear()
     os.environ.update(env)
     for number, name, flags in ((0, os.devnull, os.O_RDONLY), (1, "out", os.O_WRONLY), (2, "err", os.O_WRONLY)):
-        opened = os.open(name, flags | (os.O_CREAT | os.O_TRUNC if number else 0))
-        os.dup2(opened, number)
-        os.close(opened)
-    run(words)
+        descriptor = os.open(name, flags | (os.O_CREAT | os.O_TRUNC if number else 0))
+        os.dup2(descriptor, number)
+        os.close(descriptor)
+    run(args)
 
 
 if __name__ == "__main__":

@@ -1,8 +1,8 @@
-"""SIGKILL of the real process at every fsync and rename of a run, then ``resume``: always the same end.
+"""A run that is killed at any fsync or rename reaches the same final state after ``resume``.
 
-The moments are not chosen: a run is counted first, and then killed at each of its calls in turn, on a fresh copy of the
-wrecked cluster. What a SIGKILL leaves behind is what lies on the disk between two such calls; so a run is killed before
-each, and after those that are not followed at once by the fsync that belongs to them.
+An uninterrupted run lists the calls. The run is then killed at each call in turn, on a fresh copy of the damaged
+cluster. To cover every state on disk, it is killed before each call, and also after calls that no fsync directly
+follows.
 """
 
 import json
@@ -43,7 +43,7 @@ KINDS = ("rebuild", "start as is")
 
 @dataclass(frozen=True)
 class Point:
-    """A moment of a run: before or after its call number ``number``."""
+    """A crash point: before or after the call with the given number."""
 
     number: int
     when: str
@@ -52,7 +52,7 @@ class Point:
 
 @dataclass(frozen=True)
 class End:
-    """Where a cluster stands: its revision, and the hash of its whole history."""
+    """A cluster's revision, and the hash of its whole key history."""
 
     revision: int
     hash: int
@@ -60,32 +60,32 @@ class End:
 
 @dataclass
 class Stage:
-    """A wrecked cluster below ``base / "live"``, and saved states of it that can be put back there."""
+    """A damaged cluster in ``base / "live"``, with saved states that can be restored there."""
 
     base: Path
     etcd_dir: Path
     members: list[Member]
     confirm: str
-    after_wreck: dict[str, wreck.Fingerprint]
+    damaged_fingerprints: dict[str, wreck.Fingerprint]
     configs: dict[str, bytes]
 
     @property
     def live(self) -> Path:
-        """Where the cluster and the state folder of the runs lie."""
+        """The directory that contains the cluster and requorum's state directory."""
         return self.base / "live"
 
     def save(self, name: str) -> None:
-        """Keep the present state of everything."""
+        """Save the current state under a name."""
         _copy(self.live, self.base / name)
 
-    def put_back(self, name: str) -> None:
-        """End what runs, and return to a saved state, under the same paths."""
+    def restore(self, name: str) -> None:
+        """Kill the cluster's processes, and restore a saved state at the same paths."""
         cluster.kill_processes_under(self.live)
         shutil.rmtree(self.live)
         _copy(self.base / name, self.live)
 
-    def words(self, point: Point | None, how: str, words: Sequence[str]) -> list[str]:
-        """What the killer is told."""
+    def killer_args(self, point: Point | None, how: str, words: Sequence[str]) -> list[str]:
+        """Return the arguments for killer.py."""
         number, when = (point.number, point.when) if point else (0, "before")
         return [str(self.base / "calls"), str(number), when, how, *words, "-o", "json"]
 
@@ -95,9 +95,9 @@ class Stage:
         return {**os.environ, "REQUORUM_STATE_DIR": str(self.live / "state"), "NO_COLOR": "1"}
 
     def start(self, *words: str, point: Point) -> "subprocess.Popen[str]":
-        """requorum, which halts itself at a call."""
+        """Start requorum so that it suspends itself at ``point``."""
         return subprocess.Popen(
-            [sys.executable, killer.__file__, *self.words(point, "stop", words)],
+            [sys.executable, killer.__file__, *self.killer_args(point, "stop", words)],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -107,24 +107,26 @@ class Stage:
         )
 
     def requorum(self, *words: str, point: Point | None = None, code: int | None = 0) -> dict[str, Any]:
-        """Run requorum to its end; returns its answer, an empty one when it was killed. With ``code`` None either will do:
-        where steps run at the same time the calls are not always as many."""
-        child = killer.start(self.words(point, "kill", words), self.base, self.env)
+        """Run requorum and return its JSON report, or an empty dict if it did not succeed.
+
+        ``code=None`` accepts both success and SIGKILL, because the number of calls varies when steps run in parallel.
+        """
+        child = killer.start(self.killer_args(point, "kill", words), self.base, self.env)
         try:
             child.join(SECONDS)
-            ended = child.exitcode  # before it is killed from here: it must have ended itself
+            exit_code = child.exitcode  # read before the kill below, because the child must have exited by itself
         finally:
             child.kill()
             child.join(10)
         out, err = ((self.base / name).read_text() for name in ("out", "err"))
         expected = (0, -signal.SIGKILL) if code is None else (code,)
-        assert ended in expected, f"{words[0]} at {point} ended with {ended}, not {code}: {err}{out}"
-        answer = json.loads(out) if ended == 0 else {}
-        assert isinstance(answer, dict)
-        return answer
+        assert exit_code in expected, f"{words[0]} at {point} ended with {exit_code}, not {code}: {err}{out}"
+        report = json.loads(out) if exit_code == 0 else {}
+        assert isinstance(report, dict)
+        return report
 
     def wait(self, child: "subprocess.Popen[str]") -> tuple[int, str, str]:
-        """Wait for a process's end, no longer than allowed."""
+        """Wait for a process with a timeout, and return its exit code, stdout and stderr."""
         try:
             out, err = child.communicate(timeout=SECONDS)
         finally:
@@ -133,24 +135,24 @@ class Stage:
         return child.returncode, out, err
 
     @property
-    def word(self) -> tuple[str, str, str]:
-        """What confirms without a question."""
+    def confirm_flags(self) -> tuple[str, str, str]:
+        """The flags that skip the confirmation prompts."""
         return "--yes", "--confirm", self.confirm
 
     @property
     def recover(self) -> tuple[str, ...]:
-        """The words of ``recover``."""
-        return "recover", "-i", str(self.live / "inventory.yaml"), *self.word
+        """The arguments of the ``recover`` command."""
+        return "recover", "-i", str(self.live / "inventory.yaml"), *self.confirm_flags
 
-    def killed(self, point: Point, *words: str) -> None:
-        """Run requorum up to its death."""
+    def run_until_killed(self, point: Point, *words: str) -> None:
+        """Run requorum until it kills itself at ``point``."""
         self.requorum(*words, point=point, code=-signal.SIGKILL)
 
     def points(self) -> list[Point]:
-        """Every moment of the run that ended last.
+        """Return the crash points of the last command.
 
-        A journal's line is written to two files, here and beside the member's data: one moment of the two is enough, the
-        one at which the second file lacks the line.
+        Each journal line is written to the state directory and to the member's work directory. Only the point at which
+        the second file still lacks the line is included.
         """
         lines = [line.split(" ", 1) for line in (self.base / "calls").read_text().splitlines()]
         calls = ["try a link" if path.startswith("/proc/self/fd/") else call for call, path in lines]
@@ -166,25 +168,25 @@ class Stage:
         return [*points, Point(len(calls), "after", calls[-1])]
 
     def runs(self) -> dict[str, str]:
-        """The runs that were begun, and what the last line of their journals that tells has made of them."""
-        found = {}
+        """Map each started run to the last state in its journal, or to "" if it is unfinished."""
+        states = {}
         for journal in self.live.glob("state/runs/*/journal.jsonl"):
             events = [json.loads(line)["event"] for line in journal.read_text().splitlines()]
-            found[journal.parent.name] = next((event for event in reversed(events) if event in ENDS), "")
-        return found
+            states[journal.parent.name] = next((event for event in reversed(events) if event in ENDS), "")
+        return states
 
-    def go_on(self) -> str:
-        """What an operator does after the death of a run: resume it, or recover if none was begun. Returns the run."""
+    def resume(self) -> str:
+        """Resume the killed run, or start a recovery if no run had started. Return the run ID."""
         runs = self.runs()
         if not runs:
             return str(self.requorum(*self.recover)["run"])
         ((run, state),) = runs.items()
         if state != "finished":
-            self.requorum("resume", run, *self.word)
+            self.requorum("resume", run, *self.confirm_flags)
         return run
 
     def end(self) -> End:
-        """Where the running cluster stands; the same on every member."""
+        """Return the running cluster's state, which must be the same on every member."""
         etcd_binaries = binaries.find([self.etcd_dir])
         ends = set()
         for member in self.members:
@@ -195,35 +197,35 @@ class Stage:
         return end
 
     def problems(self, run: str, kind: str, end: End) -> list[str]:
-        """What is not as it must be once a run was carried to its end."""
-        problems = [] if self.end() == end else [f"it stands at {self.end()}, not at {end}"]
+        """List the ways in which a finished run differs from the expected result."""
+        problems = [] if self.end() == end else [f"the cluster is at {self.end()}, expected {end}"]
         for member in self.members:
             work = member.data_dir.with_name("data.requorum")
-            kept = work / run / ("old" if kind == "rebuild" else "copy")
-            if wreck.fingerprint(kept) != self.after_wreck[member.name]:
-                problems.append(f"what was set aside of {member.name} has changed")
+            aside = work / run / ("old" if kind == "rebuild" else "copy")
+            if wreck.fingerprint(aside) != self.damaged_fingerprints[member.name]:
+                problems.append(f"the set-aside data of {member.name} was modified")
             if (work / "lock.json").exists():
                 problems.append(f"{member.name} is still locked")
             if process.fenced_by(LocalConnection(), _deployment(member)):
                 problems.append(f"{member.name} is still fenced")
             if (work / run / "bench").exists():
-                problems.append("a workbench was left behind")
+                problems.append("the temporary etcd's directory was left behind")
         return problems
 
-    def not_put_back(self) -> list[str]:
-        """What is not as it was after the wreck."""
-        found = []
+    def rollback_problems(self) -> list[str]:
+        """List the differences from the damaged state that a rollback must restore."""
+        problems = []
         for member in self.members:
-            if wreck.fingerprint(member.data_dir) != self.after_wreck[member.name]:
-                found.append(f"the data of {member.name} is not what it was")
+            if wreck.fingerprint(member.data_dir) != self.damaged_fingerprints[member.name]:
+                problems.append(f"the data of {member.name} was not restored")
             if member.config.read_bytes() != self.configs[member.name]:
-                found.append(f"the configuration of {member.name} is not what it was")
+                problems.append(f"the configuration of {member.name} was not restored")
             if (member.data_dir.with_name("data.requorum") / "lock.json").exists():
-                found.append(f"{member.name} is still locked")
+                problems.append(f"{member.name} is still locked")
             names = {path.name for path in member.directory.iterdir()}
             if names - {"etcd.yaml", "etcd.log", "data", "data.requorum"}:
-                found.append(f"beside {member.name}'s data lies {sorted(names)}")
-        return found
+                problems.append(f"{member.name}'s directory has unexpected contents: {sorted(names)}")
+        return problems
 
 
 def _deployment(member: Member) -> ProcessDeployment:
@@ -231,16 +233,16 @@ def _deployment(member: Member) -> ProcessDeployment:
 
 
 def _copy(source: Path, target: Path) -> None:
-    """A copy that keeps the holes: a WAL segment is 64 MB, most of it zeroes."""
+    """Make a sparse copy, because each 64 MB WAL segment is mostly zeros."""
     subprocess.run(["cp", "-a", "--sparse=always", source, target], check=True, timeout=60)
 
 
 def build(base: Path, etcd_dir: Path, count: int, kind: str) -> Stage:
-    """A cluster that was killed under load, its logs spoiled unless it is to be started as it is."""
+    """Create a cluster and kill it under load. For a rebuild, also damage its WALs."""
     members = cluster.write_configs(base / "live", count, etcd_dir, "killed")
     if count == 1:
         with members[0].config.open("a") as config:
-            config.write("heartbeat-interval: 10\nelection-timeout: 50\n")  # it elects itself some hundred times here
+            config.write("heartbeat-interval: 10\nelection-timeout: 50\n")  # speeds up hundreds of elections
     load = Load([member.client_url for member in members], writers=4, seed=1)
     try:
         running = cluster.start(members, etcd_dir)
@@ -251,7 +253,7 @@ def build(base: Path, etcd_dir: Path, count: int, kind: str) -> Stage:
         load.stop()
         cluster.kill_processes_under(base)
     for spare in base.glob("live/m*/data/member/wal/*.tmp"):
-        spare.unlink()  # 64 MB of zeroes that etcd makes anew
+        spare.unlink()  # a preallocated 64 MB segment, which etcd recreates
     name = f"{waldir.read_log(str(members[0].data_dir / 'member' / 'wal')).cluster_id:016x}"
     if kind == "rebuild":
         for member in members:
@@ -261,7 +263,7 @@ def build(base: Path, etcd_dir: Path, count: int, kind: str) -> Stage:
         etcd_dir=etcd_dir,
         members=members,
         confirm=f"killed-{name[:8]}",
-        after_wreck={member.name: wreck.fingerprint(member.data_dir) for member in members},
+        damaged_fingerprints={member.name: wreck.fingerprint(member.data_dir) for member in members},
         configs={member.name: member.config.read_bytes() for member in members},
     )
     stage.save("wrecked")
@@ -270,7 +272,7 @@ def build(base: Path, etcd_dir: Path, count: int, kind: str) -> Stage:
 
 @dataclass(frozen=True)
 class Counted:
-    """A stage whose runs were counted once without a death: every moment of a run and of its rollback, and the end."""
+    """The crash points of an uninterrupted run and of its rollback, and the state that the run reached."""
 
     stage: Stage
     run: tuple[Point, ...]
@@ -279,56 +281,56 @@ class Counted:
 
 
 @pytest.fixture(scope="module")
-def counted(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str, int], Counted]]:
-    """``counted(kind, members)``, made once: "wrecked" and "recovered" are saved states of its stage."""
-    made: dict[tuple[str, int], Counted] = {}
+def baselines(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str, int], Counted]]:
+    """``baselines(kind, members)`` returns a cached baseline. Its stage has the states "wrecked" and "recovered"."""
+    cache: dict[tuple[str, int], Counted] = {}
 
     def get(kind: str, members: int) -> Counted:
-        if (kind, members) not in made:
-            made[kind, members] = count(build(tmp_path_factory.mktemp("killed"), etcd_dir, members, kind), kind)
-        return made[kind, members]
+        if (kind, members) not in cache:
+            cache[kind, members] = count(build(tmp_path_factory.mktemp("killed"), etcd_dir, members, kind), kind)
+        return cache[kind, members]
 
     yield get
-    for one in made.values():
-        cluster.kill_processes_under(one.stage.base)
-        shutil.rmtree(one.stage.base)
+    for baseline in cache.values():
+        cluster.kill_processes_under(baseline.stage.base)
+        shutil.rmtree(baseline.stage.base)
 
 
 def count(stage: Stage, kind: str) -> Counted:
-    """Recover and roll back without a death."""
-    answer = stage.requorum(*stage.recover)
+    """Recover and roll back without interruption, recording the crash points."""
+    report = stage.requorum(*stage.recover)
     run, end = stage.points(), stage.end()
-    assert answer["verdict"] == kind
-    assert stage.problems(answer["run"], kind, end) == []
+    assert report["verdict"] == kind
+    assert stage.problems(report["run"], kind, end) == []
     cluster.kill_processes_under(stage.live)
     stage.save("recovered")
     roll_back(stage)
     rollback = stage.points()
-    assert stage.not_put_back() == []
+    assert stage.rollback_problems() == []
     return Counted(stage, tuple(run), tuple(rollback), end)
 
 
 def roll_back(stage: Stage, point: Point | None = None) -> None:
-    """Roll the only run back, to the end or to a death."""
+    """Roll back the only run, optionally killing the rollback at ``point``."""
     (run,) = (path.name for path in (stage.live / "state" / "runs").iterdir())
-    stage.requorum("rollback", run, *stage.word, point=point, code=None if point else 0)
+    stage.requorum("rollback", run, *stage.confirm_flags, point=point, code=None if point else 0)
 
 
 def tell(record: Callable[[str, object], None], capsys: pytest.CaptureFixture[str], what: str, number: int) -> None:
-    """A count, in the report and on the terminal."""
+    """Record the number of crash points in the test report, and print it."""
     record(what, number)
     with capsys.disabled():
-        print(f"\n{what}: {number} moments", flush=True)
+        print(f"\n{what}: {number} crash points", flush=True)
 
 
 def all_well(found: dict[Point, list[str]]) -> None:
-    """Fails with every moment after which something was not as it must be."""
+    """Fail with a list of all crash points that led to problems."""
     bad = {point: problems for point, problems in found.items() if problems}
     assert not bad, "\n".join(f"{point}: {'; '.join(problems)}" for point, problems in bad.items())
 
 
 def attempt(work: Callable[[], list[str]]) -> list[str]:
-    """The problems that some work shows; a command that ends wrongly is one."""
+    """Return the problems that ``work`` reports, treating a failed assertion as one."""
     try:
         return work()
     except AssertionError as err:
@@ -338,124 +340,123 @@ def attempt(work: Callable[[], list[str]]) -> list[str]:
 @pytest.mark.slow
 @pytest.mark.parametrize("chunk", range(CHUNKS))
 @pytest.mark.parametrize("kind", KINDS)
-def test_killed_anywhere_then_resumed(
+def test_run_killed_anywhere_resumes_to_the_same_state(
     kind: str,
     chunk: int,
-    counted: Callable[[str, int], Counted],
+    baselines: Callable[[str, int], Counted],
     record_property: Callable[[str, object], None],
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """Wherever a run is killed: resumed, it ends with 0 at the same revision and hash, and nothing set aside changes."""
-    this = counted(kind, 1)
-    tell(record_property, capsys, f"run, {kind}, {chunk + 1}/{CHUNKS}", len(this.run))
-    assert len(this.run) > 50
+    baseline = baselines(kind, 1)
+    tell(record_property, capsys, f"run, {kind}, {chunk + 1}/{CHUNKS}", len(baseline.run))
+    assert len(baseline.run) > 50
 
-    def one(point: Point) -> list[str]:
-        this.stage.put_back("wrecked")
-        this.stage.killed(point, *this.stage.recover)
-        return this.stage.problems(this.stage.go_on(), kind, this.end)
+    def check(point: Point) -> list[str]:
+        baseline.stage.restore("wrecked")
+        baseline.stage.run_until_killed(point, *baseline.stage.recover)
+        return baseline.stage.problems(baseline.stage.resume(), kind, baseline.end)
 
-    all_well({point: attempt(lambda point=point: one(point)) for point in this.run[chunk::CHUNKS]})  # type: ignore[misc]
+    all_well({point: attempt(lambda point=point: check(point)) for point in baseline.run[chunk::CHUNKS]})  # type: ignore[misc]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("chunk", range(CHUNKS))
 @pytest.mark.parametrize("kind", KINDS)
-def test_rollback_killed_anywhere_then_rolled_back(
+def test_rollback_killed_anywhere_can_be_repeated(
     kind: str,
     chunk: int,
-    counted: Callable[[str, int], Counted],
+    baselines: Callable[[str, int], Counted],
     record_property: Callable[[str, object], None],
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """Wherever a rollback is killed: rolled back again, data and configuration are, to the byte, as after the wreck."""
-    this = counted(kind, 1)
-    tell(record_property, capsys, f"rollback, {kind}, {chunk + 1}/{CHUNKS}", len(this.rollback))
-    assert len(this.rollback) > 15
+    baseline = baselines(kind, 1)
+    tell(record_property, capsys, f"rollback, {kind}, {chunk + 1}/{CHUNKS}", len(baseline.rollback))
+    assert len(baseline.rollback) > 15
 
-    def one(point: Point) -> list[str]:
-        this.stage.put_back("recovered")
-        running = cluster.start(this.stage.members, this.stage.etcd_dir) if point.number % 2 else []
+    def check(point: Point) -> list[str]:
+        baseline.stage.restore("recovered")
+        running = cluster.start(baseline.stage.members, baseline.stage.etcd_dir) if point.number % 2 else []
         try:
-            roll_back(this.stage, point)
+            roll_back(baseline.stage, point)
         finally:
             cluster.kill_at_once(running)
-        if set(this.stage.runs().values()) != {"rolled back"}:
-            roll_back(this.stage)
-        return this.stage.not_put_back()
+        if set(baseline.stage.runs().values()) != {"rolled back"}:
+            roll_back(baseline.stage)
+        return baseline.stage.rollback_problems()
 
-    all_well({point: attempt(lambda point=point: one(point)) for point in this.rollback[chunk::CHUNKS]})  # type: ignore[misc]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("kind", KINDS)
-def test_killed_anywhere_then_rolled_back(kind: str, counted: Callable[[str, int], Counted]) -> None:
-    """A run that was killed midway can be rolled back instead: everything is as after the wreck (sampled)."""
-    this = counted(kind, 1)
-    first = next(number for number, point in enumerate(this.run) if point.call == "link")
-
-    def one(point: Point) -> list[str]:
-        this.stage.put_back("wrecked")
-        this.stage.killed(point, *this.stage.recover)
-        if set(this.stage.runs().values()) - {"finished"}:
-            roll_back(this.stage)
-        return this.stage.not_put_back()
-
-    step = max(len(this.run) // SAMPLED, 1)
-    all_well({point: attempt(lambda point=point: one(point)) for point in this.run[first:-6:step]})  # type: ignore[misc]
+    all_well({point: attempt(lambda point=point: check(point)) for point in baseline.rollback[chunk::CHUNKS]})  # type: ignore[misc]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
-def test_resume_killed_too(kind: str, counted: Callable[[str, int], Counted]) -> None:
-    """A run whose ``resume`` was killed as well is resumed once more, to the same end."""
-    this = counted(kind, 1)
-    stage = this.stage
+def test_run_killed_at_sampled_points_can_be_rolled_back(kind: str, baselines: Callable[[str, int], Counted]) -> None:
+    baseline = baselines(kind, 1)
+    first = next(number for number, point in enumerate(baseline.run) if point.call == "link")
 
-    def one(point: Point) -> list[str]:
-        stage.put_back("wrecked")
-        stage.killed(this.run[len(this.run) // 3], *stage.recover)
+    def check(point: Point) -> list[str]:
+        baseline.stage.restore("wrecked")
+        baseline.stage.run_until_killed(point, *baseline.stage.recover)
+        if set(baseline.stage.runs().values()) - {"finished"}:
+            roll_back(baseline.stage)
+        return baseline.stage.rollback_problems()
+
+    step = max(len(baseline.run) // SAMPLED, 1)
+    all_well({point: attempt(lambda point=point: check(point)) for point in baseline.run[first:-6:step]})  # type: ignore[misc]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+def test_killed_resume_can_be_resumed_again(kind: str, baselines: Callable[[str, int], Counted]) -> None:
+    baseline = baselines(kind, 1)
+    stage = baseline.stage
+
+    def check(point: Point) -> list[str]:
+        stage.restore("wrecked")
+        stage.run_until_killed(baseline.run[len(baseline.run) // 3], *stage.recover)
         (run,) = stage.runs()
-        stage.killed(point, "resume", run, *stage.word)
-        return stage.problems(stage.go_on(), kind, this.end)
+        stage.run_until_killed(point, "resume", run, *stage.confirm_flags)
+        return stage.problems(stage.resume(), kind, baseline.end)
 
-    all_well({point: attempt(lambda point=point: one(point)) for point in this.run[5 : len(this.run) // 2 : 9]})  # type: ignore[misc]
+    all_well(
+        {point: attempt(lambda point=point: check(point)) for point in baseline.run[5 : len(baseline.run) // 2 : 9]}
+    )  # type: ignore[misc]
 
 
 @pytest.mark.slow
-def test_three_members_killed_then_resumed(counted: Callable[[str, int], Counted]) -> None:
-    """The same with three members, whose steps run at the same time (sampled over the whole run)."""
-    this = counted("rebuild", 3)
-    stage = this.stage
+def test_three_member_run_killed_at_sampled_points_resumes(baselines: Callable[[str, int], Counted]) -> None:
+    """With three members, steps run in parallel."""
+    baseline = baselines("rebuild", 3)
+    stage = baseline.stage
 
-    def one(point: Point) -> list[str]:
-        stage.put_back("wrecked")
+    def check(point: Point) -> list[str]:
+        stage.restore("wrecked")
         stage.requorum(*stage.recover, point=point, code=None)
-        return stage.problems(stage.go_on(), "rebuild", this.end)
+        return stage.problems(stage.resume(), "rebuild", baseline.end)
 
-    step = max(len(this.run) // SAMPLED, 1)
-    all_well({point: attempt(lambda point=point: one(point)) for point in this.run[step // 2 :: step]})  # type: ignore[misc]
+    step = max(len(baseline.run) // SAMPLED, 1)
+    all_well({point: attempt(lambda point=point: check(point)) for point in baseline.run[step // 2 :: step]})  # type: ignore[misc]
 
 
 def wait_halted(child: "subprocess.Popen[str]") -> None:
-    """Wait until a process has halted itself."""
+    """Wait until a process has suspended itself."""
     deadline = time.monotonic() + SECONDS
     while Path(f"/proc/{child.pid}/stat").read_text().rsplit(")", 1)[1].split()[0] != "T":
-        assert child.poll() is None, "it ended before it came to the call"
+        assert child.poll() is None, "the process exited before it reached the call"
         assert time.monotonic() < deadline
         time.sleep(0.01)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("part", ["locking", "fencing", "restoring", "starting"])
-def test_a_live_run_is_not_resumed_by_another_process(part: str, counted: Callable[[str, int], Counted]) -> None:
-    """While the process of a run lives, ``resume`` and ``rollback`` by another end with 8 and change nothing; it goes on."""
-    this = counted("rebuild", 1)
-    stage = this.stage
-    stage.put_back("wrecked")
-    locked = next(point for point in this.run if (point.call, point.when) == ("link", "after"))
-    at = {"locking": 0.0, "fencing": 0.1, "restoring": 0.5, "starting": 0.85}[part]
-    point = this.run[max(int(len(this.run) * at), this.run.index(locked))]
+def test_active_run_blocks_resume_and_rollback_by_another_process(
+    part: str, baselines: Callable[[str, int], Counted]
+) -> None:
+    baseline = baselines("rebuild", 1)
+    stage = baseline.stage
+    stage.restore("wrecked")
+    locked = next(point for point in baseline.run if (point.call, point.when) == ("link", "after"))
+    fraction = {"locking": 0.0, "fencing": 0.1, "restoring": 0.5, "starting": 0.85}[part]
+    point = baseline.run[max(int(len(baseline.run) * fraction), baseline.run.index(locked))]
     child = stage.start(*stage.recover, point=point)
     try:
         wait_halted(child)
@@ -463,25 +464,24 @@ def test_a_live_run_is_not_resumed_by_another_process(part: str, counted: Callab
         before = {
             member.name: wreck.fingerprint(member.data_dir.with_name("data.requorum")) for member in stage.members
         }
-        stage.requorum("resume", run, *stage.word, code=8)
-        stage.requorum("rollback", run, *stage.word, code=8)
+        stage.requorum("resume", run, *stage.confirm_flags, code=8)
+        stage.requorum("rollback", run, *stage.confirm_flags, code=8)
         after = {member.name: wreck.fingerprint(member.data_dir.with_name("data.requorum")) for member in stage.members}
         assert after == before
     finally:
         child.send_signal(signal.SIGCONT)
-        ended, _, err = stage.wait(child)
-    assert ended == 0, err
-    assert stage.problems(run, "rebuild", this.end) == []
+        exit_code, _, err = stage.wait(child)
+    assert exit_code == 0, err
+    assert stage.problems(run, "rebuild", baseline.end) == []
     assert set(stage.runs().values()) == {"finished"}
 
 
 @pytest.mark.slow
-def test_a_second_run_beside_a_live_one(counted: Callable[[str, int], Counted]) -> None:
-    """While a run lives, ``recover`` by another process ends with 8, and leaves nothing of itself behind."""
-    this = counted("rebuild", 1)
-    stage = this.stage
-    stage.put_back("wrecked")
-    child = stage.start(*stage.recover, point=this.run[len(this.run) // 2])
+def test_active_run_blocks_a_second_recovery(baselines: Callable[[str, int], Counted]) -> None:
+    baseline = baselines("rebuild", 1)
+    stage = baseline.stage
+    stage.restore("wrecked")
+    child = stage.start(*stage.recover, point=baseline.run[len(baseline.run) // 2])
     try:
         wait_halted(child)
         before = {member.name: wreck.fingerprint(member.directory) for member in stage.members}
@@ -493,5 +493,5 @@ def test_a_second_run_beside_a_live_one(counted: Callable[[str, int], Counted]) 
         assert after == before
     finally:
         child.send_signal(signal.SIGCONT)
-        ended, _, err = stage.wait(child)
-    assert ended == 0, err
+        exit_code, _, err = stage.wait(child)
+    assert exit_code == 0, err

@@ -1,4 +1,4 @@
-"""The rehearsals, as a user types them: real clusters, real damage, every acknowledged write audited."""
+"""Run ``requorum rehearse`` as a user would, with real clusters, real damage and an audit of acknowledged writes."""
 
 import json
 import os
@@ -28,14 +28,14 @@ FIELDS = {
 
 
 def command(*words: str, etcd_dir: Path | None) -> list[str]:
-    """``requorum rehearse`` as a child process."""
-    named = ["--etcd-dir", str(etcd_dir)] if etcd_dir else []
-    return [sys.executable, "-m", "requorum.cli.main", "rehearse", *named, *words]
+    """Return the command line for ``requorum rehearse``."""
+    flags = ["--etcd-dir", str(etcd_dir)] if etcd_dir else []
+    return [sys.executable, "-m", "requorum.cli.main", "rehearse", *flags, *words]
 
 
 def rehearse(*words: str, etcd_dir: Path | None, temp: Path) -> dict[str, Any]:
-    """Its report; the exit code must say the same as the report."""
-    done = subprocess.run(
+    """Run a rehearsal that must succeed and clean up, and return its report."""
+    process = subprocess.run(
         command(*words, "-o", "json", etcd_dir=etcd_dir),
         capture_output=True,
         text=True,
@@ -43,30 +43,30 @@ def rehearse(*words: str, etcd_dir: Path | None, temp: Path) -> dict[str, Any]:
         check=False,
         env={**os.environ, "TMPDIR": str(temp)},
     )
-    assert done.returncode == 0, done.stderr + done.stdout
-    report = json.loads(done.stdout)
+    assert process.returncode == 0, process.stderr + process.stdout
+    report = json.loads(process.stdout)
     assert isinstance(report, dict)
     assert report["schema"] == "requorum/Rehearsal/v1"
     assert not left_running(temp)
-    assert list(temp.iterdir()) == [], "a rehearsal leaves no folder behind"
+    assert list(temp.iterdir()) == [], "the rehearsal left files behind"
     return report
 
 
 def left_running(folder: Path) -> list[str]:
-    """The command lines of processes that work below a folder."""
-    found = []
+    """Return the command lines of running processes that mention a directory."""
+    command_lines = []
     for entry in Path("/proc").iterdir():
         try:
             line = (entry / "cmdline").read_bytes() if entry.name.isdigit() else b""
         except OSError:
             continue
         if os.fsencode(folder) in line:
-            found.append(line.replace(b"\0", b" ").decode())
-    return found
+            command_lines.append(line.replace(b"\0", b" ").decode())
+    return command_lines
 
 
 def passed(result: dict[str, Any], scenario: Scenario) -> None:
-    """A scenario's line says what the scenario promises."""
+    """Assert that a result meets its scenario's guarantees."""
     assert result.keys() >= FIELDS
     assert result["passed"] is True, result["why"]
     assert result["acknowledged"] >= 2000
@@ -81,24 +81,22 @@ def passed(result: dict[str, Any], scenario: Scenario) -> None:
 
 @pytest.fixture
 def temp(tmp_path: Path) -> Path:
-    """An empty folder for temporary files."""
-    folder = tmp_path / "tmp"
-    folder.mkdir()
-    return folder
+    """An empty directory for temporary files."""
+    directory = tmp_path / "tmp"
+    directory.mkdir()
+    return directory
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.name)
-def test_three_members(scenario: Scenario, etcd_dir: Path, temp: Path) -> None:
-    """Each scenario, on three members of the tests' default etcd."""
+def test_scenario_passes_with_three_members(scenario: Scenario, etcd_dir: Path, temp: Path) -> None:
     report = rehearse("--scenario", scenario.name, etcd_dir=etcd_dir, temp=temp)
     passed(report["scenarios"][0], scenario)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
-def test_one_member(etcd_dir: Path, temp: Path) -> None:
-    """A cluster of one is first class: every scenario that needs no other member, in one go."""
+def test_all_single_member_scenarios_pass(etcd_dir: Path, temp: Path) -> None:
     report = rehearse("--all", "--members", "1", etcd_dir=etcd_dir, temp=temp)
     chosen = [scenario for scenario in SCENARIOS if scenario.min_members == 1]
     assert [scenario["name"] for scenario in report["scenarios"]] == [scenario.name for scenario in chosen]
@@ -110,8 +108,8 @@ def test_one_member(etcd_dir: Path, temp: Path) -> None:
 @pytest.mark.versions
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
-def test_every_version(version: str, temp: Path) -> None:
-    """What is rehearsed where nothing is named, on each version: 3.4 is recovered through a 3.5 etcdutl."""
+def test_default_scenario_passes_on_every_version(version: str, temp: Path) -> None:
+    """etcd 3.4 is recovered with the etcdutl of 3.5."""
     report = rehearse(etcd_dir=etcds.directory_for(version), temp=temp)
     assert report["etcd"] == version
     passed(report["scenarios"][0], next(scenario for scenario in SCENARIOS if scenario.name == DEFAULT))
@@ -120,17 +118,16 @@ def test_every_version(version: str, temp: Path) -> None:
 @pytest.mark.etcd
 @pytest.mark.versions
 @pytest.mark.slow
-def test_a_fresh_machine(temp: Path) -> None:
-    """Without --etcd-dir the etcd on the PATH is used, here the one from PyPI: several scenarios in one go, among them one
-    whose restore would raise the revision, which its etcdutl cannot do."""
+def test_etcd_on_the_path_is_used_by_default(temp: Path) -> None:
+    """This is the etcd from PyPI. One scenario would normally bump the revision, which its etcdutl cannot do."""
     chosen = [scenario for scenario in SCENARIOS if scenario.name in (DEFAULT, "power-cut", "from-snapshot")]
     argv = command(
         *(word for scenario in chosen for word in ("--scenario", scenario.name)), "-o", "json", etcd_dir=None
     )
     env = {**os.environ, "PATH": f"{etcds.directory_for(etcds.WHEEL)}:/usr/bin:/bin", "TMPDIR": str(temp)}
-    done = subprocess.run(argv, capture_output=True, text=True, timeout=SECONDS, check=False, env=env)
-    assert done.returncode == 0, done.stderr + done.stdout
-    report = json.loads(done.stdout)
+    process = subprocess.run(argv, capture_output=True, text=True, timeout=SECONDS, check=False, env=env)
+    assert process.returncode == 0, process.stderr + process.stdout
+    report = json.loads(process.stdout)
     assert report["etcd"] == "3.5.1"
     assert [scenario["name"] for scenario in report["scenarios"]] == [scenario.name for scenario in chosen]
     for result, scenario in zip(report["scenarios"], chosen, strict=True):
@@ -140,8 +137,9 @@ def test_a_fresh_machine(temp: Path) -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=["ctrl-c", "sigterm"])
 @pytest.mark.parametrize("after", [0.5, 3.5], ids=["under-load", "while-recovering"])
-def test_interrupted(number: signal.Signals, after: float, etcd_dir: Path, temp: Path) -> None:
-    """Interrupted at any time, a rehearsal ends its processes, removes its folder, and exits with 130."""
+def test_interrupted_rehearsal_cleans_up_and_exits_with_130(
+    number: signal.Signals, after: float, etcd_dir: Path, temp: Path
+) -> None:
     argv = command("--scenario", "rollback", etcd_dir=etcd_dir)
     child = subprocess.Popen(
         argv,
@@ -152,12 +150,12 @@ def test_interrupted(number: signal.Signals, after: float, etcd_dir: Path, temp:
     )
     try:
         deadline = time.monotonic() + 60
-        while not any(temp.iterdir()):  # it has begun once it has a folder
-            assert child.poll() is None, "it ended before it began"
-            assert time.monotonic() < deadline, "it does not begin"
+        while not any(temp.iterdir()):  # the rehearsal has started once its directory exists
+            assert child.poll() is None, "the rehearsal exited during startup"
+            assert time.monotonic() < deadline, "the rehearsal did not start"
             time.sleep(0.05)
         time.sleep(after)
-        assert child.poll() is None, "it ended before it could be interrupted"
+        assert child.poll() is None, "the rehearsal finished before it could be interrupted"
         os.killpg(child.pid, number) if number == signal.SIGINT else child.send_signal(number)
         child.communicate(timeout=30)
     finally:
@@ -168,10 +166,9 @@ def test_interrupted(number: signal.Signals, after: float, etcd_dir: Path, temp:
     assert list(temp.iterdir()) == []
 
 
-def test_unknown_scenario(etcd_dir: Path) -> None:
-    """A scenario that is not there is a usage error that says where the names are."""
-    done = subprocess.run(
+def test_unknown_scenario_is_a_usage_error_that_suggests_list(etcd_dir: Path) -> None:
+    process = subprocess.run(
         command("--scenario", "nonsense", etcd_dir=etcd_dir), capture_output=True, text=True, timeout=30, check=False
     )
-    assert done.returncode == 2
-    assert "--list" in done.stderr
+    assert process.returncode == 2
+    assert "--list" in process.stderr

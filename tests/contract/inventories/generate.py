@@ -100,54 +100,54 @@ ENVIRONMENT = {
 
 
 class Generator(random.Random):
-    def some(self, items, most=3):
+    def several(self, items, most=3):
         """Draw with repetition, so that keys repeat."""
         return self.choices(items, k=self.randint(0, most))
 
     def rarely(self, usual, *odd):
         return self.choice(odd) if self.random() < 0.08 else usual
 
-    def saved(self, lines, *, comments=True, typos=True):
-        """Encode lines as some editor would, now and then with a typo."""
+    def encode_lines(self, lines, *, comments=True, typos=True):
+        """Encode lines with random line endings and encodings, and occasionally insert a typo."""
         if comments:
             lines.insert(self.randint(0, len(lines)), self.rarely("# geändert", "", "  # ge\udce4ndert", "; why", "\t"))
         end = self.rarely(self.choice(["\n", "\n", "\r\n", "  \n"]), "\r", "\t\n")
         text = end.join(lines) + self.choice([end, ""])
-        place = self.randint(0, len(text))
+        position = self.randint(0, len(text))
         if typos:
-            text = text[:place] + self.rarely("", *"'\"[]:=#\t\n\\ \f\x85") + text[place:]
+            text = text[:position] + self.rarely("", *"'\"[]:=#\t\n\\ \f\x85") + text[position:]
         encoding = self.rarely("utf-8", "utf-8-sig", "utf-8-sig", "latin-1")
         return text.encode(encoding, "replace" if encoding == "latin-1" else "surrogateescape")
 
     def hosts(self, group):
         # Ansible has a bug with a host that is only in "all" and named like a group: it moves that group to "ungrouped".
-        return self.some(HOSTS if group == "all" else (*HOSTS, "etcd"))
+        return self.several(HOSTS if group == "all" else (*HOSTS, "etcd"))
 
     def children(self, group):
-        return self.some(GROUPS[GROUPS.index(group) + 1 : -1] or ["leaf"], 0 if group == "ungrouped" else 2)
+        return self.several(GROUPS[GROUPS.index(group) + 1 : -1] or ["leaf"], 0 if group == "ungrouped" else 2)
 
     def ini(self):
         sections = []
         for group in self.choices(GROUPS, k=3):
             hosts = [
                 self.choice([" ", "\t", "  "]).join(
-                    [host, *(f"{key}={self.choice(VALUES)}" for key in self.some(KEYS))]
+                    [host, *(f"{key}={self.choice(VALUES)}" for key in self.several(KEYS))]
                 )
                 for host in self.hosts(group)
             ]
-            variables = [key + self.choice(["=", " = "]) + self.choice(VALUES) for key in self.some(KEYS)]
+            variables = [key + self.choice(["=", " = "]) + self.choice(VALUES) for key in self.several(KEYS)]
             variables += self.rarely([], ["ansible_group_priority=5"], ["v={'m': {'i': (1, 2)}}"])
             children = self.children(group)
             sections += [[f"[{group}]" + self.rarely("", " # why"), *hosts], [f"[{group}:vars]", *variables]]
             sections += [[f"[{group}:children]", *children], *([f"[{child}]"] for child in children)]
         self.shuffle(sections)
-        return self.saved([self.rarely("", "  ", "\t") + line for section in sections for line in section])
+        return self.encode_lines([self.rarely("", "  ", "\t") + line for section in sections for line in section])
 
     def yaml_variables(self, indent=""):
-        return [f"{indent}{key}: {self.choice(self.choice([VALUES, YAML_VALUES]))}" for key in self.some(KEYS)]
+        return [f"{indent}{key}: {self.choice(self.choice([VALUES, YAML_VALUES]))}" for key in self.several(KEYS)]
 
     def yaml(self):
-        lines = [*self.some(["---"], 1), "shared:", "  vars: &shared {v: shared, w: {a: 1}}"]
+        lines = [*self.several(["---"], 1), "shared:", "  vars: &shared {v: shared, w: {a: 1}}"]
         for group in self.choices(GROUPS, k=3):
             lines += [f"{group}:", self.rarely("  hosts:", "  Hosts:")]
             for host in self.hosts(group):
@@ -157,14 +157,14 @@ class Generator(random.Random):
                 "  children:",
                 *(f"    {child}:" + self.rarely("", " {hosts: n2}") for child in self.children(group)),
             ]
-        return self.saved(lines)
+        return self.encode_lines(lines)
 
     def json_variables(self):
-        return {key: self.choice(JSON_VALUES) for key in self.some(KEYS)}
+        return {key: self.choice(JSON_VALUES) for key in self.several(KEYS)}
 
     def as_json(self, value):
         text = json.dumps(value, indent=self.choice([None, 2, "\t"]), ensure_ascii=self.random() < 0.5)
-        return self.saved(text.split("\n"), comments=False)
+        return self.encode_lines(text.split("\n"), comments=False)
 
     def json(self):
         return self.as_json(
@@ -186,16 +186,18 @@ class Generator(random.Random):
             for table in ("vars", *(f"hosts.'{host}'" for host in self.sample(HOSTS, 2))):
                 value = self.choice(["true", "'no'", "22", "1.10", "2026-12-01", "{m = {t = 1}}"])
                 lines += [f"[{group}.{table}]", f"{self.choice(KEYS)} = {value}"]
-        return self.saved(lines, typos=False)
+        return self.encode_lines(lines, typos=False)
 
     def vars_files(self):
         files = {}
         owners = [*(f"group_vars/{group}" for group in ("all", *GROUPS)), "host_vars/n1", "host_vars/n2"]
-        for owner in self.some(owners, 6):
+        for owner in self.several(owners, 6):
             name = owner + self.choice(
                 [".yml", ".yaml", ".json", ".YML", ".inv", "/a", "/B.yml", "/c/d.yml", "/e.yml~"]
             )
-            files[name] = self.as_json(self.json_variables()) if "json" in name else self.saved(self.yaml_variables())
+            files[name] = (
+                self.as_json(self.json_variables()) if "json" in name else self.encode_lines(self.yaml_variables())
+            )
         return files
 
     def inventory(self, form):
@@ -212,10 +214,12 @@ class Generator(random.Random):
         lines = []
         for section, options in SETTINGS.items():
             lines.append(self.rarely(f"[{section}]", f"[{section.title()}]", "[DEFAULT]", f"[{section}] # why"))
-            for key in [*self.sample([*options], 2), *self.rarely([], self.some([*options], 1))]:
+            for key in [*self.sample([*options], 2), *self.rarely([], self.several([*options], 1))]:
                 quote = self.choice(["", "", "", "'", '"'])
                 value = quote + self.choice(options[key]) + quote + self.rarely("", " ; why", " # why")
                 lines.append(
                     self.rarely(key, key.upper(), f" {key}") + self.choice(["=", " = ", ": ", "\t=\t"]) + value
                 )
-        return self.saved(lines), {name: self.choice(ENVIRONMENT[name]) for name in self.some([*ENVIRONMENT], 1)}
+        return self.encode_lines(lines), {
+            name: self.choice(ENVIRONMENT[name]) for name in self.several([*ENVIRONMENT], 1)
+        }

@@ -48,15 +48,15 @@ def inventory(path):
 def config(path, env):
     os.environ.update(env)
     try:
-        ways = {}
+        ssh_variables = {}
         for variable, option in SSH_OPTIONS.items():
             value, origin = CONFIG.get_config_value_and_origin(option, path, "connection", "ssh")
             if value and option == "private_key_file":
                 value = resolve_path(value, path if origin == path else None)
             if origin != "default" and str(value).strip():
-                ways[variable] = str(value).strip()
+                ssh_variables[variable] = str(value).strip()
         return {
-            "ways": ways,
+            "ways": ssh_variables,
             "merge": CONFIG.get_config_value("DEFAULT_HASH_BEHAVIOUR", path) == "merge",
             "safe_names": CONFIG.get_config_value("TRANSFORM_INVALID_GROUP_CHARS", path) in ("always", "silently"),
             "vars_extensions": CONFIG.get_config_value("YAML_FILENAME_EXTENSIONS", path),

@@ -25,15 +25,15 @@ PROFILES = {
 
 
 def compare(kind, read, cases):
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, Path(__file__).with_name("oracle.py"), kind],
         input=json.dumps(cases).encode(),
         capture_output=True,
         env={**os.environ, "ANSIBLE_INVENTORY_UNPARSED_FAILED": "1", "LC_ALL": "C.UTF-8"},
     )
-    assert done.returncode == 0, done.stderr[-2000:].decode(errors="replace")
-    answers, differences = json.loads(done.stdout), []
-    for case, expected in zip(cases, answers, strict=True):
+    assert result.returncode == 0, result.stderr[-2000:].decode(errors="replace")
+    ansible_results, differences = json.loads(result.stdout), []
+    for case, expected in zip(cases, ansible_results, strict=True):
         try:
             actual, error = read(*case), ""
         except UsageError as err:
@@ -41,10 +41,12 @@ def compare(kind, read, cases):
         ours, theirs = (json.dumps(value, sort_keys=True) for value in (actual, expected))  # 1, 1.0 and True differ
         if ours != theirs:
             differences.append(f"{case}\n requorum: {error or ours}\n Ansible:  {theirs}")
-    print(f"{kind}: {len(cases)} cases, {answers.count(None)} rejected by Ansible, {len(differences)} differences")
+    print(
+        f"{kind}: {len(cases)} cases, {ansible_results.count(None)} rejected by Ansible, {len(differences)} differences"
+    )
     if differences:
         pytest.fail("\n".join(sorted(differences, key=len)[:5]), pytrace=False)
-    assert answers.count(None) < len(cases) / 2
+    assert ansible_results.count(None) < len(cases) / 2
 
 
 def read_inventory(path):
@@ -59,7 +61,7 @@ def read_config(path, env):
 @pytest.mark.parametrize(
     ("profile", "count"), [("defaults", 100), *(pytest.param(name, 750, marks=pytest.mark.slow) for name in PROFILES)]
 )
-def test_inventories(tmp_path, profile, count):
+def test_generated_inventories_match_ansible(tmp_path, profile, count):
     write(
         tmp_path,
         {"ansible.cfg": PROFILES[profile], "plays/group_vars/all.yml": "v: plays", "group_vars/etcd": "v: cwd"},
@@ -73,7 +75,7 @@ def test_inventories(tmp_path, profile, count):
 
 
 @pytest.mark.parametrize("count", [200, pytest.param(3000, marks=pytest.mark.slow)])
-def test_config_files(tmp_path, count):
+def test_generated_config_files_match_ansible(tmp_path, count):
     cases = []
     for number in range(count):
         content, env = Generator(f"{SEED} {count} {number}").config()

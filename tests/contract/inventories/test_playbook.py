@@ -1,4 +1,4 @@
-"""The groups that Kubespray adds at run time, against a real playbook. Its tasks connect to no host."""
+"""Compare the groups that Kubespray adds at run time with a real playbook's. Its tasks connect to no host."""
 
 import json
 import os
@@ -37,9 +37,9 @@ def test_both_readers_see_what_a_playbook_sees(tmp_path, monkeypatch, config):
     files |= {f"group_vars/{group}/a.yml": f"first: {group}\nsecond: {group}" for group in ("all", "k8s_cluster")}
     path = write(tmp_path / "prod", {"inventory.ini": HOSTS, **files})
     write(tmp_path, {"play.yml": PLAYBOOK, "ansible.cfg": config})
-    own, real = (inventory.load_with_groups(path, DERIVED_GROUPS, use_ansible=use).hosts for use in (False, True))
-    assert own == real
-    expected = {host.name: [host.groups, host.variables["first"], host.variables["second"]] for host in own}
+    builtin, real = (inventory.load_with_groups(path, DERIVED_GROUPS, use_ansible=use).hosts for use in (False, True))
+    assert builtin == real
+    expected = {host.name: [host.groups, host.variables["first"], host.variables["second"]] for host in builtin}
     argv = ["ansible-playbook", "-i", path, "-e", json.dumps({"expected": expected}), "play.yml"]
-    done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout + done.stderr
+    result = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+    assert result.returncode == 0, result.stdout + result.stderr
