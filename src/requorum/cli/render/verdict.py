@@ -7,7 +7,6 @@ from dataclasses import dataclass
 
 from rich.cells import cell_len
 from rich.table import Table
-from rich.text import Text
 
 from requorum.cli.render import finding_groups, repeats, source_list
 from requorum.cli.render.common import new_table
@@ -107,7 +106,7 @@ class _VerdictPage:
         # A trial needs its own record of repeats, or its output would count as already printed.
         with repeats.suppressed(), self.screen.capture() as capture:
             self.print(omit)
-        lines = Text.from_ansi(capture.get()).plain.splitlines()
+        lines = console.strip_styles(capture.get()).splitlines()
         return sum(math.ceil(cell_len(line) / self.screen.width) or 1 for line in lines)
 
     def print(self, omit: _Detail) -> None:

@@ -114,6 +114,11 @@ def styled(*parts: str | tuple[str, str]) -> Text:
     )
 
 
+def strip_styles(output: str) -> str:
+    """Return captured terminal output without its ANSI style codes."""
+    return Text.from_ansi(output).plain
+
+
 def print_document(text: str) -> None:
     """Print a JSON, YAML, Markdown or HTML document as UTF-8, regardless of the locale."""
     if isinstance(sys.stdout, io.TextIOWrapper):
