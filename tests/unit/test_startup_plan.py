@@ -85,7 +85,7 @@ def test_members_start_directly_only_from_the_recorded_disks(surveyed, way):
     ("third", "way"), [(stopped(3), "start"), (damaged(3), "recover"), (fenced("fence-1"), "refuse")]
 )
 def test_start_without_a_record_needs_intact_unfenced_disks(option, third, way):
-    assert decision_for(cluster(*TWO, third), **{option: True}).way == way
+    assert decision_for(cluster(*TWO, third), **{option: True}).action == way
 
 
 @pytest.mark.parametrize(

@@ -144,9 +144,9 @@ class TestLogs:
         assert pod_logs.diagnose_restarts(*words) == "", "once may be chance"
         self.log(tmp_path, 2, '{"level":"info","signal":"terminated"}')
         self.log(tmp_path, 3, '{"level":"info"}')
-        assert "started etcd-cp1 anew 3 times" in pod_logs.diagnose_restarts(*words)
+        assert "restarted etcd-cp1 3 times" in pod_logs.diagnose_restarts(*words)
         (tmp_path / "kube-system_etcd-cp1_0123/etcd/9.log").symlink_to("gone")
-        assert "anew 3 times" in pod_logs.diagnose_restarts(*words)
+        assert "restarted etcd-cp1 3 times" in pod_logs.diagnose_restarts(*words)
         self.log(tmp_path, 2, "panic: torn")
         assert pod_logs.diagnose_restarts(*words) == "", "it has a reason of its own"
         self.log(tmp_path, 2, '{"level":"info"}')

@@ -170,7 +170,7 @@ def test_a_result_that_cannot_be_read(bell: Path) -> None:
     plan = replace(test_plan.rebuild(), members=(), phases=(Phase(title="ring", steps=(step,)),))
     context = run_of(plan)
     context.journal.write(journal.DONE, step.id, result={"times": "many"})
-    with pytest.raises(UsageError, match="what the journal says of 01-ship cannot be read"):
+    with pytest.raises(UsageError, match="cannot read the result of step '01-ship'"):
         registry.TYPES["ship"].result_in(journal.load("r1"))
     assert bell.parent.is_dir()
 
@@ -219,7 +219,7 @@ def test_a_rollback_that_a_version_before_has_begun(name: str, bell: Path) -> No
             continue
         for step in steps:
             made._apply({"event": journal.UNDONE, "step": f"{title}: {step.id}"})
-        rest = [line for line in rest if line != title]
+        rest = rest[1:]
         assert [step_type.undo_title for step_type, _ in rollback.pending_steps(plan, made)] == rest, title
     assert rest == []
     assert bell.parent.is_dir()

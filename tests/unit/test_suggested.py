@@ -12,6 +12,7 @@ from tests import suggested
 
 RUN = "20261226-093717-6052"
 SOURCE = Path(requorum.__file__).parent
+COMMAND_BUILDERS = ("format_command", "next_command.format_command", "_canceled_error")
 
 
 @pytest.mark.parametrize(
@@ -27,6 +28,7 @@ SOURCE = Path(requorum.__file__).parent
         ("  next: requorum recover -i 'my hosts, old.ini'   # once", ["recover -i 'my hosts, old.ini'"]),
         ("requorum shutdown --cluster all --dry-run -o name prints it", ["shutdown --cluster all --dry-run -o name"]),
         ("Try 'requorum resume --help' for help.", ["resume --help"]),
+        (f"run `requorum resume {RUN} --without node3` to continue", [f"resume {RUN} --without node3"]),
         ("see requorum help inventory", ["help inventory"]),
         ("requorum survey DIR… reads copies; requorum check names them", ["survey DIR…", "check"]),
         ("requorum init --hosts A,B,C, or -i INVENTORY", ["init --hosts A,B,C"]),
@@ -40,6 +42,7 @@ def test_where_a_command_ends(message, expected):
 
 WRONG = [
     f"requorum resume {RUN} --withot node3 goes on",
+    f"run `requorum resume {RUN} --withot node3` to continue",
     "requorum resume goes on",
     f"requorum resume {RUN} --without goes on",
     f"requorum resume {RUN} --without --yes",
@@ -77,7 +80,7 @@ def literals(node):
         yield node.lineno, "".join(part.value if isinstance(part, ast.Constant) else "NAME" for part in node.values)
     elif isinstance(node, ast.Constant) and isinstance(node.value, str):
         yield node.lineno, node.value
-    elif isinstance(node, ast.Call) and ast.unparse(node.func) in ("typed", "following.typed", "_stopped"):
+    elif isinstance(node, ast.Call) and ast.unparse(node.func) in COMMAND_BUILDERS:
         words = [word.value if isinstance(word, ast.Constant) else "" for word in node.args]
         if words and all(words):
             yield node.lineno, " ".join(["requorum", *words])

@@ -6,21 +6,22 @@ from requorum.deployments import thresholds
 from requorum.deployments.thresholds import IMAGES, NODE, FileSystem
 
 GIB = 1 << 30
-EVICTS, COLLECTS = "kubelet deletes unused images and evicts pods", "kubelet deletes unused images"
+EVICTS = "kubelet deletes unused images and evicts pods when less than {} is free"
+COLLECTS = "kubelet deletes unused images when less than {} is free"
 
 
 @pytest.mark.parametrize(
     ("flags", "config", "free", "written", "ending"),
     [
         ({}, {}, 20, 4, ""),
-        ({}, {}, 20, 6, f"below 15% {EVICTS}"),
-        ({}, {}, 9, 0, f"below 10% {EVICTS}"),
-        ({}, {"evictionHard": {"memory.available": "1Gi"}}, 9, 0, f"below 15% {COLLECTS}"),
-        ({}, {"evictionHard": {}, "mergeDefaultEvictionSettings": True}, 9, 0, f"below 10% {EVICTS}"),
+        ({}, {}, 20, 6, EVICTS.format("15%")),
+        ({}, {}, 9, 0, EVICTS.format("10%")),
+        ({}, {"evictionHard": {"memory.available": "1Gi"}}, 9, 0, COLLECTS.format("15%")),
+        ({}, {"evictionHard": {}, "mergeDefaultEvictionSettings": True}, 9, 0, EVICTS.format("10%")),
         ({}, {"evictionHard": {NODE: "0%", IMAGES: "100%"}, "imageGCHighThresholdPercent": 100}, 1, 0, ""),
-        ({}, {"evictionSoft": {NODE: "30Gi"}}, 31, 2, f"below 30Gi {EVICTS}"),
-        ({"eviction-hard": f"{NODE}<40%"}, {"evictionHard": {NODE: "1%"}}, 39, 0, f"below 40% {EVICTS}"),
-        ({"image-gc-high-threshold": "50"}, {"imageGCHighThresholdPercent": 99}, 49, 0, f"below 50% {COLLECTS}"),
+        ({}, {"evictionSoft": {NODE: "30Gi"}}, 31, 2, EVICTS.format("30Gi")),
+        ({"eviction-hard": f"{NODE}<40%"}, {"evictionHard": {NODE: "1%"}}, 39, 0, EVICTS.format("40%")),
+        ({"image-gc-high-threshold": "50"}, {"imageGCHighThresholdPercent": 99}, 49, 0, COLLECTS.format("50%")),
         ({}, {"evictionHard": {NODE: ["x"]}, "evictionSoft": 3, "imageGCHighThresholdPercent": "y"}, 50, 0, ""),
     ],
 )
@@ -30,4 +31,5 @@ def test_crossed(flags: dict[str, str], config: dict[str, object], free: int, wr
     said = thresholds.describe_crossed(
         thresholds.from_settings(flags, config), {NODE: disk, IMAGES: disk}, {"sda": written * GIB, "sdb": 99 * GIB}
     )
-    assert said.partition(", and ")[2] == ending
+    assert said.partition("; ")[2] == ending
+    assert bool(said) == bool(ending)

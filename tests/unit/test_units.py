@@ -99,7 +99,7 @@ class TestVariables:
         """etcd's default too; at / where nothing is said; a home is not guessed."""
         assert config(unit.show("/usr/bin/etcd --name m1", more="WorkingDirectory=!/srv\n")).data_dir == "/srv/m1.etcd"
         assert config(unit.show("/usr/bin/etcd --data-dir x/../y")).data_dir == "/y"
-        assert "where etcd is started is not known" in refused(unit.show("/usr/bin/etcd", more="WorkingDirectory=~\n"))
+        assert "working directory is unknown" in refused(unit.show("/usr/bin/etcd", more="WorkingDirectory=~\n"))
 
     def test_a_config_file_alone_counts(self, unit: Made) -> None:
         """Flags and variables beside it are passed over, as etcd does; a relative one lies in the working directory."""
@@ -126,7 +126,7 @@ class TestWords:
         """Those that systemd has filled in are seen in what it prints; within quotes only the ones that are certain."""
         unit.lines = ["ExecStart=/usr/bin/etcd '--name=%p 1' --data-dir=/d/%H"]
         assert config(unit.show("/usr/bin/etcd --name=etcd 1 --data-dir=/d/host")).data_dir == "/d/host"
-        assert "certain" in refused(unit.show("/usr/bin/etcd --name=etcd 1 --data-dir=/other/host"))
+        assert "how systemd splits" in refused(unit.show("/usr/bin/etcd --name=etcd 1 --data-dir=/other/host"))
         unit.lines = ["ExecStart=/usr/bin/etcd '--name=%p 1' --data-dir=/d/%%"]
         assert config(unit.show("/usr/bin/etcd --name=etcd 1 --data-dir=/d/%")).name == "etcd 1"
         unit.lines = ["ExecStart=/usr/bin/etcd --name=%H --data-dir=/d/%i"]
@@ -157,7 +157,7 @@ class TestWords:
         """What is printed behind a shell's -c is its script."""
         deployment = unit.show("/bin/sh -c exec etcd --name m1 --data-dir /d", path="/bin/sh")
         assert config(deployment).data_dir == "/d"
-        assert "more than a plain command" in refused(unit.show("/bin/sh -ec sleep 1; exec etcd", path="/bin/sh"))
+        assert "not a single command" in refused(unit.show("/bin/sh -ec sleep 1; exec etcd", path="/bin/sh"))
 
     @pytest.mark.parametrize(
         ("shown", "pairs"),
@@ -192,9 +192,9 @@ class TestRefusals:
             ("/usr/bin/systemd-nspawn -D /srv/etcd etcd --data-dir /d", "systemd-nspawn"),
             ("/usr/bin/env docker run etcd", "docker"),
             ("/bin/sh -c 'docker run --rm etcd etcd --data-dir /d'", "docker"),
-            ("/bin/sh -c 'sleep 1; exec etcd --data-dir /d'", "more than a plain command"),
-            ("/bin/sh -c 'exec etcd --name $$(hostname) --data-dir /d'", "more than a plain command"),
-            ("/bin/sh -c 'exec etcd --data-dir /d >>/var/log/etcd 2>&1'", "more than a plain command"),
+            ("/bin/sh -c 'sleep 1; exec etcd --data-dir /d'", "not a single command"),
+            ("/bin/sh -c 'exec etcd --name $$(hostname) --data-dir /d'", "not a single command"),
+            ("/bin/sh -c 'exec etcd --data-dir /d >>/var/log/etcd 2>&1'", "not a single command"),
             ("/bin/sh /opt/start-etcd.sh", "/bin/sh /opt/start-etcd.sh"),
             ("/usr/bin/env -i etcd --data-dir /d", "-i"),
             ("/usr/bin/nice -n 5 /usr/bin/etcd --data-dir /d", "/usr/bin/nice"),
@@ -219,10 +219,16 @@ class TestRefusals:
         assert "is a script" in refusal
         assert "docker" in refusal
 
-    @pytest.mark.parametrize("more", ["RootDirectory=/srv/root\n", "PassEnvironment=ETCD_NAME\n"])
-    def test_what_cannot_be_seen_from_outside(self, unit: Made, more: str) -> None:
+    @pytest.mark.parametrize(
+        ("more", "reason"),
+        [
+            ("RootDirectory=/srv/root\n", "uses /srv/root as its root"),
+            ("PassEnvironment=ETCD_NAME\n", "inherits ETCD_NAME"),
+        ],
+    )
+    def test_what_cannot_be_seen_from_outside(self, unit: Made, more: str, reason: str) -> None:
         """Another root, variables of systemd's own."""
-        assert "etcd.service takes" in refused(unit.show("/usr/bin/etcd --data-dir /d", more=more))
+        assert f"etcd.service {reason}" in refused(unit.show("/usr/bin/etcd --data-dir /d", more=more))
 
     def test_a_comment_that_may_go_on(self, unit: Made) -> None:
         """What the next line is depends on systemd's version."""

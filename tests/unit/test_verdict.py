@@ -55,7 +55,7 @@ from .evidence import (
 )
 
 FOREIGN = 0xBAD
-ONLY_NOT_SEEN = "2 of 3 members serve and have a leader; m3 could not be looked at: nothing is said of it"
+ONLY_NOT_SEEN = "2 of 3 members are serving and have a leader; m3 could not be inspected"
 """The whole summary, so that any added advice fails the test."""
 
 
@@ -383,7 +383,7 @@ class TestMembership:
         verdict = decide(survey(sound(1), impostor, lost(2)))
         assert best(verdict).member == "m1"
         assert (best(verdict).loss.at_most, bool(best(verdict).loss.unproven)) == (3, True)
-        assert "m3 is another cluster's, and holds what was written to it" in " ".join(best(verdict).loss.why)
+        assert "m3 has writes that were made in another cluster" in " ".join(best(verdict).loss.why)
         proven = decide(survey(sound(1), sound(2), impostor))
         assert proven.start is not None
         assert start_loss(proven.basis).at_most == 3, "the cluster is young: who began it may not know of them"
@@ -397,7 +397,7 @@ class TestMembership:
         verdict = decide(survey(sound(1), sound(2), impostor))
         assert verdict.start is not None
         assert (verdict.start.members, start_loss(verdict.basis).at_most) == (("m1", "m2"), 3)
-        assert "lost: m3 is another cluster's, and holds what was written to it" in " ".join(verdict.proof)
+        assert "lost: m3 has writes that were made in another cluster" in " ".join(verdict.proof)
         assert verdict.sources[0].loss.at_most == 3
         before = member(3, its_db, log(73, 40, cluster=FOREIGN, sets=voters((0, (71, 72, 73)))))
         assert start_loss(decide(survey(sound(1), sound(2), before)).basis).at_most == 40, "it was made anew beside it"
@@ -529,17 +529,17 @@ class TestAlive:
         )
         verdict = decide(survey(*those, impostor))
         assert (verdict.rule, verdict.rule_code) == ("C", "two-clusters-running")
-        assert "stop the etcd of m3 alone" in verdict.summary, "not all of them: a quorum serves"
+        assert "stop etcd only on m3" in verdict.summary, "not all of them: a quorum serves"
 
     def test_a_sound_disk_beside_a_quorum(self) -> None:
         """Its etcd was not started, or lagged: nobody is told to throw its data away."""
         those = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2)]
         verdict = decide(survey(*those, sound(3, 95)))
-        assert "start the etcd of m3: its disk is sound" in verdict.summary
+        assert "start etcd on m3 (its disk is intact)" in verdict.summary
         assert verdict.startable == ("m3",)
         running = ProcessEvidence(pids=(7,), commands=(), ports=(), locked=True)
         verdict = decide(survey(*those, dataclasses.replace(sound(3, 95), process=running)))
-        assert "the etcd of m3 runs and has no leader" in verdict.summary
+        assert "m3 is running but has no leader" in verdict.summary
         assert verdict.startable == ()
 
     def test_a_removed_member_beside_a_quorum(self) -> None:
@@ -578,7 +578,7 @@ class TestLoss:
         assert best(verdict).revision == 94
         assert (loss.at_most, loss.exact, loss.unproven) == (6, False, "")
         assert len(loss.why) == 2
-        assert "1 entries cannot be read" in loss.why[0]
+        assert "unreadable on every disk is assumed to be one lost write (1 in total)" in loss.why[0]
         assert loss_text(loss) == "at most 6 writes lost"
 
     def test_the_last_entry_is_damaged(self) -> None:
@@ -655,7 +655,7 @@ class TestLoss:
         verdict = decide(survey(lost(1), lost(2), lost(3), snapshots=[snapshot(60)]))
         assert best(verdict).kind == model.SNAPSHOT
         assert not best(verdict).loss.known
-        assert "cannot be known" in loss_text(best(verdict).loss)
+        assert "unknown number of writes lost" in loss_text(best(verdict).loss)
 
     def test_snapshot_beside_disks(self) -> None:
         """A snapshot loses what the disks show after it, and is ranked behind them."""
@@ -1113,7 +1113,7 @@ def test_what_only_a_learner_holds(last: int, end: str, kind: str) -> None:
     ]
     verdict = decide(survey(*those))
     assert verdict.kind == kind, verdict.summary
-    assert ("ends before them in what looks like a torn write" in str(verdict.proof)) == (end == "torn")
+    assert ("appears to end in a torn write before those entries" in str(verdict.proof)) == (end == "torn")
     if kind == "rebuild":
         assert verdict.no_start_code == "learner-ahead"
         assert verdict.sources[0].member == "m4"

@@ -76,11 +76,13 @@ def test_a_new_address(two: Configuration) -> None:
     assert not two.apply(change(ADD_NODE, 6, "http://new:2380"), validate=True)
 
 
-@pytest.mark.parametrize(("known", "learners"), [("sure", {3, 4}), ("never", {3, 5}), ("", {3, 5})])
+@pytest.mark.parametrize(("known", "learners"), [("confirmed", {3, 4}), ("never_added", {3, 5}), ("", {3, 5})])
 def test_a_further_learner(two: Configuration, known: str, learners: set[int]) -> None:
     """It keeps its URL against a later one only where something shows that etcd had taken it."""
     if known:
         getattr(two, known).add(4)
-    assert two.apply(change(ADD_LEARNER_NODE, 4, "http://d:2380", learner=True), validate=True) == (known != "never")
+    assert two.apply(change(ADD_LEARNER_NODE, 4, "http://d:2380", learner=True), validate=True) == (
+        known != "never_added"
+    )
     two.apply(change(ADD_LEARNER_NODE, 5, "http://d:2380", learner=True), validate=True)
     assert two.learners == learners

@@ -189,6 +189,6 @@ def test_looking_for_records_is_given_up_by_name(tmp_path: Path) -> None:
         assert whole.why == ""
         capped = Chains(fd, len(raw + TAIL), 64, None, BadBlocks(), max_candidates=30)
         assert capped.next_from(64, 1) is None
-        assert "too much" in capped.why
+        assert "too many possible WAL records" in capped.why
     finally:
         os.close(fd)

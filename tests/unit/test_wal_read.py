@@ -161,7 +161,7 @@ def test_the_copy_that_etcd_kept_shows_the_log_before_it_was_cut(tmp_path: Path)
     assert log.unreadable == (4,)
     assert [segment.path for segment in log.segments][-1] == str(copy)
     assert indexes(waldir.read_segment(str(copy))) == [3, 5, 6, 7]
-    with pytest.raises(EtcdFileError, match="named"):
+    with pytest.raises(EtcdFileError, match="file name does not match"):
         waldir.read_log(str(folder), with_broken=str(folder / "0.tmp"))
 
 

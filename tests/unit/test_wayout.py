@@ -33,7 +33,7 @@ def source_host() -> str:
 def test_who_is_back_goes_on() -> None:
     """Whatever is gone, the first command is the one for when it is well again."""
     for gone in ([ONE], [ONE, TWO], HOSTS):
-        names = f"once {', '.join(gone)} {'is' if len(gone) == 1 else 'are'} well again: requorum resume {RUN}"
+        names = f"once {', '.join(gone)} {'is' if len(gone) == 1 else 'are'} working again, run `requorum resume {RUN}`"
         assert hints.hint(journal(), gone).startswith(names)
 
 
@@ -46,7 +46,8 @@ def test_whoever_does_not_answer_is_named() -> None:
     assert hints.hosts_at_fault(PLAN, [(step, off) for step in steps]) == [THREE]
     assert hints.hosts_at_fault(PLAN, [(steps[0], OSError(errno.ENOSPC, "full")), (steps[1], Refused("no"))]) == [ONE]
     assert hints.hint_before_changes(PLAN, [THREE]) == (
-        f"if {THREE} is certainly off: requorum recover --powered-off {THREE} goes on with the others"
+        f"if you are sure that {THREE} is powered off, run `requorum recover --powered-off {THREE}` "
+        "to continue with the other hosts"
     )
     assert hints.hint_before_changes(PLAN, [ONE, THREE]) == ""
 
@@ -54,11 +55,11 @@ def test_whoever_does_not_answer_is_named() -> None:
 def test_the_others_go_on_where_they_are_enough() -> None:
     """A majority of them is left, and what was built is theirs."""
     other = next(host for host in HOSTS if host != source_host())
-    assert f"requorum resume {RUN} --without {other} goes on with the others" in hints.hint(journal(), [other])
+    assert f"`requorum resume {RUN} --without {other}` to continue" in hints.hint(journal(), [other])
 
 
 def test_another_host_builds_the_source_if_its_host_is_lost() -> None:
-    assert f"requorum resume {RUN} --without {source_host()} " in hints.hint(journal(), [source_host()])
+    assert f"`requorum resume {RUN} --without {source_host()}`" in hints.hint(journal(), [source_host()])
 
 
 def taken_up_after_shipping():
@@ -70,14 +71,14 @@ def taken_up_after_shipping():
 
 def test_a_new_run_where_only_the_lost_host_knows_what_was_shipped() -> None:
     said = hints.hint(taken_up_after_shipping(), [source_host()])
-    assert f"requorum recover --powered-off {source_host()} " in said
+    assert f"`requorum recover --powered-off {source_host()}`" in said
     assert "--without" not in said
 
 
 def test_a_disk_that_is_full_is_no_host_that_is_off() -> None:
     """Its etcd may serve: a recovery does without it, and a replacement leaves everybody as they are."""
     sick = source_host()
-    assert f"requorum recover --without {sick} then begins anew" in hints.hint(journal(), [sick], [sick])
+    assert f"`requorum recover --without {sick}` to start over" in hints.hint(journal(), [sick], [sick])
     plan = replacement()
     staying = next(member.host for member in plan.members if member.role == "keep")
     run = Journal(directory=Path("none"), plan=plan, begun={plan.phases[0].steps[0].id}, done={})
@@ -112,8 +113,8 @@ def test_nobody_goes_back_once_the_new_member_votes() -> None:
     begun = Journal(directory=Path("none"), plan=plan, begun={promote}, done={})
     assert f"requorum rollback {plan.run}" in hints.hint(begun, [new])
     voted = Journal(directory=Path("none"), plan=plan, begun={promote}, done={promote: None})
-    assert hints.hint(voted) == f"requorum resume {plan.run} goes on"
-    assert f"requorum resume {plan.run} --without {new} goes on with the others" in hints.hint(voted, [new])
+    assert hints.hint(voted) == f"run `requorum resume {plan.run}` to continue"
+    assert f"`requorum resume {plan.run} --without {new}` to continue" in hints.hint(voted, [new])
     assert "rollback" not in hints.hint(voted, [new])
     voted.leave_out({new: "gone"})
     assert voted.plan.replaced.host == new

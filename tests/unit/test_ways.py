@@ -68,7 +68,7 @@ def test_settings_that_somebody_else_could_have_written(here: Path) -> None:
     (here / "ansible.cfg").chmod(0o666)
     found = open_inventory(here / "hosts.ini")
     assert [one.user for one in addresses(found).values()] == ["own", ""]
-    assert any("does not count" in note and "written by anybody" in note for note in found.notes)
+    assert any("are ignored" in note and "world-writable" in note for note in found.notes)
 
 
 def test_a_bastion(here: Path) -> None:
@@ -94,9 +94,9 @@ def test_a_second_cluster_on_the_same_hosts(here: Path) -> None:
     assert [host.member for host in events.hosts] == ["etcd1-events", ""]
     assert [host.address for host in events.hosts] == [host.address for host in main.hosts]
     assert not any("--cluster" in note for note in events.notes)
-    with pytest.raises(UsageError, match="no cluster 'other'") as raised:
+    with pytest.raises(UsageError, match="cluster 'other' is not defined") as raised:
         open_inventory(here / "hosts.ini", cluster="other")
-    assert raised.value.hint == "known: events"
+    assert raised.value.hint == "other clusters in the inventory: events"
 
 
 def test_the_clusters_of_an_inventory_of_requorums_own(here: Path) -> None:

@@ -67,10 +67,10 @@ def left_behind(plan: Plan) -> Plan:
 LESS: dict[str, tuple[Plan, Callable[[Plan], Plan], str]] = {
     "kind": (START, lambda _: REBUILD, "'start as is'"),
     "source": (REBUILD, lambda plan: with_source(plan, id="m2: bare db"), "m2: bare db"),
-    "file": (REBUILD, lambda plan: with_source(plan, db="/other/db"), "another file"),
-    "entry": (REBUILD, lambda plan: with_source(plan, to_index=99), "goes to entry 99 only"),
-    "revision": (REBUILD, lambda plan: with_source(plan, revision=99), "comes to revision 99 only"),
-    "exact": (REBUILD, lambda plan: with_source(plan, revision_exact=False), "not known exactly"),
+    "file": (REBUILD, lambda plan: with_source(plan, db="/other/db"), "now uses the file /other/db"),
+    "entry": (REBUILD, lambda plan: with_source(plan, to_index=99), "now ends at entry 99"),
+    "revision": (REBUILD, lambda plan: with_source(plan, revision=99), "reaches only revision 99"),
+    "exact": (REBUILD, lambda plan: with_source(plan, revision_exact=False), "is no longer known"),
     "loss": (
         REBUILD,
         lambda plan: replace(with_source(plan, loss=replace(NONE_LOST, at_most=3)), loss_at_most=3),
@@ -79,17 +79,17 @@ LESS: dict[str, tuple[Plan, Callable[[Plan], Plan], str]] = {
     "unknown loss": (
         REBUILD,
         lambda plan: replace(with_source(plan, loss=replace(NONE_LOST, at_most=-1)), loss_at_most=-1),
-        "cannot be known",
+        "now: unknown number of writes lost",
     ),
     "rollback": (
         START,
         lambda plan: replace(plan, rolled_back_writes=(RolledBackWrites(run="r0", writes=3),)),
         "run r0",
     ),
-    "proof": (REBUILD, lambda plan: replace(plan, unproven="1 of 3 logs were read"), "the proof that nothing else"),
-    "bump": (REBUILD, lambda plan: replace(plan, bump=1_000_000), "raised by 1000000"),
-    "members": (START, left_behind, "m3 would stay fenced now: its db is damaged"),
-    "fewer members": (START, lambda plan: replace(plan, members=plan.members[:2]), "m3 would be no member"),
+    "proof": (REBUILD, lambda plan: replace(plan, unproven="1 of 3 logs were read"), "no longer proven"),
+    "bump": (REBUILD, lambda plan: replace(plan, bump=1_000_000), "bumped by 1000000"),
+    "members": (START, left_behind, "m3 would now stay fenced: its db is damaged"),
+    "fewer members": (START, lambda plan: replace(plan, members=plan.members[:2]), "m3 would no longer be a member"),
     "warnings": (
         START,
         lambda plan: add_warnings(plan, Reason(code="revision-not-bumped", text="cannot raise")),
@@ -180,8 +180,8 @@ def test_a_lost_proof_of_real_evidence() -> None:
     """Two logs lose their ends after the plan was made: proof and revision line are gone, and both are told."""
     now = plan_of(unproven(), source_id=source_of(REBUILD).id)
     sentences = find_regressions(REBUILD, replace(now, named=False))
-    assert any("proof" in sentence for sentence in sentences)
-    assert any("raised by" in sentence for sentence in sentences)
+    assert any("no longer proven" in sentence for sentence in sentences)
+    assert any("bumped by" in sentence for sentence in sentences)
 
 
 def steps(plan: Plan) -> list[Step]:

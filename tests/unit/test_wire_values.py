@@ -13,7 +13,7 @@ from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.protowire import WireError
 from requorum.evidence.model import IndexRange, Unknown
-from requorum.hosts.rpc import codec
+from requorum.hosts.rpc import codec, validation
 from requorum.hosts.system import commands
 
 PLAIN = (
@@ -114,3 +114,16 @@ def test_what_is_scanned_can_be_decoded(raw: bytes) -> None:
     except WireError as err:
         raise AssertionError("the quick look took what is no record") from err
     assert (raw[found[0] : found[1]], found[2], found[3]) == (kv.key, kv.mod_revision, kv.lease)
+
+
+@pytest.mark.parametrize("name", ["os:system", "subprocess:Popen", "requorum.evidence.model:IndexRange"])
+def test_only_values_are_built(name: str) -> None:
+    """Only the function's return type decides what is built. Type tags are accepted in arguments, never in results."""
+
+    def function() -> IndexRange:
+        raise NotImplementedError
+
+    fields = {"first": 1, "last": 2}
+    assert validation.decode_result(function, fields) == IndexRange(first=1, last=2)
+    with pytest.raises(codec.ProtocolError):
+        validation.decode_result(function, {"class": name, "fields": fields})

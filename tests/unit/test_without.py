@@ -50,9 +50,9 @@ def test_the_source_went_with_its_host() -> None:
         (REBUILD, ["m3"], False, False, ""),
         (REBUILD, ["m3"], True, False, ""),
         (REBUILD, ["m1"], True, True, ""),
-        (REBUILD, ["m1", "m3"], False, False, "no majority"),
+        (REBUILD, ["m1", "m3"], False, False, "not a majority"),
         (START, ["m3"], True, False, ""),
-        (START, ["m1"], True, True, "no majority"),
+        (START, ["m1"], True, True, "not a majority"),
     ],
 )
 def test_who_may_be_left_out(plan: Plan, names: list[str], moved: bool, led: bool, why: str) -> None:
@@ -66,7 +66,7 @@ def test_the_highest_log() -> None:
     """Of those that are started first each may hold it, until they have had a leader."""
     members = tuple(replace(member, role="start") for member in START.members)
     plan = replace(START, members=members, first=("m1", "m2"))
-    assert "highest log" in skip_blocker(plan, [host(plan, "m1")], moved=True, established=False)
+    assert "most up-to-date WAL" in skip_blocker(plan, [host(plan, "m1")], moved=True, established=False)
     assert skip_blocker(plan, [host(plan, "m1")], moved=True, established=True) == ""
     assert skip_blocker(plan, [host(plan, "m1")], moved=False, established=False) == "", (
         "the disks are read again, and decide"
@@ -106,7 +106,7 @@ def test_a_spare_starts_in_place_of_a_lost_first_member(highest, spares, lost, f
         (5, [5], "m2", False, ""),
         (5, [5, 4], "m2", False, "only 2 of 4 members"),
         (5, [5, 4], "m2", True, ""),
-        (5, [5], "m5", False, "is the member that is replaced"),
+        (5, [5], "m5", False, "is the member being replaced"),
         (5, [5], "m5", True, ""),
     ],
 )

@@ -92,7 +92,7 @@ def test_an_error_and_help_on_a_narrow_terminal(tmp_path):
         _, lines = terminal.end()
     assert len(lines) > len(piped.split("\n"))
     assert all(len(line) <= 50 or " " not in line.strip() for line in lines)
-    assert " ".join(lines).split() == piped.split()
+    assert " ".join(lines).split() == re.sub(r"`(requorum [^`]*)`", r"\1", piped).split()  # commands lose backticks
     with Terminal(argv("check", "--help"), requorum.env, columns=54) as terminal:
         assert not [line for line in terminal.end()[1] if line.endswith("-") or "\u2011" in line]
 
