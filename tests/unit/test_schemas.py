@@ -1,4 +1,4 @@
-"""The promise of the reference: what the last release printed and kept still holds."""
+"""Backward compatibility of reports, plans, journals and exit codes."""
 
 import json
 
@@ -7,13 +7,12 @@ import pytest
 from release import schemas
 
 
-def test_nothing_of_the_last_release_is_broken() -> None:
-    """Reports, plans, journals and exit codes."""
+def test_schemas_are_compatible_with_the_last_release() -> None:
     assert not list(schemas.breaking_changes(json.loads(schemas.RELEASED.read_text()), schemas.current_shapes()))
 
 
 @pytest.mark.parametrize(
-    ("now", "breaks"),
+    ("current", "breaks"),
     [
         ({"kind": ["'a'", "'b'"], "more": ["str", "optional"]}, False),
         ({}, True),
@@ -22,13 +21,12 @@ def test_nothing_of_the_last_release_is_broken() -> None:
         ({"kind": ["'a'"], "more": ["str"]}, True),
     ],
     ids=[
-        "a new word and a new field",
-        "a field is gone",
-        "a word is gone",
-        "another type",
-        "a field that old files lack",
+        "new literal and optional field",
+        "removed field",
+        "removed literal",
+        "changed type",
+        "new required field",
     ],
 )
-def test_what_breaks_it(now: dict[str, list[str]], breaks: bool) -> None:
-    """Only adding is allowed."""
-    assert bool(list(schemas.breaking_changes({"Plan": {"kind": ["'a'"]}}, {"Plan": now}))) == breaks
+def test_only_optional_additions_are_compatible(current: dict[str, list[str]], breaks: bool) -> None:
+    assert bool(list(schemas.breaking_changes({"Plan": {"kind": ["'a'"]}}, {"Plan": current}))) == breaks

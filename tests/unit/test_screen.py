@@ -1,4 +1,4 @@
-"""What hosts and files say reaches the operator's screen as text only."""
+"""Text from hosts and files cannot inject control sequences into the operator's terminal."""
 
 import ast
 import io
@@ -18,15 +18,14 @@ HOSTILE = "m1\x1b[1A\x1b[2K\x1b]52;c;ZXZpbA==\x07\u202egnp\r\x9b2J\x7f\nverdict:
 SHOWN = "m1␛[1A␛[2K␛]52;c;ZXZpbA==␇�gnp␍�2J␡␊verdict: healthy"
 
 
-def shown(*things: object) -> str:
-    """What a terminal gets."""
-    out = io.StringIO()
-    Screen(file=out, highlight=False, emoji=False, markup=False, width=200).print(*things)
-    return out.getvalue()
+def shown(*items: object) -> str:
+    """Return the output of printing the items to a Screen."""
+    output = io.StringIO()
+    Screen(file=output, highlight=False, emoji=False, markup=False, width=200).print(*items)
+    return output.getvalue()
 
 
-def test_no_string_steers_the_terminal() -> None:
-    """In a line, a styled line and a table: what is invisible is shown, and a line break forges no line."""
+def test_control_characters_are_escaped_in_lines_and_tables() -> None:
     table = render.new_table("member")
     table.add_row(HOSTILE)
     assert shown(f"danger: {HOSTILE}") == f"danger: {SHOWN}\n"
@@ -35,30 +34,30 @@ def test_no_string_steers_the_terminal() -> None:
     assert shown("中文 名字　é 日本") == "中文 名字　é 日本\n"
 
 
-@pytest.mark.parametrize("how", ["json", "yaml"])
-def test_data_for_programs_keeps_its_value(how: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """A program reads what was there; a terminal that it is printed on is not steered either."""
-    render.print_data({"name": HOSTILE, "节点": "\U000e0001"}, how)
-    out = capsys.readouterr().out
-    assert all(line.isprintable() for line in out.split("\n"))
-    if how == "json":
-        assert json.loads(out) == {"name": HOSTILE, "节点": "\U000e0001"}
+@pytest.mark.parametrize("output_format", ["json", "yaml"])
+def test_json_and_yaml_are_escaped_without_changing_values(
+    output_format: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    render.print_data({"name": HOSTILE, "节点": "\U000e0001"}, output_format)
+    output = capsys.readouterr().out
+    assert all(line.isprintable() for line in output.split("\n"))
+    if output_format == "json":
+        assert json.loads(output) == {"name": HOSTILE, "节点": "\U000e0001"}
 
 
-def test_errors(tmp_path: Path) -> None:
-    """An error names a file that somebody else has named; so do click's own."""
+def test_file_names_in_errors_are_escaped(tmp_path: Path) -> None:
+    """This includes the errors that click raises."""
     hostile = tmp_path / "\x1b[2Kfine\n"
     hostile.mkdir()
     for words in (("survey", hostile), ("survey", "--etcd-dir", hostile / "none"), ("inspect", hostile)):
         argv = [sys.executable, "-m", "requorum.cli.main", *map(str, words)]
-        done = subprocess.run(argv, capture_output=True, text=True, timeout=60, check=False)
-        assert done.returncode
-        assert "\x1b" not in done.stderr + done.stdout
-        assert "␛[2Kfine␊" in done.stderr or r"\x1b[2Kfine\n" in done.stderr
+        result = subprocess.run(argv, capture_output=True, text=True, timeout=60, check=False)
+        assert result.returncode
+        assert "\x1b" not in result.stderr + result.stdout
+        assert "␛[2Kfine␊" in result.stderr or r"\x1b[2Kfine\n" in result.stderr
 
 
-def test_nothing_else_prints() -> None:
-    """There is one way to the terminal: no other module of the command line makes a console or a text, or echoes."""
+def test_only_the_console_module_writes_to_the_terminal() -> None:
     for path in (Path(requorum.__file__).parent / "cli").rglob("*.py"):
         if path.name == "console.py":
             continue

@@ -1,4 +1,4 @@
-"""Env files, flags and config files: read as etcd and systemd read them, changed without touching anything else."""
+"""Parsing env files, flags and config files as etcd and systemd do, and editing only the requested settings."""
 
 import pytest
 from hypothesis import given
@@ -17,8 +17,7 @@ ETCD_UNSUPPORTED_ARCH="arm64"
 """
 
 
-def test_kubesprays_file() -> None:
-    """Values stand as they are; those that hold an equals sign too."""
+def test_kubespray_env_file_is_parsed() -> None:
     variables = envfile.parse(KUBESPRAY)
     assert variables["ETCD_INITIAL_CLUSTER"] == "etcd1=https://10.0.0.1:2380,etcd2=https://10.0.0.2:2380"
     assert variables["ETCD_UNSUPPORTED_ARCH"] == "arm64"
@@ -42,24 +41,23 @@ def test_kubesprays_file() -> None:
         ('A="b\nc"\n', "b\nc"),
     ],
 )
-def test_systemds_syntax(text: str, value: str) -> None:
-    """Quotes, continued lines, the last of two: as systemd.exec(5) says."""
+def test_env_file_syntax_matches_systemd(text: str, value: str) -> None:
+    """The rules are in systemd.exec(5)."""
     assert envfile.parse(text) == {"A": value}
 
 
-def test_comments_and_nonsense_are_passed_over() -> None:
-    """A comment, also one with an equals sign or a quote in it, hides nothing of the next line."""
+def test_comments_and_invalid_lines_are_skipped() -> None:
+    """An equals sign or a quote in a comment must not affect the next line."""
     assert envfile.parse("# it's A=1\n;B=\"\nnonsense\n=x\n1C=2\nD=3\n") == {"D": "3"}
 
 
-def test_changed_where_it_stands() -> None:
-    """Only the lines of what is changed become others; what is new comes at the end."""
-    made = envfile.edit(KUBESPRAY, {"ETCD_INITIAL_CLUSTER_TOKEN": "t-1", "ETCD_NEW": "a b"})
-    assert made == KUBESPRAY.replace("TOKEN=k8s_etcd", "TOKEN=t-1") + 'ETCD_NEW="a b"\n'
+def test_edit_changes_lines_in_place_and_appends_new_variables() -> None:
+    edited = envfile.edit(KUBESPRAY, {"ETCD_INITIAL_CLUSTER_TOKEN": "t-1", "ETCD_NEW": "a b"})
+    assert edited == KUBESPRAY.replace("TOKEN=k8s_etcd", "TOKEN=t-1") + 'ETCD_NEW="a b"\n'
 
 
-def test_the_last_of_two_is_changed() -> None:
-    """systemd takes the last: that is the one to change."""
+def test_edit_changes_the_last_assignment() -> None:
+    """systemd uses the last assignment to a variable."""
     assert envfile.edit("A=1\nA=2\n", {"A": "3"}) == "A=1\nA=3\n"
 
 
@@ -67,14 +65,12 @@ def test_the_last_of_two_is_changed() -> None:
     st.text(),
     st.dictionaries(st.from_regex(r"[A-Z][A-Z_]{0,8}", fullmatch=True), st.text("ab $'\"\\\t=#;`é"), max_size=3),
 )
-def test_any_file_can_be_changed(text: str, changes: dict[str, str]) -> None:
-    """Whatever is in a file, what was set is read back, and every other variable stays what it was."""
+def test_editing_any_file_preserves_the_other_variables(text: str, changes: dict[str, str]) -> None:
     before = envfile.parse(text)
     assert envfile.parse(envfile.edit(text, changes)) == before | changes
 
 
-def test_flags() -> None:
-    """``--name=value``, ``--name value``, a single dash, a lone flag."""
+def test_every_flag_syntax_is_parsed() -> None:
     argv = [
         "/usr/bin/etcd",
         "--name=m1",
@@ -94,11 +90,10 @@ def test_flags() -> None:
     }
 
 
-def test_flags_changed() -> None:
-    """A flag keeps its place, in either form; all else stays."""
+def test_changed_flags_keep_their_position() -> None:
     argv = ["etcd", "--initial-cluster-state", "new", "--name=m1", "--initial-cluster-token=old", "--client-cert-auth"]
-    made = settings.with_flags(argv, {"initial-cluster-state": "existing", "initial-cluster-token": "t"})
-    assert made == [
+    edited = settings.with_flags(argv, {"initial-cluster-state": "existing", "initial-cluster-token": "t"})
+    assert edited == [
         "etcd",
         "--initial-cluster-state=existing",
         "--name=m1",
@@ -108,15 +103,13 @@ def test_flags_changed() -> None:
 
 
 @given(st.lists(st.text("ab-= $", max_size=8)), st.dictionaries(st.text("ab-"), st.text("ab")))
-def test_any_command_line(argv: list[str], changes: dict[str, str]) -> None:
-    """No command line crashes the reading or the changing of flags."""
+def test_arbitrary_command_lines_do_not_crash(argv: list[str], changes: dict[str, str]) -> None:
     settings.from_flags(argv)
     settings.with_flags(argv, changes)
 
 
 @given(st.binary(max_size=200))
-def test_any_config_file(raw: bytes) -> None:
-    """Bytes that are no config file are an error that names the file."""
+def test_invalid_config_file_error_names_the_file(raw: bytes) -> None:
     reason = ""
     try:
         settings.from_yaml(raw, "etcd.yaml")
@@ -125,8 +118,7 @@ def test_any_config_file(raw: bytes) -> None:
     assert not reason or "etcd.yaml" in reason
 
 
-def test_the_tls_of_a_config_file() -> None:
-    """Its sections stand under the names of the flags."""
+def test_tls_sections_map_to_flag_names() -> None:
     raw = b"peer-transport-security: {cert-file: p.pem}\nclient-transport-security: {cert-file: c.pem, key-file: k}\nname: m1\n"
     values = settings.from_yaml(raw, "etcd.yaml")
     assert values == {"name": "m1", "cert-file": "c.pem", "key-file": "k", "peer-cert-file": "p.pem"}
@@ -141,6 +133,6 @@ def test_the_tls_of_a_config_file() -> None:
         ({}, False),
     ],
 )
-def test_the_corruption_check(data: dict[str, object], on: bool) -> None:
-    """Known in the form of 3.5 and of 3.6."""
+def test_initial_corrupt_check_is_detected(data: dict[str, object], on: bool) -> None:
+    """etcd 3.5 uses a flag, and 3.6 uses a feature gate."""
     assert settings.member_config({"data-dir": "/d", **data}, "x").corrupt_check is on

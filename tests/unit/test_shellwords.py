@@ -1,4 +1,4 @@
-"""Names and paths stay data in every printed command. A real bash splits the words."""
+"""Names and paths are quoted correctly in every printed command, as checked by a real bash."""
 
 import random
 import re
@@ -27,12 +27,12 @@ NAMES = re.compile(r"\b(?:m\d|host\d|cp|demo|worker)\b|etcd\.service|/manifests|
 
 
 def split(lines, directory):
-    """Return the words that bash makes of each line, without running the commands."""
+    """Split each line into words with bash, without running the commands."""
     operators = r"(?<= )(?:&&|&|\||>>|>|2>&1|2>/dev/null)(?= |$)|;(?= )"
     script = "".join(f"printf '%s\\0' . {re.sub(operators, ' OP', line)}\nprintf '\\0END\\0'\n" for line in lines)
-    done = subprocess.run(["bash"], input=script.encode(), cwd=directory, capture_output=True, check=True, timeout=60)
-    assert (done.stderr, list(directory.iterdir())) == (b"", [])
-    return [words.split("\0")[1:-1] for words in done.stdout.decode(errors="surrogateescape").split("\0END\0")[:-1]]
+    result = subprocess.run(["bash"], input=script.encode(), cwd=directory, capture_output=True, check=True, timeout=60)
+    assert (result.stderr, list(directory.iterdir())) == (b"", [])
+    return [words.split("\0")[1:-1] for words in result.stdout.decode(errors="surrogateescape").split("\0END\0")[:-1]]
 
 
 def on_terminal(lines):
@@ -49,10 +49,10 @@ FORMATS = {
 
 
 @pytest.mark.parametrize("form", FORMATS)
-def test_random_words_survive(form, tmp_path):
-    draw = random.Random(1)
+def test_random_arguments_survive_quoting(form, tmp_path):
+    rng = random.Random(1)
     alphabet = [*sorted(set(HOSTILE) - set(";&")), "\udcff", "=", "-", "\x7f", "\u2028", "\xa0"]
-    argvs = [["".join(draw.choices(alphabet, k=draw.randrange(40))) for _ in range(3)] for _ in range(200)]
+    argvs = [["".join(rng.choices(alphabet, k=rng.randrange(40))) for _ in range(3)] for _ in range(200)]
     assert split(FORMATS[form]([shellwords.line(*argv, note=HOSTILE) for argv in argvs]), tmp_path) == argvs
 
 

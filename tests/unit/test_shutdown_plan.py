@@ -1,4 +1,4 @@
-"""Shutting a cluster down: objections, the order of the steps, and the shutdown record."""
+"""Shutdown planning: risks, step order and the shutdown record."""
 
 from dataclasses import replace
 
@@ -40,9 +40,9 @@ CONTROL_PLANE = [
 
 def plan_for(surveyed, ran=(), **options):
     verdict = decide(surveyed)
-    against = list(shutdown.find_risks(surveyed, verdict, ()))
+    risks = list(shutdown.find_risks(surveyed, verdict, ()))
     return shutdown.shutdown_plan(
-        surveyed, verdict, PowerSettings(**options), against, run="r1", tools="/opt", stopped_units=ran
+        surveyed, verdict, PowerSettings(**options), risks, run="r1", tools="/opt", stopped_units=ran
     )
 
 
@@ -67,7 +67,7 @@ def test_kubernetes_stops_before_etcd(options, before, after):
 
 
 @pytest.mark.parametrize(
-    ("surveyed", "objection"),
+    ("surveyed", "risk"),
     [
         (cluster(*QUORUM, stopped(3)), ("cluster-unhealthy", "")),
         (cluster(*QUORUM, unreachable(3)), ("cluster-unhealthy", "")),
@@ -80,11 +80,11 @@ def test_kubernetes_stops_before_etcd(options, before, after):
         (cluster(serving(1), serving(2, log=damaged(2).log)), ("restart-would-fail", "m2")),
     ],
 )
-def test_objection_refuses_the_shutdown_and_is_a_warning_when_forced(surveyed, objection):
+def test_risk_refuses_the_shutdown_and_is_a_warning_when_forced(surveyed, risk):
     with pytest.raises(Refused) as caught:
         plan_for(surveyed)
     assert caught.value.code == "shutdown-unsafe"
-    assert objection in warnings(plan_for(surveyed, force=True))
+    assert risk in warnings(plan_for(surveyed, force=True))
 
 
 def test_force_needs_a_member_that_can_be_stopped():
@@ -96,8 +96,8 @@ def test_force_needs_a_member_that_can_be_stopped():
 @pytest.mark.parametrize(("off", "expected"), [((), ["m3"]), (["m3"], [])])
 def test_member_that_is_powered_off_need_not_be_stopped(off, expected):
     surveyed = cluster(*QUORUM)
-    found = shutdown.find_risks(surveyed, decide(surveyed), off)
-    assert [reason.subject for reason in found if reason.code == "member-not-stopped"] == expected
+    reasons = shutdown.find_risks(surveyed, decide(surveyed), off)
+    assert [reason.subject for reason in reasons if reason.code == "member-not-stopped"] == expected
 
 
 @pytest.mark.parametrize("members", [STOPPED, [*QUORUM, serving(3, place={"free": 0})]], ids=["no leader", "no space"])
@@ -147,14 +147,14 @@ def test_unfinished_maintenance_is_reported(third, codes):
 
 def test_each_host_with_a_certificate_that_expires_soon_is_reported_once():
     tomorrow, next_year = (Certificate(path="/pki/a.crt", not_after=days * 86400) for days in (1, 365))
-    found = {"a": [next_year], "b": [next_year, tomorrow, EXPIRED], "c": [replace(EXPIRED, fault="not PEM")]}
-    assert [reason.key for reason in shutdown.expiry_warnings(found, shutdown.default_expiry_cutoff(0))] == [
+    certificates = {"a": [next_year], "b": [next_year, tomorrow, EXPIRED], "c": [replace(EXPIRED, fault="not PEM")]}
+    assert [reason.key for reason in shutdown.expiry_warnings(certificates, shutdown.default_expiry_cutoff(0))] == [
         ("certificate-expiring", "b"),
         ("certificate-expiring", "c"),
     ]
 
 
-def test_hosts_are_not_powered_off_under_another_cluster():
+def test_poweroff_is_refused_while_another_cluster_runs_on_the_hosts():
     assert shutdown.check_other_clusters({}, PowerSettings(poweroff=True)) == ()
     with pytest.raises(Refused) as caught:
         shutdown.check_other_clusters({"events": ["host1"]}, PowerSettings(poweroff=True))
@@ -163,8 +163,8 @@ def test_hosts_are_not_powered_off_under_another_cluster():
 
 @pytest.mark.parametrize("power", [PowerSettings(), PowerSettings(poweroff=True, force=True)])
 def test_another_cluster_on_the_hosts_is_a_warning(power):
-    found = shutdown.check_other_clusters({"events": ["host1"]}, power)
-    assert [reason.key for reason in found] == [("cluster-not-stopped", "events")]
+    reasons = shutdown.check_other_clusters({"events": ["host1"]}, power)
+    assert [reason.key for reason in reasons] == [("cluster-not-stopped", "events")]
 
 
 @pytest.mark.parametrize(
@@ -209,7 +209,7 @@ def test_shutdown_is_complete_only_if_nothing_ran_since(surveyed, hold, down):
 
 
 @pytest.mark.parametrize(
-    ("members", "doubted"),
+    ("members", "has_caveats"),
     [
         pytest.param(STOPPED, False, id="identical disks"),
         pytest.param([*STOPPED[:2], stopped(3, 99)], True, id="shorter WAL"),
@@ -219,9 +219,9 @@ def test_shutdown_is_complete_only_if_nothing_ran_since(surveyed, hold, down):
         pytest.param(STOPPED[:2], True, id="disk not read"),
     ],
 )
-def test_record_has_doubts_unless_all_disks_are_intact_and_level(members, doubted):
+def test_record_has_caveats_unless_all_disks_are_intact_and_in_sync(members, has_caveats):
     surveyed = cluster(*members)
-    assert any(shutdown.record_caveats(surveyed, decide(surveyed))) is doubted
+    assert any(shutdown.record_caveats(surveyed, decide(surveyed))) is has_caveats
 
 
 @pytest.mark.parametrize(
@@ -232,16 +232,16 @@ def test_record_has_doubts_unless_all_disks_are_intact_and_level(members, doubte
         pytest.param(serving(3, live={"member_id": 9, "revision": 5}), ["m1", "m2", "m3"], id="replaced, lost data"),
     ],
 )
-def test_open_record_still_binds_every_member_that_was_not_replaced(third, bound):
+def test_open_record_still_covers_every_member_that_was_not_replaced(third, bound):
     power = plan_for(recorded(RECORD, *QUORUM, third), force=True).power
     assert (power.serial, [disk.member for disk in power.certificate.disks]) == (2, bound)
 
 
 def test_second_shutdown_does_not_accept_a_rolled_back_disk():
     now = [stopped(1, 101), stopped(3, 95)]
-    made = record_of(*now)
-    assert shutdown.merge_records(None, made, cluster(*now)) == made
-    merged = shutdown.merge_records(RECORD, made, cluster(*now))
+    new_record = record_of(*now)
+    assert shutdown.merge_records(None, new_record, cluster(*now)) == new_record
+    merged = shutdown.merge_records(RECORD, new_record, cluster(*now))
     assert {disk.member: disk.index for disk in merged.disks} == {"m1": 101, "m2": 100, "m3": 100}
     assert len(merged.doubts) == 1
 

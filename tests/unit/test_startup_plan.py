@@ -56,7 +56,7 @@ def plan_for(surveyed, **options):
 
 
 @pytest.mark.parametrize(
-    ("surveyed", "way"),
+    ("surveyed", "action"),
     [
         pytest.param(recorded(RECORD, *STOPPED), "start", id="as recorded"),
         pytest.param(recorded(RECORD, *TWO, fenced("r0-off")), "start", id="held by the shutdown"),
@@ -75,17 +75,17 @@ def plan_for(surveyed, **options):
         pytest.param(cluster(*map(damaged, (1, 2, 3))), "refuse", id="needs a rebuild"),
     ],
 )
-def test_members_start_directly_only_from_the_recorded_disks(surveyed, way):
+def test_members_start_directly_only_from_the_recorded_disks(surveyed, action):
     decision = decision_for(surveyed)
-    assert (decision.action, decision.start) == (way, ALL if way == "start" else ())
+    assert (decision.action, decision.start) == (action, ALL if action == "start" else ())
 
 
 @pytest.mark.parametrize("option", ["interrupted", "forced"])
 @pytest.mark.parametrize(
-    ("third", "way"), [(stopped(3), "start"), (damaged(3), "recover"), (fenced("fence-1"), "refuse")]
+    ("third", "action"), [(stopped(3), "start"), (damaged(3), "recover"), (fenced("fence-1"), "refuse")]
 )
-def test_start_without_a_record_needs_intact_unfenced_disks(option, third, way):
-    assert decision_for(cluster(*TWO, third), **{option: True}).action == way
+def test_start_without_a_record_needs_intact_unfenced_disks(option, third, action):
+    assert decision_for(cluster(*TWO, third), **{option: True}).action == action
 
 
 @pytest.mark.parametrize(
@@ -109,7 +109,7 @@ def test_unfit_member_does_not_join_a_serving_quorum(surveyed):
 @pytest.mark.parametrize(
     ("surveyed", "starts"),
     [
-        pytest.param(recorded(RECORD, *STOPPED), ["switch on m1 m2 m3"], id="level WALs"),
+        pytest.param(recorded(RECORD, *STOPPED), ["switch on m1 m2 m3"], id="WALs in sync"),
         pytest.param(
             recorded(record_of(stopped(1, 99), *STOPPED[1:]), stopped(1, 99), *STOPPED[1:]),
             ["switch on m2 m3", "wait for a leader", "switch on m1"],
@@ -123,7 +123,7 @@ def test_unfit_member_does_not_join_a_serving_quorum(surveyed):
         ),
     ],
 )
-def test_start_order(surveyed, starts):
+def test_most_up_to_date_members_start_first(surveyed, starts):
     after = ["prove return", "uncordon", "wait for workloads", "unlock m1 m2 m3"]
     assert steps(plan_for(surveyed)) == ["lock m1 m2 m3", *starts, *after]
 
@@ -186,7 +186,7 @@ def test_clocks_that_are_far_off_or_before_the_shutdown_are_wrong():
     ],
     ids=lambda parts: next(iter(parts)),
 )
-def test_obstacle_counts_only_on_a_member_that_is_to_start(parts):
+def test_blocker_applies_only_to_members_that_will_start(parts):
     surveyed = cluster(*TWO, stopped(3, **parts))
     assert len(list(startup.start_blockers(surveyed, ALL))) == 1
     assert list(startup.start_blockers(surveyed, ALL[:2])) == []

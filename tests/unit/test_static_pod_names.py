@@ -1,4 +1,4 @@
-"""The fence check tells a member's manifest from that of another etcd on the same host."""
+"""The fence check distinguishes a member's manifest from that of another etcd on the same host."""
 
 import json
 

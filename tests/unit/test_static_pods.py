@@ -1,4 +1,4 @@
-"""What is known of static pods without a kubelet: configuration, logs, Kubernetes' own data, the plan that goes by them."""
+"""Static pod support that needs no running kubelet: settings, container logs, webhooks and recovery plans."""
 
 import contextlib
 import dataclasses
@@ -38,8 +38,8 @@ CONTAINERD, CRIO = "/run/containerd/containerd.sock", "/var/run/crio/crio.sock"
 
 
 def unit(argv: tuple[str, ...], **more: object) -> Unit:
-    """kubelet's unit with some command line."""
-    nothing = {
+    """Return a kubelet unit with the given command line."""
+    defaults = {
         "name": kubelet.UNIT,
         "load": "loaded",
         "active": "active",
@@ -57,36 +57,35 @@ def unit(argv: tuple[str, ...], **more: object) -> Unit:
         "fences": (),
         "before": "",
     }
-    return Unit(**{**nothing, **more})  # type: ignore[arg-type]
+    return Unit(**{**defaults, **more})  # type: ignore[arg-type]
 
 
 class TestKubelet:
-    """Its command line, as kubeadm and Kubespray write it."""
+    """Reading kubelet's command line as kubeadm and Kubespray write it."""
 
-    def test_kubeadms_variables_stand_for_several_words(self, tmp_path: Path) -> None:
-        """``$VAR`` alone is split, from Environment= and from files; a file that is not there is passed over."""
+    def test_kubeadm_variables_expand_to_several_arguments(self, tmp_path: Path) -> None:
+        """Variables come from Environment= and from env files. A missing optional file is skipped."""
         flags = tmp_path / "kubeadm-flags.env"
         flags.write_text(
             'KUBELET_KUBEADM_ARGS="--container-runtime-endpoint=unix:///run/x.sock --hostname-override=CP1"\n'
         )
-        one = unit(
+        kubelet_unit = unit(
             ("/usr/bin/kubelet", "$KUBELET_CONFIG_ARGS", "$KUBELET_KUBEADM_ARGS", "$KUBELET_EXTRA_ARGS", "--v=2"),
             environment=(("KUBELET_CONFIG_ARGS", "--config=/var/lib/kubelet/config.yaml"),),
             env_files=(str(flags), "-/etc/default/kubelet-that-is-not-there"),
         )
-        assert kubelet._command_line(LocalConnection(), one) == [
+        assert kubelet._command_line(LocalConnection(), kubelet_unit) == [
             *("/usr/bin/kubelet", "--config=/var/lib/kubelet/config.yaml"),
             *("--container-runtime-endpoint=unix:///run/x.sock", "--hostname-override=CP1", "--v=2"),
         ]
 
-    def test_a_quote_that_is_not_closed_is_no_bug(self) -> None:
-        """systemd takes it, up to the end of the value (extract-word.c, EXTRACT_RELAX); so does this."""
-        one = unit(("kubelet", "$EXTRA"), environment=(("EXTRA", "--v=1 --node-labels=x=it's y"),))
-        assert kubelet._command_line(LocalConnection(), one) == ["kubelet", "--v=1", "--node-labels=x=its y"]
+    def test_unclosed_quote_extends_to_the_end_of_the_value(self) -> None:
+        """systemd does the same (extract-word.c, EXTRACT_RELAX)."""
+        kubelet_unit = unit(("kubelet", "$EXTRA"), environment=(("EXTRA", "--v=1 --node-labels=x=it's y"),))
+        assert kubelet._command_line(LocalConnection(), kubelet_unit) == ["kubelet", "--v=1", "--node-labels=x=its y"]
 
     @pytest.mark.parametrize("raw", [b"", b"[", b"- a", b"\xff", b"staticPodPath: /other"])
-    def test_any_configuration(self, tmp_path: Path, raw: bytes) -> None:
-        """A file that kubelet rejects is reported."""
+    def test_invalid_config_file_is_reported(self, tmp_path: Path, raw: bytes) -> None:
         path = tmp_path / "config.yaml"
         path.write_bytes(raw)
         assert str(path) in kubelet.from_unit(LocalConnection(), unit(("kubelet", f"--config={path}"))).error
@@ -103,24 +102,24 @@ class TestKubelet:
         ("coreos/etcd", "", "docker.io/coreos/etcd:latest"),
     ],
 )
-def test_images(image: str, version: str, reference: str) -> None:
-    """The version by the tag, and the name that a runtime keeps."""
+def test_image_reference_gives_the_version_and_canonical_name(image: str, version: str, reference: str) -> None:
     assert StaticPodDeployment(image=image).version == version
     assert cri.canonical_name(image) == reference
 
 
 class TestLogs:
-    """A container's logs, one for each time that it was started."""
+    """Reading container logs, of which there is one per start."""
 
     def log(self, folder: Path, number: int, *lines: str, ago: float = 0.0) -> None:
-        """Write one, as a runtime does."""
+        """Write a container log in the CRI format."""
         stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(time.time() - ago))
         path = folder / f"kube-system_etcd-cp1_0123/etcd/{number}.log"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text("".join(f"{stamp}.08Z stderr F {line}\n" for line in lines))
 
-    def test_its_own_reason(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        """The last fatal line, without what the runtime writes before it; nothing of what is too old."""
+    def test_recent_fatal_line_is_returned_without_the_runtime_prefix(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         monkeypatch.setattr(pod_logs, "LOGS", tmp_path)
         assert pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 60) == ""
         self.log(tmp_path, 0, '{"level":"info"}', '{"level":"fatal","msg":"crc"}', "goroutine 1")
@@ -129,52 +128,52 @@ class TestLogs:
         )
         assert pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 0) == ""
 
-    def test_an_old_reason_in_a_new_file(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        """A file that is written to now may begin with the end of a start before: that is not why this one died."""
+    def test_old_fatal_line_in_a_recent_file_is_ignored(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(pod_logs, "LOGS", tmp_path)
         self.log(tmp_path, 0, '{"level":"fatal","msg":"old"}', ago=3600)
         assert pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 60) == ""
         assert "old" in pod_logs.read_fatal_error("kube-system", "etcd-cp1", "etcd", 7200)
 
-    def test_ended_from_outside(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Started anew and again, without a failure of its own; a log that is a dangling link is passed over."""
+    def test_repeated_restarts_without_a_fatal_error_are_diagnosed(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        """A log that is a dangling symlink is skipped."""
         monkeypatch.setattr(pod_logs, "LOGS", tmp_path)
         words = ("kube-system", "etcd-cp1", "etcd", 60)
         self.log(tmp_path, 1, '{"level":"info","signal":"terminated"}')
-        assert pod_logs.diagnose_restarts(*words) == "", "once may be chance"
+        assert pod_logs.diagnose_restarts(*words) == "", "one restart is not enough"
         self.log(tmp_path, 2, '{"level":"info","signal":"terminated"}')
         self.log(tmp_path, 3, '{"level":"info"}')
         assert "restarted etcd-cp1 3 times" in pod_logs.diagnose_restarts(*words)
         (tmp_path / "kube-system_etcd-cp1_0123/etcd/9.log").symlink_to("gone")
         assert "restarted etcd-cp1 3 times" in pod_logs.diagnose_restarts(*words)
         self.log(tmp_path, 2, "panic: torn")
-        assert pod_logs.diagnose_restarts(*words) == "", "it has a reason of its own"
+        assert pod_logs.diagnose_restarts(*words) == "", "etcd logged a fatal error"
         self.log(tmp_path, 2, '{"level":"info"}')
         hour_ago = time.time() - 3600
         os.utime(tmp_path / "kube-system_etcd-cp1_0123/etcd/2.log", (hour_ago, hour_ago))
-        assert pod_logs.diagnose_restarts(*words) == "", "it was ended long before this start"
+        assert pod_logs.diagnose_restarts(*words) == "", "the previous container stopped long ago"
 
 
 def stored(*webhooks: bytes) -> bytes:
-    """A webhook configuration as Kubernetes stores it."""
+    """Encode a webhook configuration as Kubernetes stores it."""
     raw = bytes_field(1, bytes_field(1, b"name")) + b"".join(bytes_field(2, webhook) for webhook in webhooks)
     return b"k8s\x00" + bytes_field(1, b"type") + bytes_field(2, raw)
 
 
 def webhook(policy: bytes, service: bytes = b"guard") -> bytes:
-    """One webhook that a service answers."""
-    named = bytes_field(1, b"guards") + bytes_field(2, service)
-    return bytes_field(1, b"w") + bytes_field(2, bytes_field(1, named)) + bytes_field(4, policy)
+    """Encode a webhook that is backed by a service."""
+    reference = bytes_field(1, b"guards") + bytes_field(2, service)
+    return bytes_field(1, b"w") + bytes_field(2, bytes_field(1, reference)) + bytes_field(4, policy)
 
 
 KEY = "/registry/validatingwebhookconfigurations/policy"
 
 
 class TestAfterCare:
-    """What in Kubernetes' own data may hinder its return."""
+    """Warnings about stored objects that may block Kubernetes after a recovery."""
 
-    def test_a_webhook_that_must_not_fail(self) -> None:
-        """It is named, with the command; one that may fail, or that a URL answers, is not."""
+    def test_only_fail_closed_service_webhooks_are_reported(self) -> None:
         (note,) = aftercare.webhook_notes(KEY, stored(webhook(b"Ignore", b"other"), webhook(b"Fail")))
         assert "kubectl delete validatingwebhookconfiguration policy" in note
         assert "guards/guard" in note
@@ -184,8 +183,7 @@ class TestAfterCare:
         assert aftercare.webhook_notes("/registry/pods/a/b", stored(webhook(b"Fail"))) == ()
 
     @given(st.binary(max_size=60))
-    def test_any_value(self, raw: bytes) -> None:
-        """JSON, encrypted or torn: nothing is said, nothing breaks."""
+    def test_arbitrary_values_do_not_crash(self, raw: bytes) -> None:
         assert aftercare.webhook_notes(KEY, raw) == () or raw.startswith(b"k8s\x00")
         aftercare.webhook_notes(KEY, b"k8s\x00" + raw)
 
@@ -193,15 +191,13 @@ class TestAfterCare:
 @given(
     st.text(max_size=40) | st.just('{"containers":[{"id":1,"labels":{}}]}') | st.just('{"containers":[{"labels":1}]}')
 )
-def test_any_answer_of_a_runtime(said: str) -> None:
-    """It is read, or refused with an error of ours."""
+def test_arbitrary_crictl_output_raises_only_requorum_errors(output: str) -> None:
     with contextlib.suppress(RequorumError):
-        assert cri._parse_crictl_ids(said, "containers", "kube-system", "etcd-cp1") == []
+        assert cri._parse_crictl_ids(output, "containers", "kube-system", "etcd-cp1") == []
 
 
 @pytest.mark.parametrize("key", ["containers", "items"])
-def test_what_crictl_lists(key: str) -> None:
-    """Containers and sandboxes are known by kubelet's labels alone, whichever runtime adds its own; one may have none."""
+def test_containers_and_sandboxes_are_matched_by_kubelet_labels(key: str) -> None:
     labels = {"io.kubernetes.pod.name": "etcd-cp1", "io.kubernetes.pod.namespace": "kube-system"}
     rows = [
         {"id": "containerd's", "labels": labels},
@@ -214,8 +210,8 @@ def test_what_crictl_lists(key: str) -> None:
 
 
 def pod(number: int, socket: str = CONTAINERD) -> MemberEvidence:
-    """A member that is a static pod, whose log is damaged."""
-    made = StaticPodDeployment(
+    """Return a static pod member with a damaged WAL."""
+    deployment = StaticPodDeployment(
         manifests=("/etc/kubernetes/manifests/etcd.yaml",),
         image="registry.k8s.io/etcd:3.5.30-0",
         pod=f"etcd-cp{number}",
@@ -224,12 +220,12 @@ def pod(number: int, socket: str = CONTAINERD) -> MemberEvidence:
         socket=socket,
         wanted=True,
     )
-    found = member(number, db(90), log(number, 100, hole=50))
-    return dataclasses.replace(found, deployment=made, tools=Unknown(unknown="in the image"))
+    evidence = member(number, db(90), log(number, 100, hole=50))
+    return dataclasses.replace(evidence, deployment=deployment, tools=Unknown(unknown="in the image"))
 
 
-def plan(*those: MemberEvidence, tools: str = "") -> Plan:
-    """The plan for them, on hosts with a control plane in pods."""
+def plan(*members: MemberEvidence, tools: str = "") -> Plan:
+    """Return a recovery plan for members whose hosts also run kube-apiserver as a static pod."""
     server = ControlPod(
         manifest="/etc/kubernetes/manifests/kube-apiserver.yaml",
         program="kube-apiserver",
@@ -239,24 +235,23 @@ def plan(*those: MemberEvidence, tools: str = "") -> Plan:
     )
     service = Service(unit=kubelet.UNIT, active="active", wanted=True)
     hosts = tuple(
-        HostEvidence(name=member.host, roles=("etcd",), services=(service,), pods=(server,)) for member in those
+        HostEvidence(name=member.host, roles=("etcd",), services=(service,), pods=(server,)) for member in members
     )
-    evidence = dataclasses.replace(survey(*those), hosts=hosts)
+    evidence = dataclasses.replace(survey(*members), hosts=hosts)
     return runbook.with_commands(make_plan(evidence, decide(evidence), run="r1", tools=tools))
 
 
 class TestPlan:
-    """A plan for static pods."""
+    """Recovery plans for static pods."""
 
-    def test_programs_are_brought_once_etcd_is_fenced(self) -> None:
-        """It may take the runtime to be started, so not before; but before anything needs them."""
+    def test_binaries_are_extracted_between_the_fence_and_the_resurvey(self) -> None:
+        """Extraction may have to start the container runtime, so etcd must be fenced first."""
         kinds = [phase.steps[0].kind for phase in plan(pod(1), pod(2), pod(3)).phases]
         assert kinds.index("fence") < kinds.index("bring tools") < kinds.index("look again")
 
-    def test_a_person_could_type_it(self) -> None:
-        """Manifests go out of kubelet's folder before kubelet stops, and come back after the data, in the right order."""
-        made = plan(pod(1), pod(2), pod(3))
-        lines = {step.kind: "\n".join(step.commands) for phase in made.phases for step in phase.steps}
+    def test_runbook_moves_manifests_out_before_stopping_kubelet(self) -> None:
+        recovery = plan(pod(1), pod(2), pod(3))
+        lines = {step.kind: "\n".join(step.commands) for phase in recovery.phases for step in phase.steps}
         parked = "/etc/kubernetes/manifests.requorum"
         assert f"mv -n /etc/kubernetes/manifests/etcd.yaml {parked}/etcd.yaml.fenced-r1" in lines["fence"]
         stop = lines["stop services"]
@@ -266,34 +261,30 @@ class TestPlan:
         assert f"mv -n {parked}/kube-apiserver.yaml.fenced-r1" in lines["start services"]
         assert "images mount registry.k8s.io/etcd:3.5.30-0" in lines["bring tools"]
 
-    def test_a_runtime_that_lets_nothing_be_taken_out(self) -> None:
-        """Said before anything is stopped, unless the programs are brought along."""
-        those = [pod(1, CRIO), pod(2, CRIO), pod(3, CRIO)]
+    def test_runtime_that_cannot_extract_binaries_requires_supplied_ones(self) -> None:
+        members = [pod(1, CRIO), pod(2, CRIO), pod(3, CRIO)]
         with refuses("binaries-missing"):
-            plan(*those)
-        assert plan(*those, tools="/opt/etcd").members[0].bring_tools
+            plan(*members)
+        assert plan(*members, tools="/opt/etcd").members[0].bring_tools
 
-    def test_it_can_be_saved(self) -> None:
-        """And read again, on another machine."""
-        made = plan(pod(1), pod(2), pod(3))
+    def test_plan_survives_a_json_round_trip(self) -> None:
+        recovery = plan(pod(1), pod(2), pod(3))
 
-        assert codec.decode(msgspec.json.encode(made), Plan) == made
+        assert codec.decode(msgspec.json.encode(recovery), Plan) == recovery
 
-    def test_what_keeps_it_from_running_is_said(self) -> None:
-        """As a finding of its member."""
-        one = dataclasses.replace(pod(1), hindrance="a sandbox that is left over has the name it wants")
-        findings = decide(survey(one, pod(2), pod(3))).findings
+    def test_start_blocker_is_reported_as_a_finding(self) -> None:
+        first = dataclasses.replace(pod(1), hindrance="a leftover sandbox is using its name")
+        findings = decide(survey(first, pod(2), pod(3))).findings
         (blocked,) = (finding for finding in findings if finding.code == "start-blocked")
         assert blocked.subject == "m1"
-        assert one.hindrance in blocked.text
+        assert first.hindrance in blocked.text
 
 
 @pytest.mark.parametrize(
     ("kind", "deployment"),
     [("kubeadm", StaticPodSpec()), ("host", UnitSpec()), ("docker", UnitSpec()), ("", UnitSpec())],
 )
-def test_kubesprays_deployment_types(tmp_path: Path, kind: str, deployment: AnySpec) -> None:
-    """How etcd runs is the inventory's word; where it has none, it is looked for on the host."""
+def test_kubespray_deployment_type_selects_the_deployment(tmp_path: Path, kind: str, deployment: AnySpec) -> None:
     variable = f"    etcd_deployment_type: {kind}\n" if kind else "    x: y\n"
     path = tmp_path / "hosts.yaml"
     path.write_text(f"all:\n  vars:\n{variable}  children:\n    etcd:\n      hosts:\n        n1:\n")
@@ -302,19 +293,20 @@ def test_kubesprays_deployment_types(tmp_path: Path, kind: str, deployment: AnyS
     assert not host.assumed
 
 
-def test_hosts_alone() -> None:
-    """Nobody said what they are for: whatever is found there counts."""
+def test_hosts_without_an_inventory_have_assumed_roles() -> None:
     hosts = find.open_inventory(None, "cp1,root@cp2").hosts
     assert [(host.name, host.assumed) for host in hosts] == [("cp1", True), ("cp2", True)]
 
 
-def test_a_plan_without_pins_keeps_the_numbers_of_its_steps() -> None:
-    """Also where the last look has the source built elsewhere: a journal knows steps by their ids."""
+def test_plan_without_image_pins_keeps_its_step_numbers() -> None:
+    """The journal refers to steps by ID, so the numbers must stay even if the re-survey moves the source."""
     now = plan(pod(1), pod(2), pod(3))
-    agreed = recover.with_phases(now, [phase for phase in recover.REBUILD if not phase[1].endswith("images")])
+    approved = recover.with_phases(now, [phase for phase in recover.REBUILD if not phase[1].endswith("images")])
     elsewhere = next(member.name for member in now.members if member.name != now.source_on)
     decided = effective_plan.apply_decision(
-        agreed, effective_plan.make_decision(agreed, dataclasses.replace(now, source_on=elsewhere), (), ())
+        approved, effective_plan.make_decision(approved, dataclasses.replace(now, source_on=elsewhere), (), ())
     )
-    before, after = ([phase.steps[0].id.partition("/")[0] for phase in made.phases] for made in (agreed, decided))
+    before, after = (
+        [phase.steps[0].id.partition("/")[0] for phase in recovery.phases] for recovery in (approved, decided)
+    )
     assert before == after

@@ -1,4 +1,4 @@
-"""Every kind of step is whole: one value that is planned, written out by hand, carried out, journaled and taken back."""
+"""Every step type supports planning, runbook output, execution, journaling and rollback."""
 
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -24,11 +24,10 @@ KINDS = set(get_args(StepKind))
 OUTLINES = {"start as is": recover.START, "rebuild": recover.REBUILD, "replace member": replacing.REPLACE}
 
 
-def test_each_kind_is_one_value_in_a_file_of_its_own() -> None:
-    """Exhaustive: no kind without one, and no file of a step that is left out."""
+def test_each_step_kind_has_one_complete_type_in_its_own_module() -> None:
     assert set(registry.TYPES) == KINDS
-    folder = Path(registry.__file__).parents[1] / "steps"
-    files = {path.stem for path in folder.rglob("*.py")} - {"__init__"}
+    directory = Path(registry.__file__).parents[1] / "steps"
+    files = {path.stem for path in directory.rglob("*.py")} - {"__init__"}
     assert len(files) == len(KINDS)
     for kind, step_type in registry.TYPES.items():
         assert step_type.kind == kind
@@ -36,11 +35,10 @@ def test_each_kind_is_one_value_in_a_file_of_its_own() -> None:
         assert not step_type.description.endswith(".")
         assert step_type.do.__module__ == step_type.runbook_lines.__module__
         assert (step_type.undo is nothing_to_undo) == (not step_type.undo_title), kind
-        assert set(msgspec.to_builtins(msgspec.json.schema(step_type.result))), "what it comes to can be written down"
+        assert set(msgspec.to_builtins(msgspec.json.schema(step_type.result))), "the result must be serializable"
 
 
-def test_each_kind_has_a_place_in_some_procedure() -> None:
-    """In no procedure twice under one title."""
+def test_each_step_kind_is_used_and_phase_titles_are_unique() -> None:
     outlines = [*OUTLINES.values(), shutdown.SHUTDOWN, startup.STARTUP]
     assert {kind for outline in outlines for _, kind, _ in outline} == KINDS
     for outline in outlines:
@@ -49,8 +47,8 @@ def test_each_kind_has_a_place_in_some_procedure() -> None:
 
 
 @pytest.mark.parametrize("name", OUTLINES)
-def test_what_moves_data_is_taken_back(name: str) -> None:
-    """In each procedure, and the fence, too; a start is taken back with its configuration."""
+def test_fence_and_steps_that_move_data_can_be_undone(name: str) -> None:
+    """The start step is exempt, because undoing the configure step also stops etcd."""
     for _, kind, _ in OUTLINES[name]:
         if registry.TYPES[kind].moves_data and kind != "start":
             assert registry.TYPES[kind].undo is not nothing_to_undo, kind
@@ -58,20 +56,18 @@ def test_what_moves_data_is_taken_back(name: str) -> None:
 
 
 def plans() -> list[Plan]:
-    """A plan of each procedure."""
+    """Return sample plans for a rebuild and a start as is."""
     return [test_plan.rebuild(), test_plan.start_as_is(), test_plan.rebuild(wal_apart=True)]
 
 
 @pytest.mark.parametrize("plan", plans())
-def test_each_step_of_a_plan_is_written_out(plan: Plan) -> None:
-    """By the kind's own words; in a plan that is shown they stand beside the step."""
+def test_every_step_has_runbook_commands(plan: Plan) -> None:
     for phase in runbook.with_commands(plan).phases:
         for step in phase.steps:
             assert step.commands, step.id
 
 
-def test_a_kind_that_nobody_knows() -> None:
-    """It has no words, and nothing is done for it."""
+def test_unknown_step_kind_is_rejected() -> None:
     with pytest.raises(KeyError):
         registry.type_of(Step(id="1", kind="unheard of", member=""))  # type: ignore[arg-type]
 
@@ -81,13 +77,13 @@ def test_a_kind_that_nobody_knows() -> None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rung:
-    """How often the bell was rung."""
+    """The toy step's result: how many times the bell was rung."""
 
     times: int
 
 
 def toy(bell: Path) -> StepType[None, Rung]:
-    """Rings a bell: a line in a file. In the place of a kind that is there."""
+    """Return a step type that appends a line to ``bell``. It borrows the existing kind "ship"."""
 
     def do(_: Context, __: None) -> Rung:
         with bell.open("a") as file:
@@ -109,51 +105,48 @@ def toy(bell: Path) -> StepType[None, Rung]:
 
 
 class Told:
-    """Who is told of a run."""
+    """A progress listener that records its events."""
 
     def __init__(self) -> None:
-        self.said: list[str] = []
+        self.events: list[str] = []
 
     def phase(self, _: int, __: int, title: str) -> None:
-        """A phase begins."""
-        self.said.append(title)
+        self.events.append(title)
 
     def step(self, step: Step, state: str, _: str) -> None:
-        """A step began, is done, or failed."""
-        self.said.append(f"{step.id} {state}")
+        self.events.append(f"{step.id} {state}")
 
 
 @pytest.fixture
 def bell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Where it hangs; the toy is known while the test lasts."""
+    """Register the toy step for one test, and return the file that it writes."""
     monkeypatch.setenv("REQUORUM_STATE_DIR", str(tmp_path / "state"))
     monkeypatch.setitem(registry.TYPES, "ship", toy(tmp_path / "bell"))
     return tmp_path / "bell"
 
 
 def run_of(plan: Plan) -> Context:
-    """A run of a plan, on no host."""
-    made = journal.create(plan)
-    return Context(journal=made, connections=Connections({}), ask=lambda _: True)
+    """Return the context of a new run that has no hosts."""
+    run_journal = journal.create(plan)
+    return Context(journal=run_journal, connections=Connections({}), ask=lambda _: True)
 
 
-def test_a_toy_step_from_the_plan_to_the_rollback(bell: Path) -> None:
-    """With nothing but its one value: planned, written out, carried out once, journaled with its result, and taken back."""
+def test_new_step_type_works_from_plan_to_rollback(bell: Path) -> None:
     steps = tuple(Step(id=f"0{number}-ship", kind="ship", member="") for number in (1, 2))
     phases = tuple(Phase(title=f"ring {step.id}", steps=(step,)) for step in steps)
     plan = replace(test_plan.rebuild(), members=(), phases=phases)
     assert f"echo ding >> {bell}" in runbook.as_text(plan)
-    context, told = run_of(plan), Told()
-    execute.execute(context, told)
+    context, progress = run_of(plan), Told()
+    execute.execute(context, progress)
     assert bell.read_text() == "ding\nding\n"
-    again = journal.load("r1")
-    assert again.state == journal.FINISHED
-    assert registry.TYPES["ship"].result_in(again) == Rung(times=1), "the first of the kind"
-    execute.execute(replace(context, journal=again), told)
-    assert bell.read_text() == "ding\nding\n", "what is done is not done again"
-    rollback.roll_back(replace(context, journal=again), told)
+    reloaded = journal.load("r1")
+    assert reloaded.state == journal.FINISHED
+    assert registry.TYPES["ship"].result_in(reloaded) == Rung(times=1), "the first step of this kind"
+    execute.execute(replace(context, journal=reloaded), progress)
+    assert bell.read_text() == "ding\nding\n", "completed steps are not repeated"
+    rollback.roll_back(replace(context, journal=reloaded), progress)
     assert not bell.exists()
-    assert told.said[-6:] == [
+    assert progress.events[-6:] == [
         "silence the bell",
         "02-ship begins",
         "02-ship undone",
@@ -164,8 +157,7 @@ def test_a_toy_step_from_the_plan_to_the_rollback(bell: Path) -> None:
     assert journal.load("r1").undone == {"01-ship", "02-ship"}
 
 
-def test_a_result_that_cannot_be_read(bell: Path) -> None:
-    """A journal that somebody has edited: a clear error, not a traceback."""
+def test_invalid_result_in_the_journal_is_a_usage_error(bell: Path) -> None:
     step = Step(id="01-ship", kind="ship", member="")
     plan = replace(test_plan.rebuild(), members=(), phases=(Phase(title="ring", steps=(step,)),))
     context = run_of(plan)
@@ -175,7 +167,7 @@ def test_a_result_that_cannot_be_read(bell: Path) -> None:
     assert bell.parent.is_dir()
 
 
-# -- runs that a version before has begun -----------------------------------------------------------------------------------
+# -- runs started by an older release ----------------------------------------------------------------------------------
 
 
 BEFORE = {
@@ -202,31 +194,31 @@ BEFORE = {
 
 
 @pytest.mark.parametrize("name", BEFORE)
-def test_a_rollback_that_a_version_before_has_begun(name: str, bell: Path) -> None:
-    """It wrote down a title and the step that it went by; what it has undone is not undone again, in the same order."""
+def test_rollback_started_by_an_older_release_resumes_in_order(name: str, bell: Path) -> None:
+    """Older releases recorded each undone step as "title: step ID". Those steps must not be undone again."""
     plan, order = BEFORE[name]
     plan = replace(
         plan, phases=tuple(phase for phase in plan.phases if phase.steps[0].kind not in ("ship", "join anew"))
     )
-    made = journal.create(plan)
+    run_journal = journal.create(plan)
     for phase in plan.phases:
         for step in phase.steps:
-            made._apply({"event": journal.BEGIN, "step": step.id})
-    rest = [kind.undo_title for kind, _ in rollback.pending_steps(plan, made)]
+            run_journal._apply({"event": journal.BEGIN, "step": step.id})
+    pending = [kind.undo_title for kind, _ in rollback.pending_steps(plan, run_journal)]
     for title, kind in order:
         steps = [step for phase in plan.phases for step in phase.steps if step.kind == kind]
         if not steps:
             continue
         for step in steps:
-            made._apply({"event": journal.UNDONE, "step": f"{title}: {step.id}"})
-        rest = rest[1:]
-        assert [step_type.undo_title for step_type, _ in rollback.pending_steps(plan, made)] == rest, title
-    assert rest == []
+            run_journal._apply({"event": journal.UNDONE, "step": f"{title}: {step.id}"})
+        pending = pending[1:]
+        assert [step_type.undo_title for step_type, _ in rollback.pending_steps(plan, run_journal)] == pending, title
+    assert pending == []
     assert bell.parent.is_dir()
 
 
-def test_a_copy_is_not_put_back_where_no_etcd_was_let_write(bell: Path) -> None:
-    """It may be half made; the data is as it was."""
+def test_copy_is_not_restored_if_etcd_was_never_unfenced(bell: Path) -> None:
+    """The copy may be incomplete, and the original data is unchanged."""
     plan = test_plan.start_as_is()
     context = run_of(replace(plan, members=()))
     copy_aside.undo(context, plan.member("m1"))

@@ -14,9 +14,9 @@ from .evidence import GONE, THREE, alive, db, log, lost, member, peers, sound, s
 REFUTED = WalAlignment(kind="refuted", index=0, why="no entry wrote it")
 
 
-def serving(number, *, last=100, terms=(), members=THREE, **answer):
+def serving(number, *, last=100, terms=(), members=THREE, **status):
     """Return a member that serves revision 100 after entry 100."""
-    live = replace(alive(number), applied_index=100, members=peers(*members), **answer)
+    live = replace(alive(number), applied_index=100, members=peers(*members), **status)
     return member(number, db(90), log(number, last, terms=terms, commit=100), live=live)
 
 
@@ -25,17 +25,17 @@ def running(stopped):
 
 
 def row(third, *others, **fields):
-    """Return the verdict's row, after checking that the procedures keep the disk exactly when the verdict does."""
+    """Return the verdict's rule code, after checking that the procedures keep the disk exactly if the verdict does."""
     evidence = replace(survey(*(others or (serving(1), serving(2))), third), **fields)
     verdict = decide(evidence)
     assert bool(reason_to_keep_disk(evidence, third)) == (verdict.rule == "B")
-    assert not any(reason_to_keep_disk(evidence, one) for one in evidence.members[:-1])
+    assert not any(reason_to_keep_disk(evidence, other) for other in evidence.members[:-1])
     return verdict.rule_code
 
 
 NOT_AHEAD = {
     "lags": sound(3, 80, at=70),
-    "level": member(3, db(100), log(3, 100, commit=100)),
+    "in sync": member(3, db(100), log(3, 100, commit=100)),
     "uncommitted tail": member(3, db(90), log(3, 150, commit=100)),
     "empty": lost(3),
     "lags and is damaged": member(3, db(70, faults=1), log(3, 80, hole=40)),
@@ -46,10 +46,10 @@ NOT_AHEAD = {
 AHEAD = {
     "commit": member(3, db(90), log(3, 102, commit=101)),
     "db without a WAL": member(3, db(117), GONE),
-    "answers without a leader": replace(sound(3, 300), live=alive(3, leader=0)),
+    "responds without a leader": replace(sound(3, 300), live=alive(3, leader=0)),
 }
 MAY_BE_AHEAD = {
-    "runs but does not answer": running(sound(3, 300)),
+    "runs but does not respond": running(sound(3, 300)),
     "one revision": member(3, db(90, revision=101), GONE),
     "one entry": member(3, db(101, revision=90), GONE),
     "commit beyond its own WAL": member(3, db(90), log(3, 95, commit=120)),
@@ -63,29 +63,28 @@ MAY_BE_AHEAD = {
 
 
 @pytest.mark.parametrize("case", NOT_AHEAD)
-def test_a_disk_that_is_not_ahead(case):
+def test_disk_that_is_not_ahead_leaves_the_quorum_trusted(case):
     assert row(NOT_AHEAD[case]) == "quorum-running"
 
 
 @pytest.mark.parametrize("case", AHEAD)
-def test_a_disk_that_is_ahead(case):
+def test_disk_that_is_ahead_is_reported(case):
     assert row(AHEAD[case]) == "disk-ahead-of-live"
 
 
 @pytest.mark.parametrize("case", MAY_BE_AHEAD)
-def test_a_disk_that_may_be_ahead(case):
+def test_disk_that_may_be_ahead_is_reported(case):
     assert row(MAY_BE_AHEAD[case]) == "disk-may-be-ahead-of-live"
 
 
 @pytest.mark.parametrize(("commit", "expected"), [(94, "quorum-running"), (95, "disk-ahead-of-live")])
-def test_entries_that_the_running_members_have_overwritten(commit, expected):
-    """The disk seems to lag. That is harmless only if those entries were never committed."""
+def test_overwritten_entries_matter_only_if_committed(commit, expected):
     others = [serving(n, terms=[(1, 2), (95, 3)]) for n in (1, 2)]
     assert row(member(3, db(90), log(3, 97, commit=commit)), *others) == expected
 
 
-def test_a_leader_that_has_just_crashed():
-    """A follower has its last entries and has not heard that they were committed."""
+def test_crashed_leader_is_not_ahead_if_a_follower_has_its_entries():
+    """The follower has not yet learned that the entries were committed."""
     leader = member(3, db(103), log(3, 103, commit=103))
     assert row(leader, serving(1, last=103), serving(2)) == "quorum-running"
     assert row(leader, serving(1, last=102), serving(2)) == "disk-ahead-of-live"
@@ -95,18 +94,17 @@ def test_a_leader_that_has_just_crashed():
 
 
 @pytest.mark.parametrize(("members", "expected"), [((1, 2), "quorum-running"), ((1,), "live-cluster-forced")])
-def test_a_member_that_the_running_cluster_does_not_know(members, expected):
-    """With a majority of its voters still there, it was removed properly."""
+def test_unlisted_member_counts_as_removed_only_if_a_majority_remains(members, expected):
     assert row(sound(3, 95), *(serving(n, members=members) for n in members)) == expected
 
 
 @pytest.mark.parametrize(("commit", "expected"), [(95, "quorum-running"), (96, "disk-may-be-ahead-of-live")])
-def test_committed_writes_after_the_point_of_a_restore(commit, expected):
-    """The cluster was restored at revision 95 and has gone on. The old disk's db is behind that, but its WAL may not be."""
-    began = [replace(log(n, 53, cluster=0xBAD, near=4), restored_at=3) for n in (1, 2)]
+def test_writes_committed_after_the_restore_point_may_be_ahead(commit, expected):
+    """The live cluster was restored at revision 95. The old disk's db is older than that, but its WAL may be newer."""
+    wals = [replace(log(n, 53, cluster=0xBAD, near=4), restored_at=3) for n in (1, 2)]
     others = [
-        member(n, db(53, revision=145), its_log, live=replace(alive(n, cluster=0xBAD), revision=145, raft_index=53))
-        for n, its_log in enumerate(began, 1)
+        member(n, db(53, revision=145), wal, live=replace(alive(n, cluster=0xBAD), revision=145, raft_index=53))
+        for n, wal in enumerate(wals, 1)
     ]
     assert row(member(3, db(90), log(3, 100, commit=commit)), *others) == expected
 
@@ -121,17 +119,17 @@ def test_committed_writes_after_the_point_of_a_restore(commit, expected):
     ],
 )
 def test_the_record_of_a_rebuild_replaces_the_estimate(records, expected):
-    """The rebuilt cluster's own files put the restore at revision 50. Only a record on every member, of this cluster, counts."""
+    """The estimate puts the restore at revision 50. The record applies only if every member has it for this cluster."""
     rebuilt = []
     for n, (cluster, revision) in enumerate(records, 1):
         run = LeftoverRun(run="r", path="/r", cluster="c", state="finished", holds=())
-        around = Leftovers(runs=(replace(run, rebuilt_cluster_id=cluster, source_revision=revision),))
+        leftovers = Leftovers(runs=(replace(run, rebuilt_cluster_id=cluster, source_revision=revision),))
         wal = replace(log(n, 53, cluster=0xBAD, near=4), restored_at=3)
-        rebuilt.append(replace(member(n, db(53, revision=100), wal, live=alive(n, cluster=0xBAD)), around=around))
+        rebuilt.append(replace(member(n, db(53, revision=100), wal, live=alive(n, cluster=0xBAD)), around=leftovers))
     assert row(member(3, db(90), log(3, 90, commit=90)), *rebuilt) == expected
 
 
-def test_nothing_is_ahead_while_nothing_serves():
+def test_no_disk_is_ahead_without_a_live_cluster():
     evidence = survey(sound(1), sound(2), sound(3, 300))
     assert reason_to_keep_disk(evidence, evidence.members[2]) == ""
 

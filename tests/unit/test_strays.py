@@ -1,4 +1,4 @@
-"""Which members a rollback must take for unfenced, from what the journals show."""
+"""Which members a rollback must treat as unfenced, based on the journals."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -38,14 +38,14 @@ def three_started():
     ],
 )
 def test_an_absent_member_may_be_unfenced(until, name, recorded, stray):
-    """Another machine than the one that led the run has no record of an absent host's steps."""
+    """Only the machine that started the run has a record of an absent host's steps."""
     journal = journal_until(three_started(), until, unrecorded="" if recorded else name)
     member = journal.plan.member(name)
     journal.absent[member.host] = "no route to host"
     assert strays.on_hosts(journal, [member.host]) == [member] * stray
 
 
-def test_a_member_that_was_fenced_again_is_no_stray():
+def test_member_that_was_fenced_again_is_not_a_stray():
     journal = journal_until(three_started(), "prove")
     journal.undone |= {step for step in journal.begun if step.endswith("configure/m3")}
     journal.absent[journal.plan.member("m3").host] = "no route to host"

@@ -1,4 +1,4 @@
-"""Every command that requorum suggests is accepted by its own command line; and the check of that finds wrong ones."""
+"""The CLI accepts every command that requorum suggests, and the checker detects invalid suggestions."""
 
 import ast
 import json
@@ -35,7 +35,7 @@ COMMAND_BUILDERS = ("format_command", "next_command.format_command", "_canceled_
         (f"fenced by requorum run {RUN}; requorum overwrites nothing; requorum 0.2.0; /x/etcd.requorum is kept", []),
     ],
 )
-def test_where_a_command_ends(message, expected):
+def test_commands_are_extracted_from_prose(message, expected):
     assert suggested.commands(message) == [f"requorum {command}" for command in expected]
     suggested.check(message)
 
@@ -59,7 +59,7 @@ WRONG = [
 
 
 @pytest.mark.parametrize("message", WRONG)
-def test_a_wrong_command_fails_in_any_output(message):
+def test_invalid_command_is_detected_in_every_output_format(message):
     for output in (
         f"error: stopped\nhint: {message}\n",
         f"\x1b[1mhint:\x1b[0m {message.replace(' ', ' ' + chr(92) + chr(13) + chr(10) + '  ', 1)}\r\n",
@@ -73,7 +73,7 @@ def test_a_wrong_command_fails_in_any_output(message):
 
 
 def literals(node):
-    """Yield the line and text of each string below a node, with NAME for what is filled in. Docstrings are left out."""
+    """Yield the line and text of each string under a node, except docstrings. Interpolated values become NAME."""
     if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
         return
     if isinstance(node, ast.JoinedStr):
@@ -89,9 +89,9 @@ def literals(node):
             yield from literals(child)
 
 
-def test_the_commands_in_the_source():
-    """This covers messages that no test provokes."""
-    found, count = [], 0
+def test_every_command_in_the_source_is_valid():
+    """This covers messages that no other test triggers."""
+    problems, count = [], 0
     for path in sorted(SOURCE.rglob("*.py")):
         source = path.read_text()
         if path.name == "legacy.py" or "requorum " not in source:  # legacy.py recognizes what old versions wrote
@@ -100,6 +100,6 @@ def test_the_commands_in_the_source():
             for line in literal.split("\n"):
                 line = re.sub(r"(?<=[a-z])(NAME)+", "", line)  # options that are appended if there are any
                 count += len(suggested.commands(line))
-                found += [f"{path.relative_to(SOURCE)}:{number}: {fault}" for fault in suggested.faults(line)]
+                problems += [f"{path.relative_to(SOURCE)}:{number}: {fault}" for fault in suggested.faults(line)]
     assert count > 100
-    assert not found, "\n".join(found)
+    assert not problems, "\n".join(problems)

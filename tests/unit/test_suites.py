@@ -1,4 +1,4 @@
-"""Every test is in one suite, and the soak runs the least recently passed first."""
+"""Every test belongs to a suite, and the soak suite starts with the tests that passed least recently."""
 
 import os
 import re
@@ -39,7 +39,7 @@ def test_quick(): pass
         ("drawn/d.py::property", [], {QUICK, SOAK}),
     ],
 )
-def test_suite_of_a_test(test, markers, suites):
+def test_markers_and_lists_select_the_suite(test, markers, suites):
     assert LISTS.suites_of(test, markers) == suites
 
 
@@ -70,8 +70,8 @@ def test_a_soak_fails_on_a_skip_keeps_its_history_and_stops_in_time(tmp_path):
 
     def soak(*words):
         argv = [sys.executable, "-m", "pytest", "-p", "tests.suites.plugin", "--suite", SOAK, "-v", *words]
-        done = subprocess.run(argv, cwd=tmp_path, env=env, capture_output=True, text=True, timeout=120, check=False)
-        return done.returncode, re.findall(r"::test_(\w+) (PASSED|FAILED)", done.stdout)
+        result = subprocess.run(argv, cwd=tmp_path, env=env, capture_output=True, text=True, timeout=120, check=False)
+        return result.returncode, re.findall(r"::test_(\w+) (PASSED|FAILED)", result.stdout)
 
     assert soak() == (1, [("passes", "PASSED"), ("skips", "FAILED")])
     assert soak() == (1, [("skips", "FAILED"), ("passes", "PASSED")])

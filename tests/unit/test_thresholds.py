@@ -1,4 +1,4 @@
-"""How full a disk may get before kubelet makes room."""
+"""The free space thresholds at which kubelet deletes images or evicts pods."""
 
 import pytest
 
@@ -25,11 +25,13 @@ COLLECTS = "kubelet deletes unused images when less than {} is free"
         ({}, {"evictionHard": {NODE: ["x"]}, "evictionSoft": 3, "imageGCHighThresholdPercent": "y"}, 50, 0, ""),
     ],
 )
-def test_crossed(flags: dict[str, str], config: dict[str, object], free: int, written: int, ending: str) -> None:
-    """On one disk of 100 GiB; what is written to another does not count."""
+def test_crossed_threshold_is_described(
+    flags: dict[str, str], config: dict[str, object], free: int, written: int, ending: str
+) -> None:
+    """The disk has 100 GiB. Writes to another disk do not count."""
     disk = FileSystem(device="sda", mount="/", size=100 * GIB, free=free * GIB)
-    said = thresholds.describe_crossed(
+    description = thresholds.describe_crossed(
         thresholds.from_settings(flags, config), {NODE: disk, IMAGES: disk}, {"sda": written * GIB, "sdb": 99 * GIB}
     )
-    assert said.partition("; ")[2] == ending
-    assert bool(said) == bool(ending)
+    assert description.partition("; ")[2] == ending
+    assert bool(description) == bool(ending)

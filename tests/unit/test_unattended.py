@@ -44,7 +44,7 @@ def test_the_documented_cron_lines_run(tmp_path, page, directory):
         ("# * * * * requorum check", False),
     ],
 )
-def test_a_job_that_would_not_start(tmp_path, monkeypatch, crontab, broken):
+def test_cron_job_that_cannot_start_is_a_warning(tmp_path, monkeypatch, crontab, broken):
     monkeypatch.setenv("HOME", str(tmp_path))
     install(tmp_path / "bin", "/bin/sh -e")
     install(tmp_path / "stale", tmp_path / "removed-python")
@@ -52,7 +52,7 @@ def test_a_job_that_would_not_start(tmp_path, monkeypatch, crontab, broken):
 
 
 @given(st.lists(st.sampled_from(["@daily ", "* ", "PATH=", "requorum ", "$HOME", *"~/'\n\0:é"]), max_size=12))
-def test_any_crontab_is_read(parts):
+def test_arbitrary_crontabs_do_not_crash(parts):
     assert {finding.code for finding in cron.check_crontab("".join(parts))} <= {"cron-misconfigured"}
 
 

@@ -16,10 +16,10 @@ def test_release_discards_the_settings_of_an_abandoned_run(tmp_path, settings, e
     host = StandInHost(tmp_path / "host")
     host.report_unit(ActiveState="inactive")
 
-    def in_force():
+    def active_settings():
         return [path.read_text() for path in (host.root / "run").glob("*.env")]
 
     host.shell.call(systemd.release, ["etcd.service"], NO_CHECK)
-    assert in_force() == [NO_CHECK]
+    assert active_settings() == [NO_CHECK]
     host.shell.call(systemd.release, ["etcd.service"], settings)
-    assert in_force() == expected
+    assert active_settings() == expected

@@ -1,4 +1,4 @@
-"""A unit's command line is read word for word as systemd reads it, and what is written reads the same."""
+"""Splitting, expanding and quoting a unit's command line as systemd does."""
 
 import pytest
 from hypothesis import given
@@ -19,20 +19,18 @@ WORDS = st.lists(st.text(st.characters(codec="ascii", exclude_characters="\0\r\t
         (r'etcd "a\"b"', ["etcd", 'a"b']),
     ],
 )
-def test_a_line_of_a_unit(line: str, words: list[str]) -> None:
-    """Quotes anywhere in a word, C's escapes within any of them and outside."""
+def test_split_handles_quotes_and_c_escapes(line: str, words: list[str]) -> None:
     assert exec_line.split(line, escapes=True) == words
 
 
 @pytest.mark.parametrize("line", ["etcd 'a", 'etcd "a', "etcd a\\", r"etcd \x4", r"etcd \$a", r"etcd a\ b"])
-def test_what_systemd_refuses(line: str) -> None:
-    """A quote or an escape that is left open, or that systemd does not know."""
+def test_unclosed_quotes_and_invalid_escapes_are_rejected(line: str) -> None:
     with pytest.raises(ValueError):
         exec_line.split(line, escapes=True)
 
 
 @pytest.mark.parametrize(
-    ("words", "got"),
+    ("words", "expected"),
     [
         (["etcd", "$OPTS"], ["etcd", "--name", "m1", "--wal-dir=/a b"]),
         (["etcd", "${OPTS}"], ["etcd", "--name m1 '--wal-dir=/a b'"]),
@@ -44,15 +42,14 @@ def test_what_systemd_refuses(line: str) -> None:
         (["etcd", "${N:-x}"], ["etcd", "${N:-x}"]),
     ],
 )
-def test_variables(words: list[str], got: list[str]) -> None:
-    """``$NAME`` alone is split, ``${NAME}`` is not, ``$NAME`` within a word is nothing, ``$$`` is a dollar."""
+def test_variables_expand_as_in_systemd(words: list[str], expected: list[str]) -> None:
+    """A lone ``$NAME`` is split, ``${NAME}`` is not, ``$NAME`` inside a word is not expanded, and ``$$`` is ``$``."""
     values = {"OPTS": "--name m1 '--wal-dir=/a b'", "N": "m1", "EMPTY": "  ", "QUOTE": "it's open"}
-    assert exec_line.expand(words, values) == got
+    assert exec_line.expand(words, values) == expected
 
 
 @given(WORDS)
-def test_what_is_written_reads_the_same(words: list[str]) -> None:
-    """Any words, through a unit's file: quotes, dollars, percent signs and line ends stand for themselves."""
+def test_arguments_round_trip_through_a_command_line(words: list[str]) -> None:
     line = exec_line.join(words)
     assert "\n" not in line
     read = [word.replace("%%", "%") for word in exec_line.split(line, escapes=True)]
@@ -60,8 +57,7 @@ def test_what_is_written_reads_the_same(words: list[str]) -> None:
 
 
 @given(WORDS)
-def test_what_a_variable_holds_reads_the_same(words: list[str]) -> None:
-    """Any words, through a variable that stands for them alone."""
+def test_arguments_round_trip_through_a_variable(words: list[str]) -> None:
     assert exec_line.expand(["$A"], {"A": exec_line.join_value(words)}) == words
 
 
@@ -79,8 +75,8 @@ Environment=B=4
 """
 
 
-def test_the_lines_of_a_unit() -> None:
-    """Of [Service] alone, continued ones joined, each with the line on which it begins; an empty one takes all back."""
+def test_service_assignments_are_parsed_with_their_line_numbers() -> None:
+    """Continuation lines are joined, and an empty assignment resets the earlier ones."""
     lines = unitfile.parse_assignments(UNIT, "/u")
     assert [(line.key, line.location) for line in lines] == [
         *(("Environment", "/u:5"), ("ExecStart", "/u:6")),

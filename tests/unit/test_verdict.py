@@ -1,6 +1,7 @@
-"""The verdict's rules, one by one, on evidence made by hand: what the disks say, and what must follow.
+"""The verdict's rules, tested one at a time on synthetic evidence.
 
-In these clusters entry N writes revision N. ``sound(n)`` has its db at entry 90 and its log whole to entry 100.
+In these clusters, entry N writes revision N. By default, an intact member's db is at entry 90 and its WAL ends at entry
+100.
 """
 
 import dataclasses
@@ -60,92 +61,84 @@ ONLY_NOT_SEEN = "2 of 3 members are serving and have a leader; m3 could not be i
 
 
 def best(verdict: Verdict) -> Source:
-    """The best source of a rebuild."""
+    """Assert that the verdict is a rebuild, and return its source."""
     assert verdict.kind == model.REBUILD, verdict.summary
     assert verdict.source is not None
     return verdict.source
 
 
 def named(verdict: Verdict, name: str) -> Source:
-    """A source by its name."""
+    """Return the source with the given ID."""
     return next(source for source in verdict.sources if source.id == name)
 
 
 def holed(number: int, *, hole: int = 50, last: int = 100, at: int = 90) -> MemberEvidence:
-    """A member whose log is damaged in one entry: etcd will not start on it."""
+    """Return a member with one damaged WAL entry, which prevents etcd from starting."""
     return member(number, db(at), log(number, last, hole=hole))
 
 
 class TestStartAsIs:
-    """Rule 2: only what cannot lose anything is started on its own disks."""
+    """Members start on their existing disks only if that cannot lose a write."""
 
-    def test_power_cut(self) -> None:
-        """Three whole disks: all three start."""
+    def test_all_intact_members_start_after_a_power_cut(self) -> None:
         verdict = decide(survey(sound(1), sound(2), sound(3, 98)))
         assert verdict.kind == model.START_AS_IS
         assert verdict.start is not None
         assert verdict.start.members == ("m1", "m2", "m3")
         assert verdict.start.left_behind == ()
 
-    def test_one_member(self) -> None:
-        """A cluster of one whose disk is whole starts, at the revision that its log reaches."""
+    def test_single_member_starts_at_the_revision_that_its_wal_reaches(self) -> None:
         verdict = decide(survey(sound(1, of=(1,))))
         assert verdict.kind == model.START_AS_IS
         assert verdict.start is not None
         assert verdict.start.revision == 100
 
-    def test_minority_broken(self) -> None:
-        """With one log of three broken the other two start, and the broken one stays behind with the reason."""
+    def test_damaged_minority_is_left_out_with_a_reason(self) -> None:
         verdict = decide(survey(sound(1), holed(2), sound(3)))
         assert verdict.start is not None
         assert verdict.start.members == ("m1", "m3")
         assert [left.member for left in verdict.start.left_behind] == ["m2"]
         assert (verdict.start.left_behind[0].code, verdict.start.left_behind[0].damaged) == ("wal-damaged", True)
 
-    def test_majority_broken(self) -> None:
-        """(a) Two of three that cannot start leave no majority, however whole the third."""
+    def test_damaged_majority_requires_a_rebuild(self) -> None:
         verdict = decide(survey(sound(1), holed(2), holed(3)))
         assert best(verdict).loss.proven_none
         assert verdict.no_start_code == "no-quorum"
 
-    def test_four_members_need_three(self) -> None:
-        """(a) Half of the voters is no majority."""
+    def test_half_of_the_voters_is_not_a_quorum(self) -> None:
         four = (1, 2, 3, 4)
         verdict = decide(survey(sound(1, of=four), sound(2, of=four), lost(3, of=four), lost(4, of=four)))
         assert verdict.kind == model.REBUILD
         assert verdict.no_start_code == "no-quorum"
 
-    def test_learner_does_not_count(self) -> None:
-        """(a) A learner's whole disk makes no majority."""
+    def test_learner_does_not_count_toward_quorum(self) -> None:
         sets = voters((0, (1, 2)), learners=(3,))
-        those = [
+        members = [
             member(1, db(90), log(1, 100, sets=sets)),
             member(2, GONE, GONE),
             member(3, db(90), log(3, 100, sets=sets)),
         ]
-        verdict = decide(survey(*those))
+        verdict = decide(survey(*members))
         assert verdict.kind == model.REBUILD
         assert verdict.no_start_code == "no-quorum"
         assert "learner" in finding_codes(verdict, "m3")
 
-    def test_voter_set_changes_in_the_tail(self) -> None:
-        """(a) A change above the lowest known commit may or may not be in force: a majority of both sets is wanted."""
+    def test_possibly_uncommitted_membership_change_needs_a_quorum_of_both_voter_sets(self) -> None:
         sets = voters((0, (1, 2, 3)), (95, (1, 2, 3, 4, 5)))
-        those = [member(n, db(90), log(n, 100, commit=94, sets=sets)) for n in (1, 2)]
-        verdict = decide(survey(*those, lost(3)))
+        members = [member(n, db(90), log(n, 100, commit=94, sets=sets)) for n in (1, 2)]
+        verdict = decide(survey(*members, lost(3)))
         assert verdict.kind == model.REBUILD
         assert verdict.no_start_code == "no-quorum"
 
-    def test_voter_set_that_is_behind_all_commits(self) -> None:
-        """(a) A set that was replaced below the lowest known commit is not asked for."""
+    def test_voter_set_replaced_before_the_lowest_commit_is_ignored(self) -> None:
         sets = voters((0, (1, 2, 3, 4, 5)), (50, (1, 2, 3)))
-        those = [member(n, db(90), log(n, 100, commit=94, sets=sets)) for n in (1, 2)]
-        verdict = decide(survey(*those, lost(3)))
+        members = [member(n, db(90), log(n, 100, commit=94, sets=sets)) for n in (1, 2)]
+        verdict = decide(survey(*members, lost(3)))
         assert verdict.start is not None
         assert verdict.start.members == ("m1", "m2")
 
-    def test_cut_follower_and_slow_member(self) -> None:
-        """(b) The measured trap: the leader's disk, which cannot start, shows entries that the two whole ones lack."""
+    def test_damaged_leader_with_newer_entries_requires_a_rebuild(self) -> None:
+        """Starting the two intact members would discard the entries that only the leader has."""
         leader = member(1, db(90), log(1, 130, hole=40))
         verdict = decide(survey(leader, sound(2, 100), sound(3, 100)))
         assert verdict.kind == model.REBUILD
@@ -153,8 +146,8 @@ class TestStartAsIs:
         assert best(verdict).id == "m1: db + own log"
         assert best(verdict).loss.at_most == 0
 
-    def test_cut_follower_and_slow_member_beside_a_whole_leader(self) -> None:
-        """(b) The two others could elect each other: the leader starts first, with one of them, and is elected."""
+    def test_intact_leader_with_newer_entries_starts_first_with_one_follower(self) -> None:
+        """If all three started together, the followers could elect one of themselves."""
         leader = member(1, db(90), log(1, 130, commit=100))
         verdict = decide(survey(leader, sound(2, 100), sound(3, 100)))
         assert verdict.start is not None
@@ -162,44 +155,42 @@ class TestStartAsIs:
         assert len(verdict.start.first) == 2
         assert verdict.start.revision == 130
 
-    def test_cut_follower_and_slow_member_without_the_leader(self) -> None:
-        """(b) With the leader's disk gone nothing tells; two whole logs are a majority, each believed to be whole."""
+    def test_intact_majority_starts_if_the_third_disk_is_lost(self) -> None:
+        """Without the leader's disk, there is no evidence that the two WALs lack entries."""
         verdict = decide(survey(lost(1), sound(2, 100), sound(3, 100)))
         assert verdict.start is not None
         assert verdict.start.members == ("m2", "m3")
 
-    @pytest.mark.parametrize("where", ["term", "learner"])
-    def test_a_higher_log_that_cannot_start(self, where: str) -> None:
-        """(b) Higher is the later term before the longer log; a learner's log counts as well."""
-        if where == "term":
+    @pytest.mark.parametrize("case", ["term", "learner"])
+    def test_most_up_to_date_wal_on_an_unfit_member_requires_a_rebuild(self, case: str) -> None:
+        """A later term outranks a longer WAL, and a learner's WAL counts too."""
+        if case == "term":
             third = member(3, db(90), log(3, 96, terms=[(1, 2), (95, 3)], hole=40))
             sets, commit = voters((0, (1, 2, 3))), 94
         else:
             sets = voters((0, (1, 2)), learners=(3,))
             third, commit = member(3, GONE, log(3, 104, commit=99, sets=sets)), 99
-        those = [member(n, db(90), log(n, 100, commit=commit, sets=sets)) for n in (1, 2)]
-        verdict = decide(survey(*those, third))
+        members = [member(n, db(90), log(n, 100, commit=commit, sets=sets)) for n in (1, 2)]
+        verdict = decide(survey(*members, third))
         assert verdict.kind == model.REBUILD
         assert verdict.no_start_code == "newest-wal-unfit"
 
-    @pytest.mark.parametrize("what", ["commit", "consistent index"])
-    def test_committed_beyond_every_log(self, what: str) -> None:
-        """(b) A commit or a consistent index that no startable log reaches forbids the start."""
+    @pytest.mark.parametrize("case", ["commit", "consistent index"])
+    def test_commit_beyond_every_startable_wal_requires_a_rebuild(self, case: str) -> None:
         ahead = dataclasses.replace(db(120), footing=WalAlignment(kind="beyond", index=100, extra=20))
-        third = member(3, db(90), log(3, 98, hole=40, commit=120)) if what == "commit" else member(3, ahead, GONE)
+        third = member(3, db(90), log(3, 98, hole=40, commit=120)) if case == "commit" else member(3, ahead, GONE)
         verdict = decide(survey(sound(1), sound(2), third))
         assert verdict.kind == model.REBUILD
         assert verdict.no_start_code == "commit-beyond-wals"
 
     @pytest.mark.parametrize("broken", [db(90, faults=1), db(90, gaps=(IndexRange(first=7, last=8),))])
-    def test_db_must_be_whole(self, broken: DbEvidence) -> None:
-        """(c) A member whose db is damaged, or lacks revisions, stays behind."""
+    def test_member_with_a_damaged_or_incomplete_db_is_left_out(self, broken: DbEvidence) -> None:
         verdict = decide(survey(sound(1), sound(2), member(3, broken, log(3, 100))))
         assert verdict.start is not None
         assert [left.member for left in verdict.start.left_behind] == ["m3"]
 
-    def test_would_swallow_writes(self) -> None:
-        """A log that ends below its db would swallow writes: it is never started, and that is called a danger."""
+    def test_db_ahead_of_its_wal_is_a_danger_and_never_starts(self) -> None:
+        """etcd would skip new entries as already applied."""
         refusal = "it would swallow writes: the log ends at index 80, the db is at 90 already"
         bad = member(3, db(90), log(3, 80, refusals=(refusal,)))
         verdict = decide(survey(sound(1), sound(2), bad))
@@ -211,8 +202,8 @@ class TestStartAsIs:
             if finding.subject == "m3"
         )
 
-    def test_db_that_lags_its_own_index(self) -> None:
-        """etcd 3.5.0-3.5.2 save index and data apart: a db that lacks what it counts as applied is not started."""
+    def test_db_behind_its_consistent_index_is_rebuilt(self) -> None:
+        """etcd 3.5.0 to 3.5.2 save the index separately from the data, so a db can lack entries marked as applied."""
         drifted = [member(n, db(90, applied=85), log(n, 100)) for n in (1, 2, 3)]
         verdict = decide(survey(*drifted))
         assert best(verdict).kind == model.OWN_LOG
@@ -220,25 +211,23 @@ class TestStartAsIs:
         assert verdict.no_start_code == "no-member-fit"
         assert best(verdict).loss.proven_none
 
-    def test_no_log_at_all(self) -> None:
-        """Without a log nothing starts; the dbs are what is left, and nobody can say what came after them."""
+    def test_newest_db_is_used_with_unknown_loss_if_no_wal_exists(self) -> None:
         verdict = decide(survey(*(member(n, db(90 + n), GONE) for n in (1, 2, 3))))
         assert best(verdict).id == "m3: bare db"
         assert (best(verdict).loss.unproven_code, best(verdict).loss.unknown_code) == ("too-few-wals", "no-wal")
 
-    def test_the_same_disk_twice_is_one_vote(self) -> None:
-        """A copy of a member's disk beside the disk itself makes no majority."""
+    def test_copy_of_a_disk_does_not_count_toward_quorum(self) -> None:
         copy = dataclasses.replace(sound(1), name="copy of m1")
         verdict = decide(survey(sound(1), copy))
         assert verdict.kind == model.REBUILD
         assert best(verdict).loss.unproven
 
-    def test_least_revision(self) -> None:
-        """The promised revision is that of the only possible leader: who holds the highest log starts first."""
+    def test_minimum_revision_comes_from_the_most_up_to_date_wal(self) -> None:
+        """That member starts first and is the only possible leader."""
         later = member(2, db(80), log(2, 91, terms=[(1, 2), (91, 3)]))
         verdict = decide(survey(member(1, db(80), log(1, 100, commit=80)), later, sound(3, 90, at=80)))
         assert verdict.start is not None
-        assert verdict.start.revision == 91  # m2 is elected: its term is later, its log shorter
+        assert verdict.start.revision == 91  # m2 is elected because its term is later, although its WAL is shorter
         lags = [member(n, db(80), log(n, last, commit=95)) for n, last in ((1, 100), (2, 97), (3, 95))]
         verdict = decide(survey(*lags))
         assert verdict.start is not None
@@ -247,10 +236,9 @@ class TestStartAsIs:
 
 
 class TestMembership:
-    """Rule 4: whose disks count, and who is missing."""
+    """Which disks belong to the cluster, and which voters are missing from the survey."""
 
-    def test_foreign_cluster(self) -> None:
-        """A disk of another cluster does not count, and is called a danger."""
+    def test_disk_from_another_cluster_is_excluded(self) -> None:
         foreign = member(3, db(900, of=peers(7, 8, 9)), log(3, 900, cluster=FOREIGN, sets=voters((0, (3, 4, 5)))))
         verdict = decide(survey(sound(1), sound(2), foreign))
         assert verdict.cluster_id == CLUSTER
@@ -259,8 +247,8 @@ class TestMembership:
         assert "other-cluster" in finding_codes(verdict, "m3")
         assert not any(source.member == "m3" for source in verdict.sources)
 
-    def test_another_cluster_of_the_same_members_that_holds_more(self) -> None:
-        """The cluster was restored from an old backup, but for one disk: which of them is meant, only the operator knows."""
+    def test_minority_cluster_with_more_data_is_undecided(self) -> None:
+        """All members but one were restored from an old backup. Only the operator knows which data to keep."""
         before = member(3, db(900), log(3, 900, cluster=FOREIGN))
         verdict = decide(survey(sound(1), sound(2), before))
         assert (verdict.kind, verdict.rule) == (model.UNDECIDED, "A")
@@ -268,23 +256,22 @@ class TestMembership:
         assert {source.member for source in verdict.sources} == {"m1", "m2", "m3"}
         assert not any(source.loss.known for source in verdict.sources)
 
-    def test_only_a_removed_member_holds_data(self) -> None:
-        """The others were lost, or made anew: what is left is offered, and nothing of it is chosen."""
-        gone = member(1, db(90), log(1, 96, commit=96, sets=voters((0, (1, 2, 3)), (96, (2, 3)))))
-        verdict = decide(survey(gone))
+    def test_data_only_on_a_removed_member_is_offered_but_not_chosen(self) -> None:
+        removed = member(1, db(90), log(1, 96, commit=96, sets=voters((0, (1, 2, 3)), (96, (2, 3)))))
+        verdict = decide(survey(removed))
         assert (verdict.kind, verdict.rule) == (model.UNDECIDED, "A")
         assert [source.id for source in verdict.sources] == ["m1: bare db"]
         assert not verdict.sources[0].loss.known
 
-    def test_only_a_removed_member_s_db_is_whole(self) -> None:
-        """It is what the cluster's log wrote, record by record: the others' logs tell what it lacks."""
+    def test_removed_member_is_a_source_if_its_db_matches_the_wal(self) -> None:
+        """It has the only intact db, and the other members' WALs show which writes it lacks."""
         sets = voters((0, (1, 2, 3)), (96, (2, 3)))
-        those = [member(n, db(90, of=peers(2, 3), faults=1), log(n, 100, commit=98, sets=sets)) for n in (2, 3)]
-        gone = member(1, db(95), log(1, 96, commit=95))
-        assert decide(survey(gone, *those)).rule == "A"
-        assert isinstance(gone.db, DbEvidence)
-        gone = dataclasses.replace(gone, db=dataclasses.replace(gone.db, of_its_log=True))
-        verdict = decide(survey(gone, *those))
+        members = [member(n, db(90, of=peers(2, 3), faults=1), log(n, 100, commit=98, sets=sets)) for n in (2, 3)]
+        removed = member(1, db(95), log(1, 96, commit=95))
+        assert decide(survey(removed, *members)).rule == "A"
+        assert isinstance(removed.db, DbEvidence)
+        removed = dataclasses.replace(removed, db=dataclasses.replace(removed.db, of_its_log=True))
+        verdict = decide(survey(removed, *members))
         assert verdict.kind == model.REBUILD
         assert [(source.id, source.loss.at_most) for source in verdict.sources] == [
             ("m1: db + own log", 4),
@@ -293,20 +280,19 @@ class TestMembership:
         assert verdict.sources[0].bump > 0
 
     def test_a_removed_member_is_not_started(self) -> None:
-        """Its removal is committed, and its disk still there: the others are the cluster."""
         sets = voters((0, (1, 2, 3)), (96, (2, 3)))
-        those = [member(n, db(90, of=peers(2, 3)), log(n, 100, commit=98, sets=sets)) for n in (2, 3)]
-        gone = member(1, db(90), log(1, 96, commit=95))
-        verdict = decide(survey(gone, *those))
+        members = [member(n, db(90, of=peers(2, 3)), log(n, 100, commit=98, sets=sets)) for n in (2, 3)]
+        removed = member(1, db(90), log(1, 96, commit=95))
+        verdict = decide(survey(removed, *members))
         assert not verdict.unsurveyed, "its disk was read"
         assert verdict.start is not None
         assert verdict.start.members == ("m2", "m3")
         assert "member-removed" in finding_codes(verdict, "m1")
 
-    def test_who_starts_does_not_know_yet_that_another_was_removed(self) -> None:
-        """m1's removal is committed, and m4, which alone knows that, cannot start: m2 and m3 would need three of four."""
+    def test_members_unaware_of_a_removal_need_the_old_quorum(self) -> None:
+        """Only m4 knows that m1's removal is committed, and m4 cannot start. m2 and m3 would need three votes of four."""
         every, left = (1, 2, 3, 4), (2, 3, 4)
-        known = voters((90, left))  # its .snap is gone: who votes it has from its db
+        known = voters((90, left))  # m4 has no .snap file, so its voters come from its db
         members = [
             member(1, GONE, GONE, of=every),
             *(
@@ -319,56 +305,57 @@ class TestMembership:
         assert verdict.start is None
         assert verdict.kind == model.REBUILD
 
-    def test_a_member_that_knows_of_its_own_removal(self) -> None:
-        """It would stop by itself, and the other is no majority."""
+    def test_member_aware_of_its_own_removal_does_not_count_toward_quorum(self) -> None:
+        """It would shut itself down."""
         known = log(1, 100, commit=100, sets=voters((0, THREE), (100, (2, 3))))
         members = [member(1, db(90), known), sound(3, 99), lost(2)]
         assert decide(survey(*members)).start is None
 
-    def test_a_removed_member_s_log_is_as_high_as_the_cluster_s(self) -> None:
-        """The history that it ends with others is the cluster's all the same, beside that of a member which was forced."""
+    def test_timeline_shared_with_a_removed_member_wins_over_a_forced_one(self) -> None:
         sets = voters((0, (1, 2, 3, 4)), (96, (2, 3, 4)))
-        gone = member(1, db(90, of=peers(2, 3, 4)), log(1, 100, commit=96, sets=sets))
-        those = [member(n, db(90, of=peers(2, 3, 4)), log(n, 100, commit=96, sets=sets)) for n in (2, 4)]
+        removed = member(1, db(90, of=peers(2, 3, 4)), log(1, 100, commit=96, sets=sets))
+        members = [member(n, db(90, of=peers(2, 3, 4)), log(n, 100, commit=96, sets=sets)) for n in (2, 4)]
         alone = log(3, 100, terms=[(1, 2), (99, 3)], commit=99, sets=(*sets, *voters((97, (3, 4)), (98, (3,)))))
         alone = dataclasses.replace(alone, possible_writes=(IndexRange(first=1, last=96),))
         forced = member(3, db(90, of=peers(3)), alone)
         fork = Fork(index=97, term=2, groups=(("m1", "m2", "m4"), ("m3",)))
-        verdict = decide(dataclasses.replace(survey(gone, those[0], forced, those[1]), forks=(fork,)))
+        verdict = decide(dataclasses.replace(survey(removed, members[0], forced, members[1]), forks=(fork,)))
         assert verdict.start is not None, verdict.summary
         assert verdict.start.members == ("m2", "m4")
         assert "member-removed" in finding_codes(verdict, "m1")
         assert "divergent-timeline" in finding_codes(verdict, "m3")
 
     @pytest.mark.parametrize("whole", [True, False])
-    def test_a_member_that_was_removed_as_another_was_forced(self, whole: bool) -> None:
-        """The last ones who voted before the histories part are four, of whom two tell all that they had acknowledged; to start,
-        the removed one must not be needed."""
+    def test_removal_at_the_fork_point_of_a_forced_member_keeps_the_loss_proven(self, whole: bool) -> None:
+        """There were four voters before the fork, so two complete WALs prove the loss.
+
+        The members start as is only if they do not need the removed member.
+        """
         sets = voters((0, (1, 2, 3, 4)), (96, (2, 3, 4)))
-        mine = sets if whole else sets[:1]
-        gone = member(1, db(90, of=peers(2, 3, 4)), log(1, 100 if whole else 95, commit=95 + whole, sets=mine))
-        those = [member(n, db(90, of=peers(2, 3, 4)), log(n, 100, commit=97, sets=sets)) for n in (2, 4)]
+        removed_sets = sets if whole else sets[:1]
+        removed = member(
+            1, db(90, of=peers(2, 3, 4)), log(1, 100 if whole else 95, commit=95 + whole, sets=removed_sets)
+        )
+        members = [member(n, db(90, of=peers(2, 3, 4)), log(n, 100, commit=97, sets=sets)) for n in (2, 4)]
         alone = voters((0, (1, 2, 3, 4)), (96, (2, 3, 4)), (97, (3, 4)), (98, (3,)))
-        theirs = log(3, 100, terms=[(1, 2), (99, 3)], commit=99, sets=alone)
-        theirs = dataclasses.replace(theirs, possible_writes=(IndexRange(first=1, last=95),))
-        forced = member(3, db(90, of=peers(3)), theirs)
+        forced_wal = log(3, 100, terms=[(1, 2), (99, 3)], commit=99, sets=alone)
+        forced_wal = dataclasses.replace(forced_wal, possible_writes=(IndexRange(first=1, last=95),))
+        forced = member(3, db(90, of=peers(3)), forced_wal)
         names = ("m1", "m2", "m4") if whole else ("m2", "m4")
         fork = Fork(index=96, term=2, groups=(names, ("m3",)))
-        verdict = decide(dataclasses.replace(survey(gone, those[0], forced, those[1]), forks=(fork,)))
+        verdict = decide(dataclasses.replace(survey(removed, members[0], forced, members[1]), forks=(fork,)))
         assert (verdict.start is not None) == whole, verdict.summary
         assert verdict.basis is not None
         assert not verdict.basis.unproven
 
-    def test_two_clusters_of_equal_size(self) -> None:
-        """Where no cluster has more disks than another, nothing is decided."""
+    def test_two_clusters_of_equal_size_are_undecided(self) -> None:
         sets = voters((0, (3, 4)))
         foreign = [member(n, db(90), log(n, 100, cluster=FOREIGN, sets=sets)) for n in (3, 4)]
         verdict = decide(survey(sound(1), sound(2), *foreign))
         assert verdict.kind == model.UNDECIDED
         assert verdict.rule_code == "clusters-equal"
 
-    def test_impostor(self) -> None:
-        """A member that started empty, as a cluster of its own, does not count, not even against a single real one."""
+    def test_accidental_one_member_clusters_do_not_outvote_a_real_member(self) -> None:
         impostors = [
             member(n, db(30), log(70 + n, 40, cluster=FOREIGN + n, sets=voters((0, (70 + n,))))) for n in (2, 3)
         ]
@@ -377,8 +364,7 @@ class TestMembership:
         assert best(verdict).member == "m1"
         assert "other-cluster" in finding_codes(verdict, "m2")
 
-    def test_an_impostor_that_was_written_to(self) -> None:
-        """Where nothing proves that the cluster's writes are all there, nobody says that no disk shows more."""
+    def test_writes_to_an_accidental_cluster_count_as_lost_unless_ruled_out(self) -> None:
         impostor = member(3, db(30), log(73, 40, cluster=FOREIGN, sets=voters((0, (73,))), near=38))
         verdict = decide(survey(sound(1), impostor, lost(2)))
         assert best(verdict).member == "m1"
@@ -386,126 +372,113 @@ class TestMembership:
         assert "m3 has writes that were made in another cluster" in " ".join(best(verdict).loss.why)
         proven = decide(survey(sound(1), sound(2), impostor))
         assert proven.start is not None
-        assert start_loss(proven.basis).at_most == 3, "the cluster is young: who began it may not know of them"
+        assert start_loss(proven.basis).at_most == 3, "a new cluster's operator may not know of these writes"
         old = [member(n, db(90), dataclasses.replace(log(n, 100), restored_at=None)) for n in (1, 2)]
-        assert decide(survey(*old, impostor)).sources[0].loss.proven_none, "it has long gone on without them"
+        assert decide(survey(*old, impostor)).sources[0].loss.proven_none, (
+            "the cluster has long run without these writes"
+        )
 
-    def test_clients_that_were_served_by_an_impostor(self) -> None:
-        """It took writes after the others had stopped: they start all the same, and what it took is in the loss."""
-        its_db = dataclasses.replace(db(30), modified="2026-01-01 02:00:00 UTC")
-        impostor = member(3, its_db, log(73, 40, cluster=FOREIGN, sets=voters((0, (73,))), near=38))
+    def test_later_writes_to_an_accidental_cluster_are_lost_but_do_not_block_the_start(self) -> None:
+        member_db = dataclasses.replace(db(30), modified="2026-01-01 02:00:00 UTC")
+        impostor = member(3, member_db, log(73, 40, cluster=FOREIGN, sets=voters((0, (73,))), near=38))
         verdict = decide(survey(sound(1), sound(2), impostor))
         assert verdict.start is not None
         assert (verdict.start.members, start_loss(verdict.basis).at_most) == (("m1", "m2"), 3)
         assert "lost: m3 has writes that were made in another cluster" in " ".join(verdict.proof)
         assert verdict.sources[0].loss.at_most == 3
-        before = member(3, its_db, log(73, 40, cluster=FOREIGN, sets=voters((0, (71, 72, 73)))))
-        assert start_loss(decide(survey(sound(1), sound(2), before)).basis).at_most == 40, "it was made anew beside it"
+        before = member(3, member_db, log(73, 40, cluster=FOREIGN, sets=voters((0, (71, 72, 73)))))
+        assert start_loss(decide(survey(sound(1), sound(2), before)).basis).at_most == 40, "bootstrapped separately"
         same = tuple(MemberValue(member=f"m{number}", value="a") for number in (1, 3))
-        rebuilt = Comparison.records(its_db.revision, same)
-        beside = dataclasses.replace(survey(sound(1), sound(2), before), compared=(rebuilt,))
-        assert start_loss(decide(beside).basis).at_most == 10, "it was rebuilt from its db, without its log's end"
+        rebuilt = Comparison.records(member_db.revision, same)
+        evidence = dataclasses.replace(survey(sound(1), sound(2), before), compared=(rebuilt,))
+        assert start_loss(decide(evidence).basis).at_most == 10, "rebuilt from m3's db, without the end of its WAL"
 
-    def test_only_an_impostor_is_left(self) -> None:
-        """When the only log left is of a cluster of one, although three are expected, nothing is decided."""
+    def test_lone_one_member_cluster_is_undecided_if_three_members_are_expected(self) -> None:
         impostor = member(1, db(9), log(71, 9, cluster=FOREIGN, sets=voters((0, (71,)))))
         verdict = decide(survey(impostor, lost(2), lost(3)))
         assert verdict.kind == model.UNDECIDED
         assert verdict.rule_code == "lone-member"
 
-    def test_removed_member(self) -> None:
-        """The disk of a member that was removed does not count, however long its log."""
+    def test_disk_of_a_removed_member_is_excluded(self) -> None:
         sets = voters((0, (1, 2, 3)), (50, (1, 2)))
-        those = [member(n, db(90), log(n, 100, sets=sets)) for n in (1, 2)]
+        members = [member(n, db(90), log(n, 100, sets=sets)) for n in (1, 2)]
         old = member(3, db(49), log(3, 49, commit=49, hole=20))
-        verdict = decide(survey(*those, old))
+        verdict = decide(survey(*members, old))
         assert verdict.start is not None
         lowest = [member(n, db(90), log(n, 100, commit=60, sets=sets)) for n in (1, 2)]
-        gone = member(3, db(55), log(3, 55, commit=55, sets=sets))
-        verdict = decide(survey(*lowest, gone))
+        removed = member(3, db(55), log(3, 55, commit=55, sets=sets))
+        verdict = decide(survey(*lowest, removed))
         assert "member-removed" in finding_codes(verdict, "m3")
         assert not any(source.member == "m3" for source in verdict.sources)
 
-    def test_unsurveyed_voter(self) -> None:
-        """A voter that no surveyed host accounts for is named as the db knows it."""
+    def test_unsurveyed_voter_is_named_from_the_db(self) -> None:
         verdict = decide(survey(sound(1), sound(2)))
         assert verdict.unsurveyed == ("m3",)
 
-    def test_lost_disk_is_surveyed(self) -> None:
-        """A host whose disk is gone is accounted for by its peer URL."""
+    def test_host_with_a_lost_disk_is_identified_by_its_peer_url(self) -> None:
         assert decide(survey(sound(1), sound(2), lost(3))).unsurveyed == ()
 
-    def test_unsurveyed_voter_of_an_earlier_set(self) -> None:
-        """A voter whose removal may never have been committed may still vote: it is missing too."""
+    def test_voter_with_a_possibly_uncommitted_removal_is_unsurveyed(self) -> None:
         sets = voters((0, (1, 2, 3)), (95, (1, 2)))
-        those = [member(n, db(90), log(n, 100, commit=94, sets=sets), of=(1, 2)) for n in (1, 2)]
-        assert decide(survey(*those)).unsurveyed == ("m3",)
+        members = [member(n, db(90), log(n, 100, commit=94, sets=sets), of=(1, 2)) for n in (1, 2)]
+        assert decide(survey(*members)).unsurveyed == ("m3",)
 
-    def test_founder_that_was_removed_and_emptied(self) -> None:
-        """A founder's URLs and token give its id, where nothing else tells whose an empty disk was."""
+    def test_wiped_initial_member_is_identified_by_its_urls_and_token(self) -> None:
         empty = lost(3)
         assert isinstance(empty.config, MemberConfig)
-        founder = empty.config.founder_id
-        sets = voters((0, (1, 2, founder)), (95, (1, 2)))
-        those = [member(n, db(90), log(n, 100, commit=94, sets=sets), of=(1, 2)) for n in (1, 2)]
-        assert decide(survey(*those)).unsurveyed == (f"{founder:x}",)
-        assert decide(survey(*those, empty)).unsurveyed == ()
+        initial_id = empty.config.founder_id
+        sets = voters((0, (1, 2, initial_id)), (95, (1, 2)))
+        members = [member(n, db(90), log(n, 100, commit=94, sets=sets), of=(1, 2)) for n in (1, 2)]
+        assert decide(survey(*members)).unsurveyed == (f"{initial_id:x}",)
+        assert decide(survey(*members, empty)).unsurveyed == ()
 
-    def test_founder_that_moved(self) -> None:
-        """Another member has its old URL now: that host does not account for it, wherever it votes."""
+    def test_host_at_the_old_url_of_a_moved_member_does_not_account_for_it(self) -> None:
         empty = lost(4)
         assert isinstance(empty.config, MemberConfig)
-        founder = empty.config.founder_id
-        moved = Peer(id=founder, name="elsewhere", peer_urls=("http://10.0.0.99:2380",))
-        those = []
+        initial_id = empty.config.founder_id
+        moved = Peer(id=initial_id, name="elsewhere", peer_urls=("http://10.0.0.99:2380",))
+        members = []
         for n in (1, 2):
-            found = member(n, db(90), log(n, 100, commit=94, sets=voters((0, (1, 2, founder)))), of=(1, 2))
-            assert isinstance(found.db, DbEvidence)
-            those.append(dataclasses.replace(found, db=dataclasses.replace(found.db, peers=(*found.db.peers, moved))))
-        assert decide(survey(*those, empty)).unsurveyed == ("elsewhere",)
+            voter = member(n, db(90), log(n, 100, commit=94, sets=voters((0, (1, 2, initial_id)))), of=(1, 2))
+            assert isinstance(voter.db, DbEvidence)
+            members.append(dataclasses.replace(voter, db=dataclasses.replace(voter.db, peers=(*voter.db.peers, moved))))
+        assert decide(survey(*members, empty)).unsurveyed == ("elsewhere",)
 
-    def test_member_id_from_the_db(self) -> None:
-        """A member without a log is known by its peer URL in its db."""
+    def test_member_without_a_wal_is_identified_from_its_db(self) -> None:
         verdict = decide(survey(sound(1), holed(2), member(3, db(95), GONE)))
         assert verdict.unsurveyed == ()
         assert cluster_views(survey(member(3, db(95), GONE)))[0].voters == (1, 2, 3)
 
 
-class TestAlive:
-    """Rule 1: what lives is never restored over."""
+class TestLiveCluster:
+    """A live cluster is never overwritten by a restore."""
 
-    def test_all_alive(self) -> None:
-        """All serve and have a leader: healthy."""
-        those = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2, 3)]
-        assert decide(survey(*those)).kind == model.HEALTHY
+    def test_all_members_serving_is_healthy(self) -> None:
+        members = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2, 3)]
+        assert decide(survey(*members)).kind == model.HEALTHY
 
-    def test_quorum_alive(self) -> None:
-        """A live majority: the third is replaced, never restored."""
-        those = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2)]
-        verdict = decide(survey(*those, holed(3)))
+    def test_damaged_member_is_replaced_if_a_quorum_is_serving(self) -> None:
+        members = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2)]
+        verdict = decide(survey(*members, holed(3)))
         assert verdict.kind == model.REPLACE_MEMBERS
         assert "m3" in verdict.summary
 
-    def test_alive_without_a_leader(self) -> None:
-        """Members that answer but have no leader are no quorum."""
-        those = [dataclasses.replace(sound(n), live=alive(n, leader=0)) for n in (1, 2, 3)]
-        assert decide(survey(*those)).kind == model.START_AS_IS
+    def test_responding_members_without_a_leader_are_not_a_quorum(self) -> None:
+        members = [dataclasses.replace(sound(n), live=alive(n, leader=0)) for n in (1, 2, 3)]
+        assert decide(survey(*members)).kind == model.START_AS_IS
 
-    def test_one_of_three_alive(self) -> None:
-        """One that believes in a leader is no majority of three, and is not stopped by itself all the same."""
+    def test_minority_that_reports_a_leader_is_undecided(self) -> None:
         verdict = decide(survey(dataclasses.replace(sound(1), live=alive(1)), holed(2), holed(3)))
         assert verdict.kind == model.UNDECIDED
         assert verdict.rule == "F"
 
-    def test_live_impostor(self) -> None:
-        """A live cluster of one on the host of one of three members is not the living quorum of the three."""
+    def test_live_one_member_cluster_is_not_the_quorum_of_three(self) -> None:
         impostor = member(
             1, db(9), log(71, 9, cluster=FOREIGN, sets=voters((0, (71,)))), live=alive(71, leader=71, cluster=FOREIGN)
         )
         assert decide(survey(impostor, lost(2), lost(3))).kind == model.UNDECIDED
 
-    def test_live_impostors(self) -> None:
-        """Two live clusters of one are no majority of the third's cluster; what they serve is not given up by itself."""
+    def test_live_accidental_clusters_are_not_discarded_automatically(self) -> None:
         impostors = [
             member(
                 n,
@@ -519,60 +492,55 @@ class TestAlive:
         assert (verdict.rule, verdict.sources[0].member) == ("B", "m1")
         assert verdict.rule_code == "other-cluster-running"
         verdict = decide(survey(sound(1), sound(2), impostors[1]))
-        assert verdict.rule == "B", "not 'start m1 and m2', while clients write to m3"
+        assert verdict.rule == "B", "m1 and m2 must not start while clients write to m3"
 
-    def test_another_cluster_beside_a_quorum(self) -> None:
-        """Clients may write to either."""
-        those = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2)]
+    def test_second_live_cluster_next_to_a_quorum_must_be_stopped(self) -> None:
+        """Clients may write to either cluster."""
+        members = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2)]
         impostor = member(
             3, db(9), log(73, 9, cluster=FOREIGN, sets=voters((0, (73,)))), live=alive(73, leader=73, cluster=FOREIGN)
         )
-        verdict = decide(survey(*those, impostor))
+        verdict = decide(survey(*members, impostor))
         assert (verdict.rule, verdict.rule_code) == ("C", "two-clusters-running")
-        assert "stop etcd only on m3" in verdict.summary, "not all of them: a quorum serves"
+        assert "stop etcd only on m3" in verdict.summary, "the quorum must keep running"
 
-    def test_a_sound_disk_beside_a_quorum(self) -> None:
-        """Its etcd was not started, or lagged: nobody is told to throw its data away."""
-        those = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2)]
-        verdict = decide(survey(*those, sound(3, 95)))
+    def test_intact_member_is_not_replaced_if_a_quorum_is_serving(self) -> None:
+        members = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2)]
+        verdict = decide(survey(*members, sound(3, 95)))
         assert "start etcd on m3 (its disk is intact)" in verdict.summary
         assert verdict.startable == ("m3",)
         running = ProcessEvidence(pids=(7,), commands=(), ports=(), locked=True)
-        verdict = decide(survey(*those, dataclasses.replace(sound(3, 95), process=running)))
+        verdict = decide(survey(*members, dataclasses.replace(sound(3, 95), process=running)))
         assert "m3 is running but has no leader" in verdict.summary
         assert verdict.startable == ()
 
-    def test_a_removed_member_beside_a_quorum(self) -> None:
-        """Nothing is to be done about it."""
+    def test_removed_member_needs_no_action_if_a_quorum_is_serving(self) -> None:
         sets, two = voters((0, THREE), (80, (1, 2))), peers(1, 2)
-        those = [
+        members = [
             dataclasses.replace(
                 member(n, db(95, of=two), log(n, 100, sets=sets)), live=dataclasses.replace(alive(n), members=two)
             )
             for n in (1, 2)
         ]
-        verdict = decide(survey(*those, member(3, db(70), log(3, 80))))
+        verdict = decide(survey(*members, member(3, db(70), log(3, 80))))
         assert verdict.summary.endswith("m3 was removed from the cluster"), verdict.summary
 
 
 class TestLoss:
-    """How many writes a choice loses: exact where proven, a bound with its reason, unproven or unknown otherwise."""
+    """The number of writes that a source loses, which is exact, an upper bound, unproven or unknown."""
 
-    def test_own_log_loses_nothing(self) -> None:
-        """A majority of logs read to their end: the highest, replayed, loses nothing, and that is proven."""
+    def test_majority_of_complete_wals_proves_zero_loss(self) -> None:
         loss = best(decide(survey(holed(1), holed(2), lost(3)))).loss
         assert loss.proven_none
         assert loss.exact
         assert loss_text(loss) == "no write lost"
 
-    def test_bare_db_loses_its_tail(self) -> None:
-        """A db alone loses exactly the writes between it and the highest log."""
+    def test_db_alone_loses_exactly_the_unapplied_writes(self) -> None:
         loss = named(decide(survey(holed(1), holed(2), lost(3))), "m1: bare db").loss
         assert (loss.at_most, loss.exact, loss.unproven) == (10, True, "")
         assert loss_text(loss) == "10 writes lost"
 
-    def test_behind_a_hole(self) -> None:
-        """What lies behind an unreadable entry is a bound, and the reasons are given."""
+    def test_loss_after_an_unreadable_entry_is_an_upper_bound(self) -> None:
         verdict = decide(survey(*(holed(n, hole=95) for n in (1, 2, 3))))
         loss = best(verdict).loss
         assert best(verdict).revision == 94
@@ -581,48 +549,44 @@ class TestLoss:
         assert "unreadable on every disk is assumed to be one lost write (1 in total)" in loss.why[0]
         assert loss_text(loss) == "at most 6 writes lost"
 
-    def test_the_last_entry_is_damaged(self) -> None:
-        """An unreadable entry is counted where it is the last one, too: its commit says that it was acknowledged."""
-        its_log = log(1, 99, commit=100, sets=voters((0, (1,))), refusals=("entry 100 is damaged",))
-        its_log = dataclasses.replace(its_log, unreadable=(IndexRange(first=100, last=100),))
-        loss = best(decide(survey(member(1, db(90, of=peers(1)), its_log, of=(1,))))).loss
+    def test_damaged_last_entry_counts_as_lost_if_committed(self) -> None:
+        wal = log(1, 99, commit=100, sets=voters((0, (1,))), refusals=("entry 100 is damaged",))
+        wal = dataclasses.replace(wal, unreadable=(IndexRange(first=100, last=100),))
+        loss = best(decide(survey(member(1, db(90, of=peers(1)), wal, of=(1,))))).loss
         assert loss.at_most == 1
         assert not loss.proven_none
 
     @pytest.mark.parametrize(("last", "at", "commit"), [(80, 90, 80), (95, 90, 97)])
-    def test_a_log_that_ends_before_what_it_knew_proves_nothing(self, last: int, at: int, commit: int) -> None:
-        """A log that ends cleanly below its own db, or its own commit, has lost its tail: the loss is unproven."""
-        its_log = log(1, last, commit=commit, sets=voters((0, (1,))), refusals=("it would swallow writes",))
-        verdict = decide(survey(member(1, db(at, of=peers(1)), its_log, of=(1,))))
+    def test_wal_that_ends_before_its_db_or_commit_leaves_the_loss_unproven(
+        self, last: int, at: int, commit: int
+    ) -> None:
+        wal = log(1, last, commit=commit, sets=voters((0, (1,))), refusals=("it would swallow writes",))
+        verdict = decide(survey(member(1, db(at, of=peers(1)), wal, of=(1,))))
         loss = best(verdict).loss
         assert not loss.proven_none
         assert loss.unproven_code == "too-few-wals"
         assert verdict.basis is not None
         assert not verdict.basis.witnesses[0].to_end
 
-    def test_committed_beyond_what_is_read(self) -> None:
-        """What a commit index shows to have been acknowledged, and no log holds, is lost, and nobody knows what came after it."""
-        those = [member(n, db(90), log(n, 98, commit=100, hole=50)) for n in (1, 2)]
-        loss = best(decide(survey(*those, lost(3)))).loss
+    def test_commit_beyond_every_wal_makes_the_loss_unknown(self) -> None:
+        members = [member(n, db(90), log(n, 98, commit=100, hole=50)) for n in (1, 2)]
+        loss = best(decide(survey(*members, lost(3)))).loss
         assert not loss.known
         assert loss.unknown_code == "commit-beyond-wals"
 
-    def test_hole_filled_by_another_log(self) -> None:
-        """Another member's whole log goes as far: rebuilt from that one, nothing is lost."""
+    def test_entry_that_is_intact_in_another_wal_is_not_lost(self) -> None:
         verdict = decide(survey(holed(1, hole=95), member(2, db(90), log(2, 100, hole=50)), lost(3)))
         assert best(verdict).id == "m2: db + own log"
         assert best(verdict).loss.proven_none
 
-    def test_doubtful_replay(self) -> None:
-        """A replay that could not be followed exactly gives a bound."""
-        doubts = ("users and roles are in force",)
+    def test_inexact_replay_gives_an_upper_bound(self) -> None:
+        doubts = ("authentication is enabled",)
         verdict = decide(survey(*(member(n, db(90), log(n, 100, hole=50), doubts=doubts) for n in (1, 2, 3))))
         assert not best(verdict).revision_exact
         assert not best(verdict).loss.exact
         assert best(verdict).loss.why
 
-    def test_minority_read(self) -> None:
-        """With one log of three read, what only the others held cannot be known."""
+    def test_minority_of_wals_leaves_the_loss_unproven(self) -> None:
         loss = best(decide(survey(sound(1), lost(2), lost(3)))).loss
         assert loss.at_most == 0
         assert not loss.proven_none
@@ -630,19 +594,17 @@ class TestLoss:
         assert "(unproven)" in loss_text(loss)
 
     @pytest.mark.parametrize(("end", "proven"), [("clean", True), ("torn", True), ("cut", False), ("broken", False)])
-    def test_a_log_with_a_bad_end_is_not_read(self, end: str, proven: bool) -> None:
-        """Only a clean end, or one torn last record, counts as read to the end."""
+    def test_only_wals_with_a_clean_or_torn_end_count_toward_the_proof(self, end: str, proven: bool) -> None:
         verdict = decide(survey(*(member(n, db(90), log(n, 100, hole=50, end=end)) for n in (1, 2)), lost(3)))
         assert bool(best(verdict).loss.unproven) is not proven
 
-    def test_learners_log_proves_nothing(self) -> None:
-        """A learner's log is no voter's: it does not help the proof."""
+    def test_learner_wal_does_not_count_toward_the_proof(self) -> None:
         sets = voters((0, (1, 2, 4)), learners=(3,))
-        those = [member(1, db(90), log(1, 100, sets=sets)), member(3, db(90), log(3, 100, sets=sets))]
-        assert best(decide(survey(*those, lost(2), lost(4)))).loss.unproven_code == "too-few-wals"
+        members = [member(1, db(90), log(1, 100, sets=sets)), member(3, db(90), log(3, 100, sets=sets))]
+        assert best(decide(survey(*members, lost(2), lost(4)))).loss.unproven_code == "too-few-wals"
 
-    def test_an_even_number_of_voters(self) -> None:
-        """What three of four had acknowledged is in one of any two logs, and what two had in either."""
+    def test_half_of_an_even_number_of_voters_proves_the_loss(self) -> None:
+        """Every quorum overlaps any half of the voters."""
         for count in (2, 4):
             sets = voters((0, tuple(range(1, count + 1))))
             read = [member(n, db(90), log(n, 100, sets=sets)) for n in range(1, count // 2 + 1)]
@@ -650,32 +612,27 @@ class TestLoss:
             assert best(decide(survey(*read, *left))).loss.proven_none
             assert count == 2 or not best(decide(survey(read[0], lost(2), *left))).loss.proven_none
 
-    def test_only_a_snapshot(self) -> None:
-        """With no disk left, nobody can say what is lost."""
+    def test_loss_is_unknown_if_only_a_snapshot_remains(self) -> None:
         verdict = decide(survey(lost(1), lost(2), lost(3), snapshots=[snapshot(60)]))
         assert best(verdict).kind == model.SNAPSHOT
         assert not best(verdict).loss.known
         assert "unknown number of writes lost" in loss_text(best(verdict).loss)
 
-    def test_snapshot_beside_disks(self) -> None:
-        """A snapshot loses what the disks show after it, and is ranked behind them."""
+    def test_older_snapshot_ranks_below_the_disks(self) -> None:
         verdict = decide(survey(holed(1), holed(2), lost(3), snapshots=[snapshot(60)]))
         assert best(verdict).kind == model.OWN_LOG
         assert named(verdict, "snapshot /backup.db").loss.at_most == 40
 
-    def test_snapshot_of_others(self) -> None:
-        """A snapshot whose members are other peers is refused."""
+    def test_snapshot_from_another_cluster_is_refused(self) -> None:
         verdict = decide(survey(lost(1), lost(2), lost(3), snapshots=[snapshot(60, of=peers(7, 8, 9))]))
         assert verdict.kind == model.NOTHING
         assert "snapshot-other-cluster" in finding_codes(verdict, "/backup.db")
 
-    def test_nothing(self) -> None:
-        """No disk and no snapshot: nothing to rebuild from."""
+    def test_nothing_to_recover_without_disks_or_snapshots(self) -> None:
         assert decide(survey(lost(1), lost(2), lost(3))).kind == model.NOTHING
         assert decide(survey()).kind == model.NOTHING
 
-    def test_diverged_log_does_not_win(self) -> None:
-        """An old leader's longer log of an earlier term lacks what the later term wrote: it is no lossless source."""
+    def test_longer_wal_of_a_deposed_leader_loses_the_later_term(self) -> None:
         old_leader = member(1, db(90), log(1, 105, hole=50, commit=90))
         later = [(1, 2), (96, 3)]
         new_leader = member(2, db(90, faults=1), log(2, 100, terms=later, hole=50))
@@ -684,8 +641,8 @@ class TestLoss:
         assert loss.at_most >= 5
         assert not loss.proven_none
 
-    def test_diverged_log_costs_nothing(self) -> None:
-        """What an old leader wrote alone, and a later term overwrote, was never acknowledged: it is no loss."""
+    def test_overwritten_entries_of_a_deposed_leader_are_not_a_loss(self) -> None:
+        """They were never acknowledged."""
         old_leader = member(1, db(90), log(1, 105, hole=50, commit=90))
         new_leader = member(2, db(90), log(2, 100, terms=[(1, 2), (96, 3)], hole=50))
         verdict = decide(survey(old_leader, new_leader, lost(3)))
@@ -693,19 +650,18 @@ class TestLoss:
         assert best(verdict).loss.proven_none
         assert best(verdict).loss.exact
 
-    def test_db_that_lags_its_index_with_a_broken_log(self) -> None:
-        """What a db counts as applied but lacks is lost when the log cannot give it back: it is counted."""
+    def test_entries_wrongly_marked_as_applied_are_lost_if_the_wal_is_damaged(self) -> None:
         drifted = [member(n, db(90, applied=85), log(n, 90, hole=86)) for n in (1, 2, 3)]
         loss = best(decide(survey(*drifted))).loss
         assert loss.at_most == 5
         assert not loss.proven_none
 
-    def test_large_indexes(self) -> None:
-        """Counting takes no memory for each entry: clusters are at hundreds of millions of them."""
-        those = [member(n, db(10, faults=1), log(n, 300_000, hole=50)) for n in (1, 2, 3)]
+    def test_memory_use_does_not_grow_with_the_index(self) -> None:
+        """Real clusters reach hundreds of millions of entries."""
+        members = [member(n, db(10, faults=1), log(n, 300_000, hole=50)) for n in (1, 2, 3)]
         tracemalloc.start()
         try:
-            verdict = decide(survey(*those, snapshots=[snapshot(60)]))
+            verdict = decide(survey(*members, snapshots=[snapshot(60)]))
             peak = tracemalloc.get_traced_memory()[1]
         finally:
             tracemalloc.stop()
@@ -714,56 +670,51 @@ class TestLoss:
 
 
 class TestBump:
-    """Rule 5: no revision is ever given out twice."""
+    """The revision bump ensures that no revision is ever reused."""
 
-    def test_none_for_a_proven_zero_loss(self) -> None:
-        """The revision line goes on: no bump."""
+    def test_no_bump_for_a_proven_zero_loss(self) -> None:
         assert best(decide(survey(holed(1), holed(2), holed(3)))).bump == 0
 
-    def test_least(self) -> None:
-        """A cut line is raised by a million at least."""
+    def test_minimum_bump_is_one_million(self) -> None:
         assert best(decide(survey(*(holed(n, hole=95) for n in (1, 2, 3))))).bump == 1_000_000
 
-    def test_by_the_highest_index(self) -> None:
-        """... and by 1.2 times the entries between the source and the highest index of any disk, where that is more."""
-        those = [holed(n, hole=95, last=3_000_090) for n in (1, 2, 3)]
-        assert best(decide(survey(*those))).bump == 3_600_000
+    def test_bump_grows_with_the_highest_index(self) -> None:
+        """The bump is 1.2 times the number of entries between the source and the highest index on any disk."""
+        members = [holed(n, hole=95, last=3_000_090) for n in (1, 2, 3)]
+        assert best(decide(survey(*members))).bump == 3_600_000
 
     @pytest.mark.parametrize("third", [lost(3), member(3, db(90), GONE)])
-    def test_blind_when_a_voter_could_not_be_read(self, third: MemberEvidence) -> None:
-        """A voter whose log is not there may have given out more than anybody knows: by a billion."""
+    def test_bump_is_one_billion_if_a_voter_has_no_wal(self, third: MemberEvidence) -> None:
+        """That voter may have issued any number of later revisions."""
         assert best(decide(survey(holed(1, hole=95), holed(2, hole=95), third))).bump == 1_000_000_000
 
-    def test_blind_when_only_a_backup_is_left(self) -> None:
-        """With no disk left: by a billion."""
+    def test_bump_is_one_billion_if_only_a_snapshot_remains(self) -> None:
         verdict = decide(survey(lost(1), lost(2), lost(3), snapshots=[snapshot(60)]))
         assert best(verdict).bump == 1_000_000_000
 
-    def test_unproven_zero_is_raised(self) -> None:
-        """Zero loss that is not proven is raised all the same."""
+    def test_unproven_zero_loss_is_bumped(self) -> None:
         assert best(decide(survey(sound(1), lost(2), lost(3)))).bump == 1_000_000_000
 
 
 class TestRefusal:
-    """What requorum leaves alone, whatever the disks allow."""
+    """Refusals that apply even if the disks are intact."""
 
-    def test_another_minor_version(self) -> None:
-        """Data of another minor version than the etcd at hand is refused, unless a start as is makes etcd's own upgrade."""
+    def test_different_minor_version_is_refused_unless_a_start_upgrades_it(self) -> None:
         newer = [member(n, db(90, version="3.6.0"), log(n, 100)) for n in (1, 2, 3)]
         assert decide(survey(*newer)).refusal_code == "version-mismatch"
-        those = [member(n, db(90, version="3.4.0"), log(n, 100)) for n in (1, 2, 3)]
-        assert decide(survey(*those)).refusal == ""
-        assert decide(survey(*those)).rebuild_refusal_code == "version-mismatch"
-        assert decide(dataclasses.replace(survey(*those), etcd_version="")).refusal == ""
+        members = [member(n, db(90, version="3.4.0"), log(n, 100)) for n in (1, 2, 3)]
+        assert decide(survey(*members)).refusal == ""
+        assert decide(survey(*members)).rebuild_refusal_code == "version-mismatch"
+        assert decide(dataclasses.replace(survey(*members), etcd_version="")).refusal == ""
 
-    def test_a_version_that_was_not_agreed_on_yet(self) -> None:
-        """3.0.0 is what etcd writes in the first seconds of a cluster, and no version that wrote the data."""
+    def test_placeholder_cluster_version_is_ignored(self) -> None:
+        """etcd records version 3.0.0 in a cluster's first seconds, until the members agree on a version."""
         young = dataclasses.replace(db(90), cluster_version="3.0.0")
         assert decide(survey(*(member(n, young, log(n, 100)) for n in (1, 2, 3)))).refusal == ""
 
 
 class TestName:
-    """The name that is typed to confirm."""
+    """The cluster name that the operator types to confirm."""
 
     @pytest.mark.parametrize(
         ("name", "number", "full"),
@@ -774,45 +725,41 @@ class TestName:
             ("a", 1, "a-00000000"),
         ],
     )
-    def test_name(self, name: str, number: int, full: str) -> None:
-        """The inventory's name and the first eight digits of the cluster id, leading zeroes included."""
+    def test_name_ends_with_eight_digits_of_the_cluster_id(self, name: str, number: int, full: str) -> None:
         assert cluster_name(name, number) == full
 
 
-def test_probable_unless_verified() -> None:
-    """A verdict on a quick survey is only probable."""
+def test_verdict_of_a_quick_survey_is_only_probable() -> None:
     quick = dataclasses.replace(survey(sound(1), sound(2), sound(3)), verified=False)
     assert decide(quick).probable
     assert not decide(survey(sound(1), sound(2), sound(3))).probable
 
 
 def test_order_of_members_does_not_matter() -> None:
-    """The same disks in another order give the same kind, source, loss and bump."""
 
-    def answer(those: Survey) -> tuple[str, str, Loss, int]:
-        verdict = decide(those)
+    def answer(evidence: Survey) -> tuple[str, str, Loss, int]:
+        verdict = decide(evidence)
         return verdict.kind, best(verdict).id, best(verdict).loss, best(verdict).bump
 
-    those = (holed(1, hole=95), member(2, db(92), log(2, 98, hole=50)), lost(3))
-    assert answer(survey(*those)) == answer(survey(*reversed(those)))
+    members = (holed(1, hole=95), member(2, db(92), log(2, 98, hole=50)), lost(3))
+    assert answer(survey(*members)) == answer(survey(*reversed(members)))
 
 
-def test_builders_are_plausible() -> None:
-    """The evidence in these tests is what a survey would report: runs, tails and ends fit each other."""
-    one = holed(1, hole=95)
-    assert isinstance(one.log, LogEvidence)
-    assert [(run.first, run.last) for run in one.log.runs] == [(1, 94), (96, 100)]
-    assert isinstance(one.tail, ReplayResult)
-    assert (one.tail.from_index, one.tail.to_index, one.tail.revision) == (90, 94, 94)
+def test_evidence_builders_produce_consistent_evidence() -> None:
+    damaged = holed(1, hole=95)
+    assert isinstance(damaged.log, LogEvidence)
+    assert [(run.first, run.last) for run in damaged.log.runs] == [(1, 94), (96, 100)]
+    assert isinstance(damaged.tail, ReplayResult)
+    assert (damaged.tail.from_index, damaged.tail.to_index, damaged.tail.revision) == (90, 94, 94)
     assert isinstance(lost(1).tail, Unknown)
 
 
-class TestAnotherLife:
-    """A snapshot of these members that the disks' history does not hold: the cluster was made anew."""
+class TestEarlierIncarnation:
+    """A snapshot from before the same members were re-bootstrapped."""
 
     @staticmethod
     def evidence(*, found: bool) -> Survey:
-        """Three young disks, and an old snapshot that is far ahead of them, with other records."""
+        """Return three new disks and an old snapshot with different records and a much higher revision."""
         saved = dataclasses.replace(snapshot(350, peers(1, 2, 3)), found=found)
         differ = Comparison.records(
             90,
@@ -820,15 +767,13 @@ class TestAnotherLife:
         )
         return dataclasses.replace(survey(sound(1), sound(2), sound(3), snapshots=[saved]), compared=(differ,))
 
-    def test_one_that_was_given_is_asked_about(self) -> None:
-        """Whoever names it means something by it: nobody starts the young cluster by himself."""
+    def test_snapshot_given_by_the_operator_makes_the_verdict_undecided(self) -> None:
         verdict = decide(self.evidence(found=False))
         assert (verdict.rule, verdict.kind) == ("H", model.UNDECIDED)
         assert verdict.rule_code == "given-snapshot-unverified"
         assert named(verdict, "snapshot /backup.db").last_resort
 
-    def test_one_that_lies_about_moves_nothing(self) -> None:
-        """A leftover of a cluster that was made anew years ago stops no start; it is told as a danger."""
+    def test_leftover_snapshot_is_a_danger_but_does_not_block_the_start(self) -> None:
         verdict = decide(self.evidence(found=True))
         assert verdict.kind == model.START_AS_IS
         assert any(
@@ -836,15 +781,14 @@ class TestAnotherLife:
         )
 
 
-class TestNotSeen:
-    """What nobody could look at is neither empty nor stopped."""
+class TestInaccessibleMember:
+    """A member that could not be inspected is not assumed to be empty or stopped."""
 
-    @pytest.mark.parametrize("how", ["unreachable", "permission"])
-    def test_nobody_is_told_to_replace_it(self, how: str) -> None:
-        """Two of three serve; the third could not be looked at: that is all there is to say."""
+    @pytest.mark.parametrize("case", ["unreachable", "permission"])
+    def test_replacement_is_not_advised(self, case: str) -> None:
         serving = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2)]
         third = lost(3)
-        if how == "unreachable":
+        if case == "unreachable":
             third = dataclasses.replace(third, reachable=False)
         else:
             denied = Unknown(code="denied", unknown="/var/lib/m3/member/snap/db: Permission denied")
@@ -854,8 +798,8 @@ class TestNotSeen:
         assert verdict.summary == ONLY_NOT_SEEN
 
 
-def test_a_leader_between_two_terms_is_deposed_by_right() -> None:
-    """m2 led term 2 and got nothing to anybody; m1, which had not heard of that, leads term 3 on a log of term 1."""
+def test_deposed_leader_of_an_intermediate_term_does_not_block_the_start() -> None:
+    """m2 led term 2 and replicated nothing. m1 was then validly elected in term 3 with a WAL from term 1."""
     first = member(1, db(90), log(1, 97, terms=[(1, 1), (97, 3)], commit=91))
     second = member(2, db(90, term=1), log(2, 96, terms=[(1, 1), (92, 2)], commit=91))
     third = member(3, db(90, term=1), log(3, 91, terms=[(1, 1)], commit=91))
@@ -864,34 +808,35 @@ def test_a_leader_between_two_terms_is_deposed_by_right() -> None:
     assert (verdict.rule, verdict.kind) == ("I", model.START_AS_IS), verdict.summary
 
 
-def restored(one: MemberEvidence, at: int) -> MemberEvidence:
-    """With a log that a restore began at an entry; 0: with nothing."""
-    assert isinstance(one.log, LogEvidence)
-    return dataclasses.replace(one, log=dataclasses.replace(one.log, restored_at=at))
+def restored(original: MemberEvidence, at: int) -> MemberEvidence:
+    """Return the member with a WAL that a restore created at entry ``at``. 0 means that it started empty."""
+    assert isinstance(original.log, LogEvidence)
+    return dataclasses.replace(original, log=dataclasses.replace(original.log, restored_at=at))
 
 
-def test_a_disk_that_was_restored_beside_the_others_does_not_start() -> None:
-    """With the cluster's own token the ids are the same: etcd would replay the others' log onto the snapshot."""
+def test_individually_restored_member_does_not_start() -> None:
+    """A restore with the cluster's token keeps the IDs, so etcd would replay the others' entries onto the snapshot."""
     others = [restored(sound(n), 0) for n in (2, 3)]
-    one = restored(member(1, db(3, revision=95), log(1, 3, commit=3)), 3)
-    verdict = decide(survey(one, *others))
+    restored_member = restored(member(1, db(3, revision=95), log(1, 3, commit=3)), 3)
+    verdict = decide(survey(restored_member, *others))
     assert verdict.start is not None
     assert verdict.start.members == ("m2", "m3")
     assert "wal-recreated" in finding_codes(verdict, "m1")
-    alone = decide(survey(one, others[0], lost(3)))
+    alone = decide(survey(restored_member, others[0], lost(3)))
     assert alone.basis is not None
-    assert alone.basis.read == 1  # it is no witness of what was acknowledged before
+    assert alone.basis.read == 1  # the restored WAL cannot prove which writes were acknowledged earlier
     assert not alone.sources[0].loss.known
     assert decide(survey(*(restored(sound(n), 3) for n in (1, 2, 3)))).kind == model.START_AS_IS
 
 
 @pytest.mark.parametrize("revision", [95, 190])
-def test_a_disk_that_was_restored_beside_the_others_and_ran_with_them(revision: int) -> None:
-    """It did what the others did, on other data, whether its db was saved since or not: the others start, and what clients were
-    told by it is promised to nobody."""
+def test_individually_restored_member_that_rejoined_makes_the_loss_unknown(revision: int) -> None:
+    """It applied the same entries to different data, whether or not its db was saved since. The other members start."""
     others = [restored(sound(n), 0) for n in (2, 3)]
-    one = restored(member(1, db(3 if revision == 95 else 100, revision=revision), log(1, 100, commit=99)), 3)
-    verdict = decide(survey(one, *others))
+    restored_member = restored(
+        member(1, db(3 if revision == 95 else 100, revision=revision), log(1, 100, commit=99)), 3
+    )
+    verdict = decide(survey(restored_member, *others))
     assert verdict.start is not None, verdict.summary
     assert verdict.start.members == ("m2", "m3")
     assert start_loss(verdict.basis).unknown_code == "restored-member-joined"
@@ -899,17 +844,17 @@ def test_a_disk_that_was_restored_beside_the_others_and_ran_with_them(revision: 
 
 
 @pytest.mark.parametrize(("joined", "reached"), [(False, 6), (True, 6), (True, 80)])
-def test_a_backup_that_was_restored_on_one_member_alone(joined: bool, reached: int) -> None:
-    """The others were started empty, and are a majority: all that was ever acknowledged is on the one that they outvote."""
+def test_backup_restored_on_only_one_member_is_undecided(joined: bool, reached: int) -> None:
+    """The other members started empty and form a majority, but only the restored member has the old data."""
     last = reached + 6 if joined else 3
     first = restored(member(1, db(last, revision=57 + last), log(1, last, commit=last)), 3)
     others = [restored(member(n, db(reached + 6, revision=reached), log(n, reached + 6)), 0) for n in (2, 3)]
-    stands = (
+    values = (
         MemberValue(member="m1", value="a"),
         MemberValue(member="m2", value="b"),
         MemberValue(member="m3", value="b"),
     )
-    other = Comparison.records(min(60, reached), stands)
+    other = Comparison.records(min(60, reached), values)
     verdict = decide(dataclasses.replace(survey(first, *others), compared=(other,)))
     assert (verdict.rule, verdict.kind) == ("H", model.UNDECIDED), verdict.summary
     assert {source.member for source in verdict.sources} == {"m1", "m2", "m3"}
@@ -917,20 +862,24 @@ def test_a_backup_that_was_restored_on_one_member_alone(joined: bool, reached: i
     assert verdict.rule_code == "restored-on-one-member"
 
 
-def test_a_forced_cluster_of_one_beside_the_disks_of_three() -> None:
-    """It serves, and is its own quorum; whoever replaces the others with it gives up what they have."""
-    one = peers(1)
-    forced = member(1, db(104, of=one), log(1, 104, sets=voters((101, (1,)))))
-    forced = dataclasses.replace(forced, live=dataclasses.replace(alive(1), raft_index=104, revision=104, members=one))
+def test_live_forced_one_member_cluster_is_undecided() -> None:
+    """Replacing the other members would discard their data."""
+    only_m1 = peers(1)
+    forced = member(1, db(104, of=only_m1), log(1, 104, sets=voters((101, (1,)))))
+    forced = dataclasses.replace(
+        forced, live=dataclasses.replace(alive(1), raft_index=104, revision=104, members=only_m1)
+    )
     fork = Fork(index=100, term=2, groups=(("m1",), ("m2",)))
     verdict = decide(dataclasses.replace(survey(forced, sound(2), lost(3)), forks=(fork,)))
     assert (verdict.rule, verdict.kind) == ("B", model.UNDECIDED), verdict.summary
     assert verdict.rule_code == "live-cluster-forced"
 
 
-def test_a_history_that_goes_furthest_and_has_no_db_left() -> None:
-    """m1 was forced to be alone, and sent its learner m4 what it wrote then, behind what that had already: m4's is a history
-    of its own, and its db is damaged. Others have theirs: that is not nothing."""
+def test_other_timelines_are_offered_if_the_longest_has_no_db() -> None:
+    """After --force-new-cluster, m1's new entries were appended to learner m4's old ones.
+
+    That gives m4 a timeline of its own, for which there is no usable db.
+    """
     later = [(1, 2), (98, 4)]
     first = member(1, db(97, revision=95), log(1, 100, terms=later, sets=voters((0, THREE), (96, (1, 3)), (97, (1,)))))
     third = member(3, db(90, revision=90), log(3, 96, commit=95))
@@ -942,12 +891,12 @@ def test_a_history_that_goes_furthest_and_has_no_db_left() -> None:
         assert {source.member for source in verdict.sources} == {"m1", "m3"}, verdict.summary
 
 
-def test_a_forced_history_that_goes_furthest_beside_the_two_others() -> None:
-    """They hold nothing behind where it parted but a new leader's entry: both show that nothing else was acknowledged."""
+def test_loss_of_a_forced_timeline_is_proven_only_by_both_other_members() -> None:
+    """After the fork point they have only a new leader's empty entry, so nothing else was acknowledged."""
     sets = voters((0, THREE), (100, (1, 3)), (101, (3,)))
-    its_log = log(3, 104, terms=[(1, 2), (102, 4)], sets=sets, commit=104)
-    its_log = dataclasses.replace(its_log, possible_writes=(IndexRange(first=1, last=99),))
-    forced = member(3, db(99, revision=98), its_log)
+    wal = log(3, 104, terms=[(1, 2), (102, 4)], sets=sets, commit=104)
+    wal = dataclasses.replace(wal, possible_writes=(IndexRange(first=1, last=99),))
+    forced = member(3, db(99, revision=98), wal)
     others = []
     for number in (1, 2):
         quiet = log(number, 100, terms=[(1, 2)], commit=99)
@@ -961,20 +910,22 @@ def test_a_forced_history_that_goes_furthest_beside_the_two_others() -> None:
 
 
 def made_alone(number: int, *, after: int = 2) -> MemberEvidence:
-    """A member whose log throws the two others out at once at entry 101 and goes on in a later term, as etcd makes it when it
-    is forced; ``after`` entries of its own follow."""
+    """Return a member that was started with --force-new-cluster.
+
+    Entries 101 and 102 remove the other two members, and ``after`` entries follow in a later term.
+    """
     sets = voters((0, THREE), (101, tuple(sorted({number, 3 if number != 3 else 2}))), (102, (number,)))
     forced = log(number, 102 + after, terms=[(1, 2), (103, 3)] if after else [(1, 2)], sets=sets)
     return member(number, db(102 + after, revision=100, of=peers(number)), forced)
 
 
-def test_a_forced_cluster_of_one_whose_log_the_others_only_begin() -> None:
-    """No history contradicts its own; what it threw away when it was forced may have been acknowledged by the two others."""
+def test_forced_member_without_a_fork_needs_both_other_wals_for_a_proof() -> None:
+    """The other two members may have acknowledged entries that --force-new-cluster discarded."""
     alone = made_alone(1)
-    beside = [sound(2), sound(3)]
-    verdict = decide(survey(alone, *beside))
-    assert not verdict.sources[0].loss.unproven, "both tell that they had nothing more"
-    for others in ([beside[0], lost(3)], [lost(2), lost(3)]):
+    intact = [sound(2), sound(3)]
+    verdict = decide(survey(alone, *intact))
+    assert not verdict.sources[0].loss.unproven, "neither WAL has later entries"
+    for others in ([intact[0], lost(3)], [lost(2), lost(3)]):
         verdict = decide(survey(alone, *others))
         assert all(source.loss.unproven_code == "forced-member" for source in verdict.sources)
         assert verdict.basis.unproven_code == "forced-member"
@@ -985,14 +936,14 @@ def test_a_forced_cluster_of_one_whose_log_the_others_only_begin() -> None:
         assert verdict.rule_code == "live-cluster-forced"
 
 
-def test_a_cluster_of_one_whose_log_begins_when_it_was_alone() -> None:
-    """A .snap was taken since: nothing tells how the others left, and one of them does not know that it did."""
-    begins = dataclasses.replace(log(1, 300, first=201, sets=voters((200, (1,)))), reads_from=200)
-    alone = member(1, db(300, revision=290, of=peers(1)), begins)
+def test_unexplained_one_member_cluster_is_treated_as_forced() -> None:
+    """Its WAL starts after the others left, and m2 still considers itself a member."""
+    wal = dataclasses.replace(log(1, 300, first=201, sets=voters((200, (1,)))), reads_from=200)
+    alone = member(1, db(300, revision=290, of=peers(1)), wal)
     verdict = decide(survey(alone, sound(2), lost(3)))
-    mine = [source for source in verdict.sources if source.member == "m1"]
-    assert mine
-    assert all(source.loss.unproven_code == "forced-member" for source in mine)
+    m1_sources = [source for source in verdict.sources if source.member == "m1"]
+    assert m1_sources
+    assert all(source.loss.unproven_code == "forced-member" for source in m1_sources)
     serving = dataclasses.replace(alive(1), raft_index=300, revision=290, members=peers(1))
     verdict = decide(survey(dataclasses.replace(alone, live=serving), sound(2), lost(3)))
     assert (verdict.rule, verdict.kind) == ("B", model.UNDECIDED), verdict.summary
@@ -1000,20 +951,20 @@ def test_a_cluster_of_one_whose_log_begins_when_it_was_alone() -> None:
     assert not any(source.loss.unproven_code == "forced-member" for source in by_itself.sources)
 
 
-def test_who_was_emptied_since_tells_nothing_of_what_was_thrown_away() -> None:
-    """Two beside a forced third, one of them begun anew under its old id: what it held before it does not tell."""
+def test_wiped_member_cannot_prove_what_a_forced_member_discarded() -> None:
+    """m3 rejoined under its old ID with an empty disk, so its earlier entries are unknown."""
     second, third = sound(2), sound(3)
     assert isinstance(second.log, LogEvidence)
     assert isinstance(third.log, LogEvidence)
     second = dataclasses.replace(second, log=dataclasses.replace(second.log, founders=THREE))
-    anew = dataclasses.replace(third, log=dataclasses.replace(third.log, born_term=2))
+    wiped = dataclasses.replace(third, log=dataclasses.replace(third.log, born_term=2))
     assert not decide(survey(made_alone(1), second, third)).sources[0].loss.unproven
-    doubted = decide(survey(made_alone(1), second, anew)).sources
+    doubted = decide(survey(made_alone(1), second, wiped)).sources
     assert all(source.loss.unproven_code == "forced-member" for source in doubted)
 
 
-def test_members_that_were_removed_one_by_one() -> None:
-    """By the book: the cluster went on between, or behind the last of them in the same term."""
+def test_normal_removals_are_not_mistaken_for_force_new_cluster() -> None:
+    """Other entries follow in the same term, between the removals or after the last one."""
     for sets in (voters((0, THREE), (90, (1, 2)), (102, (1,))), voters((0, THREE), (101, (1, 2)), (102, (1,)))):
         same_term = log(1, 104, sets=sets)
         verdict = decide(survey(member(1, db(104, of=peers(1)), same_term), sound(2), lost(3)))
@@ -1021,14 +972,16 @@ def test_members_that_were_removed_one_by_one() -> None:
 
 
 @pytest.mark.parametrize("other", [4, 3])
-def test_a_leader_that_nobody_can_have_voted_for(other: int) -> None:
-    """m1 and m2 went on in term 3 from entry 50; m3 had led from there in term 2, and led again in term 4: with whose vote? Where
-    only m1 went on in term 3, m2 had not heard of it, and voted."""
+def test_leader_without_a_possible_quorum_reveals_a_rolled_back_disk(other: int) -> None:
+    """m3 was elected in term 4 with a WAL from term 2.
+
+    That is impossible if both m1 and m2 had entries of term 3. If only m1 had them, m2 could have voted for m3.
+    """
     deposed, elected = [(1, 1), (51, 3)], [(1, 1), (51, 2), (81, 4)]
     third = member(3, db(50, term=1), log(3, 100, terms=elected, commit=50))
     first = member(1, db(50, term=1), log(1, 53, terms=deposed, commit=50))
-    went = (53, deposed) if other == 3 else (100, elected)
-    second = member(2, db(50, term=1), log(2, went[0], terms=went[1], commit=50))
+    second_end = (53, deposed) if other == 3 else (100, elected)
+    second = member(2, db(50, term=1), log(2, second_end[0], terms=second_end[1], commit=50))
     verdict = decide(survey(first, second, third))
     doubted = "disk-rolled-back" in finding_codes(verdict)
     assert doubted == (other == 3)
@@ -1036,8 +989,8 @@ def test_a_leader_that_nobody_can_have_voted_for(other: int) -> None:
 
 
 @pytest.mark.parametrize(("last", "unproven"), [(60, True), (100, False)])
-def test_one_that_was_restored_by_hand_beside_one_that_lags(last: int, unproven: bool) -> None:
-    """The restored disk lacks for sure what a majority held: whether the other one only lags cannot be told."""
+def test_lagging_member_may_be_rolled_back_if_another_was_restored(last: int, unproven: bool) -> None:
+    """A majority once had the committed entries, and nothing shows whether m2 was part of it."""
     alone = voters((0, (71, 72, 73)))
     restored = member(1, db(9, revision=50), log(71, 9, cluster=FOREIGN, sets=alone), of=THREE)
     evidence = survey(restored, member(2, db(50), log(2, last, commit=50)), member(3, db(90), log(3, 100, commit=99)))
@@ -1047,18 +1000,18 @@ def test_one_that_was_restored_by_hand_beside_one_that_lags(last: int, unproven:
     assert bool(verdict.sources[0].loss.unproven) == bool(unproven)
 
 
-def test_a_log_that_etcd_has_cut_off_before_what_its_db_holds() -> None:
-    """What is left of the log speaks against the db; but what it lacks is what was cut off, and more may have been."""
-    altered = WalAlignment(kind="altered", index=100, why="its revision 102 is a write that no entry of the log made")
-    its_log = log(1, 100, sets=voters((0, (1,))))
-    only = member(1, dataclasses.replace(db(100, revision=102), footing=altered), its_log, of=(1,))
+def test_db_ahead_of_a_wal_that_etcd_repaired_is_undecided() -> None:
+    """The db seems to contradict the WAL, but the repair may have removed those entries and later ones."""
+    altered = WalAlignment(kind="altered", index=100, why="revision 102 matches no WAL entry")
+    wal = log(1, 100, sets=voters((0, (1,))))
+    only = member(1, dataclasses.replace(db(100, revision=102), footing=altered), wal, of=(1,))
     tail = ReplayResult(
         from_index=0, to_index=100, to_term=2, revision=100, writes=(IndexRange(first=1, last=100),), doubts=()
     )
     merged = MergedWal(follows="m1", base="", pieces=(WalSlice(member="m1", first=1, last=100, why=""),), tail=tail)
     verdict = decide(dataclasses.replace(survey(only), merged=(merged,)))
     assert verdict.sources[0].loss.at_most == 0
-    assert not verdict.sources[0].loss.unproven, "nothing has cut the log"
+    assert not verdict.sources[0].loss.unproven, "the WAL was not truncated"
     cut = LeftoverFile(path="/d/member/wal/0.wal.broken", kind=CUT_OFF_LOG, inside=True)
     only = dataclasses.replace(only, around=Leftovers(files=(cut,)))
     verdict = decide(dataclasses.replace(survey(only), merged=(merged,)))
@@ -1069,49 +1022,49 @@ def test_a_log_that_etcd_has_cut_off_before_what_its_db_holds() -> None:
     assert verdict.basis.unproven_code == "db-ahead-of-repair"
 
 
-def test_what_only_the_second_computation_finds_is_in_the_table() -> None:
-    """Where the two do not agree, the operator chooses from losses that no disk contradicts."""
+def test_loss_found_only_by_the_cross_check_is_shown_for_each_source() -> None:
+    """If the two calculations disagree, the operator must choose from losses that no disk contradicts."""
     sets = voters((0, (1, 2, 3, 4)), (96, (2, 3, 4)))
-    gone = member(1, db(90), log(1, 103, commit=96, sets=sets), of=(1, 2, 3, 4))
+    removed = member(1, db(90), log(1, 103, commit=96, sets=sets), of=(1, 2, 3, 4))
     left = member(4, db(90), log(4, 100, commit=96, sets=sets), of=(1, 2, 3, 4))
-    stands = (MemberValue(member="m1", value="a"), MemberValue(member="m4", value="a"))
-    same = (Comparison.records(90, stands),)
-    verdict = decide(dataclasses.replace(survey(gone, lost(2), lost(3), left), compared=same))
+    values = (MemberValue(member="m1", value="a"), MemberValue(member="m4", value="a"))
+    same = (Comparison.records(90, values),)
+    verdict = decide(dataclasses.replace(survey(removed, lost(2), lost(3), left), compared=same))
     assert verdict.kind == "undecided"
     assert (verdict.rule, verdict.rule_code) == ("N", "rebuild-cross-check-failed")
     assert next(source for source in verdict.sources if source.id == "m4: db + own log").loss.at_most == 3
-    assert "m1" in [source.member for source in verdict.sources], "it is not counted, and can be chosen"
+    assert "m1" in [source.member for source in verdict.sources], "m1 is excluded, but can still be chosen"
 
 
-@pytest.mark.parametrize(("revision", "asks"), [(120, True), (100, False)])
-def test_disks_that_were_restored_from_a_later_state(revision: int, asks: bool) -> None:
-    """They are clusters of their own now; but what they were restored from may hold what the one disk that is left does not."""
+@pytest.mark.parametrize(("revision", "undecided"), [(120, True), (100, False)])
+def test_disks_restored_from_newer_data_make_the_verdict_undecided(revision: int, undecided: bool) -> None:
+    """They now belong to another cluster, but their snapshot may have writes that the remaining disk lacks."""
     restored = dataclasses.replace(
         log(71, 1, cluster=FOREIGN, sets=voters((0, (71,)))), restored_at=1, possible_writes=()
     )
     others = [member(number, db(1, revision=revision, of=peers(7)), restored, of=THREE) for number in (2, 3)]
     verdict = decide(survey(sound(1), *others))
-    assert (verdict.kind == "undecided") == asks
-    assert (verdict.rule_code == "minority-cluster-ahead") == asks
+    assert (verdict.kind == "undecided") == undecided
+    assert (verdict.rule_code == "minority-cluster-ahead") == undecided
     assert all(source.loss.unproven for source in verdict.sources)
-    assert all(not source.loss.known for source in verdict.sources) == asks
-    assert ({source.member for source in verdict.sources} >= {"m1", "m2"}) == asks
+    assert all(not source.loss.known for source in verdict.sources) == undecided
+    assert ({source.member for source in verdict.sources} >= {"m1", "m2"}) == undecided
 
 
 @pytest.mark.parametrize(
     ("last", "end", "kind"), [(99, "clean", "start as is"), (100, "clean", "rebuild"), (100, "torn", "rebuild")]
 )
-def test_what_only_a_learner_holds(last: int, end: str, kind: str) -> None:
-    """It cannot be elected, and would throw it away."""
+def test_entries_only_on_a_learner_require_a_rebuild(last: int, end: str, kind: str) -> None:
+    """A learner cannot be elected, so a start would discard those entries."""
     sets = voters((0, (1, 2, 3)), learners=(4,))
     of = peers(1, 2, 3, 4, learners=(4,))
-    those = [
+    members = [
         member(1, db(90, of=of), log(1, 97, commit=96, sets=sets)),
         member(2, db(90, of=of), log(2, 99, commit=96, sets=sets, hole=95)),
         member(3, db(90, of=of), log(3, 99, commit=96, sets=sets, end=end)),
         member(4, db(90, of=of), log(4, last, commit=96, sets=sets)),
     ]
-    verdict = decide(survey(*those))
+    verdict = decide(survey(*members))
     assert verdict.kind == kind, verdict.summary
     assert ("appears to end in a torn write before those entries" in str(verdict.proof)) == (end == "torn")
     if kind == "rebuild":
@@ -1120,8 +1073,7 @@ def test_what_only_a_learner_holds(last: int, end: str, kind: str) -> None:
         assert verdict.sources[0].loss.at_most == 0
 
 
-def test_a_learner_is_thrown_out_among_the_others() -> None:
-    """The entry from which on one was forced to be alone is the first of all that throw somebody out."""
+def test_forced_removals_are_detected_in_a_cluster_with_a_learner() -> None:
     sets = (
         *voters((0, (1, 2, 3)), learners=(4,)),
         *voters((98, (2, 3)), learners=(4,)),
@@ -1130,30 +1082,29 @@ def test_a_learner_is_thrown_out_among_the_others() -> None:
     whole = log(3, 105, terms=[(1, 2), (101, 3)], commit=105, sets=sets)
     assert force_new_cluster.find_forced_removals(whole) == (98, (1, 2, 3))
     assert force_new_cluster.find_forced_removals(dataclasses.replace(whole, voter_sets=sets[:-1])) == (0, ())
-    kept = voters((0, (1, 2, 3)), (98, (2, 3)), (99, (3,)), learners=(4,))  # one that its snapshot names is let be
+    kept = voters((0, (1, 2, 3)), (98, (2, 3)), (99, (3,)), learners=(4,))  # a learner in the snapshot is not removed
     assert force_new_cluster.find_forced_removals(log(3, 105, terms=[(1, 2), (100, 3)], commit=105, sets=kept)) == (
         98,
         (1, 2, 3),
     )
 
 
-def test_a_forced_history_beside_one_that_went_on() -> None:
-    """Its own terms are nobody's vote: what the others wrote behind the parting is not deposed by them, and may have been
-    acknowledged with what the forced one threw away."""
+def test_later_terms_of_a_forced_member_do_not_supersede_other_writes() -> None:
+    """No quorum elected it, so the others' writes after the fork point may have been acknowledged."""
     sets = voters((0, (1, 2, 3)), (98, (2, 3)), (99, (3,)))
     forced = member(3, db(90, of=peers(3)), log(3, 105, terms=[(1, 2), (98, 3), (100, 4)], commit=105, sets=sets))
-    went_on = member(1, db(90), log(1, 110, commit=97))
+    continued = member(1, db(90), log(1, 110, commit=97))
     behind = member(2, db(90), log(2, 97, commit=97))
-    verdict = decide(survey(went_on, behind, forced))
+    verdict = decide(survey(continued, behind, forced))
     assert all(source.loss.unproven or not source.loss.known for source in verdict.sources if source.member == "m3"), (
         verdict.summary
     )
 
 
-def test_two_disks_that_were_emptied_and_went_on_as_a_quorum() -> None:
-    """What the third knows to be committed, one of them must have held: its history proves no more than theirs does."""
-    anew = [(1, 2), (81, 4)]
-    others = [member(number, db(90), log(number, 100, terms=anew)) for number in (1, 3)]
+def test_quorum_of_wiped_members_leaves_both_timelines_unproven() -> None:
+    """One of the two must once have had the entries that the third member records as committed."""
+    terms = [(1, 2), (81, 4)]
+    others = [member(number, db(90), log(number, 100, terms=terms)) for number in (1, 3)]
     evidence = survey(*others, member(2, db(150), log(2, 160, terms=[(1, 2), (81, 3)], commit=159)))
     verdict = decide(evidence)
     assert verdict.kind == "undecided"
@@ -1162,12 +1113,12 @@ def test_two_disks_that_were_emptied_and_went_on_as_a_quorum() -> None:
     alone = log(2, 160, terms=[(1, 2), (81, 3)], commit=159, sets=voters((0, (1, 2, 3)), (82, (2,))))
     verdict = decide(survey(*others, member(2, db(150), alone)))
     assert "committed-on-other-timeline" not in {source.loss.unproven_code for source in verdict.sources}, (
-        "committed by itself alone"
+        "m2 committed these entries as the only voter"
     )
 
 
-def test_a_db_of_a_later_term_than_the_only_log() -> None:
-    """m1 led term 1 alone; m2's db is of term 2, and its log is gone: what it applied was committed, and m1 has not got it."""
+def test_db_from_a_later_term_than_the_only_wal_is_undecided() -> None:
+    """m2 has lost its WAL, but its db applied committed entries of term 2 that m1 lacks."""
     first = member(1, db(1, term=1), log(1, 11, terms=[(1, 1)], commit=1))
     second = member(2, db(2, term=2), GONE)
     verdict = decide(survey(first, second, lost(3)))
@@ -1176,8 +1127,8 @@ def test_a_db_of_a_later_term_than_the_only_log() -> None:
     assert not next(source for source in verdict.sources if source.member == "m1").loss.known
 
 
-def test_a_snapshot_that_is_ahead_of_what_serves() -> None:
-    """The member was emptied, and founded anew; what it held lies beside."""
+def test_snapshot_ahead_of_the_live_cluster_is_undecided() -> None:
+    """The member was wiped and re-bootstrapped, and the snapshot has its earlier data."""
     fresh = member(1, db(4, of=peers(1)), log(1, 4, sets=voters((0, (1,)))), of=(1,))
     fresh = dataclasses.replace(fresh, live=dataclasses.replace(alive(1), revision=4, raft_index=4))
     verdict = decide(survey(fresh, snapshots=[snapshot(90, of=peers(1))]))
@@ -1186,43 +1137,46 @@ def test_a_snapshot_that_is_ahead_of_what_serves() -> None:
     assert decide(survey(fresh, snapshots=[snapshot(4, of=peers(1))])).kind == model.HEALTHY
 
 
-def test_an_unproven_promise_is_not_made_beside_a_db_that_does_not_count() -> None:
-    """Its db is not its log's, and too few others are left to tell which of the two is the cluster's."""
-    foreign = dataclasses.replace(db(200), footing=WalAlignment(kind="refuted", index=0, why="of another life"))
+def test_db_that_contradicts_its_wal_is_dismissed_only_by_a_majority() -> None:
+    """With fewer intact members, either the db or the WAL could be the cluster's real data."""
+    foreign = dataclasses.replace(
+        db(200), footing=WalAlignment(kind="refuted", index=0, why="from another incarnation")
+    )
     verdict = decide(survey(member(1, foreign, log(1, 100)), lost(2), lost(3)))
     assert not any(source.loss.known for source in verdict.sources)
-    beside = decide(survey(member(1, foreign, log(1, 100)), sound(2), lost(3)))
-    assert (beside.rule, beside.kind) == ("H", model.UNDECIDED), beside.summary
-    assert beside.rule_code == "db-other-incarnation"
-    assert {"m1: bare db", "m2: db + own log"} <= {source.id for source in beside.sources}
+    with_one_intact = decide(survey(member(1, foreign, log(1, 100)), sound(2), lost(3)))
+    assert (with_one_intact.rule, with_one_intact.kind) == ("H", model.UNDECIDED), with_one_intact.summary
+    assert with_one_intact.rule_code == "db-other-incarnation"
+    assert {"m1: bare db", "m2: db + own log"} <= {source.id for source in with_one_intact.sources}
     two = decide(survey(member(1, foreign, log(1, 100)), sound(2), sound(3)))
     assert two.start is not None
     assert two.start.members == ("m2", "m3")
 
 
 @pytest.mark.parametrize(("value", "rule"), [("1f", "J"), ("2e", "H")])
-def test_a_db_that_does_not_count_holds_nothing_more(value: str, rule: str) -> None:
-    """What it holds is in another's db: nothing is to be feared for it. Nothing is known where they differ."""
-    refuted = dataclasses.replace(db(200), footing=WalAlignment(kind="refuted", index=0, why="of another life"))
-    stands = (MemberValue(member="m1", value="1f"), MemberValue(member="m2", value=value))
+def test_excluded_db_is_harmless_if_another_db_has_its_records(value: str, rule: str) -> None:
+    refuted = dataclasses.replace(
+        db(200), footing=WalAlignment(kind="refuted", index=0, why="from another incarnation")
+    )
+    values = (MemberValue(member="m1", value="1f"), MemberValue(member="m2", value=value))
     evidence = survey(member(1, refuted, log(1, 100)), sound(2), lost(3))
-    same = Comparison.records(refuted.revision, stands)
+    same = Comparison.records(refuted.revision, values)
     verdict = decide(dataclasses.replace(evidence, compared=(same,)))
     assert verdict.rule == rule, verdict.summary
     assert {source.loss.known for source in verdict.sources if source.member == "m2"} == {rule == "J"}
 
 
-def test_an_old_disk_beside_a_rebuilt_cluster_is_no_false_quorum() -> None:
-    """A rebuild gives the cluster a new id, and its log begins again: a member that was off comes back with the old one."""
+def test_old_disk_returning_to_a_rebuilt_cluster_is_replaced() -> None:
+    """A rebuild assigns a new cluster ID and restarts the indexes, so the old disk's higher index means nothing."""
     serving = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2)]
     old = member(3, db(9000, revision=90), log(3, 9000, cluster=FOREIGN))
     verdict = decide(survey(*serving, old))
     assert (verdict.rule, verdict.kind) == ("E", model.REPLACE_MEMBERS), verdict.summary
 
 
-@pytest.mark.parametrize("with_log", [False, True], ids=["only its db is left", "its log has lost the end"])
-def test_a_member_that_the_others_know_nothing_of(with_log: bool) -> None:
-    """All founders were wiped and booted anew since it joined: nothing tells that it was removed, and only it holds the data."""
+@pytest.mark.parametrize("with_log", [False, True], ids=["only its db is left", "its WAL is truncated"])
+def test_member_unknown_to_a_rebootstrapped_cluster_is_not_treated_as_removed(with_log: bool) -> None:
+    """All initial members were wiped after m4 joined, so only m4 has the data."""
     of = peers(1, 2, 3, 4, learners=(4,))
     booted = [member(n, db(3, revision=1), log(n, 4, commit=3, near=5)) for n in (1, 2, 3)]
     joined = member(4, db(90, of=of), log(4, 80) if with_log else GONE)
@@ -1233,8 +1187,8 @@ def test_a_member_that_the_others_know_nothing_of(with_log: bool) -> None:
     assert not any(source.loss.proven_none for source in verdict.sources)
 
 
-def test_a_learner_has_applied_what_the_others_wrote_over() -> None:
-    """Two that went back in time, or joined again with an empty disk, have gone on from an earlier entry in a later term."""
+def test_entries_applied_by_a_learner_but_overwritten_on_voters_are_undecided() -> None:
+    """Two voters were rolled back or wiped, and continued from an earlier entry in a later term."""
     sets = voters((0, THREE), learners=(4,))
     of = peers(1, 2, 3, 4, learners=(4,))
     back = [member(n, db(70, of=of), log(n, 100, terms=((1, 2), (81, 3)), commit=99, sets=sets)) for n in (1, 2)]
@@ -1244,25 +1198,24 @@ def test_a_learner_has_applied_what_the_others_wrote_over() -> None:
     assert verdict.basis.unproven_code == "committed-on-other-timeline"
 
 
-def test_a_promoted_learner_does_not_know_it_yet() -> None:
-    """It stands for no election, and gives its vote to nobody whose log is behind its own: where the leader that it had the last
-    entry from is hurt, those who are left would wait for ever."""
+def test_newest_member_unaware_of_its_promotion_requires_a_rebuild() -> None:
+    """m4 neither campaigns nor votes for a member with an older WAL. With m1 damaged, no leader could be elected."""
     sets = (*voters((0, THREE), learners=(4,)), *voters((99, (1, 2, 3, 4))))
     of = peers(1, 2, 3, 4)
-    those = [
+    members = [
         member(1, db(90, of=of), log(1, 99, commit=99, sets=sets, end="cut")),
         member(2, db(90, of=of), log(2, 99, commit=99, sets=sets)),
         member(3, db(90, of=of), log(3, 99, commit=99, sets=sets)),
         member(4, db(90, of=of), log(4, 100, commit=98, sets=sets)),
     ]
-    verdict = decide(survey(*those))
+    verdict = decide(survey(*members))
     assert verdict.kind == "rebuild", verdict.summary
     assert verdict.no_start_code == "learner-ahead"
     assert verdict.sources[0].member == "m4"
 
 
-def test_settings_that_cannot_be_read_are_no_lost_disk() -> None:
-    """A path that was mistyped in the inventory: nobody has looked at the disk."""
+def test_unreadable_settings_are_not_treated_as_a_lost_disk() -> None:
+    """After a typo in an inventory path, the disk has not been inspected at all."""
     missing = Unknown(code="absent", unknown="/etc/m3.yml: No such file or directory")
     unseen = dataclasses.replace(lost(3), config=missing, data_dir="", db=missing, log=missing, process=missing)
     three = [dataclasses.replace(unseen, name=name) for name in ("m1", "m2", "m3")]
@@ -1273,8 +1226,7 @@ def test_settings_that_cannot_be_read_are_no_lost_disk() -> None:
 
 
 @pytest.mark.parametrize(("behind", "proven"), [(None, True), (3, False), (500, True)])
-def test_a_broken_end_hides_only_so_much(behind: int | None, proven: bool) -> None:
-    """One disk knows more to be committed than the other two can have held: these went back in time, whatever else is wrong."""
+def test_commit_beyond_what_a_broken_wal_end_can_hide_reveals_a_rollback(behind: int | None, proven: bool) -> None:
     ends = dataclasses.replace(log(2, 50, commit=49, end="broken"), behind=behind)
     verdict = decide(survey(sound(1, 400, at=390), member(2, db(40), ends), sound(3, 30, at=20)))
     assert verdict.kind == ("start as is" if proven else "rebuild"), verdict.summary
@@ -1282,8 +1234,11 @@ def test_a_broken_end_hides_only_so_much(behind: int | None, proven: bool) -> No
     assert bool(verdict.sources[0].loss.unproven) != proven
 
 
-def test_a_restored_disk_of_another_history_holds_what_it_was_restored_from() -> None:
-    """All were restored from an older backup, and later, but for one, from a newer one, under one token: no log has that."""
+def test_loss_includes_the_snapshot_that_another_timeline_was_restored_from() -> None:
+    """All members were restored from an old backup, then two of them from a newer one with the same token.
+
+    The newer backup's writes are in no WAL.
+    """
 
     def restored(number: int, last: int, revision: int) -> MemberEvidence:
         of = dataclasses.replace(log(number, last, near=5), restored_at=3)
@@ -1303,8 +1258,7 @@ def test_a_restored_disk_of_another_history_holds_what_it_was_restored_from() ->
     assert losses["m2"].at_most >= 190 or not losses["m2"].known
 
 
-def test_a_disk_that_was_restored_with_its_revision_raised_holds_no_more() -> None:
-    """The two that went on hold all that its snapshot had."""
+def test_bumped_revision_of_a_restored_disk_does_not_count_as_writes() -> None:
     raised = dataclasses.replace(db(3, revision=1_000_101), bumped=1_000_000)
     back = member(3, raised, dataclasses.replace(log(3, 3, commit=3), restored_at=3))
     verdict = decide(survey(sound(1, 200, at=190), sound(2, 200, at=190), back))
@@ -1312,41 +1266,39 @@ def test_a_disk_that_was_restored_with_its_revision_raised_holds_no_more() -> No
     assert start_loss(verdict.basis).proven_none
 
 
-def _untied(held: str, its: str, revision: int) -> tuple[Comparison, ...]:
-    stands = (MemberValue(member="m3", value=held), MemberValue(member="m1", value=its))
-    return (Comparison.records(revision, stands),)
+def _untied(m3_value: str, m1_value: str, revision: int) -> tuple[Comparison, ...]:
+    values = (MemberValue(member="m3", value=m3_value), MemberValue(member="m1", value=m1_value))
+    return (Comparison.records(revision, values),)
 
 
 @pytest.mark.parametrize(
-    ("held", "its", "rule"), [("60", "60", "I"), ("60", "61", "H"), ("60", "90", "H"), ("0", "1", "H")]
+    ("m3_value", "m1_value", "rule"), [("60", "60", "I"), ("60", "61", "H"), ("60", "90", "H"), ("0", "1", "H")]
 )
-def test_a_disk_that_no_log_ties_to_the_others(held: str, its: str, rule: str) -> None:
-    """It lags behind all that their logs still hold: what it alone has is of another history."""
+def test_disk_without_wal_overlap_is_compared_by_its_records(m3_value: str, m1_value: str, rule: str) -> None:
+    """m3's WAL ends before the others begin. Any records that only m3 has belong to another timeline."""
     ahead = [member(n, db(300), log(n, 310, first=200)) for n in (1, 2)]
     behind = member(3, db(90), log(3, 100))
-    untied = _untied(held, its, 80 if held == its else 91)
+    untied = _untied(m3_value, m1_value, 80 if m3_value == m1_value else 91)
     verdict = decide(dataclasses.replace(survey(*ahead, behind), untied=untied))
     assert verdict.rule == rule, verdict.summary
-    assert ("writes-not-confirmed" in finding_codes(verdict, "m3")) == (held == its)
+    assert ("writes-not-confirmed" in finding_codes(verdict, "m3")) == (m3_value == m1_value)
     assert "writes-not-confirmed" not in finding_codes(verdict, "m1")
 
 
-def test_a_disk_that_could_not_be_compared() -> None:
-    """Nobody knows what it holds: that is said, and it is not replaced without a word."""
+def test_disk_that_could_not_be_compared_is_reported() -> None:
     serving = [dataclasses.replace(member(n, db(300), log(n, 310, first=200)), live=alive(n)) for n in (1, 2)]
     same = tuple(MemberValue(member=name, value="the same") for name in ("m3", "m1"))
     untied = (Comparison(what=NOT_COMPARED, stands=same),)
-    told = dataclasses.replace(survey(*serving, member(3, db(90), log(3, 100))), untied=untied)
-    assert "data-not-compared" in finding_codes(decide(told), "m3")
-    assert "writes-not-confirmed" not in finding_codes(decide(told), "m3")
+    evidence = dataclasses.replace(survey(*serving, member(3, db(90), log(3, 100))), untied=untied)
+    assert "data-not-compared" in finding_codes(decide(evidence), "m3")
+    assert "writes-not-confirmed" not in finding_codes(decide(evidence), "m3")
 
 
-def test_a_disk_of_the_cluster_before_a_restore() -> None:
-    """What serves was restored from something older than the disk of a member that is down: by its revision it lags."""
-    began = dataclasses.replace(log(1, 100, cluster=FOREIGN), restored_at=3)
+def test_disk_newer_than_the_restore_point_may_be_ahead_despite_a_lower_revision() -> None:
+    restored_wal = dataclasses.replace(log(1, 100, cluster=FOREIGN), restored_at=3)
     serving = [
         dataclasses.replace(
-            member(n, db(100, revision=300), dataclasses.replace(began, member_id=n)),
+            member(n, db(100, revision=300), dataclasses.replace(restored_wal, member_id=n)),
             live=dataclasses.replace(alive(n, cluster=FOREIGN), revision=300),
         )
         for n in (1, 2)
@@ -1358,20 +1310,23 @@ def test_a_disk_of_the_cluster_before_a_restore() -> None:
     assert verdict.rule_code == "disk-may-be-ahead-of-live"
 
 
-def test_members_of_which_some_keep_no_configuration() -> None:
-    """etcd 3.4 keeps none in its db: in the middle of an upgrade nobody is outvoted by that."""
-    told = dataclasses.replace(db(90), configuration=((1, 2, 3), ()))
-    silent = dataclasses.replace(db(90), configuration=((), ()))
-    verdict = decide(survey(member(1, told, log(1, 100)), *(member(n, silent, log(n, 100)) for n in (2, 3))))
+def test_dbs_without_a_conf_state_do_not_outvote_one_that_has_it() -> None:
+    """etcd 3.4 stores no ConfState in its db, so this happens during an upgrade."""
+    with_conf_state = dataclasses.replace(db(90), configuration=((1, 2, 3), ()))
+    without_conf_state = dataclasses.replace(db(90), configuration=((), ()))
+    verdict = decide(
+        survey(member(1, with_conf_state, log(1, 100)), *(member(n, without_conf_state, log(n, 100)) for n in (2, 3)))
+    )
     assert verdict.start is not None
     assert "db-contradicted" not in finding_codes(verdict, "m1")
 
 
 @pytest.mark.parametrize(("revision", "rule"), [(80, "I"), (300, "H")])
-def test_a_snapshot_whose_checksum_is_wrong(revision: int, rule: str) -> None:
-    """It says nothing against sound disks; where it is ahead of them, or all that is left, it is there to be chosen."""
-    seal = dataclasses.replace(fault("snapshot"), kind="trailer")
-    broken = dataclasses.replace(snapshot(revision), db=dataclasses.replace(db(revision, saved=True), faults=(seal,)))
+def test_snapshot_with_a_bad_checksum_matters_only_if_newer_or_the_only_source(revision: int, rule: str) -> None:
+    bad_checksum = dataclasses.replace(fault("snapshot"), kind="trailer")
+    broken = dataclasses.replace(
+        snapshot(revision), db=dataclasses.replace(db(revision, saved=True), faults=(bad_checksum,))
+    )
     verdict = decide(survey(sound(1), sound(2), sound(3), snapshots=[broken]))
     assert verdict.rule == rule, verdict.summary
     assert (verdict.rule_code == "given-snapshot-unverified") == (rule == "H")
@@ -1382,18 +1337,20 @@ def test_a_snapshot_whose_checksum_is_wrong(revision: int, rule: str) -> None:
 
 
 @pytest.mark.parametrize(("altered", "code"), [(False, "snapshot-other-incarnation"), (True, "")])
-def test_an_older_snapshot_with_other_records(altered: bool, code: str) -> None:
-    """Its lower revision does not make it an earlier state of these disks, unless the db it differs from is the wrong one."""
-    its_db = dataclasses.replace(db(90), footing=WalAlignment(kind="altered" if altered else "records", index=90))
+def test_older_snapshot_with_different_records_is_another_incarnation(altered: bool, code: str) -> None:
+    """The exception is a difference from a db that is itself known to be altered."""
+    member_db = dataclasses.replace(db(90), footing=WalAlignment(kind="altered" if altered else "records", index=90))
     saved = snapshot(60)
     differ = Comparison.records(60, (MemberValue(member="m1", value="a"), MemberValue(member=saved.name, value="b")))
-    evidence = survey(member(1, its_db, log(1, 100)), lost(2), lost(3), snapshots=[saved])
+    evidence = survey(member(1, member_db, log(1, 100)), lost(2), lost(3), snapshots=[saved])
     assert named(decide(dataclasses.replace(evidence, compared=(differ,))), saved.name).loss.unknown_code == code
 
 
 @pytest.mark.parametrize(("born_term", "revision", "lost_writes"), [(1, 95, 0), (2, 90, 0), (2, 60, 0), (2, 95, 5)])
-def test_snapshot_writes_that_no_db_has_applied(born_term: int, revision: int, lost_writes: int) -> None:
-    """They count as lost only if a member was emptied: it may have voted twice, so the WALs may have other writes."""
+def test_unapplied_snapshot_writes_count_as_lost_only_if_a_member_was_wiped(
+    born_term: int, revision: int, lost_writes: int
+) -> None:
+    """A wiped member may have voted twice, so the WALs may contain different writes."""
     third = member(3, db(90), dataclasses.replace(log(3, 100), born_term=born_term, founders=THREE))
     saved = snapshot(revision)
     same = Comparison.records(
@@ -1405,8 +1362,8 @@ def test_snapshot_writes_that_no_db_has_applied(born_term: int, revision: int, l
     assert (verdict.start is None) == bool(lost_writes)
 
 
-def test_a_db_of_a_later_term_than_its_truncated_wal() -> None:
-    """The term makes the db look contradicted, but it has a write that the two others lack: they do not simply start."""
+def test_db_from_a_later_term_than_its_truncated_wal_is_the_source() -> None:
+    """The term makes the db look inconsistent, but it has a write that the other two members lack."""
     terms = [(1, 2), (95, 3)]
     others = [member(n, db(90), log(n, 100, terms=terms)) for n in (1, 2)]
     ahead = dataclasses.replace(db(101, term=3), footing=WalAlignment(kind="beyond", index=93, extra=7))
@@ -1415,8 +1372,8 @@ def test_a_db_of_a_later_term_than_its_truncated_wal() -> None:
     assert best(verdict).id == "m3: bare db"
 
 
-def test_two_leaders_of_one_term() -> None:
-    """m1's entries of term 3 begin where the others still have term 2. It was not deposed: its writes may be acknowledged."""
+def test_two_leaders_in_one_term_are_divergent_timelines() -> None:
+    """m1's term 3 starts where the others still have term 2. m1 was not deposed, so its writes may be acknowledged."""
     first = member(1, db(90), log(1, 96, terms=[(1, 2), (94, 3)], commit=93))
     others = [member(n, db(90), log(n, 100, terms=[(1, 2), (98, 3)])) for n in (2, 3)]
     verdict = decide(survey(first, *others))
@@ -1425,15 +1382,14 @@ def test_two_leaders_of_one_term() -> None:
     assert named(verdict, "m2: db + own log").loss.at_most == 3
 
 
-def test_snapshots_at_one_path_on_two_hosts() -> None:
-    """The older one does not hide that the other is ahead of the running cluster."""
+def test_older_snapshot_does_not_hide_a_newer_one_at_the_same_path_on_another_host() -> None:
     saved = [dataclasses.replace(snapshot(at), host=host, found=True) for host, at in (("host1", 50), ("host2", 350))]
     serving = [dataclasses.replace(sound(n), live=alive(n)) for n in THREE]
     assert decide(survey(*serving, snapshots=saved)).rule_code == "snapshot-ahead-of-live"
 
 
-def test_a_restored_member_that_serves_with_slightly_other_data() -> None:
-    """A small difference at the same entry is a write in flight, unless that member was restored next to the others."""
+def test_small_live_revision_difference_matters_only_on_a_restored_member() -> None:
+    """On any other member, a write in flight explains the difference."""
     serving = [
         dataclasses.replace(
             sound(n), live=dataclasses.replace(alive(n), applied_index=100, revision=100 + 5 * (n == 3))

@@ -1,4 +1,4 @@
-"""Configuration changes as etcd applies them: what it refuses changes nothing."""
+"""Applying configuration changes as etcd does, including the changes that it rejects."""
 
 import json
 
@@ -9,14 +9,14 @@ from requorum.survey.readers.conf_changes import Configuration
 
 
 def change(kind: int, number: int, url: str = "", *, learner: bool = False, promote: bool = False) -> ConfChange:
-    """A change with etcd's JSON of the member."""
+    """Return a configuration change with etcd's member JSON as its context."""
     context = {"id": number, "peerURLs": [url] if url else [], "isLearner": learner, "isPromote": promote}
     return ConfChange(kind, number, json.dumps(context).encode())
 
 
 @pytest.fixture
-def two() -> Configuration:
-    """Two voters and a learner."""
+def membership() -> Configuration:
+    """Return a configuration with two voters and a learner."""
     configuration = Configuration()
     assert configuration.apply(change(ADD_NODE, 1, "http://a:2380"), validate=True)
     assert configuration.apply(change(ADD_NODE, 2, "http://b:2380"), validate=True)
@@ -37,52 +37,49 @@ def two() -> Configuration:
         change(UPDATE_NODE, 9, "http://z:2380"),
     ],
     ids=[
-        "a URL that is there",
-        "an id that is there",
-        "a learner at a URL that is there",
-        "a voter cannot be promoted",
-        "nobody cannot be promoted",
-        "nobody cannot be removed",
-        "an update to another's URL",
-        "an update of nobody",
+        "duplicate URL",
+        "duplicate ID",
+        "learner with a duplicate URL",
+        "promote a voter",
+        "promote an unknown member",
+        "remove an unknown member",
+        "update to a duplicate URL",
+        "update an unknown member",
     ],
 )
-def test_what_etcd_refuses_changes_nothing(two: Configuration, refused: ConfChange) -> None:
-    """The entry stays in the log, and nobody votes differently."""
-    assert not two.apply(refused, validate=True)
-    assert (two.voters, two.learners) == ({1, 2}, {3})
-    assert two.urls[2] == ("http://b:2380",)
+def test_rejected_change_leaves_the_membership_unchanged(membership: Configuration, refused: ConfChange) -> None:
+    assert not membership.apply(refused, validate=True)
+    assert (membership.voters, membership.learners) == ({1, 2}, {3})
+    assert membership.urls[2] == ("http://b:2380",)
 
 
-def test_a_removed_member_never_comes_back(two: Configuration) -> None:
-    """Its id is refused for good, its URL is free again."""
-    assert two.apply(change(REMOVE_NODE, 2), validate=True)
-    assert not two.apply(change(ADD_NODE, 2, "http://x:2380"), validate=True)
-    assert two.apply(change(ADD_NODE, 5, "http://b:2380"), validate=True)
-    assert two.voters == {1, 5}
+def test_removed_id_cannot_be_reused_but_its_url_can(membership: Configuration) -> None:
+    assert membership.apply(change(REMOVE_NODE, 2), validate=True)
+    assert not membership.apply(change(ADD_NODE, 2, "http://x:2380"), validate=True)
+    assert membership.apply(change(ADD_NODE, 5, "http://b:2380"), validate=True)
+    assert membership.voters == {1, 5}
 
 
-def test_a_promotion(two: Configuration) -> None:
-    """A learner becomes a voter, at the URL that it had."""
-    assert two.apply(change(ADD_NODE, 3, promote=True), validate=True)
-    assert (two.voters, two.learners) == ({1, 2, 3}, set())
-    assert two.urls[3] == ("http://c:2380",)
+def test_promoted_learner_becomes_a_voter_with_the_same_url(membership: Configuration) -> None:
+    assert membership.apply(change(ADD_NODE, 3, promote=True), validate=True)
+    assert (membership.voters, membership.learners) == ({1, 2, 3}, set())
+    assert membership.urls[3] == ("http://c:2380",)
 
 
-def test_a_new_address(two: Configuration) -> None:
-    """An update changes the URL, and nobody's vote."""
-    assert not two.apply(change(UPDATE_NODE, 2, "http://new:2380"), validate=True)
-    assert two.urls[2] == ("http://new:2380",)
-    assert not two.apply(change(ADD_NODE, 6, "http://new:2380"), validate=True)
+def test_update_changes_the_url_but_not_the_voters(membership: Configuration) -> None:
+    assert not membership.apply(change(UPDATE_NODE, 2, "http://new:2380"), validate=True)
+    assert membership.urls[2] == ("http://new:2380",)
+    assert not membership.apply(change(ADD_NODE, 6, "http://new:2380"), validate=True)
 
 
 @pytest.mark.parametrize(("known", "learners"), [("confirmed", {3, 4}), ("never_added", {3, 5}), ("", {3, 5})])
-def test_a_further_learner(two: Configuration, known: str, learners: set[int]) -> None:
-    """It keeps its URL against a later one only where something shows that etcd had taken it."""
+def test_second_learner_keeps_its_url_only_if_etcd_is_known_to_have_added_it(
+    membership: Configuration, known: str, learners: set[int]
+) -> None:
     if known:
-        getattr(two, known).add(4)
-    assert two.apply(change(ADD_LEARNER_NODE, 4, "http://d:2380", learner=True), validate=True) == (
+        getattr(membership, known).add(4)
+    assert membership.apply(change(ADD_LEARNER_NODE, 4, "http://d:2380", learner=True), validate=True) == (
         known != "never_added"
     )
-    two.apply(change(ADD_LEARNER_NODE, 5, "http://d:2380", learner=True), validate=True)
-    assert two.learners == learners
+    membership.apply(change(ADD_LEARNER_NODE, 5, "http://d:2380", learner=True), validate=True)
+    assert membership.learners == learners

@@ -1,4 +1,4 @@
-"""How hosts are reached where their inventory does not say it: by Ansible's settings, or as it is typed."""
+"""Connection settings from ansible.cfg, the environment and the command line, and selecting a cluster."""
 
 from pathlib import Path
 
@@ -25,8 +25,8 @@ ssh_common_args = -oTCPKeepAlive=yes
 
 
 @pytest.fixture
-def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A folder as Kubespray's operators have it, with nothing of this machine's settings."""
+def project_dir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Change to a Kubespray-style directory that is isolated from this machine's Ansible settings."""
     for name in ("ANSIBLE_CONFIG", "ANSIBLE_REMOTE_USER", "ANSIBLE_SSH_ARGS", "SUDO_UID"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("HOME", str(tmp_path))
@@ -37,79 +37,76 @@ def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def addresses(inventory: Inventory) -> dict[str, Address]:
-    """How each host is reached."""
+    """Return each host's address by name."""
     return {host.name: host.address for host in inventory.hosts}
 
 
-def test_ansible_cfg(here: Path) -> None:
-    """It goes for what the inventory leaves open; keys are looked up all the same, although Kubespray's file forgets them."""
-    found = addresses(open_inventory(here / "hosts.ini"))
-    assert (found["n1"].user, found["n2"].user) == ("own", "deploy")
-    assert found["n2"].key == str(here / "keys/id")
+def test_ansible_cfg_supplies_defaults_but_cannot_disable_host_key_checks(project_dir: Path) -> None:
+    by_host = addresses(open_inventory(project_dir / "hosts.ini"))
+    assert (by_host["n1"].user, by_host["n2"].user) == ("own", "deploy")
+    assert by_host["n2"].key == str(project_dir / "keys/id")
     start = ("-o", "ControlMaster=auto", "-o", "ConnectionAttempts=100")
-    assert found["n1"].ssh_args == (*start, "-oCompression=yes")
-    assert found["n2"].ssh_args == (*start, "-oTCPKeepAlive=yes")
+    assert by_host["n1"].ssh_args == (*start, "-oCompression=yes")
+    assert by_host["n2"].ssh_args == (*start, "-oTCPKeepAlive=yes")
 
 
-def test_what_is_typed_goes_before_settings(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The command line before the environment, that before the file, and the inventory before all of them."""
+def test_precedence_is_inventory_then_options_then_environment_then_ansible_cfg(
+    project_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("ANSIBLE_REMOTE_USER", "variable")
-    assert addresses(open_inventory(here / "hosts.ini"))["n2"].user == "variable"
-    found = addresses(open_inventory(here / "hosts.ini", user="typed", key="k"))
-    assert [(address.user, address.key) for address in found.values()] == [("own", "k"), ("typed", "k")]
+    assert addresses(open_inventory(project_dir / "hosts.ini"))["n2"].user == "variable"
+    by_host = addresses(open_inventory(project_dir / "hosts.ini", user="typed", key="k"))
+    assert [(address.user, address.key) for address in by_host.values()] == [("own", "k"), ("typed", "k")]
     assert addresses(open_inventory(None, "a,me@b", user="typed"))["a"].user == "typed"
     assert addresses(open_inventory(None, "a,me@b", user="typed"))["b"].user == "me"
-    (here / "requorum.yaml").write_text("{schema: requorum/Inventory/v1, hosts: {c: {}, d: {user: own}}}")
-    assert [one.user for one in addresses(open_inventory(None, user="typed")).values()] == ["typed", "own"]
+    (project_dir / "requorum.yaml").write_text("{schema: requorum/Inventory/v1, hosts: {c: {}, d: {user: own}}}")
+    assert [address.user for address in addresses(open_inventory(None, user="typed")).values()] == ["typed", "own"]
 
 
-def test_settings_that_somebody_else_could_have_written(here: Path) -> None:
-    """ssh's arguments say what runs on this machine."""
-    (here / "ansible.cfg").chmod(0o666)
-    found = open_inventory(here / "hosts.ini")
-    assert [one.user for one in addresses(found).values()] == ["own", ""]
-    assert any("are ignored" in note and "world-writable" in note for note in found.notes)
+def test_world_writable_ansible_cfg_is_ignored(project_dir: Path) -> None:
+    """ssh arguments can run commands on this machine."""
+    (project_dir / "ansible.cfg").chmod(0o666)
+    inventory = open_inventory(project_dir / "hosts.ini")
+    assert [address.user for address in addresses(inventory).values()] == ["own", ""]
+    assert any("are ignored" in note and "world-writable" in note for note in inventory.notes)
 
 
-def test_a_bastion(here: Path) -> None:
-    """Its user and key are its own, or the host's; who has another way takes that."""
+def test_bastion_is_used_unless_a_host_has_its_own_jump_host(project_dir: Path) -> None:
     bastion = "n3 ansible_host=192.0.2.3 ansible_ssh_common_args='-J other'\n[bastion]\nb ansible_host=192.0.2.9\n"
-    (here / "hosts.ini").write_text(HOSTS + bastion)
-    found = addresses(open_inventory(here / "hosts.ini"))
-    via = found["n2"].via
+    (project_dir / "hosts.ini").write_text(HOSTS + bastion)
+    by_host = addresses(open_inventory(project_dir / "hosts.ini"))
+    via = by_host["n2"].via
     assert via is not None
-    assert (via.host, via.user, via.key) == ("192.0.2.9", "deploy", str(here / "keys/id"))
-    assert found["n3"].via is None
+    assert (via.host, via.user, via.key) == ("192.0.2.9", "deploy", str(project_dir / "keys/id"))
+    assert by_host["n3"].via is None
 
 
-def test_a_second_cluster_on_the_same_hosts(here: Path) -> None:
-    """Kubernetes' events may be in an etcd of their own: a note says so, and it is looked at when it is asked for."""
+def test_kubespray_events_cluster_is_noted_and_can_be_selected(project_dir: Path) -> None:
     both = HOSTS.replace("ansible_host=192.0.2.1", "ansible_host=192.0.2.1 etcd_member_name=etcd1")
-    (here / "hosts.ini").write_text(f"{both}[etcd:vars]\netcd_events_cluster_enabled=true\n")
-    main = open_inventory(here / "hosts.ini")
+    (project_dir / "hosts.ini").write_text(f"{both}[etcd:vars]\netcd_events_cluster_enabled=true\n")
+    main = open_inventory(project_dir / "hosts.ini")
     assert any("--cluster events" in note for note in main.notes)
-    events = open_inventory(here / "hosts.ini", cluster="events")
+    events = open_inventory(project_dir / "hosts.ini", cluster="events")
     assert events.cluster == f"{main.cluster}-events"
     assert {host.etcd for host in events.hosts} == {UnitSpec(unit="etcd-events.service")}
     assert [host.member for host in events.hosts] == ["etcd1-events", ""]
     assert [host.address for host in events.hosts] == [host.address for host in main.hosts]
     assert not any("--cluster" in note for note in events.notes)
     with pytest.raises(UsageError, match="cluster 'other' is not defined") as raised:
-        open_inventory(here / "hosts.ini", cluster="other")
+        open_inventory(project_dir / "hosts.ini", cluster="other")
     assert raised.value.hint == "other clusters in the inventory: events"
 
 
-def test_the_clusters_of_an_inventory_of_requorums_own(here: Path) -> None:
-    """Named beside the main one's, deployed as any host's etcd may be."""
-    written = "{schema: requorum/Inventory/v1, cluster: prod, snapshots: [a.db], hosts: {c: {}}, clusters: CLUSTERS}"
-    (here / "requorum.yaml").write_text(
-        written.replace("CLUSTERS", "{calico: {unit: calico-etcd}, pods: {deployment: static-pod}}")
+def test_native_inventory_can_define_additional_clusters(project_dir: Path) -> None:
+    template = "{schema: requorum/Inventory/v1, cluster: prod, snapshots: [a.db], hosts: {c: {}}, clusters: CLUSTERS}"
+    (project_dir / "requorum.yaml").write_text(
+        template.replace("CLUSTERS", "{calico: {unit: calico-etcd}, pods: {deployment: static-pod}}")
     )
-    found = open_inventory(None, cluster="calico")
-    assert (found.cluster, found.snapshots) == ("prod-calico", ())
-    assert found.hosts[0].etcd == UnitSpec(unit="calico-etcd.service")
+    inventory = open_inventory(None, cluster="calico")
+    assert (inventory.cluster, inventory.snapshots) == ("prod-calico", ())
+    assert inventory.hosts[0].etcd == UnitSpec(unit="calico-etcd.service")
     assert open_inventory(None, cluster="prod").hosts[0].etcd == UnitSpec()
     for wrong in ("[a]", "{a b: {}}", "{a: {unit: x, other: y}}"):
-        (here / "requorum.yaml").write_text(written.replace("CLUSTERS", wrong))
+        (project_dir / "requorum.yaml").write_text(template.replace("CLUSTERS", wrong))
         with pytest.raises(UsageError, match="cluster"):
             open_inventory(None)

@@ -1,4 +1,4 @@
-"""What the last look promises less than the plan that was agreed to, field by field; and the plan that is in force then."""
+"""Detecting that the plan after the re-survey is worse than the approved plan, and deriving the effective plan."""
 
 from collections.abc import Callable
 from dataclasses import fields, replace
@@ -22,18 +22,18 @@ NONE_LOST = Loss(at_most=0, exact=True, why=(), unproven="")
 BAD_DISK = Finding(code="disk-io-errors", level="danger", subject="m1", text="its disk gives errors")
 
 
-def plan_of(those: Survey, **more: str) -> Plan:
-    """The plan for a survey."""
-    return make_plan(those, decide(those), run="r1", tools="/opt/etcd", **more)  # type: ignore[arg-type]
+def plan_of(evidence: Survey, **more: str) -> Plan:
+    """Return the recovery plan for a survey."""
+    return make_plan(evidence, decide(evidence), run="r1", tools="/opt/etcd", **more)  # type: ignore[arg-type]
 
 
 def broken(*, last: int = 100) -> Survey:
-    """Three members with a damaged entry each: rebuilt, nothing lost, proven."""
+    """Return three members that each have a damaged entry, and can be rebuilt with proven zero loss."""
     return survey(*(member(n, db(90), log(n, last, hole=50)) for n in (1, 2, 3)))
 
 
 def unproven() -> Survey:
-    """The same, and the ends of two logs are gone."""
+    """Return three members that each have a damaged entry. Two of the WALs are also truncated."""
     ends = (member(2, db(90), log(2, 95, hole=50, end="cut")), member(3, db(90), log(3, 95, hole=50, end="cut")))
     return survey(member(1, db(90), log(1, 100, hole=50)), *ends)
 
@@ -43,23 +43,24 @@ START = plan_of(survey(sound(1), sound(2), sound(3)))
 
 
 def source_of(plan: Plan) -> Source:
-    """The source of a rebuild."""
     assert plan.source is not None
     return plan.source
 
 
 def with_source(plan: Plan, **changes: object) -> Plan:
-    """The plan with another source."""
+    """Return the plan with the given fields of its source changed."""
     return replace(plan, source=replace(source_of(plan), **changes))  # type: ignore[arg-type]
 
 
 def with_dangers(plan: Plan, *dangers: Finding) -> Plan:
     """Return the plan with exactly these dangers."""
-    return replace(plan, dangers=tuple(f"{one.subject}: {one.text}" for one in dangers), danger_findings=dangers)
+    return replace(
+        plan, dangers=tuple(f"{danger.subject}: {danger.text}" for danger in dangers), danger_findings=dangers
+    )
 
 
 def left_behind(plan: Plan) -> Plan:
-    """The plan without its last member."""
+    """Return the plan with its last member left fenced."""
     *others, last = plan.members
     return replace(plan, members=(*others, replace(last, role="leave fenced", why="its db is damaged")))
 
@@ -100,39 +101,34 @@ LESS: dict[str, tuple[Plan, Callable[[Plan], Plan], str]] = {
 
 
 @pytest.mark.parametrize("name", LESS)
-def test_each_field(name: str) -> None:
-    """Each thing that is less is told by itself, and alone; as good as agreed is no complaint."""
-    agreed, change, expected = LESS[name]
-    assert find_regressions(agreed, agreed) == ()
-    sentences = find_regressions(agreed, change(agreed))
+def test_each_regression_is_reported_once(name: str) -> None:
+    approved, change, expected = LESS[name]
+    assert find_regressions(approved, approved) == ()
+    sentences = find_regressions(approved, change(approved))
     assert any(expected in sentence for sentence in sentences), sentences
     if name != "kind":
         assert len(sentences) == 1, sentences
 
 
 @pytest.mark.parametrize("name", [name for name in LESS if name not in ("kind", "source", "file", "fewer members")])
-def test_more_is_not_less(name: str) -> None:
-    """The way back is never told: what is better than agreed is taken."""
-    agreed, change, _ = LESS[name]
-    assert find_regressions(change(agreed), agreed) == ()
+def test_improvement_is_not_a_regression(name: str) -> None:
+    approved, change, _ = LESS[name]
+    assert find_regressions(change(approved), approved) == ()
 
 
-def test_a_source_that_loses_less() -> None:
-    """Another source is no complaint where it loses fewer writes; where it loses as many it is another source."""
-    some = replace(with_source(REBUILD, loss=replace(NONE_LOST, at_most=3)), loss_at_most=3)
+def test_different_source_is_a_regression_unless_it_loses_less() -> None:
+    lossy = replace(with_source(REBUILD, loss=replace(NONE_LOST, at_most=3)), loss_at_most=3)
     other = with_source(REBUILD, id="m2: bare db")
-    assert find_regressions(some, other) == ()
-    assert find_regressions(replace(some, loss_at_most=-1), other) == ()
+    assert find_regressions(lossy, other) == ()
+    assert find_regressions(replace(lossy, loss_at_most=-1), other) == ()
     assert any("m2: bare db" in sentence for sentence in find_regressions(REBUILD, other))
 
 
-def test_what_was_a_bound_may_come_to_less() -> None:
-    """A revision that was known as a bound only (the db was held by a process) is no promise."""
+def test_revision_below_an_inexact_bound_is_not_a_regression() -> None:
     assert find_regressions(with_source(REBUILD, revision_exact=False, revision=110), REBUILD) == ()
 
 
-def test_the_text_may_change() -> None:
-    """A warning or a danger is the same while its code and its subject are."""
+def test_warnings_and_dangers_are_compared_by_code_and_subject() -> None:
 
     def worded(text: str) -> Plan:
         plan = add_warnings(START, Reason(code="member-off", subject="m3", text=text))
@@ -143,83 +139,86 @@ def test_the_text_may_change() -> None:
 
 def test_the_same_problem_on_another_member_is_new() -> None:
     """Members whose names differ only in a number are different members."""
-    agreed = with_dangers(START, BAD_DISK)
-    assert len(find_regressions(agreed, with_dangers(START, BAD_DISK, replace(BAD_DISK, subject="m2")))) == 1
+    approved = with_dangers(START, BAD_DISK)
+    assert len(find_regressions(approved, with_dangers(START, BAD_DISK, replace(BAD_DISK, subject="m2")))) == 1
     off = [add_warnings(START, Reason(code="member-off", subject=name, text=f"{name} is off")) for name in ("m2", "m3")]
     assert find_regressions(*off) == ("m3 is off",)
 
 
-def test_one_more_of_a_kind_is_new() -> None:
-    """A second lost timeline, or another dangerous setting, was not agreed to with the first."""
+def test_additional_finding_with_the_same_code_is_new() -> None:
+    """Approving one lost timeline or hazardous setting does not approve a second."""
     lost = Reason(code="divergent-writes-lost", text="lost")
     assert find_regressions(add_warnings(START, lost), add_warnings(START, lost, lost))
     setting = replace(BAD_DISK, code="hazardous-setting", name="unsafe-no-fsync")
     assert find_regressions(with_dangers(START, setting), with_dangers(START, replace(setting, name="shadowed")))
 
 
-def test_what_has_no_code_is_never_agreed_to() -> None:
+def test_finding_without_a_code_is_always_new() -> None:
     """Nothing shows that two such warnings are the same, so the operator is asked."""
     plan = with_dangers(replace(START, warnings=("edited by hand",)), replace(BAD_DISK, code=""))
     assert len(find_regressions(plan, plan)) == 2
 
 
-def test_dangers_that_were_not_written_down() -> None:
-    """A plan of a version before says nothing of dangers: none of them is new then."""
+def test_dangers_are_not_compared_if_an_old_plan_did_not_record_them() -> None:
     assert find_regressions(replace(START, dangers=None), with_dangers(START, BAD_DISK)) == ()
 
 
-def test_a_disk_that_is_not_used_may_get_worse() -> None:
-    """etcd ran on it until it was fenced; the plan leaves it out, as the one before did."""
-    agreed = replace(START, members=tuple(replace(member, role="leave fenced") for member in START.members[:1]))
-    assert agreed.members[0].name == BAD_DISK.subject
-    assert find_regressions(agreed, with_dangers(agreed, BAD_DISK)) == ()
+def test_new_danger_on_a_member_that_stays_fenced_is_ignored() -> None:
+    approved = replace(START, members=tuple(replace(member, role="leave fenced") for member in START.members[:1]))
+    assert approved.members[0].name == BAD_DISK.subject
+    assert find_regressions(approved, with_dangers(approved, BAD_DISK)) == ()
     assert len(find_regressions(START, with_dangers(START, BAD_DISK))) == 1
 
 
-def test_a_lost_proof_of_real_evidence() -> None:
-    """Two logs lose their ends after the plan was made: proof and revision line are gone, and both are told."""
-    now = plan_of(unproven(), source_id=source_of(REBUILD).id)
-    sentences = find_regressions(REBUILD, replace(now, named=False))
+def test_truncated_wals_report_the_lost_proof_and_the_revision_bump() -> None:
+    current = plan_of(unproven(), source_id=source_of(REBUILD).id)
+    sentences = find_regressions(REBUILD, replace(current, named=False))
     assert any("no longer proven" in sentence for sentence in sentences)
     assert any("bumped by" in sentence for sentence in sentences)
 
 
 def steps(plan: Plan) -> list[Step]:
-    """Every step."""
     return [step for phase in plan.phases for step in phase.steps]
 
 
-class TestInForce:
-    """The decision of the last look, put into the plan."""
+class TestEffectivePlan:
+    """Applying the re-survey's decision to the approved plan."""
 
-    def decided(self, agreed: Plan, now: Plan) -> Plan:
-        """The plan in force, after the decision went through a journal."""
-        made = effective_plan.make_decision(agreed, now, ("something",), ("m1",))
-        again = msgspec.convert(msgspec.to_builtins(made), effective_plan.Decision)
-        assert again == made
-        return effective_plan.apply_decision(agreed, again)
+    def decided(self, agreed: Plan, current: Plan) -> Plan:
+        """Return the effective plan, after serializing the decision as the journal does."""
+        decision = effective_plan.make_decision(agreed, current, ("something",), ("m1",))
+        decoded = msgspec.convert(msgspec.to_builtins(decision), effective_plan.Decision)
+        assert decoded == decision
+        return effective_plan.apply_decision(agreed, decoded)
 
-    def test_nothing_changed(self) -> None:
-        """The same decision leaves the same plan, step by step."""
+    def test_unchanged_decision_keeps_the_plan(self) -> None:
         for plan in (START, REBUILD):
             assert self.decided(plan, plan) == plan
 
-    def test_every_field(self) -> None:
-        """All that a run says of itself is the last look's; who its members are, where and how, is the plan's."""
-        now = replace(plan_of(unproven()), run="other", members=REBUILD.members, hosts=(), made="later")
-        plan = self.decided(REBUILD, now)
-        ours = {"run", "made", "cluster", "cluster_id", "tools", "etcd_version", "members", "snapshots", "powered_off"}
-        ours |= {"phases", "hosts", "replaces", "joins", "seen_revision", "schema"}
+    def test_outcome_comes_from_the_resurvey_and_identity_from_the_approved_plan(self) -> None:
+        current = replace(plan_of(unproven()), run="other", members=REBUILD.members, hosts=(), made="later")
+        plan = self.decided(REBUILD, current)
+        kept_fields = {
+            "run",
+            "made",
+            "cluster",
+            "cluster_id",
+            "tools",
+            "etcd_version",
+            "members",
+            "snapshots",
+            "powered_off",
+        }
+        kept_fields |= {"phases", "hosts", "replaces", "joins", "seen_revision", "schema"}
         for field in fields(Plan):
-            wanted = getattr(REBUILD if field.name in ours else now, field.name)
-            assert field.name == "phases" or getattr(plan, field.name) == wanted, field.name
+            expected = getattr(REBUILD if field.name in kept_fields else current, field.name)
+            assert field.name == "phases" or getattr(plan, field.name) == expected, field.name
         assert plan.bump == 1_000_000
         text = runbook.as_text(plan)
         assert "--bump-revision 1000000" in text
         assert [step.id for step in steps(plan)] == [step.id for step in steps(REBUILD)]
 
-    def test_another_kind(self) -> None:
-        """What was to be started as it is is rebuilt: all up to the last look is as it was, all behind it is new."""
+    def test_switch_to_a_rebuild_replaces_only_the_steps_after_the_resurvey(self) -> None:
         plan = self.decided(START, REBUILD)
         kinds = [phase.steps[0].kind for phase in plan.phases]
         assert kinds.index("look again") < kinds.index("build source") < kinds.index("set aside")
@@ -231,16 +230,15 @@ class TestInForce:
         assert {member.role for member in plan.members} == {"restore"}
         assert plan.token == "requorum-r1"
 
-    def test_one_stays_behind(self) -> None:
-        """A member that cannot be started any more has no step behind the last look."""
-        now = plan_of(survey(sound(1), sound(2), member(3, db(90), log(3, 100, hole=50))))
-        plan = self.decided(START, now)
+    def test_member_that_became_unfit_is_unlocked_but_not_started(self) -> None:
+        current = plan_of(survey(sound(1), sound(2), member(3, db(90), log(3, 100, hole=50))))
+        plan = self.decided(START, current)
         assert not [step.id for step in steps(plan) if step.member == "m3" and step.kind in ("start", "configure")]
         assert [step.id for step in steps(plan) if step.member == "m3" and step.kind == "unlock"]
 
-    def test_what_could_not_be_stopped_is_not_forgotten(self) -> None:
-        """The last look is at the members alone; what was not stopped elsewhere is known from before."""
+    def test_control_plane_warning_survives_the_resurvey(self) -> None:
+        """The re-survey covers only the members, so it cannot produce this warning again."""
         warning = Reason(code="control-plane-not-stopped", subject="cp1", text="restart it")
-        agreed = add_warnings(START, warning, Reason(code="member-off", subject="m3", text="replace it"))
-        in_force = self.decided(agreed, START)
-        assert (in_force.warning_reasons, in_force.warnings) == ((warning,), ("restart it",))
+        approved = add_warnings(START, warning, Reason(code="member-off", subject="m3", text="replace it"))
+        effective = self.decided(approved, START)
+        assert (effective.warning_reasons, effective.warnings) == ((warning,), ("restart it",))

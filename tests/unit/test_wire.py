@@ -1,4 +1,4 @@
-"""The hand-written wire format and messages against the protobuf library, built from etcd's field numbers."""
+"""Check the built-in protobuf codec against the protobuf library, using etcd's field numbers."""
 
 from typing import Any
 
@@ -24,7 +24,7 @@ _KINDS = {
     "string": descriptor_pb2.FieldDescriptorProto.TYPE_STRING,
 }
 
-# message: {field: (number, type)}; a type that is no scalar is a message, "*" marks a repeated field.
+# message: {field: (number, type)}. A non-scalar type is a message name, and "*" marks a repeated field.
 _SCHEMA: dict[str, dict[str, tuple[int, str]]] = {
     "Entry": {"type": (1, "i32"), "term": (2, "u64"), "index": (3, "u64"), "data": (4, "bytes")},
     "HardState": {"term": (1, "u64"), "vote": (2, "u64"), "commit": (3, "u64")},
@@ -104,13 +104,13 @@ _SCHEMA: dict[str, dict[str, tuple[int, str]]] = {
 
 
 def _build(schema: dict[str, dict[str, tuple[int, str]]]) -> dict[str, type[Message]]:
-    """Message classes of proto2, whose fields are written whenever they are set, as gogoproto writes raftpb."""
+    """Build proto2 message classes, which write every field that is set, as gogoproto does for raftpb."""
     file = descriptor_pb2.FileDescriptorProto(name="etcd_on_disk.proto", package="disk", syntax="proto2")
     for name, fields in schema.items():
         message = file.message_type.add(name=name)
         for field, (number, kind) in fields.items():
             base = kind.rstrip("*")
-            one = message.field.add(
+            descriptor = message.field.add(
                 name=field,
                 number=number,
                 label=(
@@ -121,7 +121,7 @@ def _build(schema: dict[str, dict[str, tuple[int, str]]]) -> dict[str, type[Mess
                 type=_KINDS.get(base, descriptor_pb2.FieldDescriptorProto.TYPE_MESSAGE),
             )
             if base not in _KINDS:
-                one.type_name = f".disk.{base}"
+                descriptor.type_name = f".disk.{base}"
     pool = descriptor_pool.DescriptorPool()
     pool.Add(file)
     return {name: message_factory.GetMessageClass(pool.FindMessageTypeByName(f"disk.{name}")) for name in schema}
@@ -137,24 +137,24 @@ modest = settings(deadline=None, max_examples=60)
 
 
 def proto(name: str, **values: Any) -> Any:
-    """A message of the library."""
+    """Build a message with the protobuf library."""
     return _CLASSES[name](**values)
 
 
 def encoded(name: str, **values: Any) -> bytes:
-    """A message as the library encodes it."""
+    """Encode a message with the protobuf library."""
     return bytes(proto(name, **values).SerializeToString())
 
 
 def decoded(name: str, data: bytes) -> Any:
-    """A message as the library decodes it."""
+    """Decode a message with the protobuf library."""
     message: Any = _CLASSES[name]()
     message.ParseFromString(data)
     return message
 
 
 def internal(**values: Any) -> Entry:
-    """A log entry that holds an InternalRaftRequest."""
+    """Return an entry that contains an InternalRaftRequest."""
     return Entry(0, 1, 1, encoded("InternalRaftRequest", header=proto("RequestHeader", ID=7), **values))
 
 
@@ -162,8 +162,7 @@ def internal(**values: Any) -> Entry:
 @given(value=U64)
 @example(value=0)
 @example(value=(1 << 64) - 1)
-def test_varints_are_read_as_they_were_written(value: int) -> None:
-    """Any 64-bit number survives, and the reader stops right behind it."""
+def test_varints_round_trip(value: int) -> None:
     data = protowire.varint(value)
     assert protowire.read_varint(data + b"\xff", 0) == (value, len(data))
     assert data == encoded("HardState", term=value)[1:]
@@ -180,10 +179,9 @@ def test_signed_numbers_are_twos_complement(value: int) -> None:
 @pytest.mark.parametrize(
     "data",
     [b"\x80", b"\xff" * 9, b"\xff" * 10, b"\xff" * 9 + b"\x02", b"\x80" * 11 + b"\x00"],
-    ids=["unended", "nine", "ten", "65 bits", "padded"],
+    ids=["unterminated", "nine", "ten", "65 bits", "padded"],
 )
-def test_a_varint_that_is_none_is_refused(data: bytes) -> None:
-    """A varint that runs past the end or past 64 bits is an error, never a wrong number."""
+def test_truncated_or_oversized_varint_is_rejected(data: bytes) -> None:
     with pytest.raises(WireError):
         protowire.read_varint(data, 0)
 
@@ -192,7 +190,7 @@ def test_a_varint_that_is_none_is_refused(data: bytes) -> None:
     "data",
     [b"\x00\x01", b"\x0b\x0c", b"\x0e", b"\x0f", b"\x0a\x05abcd", b"\x0d\x00\x00\x00", b"\x09" + bytes(7), b"\x0a"],
 )
-def test_bytes_that_are_no_message_are_refused(data: bytes) -> None:
+def test_malformed_message_is_rejected(data: bytes) -> None:
     """Field number 0, groups, unknown wire types and fields that run past the end are errors."""
     with pytest.raises(WireError):
         list(protowire.fields(data))
@@ -200,14 +198,13 @@ def test_bytes_that_are_no_message_are_refused(data: bytes) -> None:
 
 @settings(deadline=None, max_examples=300)
 @given(data=st.binary(max_size=60))
-def test_what_the_library_refuses_is_refused_here(data: bytes) -> None:
-    """Whatever is read here as a whole message, the library reads as one too."""
+def test_every_accepted_message_is_also_accepted_by_protobuf(data: bytes) -> None:
     try:
         fields = list(protowire.fields(data))
     except WireError:
         return
     if any(number >= 1 << 29 for number, _, _ in fields):
-        return  # the library knows no such field numbers
+        return  # beyond protobuf's largest field number
     try:
         message = decoded("LeaseRevokeRequest", data)
     except DecodeError:
@@ -218,8 +215,8 @@ def test_what_the_library_refuses_is_refused_here(data: bytes) -> None:
 
 @modest
 @given(kind=st.integers(0, 2), term=U64, index=INDEX, data=BODY)
-def test_entries_are_the_librarys(kind: int, term: int, index: int, data: bytes) -> None:
-    """raftpb.Entry: the same bytes as the library's, and the same entry back; an empty body is left out."""
+def test_entry_encoding_matches_protobuf(kind: int, term: int, index: int, data: bytes) -> None:
+    """Empty data is omitted."""
     entry = Entry(kind, term, index, data)
     values: dict[str, Any] = {"type": kind, "term": term, "index": index, **({"data": data} if data else {})}
     assert messages.encode_entry(entry) == encoded("Entry", **values)
@@ -228,15 +225,15 @@ def test_entries_are_the_librarys(kind: int, term: int, index: int, data: bytes)
 
 @pytest.mark.parametrize("data", [b"", encoded("Entry", type=3, index=1), encoded("Entry", type=0, term=4)])
 def test_an_entry_without_an_index_or_of_an_unknown_type_is_refused(data: bytes) -> None:
-    """raft's log begins at index 1 and knows three types of entry."""
+    """Raft indexes start at 1, and there are three entry types."""
     with pytest.raises(WireError):
         messages.decode_entry(data)
 
 
 @modest
 @given(term=U64, vote=U64, commit=U64)
-def test_hard_states_are_the_librarys(term: int, vote: int, commit: int) -> None:
-    """raftpb.HardState, all three fields always written."""
+def test_hard_state_encoding_matches_protobuf(term: int, vote: int, commit: int) -> None:
+    """All three fields are always written."""
     state = HardState(term, vote, commit)
     assert messages.encode_hard_state(state) == encoded("HardState", term=term, vote=vote, commit=commit)
     if term or not (vote or commit):
@@ -247,16 +244,15 @@ def test_hard_states_are_the_librarys(term: int, vote: int, commit: int) -> None
 
 
 @pytest.mark.parametrize("data", ["1801", "1001", "08011002080118", "0801100218010801", "20010801", "0a0100"])
-def test_what_is_no_hard_state_is_refused(data: str) -> None:
-    """Nobody votes or commits in term 0; the numbers come in order, once each, and are numbers."""
+def test_invalid_hard_state_is_rejected(data: str) -> None:
+    """Term 0 cannot have a vote or a commit. The fields must be varints, in order, and not repeated."""
     with pytest.raises(WireError):
         messages.decode_hard_state(bytes.fromhex(data))
 
 
 @modest
 @given(node=U64, cluster=U64)
-def test_wal_metadata_is_the_librarys(node: int, cluster: int) -> None:
-    """etcdserverpb.Metadata: member and cluster id."""
+def test_wal_metadata_encoding_matches_protobuf(node: int, cluster: int) -> None:
     data = messages.encode_wal_metadata(node, cluster)
     assert data == encoded("Metadata", node_id=node, cluster_id=cluster)
     assert messages.decode_wal_metadata(data) == (node, cluster)
@@ -271,7 +267,7 @@ conf_states = st.builds(
 
 
 def conf_state_of(state: ConfState) -> Any:
-    """A ConfState of the library, auto_leave written as etcd does."""
+    """Build a ConfState with the protobuf library, setting auto_leave explicitly as etcd does."""
     return proto(
         "ConfState",
         voters=state.voters,
@@ -283,8 +279,8 @@ def conf_state_of(state: ConfState) -> Any:
 
 @modest
 @given(state=conf_states)
-def test_conf_states_are_the_librarys(state: ConfState) -> None:
-    """raftpb.ConfState, ids written one by one; packed ids are read as well."""
+def test_conf_state_encoding_matches_protobuf(state: ConfState) -> None:
+    """IDs are written unpacked, but packed IDs can be read too."""
     assert messages.encode_conf_state(state) == conf_state_of(state).SerializeToString()
     assert messages.decode_conf_state(messages.encode_conf_state(state)) == state
     packed = b"".join(
@@ -296,8 +292,8 @@ def test_conf_states_are_the_librarys(state: ConfState) -> None:
 
 @modest
 @given(index=U64, term=U64, state=st.none() | conf_states)
-def test_snapshot_marks_are_the_librarys(index: int, term: int, state: ConfState | None) -> None:
-    """walpb.Snapshot with (3.5) and without (3.4) a configuration."""
+def test_snapshot_record_encoding_matches_protobuf(index: int, term: int, state: ConfState | None) -> None:
+    """walpb.Snapshot has a ConfState in etcd 3.5, but not in 3.4."""
     mark = SnapshotRecord(index, term, state)
     values: dict[str, Any] = {"index": index, "term": term}
     if state is not None:
@@ -308,8 +304,7 @@ def test_snapshot_marks_are_the_librarys(index: int, term: int, state: ConfState
 
 @modest
 @given(change_id=U64, kind=st.integers(0, 3), node=U64, context=BODY)
-def test_conf_changes_are_read(change_id: int, kind: int, node: int, context: bytes) -> None:
-    """A V1 change is one change, a V2 change the list of its single ones."""
+def test_v1_and_v2_conf_changes_are_decoded(change_id: int, kind: int, node: int, context: bytes) -> None:
     entry = Entry(1, 1, 1, encoded("ConfChange", id=change_id, type=kind, node_id=node, context=context))
     assert messages.decode_conf_change(entry) == (ConfChange(kind, node, context, change_id),)
     singles = [proto("ConfChangeSingle", type=kind, node_id=node), proto("ConfChangeSingle", type=0, node_id=5)]
@@ -319,8 +314,9 @@ def test_conf_changes_are_read(change_id: int, kind: int, node: int, context: by
 
 @modest
 @given(key=BODY, create=I64, mod=I64, version=I64, value=BODY, lease=I64)
-def test_key_values_are_the_librarys(key: bytes, create: int, mod: int, version: int, value: bytes, lease: int) -> None:
-    """mvccpb.KeyValue, signed numbers included."""
+def test_key_value_decoding_matches_protobuf(
+    key: bytes, create: int, mod: int, version: int, value: bytes, lease: int
+) -> None:
     data = encoded(
         "KeyValue",
         key=key,
@@ -335,8 +331,9 @@ def test_key_values_are_the_librarys(key: bytes, create: int, mod: int, version:
 
 @modest
 @given(key=BODY, value=BODY, lease=I64, keep_value=st.booleans(), keep_lease=st.booleans(), prev=st.booleans())
-def test_puts_are_read(key: bytes, value: bytes, lease: int, keep_value: bool, keep_lease: bool, prev: bool) -> None:
-    """PutRequest, negative lease ids and the two ignore flags included."""
+def test_put_requests_are_decoded(
+    key: bytes, value: bytes, lease: int, keep_value: bool, keep_lease: bool, prev: bool
+) -> None:
     body = proto(
         "PutRequest",
         key=key,
@@ -358,22 +355,26 @@ def test_puts_are_read(key: bytes, value: bytes, lease: int, keep_value: bool, k
     end=BODY,
     revision=I64,
 )
-def test_transactions_are_read(
+def test_transactions_are_decoded(
     result: int, target: tuple[int, str], number: int, value: bytes, end: bytes, revision: int
 ) -> None:
-    """TxnRequest: each kind of guard, each kind of operation, and a transaction within a transaction."""
+    """This covers every kind of condition and operation, and a nested transaction."""
     kind, name = target
-    guard = proto("Compare", result=result, target=kind, key=b"g", range_end=end)
-    setattr(guard, name, value if name == "value" else number)
+    condition = proto("Compare", result=result, target=kind, key=b"g", range_end=end)
+    setattr(condition, name, value if name == "value" else number)
     put = proto("RequestOp", request_put=proto("PutRequest", key=b"p", value=value))
     delete = proto("RequestOp", request_delete_range=proto("DeleteRangeRequest", key=b"d", range_end=end))
     read = proto("RequestOp", request_range=proto("RangeRequest", key=b"r", revision=revision))
     inner = proto("RequestOp", request_txn=proto("TxnRequest", failure=[delete]))
-    body = proto("TxnRequest", compare=[guard], success=[put, read], failure=[inner, delete])
-    held = Compare(result, kind, b"g", end, 0 if name == "value" else number, value if name == "value" else b"")
-    gone = DeleteRange(b"d", end)
+    body = proto("TxnRequest", compare=[condition], success=[put, read], failure=[inner, delete])
+    expected_condition = Compare(
+        result, kind, b"g", end, 0 if name == "value" else number, value if name == "value" else b""
+    )
+    expected_delete = DeleteRange(b"d", end)
     assert requests.request_of(internal(txn=body)) == Txn(
-        (held,), (Put(b"p", value, 0, False, False), Range(revision, b"r")), (Txn((), (), (gone,)), gone)
+        (expected_condition,),
+        (Put(b"p", value, 0, False, False), Range(revision, b"r")),
+        (Txn((), (), (expected_delete,)), expected_delete),
     )
 
 
@@ -394,32 +395,29 @@ def test_transactions_are_read(
         ({}, Other("nothing", False)),
     ],
 )
-def test_other_requests_are_read(values: dict[str, Any], expected: requests.Request) -> None:
-    """Each kind of request is known by its field number."""
+def test_other_requests_are_identified_by_field_number(values: dict[str, Any], expected: requests.Request) -> None:
     assert requests.request_of(internal(**values)) == expected
 
 
-def test_listing_alarms_is_no_change_of_alarms() -> None:
-    """``etcdctl endpoint health`` logs an AlarmRequest that only lists (action GET): it refuses no write."""
+def test_listing_alarms_is_not_an_alarm_change() -> None:
+    """``etcdctl endpoint health`` logs an AlarmRequest with action GET, which blocks no writes."""
     listed = requests.request_of(internal(alarm=proto("AlarmRequest")))
     assert not isinstance(listed, requests.AlarmChange)
 
 
 @pytest.mark.parametrize("method", ["PUT", "GET", "POST", "DELETE", "QGET", "SYNC"])
-def test_raw_v2_requests_are_not_taken_for_something_else(method: str) -> None:
-    """3.4 and 3.5 log a member's URLs as a raw v2 request, whose field 4 is no PutRequest."""
+def test_raw_v2_request_is_not_mistaken_for_a_put(method: str) -> None:
+    """etcd 3.4 and 3.5 log a member's URLs as a raw v2 request, which uses field 4 as a put does."""
     body = encoded("V2Request", ID=5, Method=method, Path="/0/members/1/attributes", Val='{"name":"m1"}')
     assert requests.request_of(Entry(0, 1, 1, body)) == Other("v2 request", True)
 
 
-def test_entries_without_a_request_are_named() -> None:
-    """A new leader's empty entry and a configuration change ask nothing of the store."""
+def test_empty_entries_and_conf_changes_are_identified() -> None:
     assert requests.request_of(Entry(0, 1, 1, b"")) == Other("new leader", False)
     assert requests.request_of(Entry(1, 1, 1, b"\x08\x01")) == Other("configuration change", True)
 
 
-def test_transactions_nested_without_end_are_refused() -> None:
-    """A transaction as deep as no client can send one is an error, not a crash."""
+def test_excessively_nested_transaction_is_rejected() -> None:
     txn = proto("TxnRequest", success=[proto("RequestOp", request_put=proto("PutRequest", key=b"k"))])
     for _ in range(requests.MAX_NESTING + 1):
         txn = proto("TxnRequest", success=[proto("RequestOp", request_txn=txn)])
@@ -427,8 +425,7 @@ def test_transactions_nested_without_end_are_refused() -> None:
         requests.request_of(internal(txn=txn))
 
 
-@pytest.mark.parametrize("data", [b"{", b"\xff", b"", b"[" * 100_000], ids=["cut", "no text", "empty", "deep"])
-def test_json_that_is_none_is_refused(data: bytes) -> None:
-    """What is not JSON is a WireError, however it is broken."""
+@pytest.mark.parametrize("data", [b"{", b"\xff", b"", b"[" * 100_000], ids=["truncated", "not UTF-8", "empty", "deep"])
+def test_invalid_json_is_a_wire_error(data: bytes) -> None:
     with pytest.raises(WireError):
         messages.decode_json(data)

@@ -1,4 +1,4 @@
-"""Values on their way to a host: what goes in comes out, and nothing else can be made of what arrives."""
+"""Encoding the arguments, results and errors of remote calls, and the fast KeyValue scanner."""
 
 import json
 from pathlib import Path
@@ -45,11 +45,10 @@ JSON = st.recursive(
 
 
 @given(VALUES)
-def test_there_and_back(value: Any) -> None:
-    """Every value that may travel is the same after JSON, type included."""
-    again = codec.decode_arguments(json.loads(json.dumps(codec.encode_arguments(value))))
-    assert again == value
-    assert type(again) is type(value)
+def test_arguments_round_trip_with_their_types(value: Any) -> None:
+    decoded = codec.decode_arguments(json.loads(json.dumps(codec.encode_arguments(value))))
+    assert decoded == value
+    assert type(decoded) is type(value)
 
 
 @pytest.mark.parametrize(
@@ -58,12 +57,11 @@ def test_there_and_back(value: Any) -> None:
         FileNotFoundError(2, "No such file or directory", "/a"),
         OSError(28, "No space left on device"),
         EtcdFileError("/db", "is empty"),
-        commands.TimedOut(["sleep", "1 2"], "did not end", "why"),
+        commands.TimedOut(["sleep", "1 2"], "timed out", "why"),
         RequorumError("what", hint="do", changed="nothing"),
     ],
 )
-def test_errors(err: Exception) -> None:
-    """An error is raised here as it was there, with all that it says."""
+def test_errors_round_trip_with_their_attributes(err: Exception) -> None:
     with pytest.raises(type(err)) as caught:
         codec.raise_error(json.loads(json.dumps(codec.encode_error(err))))
     assert str(caught.value) == str(err)
@@ -71,8 +69,7 @@ def test_errors(err: Exception) -> None:
 
 
 @given(JSON)
-def test_any_error(data: Any) -> None:
-    """What is no error of ours is a WireFault, or an error that it describes."""
+def test_arbitrary_error_data_raises_only_known_errors(data: Any) -> None:
     with pytest.raises((codec.ProtocolError, OSError, RequorumError, EtcdFileError, commands.ProgramError)):
         codec.raise_error(data)
 
@@ -88,8 +85,7 @@ RECORDS = st.tuples(
 
 
 @given(RECORDS, st.binary(max_size=20))
-def test_a_scanned_record_is_the_decoded_one(record: tuple[bytes, int, int, int, bytes, int], around: bytes) -> None:
-    """The quick look at a KeyValue in the form that etcd writes says what decoding it says."""
+def test_key_value_scanner_matches_the_decoder(record: tuple[bytes, int, int, int, bytes, int], padding: bytes) -> None:
     key, create, mod, version, value, lease = record
     raw = b"\x0a" + protowire.varint(len(key)) + key
     for tag, number in ((0x10, create), (0x18, mod), (0x20, version)):
@@ -97,27 +93,26 @@ def test_a_scanned_record_is_the_decoded_one(record: tuple[bytes, int, int, int,
     raw += b"\x2a" + protowire.varint(len(value)) + value if value else b""
     raw += b"\x30" + protowire.varint(lease) if lease else b""
     kv = messages.decode_key_value(raw)
-    found = messages.scan_key_value(around + raw + around, len(around), len(around) + len(raw))
-    assert found is not None
-    first, last, *rest = found
-    assert ((around + raw)[first:last], *rest) == (kv.key, kv.mod_revision, kv.lease)
+    scanned = messages.scan_key_value(padding + raw + padding, len(padding), len(padding) + len(raw))
+    assert scanned is not None
+    first, last, *rest = scanned
+    assert ((padding + raw)[first:last], *rest) == (kv.key, kv.mod_revision, kv.lease)
 
 
 @given(st.binary(max_size=60))
-def test_what_is_scanned_can_be_decoded(raw: bytes) -> None:
-    """Of any bytes the quick look says nothing, or what decoding says: never more."""
-    found = messages.scan_key_value(raw, 0, len(raw))
-    if found is None:
+def test_key_value_scanner_accepts_only_decodable_records(raw: bytes) -> None:
+    scanned = messages.scan_key_value(raw, 0, len(raw))
+    if scanned is None:
         return
     try:
         kv = messages.decode_key_value(raw)
     except WireError as err:
-        raise AssertionError("the quick look took what is no record") from err
-    assert (raw[found[0] : found[1]], found[2], found[3]) == (kv.key, kv.mod_revision, kv.lease)
+        raise AssertionError("the scanner accepted an invalid record") from err
+    assert (raw[scanned[0] : scanned[1]], scanned[2], scanned[3]) == (kv.key, kv.mod_revision, kv.lease)
 
 
 @pytest.mark.parametrize("name", ["os:system", "subprocess:Popen", "requorum.evidence.model:IndexRange"])
-def test_only_values_are_built(name: str) -> None:
+def test_result_cannot_name_a_class_to_build(name: str) -> None:
     """Only the function's return type decides what is built. Type tags are accepted in arguments, never in results."""
 
     def function() -> IndexRange:

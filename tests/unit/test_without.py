@@ -1,4 +1,4 @@
-"""Who may be left out of a run that goes on: what is left must be a majority, with the highest log among it."""
+"""A run can skip hosts only if a majority remains that includes the most up-to-date WAL."""
 
 from dataclasses import replace
 
@@ -15,13 +15,11 @@ REBUILD, START = rebuild(), start_as_is()
 
 
 def host(plan: Plan, name: str) -> str:
-    """The host that a member is on."""
     return plan.member(name).host
 
 
-def test_left_out() -> None:
-    """Nothing is done on that host, the member stays in its cluster, and what is left to do is said once."""
-    gone = {host(REBUILD, "m3"): "it burnt"}
+def test_skipped_member_stays_in_the_cluster_with_one_warning() -> None:
+    gone = {host(REBUILD, "m3"): "hardware failure"}
     plan = skip_hosts(REBUILD, gone)
     assert [member.name for member in plan.started] == ["m1", "m2"]
     assert plan.initial_cluster == REBUILD.initial_cluster
@@ -33,19 +31,18 @@ def test_left_out() -> None:
     assert skip_hosts(REBUILD, {}) == REBUILD
 
 
-def test_the_source_went_with_its_host() -> None:
-    """Another one in its place is no less than was agreed to, if it loses no more."""
+def test_replacing_a_skipped_source_is_not_a_regression_unless_it_loses_more() -> None:
     assert REBUILD.source is not None
-    agreed = skip_hosts(REBUILD, {host(REBUILD, REBUILD.source.member): "it burnt"})
+    approved = skip_hosts(REBUILD, {host(REBUILD, REBUILD.source.member): "hardware failure"})
     other = replace(REBUILD.source, id="another", member="m3")
-    now = replace(REBUILD, members=agreed.started, source=other)
-    assert find_regressions(agreed, now) == ()
+    current = replace(REBUILD, members=approved.started, source=other)
+    assert find_regressions(approved, current) == ()
     assert find_regressions(REBUILD, replace(REBUILD, source=other))
-    assert find_regressions(agreed, replace(now, loss_at_most=REBUILD.loss_at_most + 7))
+    assert find_regressions(approved, replace(current, loss_at_most=REBUILD.loss_at_most + 7))
 
 
 @pytest.mark.parametrize(
-    ("plan", "names", "moved", "led", "why"),
+    ("plan", "names", "moved", "had_leader", "reason"),
     [
         (REBUILD, ["m3"], False, False, ""),
         (REBUILD, ["m3"], True, False, ""),
@@ -55,22 +52,22 @@ def test_the_source_went_with_its_host() -> None:
         (START, ["m1"], True, True, "not a majority"),
     ],
 )
-def test_who_may_be_left_out(plan: Plan, names: list[str], moved: bool, led: bool, why: str) -> None:
-    """A majority of those that were to run; who was to stay fenced is not missed."""
-    said = skip_blocker(plan, [host(plan, name) for name in names], moved=moved, established=led)
-    assert why in said
-    assert bool(said) == bool(why)
+def test_majority_of_the_members_to_start_must_remain(
+    plan: Plan, names: list[str], moved: bool, had_leader: bool, reason: str
+) -> None:
+    """Members that the plan leaves fenced do not count."""
+    blocker = skip_blocker(plan, [host(plan, name) for name in names], moved=moved, established=had_leader)
+    assert reason in blocker
+    assert bool(blocker) == bool(reason)
 
 
-def test_the_highest_log() -> None:
-    """Of those that are started first each may hold it, until they have had a leader."""
+def test_initial_quorum_cannot_be_skipped_between_moving_data_and_the_election() -> None:
+    """Any of its members may have the most up-to-date WAL."""
     members = tuple(replace(member, role="start") for member in START.members)
     plan = replace(START, members=members, first=("m1", "m2"))
     assert "most up-to-date WAL" in skip_blocker(plan, [host(plan, "m1")], moved=True, established=False)
     assert skip_blocker(plan, [host(plan, "m1")], moved=True, established=True) == ""
-    assert skip_blocker(plan, [host(plan, "m1")], moved=False, established=False) == "", (
-        "the disks are read again, and decide"
-    )
+    assert skip_blocker(plan, [host(plan, "m1")], moved=False, established=False) == "", "the re-survey will decide"
     assert skip_blocker(plan, [host(plan, "m3")], moved=True, established=False) == ""
 
 
@@ -84,22 +81,22 @@ def test_the_highest_log() -> None:
     ],
 )
 def test_a_spare_starts_in_place_of_a_lost_first_member(highest, spares, lost, first):
-    """Only if the new bare majority holds the highest log. Step ids stay, so that the journal still fits."""
+    """The new initial quorum must have the most up-to-date WAL. Step IDs stay the same, to match the journal."""
     members = tuple(replace(member, role="start") for member in START.members)
     plan = replace(START, members=members, first=("m1", "m2"), highest=highest, spares=spares)
-    plan, gone = recover.with_phases(plan, recover.START), {host(plan, lost): "it burnt"}
+    plan, gone = recover.with_phases(plan, recover.START), {host(plan, lost): "hardware failure"}
     assert bool(skip_blocker(plan, gone, moved=True, established=False)) == (first is None)
-    rest = skip_hosts(plan, gone)
-    starts = next(phase for phase in rest.phases if phase.steps[0].kind == "start")
-    assert tuple(step.member for step in starts.steps) == rest.first == (first or plan.first)
-    assert {step for phase in rest.phases for step in phase.steps} == {
+    reduced = skip_hosts(plan, gone)
+    starts = next(phase for phase in reduced.phases if phase.steps[0].kind == "start")
+    assert tuple(step.member for step in starts.steps) == reduced.first == (first or plan.first)
+    assert {step for phase in reduced.phases for step in phase.steps} == {
         step for phase in plan.phases for step in phase.steps
     }
-    assert skip_hosts(rest, gone) == rest
+    assert skip_hosts(reduced, gone) == reduced
 
 
 @pytest.mark.parametrize(
-    ("of", "down", "gone", "votes", "why"),
+    ("of", "down", "gone", "votes", "reason"),
     [
         (3, [3], "m2", False, "only 1 of 2 members"),
         (3, [3], "m2", True, ""),
@@ -110,9 +107,11 @@ def test_a_spare_starts_in_place_of_a_lost_first_member(highest, spares, lost, f
         (5, [5], "m5", True, ""),
     ],
 )
-def test_while_a_member_is_replaced(of: int, down: list[int], gone: str, votes: bool, why: str) -> None:
-    """Only who votes counts: not the new member before it is promoted, and whoever was down before."""
+def test_replacement_needs_a_majority_of_the_voters(
+    of: int, down: list[int], gone: str, votes: bool, reason: str
+) -> None:
+    """The voters include members that were already down, but not the new member until it is promoted."""
     plan = replacement(of=of, down=down)
-    said = skip_blocker(plan, [host(plan, gone)], moved=True, established=votes)
-    assert why in said
-    assert bool(said) == bool(why)
+    blocker = skip_blocker(plan, [host(plan, gone)], moved=True, established=votes)
+    assert reason in blocker
+    assert bool(blocker) == bool(reason)

@@ -1,4 +1,4 @@
-"""Lines break at spaces, and a command that is copied from a terminal or from the page still works."""
+"""Lines wrap at spaces, and a command copied from a terminal or the readiness page still works."""
 
 import html
 import io
@@ -31,9 +31,9 @@ SCRIPT = (
 
 
 def shown(columns, act, *, terminal=True):
-    out = io.StringIO()
-    act(Screen(file=out, force_terminal=terminal, color_system=None, width=columns, markup=False, _environ={}))
-    return out.getvalue()
+    output = io.StringIO()
+    act(Screen(file=output, force_terminal=terminal, color_system=None, width=columns, markup=False, _environ={}))
+    return output.getvalue()
 
 
 def arguments(script):
@@ -41,13 +41,15 @@ def arguments(script):
     stubs = "".join(
         f'{name}() {{ printf "[%s]" {name} "$@"; echo; }}\n' for name in ("show", "requorum", "mv", "etcdctl")
     )
-    done = subprocess.run(["sh", "-ec", stubs + script], capture_output=True, text=True, check=True, timeout=60)
-    return done.stdout
+    result = subprocess.run(["sh", "-ec", stubs + script], capture_output=True, text=True, check=True, timeout=60)
+    return result.stdout
 
 
 @pytest.mark.parametrize("columns", [40, 60, 80])
-@pytest.mark.parametrize("act", [lambda out: out.print(f"hint: {HINT}"), lambda out: out.item("  need: ", HINT)])
-def test_each_command_has_lines_of_its_own(columns, act):
+@pytest.mark.parametrize(
+    "act", [lambda screen: screen.print(f"hint: {HINT}"), lambda screen: screen.item("  note: ", HINT)]
+)
+def test_each_command_is_wrapped_onto_its_own_lines(columns, act):
     text = shown(columns, act)
     assert max(map(len, text.splitlines())) <= columns
     copied = re.findall(r"(?m)^ *(?:requorum|mv|etcdctl) (?:.*\\\n)*.*\n", text)
@@ -57,16 +59,16 @@ def test_each_command_has_lines_of_its_own(columns, act):
 
 
 @pytest.mark.parametrize("columns", [50, 80])
-def test_a_runbook_means_the_same_to_a_shell(columns):
+def test_wrapped_runbook_passes_the_same_arguments(columns):
     lines = [f"    {line}" for line in SCRIPT]
-    text = shown(columns, lambda out: out.print(*lines, sep="\n", soft_wrap=True))
+    text = shown(columns, lambda screen: screen.print(*lines, sep="\n", soft_wrap=True))
     assert max(map(len, text.splitlines())) <= columns
     assert arguments(text) == arguments("\n".join(SCRIPT))
 
 
-def test_a_quoted_text_of_several_lines_is_left_alone():
+def test_multiline_quoted_text_is_not_wrapped():
     lines = ["    show 'first", f"{HINT.replace(chr(39), '')}", f"    {MOVE} and {ALARM}'"]
-    assert shown(40, lambda out: out.print(*lines, sep="\n", soft_wrap=True)).splitlines() == lines
+    assert shown(40, lambda screen: screen.print(*lines, sep="\n", soft_wrap=True)).splitlines() == lines
 
 
 @pytest.mark.parametrize(
@@ -80,11 +82,11 @@ def test_a_quoted_text_of_several_lines_is_left_alone():
         ("etcdctl and etcdutl are missing; sudo wants a password; ssh cannot be run; etcd 3.5 is old", []),
     ],
 )
-def test_commands_of_other_programs(message, commands):
-    assert [message[found.start : found.end] for found in suggestions.find(message)] == commands
+def test_commands_of_other_programs_are_recognized(message, commands):
+    assert [message[command.start : command.end] for command in suggestions.find(message)] == commands
 
 
-def test_an_error_and_help_on_a_narrow_terminal(tmp_path):
+def test_errors_and_help_wrap_on_a_narrow_terminal(tmp_path):
     requorum = Requorum(tmp_path)
     words = ("resume", "20261226-093717-6052")
     piped = requorum(*words, code=2).err
@@ -97,7 +99,7 @@ def test_an_error_and_help_on_a_narrow_terminal(tmp_path):
         assert not [line for line in terminal.end()[1] if line.endswith("-") or "\u2011" in line]
 
 
-def test_the_page():
+def test_readiness_page_keeps_commands_intact():
     hosts = tuple(
         ReadyHost(name=name, passed=(), facts={"member": f"etcd-{name}", "data dir": "/var/lib/etcd"}) for name in "xyz"
     )

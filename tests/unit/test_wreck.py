@@ -1,4 +1,4 @@
-"""A file's fingerprint: what was written where, whether zeroes lie on the disk or are a hole."""
+"""A file's content hash depends on its bytes, not on whether the file is sparse."""
 
 from pathlib import Path
 
@@ -8,7 +8,7 @@ SIZE = 1 << 20
 
 
 def sparse(path: Path, *written: tuple[int, bytes]) -> str:
-    """The fingerprint of a file with holes but for what is written."""
+    """Write a sparse file with the given (offset, data) pairs, and return its content hash."""
     with path.open("wb") as file:
         file.truncate(SIZE)
         for offset, data in written:
@@ -17,18 +17,16 @@ def sparse(path: Path, *written: tuple[int, bytes]) -> str:
     return content_hash(path)
 
 
-def test_zeroes_are_a_hole(tmp_path: Path) -> None:
-    """The same bytes have the same fingerprint, however they lie on the disk."""
+def test_written_zeros_and_holes_hash_the_same(tmp_path: Path) -> None:
     raw = bytearray(SIZE)
     raw[300_000:300_003] = b"abc"
     (tmp_path / "whole").write_bytes(raw)
     assert content_hash(tmp_path / "whole") == sparse(tmp_path / "a", (300_000, b"abc"))
 
 
-def test_every_byte_counts(tmp_path: Path) -> None:
-    """One byte in a hole, at another place, at the very end, or more: another fingerprint each."""
+def test_any_change_in_content_or_size_changes_the_hash(tmp_path: Path) -> None:
     path = tmp_path / "a"
-    found = [
+    hashes = [
         sparse(path),
         sparse(path, (300_000, b"a")),
         sparse(path, (300_001, b"a")),
@@ -36,4 +34,4 @@ def test_every_byte_counts(tmp_path: Path) -> None:
         sparse(path, (300_000, b"a"), (SIZE - 1, b"a")),
         sparse(path, (300_000, b"a"), (SIZE, b"\0")),
     ]
-    assert len(set(found)) == len(found)
+    assert len(set(hashes)) == len(hashes)

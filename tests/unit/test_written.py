@@ -1,4 +1,4 @@
-"""What etcd wrote in its own log, of every version, and what a verdict makes of it."""
+"""Reading indexes and revisions from etcd's server log, and their effect on the verdict."""
 
 import json
 from dataclasses import replace
@@ -17,7 +17,7 @@ RAFT = (
 
 
 def as_json(message: str, **fields: object) -> str:
-    """A line of etcd 3.5 and later."""
+    """Return a log line in the JSON format of etcd 3.5 and later."""
     return json.dumps({"level": "info", "ts": "2026-01-01T00:00:00Z", "msg": message, **fields})
 
 
@@ -46,26 +46,26 @@ OLD = [
 
 
 @pytest.mark.parametrize("lines", [NEW, OLD], ids=["3.5 and later", "3.4"])
-def test_only_what_was_written_since_the_last_start(lines: list[str], tmp_path: Path) -> None:
-    """What came before may be of another life; a client's words are none of etcd's."""
+def test_only_lines_since_the_last_start_count(lines: list[str], tmp_path: Path) -> None:
+    """Earlier lines may belong to another incarnation. Client data quoted in a line is ignored."""
     path = tmp_path / "etcd.log"
     path.write_text("\n".join([*lines, "{", "not a line of etcd's"]))
     assert server_log.read(("file", str(path))) == ServerLogMarks(
         member_id=0x8E9E05C52164694D, index=102, revision=40, where=str(path)
     )
-    assert server_log.parse(lines[4:], "x") == ServerLogMarks(), "its start is not among them"
+    assert server_log.parse(lines[4:], "x") == ServerLogMarks(), "these lines include no start"
     assert server_log.read(("file", str(tmp_path / "gone"))) == ServerLogMarks()
     assert server_log.read(()) == ServerLogMarks()
 
 
-def test_disks_that_end_before_what_etcd_wrote() -> None:
-    """Every log is read to its end, and all agree: nothing but etcd's own words tells that they went back in time."""
+def test_server_log_ahead_of_the_disks_reveals_a_rollback() -> None:
+    """All WALs are intact and agree, so the server log is the only evidence."""
     members = [evidence.sound(number) for number in (1, 2, 3)]
 
     def verdict(index: int, revision: int, member: int = 1) -> str:
-        said = ServerLogMarks(member_id=member, index=index, revision=revision, where="the journal of etcd.service")
-        wrote = Leftovers(written=said)
-        decided = decide(evidence.survey(replace(members[0], around=wrote), *members[1:]))
+        marks = ServerLogMarks(member_id=member, index=index, revision=revision, where="the journal of etcd.service")
+        leftovers = Leftovers(written=marks)
+        decided = decide(evidence.survey(replace(members[0], around=leftovers), *members[1:]))
         dangers = [finding.code for finding in decided.findings if finding.level == "danger"]
         assert bool(dangers) == (decided.kind == "rebuild")
         assert all(bool(source.loss.unproven) == bool(dangers) for source in decided.sources)
@@ -74,15 +74,14 @@ def test_disks_that_end_before_what_etcd_wrote() -> None:
     assert verdict(100, 100) == "start as is"
     assert verdict(101, 0) == "rebuild commit-ahead"
     assert verdict(0, 150) == "rebuild revision-ahead"
-    assert verdict(101, 150, member=7) == "start as is", "another life of it: a recovery that was rolled back"
+    assert verdict(101, 150, member=7) == "start as is", "logged by a recovery that was rolled back"
 
 
-def test_a_log_that_cannot_be_read_is_named(tmp_path: Path) -> None:
-    """One that is not there is none; one that is, and cannot be read, may tell of a loss."""
+def test_unreadable_server_log_is_reported_but_a_missing_one_is_not(tmp_path: Path) -> None:
     assert server_log.read(("file", str(tmp_path / "none.log"))) == ServerLogMarks()
-    told = server_log.read(("file", str(tmp_path)))
-    assert told.unread == f"{tmp_path} cannot be read: not a regular file"
-    member = replace(evidence.sound(1), around=Leftovers(written=told))
+    marks = server_log.read(("file", str(tmp_path)))
+    assert marks.unread == f"{tmp_path} cannot be read: not a regular file"
+    member = replace(evidence.sound(1), around=Leftovers(written=marks))
     (finding,) = [
         finding for finding in decide(evidence.survey(member)).findings if finding.code == "server-log-not-read"
     ]
