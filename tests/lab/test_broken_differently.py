@@ -71,7 +71,8 @@ def test_a_diverged_member_is_outvoted(world: World) -> None:
     world.lab.boot()
     verdict = world.survey("--verify")["verdict"]
     assert any(
-        finding["subject"] == world.member(lowest) and "outvoted" in finding["text"] for finding in verdict["findings"]
+        finding["subject"] == world.member(lowest) and finding["code"] == "data-diverged"
+        for finding in verdict["findings"]
     ), verdict["findings"]
     report = world.recover(codes=(WITH_WARNINGS,))
     assert (report["verdict"], report["predicted_lost_max"]) == ("start as is", 0)

@@ -43,7 +43,7 @@ def test_a_cluster_that_lives_is_checked_and_written_down(world: World) -> None:
     made = world.folder / "requorum.yaml"
     world.requorum("init", "--save", made)
     refused = world.requorum("init", "--save", made, codes=(USAGE,))
-    assert "overwrites nothing" in refused.err
+    assert f"{made} already exists" in refused.err
     before = world.survey()["survey"]
     again = world.end(world.start("survey", "-i", made, "-o", "json", inventory=False)).answer["survey"]
     assert [(member["name"], member["host"], member["config"]) for member in again["members"]] == [
@@ -173,8 +173,8 @@ def test_a_static_pod_in_the_place_of_the_unit_is_found(world: World) -> None:
     assert members["node3"]["deployment"]["manifests"] == ["/etc/kubernetes/manifests/etcd.yaml"]
     assert members["node3"]["config"]["data_dir"] == "/var/lib/etcd"
     why = members["node2"]["config"]["unknown"]
-    assert "no unit etcd.service" in why
-    assert "no manifest in kubelet's folder" in why
+    assert "etcd.service is not installed" in why
+    assert "no static pod manifest runs etcd" in why
     world.lab.ssh("node1", "systemctl stop etcd")
     refused = world.requorum("recover", *world.yes, codes=(REFUSED,))
     assert "etcd2" in refused.err or "node2" in refused.err

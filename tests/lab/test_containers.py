@@ -105,7 +105,7 @@ def test_docker_starts_nothing_behind_a_run(up: Callable[..., World]) -> None:
     )
     world.lab.ssh("node3", f"{by_hand} /usr/local/bin/etcd --no-such-flag")
     ended = world.requorum("recover", *yes, codes=(MIDWAY,))
-    assert "container by-hand by itself" in ended.err
+    assert "may restart container by-hand" in ended.err
     assert "docker rm --force by-hand" in ended.err
     assert "no member's data was changed" in ended.err
     assert world.fingerprints()["node3"] == before

@@ -39,7 +39,7 @@ def test_a_host_misses_the_end_of_a_recovery(up, step, command, pods):
         world.lab.wait_healthy()
     checked = world.end(world.start("check", "--wait", "2m", "-o", "json"), codes=(1,), judged=True).answer
     (finding,) = [one for one in checked["findings"] if one["code"] == "fence-left"]
-    assert re.search(r"requorum (.*)", finding["text"])[1] == command
+    assert re.search(r"`requorum ([^`]*)`", finding["text"])[1] == command
     world.fails("member-fenced", "cleanup", run, *yes)
 
     world.requorum(*command.split(), *world.yes, seconds=400)

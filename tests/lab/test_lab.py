@@ -94,7 +94,7 @@ def test_a_blocked_host_is_out_of_reach_and_its_member_lives_on(lab: Lab) -> Non
     """``block`` drops what the operator sends to sshd, silently, and nothing else."""
     lab.block("node2")
     try:
-        with pytest.raises(LabError, match=r"(?i)timed out|longer than"):
+        with pytest.raises(LabError, match=r"(?i)timed out"):
             lab.ssh("node2", "true", timeout=4)
         assert lab.healthy()["node2"]
         assert lab.ssh("node1", "true") == ""

@@ -86,7 +86,7 @@ def test_a_disk_without_room_stops_the_run_before_anything_is_moved(up: Callable
     world.lab.ssh("node2", f"mkdir /var/lib/etcd/lost+found/full; fallocate -l {free} /var/lib/etcd/lost+found/full/it")
     ended = world.requorum("recover", *yes, codes=(1, 4, MIDWAY))
     assert "etcd2" in ended.err
-    assert "room" in ended.err or "free" in ended.err
+    assert "not enough disk space" in ended.err
     assert world.fingerprints() == before
     world.lab.ssh("node2", "rm -r /var/lib/etcd/lost+found/full")
     if ended.code == MIDWAY:

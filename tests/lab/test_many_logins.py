@@ -81,4 +81,4 @@ def test_other_failures_are_not_taken_for_dropped_logins(host):
         Unreachable,
     ]
     assert "Permission denied" in results["bastion denies"].message
-    assert "password is wrong" in results["wrong password"].hint
+    assert "password is incorrect" in results["wrong password"].hint

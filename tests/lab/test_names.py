@@ -24,7 +24,7 @@ def test_a_replaced_member_is_off_during_a_rebuild(world: World) -> None:
     world.lab.boot("node1", "node2")
     report = world.requorum("recover", "--powered-off", "node3", *world.yes, "-o", "json", codes=(3,)).answer
     (dropped,) = [reason for reason in report["warning_reasons"] if reason["code"] == "member-dropped"]
-    (command,) = re.findall(r"requorum (member replace \S+)", dropped["text"])
+    (command,) = re.findall(r"`requorum (member replace [^`]+)`", dropped["text"])
     world.lab.boot("node3")
     world.requorum(*shlex.split(command), *world.yes, codes=(0, 3))
     assert all(world.lab.healthy().values())

@@ -41,8 +41,8 @@ ALARM = """
 import sys
 from lab import lab, load
 from requorum.rehearsal.gateway import Gateway
-one = lab.Lab.load(sys.argv[1])
-gateway = Gateway(one.endpoints["node1"], context=load.context_of(one))
+cluster = lab.Lab.load(sys.argv[1])
+gateway = Gateway(cluster.endpoints["node1"], context=load.tls_context(cluster))
 gateway.call("/v3/maintenance/alarm", {"action": 1, "memberID": 7, "alarm": 1})
 """
 
@@ -194,8 +194,8 @@ def test_a_clock_is_a_year_behind(up: Up) -> None:
     wrapper.write_text(f'#!/bin/sh\n{variables} exec /usr/bin/python3 "$@"\n')
     wrapper.chmod(0o755)
     said = world.requorum("startup", *yes, codes=(REFUSED,)).err
-    assert "node2: its clock stands 36" in said
-    assert "chrony is not synchronised" in said
+    assert "node2: the clock has gone back: it shows a time 36" in said
+    assert "chrony is not synchronized" in said
     assert not any(map(world.programs, world.disks))
     wrapper.unlink()
     assert "node2" in do(world, yes, "startup")["notes"][0]
@@ -215,13 +215,13 @@ def test_the_operator_is_asked_about_a_drain(up: Up) -> None:
     other.write_text(f'#!/bin/sh\nexec {world.lab.kubectl_argv()[0]} "$1" get namespace default -o=json\n')
     other.chmod(0o755)
     said = world.requorum("shutdown", *yes, "--kubeconfig", world.lab.kubeconfig, codes=(REFUSED,)).err
-    assert "speaks to another cluster" in said, "its namespace has another uid"
+    assert "connects to a different cluster" in said, "its namespace has another uid"
     for answer, code in (("", MIDWAY), (yes[-1], WARNED)):
         words = ("shutdown", "--drain", "--drain-timeout=8s")
-        ended, screen = world.dialogue(words, ("to go on:", yes[-1]), ("to go on:", answer))
+        ended, screen = world.dialogue(words, (") to continue:", yes[-1]), (") to continue:", answer))
         assert (ended, "etcd" in world.programs("node1")) == (code, not answer), screen
-        assert "a rollout is under way" in screen
-        assert "If you go on" in screen
+        assert "a rollout is in progress" in screen
+        assert "If you continue" in screen
     back = do(world, yes, "startup", "--ready-timeout=60s", codes=(DONE, WARNED))
     assert (back["uncordoned"], cordoned(world)) == (["node1"], [])
 
@@ -234,7 +234,7 @@ class TestWhatGoesWrong:
     def test_a_disk_is_swapped_and_an_address_lost(self, world: World) -> None:
         """Each is caught before anything starts. recover takes the fences over."""
         yes = world.yes
-        assert "is valid until" in world.requorum("shutdown", *yes, "--back-by", "2999-01-01", codes=(REFUSED,)).err
+        assert "valid only until" in world.requorum("shutdown", *yes, "--back-by", "2999-01-01", codes=(REFUSED,)).err
         shut_down(world, yes, "--hold")
         environment = world.lab.host("node1").root / "etc/etcd.env"
         text, listen = environment.read_text(), "ETCD_LISTEN_PEER_URLS=https://"
@@ -244,7 +244,7 @@ class TestWhatGoesWrong:
         world.lab.cut()
         wrecks.lose_all(world.disk("node2"))
         world.lab.boot()
-        assert "etcd2: its log is gone" in world.requorum("startup", *yes, codes=(REFUSED,)).err
+        assert "etcd2: the WAL is missing" in world.requorum("startup", *yes, codes=(REFUSED,)).err
         assert not any(map(world.programs, world.disks))
         for left in world.recover(codes=(DONE, WARNED))["left_fenced"]:
             do(world, yes, "member", "replace", left["member"], codes=(DONE, WARNED))
@@ -259,9 +259,10 @@ class TestWhatGoesWrong:
         with world.writing(50, count=2):
             pass
         for yes in (main, events):
-            assert "node3 too" in world.requorum("shutdown", "--poweroff", *yes, codes=(REFUSED,)).err
+            refused = world.requorum("shutdown", "--poweroff", *yes, codes=(REFUSED,))
+            assert "node3 and may still be running" in refused.err
         (world.lab.host("node1").root / "etc/default/requorum").write_text(f"CLUSTER={main[-1]}\n")
-        assert "would not shut every cluster down" in world.requorum("check", codes=(WARNED,)).out
+        assert "would not shut down every cluster" in world.requorum("check", codes=(WARNED,)).out
         assert do(world, main, "shutdown", "--hold", codes=(WARNED,))["safe"] == []
         assert do(world, events, "shutdown", "--hold")["safe"] == [*world.disks]
         assert do(world, main, "shutdown", "--poweroff")["off"] == [*world.disks]
@@ -289,7 +290,7 @@ class TestWhatGoesWrong:
         world.lab.boot()
         folder, away = world.disk("node1").data_dir / "member", world.lab.host("node1").root / "away"
         folder.rename(away)
-        assert "etcd1: its log is gone" in world.requorum("startup", *both, codes=(REFUSED,)).err
+        assert "etcd1: the WAL is missing" in world.requorum("startup", *both, codes=(REFUSED,)).err
         assert not active(world, "etcd-events"), "all are judged before one starts"
         away.rename(folder)
         back = each(world, "startup", *both)
@@ -373,11 +374,12 @@ class TestWhatGoesWrong:
         yes, kubectl = world.yes, world.lab.kubectl
         deploy(world)
         kubectl("cordon", "node2")
-        kubectl("create", "-f", "-", given=WEBHOOK)
+        kubectl("create", "-f", "-", stdin_json=WEBHOOK)
         (world.folder / "bin").mkdir()
         (world.folder / "bin/kubectl").symlink_to(world.lab.kubectl_argv()[0])
         (world.folder / "bad.conf").write_text(world.lab.kubeconfig.read_text().replace(":6443", ":1"))
-        assert "cannot be asked" in world.requorum("shutdown", *yes, "--kubeconfig=bad.conf", codes=(REFUSED,)).err
+        refused = world.requorum("shutdown", *yes, "--kubeconfig=bad.conf", codes=(REFUSED,))
+        assert "cannot query Kubernetes" in refused.err
         kubectl("create", "pdb", "all", f"--selector=app={DEPLOYMENT}", "--min-available=2")
         words = ("--drain", "--drain-timeout=8s", "--kubeconfig", world.lab.kubeconfig)
         assert "disruption budget" in world.requorum("shutdown", *yes, *words, codes=(MIDWAY,)).err
@@ -395,7 +397,7 @@ class TestWhatGoesWrong:
         whole(world)
         world.lab.cut("node3")
         back = do(world, yes, "startup", "--powered-off=node3", "--ready-timeout=15s", codes=(WARNED,))
-        assert any("node node3 is not back" in warning for warning in back["warnings"])
+        assert any("node node3 has not come back" in warning for warning in back["warnings"])
 
     @pytest.mark.kubeadm
     def test_kubelet_kills_etcd_under_an_alarm(self, up: Up) -> None:
@@ -452,7 +454,7 @@ class TestWhatGoesWrong:
             ups.set_status(world.lab, "node1", "OL")
         reboot(world)
         world.wait(lambda: not marker.exists(), "the startup has run", seconds=120)
-        for said in ("node1, this machine", "every db is sound", "the same hash as at the shutdown"):
+        for said in ("node1 (this machine)", "every db is intact", "matches the shutdown record"):
             assert logged(said), said
         in_service = world.lab.ssh("node1", "journalctl -q -t requorum _SYSTEMD_UNIT=requorum-ups.service")
         assert bool(in_service) == (daemon == "nut")

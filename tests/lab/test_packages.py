@@ -113,7 +113,9 @@ def test_an_old_python(tmp_path: Path) -> None:
         ):
             done = run(system.argv(*words), check=False)
             assert done.returncode == 2
-            assert re.fullmatch(r"requorum needs Python 3\.11 or newer; this is 3\.9\.\d+; .+\n", done.stderr)
+            assert re.fullmatch(
+                r"requorum needs Python 3\.11 or newer(; this is|, but found) 3\.9\.\d+; .+\n", done.stderr
+            )
 
 
 def test_the_image(up: Callable[..., World], tmp_path: Path) -> None:
@@ -166,4 +168,4 @@ def test_the_man_pages() -> None:
         assert not done.stderr, name
         shown[name] = done.stdout
     assert "--powered-off NAME" in shown["requorum-member-replace.1"]
-    assert "stopped midway" in shown["requorum-exit-codes.7"]
+    assert "stopped partway" in shown["requorum-exit-codes.7"]

@@ -61,7 +61,7 @@ def test_hosts_that_live_behind_a_dropped_way_are_not_called_dead(world: World) 
         assert "node2" in ended.err or "node3" in ended.err
         off = ["--powered-off", "node2", "--powered-off", "etcd3"]
         ended = world.requorum("recover", *off, *yes, codes=(REFUSED,))
-        assert "answers" in ended.err
+        assert "is reachable from" in ended.err
     finally:
         for name in ("node2", "node3"):
             world.lab.unblock(name)

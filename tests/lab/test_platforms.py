@@ -20,7 +20,7 @@ def test_recovery_with_pypy_and_a_broken_python(world):
         world.lab.ssh(name, "ln -s pypy3/bin/pypy3 /opt/bin/python; rm /usr/bin/python3")
     world.lab.ssh("node3", "rm -r /usr/lib/python3.11/encodings")
     reasons = [host["why_bare"] for host in world.survey()["survey"]["hosts"]]
-    assert reasons[:2] == ["its Python 3.9 is pypy, not CPython"] * 2
+    assert reasons[:2] == ["Python 3.9 is pypy, not CPython"] * 2
     assert "encodings" in reasons[2]
     world.whole(world.recover())
 

@@ -39,7 +39,7 @@ def test_harden_restarts_nothing(up: Callable[..., World], engine: str) -> None:
     """A unit, and a container under one."""
     world = up(engine=engine)
     pid = world.lab.ssh("node2", "sed -i s/STATE=existing/STATE=new/ /etc/etcd.env; pgrep -x etcd")
-    assert "node2: initial-cluster-state is existing now" in world.requorum("harden", *world.yes).out
+    assert "node2: initial-cluster-state is now 'existing'" in world.requorum("harden", *world.yes).out
     world.configured("node2")
     assert world.lab.ssh("node2", "pgrep -x etcd") == pid
 

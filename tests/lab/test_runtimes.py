@@ -47,7 +47,7 @@ def test_kubelet_makes_room_while_the_pods_are_fenced(up: Callable[..., World], 
     world.lab.ssh("node1", f"sed -i 's/^imageMinimumGCAge: .*/imageMinimumGCAge: 0s/' {CONFIG}")
     thawed(child)
     report = world.end(child, codes=(WITH_WARNINGS,)).answer
-    assert "below 99% kubelet deletes unused images" in json.dumps(report)
+    assert "kubelet deletes unused images and evicts pods when less than 99% is free" in json.dumps(report)
     world.whole(report)
     world.requorum("cleanup", report["run"], *yes)
     assert "requorum" not in listed() + world.lab.ssh("node1", "ctr namespaces list")

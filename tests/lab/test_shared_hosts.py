@@ -44,7 +44,7 @@ def test_what_both_need_stopped_stays_so_until_both_have_ended(up: Callable[...,
     assert "-events-" in cluster
     again = world.start("recover", *events, "--yes", "--confirm", cluster, "-o", "json")
     report = world.end(again, codes=(WARNED,)).answer
-    held = [warning for warning in report["warnings"] if f"stays stopped until run {run} ends, too" in warning]
+    held = [warning for warning in report["warnings"] if f"still fenced by run {run}" in warning]
     assert len(held) == len(names) * len(SERVICES), report["warnings"]
     assert active(world, "etcd-events") == names
     for unit in (*SERVICES, "etcd"):

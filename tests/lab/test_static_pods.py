@@ -204,7 +204,7 @@ def test_what_keeps_a_pod_from_starting_is_said_before_anything_is_moved(pods: W
     context = "  securityContext:\n"
     manifest.write_text(manifest.read_text().replace(context, f"{context}    runAsUser: 999\n"))
     ended = pods.requorum("recover", *yes, codes=(MIDWAY,))
-    assert "node2 could not start: its pod runs as user 999, who may not write to /var/lib/etcd" in ended.err
+    assert "node2 would fail to start: the pod runs as user 999, which cannot write to /var/lib/etcd" in ended.err
     assert pods.fingerprints() == before
     pods.lab.ssh("node2", "chown -R 999 /var/lib/etcd /etc/kubernetes/pki/etcd")
     child = pods.start("resume", pods.run_name(), *yes, "-o", "json")
@@ -275,7 +275,7 @@ def test_a_probe_that_kills_etcd_again_and_again(pods: World) -> None:
         (folder / "etcd.yaml").write_text(with_deadly_probe(own))
     yes = pods.yes
     ended = pods.requorum("recover", *yes, codes=(MIDWAY,))
-    assert "probe fails" in ended.err
+    assert "probe in the manifest is failing" in ended.err
     for folder in folders:
         now = (folder / "etcd.yaml").read_text()
         (folder / "etcd.yaml").write_text(now.replace("failureThreshold: 1\n", "failureThreshold: 100000\n"))
@@ -343,7 +343,7 @@ def test_a_member_that_dies_on_its_files_is_told_from_one_that_is_slow(pods: Wor
     db.mkdir()
     thawed(child)
     ended = pods.end(child, codes=(MIDWAY,))
-    assert "node2 does not run" in ended.err
+    assert "node2 is not running" in ended.err
     pods.lab.ssh("node2", "systemctl stop kubelet; pkill -x etcd", check=False)
     db.rmdir()
     db.with_name("hidden").rename(db)

@@ -53,7 +53,8 @@ def test_cut_off(up: Callable[..., World], done: int, verdict: str) -> None:
     world.no_autostart()
     world.lab.boot()
     if verdict == "rebuild" and STEPS[done - 1] == ("node3", "installed"):
-        assert "of 3.5 into /usr/local/bin" in world.requorum("recover", *world.yes, codes=(REFUSED,)).err
+        refused = world.requorum("recover", *world.yes, codes=(REFUSED,))
+        assert "version 3.5 of etcd, etcdctl and etcdutl in /usr/local/bin" in refused.err
         install(world, "node3", OLD)
         done -= 1
     report = world.recover(codes=(DONE, WITH_WARNINGS))

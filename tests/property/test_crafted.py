@@ -31,9 +31,10 @@ READ = {
     "config": "from requorum.deployments import settings; settings.from_yaml(raw(), 'x')",
     "manifest": "from requorum.deployments import manifest, podvariables; "
     "manifest.read(raw(), 'x', podvariables.Node(name='n', ip=''))",
-    "env": "from requorum.deployments import envfile; text = raw().decode(); envfile.parse(text); envfile.lines(text)",
+    "env": "from requorum.deployments import envfile; "
+    "text = raw().decode(); envfile.parse(text); envfile.line_numbers(text)",
     "unit": "from requorum.deployments.systemd import unitfile, exec_line; "
-    "[exec_line.split(one.value, escapes=False) for one in unitfile.assignments(raw().decode(), 'x')]",
+    "[exec_line.split(line.value, escapes=False) for line in unitfile.parse_assignments(raw().decode(), 'x')]",
     "inventory": "from pathlib import Path; from requorum.inventory import find; find.open_inventory(Path(sys.argv[1]))",
     "ansible.cfg": "from pathlib import Path; from requorum.inventory.ansible import settings; "
     "settings.load({'ANSIBLE_CONFIG': sys.argv[1]}, Path.cwd())",
