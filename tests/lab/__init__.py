@@ -1,1 +1,1 @@
-"""requorum against real hosts: systemd, sshd, TLS, disks that were wrecked from outside."""
+"""Tests on lab hosts with real systemd, sshd and TLS, whose disks are damaged from outside."""

@@ -1,4 +1,4 @@
-"""Labs for tests: each test gets hosts of its own, which takes some three seconds."""
+"""Fixtures that give each test its own lab. A lab starts in about three seconds."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -17,32 +17,32 @@ KUBERNETES = [
     kubernetes.RECENT,
     pytest.param(kubernetes.NEWEST, marks=pytest.mark.timeout(5400)),  # the first run builds it
 ]
-"""The rows of a test that is run on each version."""
+"""The parameters of a test that runs on each Kubernetes version."""
 
 
 @pytest.fixture
 def up(request: pytest.FixtureRequest, tmp_path: Path, etcd_dir: Path) -> Iterator[Callable[..., World]]:
-    """``up(**options)``: a lab of its own with those options; removed when the test ends, however it ends."""
+    """A factory, ``up(**options)``, that starts a lab. The lab is always removed when the test ends."""
     module = request.module.__name__.rpartition(".")[2].removeprefix("test_").replace("_", "-")
     name = f"{module}-{os.environ.get('PYTEST_XDIST_WORKER', 'alone')}"
-    made: list[World] = []
+    worlds: list[World] = []
 
     def make(**options: Any) -> World:
-        assert not made, "one lab for each test"
+        assert not worlds, "a test may start only one lab"
         Lab.remove(name)
         options.setdefault("etcd_dir", str(etcd_dir))
-        made.append(World(lab=Lab.up(name, **options), folder=tmp_path))
-        return made[0]
+        worlds.append(World(lab=Lab.up(name, **options), folder=tmp_path))
+        return worlds[0]
 
     try:
         yield make
     finally:
-        for one in made:
-            one.close()
+        for started in worlds:
+            started.close()
         Lab.remove(name)
 
 
 @pytest.fixture
 def world(up: Callable[..., World]) -> World:
-    """Three hosts as Kubespray leaves them."""
+    """A lab of three hosts with Kubespray's layout."""
     return up()

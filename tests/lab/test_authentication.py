@@ -18,11 +18,11 @@ SLOW_DEFRAG = """#!/bin/sh
 case "$*" in *defrag) pid=$(pgrep -x etcd); kill -STOP "$pid"; sleep 20; kill -CONT "$pid"; touch /root/stalled;; esac
 exec /usr/local/bin/etcdctl.real "$@"
 """
-"""Makes etcd as unresponsive as the defragmentation of a large db does."""
+"""An etcdctl wrapper that stalls etcd, as defragmenting a large db does."""
 
 
 def enable(world, *other_roots):
-    """Enable authentication, and return the options with root's password."""
+    """Enable authentication, and return the arguments that supply the root password."""
     lab = world.lab
     tls = (f"--cacert={lab.pki}/ca.pem", f"--cert={lab.pki}/admin-node1.pem", f"--key={lab.pki}/admin-node1-key.pem")
     etcdctl = [f"{lab.options.etcd_dir}/etcdctl", f"--endpoints={lab.endpoints['node1']}", *tls]
@@ -34,7 +34,7 @@ def enable(world, *other_roots):
     return "--etcd-password-file", world.folder / "password"
 
 
-def test_a_rebuild_with_every_kind_of_python(up):
+def test_rebuild_with_auth_leaks_no_password_with_or_without_python(up):
     world = up(no_python=("node1",), minimal_python=("node2",))
     with world.writing(30):
         pass
@@ -52,7 +52,7 @@ def test_a_rebuild_with_every_kind_of_python(up):
 
 
 @pytest.mark.kubeadm
-def test_harden_and_a_long_defragmentation_in_a_pod(up):
+def test_harden_restarts_a_pod_but_a_slow_defrag_does_not(up):
     world = up(kubeadm=True, hosts=1)
     root, yes = world.lab.host("node1").root, world.yes
 
@@ -77,7 +77,7 @@ def test_harden_and_a_long_defragmentation_in_a_pod(up):
     login, before = enable(world, "kube-apiserver-etcd-client"), pid()
     world.requorum("harden", "--restart", *yes, *login, seconds=400)
     assert pid() != before
-    world.requorum("maintain", "--dry-run", *login)  # with the etcdctl of the container
+    world.requorum("maintain", "--dry-run", *login)  # uses the container's etcdctl
 
     for name, target in (("etcd", "etcd"), ("etcdutl", "etcdutl"), ("etcdctl", "etcdctl.real")):
         shutil.copy(Path(world.lab.options.etcd_dir, name), root / "usr/local/bin" / target)

@@ -1,4 +1,4 @@
-"""No member is whole, each in another way: the logs of all are put together, over ssh."""
+"""Recovery over ssh from a merged WAL, when each member is damaged in a different way."""
 
 from collections.abc import Callable
 from random import Random
@@ -17,22 +17,24 @@ DONE, WITH_WARNINGS = 0, 3
 
 
 def by_log(world: World) -> list[str]:
-    """The hosts, the highest log first."""
+    """Return the host names, starting with the one that has the most up-to-date WAL."""
     return sorted(world.disks, key=lambda name: world.disks[name].last, reverse=True)
 
 
 @pytest.mark.parametrize("version", [version for version in etcds.VERSIONS if not version.startswith("3.5.")])
-def test_every_member_is_broken_differently(up: Callable[..., World], version: str) -> None:
-    """A torn db beside the highest log, a flipped bit in the tail of the second, the third's log cut: nothing is lost, and
-    what each member contributed is said. With the versions that no other lab runs (3.4 has the etcdutl of 3.5)."""
+def test_merged_wal_loses_nothing_when_every_member_is_damaged(up: Callable[..., World], version: str) -> None:
+    """The most up-to-date member has a torn db, the second a flipped bit in its WAL, and the third a truncated WAL.
+
+    This covers the etcd versions that no other lab test runs. etcd 3.4 uses the etcdutl of 3.5.
+    """
     world = up(etcd_dir=str(etcds.directory_for(version)))
-    world.lazy_dbs()
+    world.delay_db_commits()
     world.write_until_cut()
     rng, (first, second, third) = Random(1), by_log(world)
     damage.root_zeroed(world.disk(first).data_dir, rng)
     damage.tail_flipped(world.disk(second).data_dir, rng)
     damage.last_wal_cut_in_a_record(world.disk(third).data_dir, rng)
-    world.no_autostart()  # etcd repairs the end of a cut log when it comes to it
+    world.no_autostart()  # etcd would repair the truncated WAL at startup
     world.lab.boot()
     before = world.fingerprints()
     verdict = world.survey("--verify")["verdict"]
@@ -43,13 +45,12 @@ def test_every_member_is_broken_differently(up: Callable[..., World], version: s
     report = world.recover()
     assert (report["verdict"], report["predicted_lost_max"]) == ("rebuild", 0)
     assert report["source"].startswith("merged log")
-    world.whole(report)
-    assert {name: world.set_aside(report["run"], name) for name in before} == before
+    world.assert_recovered(report)
+    assert {name: world.set_aside_data(report["run"], name) for name in before} == before
 
 
-def test_one_disk_gone_and_a_flipped_log(world: World) -> None:
-    """What the second lacks is in the third's log, on another host."""
-    world.lazy_dbs()
+def test_rebuild_combines_one_hosts_db_with_another_hosts_wal(world: World) -> None:
+    world.delay_db_commits()
     world.write_until_cut()
     rng, (first, second, third) = Random(2), by_log(world)
     wrecks.lose_all(world.disk(third))
@@ -59,11 +60,11 @@ def test_one_disk_gone_and_a_flipped_log(world: World) -> None:
     report = world.recover(codes=(DONE, WITH_WARNINGS))
     assert report["verdict"] == "rebuild"
     assert report["predicted_lost_max"] is not None
-    world.whole(report, lost_max=report["predicted_lost_max"])
+    world.assert_recovered(report, lost_max=report["predicted_lost_max"])
 
 
-def test_a_diverged_member_is_outvoted(world: World) -> None:
-    """Its etcd would start and serve other data than the others': it stays fenced, and is replaced."""
+def test_diverged_member_stays_fenced_until_it_is_replaced(world: World) -> None:
+    """The member could start, but would serve different data from the others."""
     world.write_until_cut()
     lowest = by_log(world)[-1]
     damage.value_flipped(world.disk(lowest).data_dir, Random(3))
@@ -77,15 +78,15 @@ def test_a_diverged_member_is_outvoted(world: World) -> None:
     report = world.recover(codes=(WITH_WARNINGS,))
     assert (report["verdict"], report["predicted_lost_max"]) == ("start as is", 0)
     others = [name for name in world.disks if name != lowest]
-    world.whole(report, *others)
+    world.assert_recovered(report, *others)
     report = world.requorum("member", "replace", world.member(lowest), *world.yes, "-o", "json").answer
-    world.whole(report)
+    world.assert_recovered(report)
 
 
-def test_what_lies_on_a_host_without_python_is_taken_too(up: Callable[..., World]) -> None:
-    """The only log that goes to the end is on a host that cannot run our functions: it is fetched over a plain shell."""
+def test_merged_wal_includes_entries_from_a_host_without_python(up: Callable[..., World]) -> None:
+    """The only complete WAL must be fetched with shell commands."""
     world = up(no_python=("node2",))
-    world.lazy_dbs()
+    world.delay_db_commits()
     world.write_until_cut()
     rng = Random(4)
     damage.root_zeroed(world.disk("node2").data_dir, rng)
@@ -98,4 +99,4 @@ def test_what_lies_on_a_host_without_python_is_taken_too(up: Callable[..., World
     assert world.member("node2") in {piece["member"] for piece in source["pieces"]}
     report = world.recover(codes=(DONE, WITH_WARNINGS))
     assert report["verdict"] == "rebuild"
-    world.whole(report, lost_max=WRITES)
+    world.assert_recovered(report, lost_max=WRITES)

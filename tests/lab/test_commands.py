@@ -1,4 +1,4 @@
-"""What an operator types beside ``recover``, on real hosts: check, init, fence, evidence, and what refuses early."""
+"""``check``, ``init``, ``fence``, ``evidence`` and early refusals on lab hosts."""
 
 import json
 import tarfile
@@ -20,14 +20,12 @@ KEY = "etc/ssl/etcd/ssl/member-node2.pem"
 
 
 def states(world: World, name: str) -> set[str]:
-    """What systemd says of etcd and of all that stands on it."""
+    """Return the systemd states of etcd and the services that depend on it."""
     return set(world.lab.ssh(name, f"systemctl is-active etcd {' '.join(SERVICES)}", check=False).split())
 
 
-def test_a_cluster_that_lives_is_checked_and_written_down(world: World) -> None:
-    """``check`` has a table, findings and codes of its own, ``--nagios`` those of monitoring; ``init`` writes an inventory
-    that finds the same members; a member that is down is named, and its replacement can be looked at.
-    """
+def test_check_init_and_replace_dry_run_on_a_live_cluster(world: World) -> None:
+    """``init`` saves an inventory that finds the same members, and ``check`` names a member that is down."""
     report = world.end(world.start("check", "-o", "json"), codes=(0, 3)).answer
     assert [(row["member"], row["learner"], row["errors"]) for row in report["rows"]] == [
         (host.etcd_name, False, []) for host in world.hosts
@@ -37,15 +35,15 @@ def test_a_cluster_that_lives_is_checked_and_written_down(world: World) -> None:
     assert report["state"] == (
         "warning" if any(finding["level"] == "warning" for finding in report["findings"]) else "ok"
     )
-    well = world.end(world.start("check", "--nagios"), codes=(0, 1), judged=True)
-    assert well.out.startswith(f"ETCD {report['state'].upper()} - ")
+    nagios = world.end(world.start("check", "--nagios"), codes=(0, 1), no_error_line=True)
+    assert nagios.out.startswith(f"ETCD {report['state'].upper()} - ")
 
-    made = world.folder / "requorum.yaml"
-    world.requorum("init", "--save", made)
-    refused = world.requorum("init", "--save", made, codes=(USAGE,))
-    assert f"{made} already exists" in refused.err
+    inventory = world.folder / "requorum.yaml"
+    world.requorum("init", "--save", inventory)
+    refused = world.requorum("init", "--save", inventory, codes=(USAGE,))
+    assert f"{inventory} already exists" in refused.err
     before = world.survey()["survey"]
-    again = world.end(world.start("survey", "-i", made, "-o", "json", inventory=False)).answer["survey"]
+    again = world.end(world.start("survey", "-i", inventory, "-o", "json", inventory=False)).answer["survey"]
     assert [(member["name"], member["host"], member["config"]) for member in again["members"]] == [
         (member["name"], member["host"], member["config"]) for member in before["members"]
     ]
@@ -54,42 +52,42 @@ def test_a_cluster_that_lives_is_checked_and_written_down(world: World) -> None:
     world.fails("member-healthy", "member", "replace", "etcd3", "--dry-run")
     world.fails("cluster-live", "fence")
     world.lab.ssh("node3", "systemctl stop etcd")
-    ill = world.end(world.start("check", "-o", "json"), codes=(1,), judged=True).answer
-    assert ill["state"] == "critical"
-    assert any("etcd3" in finding["text"] for finding in ill["findings"])
-    critical = world.end(world.start("check", "--nagios"), codes=(2,), judged=True)
+    degraded = world.end(world.start("check", "-o", "json"), codes=(1,), no_error_line=True).answer
+    assert degraded["state"] == "critical"
+    assert any("etcd3" in finding["text"] for finding in degraded["findings"])
+    critical = world.end(world.start("check", "--nagios"), codes=(2,), no_error_line=True)
     assert critical.out.startswith("ETCD CRITICAL - ")
     members = world.lab.etcdctl("member", "list", hosts=("node1",))
-    shown = world.requorum("member", "replace", "etcd3", "--dry-run")
+    preview = world.requorum("member", "replace", "etcd3", "--dry-run")
     for command in ("member remove", "member add etcd3 --learner", "member promote"):
-        assert command in shown.out
+        assert command in preview.out
     assert world.lab.etcdctl("member", "list", hosts=("node1",))["members"] == members["members"]
     assert world.left_over() == []
     world.lab.ssh("node3", "systemctl start etcd")
     world.lab.wait_healthy()
 
 
-def test_nobody_there_is_unknown_to_monitoring(world: World) -> None:
-    """Every host is off: ``--nagios`` ends with 3, on one line."""
+def test_nagios_reports_unknown_when_all_hosts_are_off(world: World) -> None:
     world.lab.cut()
-    ended = world.end(world.start("check", "--nagios"), codes=(3,), judged=True)
+    ended = world.end(world.start("check", "--nagios"), codes=(3,), no_error_line=True)
     assert ended.out.startswith("ETCD UNKNOWN - ")
     assert ended.out.count("\n") == 1
 
 
-def test_a_fence_alone_then_a_recovery_with_its_evidence(world: World) -> None:
-    """``fence`` stops the bleeding on every host, over a reboot too, and completes a fence that systemd was never told of;
-    ``--lift`` brings back what ran; ``recover`` takes such fences over; what it did can be packed, without a secret.
+def test_manual_fence_survives_a_reboot_and_is_taken_over_by_recover(world: World) -> None:
+    """``fence`` also completes a fence that systemd has not loaded, and ``--lift`` restarts the stopped services.
+
+    The evidence archive of the recovery contains no secrets.
     """
     fails_to_start(world)
-    before = world.picture()
+    before = world.host_states()
     drop_in = drop_in_dir(ETCD) / FENCE
-    half = (
+    unloaded_fence = (
         f"{MARK}fence-half: it must not start now\n# before: active enabled\n[Unit]\nConditionPathExists=!{drop_in}\n"
     )
     root = world.lab.host("node1").root
     (root / drop_in.relative_to("/")).parent.mkdir(exist_ok=True)
-    (root / drop_in.relative_to("/")).write_text(half)
+    (root / drop_in.relative_to("/")).write_text(unloaded_fence)
     rows = world.requorum("fence", "-o", "json").answer["hosts"]
     assert [row["ok"] for row in rows] == [True, True, True]
     assert "fence-half" in next(row["what"] for row in rows if row["host"] == "node1")
@@ -100,16 +98,16 @@ def test_a_fence_alone_then_a_recovery_with_its_evidence(world: World) -> None:
 
     world.requorum("fence", "--lift")
     assert world.left_over() == []
-    assert world.picture() == before
+    assert world.host_states() == before
     for host in world.hosts:
         assert {"active", "activating"} & states(world, host.name), host.name
 
     world.requorum("fence")
     report = world.recover()
-    world.whole(report)
+    world.assert_recovered(report)
     world.requorum("evidence", report["run"])
-    with tarfile.open(world.folder / f"requorum-{report['run']}.tar.gz") as packed:
-        parts = {info.name.partition("/")[2]: packed.extractfile(info) for info in packed.getmembers()}
+    with tarfile.open(world.folder / f"requorum-{report['run']}.tar.gz") as archive:
+        parts = {info.name.partition("/")[2]: archive.extractfile(info) for info in archive.getmembers()}
         content = {name: part.read() for name, part in parts.items() if part is not None}
     assert {"README", "plan.json", "journal.jsonl", "survey.json", "node1/etcd.log", "node3/now.json"} <= set(content)
     keys = {json.loads(line)["key"] for path in world.operations for line in path.read_text().splitlines()[:50]}
@@ -119,10 +117,9 @@ def test_a_fence_alone_then_a_recovery_with_its_evidence(world: World) -> None:
         assert not [key for key in keys if key.encode() in raw], name
 
 
-def test_an_expired_certificate_is_refused_before_anything_is_touched(world: World) -> None:
-    """etcd could not serve with it: exit 4, nothing changed; with the right one the recovery goes through."""
+def test_expired_certificate_is_refused_before_any_change(world: World) -> None:
     fails_to_start(world)
-    before = world.picture()
+    before = world.host_states()
     certificate = world.lab.host("node2").root / KEY
     good = certificate.read_bytes()
     key = certificate.with_name(certificate.name.replace(".pem", "-key.pem"))
@@ -138,12 +135,11 @@ def test_an_expired_certificate_is_refused_before_anything_is_touched(world: Wor
     assert "member-node2.pem expired" in refused.err
     assert world.left_over() == []
     certificate.write_bytes(good)
-    assert world.picture() == before
-    world.whole(world.recover())
+    assert world.host_states() == before
+    world.assert_recovered(world.recover())
 
 
-def test_a_sudo_password_is_asked_for(up: Callable[..., World]) -> None:
-    """Without ``-K`` the hint names it; a wrong one is said to be wrong; the right one is all that a recovery needs."""
+def test_survey_needs_the_correct_sudo_password_and_does_not_report_it(up: Callable[..., World]) -> None:
     world = up(jump=True)
     for host in world.hosts:
         world.lab.ssh(
@@ -151,19 +147,18 @@ def test_a_sudo_password_is_asked_for(up: Callable[..., World]) -> None:
         )
     refused = world.end(world.start("survey"), codes=(5,))
     assert "--ask-become-pass" in refused.err
-    wrong = world.end(world.start("survey", "-K", said="no\n"), codes=(5,))
+    wrong = world.end(world.start("survey", "-K", stdin="no\n"), codes=(5,))
     assert "password" in wrong.err
-    report = world.end(world.start("survey", "-K", "-o", "json", said="a-secret\n")).answer
+    report = world.end(world.start("survey", "-K", "-o", "json", stdin="a-secret\n")).answer
     assert [member["reachable"] for member in report["survey"]["members"]] == [True, True, True]
     assert "a-secret" not in json.dumps(report)
 
 
-def test_a_static_pod_in_the_place_of_the_unit_is_found(world: World) -> None:
-    """Where etcd's unit is missing and kubeadm's manifest is there, the survey goes by the manifest; where neither is, it
-    says what it looked for."""
-    off = "systemctl disable --now etcd; rm /etc/systemd/system/etcd.service; systemctl daemon-reload"
+def test_survey_falls_back_to_a_static_pod_when_the_unit_is_missing(world: World) -> None:
+    """If the manifest is missing too, the survey reports what it looked for."""
+    remove_unit = "systemctl disable --now etcd; rm /etc/systemd/system/etcd.service; systemctl daemon-reload"
     for name in ("node2", "node3"):
-        world.lab.ssh(name, off)
+        world.lab.ssh(name, remove_unit)
     path = world.lab.host("node3").root / "etc/kubernetes/manifests/etcd.yaml"
     path.parent.mkdir(parents=True)
     manifest = (Path(__file__).parent.parent / "data/kubeadm/etcd-first.yaml").read_text()
@@ -172,9 +167,9 @@ def test_a_static_pod_in_the_place_of_the_unit_is_found(world: World) -> None:
     assert members["node3"]["deployment"]["kind"] == "static-pod"
     assert members["node3"]["deployment"]["manifests"] == ["/etc/kubernetes/manifests/etcd.yaml"]
     assert members["node3"]["config"]["data_dir"] == "/var/lib/etcd"
-    why = members["node2"]["config"]["unknown"]
-    assert "etcd.service is not installed" in why
-    assert "no static pod manifest runs etcd" in why
+    reason = members["node2"]["config"]["unknown"]
+    assert "etcd.service is not installed" in reason
+    assert "no static pod manifest runs etcd" in reason
     world.lab.ssh("node1", "systemctl stop etcd")
     refused = world.requorum("recover", *world.yes, codes=(REFUSED,))
     assert "etcd2" in refused.err or "node2" in refused.err

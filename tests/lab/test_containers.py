@@ -1,4 +1,4 @@
-"""etcd in a container that its unit starts, on real podman and docker: recovered, taken back, a member replaced."""
+"""Recovery, rollback and member replacement for etcd in a podman or docker container that a unit starts."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -20,23 +20,23 @@ ENGINES = ("podman", "docker")
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_kubesprays_docker_type(up: Callable[..., World], engine: str) -> None:
-    """A script in etcd's place starts the container, and an env file has its settings."""
+def test_recover_and_roll_back_a_kubespray_container(up: Callable[..., World], engine: str) -> None:
+    """A wrapper script starts the container, and an env file holds the settings."""
     there_and_back(up(engine=engine))
 
 
 def script(host: Host) -> Path:
-    """What stands in etcd's place on a host."""
+    """Return the path of the wrapper script that starts the etcd container."""
     return host.root / containers.SCRIPT.lstrip("/")
 
 
 def image(host: Host) -> str:
-    """The name of etcd's image."""
+    """Return the name of the etcd image."""
     return next(word for word in script(host).read_text().split() if word.startswith("quay.io/"))
 
 
 def always(world: World) -> None:
-    """Let docker start etcd again whatever it ended with (``--restart=always``)."""
+    """Reboot the hosts with the container's restart policy set to ``always``."""
     world.lab.cut()
     for host in world.hosts:
         script(host).write_text(script(host).read_text().replace("on-failure:5", "always"))
@@ -45,14 +45,14 @@ def always(world: World) -> None:
 
 
 def by_flags(host: Host) -> None:
-    """The unit runs podman itself, all settings are flags, and the data dir has another path in the container."""
-    found = {**variables(host), "ETCD_DATA_DIR": DATA_DIR}
-    flags = {"--" + name.removeprefix("ETCD_").lower().replace("_", "-"): name for name in found}
-    words = (flag if name in BARE else f"{flag}={found[name]}" for flag, name in flags.items())
+    """Make the unit run podman directly, with all settings as flags and the data dir mounted at another path."""
+    settings = {**variables(host), "ETCD_DATA_DIR": DATA_DIR}
+    flags = {"--" + name.removeprefix("ETCD_").lower().replace("_", "-"): name for name in settings}
+    args = (flag if name in BARE else f"{flag}={settings[name]}" for flag, name in flags.items())
     rewrite_unit(
         host,
         "/usr/bin/podman run --rm --name etcd --network host -v /etc/ssl/etcd/ssl:/etc/ssl/etcd/ssl:ro "
-        f"--volume=/var/lib/etcd:{DATA_DIR}:z {image(host)} etcd {' '.join(words)}",
+        f"--volume=/var/lib/etcd:{DATA_DIR}:z {image(host)} etcd {' '.join(args)}",
     )
     text = (host.root / UNIT).read_text()
     (host.root / UNIT).write_text(
@@ -60,8 +60,8 @@ def by_flags(host: Host) -> None:
     )
 
 
-def test_a_path_of_its_own_in_the_container(up: Callable[..., World]) -> None:
-    """What changes is changed in the unit's command line, and a rollback brings it back."""
+def test_recover_and_roll_back_with_a_remapped_data_dir(up: Callable[..., World]) -> None:
+    """The recovery edits the unit's command line, and the rollback restores it."""
     world = up(engine="podman")
     world.lab.cut()
     for host in world.hosts:
@@ -69,41 +69,42 @@ def test_a_path_of_its_own_in_the_container(up: Callable[..., World]) -> None:
     world.lab.boot()
     world.lab.wait_healthy()
     fails_to_start(world, autostart=False)
-    before = world.picture()
+    before = world.host_states()
     yes = world.yes
     report = world.requorum("recover", *yes, "-o", "json").answer
     world.wait(lambda: all(world.lab.healthy().values()), "every member is healthy")
     for host in world.hosts:
         assert f"--initial-cluster-token=requorum-{report['run']}" in world.lab.ssh(host.name, "ps -C etcd -o args")
-        assert not (host.root / DATA_DIR.lstrip("/")).exists(), "a path of the container is none of the host"
-    world.audited()
+        assert not (host.root / DATA_DIR.lstrip("/")).exists(), "a container path was created on the host"
+    world.audit_writes()
     world.requorum("rollback", report["run"], *yes)
-    assert world.picture() == before
+    assert world.host_states() == before
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_a_member_is_replaced(up: Callable[..., World], engine: str) -> None:
-    """The others serve on; its old data is kept."""
+def test_member_replace_keeps_the_old_data(up: Callable[..., World], engine: str) -> None:
     world = up(engine=engine)
     one_down(world)
     before = world.fingerprints()["node3"]
     report = world.requorum("member", "replace", "etcd3", *world.yes, "-o", "json").answer
-    world.whole(report)
-    assert world.set_aside(report["run"], "node3") == before
+    world.assert_recovered(report)
+    assert world.set_aside_data(report["run"], "node3") == before
 
 
-def test_docker_starts_nothing_behind_a_run(up: Callable[..., World]) -> None:
-    """dockerd starts containers by itself, past a fence that only systemd respects. In the middle of a run it begins again, alone
-    and with its host, and etcd stays stopped; a container that somebody made by hand is named before anything is moved."""
+def test_docker_does_not_restart_etcd_during_a_run(up: Callable[..., World]) -> None:
+    """dockerd ignores systemd fences, yet etcd must stay stopped when dockerd or its host restarts.
+
+    A manually created container is reported before any data is moved.
+    """
     world = up(engine="docker")
     always(world)
     fails_to_start(world)
     yes = world.yes
     before = world.fingerprints()["node3"]
-    by_hand = (
+    docker_run = (
         f"docker run --detach --restart=always --name by-hand -v /var/lib/etcd:/var/lib/etcd {image(world.hosts[2])}"
     )
-    world.lab.ssh("node3", f"{by_hand} /usr/local/bin/etcd --no-such-flag")
+    world.lab.ssh("node3", f"{docker_run} /usr/local/bin/etcd --no-such-flag")
     ended = world.requorum("recover", *yes, codes=(MIDWAY,))
     assert "may restart container by-hand" in ended.err
     assert "docker rm --force by-hand" in ended.err
@@ -119,11 +120,11 @@ def test_docker_starts_nothing_behind_a_run(up: Callable[..., World]) -> None:
     for name in ("node1", "node2"):
         world.lab.ssh(name, f"systemctl {'start' if name == 'node2' else 'restart'} docker")
         assert world.lab.ssh(name, "docker ps --all --quiet; pgrep -x etcd", check=False) == ""
-    world.whole(world.end(world.resume_elsewhere(run, yes)).answer)
+    world.assert_recovered(world.end(world.resume_elsewhere(run, yes)).answer)
 
 
-def test_a_survey_does_not_wake_docker(up: Callable[..., World]) -> None:
-    """A question would start it by its socket, and it would start etcd: the survey says so instead."""
+def test_survey_does_not_start_a_stopped_docker(up: Callable[..., World]) -> None:
+    """A query would start docker by socket activation, and docker would start etcd."""
     world = up(engine="docker", hosts=1)
     always(world)
     world.lab.ssh("node1", "systemctl stop etcd docker")

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.timeout(1500)
         pytest.param("preflight", "member replace node3", True, marks=pytest.mark.kubeadm),
     ],
 )
-def test_a_host_misses_the_end_of_a_recovery(up, step, command, pods):
+def test_suggested_command_restores_a_host_that_died_during_recovery(up, step, command, pods):
     world = up(kubeadm=pods)
     fails_to_start(world)
     yes = world.yes
@@ -32,20 +32,20 @@ def test_a_host_misses_the_end_of_a_recovery(up, step, command, pods):
     run = world.run_name()
     report = world.requorum("resume", run, "--without", "node3", *yes, "-o", "json", codes=(3,), seconds=400).answer
     assert report["predicted_lost_max"] == 0
-    world.running("node1", "node2")
+    world.wait_running("node1", "node2")
 
     world.lab.boot("node3")
     if step == "prove":
         world.lab.wait_healthy()
-    checked = world.end(world.start("check", "--wait", "2m", "-o", "json"), codes=(1,), judged=True).answer
-    (finding,) = [one for one in checked["findings"] if one["code"] == "fence-left"]
+    checked = world.end(world.start("check", "--wait", "2m", "-o", "json"), codes=(1,), no_error_line=True).answer
+    (finding,) = [candidate for candidate in checked["findings"] if candidate["code"] == "fence-left"]
     assert re.search(r"`requorum ([^`]*)`", finding["text"])[1] == command
     world.fails("member-fenced", "cleanup", run, *yes)
 
     world.requorum(*command.split(), *world.yes, seconds=400)
-    world.running(*world.disks)
+    world.wait_running(*world.disks)
     assert world.left_over() == []
-    world.audited()
-    checked = world.end(world.start("check", "-o", "json"), codes=(0, 3), judged=True).answer
+    world.audit_writes()
+    checked = world.end(world.start("check", "-o", "json"), codes=(0, 3), no_error_line=True).answer
     assert finding_codes(checked, "danger") == []
     world.requorum("cleanup", run, *yes)

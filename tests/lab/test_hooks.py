@@ -23,8 +23,8 @@ def results(report):
 
 
 def rerun(world, report, code=0):
-    words = ("hooks", report["run"], "--all", "--ready-timeout", "0", "-o", "json")
-    return results(world.requorum(*words, codes=(code,)).answer)
+    args = ("hooks", report["run"], "--all", "--ready-timeout", "0", "-o", "json")
+    return results(world.requorum(*args, codes=(code,)).answer)
 
 
 @pytest.mark.kubeadm
@@ -43,13 +43,16 @@ def test_kubectl_applies_a_kustomization_after_a_recovery_and_a_startup(up):
 
     def reconciled(report):
         assert results(report) == [("local", "succeeded"), ("node1", "succeeded")]
-        found = json.loads(world.lab.kubectl("get", "configmap", "from-git", "-o", "json"))
-        assert (found["data"], found["metadata"]["annotations"]["run"]) == ({"state": "reconciled"}, report["run"])
+        config_map = json.loads(world.lab.kubectl("get", "configmap", "from-git", "-o", "json"))
+        assert (config_map["data"], config_map["metadata"]["annotations"]["run"]) == (
+            {"state": "reconciled"},
+            report["run"],
+        )
 
     fails_to_start(world)
     report = world.recover()
     reconciled(report)
-    world.whole(report)
+    world.assert_recovered(report)
 
     world.lab.kubectl("delete", "configmap", "from-git")
     yes = world.yes
@@ -71,17 +74,20 @@ def test_hooks_wait_for_all_clusters(up):
     assert copied.after_recovery.declared == original.after_recovery.declared
 
     names = world.requorum("shutdown", "--cluster=all", "--dry-run", "-o", "name").out.split()
-    words = ("--cluster=all", "--yes", "--confirm", ",".join(names))
-    each(world, "shutdown", *words)
-    events, main = each(world, "startup", *words)
+    args = ("--cluster=all", "--yes", "--confirm", ",".join(names))
+    each(world, "shutdown", *args)
+    events, main = each(world, "startup", *args)
     assert (results(events), results(main)) == ([("node2", "succeeded")], [("node1", "succeeded")])
     assert rerun(world, events) == [("node2", "succeeded")]
 
 
 def test_hooks_move_to_a_ready_host_without_python(up):
     world = up(no_python=("node2",))
-    told = {"command": ["sh", "-c", 'test "$REQUORUM_HOOK_KIND $(id -u)" = "startup 0"'], "run_on": "control-plane"}
-    declare(world, {"command": ["true"]}, told)
+    remote_hook = {
+        "command": ["sh", "-c", 'test "$REQUORUM_HOOK_KIND $(id -u)" = "startup 0"'],
+        "run_on": "control-plane",
+    }
+    declare(world, {"command": ["true"]}, remote_hook)
     report = do(world, world.yes, "startup")
     assert results(report) == [("local", "succeeded"), ("node1", "succeeded")]
     world.lab.ssh("node1", "systemctl stop kube-apiserver")

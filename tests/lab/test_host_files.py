@@ -1,6 +1,6 @@
-"""Generated files mean the same to requorum and to the real systemd, podman, docker and kubelet of a lab host.
+"""Check that requorum parses generated files as the real systemd, podman, docker and kubelet do.
 
-The round trips of CI call the ``compare_*`` functions with small counts, on the hosts that they have anyway.
+The round trips in CI call the ``compare_*`` functions with small counts, reusing their own lab hosts.
 """
 
 import dataclasses
@@ -27,7 +27,7 @@ CHANGES = {"ETCD_A": 'it\'s "$new" \\ `é`', "ETCD_NEW": "x"}
 
 
 def local(world, path):
-    """Return where a path of the first host is on this machine."""
+    """Map a path on the first host to its path on this machine."""
     return world.hosts[0].root / path.lstrip("/")
 
 
@@ -56,8 +56,8 @@ def generated_variables(pairs):
     return dict(pair.split("=", 1) for pair in pairs if re.match(r"ETCD_[A-Z]+=", pair))
 
 
-def agree(what, inputs, ours, theirs):
-    rows = [row for row in zip(inputs, ours, theirs, strict=True) if row[1] is not AMBIGUOUS]
+def agree(what, inputs, actual, expected):
+    rows = [row for row in zip(inputs, actual, expected, strict=True) if row[1] is not AMBIGUOUS]
     assert [row for row in rows if row[1] != row[2]][:3] == []
     accepted = sum(row[2] is not None for row in rows)
     print(f"{what}: {accepted} accepted, {len(rows) - accepted} rejected")
@@ -65,23 +65,24 @@ def agree(what, inputs, ours, theirs):
 
 
 def compare_env_files(world, count):
-    texts, ours = [], []
+    texts, actual = [], []
     for rng in hostfiles.cases(count):
         text = hostfile.decode(hostfiles.env_file(rng))
         if envfile.ambiguous_line(text):
             continue  # refused, because systemd's versions disagree
         texts.append(text)
-        ours.append(unless_rejected(lambda text: envfile.check(text, "env") or envfile.parse(text), text))
-        if ours[-1] is not None:
+        actual.append(unless_rejected(lambda text: envfile.check(text, "env") or envfile.parse(text), text))
+        if actual[-1] is not None:
             texts.append(envfile.edit(text, CHANGES))
-            ours.append(ours[-1] | CHANGES)
+            actual.append(actual[-1] | CHANGES)
     for number, text in enumerate(texts):
         write(world, f"{WORK}/{number}.env", hostfile.encode(text))
     printed = outputs(world, len(texts), f"systemd-run -qGP -p EnvironmentFile={WORK}/$n.env /usr/bin/env -0")
     pairs = [
-        dict(pair.split("=", 1) for pair in out.split("\0") if "ETCD_" in pair) if out else None for out in printed
+        dict(pair.split("=", 1) for pair in output.split("\0") if "ETCD_" in pair) if output else None
+        for output in printed
     ]
-    agree("env files", texts, ours, pairs)
+    agree("env files", texts, actual, pairs)
 
 
 def compare_units(world, count):
@@ -94,24 +95,30 @@ def compare_units(world, count):
         write(world, path, base.encode())
         write(world, f"{path}.d/my settings.conf", raw)
     printed = outputs(world, count, f"systemctl start generated$n && cat {WORK}/dumped")
-    shown = outputs(world, count, f"LC_ALL=C systemctl show -p {systemd._PROPERTIES} generated$n")
-    ours, theirs = [], []
-    for number, (out, block) in enumerate(zip(printed, shown, strict=True)):
+    properties = outputs(world, count, f"LC_ALL=C systemctl show -p {systemd._PROPERTIES} generated$n")
+    actual, expected = [], []
+    for number, (output, block) in enumerate(zip(printed, properties, strict=True)):
         unit = systemd._parse_unit(
             f"generated{number}.service", block.replace("/etc/systemd", str(local(world, "/etc/systemd")))
         )
         variables = unitfile.without_unset(dict(unit.environment), unit.unset)
-        own = unless_rejected(unitfile.parse_exec_start, unit, unitfile.read_assignments(LocalConnection(), unit))
-        ours.append(
-            own and ((exec_line.expand(own.words, variables) if own.expands else list(own.words))[1:], variables)
+        exec_start = unless_rejected(
+            unitfile.parse_exec_start, unit, unitfile.read_assignments(LocalConnection(), unit)
         )
-        words, _, pairs = out.partition("\1")
-        theirs.append((words.split("\0")[:-1], generated_variables(pairs.split("\0"))) if out else None)
-    agree("units", inputs, ours, theirs)
+        actual.append(
+            exec_start
+            and (
+                (exec_line.expand(exec_start.words, variables) if exec_start.expands else list(exec_start.words))[1:],
+                variables,
+            )
+        )
+        words, _, pairs = output.partition("\1")
+        expected.append((words.split("\0")[:-1], generated_variables(pairs.split("\0"))) if output else None)
+    agree("units", inputs, actual, expected)
 
 
 def compare_engine(world, count):
-    engine, inputs, ours = world.lab.options.engine, [], []
+    engine, inputs, actual = world.lab.options.engine, [], []
 
     def read(raw):
         lines = [line for _, line in envlist.assignments(raw, engine, "env")]
@@ -120,10 +127,10 @@ def compare_engine(world, count):
 
     for rng in hostfiles.cases(count):
         inputs.append(hostfiles.env_file(rng))
-        ours.append(unless_rejected(read, inputs[-1]))
-        if ours[-1] is not None:
+        actual.append(unless_rejected(read, inputs[-1]))
+        if actual[-1] is not None:
             inputs.append(envlist.edit(inputs[-1], CHANGES, engine, "env"))
-            ours.append(ours[-1] | CHANGES)
+            actual.append(actual[-1] | CHANGES)
     for number, raw in enumerate(inputs):
         write(world, f"{WORK}/{number}.env", raw)
     image = containers.image_name(etcds.version_in(Path(world.lab.options.etcd_dir)))
@@ -132,8 +139,8 @@ def compare_engine(world, count):
     agree(
         engine,
         inputs,
-        ours,
-        [generated_variables(json.loads(out)[0]["Config"]["Env"]) if out else None for out in printed],
+        actual,
+        [generated_variables(json.loads(output)[0]["Config"]["Env"]) if output else None for output in printed],
     )
 
 
@@ -145,7 +152,7 @@ def compare_kubelet_configs(world, count):
         "containerRuntimeEndpoint": "unix:///run/containerd/containerd.sock",
         "imageGCHighThresholdPercent": 85,
     }
-    inputs, ours, theirs = [], [], []
+    inputs, actual, expected = [], [], []
 
     def compared(config):
         hard = {
@@ -163,23 +170,23 @@ def compare_kubelet_configs(world, count):
         inputs.append({name: hostfiles.kubelet_config(rng) for name in names})
         for name, raw in inputs[-1].items():
             write(world, f"{WORK}/{number}/{name}", raw)
-        folder = local(world, f"{WORK}/{number}")
-        config = unless_rejected(kubeletconfig.read, LocalConnection(), f"{folder}/main", f"{folder}/d")
-        ours.append(config and compared(config))
+        directory = local(world, f"{WORK}/{number}")
+        config = unless_rejected(kubeletconfig.read, LocalConnection(), f"{directory}/main", f"{directory}/d")
+        actual.append(config and compared(config))
     flags = f"--config {WORK}/$n/main --config-dir {WORK}/$n/d --cert-dir {WORK}/pki --lock-file /nonexistent/lock"
-    for out in outputs(world, count, f"kubelet {flags} -v5 --logging-format json 2>&1"):
+    for output in outputs(world, count, f"kubelet {flags} -v5 --logging-format json 2>&1"):
         logged = [
-            json.loads(line)["configuration"] for line in out.splitlines() if '"msg":"KubeletConfiguration"' in line
+            json.loads(line)["configuration"] for line in output.splitlines() if '"msg":"KubeletConfiguration"' in line
         ]
-        theirs.append(
+        expected.append(
             compared({key[0].lower() + key[1:]: value for key, value in logged[0].items()}) if logged else None
         )
-    agree("kubelet configurations", inputs, ours, theirs)
+    agree("kubelet configurations", inputs, actual, expected)
 
 
 def compare_manifests(world, count):
     """kubelet lists the pods that it decoded, as canonical JSON. Every second manifest is edited first."""
-    node, inputs, ours = world.hosts[0].name, [], []
+    node, inputs, actual = world.hosts[0].name, [], []
     changes = {"initial-cluster-state": "existing", "initial-cluster-token": "on", "name": "a$(b)"}
 
     def read(raw):
@@ -198,7 +205,7 @@ def compare_manifests(world, count):
         if pod and number % 2:
             raw, pod = manifest.edit(raw, changes, "pod"), dataclasses.replace(pod, settings=pod.settings | changes)
         inputs.append(raw)
-        ours.append(pod)
+        actual.append(pod)
     last = b"apiVersion: v1\nkind: Pod\nmetadata: {name: last}\n"
     last += b"spec: {nodeSelector: {a: b}, containers: [{name: a, image: localhost/none}]}"
     for number, raw in enumerate([*inputs, last]):
@@ -208,23 +215,23 @@ def compare_manifests(world, count):
     for path in local(world, "/etc/kubernetes/manifests").glob("generated*"):
         path.unlink()
     decoded = [pods.get(f"generated{number}") for number in range(count)]
-    agree("manifests", inputs, ours, [pod and (read(json.dumps(pod).encode()) or "accepted") for pod in decoded])
+    agree("manifests", inputs, actual, [pod and (read(json.dumps(pod).encode()) or "accepted") for pod in decoded])
 
 
-def test_systemd(up):
+def test_env_and_unit_files_are_parsed_like_systemd(up):
     world = up(hosts=1)
     compare_env_files(world, 500)
     compare_units(world, 300)
 
 
 @pytest.mark.parametrize("engine", ["podman", "docker"])
-def test_engine(up, engine):
+def test_env_files_are_parsed_like_the_container_engine(up, engine):
     compare_engine(up(hosts=1, engine=engine), 80)
 
 
 @pytest.mark.kubeadm
 @pytest.mark.parametrize("version", [kubernetes.VERSION, kubernetes.RECENT])
-def test_kubelet(up, version):
+def test_configs_and_manifests_are_parsed_like_kubelet(up, version):
     world = up(hosts=1, kubeadm=True, kubernetes=version, etcd_dir=str(etcds.directory_for(kubernetes.ETCD[version])))
     compare_kubelet_configs(world, 250)
     compare_manifests(world, 150)

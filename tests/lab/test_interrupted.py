@@ -1,4 +1,4 @@
-"""Runs that are killed, cut off or lose a host in the middle: any machine goes on with them, or takes them back."""
+"""A run that is killed, interrupted or disconnected can be resumed or rolled back from any machine."""
 
 import os
 import signal
@@ -27,46 +27,45 @@ PHASES = (
     "start services",
 )
 MOMENTS = (0.0, 0.03, 0.1)
-"""Seconds after a step began: at once, and somewhere in the middle of it."""
+"""The delays between the start of a step and the kill, in seconds."""
 
 
 def test_killed_in_every_phase_and_resumed_elsewhere(world: World) -> None:
-    """requorum dies without a word in each phase of a rebuild; every time somebody else, who has the inventory alone,
-    goes on. In the end nothing is lost, and nothing is left locked or fenced.
+    """Each resume runs on a new machine that has only the inventory.
 
-    A quick phase can be over before the kill meant for the one before it lands: then that kill counts for both, and at
-    most three may go that way.
+    A short phase can end before the kill aimed at the previous phase arrives. That kill then counts for both phases,
+    which may happen at most three times.
     """
     fails_to_start(world)
     before = world.fingerprints()
     yes = world.yes
     child = world.start("recover", *yes, "-o", "json")
     run = ""
-    begun: set[str] = set()
+    started: set[str] = set()
     kills = 0
     for number, phase in enumerate(PHASES):
-        if phase in begun:
+        if phase in started:
             continue
         child.wait_for_step(phase)
         time.sleep(MOMENTS[number % len(MOMENTS)])
         child.kill()
         kills += 1
-        begun |= child.begun()
+        started |= child.started_steps()
         run = run or world.run_name()
         child = world.resume_elsewhere(run, yes)
     assert kills >= len(PHASES) - 3
     report = world.end(child).answer
     assert report["verdict"] == "rebuild"
-    world.whole(report)
-    assert {name: world.set_aside(run, name) for name in before} == before
+    world.assert_recovered(report)
+    assert {name: world.set_aside_data(run, name) for name in before} == before
     listed = world.requorum("runs", "-o", "json").answer
     assert [row["state"] for row in listed["runs"] if row["run"] == run] == ["finished"]
 
 
 def test_killed_midway_and_rolled_back_elsewhere(world: World) -> None:
-    """Wherever it died, somebody else puts everything back to the byte: data, logs, configuration, units."""
+    """The rollback restores the dbs, WALs, configuration and units byte for byte."""
     fails_to_start(world, autostart=False)
-    before = world.picture()
+    before = world.host_states()
     yes = world.yes
     for phase in ("restore beside", "set aside", "move in", "configure", "start services"):
         child = world.start("recover", *yes, "-o", "json")
@@ -76,16 +75,14 @@ def test_killed_midway_and_rolled_back_elsewhere(world: World) -> None:
         run = world.run_name()
         world.another_machine()
         world.requorum("rollback", run, "--take-over", *yes)
-        assert world.picture() == before, f"killed in '{phase}'"
+        assert world.host_states() == before, f"killed in '{phase}'"
         assert world.left_over() == [], f"killed in '{phase}'"
         world.another_machine()
-    world.whole(world.recover())
+    world.assert_recovered(world.recover())
 
 
-def test_a_connection_that_drops_for_a_while_is_made_again(world: World) -> None:
-    """A host is out of reach for 20 seconds while its data is restored, and nobody is told: the run goes on, or it stops
-    at its barrier and is resumed.
-    """
+def test_recovery_survives_a_temporary_network_outage(world: World) -> None:
+    """Packets to one host are silently dropped for 20 seconds. The run continues, or stops and can be resumed."""
     fails_to_start(world)
     yes = world.yes
     child = world.start("recover", *yes, "-o", "json")
@@ -99,13 +96,11 @@ def test_a_connection_that_drops_for_a_while_is_made_again(world: World) -> None
     if ended.code == MIDWAY:
         assert f"requorum resume {world.run_name()}" in ended.err
         ended = world.requorum("resume", world.run_name(), *yes, "-o", "json")
-    world.whole(ended.answer)
+    world.assert_recovered(ended.answer)
 
 
-def test_ssh_that_dies_in_every_phase_is_started_again(world: World) -> None:
-    """The ssh client to one host is killed again and again: the step is looked at again, or the run stops at its barrier
-    and is resumed; it never fails otherwise.
-    """
+def test_recovery_survives_ssh_being_killed_repeatedly(world: World) -> None:
+    """The step is retried, or the run stops and can be resumed. No other failure is allowed."""
     fails_to_start(world)
     yes = world.yes
     child = world.start("recover", *yes, "-o", "json")
@@ -114,19 +109,18 @@ def test_ssh_that_dies_in_every_phase_is_started_again(world: World) -> None:
             world.end(child, codes=(MIDWAY,))
             child = world.start("resume", world.run_name(), *yes, "-o", "json")
             child.wait_for_step(phase)
-        for pid, words in child.masters():
-            if world.lab.host("node2").address in words:
+        for pid, command in child.ssh_processes():
+            if world.lab.host("node2").address in command:
                 os.kill(pid, signal.SIGKILL)
     ended = world.end(child, codes=(0, MIDWAY))
     if ended.code == MIDWAY:
         ended = world.requorum("resume", world.run_name(), *yes, "-o", "json")
-    world.whole(ended.answer)
+    world.assert_recovered(ended.answer)
 
 
-def test_a_run_that_is_interrupted_says_how_to_go_on(world: World) -> None:
-    """Ctrl-C in the middle: exit 7, the command that goes on, and no data moved; a rollback lifts the fences."""
+def test_ctrl_c_suggests_resume_and_allows_a_rollback(world: World) -> None:
     fails_to_start(world, autostart=False)
-    before = world.picture()
+    before = world.host_states()
     yes = world.yes
     for phase in ("fence", "look again", "build source", "restore beside"):
         child = world.start("recover", *yes, "-o", "json")
@@ -135,12 +129,11 @@ def test_a_run_that_is_interrupted_says_how_to_go_on(world: World) -> None:
         ended = world.end(child, codes=(MIDWAY,))
         assert f"requorum resume {world.run_name()}" in ended.err
         world.requorum("rollback", world.run_name(), *yes)
-        assert world.picture() == before, f"interrupted in '{phase}'"
+        assert world.host_states() == before, f"interrupted in '{phase}'"
         assert world.left_over() == []
 
 
-def test_a_second_operator_is_kept_out(world: World) -> None:
-    """While a run is on, nobody else begins one: exit 8, and the first one finishes undisturbed."""
+def test_second_operator_is_locked_out(world: World) -> None:
     fails_to_start(world)
     yes = world.yes
     child = world.start("recover", *yes, "-o", "json")
@@ -151,4 +144,4 @@ def test_a_second_operator_is_kept_out(world: World) -> None:
         world.fails("locked", "recover", *yes, code=8)
     finally:
         thawed(child)
-    world.whole(world.end(child).answer)
+    world.assert_recovered(world.end(child).answer)

@@ -1,5 +1,7 @@
-"""A cluster that kubeadm made is recovered, and judged as its users would: what was written through its API servers is there, no
-revision is given twice, and what runs on it can be changed."""
+"""Recover a kubeadm cluster, and check the result through the Kubernetes API.
+
+Objects must survive, no revision may be reused, and workloads must still scale.
+"""
 
 import json
 from collections.abc import Callable
@@ -41,7 +43,7 @@ DEPLOYMENT = "sleeper"
 
 
 def deploy(world: World) -> None:
-    """A Deployment whose pods run: the pause image is all that they need."""
+    """Create a Deployment that needs only the pause image, and wait for its pods."""
     (pause,) = (name for name in world.lab.ssh("node1", "ctr -n k8s.io images list -q").split() if "/pause:" in name)
     labels = {"app": DEPLOYMENT}
     container = {"name": "sleep", "image": pause, "imagePullPolicy": "Never"}
@@ -72,7 +74,7 @@ def deploy(world: World) -> None:
 
 
 def works(world: World, replicas: int) -> None:
-    """Every part of the control plane does its work: a Deployment is scaled, its pods run and no others, every node is ready."""
+    """Scale the Deployment, and check that exactly that many pods run and that all nodes are ready."""
     world.lab.kubectl("scale", f"deployment/{DEPLOYMENT}", f"--replicas={replicas}")
     world.lab.kubectl("rollout", "status", f"deployment/{DEPLOYMENT}", "--timeout=90s")
     world.lab.kubectl("wait", "--for=condition=Ready", "nodes", "--all", "--timeout=90s")
@@ -81,62 +83,64 @@ def works(world: World, replicas: int) -> None:
         pods = json.loads(world.lab.kubectl("get", "pods", "-l", f"app={DEPLOYMENT}", "-o", "json"))["items"]
         return len(pods) if all(pod["status"]["phase"] == "Running" for pod in pods) else -1
 
-    world.wait(lambda: running() == replicas, f"{replicas} pods run", seconds=60)
+    world.wait(lambda: running() == replicas, f"{replicas} pods are running", seconds=60)
 
 
 def written(world: World, host: str, batch: str) -> dict[str, int]:
-    """Objects created through an API server: the revision that was given out for each name."""
+    """Create ConfigMaps through the API server on ``host``, and return their revisions by name."""
     items = [
         {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": f"{batch}-{number}"}, "data": {"batch": batch}}
         for number in range(BATCH)
     ]
-    many = {"apiVersion": "v1", "kind": "List", "items": items}
-    world.lab.kubectl("create", "-f", "-", host=host, stdin_json=many)
-    made = {name: revision for name, revision in listed(world, host).items() if name.startswith(f"{batch}-")}
-    assert len(made) == BATCH
-    return made
+    item_list = {"apiVersion": "v1", "kind": "List", "items": items}
+    world.lab.kubectl("create", "-f", "-", host=host, stdin_json=item_list)
+    revisions = {name: revision for name, revision in listed(world, host).items() if name.startswith(f"{batch}-")}
+    assert len(revisions) == BATCH
+    return revisions
 
 
 def listed(world: World, host: str) -> dict[str, int]:
-    """What an API server lists: the revision of each name."""
+    """Return the revision of each ConfigMap by name, from the API server on ``host``."""
     items = json.loads(world.lab.kubectl("get", "configmaps", "-o", "json", host=host))["items"]
     return {item["metadata"]["name"]: int(item["metadata"]["resourceVersion"]) for item in items}
 
 
 def watched(world: World, host: str, revision: int) -> list[dict[str, Any]]:
-    """What a client is told that goes on with its watch behind a revision."""
+    """Return the events of a watch that resumes after ``revision``."""
     path = f"/api/v1/namespaces/default/configmaps?watch=true&resourceVersion={revision}&timeoutSeconds=3"
     return [json.loads(line) for line in world.lab.kubectl("get", f"--raw={path}", host=host).splitlines()]
 
 
 def relist(told: list[dict[str, Any]]) -> bool:
-    """Whether a watching client is told to list again."""
+    """Return whether the watch events require the client to list again."""
     return any(event["type"] == "ERROR" and event["object"]["code"] == 410 for event in told)
 
 
 def names(told: list[dict[str, Any]]) -> set[str]:
-    """The objects that a watching client is told of."""
+    """Return the names of the objects that the watch events add."""
     return {event["object"]["metadata"]["name"] for event in told if event["type"] == "ADDED"}
 
 
 def leaders(world: World) -> set[str]:
-    """The processes that hold the leases of controller manager and scheduler."""
+    """Return the holders of the controller manager and scheduler leases."""
     holders = "-o=jsonpath={.items[*].spec.holderIdentity}"
     return set(world.lab.kubectl("get", "leases", "-n", "kube-system", *kubeadm.CONTROLLERS, holders).split())
 
 
 def made_by(up: Callable[..., World], version: str) -> World:
-    """Three hosts as a version of kubeadm makes them, with the minor version of etcd that it comes with."""
+    """Start three hosts with this kubeadm version and its default etcd minor version."""
     return up(kubeadm=True, kubernetes=version, etcd_dir=str(etcds.directory_for(kubernetes.ETCD[version])))
 
 
 @pytest.mark.parametrize("version", KUBERNETES)
-def test_api_servers_beside_etcd(up: Callable[..., World], version: str) -> None:
-    """Rebuilt without a loss: revisions go on. Rebuilt from a snapshot: revisions are raised, and a client is
-    told to list again. What may hinder Kubernetes is pointed out; its API servers are ready when the run ends."""
+def test_revisions_keep_increasing_after_rebuilds_of_stacked_etcd(up: Callable[..., World], version: str) -> None:
+    """A lossless rebuild continues the revisions. A rebuild from a snapshot bumps them, and watchers must list again.
+
+    The report names objects that could block Kubernetes, and the API servers are ready when the run ends.
+    """
     world = made_by(up, version)
     deploy(world)
-    led = leaders(world)
+    old_leaders = leaders(world)
     first = written(world, "node1", "first")
     world.lab.kubectl("create", "-f", "-", host="node2", stdin_json=WEBHOOK)
     world.lab.etcdctl("put", "/registry/masterleases/10.9.8.7", "x", hosts=["node1"])
@@ -148,17 +152,17 @@ def test_api_servers_beside_etcd(up: Callable[..., World], version: str) -> None
     assert "guards/guard" in notes
     assert "del /registry/masterleases/10.9.8.7" in notes
     for host in world.hosts:
-        found = listed(world, host.name)
-        assert first.items() <= found.items()
+        current = listed(world, host.name)
+        assert first.items() <= current.items()
     second = written(world, "node2", "second")
     assert min(second.values()) > max(first.values())
-    told = watched(world, "node3", max(first.values()))
-    assert relist(told) or names(told) >= second.keys(), "it goes on without a gap, or is told to list again"
-    told = watched(world, "node3", max(listed(world, "node3").values()))
-    assert not relist(told)
+    events = watched(world, "node3", max(first.values()))
+    assert relist(events) or names(events) >= second.keys(), "the watch must have no gap, or force a new list"
+    events = watched(world, "node3", max(listed(world, "node3").values()))
+    assert not relist(events)
     works(world, 4)
-    assert len(leaders(world) - led) == 2
-    assert "requorum" not in world.lab.ssh("node1", "ctr -n k8s.io images list"), "no pin is left"
+    assert len(leaders(world) - old_leaders) == 2
+    assert "requorum" not in world.lab.ssh("node1", "an image pin remains"), "no pin is left"
 
     snapshot = f"{report['snapshot']['host']}:{report['snapshot']['path']}"
     world.lab.cut()
@@ -166,56 +170,60 @@ def test_api_servers_beside_etcd(up: Callable[..., World], version: str) -> None
         wrecks.lose_all(disk)
     world.lab.boot()
     name = world.requorum("plan", "--snapshot", snapshot, "-o", "json").answer["cluster"]
-    words = ["--snapshot", snapshot, "--yes", "--confirm", name, "-o", "json"]
-    report = world.requorum("recover", *words, codes=(DONE, WITH_WARNINGS)).answer
+    args = ["--snapshot", snapshot, "--yes", "--confirm", name, "-o", "json"]
+    report = world.requorum("recover", *args, codes=(DONE, WITH_WARNINGS)).answer
     assert report["bump"] > 0
     for host in world.hosts:
-        found = listed(world, host.name)
-        assert first.keys() <= found.keys()
-        assert not second.keys() & found.keys(), "what was written after the snapshot is lost, as was said"
+        current = listed(world, host.name)
+        assert first.keys() <= current.keys()
+        assert not second.keys() & current.keys(), "writes made after the snapshot should be lost"
     third = written(world, "node1", "third")
     assert min(third.values()) > max(second.values())
     assert relist(watched(world, "node2", max(second.values())))
     works(world, 1)
 
 
-def test_api_server_on_another_host(up: Callable[..., World]) -> None:
-    """etcd is a unit on three hosts, the control plane static pods on a fourth: they are stopped there while etcd is
-    rebuilt, kubelet with them, and come back ready; a rollback stops and returns them too."""
+def test_separate_control_plane_host_is_stopped_and_restarted(up: Callable[..., World]) -> None:
+    """etcd runs as a unit on three hosts, and the control plane as static pods on a fourth.
+
+    Both the rebuild and its rollback stop and restart those pods and their kubelet.
+    """
     world = up(control_host=True)
     first = written(world, "cp1", "first")
-    plain = world.folder / "requorum.yaml"
-    world.end(world.start("init", "--save", plain, "--cluster", "found"))
-    entries = YAML(typ="safe", pure=True).load(plain.read_text())["hosts"]
+    inventory = world.folder / "requorum.yaml"
+    world.end(world.start("init", "--save", inventory, "--cluster", "found"))
+    entries = YAML(typ="safe", pure=True).load(inventory.read_text())["hosts"]
     assert entries["cp1"]["roles"] == ["control-plane"]
     assert entries["node1"]["roles"][0] == "etcd"
-    world.ssh_knows_the_hosts()
-    named = world.start("survey", "--hosts", "node1,node2,node3,cp1", "-o", "json", inventory=False)
-    answer = world.end(named).answer
-    assert [member["host"] for member in answer["survey"]["members"]] == ["node1", "node2", "node3"], "cp1 is no member"
-    assert [host["pods"] != [] for host in answer["survey"]["hosts"]] == [False, False, False, True]
+    world.install_ssh_wrapper()
+    survey_process = world.start("survey", "--hosts", "node1,node2,node3,cp1", "-o", "json", inventory=False)
+    survey_report = world.end(survey_process).answer
+    assert [member["host"] for member in survey_report["survey"]["members"]] == ["node1", "node2", "node3"], (
+        "cp1 is no member"
+    )
+    assert [host["pods"] != [] for host in survey_report["survey"]["hosts"]] == [False, False, False, True]
     fails_to_start(world, autostart=False)
     yes = world.yes
     child = world.start("recover", *yes, "-o", "json")
     child.wait_for_step("look again")
     assert world.programs("cp1") == set()
-    folder = world.lab.host("cp1").root / MANIFESTS
-    assert list(folder.iterdir()) == []
+    directory = world.lab.host("cp1").root / MANIFESTS
+    assert list(directory.iterdir()) == []
     report = world.end(child).answer
     assert report["verdict"] == "rebuild"
-    assert len(list(folder.iterdir())) == 3
+    assert len(list(directory.iterdir())) == 3
     assert listed(world, "cp1").items() >= first.items()
     second = written(world, "cp1", "second")
     assert min(second.values()) > max(first.values())
-    world.audited()
+    world.audit_writes()
     world.requorum("rollback", report["run"], "--discard-writes", "1000000", *yes)
     assert world.left_over() == []
-    assert len(list(folder.iterdir())) == 3
-    assert not folder.with_name("manifests.requorum").exists()
+    assert len(list(directory.iterdir())) == 3
+    assert not directory.with_name("manifests.requorum").exists()
 
 
 def members_agree(world: World) -> None:
-    """Every host is a voter, its manifest names no other members, and kubeadm finds it by the annotation of its pod."""
+    """Check that every host is a voter, and that its manifest has the right peers and kubeadm annotation."""
     members = world.lab.etcdctl("member", "list")["members"]
     assert sorted(member["name"] for member in members if not member.get("isLearner")) == list(world.disks)
     peers = {f"{member['name']}={member['peerURLs'][0]}" for member in members}
@@ -229,15 +237,14 @@ def members_agree(world: World) -> None:
 
 
 @pytest.mark.parametrize("version", KUBERNETES)
-def test_a_lost_host_joins_again(up: Callable[..., World], version: str) -> None:
-    """A host is installed anew, and its member is still listed. Once that is removed, kubeadm joins the host."""
+def test_kubeadm_rejoins_a_reinstalled_host_after_its_member_is_removed(up: Callable[..., World], version: str) -> None:
     world = made_by(up, version)
     deploy(world)
     first = written(world, "node1", "first")
     configuration = ["get", "configmap", "-n", "kube-system", "kubeadm-config", "-o=jsonpath={.data}"]
     before = world.lab.kubectl(*configuration)
     fails_to_start(world)
-    world.whole(world.recover())
+    world.assert_recovered(world.recover())
     members_agree(world)
     world.fails("member-running", "member", "replace", "node2", "--powered-off", "node2", *world.yes)
     world.lab.ssh("node3", "kubeadm reset --force --skip-phases=remove-etcd-member; rm -r /var/lib/etcd*", timeout=180)
@@ -250,18 +257,18 @@ def test_a_lost_host_joins_again(up: Callable[..., World], version: str) -> None
     assert world.lab.kubectl(*configuration) == before
     assert listed(world, "node3").items() >= first.items()
     works(world, 3)
-    world.audited()
+    world.audit_writes()
 
 
-def test_kubeadm_upgrades_etcd_and_the_power_fails_midway(up: Callable[..., World]) -> None:
-    """kubeadm has taken one host from 3.5 to 3.6 when every log is damaged. After the rebuild it takes the other two."""
+def test_rebuild_during_a_kubeadm_upgrade_lets_the_upgrade_finish(up: Callable[..., World]) -> None:
+    """Every WAL is damaged after kubeadm has upgraded one of three hosts from etcd 3.5 to 3.6."""
     world, new = up(kubeadm=True, kubernetes=kubernetes.RECENT), "3.6.16"
     first = written(world, "node1", "first")
-    programs = {f"/usr/local/bin/{path.name}": path for path in etcds.directory_for(new).iterdir()}
+    binaries = {f"/usr/local/bin/{path.name}": path for path in etcds.directory_for(new).iterdir()}
     name = podimages.names(world.lab.options)["etcd"]
     old = podimages.etcd_version(world.lab.options)
     for host in world.hosts:
-        images.write(host.root / "root/etcd.tar", name.replace(old, new), programs, ["etcd"])
+        images.write(host.root / "root/etcd.tar", name.replace(old, new), binaries, ["etcd"])
         world.lab.ssh(host.name, f"ctr -n k8s.io images import --snapshotter {kubeadm.SNAPSHOTTER} /root/etcd.tar")
     stored = world.lab.kubectl("get", "configmap", "-n", "kube-system", "kubeadm-config", "-o", "json")
     world.lab.kubectl("replace", "-f", "-", stdin_json=json.loads(stored.replace(old, new)))
@@ -274,14 +281,14 @@ def test_kubeadm_upgrades_etcd_and_the_power_fails_midway(up: Callable[..., Worl
     fails_to_start(world)
     report = world.recover(codes=(WITH_WARNINGS,))
     assert (report["verdict"], report["predicted_lost_max"]) == ("rebuild", 0)
-    world.whole(report)
+    world.assert_recovered(report)
     assert versions() == [old, new, old]
     members_agree(world)
-    for later in ("node3", "node1"):
-        world.lab.ssh(later, upgrade, timeout=400)
+    for host_name in ("node3", "node1"):
+        world.lab.ssh(host_name, upgrade, timeout=400)
     world.lab.wait_api()
     assert versions() == [new] * 3
     assert listed(world, "node1").items() >= first.items()
-    world.audited()
-    checked = world.end(world.start("check", "-o", "json"), codes=(DONE, 1, WITH_WARNINGS), judged=True).out
-    assert "initial-cluster-state" in checked, "kubeadm writes the manifests anew, as for a cluster of one"
+    world.audit_writes()
+    checked = world.end(world.start("check", "-o", "json"), codes=(DONE, 1, WITH_WARNINGS), no_error_line=True).out
+    assert "initial-cluster-state" in checked, "kubeadm rewrites the manifests as if for a single-member cluster"

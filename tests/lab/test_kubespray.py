@@ -1,4 +1,4 @@
-"""Hosts that Kubespray's own roles have laid out: what requorum leaves, the roles accept, and the other way round."""
+"""Check that requorum and Kubespray's real roles each accept the hosts as the other leaves them."""
 
 from collections.abc import Callable
 
@@ -18,27 +18,27 @@ DISCARD = ("--discard-writes", 1_000_000)
 
 
 def members(world: World) -> set[int]:
-    """The ids of the members of both clusters."""
+    """Return the member IDs of the main and events clusters."""
     lists = world.lab.etcdctl("member", "list"), world.lab.etcdctl("member", "list", cluster=EVENTS)
     return {member["ID"] for answer in lists for member in answer["members"]}
 
 
 def recovered_and_replaced(world: World) -> None:
-    """A rebuild, its rollback, another, and a member that is replaced."""
+    """Rebuild, roll back, rebuild again and replace a member."""
     fails_to_start(world)
-    before, yes = world.picture(), world.yes
+    before, yes = world.host_states(), world.yes
     report = world.recover()
     assert (report["verdict"], report["predicted_lost_max"]) == ("rebuild", 0)
     world.requorum("rollback", report["run"], *DISCARD, *yes)
-    assert world.picture() == before
-    world.whole(world.recover())
+    assert world.host_states() == before
+    world.assert_recovered(world.recover())
     world.lab.ssh("node3", "systemctl stop etcd")
     wrecks.lose_log(world.disk("node3"))
-    world.whole(world.requorum("member", "replace", "etcd3", *world.yes, "-o", "json").answer)
+    world.assert_recovered(world.requorum("member", "replace", "etcd3", *world.yes, "-o", "json").answer)
 
 
 def the_role_again(world: World) -> None:
-    """Fenced it fails and starts nothing; afterwards it keeps every member, and says again that the cluster exists."""
+    """Check that the etcd role starts nothing while etcd is fenced, and keeps every member once the fence is lifted."""
     ids = members(world)
     world.requorum("fence", *world.yes)
     before = world.fingerprints()
@@ -49,26 +49,26 @@ def the_role_again(world: World) -> None:
     world.requorum("fence", "--lift")
     world.lab.wait_healthy()
     world.lab.play(*roles.ETCD_ROLE_ARGS)
-    world.tokens.clear()  # it writes its own back, which counts for nothing once a cluster exists
-    world.whole({"verdict": "healthy"})
+    world.tokens.clear()  # the role restores its own token, which an existing cluster ignores
+    world.assert_recovered({"verdict": "healthy"})
     assert members(world) == ids
 
 
 def its_own_recovery(world: World) -> None:
-    """With every member down, Kubespray's playbook fails at its snapshot, and leaves the disks to requorum."""
+    """Check that Kubespray's recovery playbook fails without changing the disks when every member is down."""
     fails_to_start(world)
     before, broken = world.fingerprints(), world.folder / "broken.yaml"
     broken.write_text("broken_etcd: {hosts: {node2: {}, node3: {}}}\n")
-    with pytest.raises(LabError, match="Save etcd snapshot"):  # etcdctl waits for ever
+    with pytest.raises(LabError, match="Save etcd snapshot"):  # etcdctl waits forever
         world.lab.play("recover-control-plane.yml", "-i", broken, "--limit", "etcd", task_seconds=30)
     world.lab.ssh("node1", "pkill -x etcdctl", check=False)
     assert world.fingerprints() == before
-    world.whole(world.recover())
+    world.assert_recovered(world.recover())
 
 
 @pytest.mark.parametrize("tag", roles.TAGS)
-def test_side_by_side(up: Callable[..., World], tag: str) -> None:
-    """One lab for all of it: the roles take minutes to make one."""
+def test_requorum_and_kubespray_roles_interoperate(up: Callable[..., World], tag: str) -> None:
+    """All scenarios share one lab, because the roles take minutes to set it up."""
     world = up(kubespray=tag, etcd_dir=str(etcds.directory_for(roles.TAGS[tag])))
     deploy(world)
     first = written(world, "node1", "first")

@@ -1,4 +1,4 @@
-"""The lab itself: hosts that come up, come back after a power cut with all that was acknowledged, and leave nothing."""
+"""Tests of the lab itself: startup, power cuts, network blocks and teardown."""
 
 import os
 import shutil
@@ -23,21 +23,21 @@ pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200)]
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
-    """Three hosts, as a user brings them up."""
+    """A lab of three hosts with the default options."""
     Lab.remove(NAME)
-    made = Lab.up(NAME)
+    new_lab = Lab.up(NAME)
     try:
-        yield made
+        yield new_lab
     finally:
-        made.down()
+        new_lab.down()
 
 
 def remains(name: str) -> list[str]:
-    """Processes, mounts, namespaces, control groups and interfaces that name the lab."""
-    found = [str(path) for place in machine.hierarchies() for path in place.glob(f"rq-{name}-*")]
-    found += [line for line in Path("/proc/mounts").read_text().splitlines() if f"/{name}/" in line]
-    found += [str(path) for path in (network.namespace_path(name),) if path.exists()]
-    found += [
+    """Return the processes, mounts, namespaces, cgroups and interfaces that belong to the named lab."""
+    resources = [str(path) for hierarchy in machine.hierarchies() for path in hierarchy.glob(f"rq-{name}-*")]
+    resources += [line for line in Path("/proc/mounts").read_text().splitlines() if f"/{name}/" in line]
+    resources += [str(path) for path in (network.namespace_path(name),) if path.exists()]
+    resources += [
         line for line in run(["ip", "-o", "link"]).stdout.splitlines() if options.machine_name(name, "node1") in line
     ]
     for entry in Path("/proc").iterdir():
@@ -47,12 +47,11 @@ def remains(name: str) -> list[str]:
             except OSError:
                 continue
             if f"/{name}/" in command or f"rq-{name}" in command:
-                found.append(command)
-    return found
+                resources.append(command)
+    return resources
 
 
-def test_every_member_is_healthy_and_every_host_lets_the_operator_in(lab: Lab) -> None:
-    """After ``up``: etcd over TLS on all hosts, as a unit that systemd runs; the other services run too."""
+def test_new_lab_is_healthy_and_accepts_ssh(lab: Lab) -> None:
     assert lab.healthy() == {"node1": True, "node2": True, "node3": True}
     for host in lab.hosts:
         assert lab.ssh(host.name, ["hostname"]).strip() == host.name
@@ -63,17 +62,15 @@ def test_every_member_is_healthy_and_every_host_lets_the_operator_in(lab: Lab) -
     assert sorted(member["name"] for member in members) == ["etcd1", "etcd2", "etcd3"]
 
 
-def test_without_a_client_certificate_etcd_says_nothing(lab: Lab) -> None:
-    """Client certificates are asked for."""
+def test_etcd_requires_a_client_certificate(lab: Lab) -> None:
     url = f"{lab.endpoints['node1']}/health"
     script = f"import ssl,urllib.request as u; u.urlopen({url!r}, context=ssl._create_unverified_context(), timeout=5)"
-    done = lab.operator([shutil.which("python3") or "python3", "-c", script], capture_output=True, text=True)
-    assert done.returncode != 0
-    assert "certificate" in done.stderr.lower()
+    result = lab.operator([shutil.which("python3") or "python3", "-c", script], capture_output=True, text=True)
+    assert result.returncode != 0
+    assert "certificate" in result.stderr.lower()
 
 
-def test_a_power_cut_of_all_hosts_loses_nothing_acknowledged(lab: Lab, tmp_path: Path) -> None:
-    """Killed at once while it is written to, the cluster comes back by itself with every acknowledged write."""
+def test_power_cut_loses_no_acknowledged_write(lab: Lab, tmp_path: Path) -> None:
     operations = tmp_path / "operations.jsonl"
     child = load.start(lab, operations)
     try:
@@ -90,8 +87,7 @@ def test_a_power_cut_of_all_hosts_loses_nothing_acknowledged(lab: Lab, tmp_path:
     assert (report["lost"], report["wrong"]) == ([], [])
 
 
-def test_a_blocked_host_is_out_of_reach_and_its_member_lives_on(lab: Lab) -> None:
-    """``block`` drops what the operator sends to sshd, silently, and nothing else."""
+def test_block_drops_only_ssh_traffic(lab: Lab) -> None:
     lab.block("node2")
     try:
         with pytest.raises(LabError, match=r"(?i)timed out"):
@@ -104,39 +100,38 @@ def test_a_blocked_host_is_out_of_reach_and_its_member_lives_on(lab: Lab) -> Non
 
 
 def test_down_leaves_nothing_behind() -> None:
-    """No process, mount, namespace, interface, control group or folder; and a second time is no error."""
+    """Calling ``down`` a second time is harmless."""
     name = f"{NAME}-down"
     Lab.remove(name)
-    made = Lab.up(name, hosts=1, data_mount=True)
+    new_lab = Lab.up(name, hosts=1, data_mount=True)
     try:
-        init = made.hosts[0].pid
+        init = new_lab.hosts[0].pid
         assert init
         assert remains(name)
-        with subprocess.Popen(network.enter(name, ["sleep", "300"]), start_new_session=True) as left:
-            made.down()
-            assert left.wait(10) != 0, "what an operator left running on the bridge is ended too"
+        with subprocess.Popen(network.enter(name, ["sleep", "300"]), start_new_session=True) as stray:
+            new_lab.down()
+            assert stray.wait(10) != 0, "processes in the lab's network namespace must be killed too"
     finally:
-        made.down()
+        new_lab.down()
     assert remains(name) == []
-    assert not machine.cgroup_pids(made.hosts[0].machine.cgroups)
-    assert not made.directory.exists()
+    assert not machine.cgroup_pids(new_lab.hosts[0].machine.cgroups)
+    assert not new_lab.directory.exists()
     with pytest.raises(LabError, match="no lab"):
         Lab.load(name)
 
 
-def test_what_a_killed_up_leaves_is_taken_down(tmp_path: Path) -> None:
-    """``up`` killed while its hosts boot: ``down`` finds all of it again."""
+def test_remove_cleans_up_after_a_killed_up(tmp_path: Path) -> None:
     name = f"{NAME}-torn"
     Lab.remove(name)
-    words = [sys.executable, "-m", "lab", "up", "--name", name, "--hosts", "1"]
+    argv = [sys.executable, "-m", "lab", "up", "--name", name, "--hosts", "1"]
     with (
-        (tmp_path / "said").open("w") as file,
-        subprocess.Popen(words, cwd=load.ROOT, stdin=subprocess.DEVNULL, stderr=file, stdout=file) as child,
+        (tmp_path / "output").open("w") as file,
+        subprocess.Popen(argv, cwd=load.ROOT, stdin=subprocess.DEVNULL, stderr=file, stdout=file) as child,
     ):
         try:
             deadline = time.monotonic() + 60
-            while not any(place.joinpath(f"rq-{name}-node1").exists() for place in machine.hierarchies()):
-                assert child.poll() is None, "it ended before it booted a host"
+            while not any(hierarchy.joinpath(f"rq-{name}-node1").exists() for hierarchy in machine.hierarchies()):
+                assert child.poll() is None, "`lab up` exited before it booted a host"
                 assert time.monotonic() < deadline
                 time.sleep(0.01)
         finally:

@@ -1,4 +1,4 @@
-"""The ways in which hosts differ: how they are reached, who runs etcd, where its files lie, how much room there is."""
+"""Recovery on hosts that differ in ssh access, etcd's user, file locations and free disk space."""
 
 import os
 from collections.abc import Callable
@@ -15,23 +15,23 @@ LEFT_BYTES = 90 << 20
 
 
 def recover_and_roll_back(world):
-    """Cut the power, rebuild, and roll back, checking the hosts after each. Return the words that confirm a command."""
+    """Cut the power, rebuild and roll back, checking the hosts after each run. Return the confirmation arguments."""
     fails_to_start(world, autostart=False)
-    before, data = world.picture(), world.fingerprints()
+    before, data = world.host_states(), world.fingerprints()
     yes = world.yes
     report = world.requorum("recover", *yes, "-o", "json").answer
-    world.whole(report)
-    assert {name: world.set_aside(report["run"], name) for name in data} == data
+    world.assert_recovered(report)
+    assert {name: world.set_aside_data(report["run"], name) for name in data} == data
     for host in world.hosts:
         disk = world.disk(host.name)
-        for folder in (disk.data_dir, disk.wal_dir):
-            owner = folder.stat().st_uid
-            assert folder.stat().st_mode == before[host.name].configuration[str(folder)][2]
-            assert owner == before[host.name].configuration[str(folder)][0]
-            strangers = [path for path in rest(folder) if path.lstat().st_uid != owner]
-            assert strangers == [], f"{host.name}: not the owner's: {strangers[:3]}"
+        for directory in (disk.data_dir, disk.wal_dir):
+            owner = directory.stat().st_uid
+            assert directory.stat().st_mode == before[host.name].configuration[str(directory)][2]
+            assert owner == before[host.name].configuration[str(directory)][0]
+            wrong_owner = [path for path in rest(directory) if path.lstat().st_uid != owner]
+            assert wrong_owner == [], f"{host.name}: wrong owner: {wrong_owner[:3]}"
     world.requorum("rollback", report["run"], *yes)
-    assert world.picture() == before
+    assert world.host_states() == before
     assert world.left_over() == []
     return yes
 
@@ -40,50 +40,49 @@ def there_and_back(world: World) -> None:
     """Rebuild, roll back, rebuild again and clean up."""
     yes = recover_and_roll_back(world)
     report = world.requorum("recover", *yes, "-o", "json").answer
-    world.whole(report)
+    world.assert_recovered(report)
     world.requorum("cleanup", report["run"], *yes)
     for disk in world.disks.values():
         assert not (work_of(disk.data_dir) / report["run"]).exists()
-    world.audited()
+    world.audit_writes()
 
 
 def rest(folder: Path) -> list[Path]:
-    """What is etcd's in a dir."""
+    """Return the paths under a directory that belong to etcd."""
     return [path for path in folder.rglob("*") if not {".requorum", "lost+found"} & set(path.parts)]
 
 
-def test_through_a_jump_host_as_a_user_with_sudo(up: Callable[..., World]) -> None:
-    """Nobody may log in as root, and only the jump host is let in."""
+def test_recovery_through_a_jump_host_with_sudo(up: Callable[..., World]) -> None:
+    """The hosts reject root logins, and accept ssh only from the jump host."""
     world = up(jump=True)
     world.ansible = True
     there_and_back(world)
 
 
-def test_etcd_as_its_own_user_with_a_log_of_its_own(up: Callable[..., World]) -> None:
-    """etcd is not root, and its WAL lies elsewhere: owners and modes are right afterwards."""
+def test_recovery_keeps_ownership_with_a_non_root_user_and_separate_wal_dir(up: Callable[..., World]) -> None:
     there_and_back(up(user="etcd", wal_dir="/var/lib/etcd-wal"))
 
 
-def test_a_data_dir_that_is_a_mount(up: Callable[..., World]) -> None:
-    """A mount root cannot be renamed: its children are set aside inside it, and lost+found stays."""
+def test_recovery_of_a_data_dir_that_is_a_mount_point(up: Callable[..., World]) -> None:
+    """A mount point cannot be renamed, so its contents are set aside inside it, except for lost+found."""
     world = up(data_mount=True)
     there_and_back(world)
     for disk in world.disks.values():
         assert (disk.data_dir / "lost+found").is_dir()
 
 
-def test_a_disk_without_room_stops_the_run_before_anything_is_moved(up: Callable[..., World]) -> None:
-    """One host has too little room to restore beside the old data: it is named, nothing is moved; with room again the
-    run is resumed and finishes.
-    """
+def test_full_disk_stops_the_run_before_any_data_is_moved(up: Callable[..., World]) -> None:
+    """The error names the member, and the recovery finishes once space is freed."""
     world = up(data_mount=True)
     fails_to_start(world, autostart=False)
     before = world.fingerprints()
     yes = world.yes
-    free = (
-        f"$(( $(stat -f -c '%f * %S' /var/lib/etcd) - {LEFT_BYTES} ))"  # with what ext4 keeps for root, who runs etcd
+    filler_size = (
+        f"$(( $(stat -f -c '%f * %S' /var/lib/etcd) - {LEFT_BYTES} ))"  # %f includes the blocks reserved for root
     )
-    world.lab.ssh("node2", f"mkdir /var/lib/etcd/lost+found/full; fallocate -l {free} /var/lib/etcd/lost+found/full/it")
+    world.lab.ssh(
+        "node2", f"mkdir /var/lib/etcd/lost+found/full; fallocate -l {filler_size} /var/lib/etcd/lost+found/full/it"
+    )
     ended = world.requorum("recover", *yes, codes=(1, 4, MIDWAY))
     assert "etcd2" in ended.err
     assert "not enough disk space" in ended.err
@@ -95,20 +94,18 @@ def test_a_disk_without_room_stops_the_run_before_anything_is_moved(up: Callable
     else:
         assert world.left_over() == []
         report = world.requorum("recover", *yes, "-o", "json").answer
-    world.whole(report)
+    world.assert_recovered(report)
 
 
-def test_a_host_without_a_python(up: Callable[..., World]) -> None:
-    """Plain shell and etcdutl do there what requorum's own code does elsewhere, to the byte."""
+def test_recovery_of_a_host_without_python(up: Callable[..., World]) -> None:
     there_and_back(up(no_python=("node2",)))
 
 
-def test_a_host_without_etcdutl(world: World) -> None:
-    """etcd's programs are brought along from another host, into this run's folder; nothing is installed."""
+def test_missing_etcdutl_is_copied_to_the_work_directory(world: World) -> None:
     fails_to_start(world)
     world.lab.ssh("node2", "rm /usr/local/bin/etcdutl")
     report = world.recover()
-    world.whole(report)
+    world.assert_recovered(report)
     root = world.lab.host("node2").root
     assert (root / f"var/lib/etcd.requorum/{report['run']}/tools/etcdutl").exists()
     assert not (root / "usr/local/bin/etcdutl").exists()
@@ -134,24 +131,23 @@ ln -s default/etcd /etc/etcd.env
 """
 
 
-def test_the_paths_of_other_systems(up: Callable[..., World]) -> None:
-    """One host each is laid out as Red Hat's, Flatcar's and Ubuntu's are: Python, programs, unit and settings are found, and
-    what is written bears the SELinux label of what it replaces."""
+def test_recovery_with_red_hat_flatcar_and_ubuntu_paths(up: Callable[..., World]) -> None:
+    """Each host has one distribution's layout. New files get the SELinux labels of the files that they replace."""
     world = up(jump=True)
     fails_to_start(world, autostart=False)
     for host, script in zip(world.hosts, (RED_HAT, FLATCAR, UBUNTU), strict=True):
         world.lab.ssh(host.name, ["sudo", "sh", "-ec", f"{script}systemctl daemon-reload"])
     data, settings = world.disk("node1").data_dir, world.lab.host("node1").root / ENVIRONMENT
-    of_data, of_settings = b"system_u:object_r:container_var_lib_t:s0\0", b"system_u:object_r:etc_t:s0\0"
+    data_label, settings_label = b"system_u:object_r:container_var_lib_t:s0\0", b"system_u:object_r:etc_t:s0\0"
     for path in (data, *rest(data)):
-        os.setxattr(path, LABEL, of_data)
-    os.setxattr(settings, LABEL, of_settings)
+        os.setxattr(path, LABEL, data_label)
+    os.setxattr(settings, LABEL, settings_label)
     assert all(host["python"] for host in world.survey()["survey"]["hosts"])
-    before, yes = world.picture(), world.yes
+    before, yes = world.host_states(), world.yes
     report = world.recover()
-    world.whole(report)
+    world.assert_recovered(report)
     restored = data, data / "member", world.disk("node1").db, *data.glob("member/wal/*.wal")
-    assert {os.getxattr(path, LABEL) for path in restored} == {of_data}
-    assert os.getxattr(settings, LABEL) == of_settings
+    assert {os.getxattr(path, LABEL) for path in restored} == {data_label}
+    assert os.getxattr(settings, LABEL) == settings_label
     world.requorum("rollback", report["run"], *yes)
-    assert world.picture() == before
+    assert world.host_states() == before

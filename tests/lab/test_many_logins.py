@@ -20,8 +20,8 @@ __all__ = ["host"]
 
 
 def behind_bastion(host, *args):
-    common = (f"-oUserKnownHostsFile={host.folder / 'known'}", "-oKexAlgorithms=curve25519-sha256")
-    bastion = Address(host="127.0.0.1", port=host.port, user="admin", key=str(host.folder / "id"), ssh_args=common)
+    common = (f"-oUserKnownHostsFile={host.directory / 'known'}", "-oKexAlgorithms=curve25519-sha256")
+    bastion = Address(host="127.0.0.1", port=host.port, user="admin", key=str(host.directory / "id"), ssh_args=common)
     return replace(bastion, via=bastion, ssh_args=(*args, *common))
 
 
@@ -61,7 +61,7 @@ def test_a_login_that_is_always_dropped_is_reported_as_dropped(host):
     assert [type(error) for error in results.values()] == [client.LoginDropped] * 2
 
 
-def test_other_failures_are_not_taken_for_dropped_logins(host):
+def test_other_failures_are_not_reported_as_dropped_logins(host):
     host.sh(f"echo 'admin ALL=(ALL) ALL' > {SUDOERS}; echo admin:right | chpasswd")
     (closed,) = free_ports(1)
     with host.sshd("127.0.0.1", ()):

@@ -1,6 +1,7 @@
-"""Check, switch off and wake many workers behind a bastion, with few file descriptors.
+"""Check, power off and wake many workers behind a bastion, with few file descriptors.
 
-All workers are a second sshd on node1. Its ``systemctl poweroff`` is counted, and stops that sshd at the last worker.
+A second sshd on node1 simulates all workers. A wrapper counts the calls of ``systemctl poweroff``, and stops that sshd
+when the last worker is powered off.
 """
 
 import json
@@ -42,12 +43,12 @@ def add_workers(world, names, port):
 def requorum(world, *words, code):
     argv = ["prlimit", "--nofile=64", sys.executable, "-m", "requorum", *words, "-i", world.inventory, "-o", "json"]
     env = {**os.environ, "REQUORUM_STATE_DIR": str(world.folder / "state"), "PATH": path_without_venv()}
-    done = world.lab.operator(argv, env=env, capture_output=True, text=True, cwd=world.folder, timeout=600)
-    assert done.returncode == code, done.stderr
-    return json.loads(done.stdout)
+    result = world.lab.operator(argv, env=env, capture_output=True, text=True, cwd=world.folder, timeout=600)
+    assert result.returncode == code, result.stderr
+    return json.loads(result.stdout)
 
 
-def test_dead_workers_do_not_keep_live_ones_on(up):
+def test_unresponsive_workers_do_not_block_powering_off_the_others(up):
     world = up(hosts=1, jump=True)
     yes, root = world.yes, world.lab.host("node1").root
     world.lab.ssh("node1", "sudo systemd-run --unit=workers -p KillMode=process /usr/sbin/sshd -D -p 2222")
@@ -61,7 +62,8 @@ def test_dead_workers_do_not_keep_live_ones_on(up):
     requorum(world, "startup", *yes, "--wake", "touch woken-{host}", code=0)
     assert [path.name for path in world.folder.glob("woken-*")] == ["woken-asleep"]
 
-    add_workers(world, DEAD, 2223)  # they come first, and their full timeouts would take longer than their wave has
+    # These are listed first, and their full timeouts would exceed the time allowed for the workers.
+    add_workers(world, DEAD, 2223)
     report = requorum(world, "shutdown", *yes, "--poweroff", "--within=120", code=3)
     assert len((root / "var/poweroffs").read_text()) == len(LIVE) + 1
     assert (set(report["off"]), set(report["safe"])) == ({*LIVE, "node1"}, {*DEAD, "asleep"})

@@ -1,4 +1,4 @@
-"""A member that was replaced earlier is named by its host."""
+"""A previously replaced member can be specified by its host name."""
 
 import re
 import shlex
@@ -16,7 +16,7 @@ def test_a_replaced_member_is_off_during_a_rebuild(world: World) -> None:
     world.write_until_cut()
     wrecks.flip_below(world.disk("node3"))
     world.lab.boot()
-    world.wait(lambda: world.lab.healthy() == {"node1": True, "node2": True, "node3": False}, "two members serve")
+    world.wait(lambda: world.lab.healthy() == {"node1": True, "node2": True, "node3": False}, "two members are serving")
     world.requorum("member", "replace", "node3", *world.yes, codes=(0, 3))
     world.write_until_cut()
     for name in ("node1", "node2"):

@@ -1,4 +1,4 @@
-"""Shutdown and startup on real hosts, with a client that writes until it is refused."""
+"""Shutdown and startup on lab hosts, with a client that writes until etcd stops."""
 
 import json
 import sys
@@ -48,54 +48,54 @@ gateway.call("/v3/maintenance/alarm", {"action": 1, "memberID": 7, "alarm": 1})
 
 
 def do(world: World, yes: Sequence[str], *words: object, codes: Sequence[int] = (DONE,)) -> dict[str, Any]:
-    """A command, confirmed, and its report."""
+    """Run a command with the confirmation arguments, and return its JSON report."""
     return world.requorum(*words, *yes, "-o", "json", codes=codes, seconds=400).answer
 
 
 def each(world: World, *words: object, code: int = DONE) -> list[dict[str, Any]]:
-    """The reports of a command, one for each cluster."""
-    out = world.requorum(*words, "-o", "json", codes=(code,), seconds=400).out
-    return [json.loads(text + "}") for text in out.split("\n}")[:-1]]
+    """Run a command, and return one JSON report per cluster."""
+    stdout = world.requorum(*words, "-o", "json", codes=(code,), seconds=400).out
+    return [json.loads(text + "}") for text in stdout.split("\n}")[:-1]]
 
 
 def shut_down(world: World, yes: Sequence[str], *words: object) -> dict[str, Any]:
-    """Under load; then nothing runs, and all disks hold what the certificate says."""
+    """Shut down under load, and return the shutdown record. Check that nothing runs and that every disk matches it."""
     with world.writing(50, count=2, patience=10):
-        certificate: dict[str, Any] = do(world, yes, "shutdown", *words)["certificate"]
-    assert {disk.last for disk in world.disks.values()} == {(certificate["term"], certificate["index"])}
-    assert {verify.verify_db(str(disk.db)).revision for disk in world.disks.values()} == {certificate["revision"]}
+        record: dict[str, Any] = do(world, yes, "shutdown", *words)["certificate"]
+    assert {disk.last for disk in world.disks.values()} == {(record["term"], record["index"])}
+    assert {verify.verify_db(str(disk.db)).revision for disk in world.disks.values()} == {record["revision"]}
     for name in world.disks:
         assert not world.programs(name)
         assert "prohibit" not in world.lab.ssh(name, "ip rule")
-    return certificate
+    return record
 
 
 def reboot(world: World) -> None:
-    """All hosts lose their power, and get it back."""
+    """Cut the power to all hosts, and boot them."""
     world.lab.cut()
     world.lab.boot()
 
 
 def whole(world: World) -> None:
-    """Everything runs, nothing is fenced or locked, and no acknowledged write is lost."""
-    world.running(*world.disks)
+    """Check that everything is running, nothing is fenced or locked, and no acknowledged write is lost."""
+    world.wait_running(*world.disks)
     assert world.left_over() == []
-    world.audited()
+    world.audit_writes()
 
 
 def cordoned(world: World) -> list[str]:
-    """The nodes that are."""
+    """Return the cordoned nodes."""
     return world.lab.kubectl("get", "nodes", "--field-selector=spec.unschedulable=true", "-o=name").split()
 
 
 def configured(world: World) -> object:
-    """The units and manifests of all hosts."""
-    folders = [host.root / name for host in world.hosts for name in ("etc/systemd/system", "etc/kubernetes")]
-    return [fingerprint(folder) for folder in folders if folder.is_dir()]
+    """Return the fingerprints of the units and manifests on all hosts."""
+    directories = [host.root / name for host in world.hosts for name in ("etc/systemd/system", "etc/kubernetes")]
+    return [fingerprint(directory) for directory in directories if directory.is_dir()]
 
 
 def rounds(world: World, count: int) -> None:
-    """Held and not, with a reboot and without."""
+    """Shut down and start up ``count`` times, with and without ``--hold`` and a reboot."""
     yes, before = world.yes, configured(world)
     for number in range(count):
         hold = number % 2 == 0
@@ -105,8 +105,8 @@ def rounds(world: World, count: int) -> None:
         for name in world.disks if hold else ():
             world.lab.ssh(name, f"systemctl start {' '.join(world.units)}")
             assert not world.programs(name)
-        back = do(world, yes, "startup")
-        assert (back["as_certified"], back["recovery"]) == (True, None)
+        startup = do(world, yes, "startup")
+        assert (startup["as_certified"], startup["recovery"]) == (True, None)
     whole(world)
     assert configured(world) == before
 
@@ -115,20 +115,18 @@ def rounds(world: World, count: int) -> None:
 @pytest.mark.parametrize(
     "options", [UNITS, *(pytest.param({"engine": name}, id=name) for name in ("docker", "podman"))]
 )
-def test_off_and_on(up: Up, options: dict[str, Any]) -> None:
-    """Held over a reboot, and plainly."""
+def test_shutdown_and_startup_with_and_without_hold(up: Up, options: dict[str, Any]) -> None:
     rounds(up(**options), 2)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [UNITS, PODS])
-def test_ten_times_in_a_row(up: Up, options: dict[str, Any]) -> None:
-    """Nothing is ever to be recovered."""
+def test_ten_shutdowns_in_a_row_need_no_recovery(up: Up, options: dict[str, Any]) -> None:
     rounds(up(**options), 10)
 
 
-def cut_in(world: World, yes: Sequence[str], command: str, kind: str, way: str) -> None:
-    """The power of all machines fails, the operator's too, when a phase has begun; ``way`` leads on."""
+def cut_in(world: World, yes: Sequence[str], command: str, kind: str, follow_up: str) -> None:
+    """Cut the power to all machines, including the operator's, at a step of ``kind``. Then run the command ``follow_up``."""
     if command == "startup":
         shut_down(world, yes, "--hold")
         child = world.start("startup", *yes)
@@ -142,10 +140,10 @@ def cut_in(world: World, yes: Sequence[str], command: str, kind: str, way: str) 
             world.lab.cut()
     reboot(world)
     ended = child.journal()[-1]["event"] == "finished"
-    if way == "startup" or ended:
+    if follow_up == "startup" or ended:
         world.another_machine()
         do(world, yes, "startup", codes=(DONE, WARNED))
-    elif do(world, yes, way, world.run_name(), codes=(DONE, WARNED))["schema"] == "requorum/Shutdown/v1":
+    elif do(world, yes, follow_up, world.run_name(), codes=(DONE, WARNED))["schema"] == "requorum/Shutdown/v1":
         do(world, yes, "startup")
     whole(world)
 
@@ -155,32 +153,31 @@ CUTS = [
     *(("startup", kind, ("resume", "startup")[number % 2]) for number, kind in enumerate(ON)),
 ]
 PARTS = 8
-"""With Kubernetes a cut takes a minute or two: so many clusters share them."""
+"""The number of clusters that share the power cuts. With Kubernetes, each cut takes a minute or two."""
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("command", "kind", "way"), CUTS)
-def test_the_power_fails_in_every_phase(world: World, command: str, kind: str, way: str) -> None:
-    """With units."""
-    cut_in(world, world.yes, command, kind, way)
+@pytest.mark.parametrize(("command", "kind", "follow_up"), CUTS)
+def test_power_cut_in_every_phase_with_systemd(world: World, command: str, kind: str, follow_up: str) -> None:
+    cut_in(world, world.yes, command, kind, follow_up)
 
 
 @pytest.mark.kubeadm
 @pytest.mark.parametrize("part", range(PARTS))
-def test_the_power_fails_in_every_phase_with_kubernetes(up: Up, part: int) -> None:
-    """One cluster goes through several, and the node that was cordoned before is the only one that is afterwards."""
+def test_power_cut_in_every_phase_with_kubernetes(up: Up, part: int) -> None:
+    """After each power cut, only the node that the operator had cordoned is still cordoned."""
     world = up(kubeadm=True)
     world.lab.kubectl("cordon", "node2")
-    yes, more = world.yes, [("shutdown", "cordon", "resume"), ("startup", "stop services", "startup")]
-    for cut in [*more, *CUTS][part::PARTS]:
+    yes, extra_cuts = world.yes, [("shutdown", "cordon", "resume"), ("startup", "stop services", "startup")]
+    for cut in [*extra_cuts, *CUTS][part::PARTS]:
         print(*cut, flush=True)
         cut_in(world, yes, *cut)
         assert cordoned(world) == ["node/node2"]
 
 
 @pytest.mark.slow
-def test_a_clock_is_a_year_behind(up: Up) -> None:
-    """As after an empty battery; chrony has no source, and never sets the kernel's clock."""
+def test_startup_refuses_a_clock_that_is_a_year_behind(up: Up) -> None:
+    """This simulates a dead RTC battery. chrony has no time source, and never sets the kernel's clock."""
     world = up(clocks=True)
     yes, root = world.yes, world.lab.host("node2").root
     shut_down(world, yes, "--hold")
@@ -189,13 +186,13 @@ def test_a_clock_is_a_year_behind(up: Up) -> None:
     (root / "etc/faketimerc").write_text("-365d\n")
     (library,) = root.glob("usr/lib/*/faketime/libfaketimeMT.so.1")
     wrapper = root / "usr/local/bin/python3"
-    # The monotonic clock is shifted too: with that one left alone, libfaketime makes Python's sleep fail with EINVAL.
+    # Shift the monotonic clock too, or libfaketime makes Python's sleep fail with EINVAL.
     variables = f"DONT_FAKE_MONOTONIC=0 NO_FAKE_STAT=1 LD_PRELOAD=/{library.relative_to(root)}"
     wrapper.write_text(f'#!/bin/sh\n{variables} exec /usr/bin/python3 "$@"\n')
     wrapper.chmod(0o755)
-    said = world.requorum("startup", *yes, codes=(REFUSED,)).err
-    assert "node2: the clock has gone back: it shows a time 36" in said
-    assert "chrony is not synchronized" in said
+    stderr = world.requorum("startup", *yes, codes=(REFUSED,)).err
+    assert "node2: the clock has gone back: it shows a time 36" in stderr
+    assert "chrony is not synchronized" in stderr
     assert not any(map(world.programs, world.disks))
     wrapper.unlink()
     assert "node2" in do(world, yes, "startup")["notes"][0]
@@ -203,8 +200,8 @@ def test_a_clock_is_a_year_behind(up: Up) -> None:
 
 
 @pytest.mark.kubeadm
-def test_the_operator_is_asked_about_a_drain(up: Up) -> None:
-    """A rollout that hangs is pointed out; a no leaves etcd serving, the cluster's name lets it go on."""
+def test_drain_timeout_prompts_the_operator(up: Up) -> None:
+    """A stuck rollout is reported. Declining leaves etcd running, and typing the cluster's name continues."""
     world = up(kubeadm=True, hosts=1)
     yes, kubectl = world.yes, world.lab.kubectl
     deploy(world)
@@ -214,25 +211,25 @@ def test_the_operator_is_asked_about_a_drain(up: Up) -> None:
     other.parent.mkdir()
     other.write_text(f'#!/bin/sh\nexec {world.lab.kubectl_argv()[0]} "$1" get namespace default -o=json\n')
     other.chmod(0o755)
-    said = world.requorum("shutdown", *yes, "--kubeconfig", world.lab.kubeconfig, codes=(REFUSED,)).err
-    assert "connects to a different cluster" in said, "its namespace has another uid"
+    stderr = world.requorum("shutdown", *yes, "--kubeconfig", world.lab.kubeconfig, codes=(REFUSED,)).err
+    assert "connects to a different cluster" in stderr, "the namespace has a different UID"
     for answer, code in (("", MIDWAY), (yes[-1], WARNED)):
-        words = ("shutdown", "--drain", "--drain-timeout=8s")
-        ended, screen = world.dialogue(words, (") to continue:", yes[-1]), (") to continue:", answer))
+        args = ("shutdown", "--drain", "--drain-timeout=8s")
+        ended, screen = world.dialogue(args, (") to continue:", yes[-1]), (") to continue:", answer))
         assert (ended, "etcd" in world.programs("node1")) == (code, not answer), screen
         assert "a rollout is in progress" in screen
         assert "If you continue" in screen
-    back = do(world, yes, "startup", "--ready-timeout=60s", codes=(DONE, WARNED))
-    assert (back["uncordoned"], cordoned(world)) == (["node1"], [])
+    startup = do(world, yes, "startup", "--ready-timeout=60s", codes=(DONE, WARNED))
+    assert (startup["uncordoned"], cordoned(world)) == (["node1"], [])
 
 
-class TestWhatGoesWrong:
-    """The rows of one table."""
+class TestFailuresAndUnusualSetups:
+    """Shutdown and startup under failures and in unusual setups."""
 
     pytestmark = pytest.mark.slow
 
-    def test_a_disk_is_swapped_and_an_address_lost(self, world: World) -> None:
-        """Each is caught before anything starts. recover takes the fences over."""
+    def test_startup_refuses_a_wiped_disk_and_a_lost_address(self, world: World) -> None:
+        """Both are detected before anything starts. ``recover`` then takes over the fences."""
         yes = world.yes
         assert "valid only until" in world.requorum("shutdown", *yes, "--back-by", "2999-01-01", codes=(REFUSED,)).err
         shut_down(world, yes, "--hold")
@@ -251,8 +248,7 @@ class TestWhatGoesWrong:
         do(world, yes, "startup")
         whole(world)
 
-    def test_two_clusters_share_the_hosts(self, up: Up) -> None:
-        """No host is safe before both are down; they come back in reverse."""
+    def test_shared_hosts_are_safe_only_after_both_clusters_stop(self, up: Up) -> None:
         world = up(events=True)
         main, events = world.yes, ["--cluster", "events"]
         events += ["--yes", "--confirm", world.survey(*events)["verdict"]["cluster"]]
@@ -268,15 +264,15 @@ class TestWhatGoesWrong:
         assert do(world, main, "shutdown", "--poweroff")["off"] == [*world.disks]
         reboot(world)
         assert do(world, events, "startup")["as_certified"]
-        assert not active(world, "kube-apiserver"), "it waits for the main cluster"
+        assert not active(world, "kube-apiserver"), "the API server must wait for the main cluster"
         assert do(world, main, "startup")["as_certified"]
         whole(world)
 
-    def test_all_clusters_in_one_go(self, up: Up) -> None:
-        """What speaks against one keeps both as they are; on battery the other is stopped all the same."""
+    def test_cluster_all_stops_and_starts_both_clusters(self, up: Up) -> None:
+        """A refusal for one cluster leaves both unchanged. With ``--within``, the other cluster is still stopped."""
         world = up(events=True, control_host=True)
         names = world.requorum("shutdown", "--cluster=all", "--dry-run", "-o", "name").out.split()
-        both, main = (["--cluster=all", "--yes", "--confirm", ",".join(some)] for some in (names, names[:1]))
+        both, main = (["--cluster=all", "--yes", "--confirm", ",".join(confirmed)] for confirmed in (names, names[:1]))
         with world.writing(50, count=2):
             pass
         assert "--confirm " + names[1] in world.requorum("shutdown", *main, codes=(REFUSED,)).err
@@ -288,18 +284,20 @@ class TestWhatGoesWrong:
         assert not first["certificate"]["doubts"] + last["certificate"]["doubts"]
         world.lab.cut(*(host.name for host in world.lab.machines))
         world.lab.boot()
-        folder, away = world.disk("node1").data_dir / "member", world.lab.host("node1").root / "away"
-        folder.rename(away)
+        directory, away = world.disk("node1").data_dir / "member", world.lab.host("node1").root / "away"
+        directory.rename(away)
         assert "etcd1: the WAL is missing" in world.requorum("startup", *both, codes=(REFUSED,)).err
-        assert not active(world, "etcd-events"), "all are judged before one starts"
-        away.rename(folder)
-        back = each(world, "startup", *both)
-        assert [(one["cluster"], one["as_certified"]) for one in back] == [(name, True) for name in names[::-1]]
+        assert not active(world, "etcd-events"), "all clusters must be checked before any starts"
+        away.rename(directory)
+        startup = each(world, "startup", *both)
+        assert [(report["cluster"], report["as_certified"]) for report in startup] == [
+            (name, True) for name in names[::-1]
+        ]
         assert (active(world, "etcd-events"), cordoned(world)) == ([*world.disks], [])
         whole(world)
 
-    def test_ssh_is_gone(self, world: World) -> None:
-        """The others come back, and that host when it answers again."""
+    def test_shutdown_and_rollback_can_skip_an_unreachable_host(self, world: World) -> None:
+        """The skipped host is started later, once it is reachable."""
         yes = world.yes
         with world.writing(50, count=2, patience=1):
             child = world.start("shutdown", "--hold", *yes)
@@ -311,7 +309,7 @@ class TestWhatGoesWrong:
         run = world.run_name()
         assert do(world, yes, "resume", run, "--without", "node3", codes=(WARNED,))["safe"] == ["node1", "node2"]
         do(world, yes, "rollback", run, "--without", "node3", codes=(WARNED,))
-        world.running("node1", "node2")
+        world.wait_running("node1", "node2")
         world.lab.unblock("node3")
         world.lab.cut("node3")
         world.requorum("startup", *yes, codes=(UNREACHABLE,))
@@ -319,14 +317,13 @@ class TestWhatGoesWrong:
         do(world, yes, "startup")
         whole(world)
 
-    def test_the_battery_waits_for_nobody(self, world: World) -> None:
-        """One host is off already, and on another the scheduler does not stop: etcd is stopped on both that are left."""
+    def test_deadline_stops_etcd_despite_a_dead_host_and_a_stuck_service(self, world: World) -> None:
         yes = world.yes
         with world.writing(50, count=2):
             pass
-        folder = "/run/systemd/system/kube-scheduler.service.d"
+        directory = "/run/systemd/system/kube-scheduler.service.d"
         slow = "[Service]\\nExecStop=sleep 999\\nTimeoutStopSec=999\\n"
-        world.lab.ssh("node2", f"mkdir -p {folder}; printf '{slow}' >{folder}/slow.conf; systemctl daemon-reload")
+        world.lab.ssh("node2", f"mkdir -p {directory}; printf '{slow}' >{directory}/slow.conf; systemctl daemon-reload")
         world.lab.cut("node3")
         report = do(world, yes, "shutdown", "--within", "70s", "--hold", codes=(MIDWAY,))
         assert ([part["host"] for part in report["left"]], report["safe"]) == (["node2"], ["node1"])
@@ -336,8 +333,8 @@ class TestWhatGoesWrong:
         do(world, yes, "startup")
         whole(world)
 
-    def test_machines_go_in_their_order_and_are_woken(self, up: Up) -> None:
-        """A worker, the control plane, and etcd, of which one host has no Python."""
+    def test_hosts_are_powered_off_in_order_and_woken(self, up: Up) -> None:
+        """The order is workers, control plane, etcd. One etcd host has no Python."""
         world = up(hosts=5, no_python=("node2",))
         inventory = YAML().load(world.inventory)
         groups = inventory["all"]["children"]
@@ -349,27 +346,29 @@ class TestWhatGoesWrong:
                 remove = partial(
                     world.lab.etcdctl, "member", "remove", f"{member['ID']:x}", hosts=["node1"], check=False
                 )
-                world.wait(remove, "it is removed", seconds=60)
+                world.wait(remove, "the member is removed", seconds=60)
         YAML().dump(inventory, world.inventory)
         yes = world.yes
-        folder = "/var/lib/kubelet/pki"
-        world.lab.ssh("node5", f"mkdir -p {folder}; cp /etc/ssl/etcd/ssl/ca.pem {folder}/kubelet-client-current.pem")
-        said = world.requorum("shutdown", *yes, "--back-by=2999-01-01", codes=(REFUSED,)).err
-        assert f"node5: certificate {folder}" in said
+        directory = "/var/lib/kubelet/pki"
+        world.lab.ssh(
+            "node5", f"mkdir -p {directory}; cp /etc/ssl/etcd/ssl/ca.pem {directory}/kubelet-client-current.pem"
+        )
+        stderr = world.requorum("shutdown", *yes, "--back-by=2999-01-01", codes=(REFUSED,)).err
+        assert f"node5: certificate {directory}" in stderr
         report = do(world, yes, "shutdown", "--poweroff", "--hold")
         assert report["off"] == ["node5", "node4", "node1", "node2", "node3"]
-        world.wait(lambda: not any(host.pid for host in world.hosts), "all are off", seconds=60)
+        world.wait(lambda: not any(host.pid for host in world.hosts), "all hosts are off", seconds=60)
         world.lab.cut()
         child = world.start("startup", *yes, "--wake", "touch wake-{host}")
         world.wait(lambda: len([*world.folder.glob("wake-node?")]) == 5, "all are woken", seconds=60)
         world.lab.boot()
         world.end(child)
-        world.running("node1", "node2", "node3")
+        world.wait_running("node1", "node2", "node3")
         assert world.left_over() == []
 
     @pytest.mark.kubeadm
-    def test_with_kubernetes(self, up: Up) -> None:
-        """A kubeconfig that does not work, a drain that never ends, one that does; the cordons are as before, the pods back."""
+    def test_startup_restores_cordons_and_pods_after_a_drain(self, up: Up) -> None:
+        """This also covers a broken kubeconfig and a drain that a disruption budget blocks."""
         world = up(kubeadm=True)
         yes, kubectl = world.yes, world.lab.kubectl
         deploy(world)
@@ -381,27 +380,27 @@ class TestWhatGoesWrong:
         refused = world.requorum("shutdown", *yes, "--kubeconfig=bad.conf", codes=(REFUSED,))
         assert "cannot query Kubernetes" in refused.err
         kubectl("create", "pdb", "all", f"--selector=app={DEPLOYMENT}", "--min-available=2")
-        words = ("--drain", "--drain-timeout=8s", "--kubeconfig", world.lab.kubeconfig)
-        assert "disruption budget" in world.requorum("shutdown", *yes, *words, codes=(MIDWAY,)).err
+        args = ("--drain", "--drain-timeout=8s", "--kubeconfig", world.lab.kubeconfig)
+        assert "disruption budget" in world.requorum("shutdown", *yes, *args, codes=(MIDWAY,)).err
         kubectl("delete", "pdb", "all")
-        for verb in ("uncordon", "cordon"):  # it is the operator's from now on
+        for verb in ("uncordon", "cordon"):  # the operator now owns this cordon
             kubectl(verb, "node3")
-        certificate = shut_down(world, yes, "--drain", "--hold")
-        assert (certificate["cordoned"], certificate["cordoned_before"]) == (["node1"], ["node2", "node3"])
+        record = shut_down(world, yes, "--drain", "--hold")
+        assert (record["cordoned"], record["cordoned_before"]) == (["node1"], ["node2", "node3"])
         reboot(world)
-        back = do(world, yes, "startup")
-        assert "3 of 3 nodes are Ready" in back["notes"]
-        assert "validatingwebhookconfiguration guard" in back["notes"][-1]
+        startup = do(world, yes, "startup")
+        assert "3 of 3 nodes are Ready" in startup["notes"]
+        assert "validatingwebhookconfiguration guard" in startup["notes"][-1]
         assert cordoned(world) == ["node/node2", "node/node3"]
         works(world, 2)
         whole(world)
         world.lab.cut("node3")
-        back = do(world, yes, "startup", "--powered-off=node3", "--ready-timeout=15s", codes=(WARNED,))
-        assert any("node node3 has not come back" in warning for warning in back["warnings"])
+        startup = do(world, yes, "startup", "--powered-off=node3", "--ready-timeout=15s", codes=(WARNED,))
+        assert any("node node3 has not come back" in warning for warning in startup["warnings"])
 
     @pytest.mark.kubeadm
-    def test_kubelet_kills_etcd_under_an_alarm(self, up: Up) -> None:
-        """With the probe of an older kubeadm. maintain gets it out of that loop."""
+    def test_maintain_ends_a_restart_loop_caused_by_an_alarm(self, up: Up) -> None:
+        """With the liveness probe of an older kubeadm, kubelet kills etcd while an alarm is active."""
         world = up(kubeadm=True, hosts=1)
         yes, path = world.yes, world.lab.host("node1").root / MANIFESTS / "etcd.yaml"
         pod = YAML().load(path)
@@ -416,16 +415,16 @@ class TestWhatGoesWrong:
         )
         world.lab.wait_healthy()
         world.lab.operator([sys.executable, "-c", ALARM, world.lab.name], check=True, cwd=ROOT)
-        world.wait(lambda: "etcd" not in world.programs("node1"), "kubelet kills it", seconds=120)
+        world.wait(lambda: "etcd" not in world.programs("node1"), "kubelet kills etcd", seconds=120)
         report = do(world, yes, "maintain", codes=(WARNED,))
         assert (report["alarms"], report["alarms_left"]) == (["NOSPACE"], [])
         assert "exclude=NOSPACE" in report["warnings"][0]
         assert "clusterroles" in [usage["kind"] for usage in report["usage"]]
-        world.running("node1")
+        world.wait_running("node1")
 
     @pytest.mark.parametrize("daemon", ["nut", "apcupsd"])
-    def test_a_ups(self, up: Up, daemon: str) -> None:
-        """Set up as the how-to says, on one of the nodes: on battery, power back, low battery, all off, power back."""
+    def test_ups_hook_shuts_down_and_restarts_the_cluster(self, up: Up, daemon: str) -> None:
+        """The hook is installed on one node as documented. A short outage does nothing, and a low battery powers off."""
         world = up(ups=daemon, events=daemon == "nut")
         names = world.requorum("shutdown", "--cluster=all", "--dry-run", "-o", "name").out.split()
         ups.install(world.lab, "node1", ",".join(names))
@@ -440,22 +439,22 @@ class TestWhatGoesWrong:
             if daemon == "nut":
                 ups.enable_handover(world.lab, "node1")
                 ups.start_nut(world.lab, "node1")
-                for status, said in (("OB", "on battery"), ("OL", "on line power")):
+                for status, message in (("OB", "on battery"), ("OL", "on line power")):
                     ups.set_status(world.lab, "node1", status)
-                    world.wait(partial(logged, said), said)
+                    world.wait(partial(logged, message), message)
                 assert not marker.exists()
                 ups.set_status(world.lab, "node1", "OB LB")
             else:
                 world.lab.ssh("node1", f"ln -s {ups.HOOK} /etc/apcupsd/doshutdown")
                 world.lab.ssh("node1", "systemd-run /etc/apcupsd/apccontrol doshutdown")
-            world.wait(lambda: not any(host.pid for host in world.hosts), "all are off", seconds=150)
+            world.wait(lambda: not any(host.pid for host in world.hosts), "all hosts are off", seconds=150)
         assert len({disk.last for disk in world.disks.values()}) == 1
         if daemon == "nut":
             ups.set_status(world.lab, "node1", "OL")
         reboot(world)
         world.wait(lambda: not marker.exists(), "the startup has run", seconds=120)
-        for said in ("node1 (this machine)", "every db is intact", "matches the shutdown record"):
-            assert logged(said), said
+        for message in ("node1 (this machine)", "every db is intact", "matches the shutdown record"):
+            assert logged(message), message
         in_service = world.lab.ssh("node1", "journalctl -q -t requorum _SYSTEMD_UNIT=requorum-ups.service")
         assert bool(in_service) == (daemon == "nut")
         whole(world)

@@ -1,4 +1,4 @@
-"""What ``./dev build`` makes, installed in clean systems without a network, and used to recover the lab."""
+"""Install the artifacts of ``./dev build`` on clean, offline systems, and use them to recover the lab."""
 
 import json
 import re
@@ -28,13 +28,13 @@ REMOVE = {"deb": ("dpkg", "--purge"), "rpm": ("rpm", "--erase")}
 
 
 def build(out: Path, *words: str | Path) -> Path:
-    """``./dev build``; returns its folder."""
+    """Run ``./dev build``, and return the output directory."""
     run([sys.executable, "-m", "release", "--out", out, *words], cwd=common.ROOT, seconds=1500)
     return out
 
 
 def ready_to_recover(system: System, world: World, program: object) -> list[object]:
-    """See that it runs and reads real data dirs, and wreck the lab; returns the words that recover that."""
+    """Damage the lab, check that ``program`` can survey its data dirs, and return the recovery command."""
     assert __version__ in system.run(program, "--version")
     fails_to_start(world, autostart=False)
     for name, disk in world.disks.items():
@@ -44,18 +44,20 @@ def ready_to_recover(system: System, world: World, program: object) -> list[obje
 
 
 def recovers(system: System, world: World, program: object) -> None:
-    """The same, and do it."""
-    words, began = ready_to_recover(system, world, program), time.monotonic()
-    report = json.loads(system.run(*words, network=network.namespace_path(world.lab.name)))
-    print(f"recovered in {time.monotonic() - began:.1f} s")
-    world.whole(report)
+    """Damage the lab, and check that ``program`` recovers it."""
+    args, started = ready_to_recover(system, world, program), time.monotonic()
+    report = json.loads(system.run(*args, network=network.namespace_path(world.lab.name)))
+    print(f"recovered in {time.monotonic() - started:.1f} s")
+    world.assert_recovered(report)
 
 
 @pytest.mark.parametrize(
     ("kind", "release"), [("deb", "bullseye"), ("deb", "bookworm"), ("deb", "trixie"), ("rpm", "bullseye")]
 )
-def test_a_package(world: World, kind: str, release: str, tmp_path: Path) -> None:
-    """No Python is there. It is upgraded in the middle of a run, and removed without a trace but the operator's state."""
+def test_package_recovers_without_python_and_survives_an_upgrade(
+    world: World, kind: str, release: str, tmp_path: Path
+) -> None:
+    """The package is upgraded during a run. Removing it leaves only the operator's state directory."""
     (wheel,) = build(tmp_path / "dist", "wheel").glob("*.whl")
     packages.build_tree(wheel, tmp_path / "tree")
     for version in ("0.0.1", __version__):
@@ -65,16 +67,18 @@ def test_a_package(world: World, kind: str, release: str, tmp_path: Path) -> Non
         release, ["rpm"] if kind == "rpm" else [], tmp_path / "root", [wheel.parent, world.lab.directory]
     ) as system:
         assert not (system.root / "usr/bin/python3").exists()
-        began = time.monotonic()
+        started = time.monotonic()
         system.run(*INSTALL[kind], old)
-        print(f"installed in {time.monotonic() - began:.1f} s")
+        print(f"installed in {time.monotonic() - started:.1f} s")
         assert len([*system.root.glob("usr/share/*sh*/*/*requorum*")]) == 3
         assert (system.root / "usr/share/man/man1/requorum-member-replace.1.gz").exists()
         argv = system.argv(*ready_to_recover(system, world, "requorum"), network=network.namespace_path(world.lab.name))
         with subprocess.Popen(argv, stdout=subprocess.PIPE) as child:
             try:
                 world.wait(
-                    lambda: any("ship" in line["step"] for line in lines_of(system.root / STATE)), "it ships", 120
+                    lambda: any("ship" in line["step"] for line in lines_of(system.root / STATE)),
+                    "the db is being copied",
+                    120,
                 )
                 child.send_signal(signal.SIGSTOP)
                 system.run(*INSTALL[kind], new)
@@ -82,7 +86,7 @@ def test_a_package(world: World, kind: str, release: str, tmp_path: Path) -> Non
                 report = json.loads(child.communicate(timeout=600)[0])
             finally:
                 child.kill()
-        world.whole(report)
+        world.assert_recovered(report)
         assert system.run("requorum", "runs", "-o", "jsonpath={.runs[*].state}") == "finished"
         journal = lines_of(system.root / STATE)
         system.run(*REMOVE[kind], "requorum")
@@ -91,8 +95,8 @@ def test_a_package(world: World, kind: str, release: str, tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("release", ["bookworm", "trixie"])
-def test_the_one_file(world: World, release: str, tmp_path: Path) -> None:
-    """On Python 3.11 and 3.13; what is compiled is there for every other, too."""
+def test_single_file_executable_recovers_the_lab(world: World, release: str, tmp_path: Path) -> None:
+    """The file is run on Python 3.11 and 3.13, and must contain extensions for every supported version."""
     (file,) = build(tmp_path / "dist", "pyz").glob("*.pyz")
     built_for = set(re.findall(rb"msgspec/_core\.cpython-(\d+-\w+)", file.read_bytes()))
     assert len(built_for) == len(onefile.PYTHONS) * len(onefile.MACHINES)
@@ -100,48 +104,45 @@ def test_the_one_file(world: World, release: str, tmp_path: Path) -> None:
         recovers(system, world, file)
 
 
-def test_an_old_python(tmp_path: Path) -> None:
-    """Every way in says one line, and ends with 2."""
+def test_every_entry_point_rejects_an_old_python_in_one_line(tmp_path: Path) -> None:
     (file,) = build(tmp_path / "dist", "pyz").glob("*.pyz")
     module = ["env", f"PYTHONPATH={common.ROOT}/src", "python3", "-B", "-m"]
     with systems.minimal_debian("bullseye", ["python3"], tmp_path / "root", [file.parent, common.ROOT]) as system:
-        for words in (
+        for args in (
             [str(file)],
             [f"{common.ROOT}/dev", "rehearse"],
             [*module, "requorum"],
             [*module, "requorum.cli.main"],
         ):
-            done = run(system.argv(*words), check=False)
-            assert done.returncode == 2
+            result = run(system.argv(*args), check=False)
+            assert result.returncode == 2
             assert re.fullmatch(
-                r"requorum needs Python 3\.11 or newer(; this is|, but found) 3\.9\.\d+; .+\n", done.stderr
+                r"requorum needs Python 3\.11 or newer(; this is|, but found) 3\.9\.\d+; .+\n", result.stderr
             )
 
 
-def test_the_image(up: Callable[..., World], tmp_path: Path) -> None:
-    """podman loads and runs it; what it holds recovers the lab."""
+def test_image_runs_in_podman_and_recovers_the_lab(up: Callable[..., World], tmp_path: Path) -> None:
     (archive,) = build(tmp_path / "dist", "image").glob("*.oci.tar")
     world, name = up(engine="podman"), f"localhost/requorum:{__version__}"
     shutil.copy(archive, world.hosts[0].root / "root/image.tar")
-    said = world.lab.ssh(
+    output = world.lab.ssh(
         "node1", f"podman load -qi /root/image.tar && podman run --rm --net=host {name} --version", timeout=600
     )
-    assert f"requorum, version {__version__}" in said
+    assert f"requorum, version {__version__}" in output
     run(["tar", "-xf", archive, "--one-top-level=layout"], cwd=tmp_path)
     run(["umoci", "raw", "unpack", f"--image=layout:{name}", "root"], cwd=tmp_path, seconds=600)
     recovers(System(tmp_path / "root", [world.lab.directory]), world, "requorum")
 
 
-def test_the_wheel(tmp_path: Path, crashed: Path) -> None:
-    """It names all that it needs."""
+def test_wheel_declares_all_its_dependencies(tmp_path: Path, crashed: Path) -> None:
     (wheel,) = build(tmp_path / "dist", "wheel").glob("*.whl")
-    words = ["uv", "tool", "install", "--python", sys.executable, "--constraints", "requirements.lock"]
-    common.run_tool(*words, wheel, UV_TOOL_DIR=str(tmp_path / "tools"), UV_TOOL_BIN_DIR=str(tmp_path))
+    args = ["uv", "tool", "install", "--python", sys.executable, "--constraints", "requirements.lock"]
+    common.run_tool(*args, wheel, UV_TOOL_DIR=str(tmp_path / "tools"), UV_TOOL_BIN_DIR=str(tmp_path))
     assert "verdict: start as is" in common.run_tool(tmp_path / "requorum", "survey", *crashed.glob("m*/data"))
 
 
-def test_twice_the_same_bytes(tmp_path: Path) -> None:
-    """Everything, with its sums and their signature; nothing in the packages asks for a newer glibc than they say."""
+def test_build_is_reproducible(tmp_path: Path) -> None:
+    """This includes the checksums and their signature. No package needs a newer glibc than it declares."""
     key, signers = tmp_path / "key", tmp_path / "signers"
     run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key])
     first, second = (build(tmp_path / name, "--key", key) for name in ("first", "second"))
@@ -152,20 +153,19 @@ def test_twice_the_same_bytes(tmp_path: Path) -> None:
     bom = json.loads(next(first.glob("*.cdx.json")).read_text())
     assert {"cryptography", "python", "openssl"} <= {part["name"] for part in bom["components"]}
     run(["dpkg", "-x", *first.glob("*.deb"), tmp_path / "tree"])
-    wanted = run(["grep", "-rahoE", r"GLIBC_2\.[0-9]+", tmp_path / "tree/opt"]).stdout.split()
-    assert max(int(name.split(".")[1]) for name in wanted) <= int(common.GLIBC.split(".")[1])
+    glibc_versions = run(["grep", "-rahoE", r"GLIBC_2\.[0-9]+", tmp_path / "tree/opt"]).stdout.split()
+    assert max(int(name.split(".")[1]) for name in glibc_versions) <= int(common.GLIBC.split(".")[1])
     assert not run(["grep", "-rlF", "-e", common.ROOT, "-e", rootfs.cache(), tmp_path / "tree/opt"], check=False).stdout
 
 
-def test_the_man_pages() -> None:
-    """groff has nothing to say against any."""
+def test_man_pages_render_without_warnings() -> None:
     rootfs.install_programs({"groff": "groff-base"})
-    shown = {}
+    rendered = {}
     for name, text in manpages.pages():
-        done = subprocess.run(
+        result = subprocess.run(
             ["groff", "-man", "-ww", "-Tascii", "-P-cbou"], input=text, capture_output=True, text=True, check=True
         )
-        assert not done.stderr, name
-        shown[name] = done.stdout
-    assert "--powered-off NAME" in shown["requorum-member-replace.1"]
-    assert "stopped partway" in shown["requorum-exit-codes.7"]
+        assert not result.stderr, name
+        rendered[name] = result.stdout
+    assert "--powered-off NAME" in rendered["requorum-member-replace.1"]
+    assert "stopped partway" in rendered["requorum-exit-codes.7"]

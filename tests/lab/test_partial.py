@@ -1,4 +1,4 @@
-"""Hosts that are gone, off, or only out of the operator's reach."""
+"""Recovery when hosts are lost, powered off or merely unreachable."""
 
 import pytest
 
@@ -10,10 +10,8 @@ pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 WITH_WARNINGS, REFUSED, UNREACHABLE = 3, 4, 5
 
 
-def test_a_host_that_is_lost_is_named_and_replaced_when_it_is_back(world: World) -> None:
-    """Without ``--powered-off`` it is refused, with it the rest is recovered. The lost host comes back with its old data:
-    it can neither join nor disturb; then it is made a member again.
-    """
+def test_lost_host_needs_powered_off_and_is_replaced_when_it_returns(world: World) -> None:
+    """The host returns with its old data, and can neither join nor disturb the rebuilt cluster until it is replaced."""
     world.write_until_cut()
     for name in ("node1", "node2"):
         wrecks.flip_below(world.disk(name))
@@ -27,11 +25,11 @@ def test_a_host_that_is_lost_is_named_and_replaced_when_it_is_back(world: World)
     assert world.fingerprints() == before
     report = world.requorum("recover", "--powered-off", "node3", *yes, "-o", "json", codes=(WITH_WARNINGS,)).answer
     assert any("node3" in warning or "etcd3" in warning for warning in report["warnings"])
-    world.whole(report, "node1", "node2", lost_max=report["predicted_lost_max"])
+    world.assert_recovered(report, "node1", "node2", lost_max=report["predicted_lost_max"])
 
     with world.writing(200, patience=1, count=2):
         world.lab.boot("node3")
-        world.wait(lambda: "cluster ID mismatch" in _log(world, "node3"), "the old member finds that it is none")
+        world.wait(lambda: "cluster ID mismatch" in _log(world, "node3"), "the old member is rejected")
     names = ("node1", "node2")
     members = world.lab.etcdctl("member", "list", hosts=names)["members"]
     assert sorted(member["name"] for member in members) == ["etcd1", "etcd2"]
@@ -39,21 +37,19 @@ def test_a_host_that_is_lost_is_named_and_replaced_when_it_is_back(world: World)
     old = world.fingerprints()["node3"]
     with world.writing(100, patience=1, count=2):
         report = world.requorum("member", "replace", "etcd3", *world.yes, "-o", "json").answer
-    world.whole(report)
-    kept = world.set_aside(report["run"], "node3")
+    world.assert_recovered(report)
+    kept = world.set_aside_data(report["run"], "node3")
     assert kept["member/snap/db"] == old["member/snap/db"]
 
 
-def test_hosts_that_live_behind_a_dropped_way_are_not_called_dead(world: World) -> None:
-    """Two of three hosts cannot be reached by ssh, but serve: recover is refused, with ``--powered-off`` too, because
-    their ports answer. Nothing is changed on the third.
-    """
+def test_recover_refuses_when_hosts_without_ssh_are_still_serving(world: World) -> None:
+    """Even ``--powered-off`` is refused, because the etcd ports of those hosts respond."""
     world.write_until_cut()
     wrecks.flip_below(world.disk("node1"))
     world.lab.boot()
-    world.wait(lambda: world.lab.healthy() == {"node1": False, "node2": True, "node3": True}, "two members serve")
+    world.wait(lambda: world.lab.healthy() == {"node1": False, "node2": True, "node3": True}, "two members are serving")
     yes = world.yes
-    before = world.picture()
+    before = world.host_states()
     for name in ("node2", "node3"):
         world.lab.block(name)
     try:
@@ -65,18 +61,17 @@ def test_hosts_that_live_behind_a_dropped_way_are_not_called_dead(world: World) 
     finally:
         for name in ("node2", "node3"):
             world.lab.unblock(name)
-    assert world.picture()["node1"] == before["node1"]
+    assert world.host_states()["node1"] == before["node1"]
     assert world.left_over() == []
     assert world.lab.healthy() == {"node1": False, "node2": True, "node3": True}
-    world.audited("node2", "node3")
+    world.audit_writes("node2", "node3")
 
 
-def test_without_any_host_nothing_is_done(world: World) -> None:
-    """All hosts are off: exit 5 for a survey and for a recovery, and nothing is changed."""
+def test_nothing_is_changed_when_no_host_is_reachable(world: World) -> None:
     world.write_until_cut()
     before = world.fingerprints()
-    for words in (["survey"], ["recover", "--yes", "--confirm", "inventory-00000000"]):
-        ended = world.requorum(*words, codes=(UNREACHABLE,))
+    for args in (["survey"], ["recover", "--yes", "--confirm", "inventory-00000000"]):
+        ended = world.requorum(*args, codes=(UNREACHABLE,))
         assert "node1" in ended.err
     assert world.fingerprints() == before
     assert world.left_over() == []

@@ -22,10 +22,10 @@ def test_recovery_with_pypy_and_a_broken_python(world):
     reasons = [host["why_bare"] for host in world.survey()["survey"]["hosts"]]
     assert reasons[:2] == ["Python 3.9 is pypy, not CPython"] * 2
     assert "encodings" in reasons[2]
-    world.whole(world.recover())
+    world.assert_recovered(world.recover())
 
 
-def test_an_operator_without_linux(up, monkeypatch, tmp_path, etcd_dir):
+def test_commands_work_from_a_non_linux_machine(up, monkeypatch, tmp_path, etcd_dir):
     world = up(no_python=("node1", "node2"))
     fails_to_start(world, autostart=False)
     long_directory = tmp_path / ("t" * 100)
@@ -37,15 +37,15 @@ def test_an_operator_without_linux(up, monkeypatch, tmp_path, etcd_dir):
         report = world.recover()
         assert not list(world.state.glob("runs/*/copies"))
         yes = world.yes
-        for words in (
+        for args in (
             ["check"],
             ["check", "--ready"],
             ["status"],
             ["shutdown", *yes],
             ["startup", "--wake=true", *yes],
         ):
-            world.requorum(*words, codes=(0, 3))
-    world.whole(report)
+            world.requorum(*args, codes=(0, 3))
+    world.assert_recovered(report)
 
 
 @pytest.mark.parametrize("no_python", [False, True], ids=["agent", "shell"])
@@ -65,12 +65,12 @@ def test_check_notices_a_hook_that_would_fail(up, no_python):
     assert "SELinux" in faults(f"{keep_cgroups} && mount --rbind /run/cg /sys/fs/cgroup")
     ups.enable_handover(world.lab, "node1")
     assert faults("true") == ""
-    found = faults(r"printf 'REQUORUM=\nWITHIN = 2m\nINVENTORY=/none\nCLUSTER=\n' >/etc/default/requorum")
-    assert all(name in found for name in ("REQUORUM", "WITHIN", "INVENTORY", "CLUSTER", "spaces")), found
+    messages = faults(r"printf 'REQUORUM=\nWITHIN = 2m\nINVENTORY=/none\nCLUSTER=\n' >/etc/default/requorum")
+    assert all(name in messages for name in ("REQUORUM", "WITHIN", "INVENTORY", "CLUSTER", "spaces")), messages
     unreadable = "rm /etc/default/requorum; mkdir -p /etc/default/requorum /etc/kubernetes/pki"
-    found = faults(f"{unreadable}; ln -s /proc/self/mem /etc/kubernetes/pki/unreadable.crt")
-    assert "hook could not be checked" in found
-    assert "certificates could not be checked" in found
+    messages = faults(f"{unreadable}; ln -s /proc/self/mem /etc/kubernetes/pki/unreadable.crt")
+    assert "hook could not be checked" in messages
+    assert "certificates could not be checked" in messages
 
 
 def test_poweroff_with_inhibitors_on_systemd_257(up, monkeypatch):
@@ -84,16 +84,16 @@ def test_poweroff_with_inhibitors_on_systemd_257(up, monkeypatch):
         world.lab.ssh(name, "until systemd-inhibit --list | grep -q 1000; do sleep 0.1; done")
     assert "refused" in world.lab.ssh("node1", "systemctl poweroff || echo refused")
     world.requorum("shutdown", "--poweroff", *world.yes, codes=(0, 3))
-    world.wait(lambda: not any(host.pid for host in world.hosts), "all are off", seconds=60)
+    world.wait(lambda: not any(host.pid for host in world.hosts), "all hosts are off", seconds=60)
     reboot(world)
     assert "Delay lock is active" in world.lab.ssh("node2", "journalctl -u systemd-logind")
 
 
 @pytest.mark.kubeadm
 def test_readiness_of_a_runtime_that_may_wipe_images(up):
-    """containerd answers at CRI-O's socket, where ctr is not tried."""
+    """containerd listens on CRI-O's socket path, for which requorum does not try ctr."""
     world = up(kubeadm=True, hosts=1)
     world.lab.ssh("node1", "mkdir /run/crio; ln -s /run/containerd/containerd.sock /run/crio/crio.sock")
     world.lab.ssh("node1", "cd /var/lib/kubelet; sed -i s,containerd/containerd.sock,crio/crio.sock, *.env *.yaml")
-    ended = world.end(world.start("check", "--ready", "-o", "json"), codes=(1, 3), judged=True)
+    ended = world.end(world.start("check", "--ready", "-o", "json"), codes=(1, 3), no_error_line=True)
     assert {"images-at-risk", "image-missing"} <= {finding["code"] for finding in ended.answer["findings"]}

@@ -1,4 +1,4 @@
-"""Hosts that lose their power, again, while they are recovered: nothing starts on half of it, and nothing is lost."""
+"""Power cuts during a recovery: nothing starts on partly restored data, and nothing is lost."""
 
 from collections.abc import Callable, Sequence
 
@@ -16,15 +16,15 @@ pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 USAGE, PARTLY, UNREACHABLE, MIDWAY = 2, 3, 5, 7
 PHASES = [kind for _, kind, _ in REBUILD if kind not in ("bring tools", "the operator's word")]
-"""Of a rebuild: every one that has something to do here."""
+"""The phases of a rebuild that have work to do in the lab."""
 FENCED = PHASES[PHASES.index("look again") : PHASES.index("configure")]
-"""Those in which nothing may start, whatever boots."""
+"""The phases during which no service may start, even after a reboot."""
 UNDONE = [kind for kind in reversed(PHASES) if registry.TYPES[kind].undo is not nothing_to_undo]
-"""What a rollback takes back, in its order."""
+"""The phases that a rollback undoes, in rollback order."""
 
 
 def rows() -> list[object]:
-    """Each phase on units and on static pods; only pods have images."""
+    """Return a test parameter for each phase, on units and on static pods. Image phases apply only to pods."""
     return [
         pytest.param(
             phase, pods, id=f"{phase}-{'static pods' if pods else 'units'}", marks=[pytest.mark.kubeadm] * pods
@@ -49,13 +49,11 @@ def fenced(world: World) -> None:
         assert world.programs(host.name) == set()
 
 
-def test_a_host_that_dies_midway_stops_the_run_at_its_barrier(world: World) -> None:
-    """A host loses its power while the snapshot is shipped: no data is moved anywhere, the fence holds over the reboot,
-    resume finishes the job, and a rollback afterwards puts everything back.
-    """
+def test_host_failure_stops_the_run_before_any_data_is_moved(world: World) -> None:
+    """A host loses power while the db is copied to it. Its fence survives the reboot, and resume and rollback work."""
     fails_to_start(world)
     yes = world.yes
-    before = world.picture()
+    before = world.host_states()
     child = world.start("recover", *yes, "-o", "json")
     child.wait_for_step("ship")
     frozen(child)
@@ -71,42 +69,45 @@ def test_a_host_that_dies_midway_stops_the_run_at_its_barrier(world: World) -> N
     now = world.fingerprints()
     assert {name: now[name] for name in before} == {name: picture.data for name, picture in before.items()}
     report = world.requorum("resume", run, *yes, "-o", "json").answer
-    world.whole(report)
+    world.assert_recovered(report)
     world.requorum("rollback", run, *yes)
-    assert world.picture() == before
+    assert world.host_states() == before
     assert world.left_over() == []
 
 
 @pytest.mark.parametrize(("phase", "pods"), rows())
-def test_the_power_fails_in_every_phase(up: Callable[..., World], phase: StepKind, pods: bool) -> None:
-    """One host loses its power in the middle of a phase, and the run is taken back: everything is as it was. Then all do,
-    every other time the operator's machine as well, and somebody else finishes the run: nothing is lost. Where the phase has
-    something to undo, the power fails in that as well.
+def test_power_cut_in_every_phase_allows_rollback_and_resume(
+    up: Callable[..., World], phase: StepKind, pods: bool
+) -> None:
+    """First one host loses power during the phase, and the run is rolled back.
+
+    Then all hosts lose power, as does the operator's machine in every second case, and the run is resumed elsewhere. If
+    the phase has anything to undo, the power also fails during its rollback.
     """
     world, turn = up(kubeadm=pods), PHASES.index(phase) + pods
     fails_to_start(world)
-    before, yes = world.picture(), world.yes
+    before, yes = world.host_states(), world.yes
     _cut_in(world, world.start("recover", *yes, "-o", "json"), phase, world.hosts[turn % 3].name)
     if phase != "lock":
         world.requorum("rollback", world.run_name(), *yes, "--discard-writes", 1_000_000)
-    assert world.picture() == before
+    assert world.host_states() == before
     assert world.left_over() == []
     _cut_in(world, world.start("recover", *yes, "-o", "json"), phase, operator=turn % 2 == 0)
     if phase in FENCED:
         fenced(world)
-    if phase == "lock":  # nothing was begun
+    if phase == "lock":  # the run never started
         world.another_machine()
-        world.whole(world.recover())
+        world.assert_recovered(world.recover())
     else:
-        world.whole(world.end(world.resume_elsewhere(world.run_name(), yes)).answer)
+        world.assert_recovered(world.end(world.resume_elsewhere(world.run_name(), yes)).answer)
     if phase in UNDONE:
         _cut_in_rollback(world, yes, phase, world.hosts[(UNDONE.index(phase) + pods) % 3].name)
-        assert world.picture() == before
+        assert world.host_states() == before
         assert world.left_over() == []
 
 
 def _cut_in(world: World, child: Child, phase: str, *hosts: str, operator: bool = False, event: str = "begin") -> None:
-    """Cut the power of these hosts (of all, if none is named) once the phase has begun, and boot them when the run has ended."""
+    """Cut the power to ``hosts`` (by default all) when the phase starts, and boot them once requorum has exited."""
     child.wait_for_step(phase, event)
     frozen(child)
     world.lab.cut(*hosts)
@@ -119,27 +120,27 @@ def _cut_in(world: World, child: Child, phase: str, *hosts: str, operator: bool 
 
 
 def _cut_in_rollback(world: World, yes: Sequence[str], phase: StepKind, host: str) -> None:
-    """All hosts and the operator's machine lose their power while a phase of a finished run is taken back, and one host again
-    while somebody else goes on, to the end.
+    """Roll back a finished run, cutting the power twice while ``phase`` is being undone.
+
+    The first cut hits all hosts and the operator's machine. The second hits ``host`` while another machine continues.
     """
-    back = ["rollback", world.run_name(), "--take-over", "--discard-writes", 1_000_000, *yes]
-    _cut_in(world, world.start(*back), phase, operator=True, event="undone")
+    rollback = ["rollback", world.run_name(), "--take-over", "--discard-writes", 1_000_000, *yes]
+    _cut_in(world, world.start(*rollback), phase, operator=True, event="undone")
     world.another_machine()
-    again = world.start(*back)
-    if again.reaches(phase, "undone"):  # else all hosts had come so far when the power went
-        _cut_in(world, again, phase, host, event="undone")
+    retry = world.start(*rollback)
+    if retry.reaches(phase, "undone"):  # otherwise all hosts had undone the phase before the cut
+        _cut_in(world, retry, phase, host, event="undone")
     else:
-        world.end(again)
-    world.requorum(*back, codes=(0, USAGE))  # it may have been at its end
+        world.end(retry)
+    world.requorum(*rollback, codes=(0, USAGE))  # the rollback may have finished already
 
 
 @pytest.mark.kubeadm
-def test_one_run_through_all_power_cuts(up: Callable[..., World]) -> None:
-    """Static pods. Everything loses its power in each phase of one run, and then of its rollback: what a cut leaves behind is
-    still there at the next."""
+def test_single_run_and_its_rollback_survive_a_power_cut_in_every_phase(up: Callable[..., World]) -> None:
+    """The effects of the power cuts accumulate, because they all hit the same static pod cluster."""
     world, cuts = up(kubeadm=True), []
     fails_to_start(world)
-    before, yes = world.picture(), world.yes
+    before, yes = world.host_states(), world.yes
     child = world.start("recover", *yes, "-o", "json")
     for phase in PHASES[1:]:
         if _passed(child, phase, "begin"):
@@ -147,21 +148,21 @@ def test_one_run_through_all_power_cuts(up: Callable[..., World]) -> None:
         cuts.append(phase)
         _cut_in(world, child, phase, operator=True)
         child = world.start("resume", world.run_name(), *yes, "-o", "json")
-    world.whole(world.end(child).answer)
-    back = ["rollback", world.run_name(), "--discard-writes", 1_000_000, *yes]
-    child = world.start(*back)
+    world.assert_recovered(world.end(child).answer)
+    rollback = ["rollback", world.run_name(), "--discard-writes", 1_000_000, *yes]
+    child = world.start(*rollback)
     for phase in UNDONE:
         if not _passed(child, phase, "undone") and child.reaches(phase, "undone"):
             cuts.append(phase)
             _cut_in(world, child, phase, operator=True, event="undone")
-            child = world.start(*back)
+            child = world.start(*rollback)
     world.end(child, codes=(0, USAGE))
     print("cut in:", cuts)
-    assert world.picture() == before
+    assert world.host_states() == before
     assert world.left_over() == []
 
 
 def _passed(child: Child, phase: str, event: str) -> bool:
-    """Whether the process before this one had come to a phase already: the power does not go at once."""
+    """Return whether an earlier process already reached the phase, which can happen because a power cut takes time."""
     steps = (line["step"] for line in child.journal()[: child.known] if line["event"] == event)
     return any(step.split("/")[0].partition("-")[2] == phase.replace(" ", "-") for step in steps)

@@ -1,4 +1,4 @@
-"""``check --ready`` and ``harden`` on real hosts; and the printed page, typed line by line."""
+"""``check --ready``, its printable runbook and ``harden`` on lab hosts."""
 
 import shutil
 import time
@@ -15,17 +15,16 @@ pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 
 def ready(world: World, *codes: int) -> dict[str, Any]:
-    """The report."""
-    return world.end(world.start("check", "--ready", "-o", "json"), codes=codes, judged=True).answer
+    """Run ``check --ready``, and return its report."""
+    return world.end(world.start("check", "--ready", "-o", "json"), codes=codes, no_error_line=True).answer
 
 
 def found(report: dict[str, Any]) -> set[tuple[str, str]]:
-    """Where, and what."""
+    """Return the subject and name of each finding."""
     return {(finding["subject"], finding["name"]) for finding in report["findings"]}
 
 
-def test_what_is_missing_is_named(up: Callable[..., World]) -> None:
-    """Something else on each host."""
+def test_ready_reports_what_each_host_lacks(up: Callable[..., World]) -> None:
     world = up(no_python=("node1",))
     world.lab.ssh("node2", "mount --bind /dev/null $(command -v etcdutl)")
     world.lab.cut("node3")
@@ -35,27 +34,26 @@ def test_what_is_missing_is_named(up: Callable[..., World]) -> None:
 
 
 @pytest.mark.parametrize("engine", ["", "podman"])
-def test_harden_restarts_nothing(up: Callable[..., World], engine: str) -> None:
-    """A unit, and a container under one."""
+def test_harden_restarts_no_unit_or_container(up: Callable[..., World], engine: str) -> None:
     world = up(engine=engine)
     pid = world.lab.ssh("node2", "sed -i s/STATE=existing/STATE=new/ /etc/etcd.env; pgrep -x etcd")
     assert "node2: initial-cluster-state is now 'existing'" in world.requorum("harden", *world.yes).out
-    world.configured("node2")
+    world.assert_configured("node2")
     assert world.lab.ssh("node2", "pgrep -x etcd") == pid
 
 
 @pytest.mark.parametrize("pods", [False, pytest.param(True, marks=pytest.mark.kubeadm)], ids=["units", "static pods"])
-def test_the_page_brings_the_cluster_back(up: Callable[..., World], pods: bool) -> None:
-    """Without requorum. kubeadm's first host says new, and is restarted for that only when the operator allows it."""
+def test_printed_runbook_recovers_the_cluster_without_requorum(up: Callable[..., World], pods: bool) -> None:
+    """kubeadm's first host has initial-cluster-state=new, which ``harden`` changes only with ``--restart``."""
     world = up(kubeadm=pods)
     if pods:
         world.requorum("harden", *world.yes, codes=(3,))
         world.requorum("harden", "--restart", *world.yes)
-        world.configured("node1")
+        world.assert_configured("node1")
     with world.writing(100):
         report = ready(world, 0, 3)
-    assert {name for _, name in found(report)} <= {"image-gc"}  # that goes by this machine's own disk
-    time.sleep(1)  # the page restores a db alone
+    assert {name for _, name in found(report)} <= {"image-gc"}  # depends on this machine's free disk space
+    time.sleep(1)  # the runbook restores only the db, so let etcd commit it
     world.lab.cut()
     for disk in world.disks.values():
         wrecks.flip_below(disk)
@@ -68,8 +66,8 @@ def test_the_page_brings_the_cluster_back(up: Callable[..., World], pods: bool) 
                 world.lab.ssh(
                     host, line, check=any(word in line for word in ("etcdutl", "etcdctl", "swapped")), timeout=120
                 )
-    world.running(*world.disks)
-    world.audited()
+    world.wait_running(*world.disks)
+    world.audit_writes()
     if pods:
         world.lab.ssh("node3", "ctr -n k8s.io images remove $(ctr -n k8s.io images list -q | grep kube-scheduler:)")
         assert ("node3", "images") in found(ready(world, 1))

@@ -1,4 +1,4 @@
-"""Whole clusters that lost their power, and brought back: every acknowledged write is looked for on every member."""
+"""Recover clusters after a power cut, and check every acknowledged write on every member."""
 
 import pytest
 
@@ -10,36 +10,34 @@ pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 DONE, WITH_WARNINGS, REFUSED = 0, 3, 4
 
 
-def test_a_cluster_that_came_back_by_itself_is_left_alone(world: World) -> None:
-    """After a mere power cut all members serve again: there is nothing to recover, and it says so."""
+def test_cluster_that_restarted_by_itself_is_left_alone(world: World) -> None:
     world.write_until_cut()
     world.lab.boot()
     world.lab.wait_healthy()
     world.fails("nothing-to-recover", "recover", *world.yes)
     assert world.left_over() == []
-    world.audited()
+    world.audit_writes()
 
 
-def test_a_flip_below_every_db_loses_nothing(world: World) -> None:
-    """No member starts by itself; the cluster is rebuilt, nothing is lost; the old data is kept until cleanup."""
+def test_bit_flips_in_applied_entries_lose_nothing(world: World) -> None:
+    """No member can start, so the cluster is rebuilt. The old data is kept until cleanup."""
     world.ansible = True
     fails_to_start(world)
     before = world.fingerprints()
     yes = world.yes
     report = world.requorum("recover", *yes, "-o", "json").answer
     assert (report["verdict"], report["predicted_lost_max"]) == ("rebuild", 0)
-    world.whole(report)
+    world.assert_recovered(report)
     run = report["run"]
-    assert {name: world.set_aside(run, name) for name in before} == before
+    assert {name: world.set_aside_data(run, name) for name in before} == before
     world.requorum("cleanup", run, *yes)
     for host in world.hosts:
         assert not (host.root / "var/lib/etcd.requorum").exists()
         assert not list((host.root / "etc").rglob(f"*{run}*"))
-    world.audited()
+    world.audit_writes()
 
 
-def test_a_flip_above_every_db_loses_no_more_than_was_said(world: World) -> None:
-    """What is damaged is in no db yet: what cannot be read may be lost, and was counted before."""
+def test_bit_flips_in_unapplied_entries_lose_no_more_than_predicted(world: World) -> None:
     world.write_until_cut()
     for disk in world.disks.values():
         wrecks.flip_above(disk)
@@ -47,13 +45,12 @@ def test_a_flip_above_every_db_loses_no_more_than_was_said(world: World) -> None
     report = world.recover(codes=(DONE, WITH_WARNINGS))
     assert report["verdict"] == "rebuild"
     assert report["predicted_lost_max"] is not None
-    world.whole(report, lost_max=report["predicted_lost_max"])
+    world.assert_recovered(report, lost_max=report["predicted_lost_max"])
 
 
-def test_dbs_alone_are_enough(world: World) -> None:
-    """Every WAL and every .snap is gone: the cluster is rebuilt from a db, and what is not known is said."""
+def test_rebuild_from_a_db_alone_does_not_claim_a_proven_loss(world: World) -> None:
     world.write_until_cut()
-    held = max(disk.consistent_index for disk in world.disks.values())
+    applied_index = max(disk.consistent_index for disk in world.disks.values())
     for disk in world.disks.values():
         wrecks.lose_log(disk)
     world.lab.boot()
@@ -63,13 +60,12 @@ def test_dbs_alone_are_enough(world: World) -> None:
     report = world.recover(codes=(DONE, WITH_WARNINGS))
     assert report["verdict"] == "rebuild"
     predicted = report["predicted_lost_max"]
-    world.whole(report, lost_max=WRITES if predicted is None or source["loss"]["unproven"] else predicted)
-    assert report["proof"]["revision"] >= held // 2
+    world.assert_recovered(report, lost_max=WRITES if predicted is None or source["loss"]["unproven"] else predicted)
+    assert report["proof"]["revision"] >= applied_index // 2
 
 
 @pytest.mark.parametrize("where", ["operator", "host"])
-def test_a_saved_snapshot_alone_is_enough(world: World, where: str) -> None:
-    """All data dirs are gone; a snapshot is on the operator's side, or on a host. What was written before it is there."""
+def test_rebuild_from_a_snapshot_when_all_data_dirs_are_lost(world: World, where: str) -> None:
     with world.writing():
         pass
     saved = world.folder / "backup.db"
@@ -83,78 +79,75 @@ def test_a_saved_snapshot_alone_is_enough(world: World, where: str) -> None:
     for disk in world.disks.values():
         wrecks.lose_all(disk)
     world.lab.boot()
-    given = str(saved) if where == "operator" else "node2:/root/backup.db"
-    name = world.requorum("plan", "--snapshot", given, "-o", "json").answer["cluster"]
-    words = ["--snapshot", given, "--yes", "--confirm", name, "-o", "json"]
-    report = world.requorum("recover", *words, codes=(DONE, WITH_WARNINGS)).answer
+    snapshot = str(saved) if where == "operator" else "node2:/root/backup.db"
+    name = world.requorum("plan", "--snapshot", snapshot, "-o", "json").answer["cluster"]
+    args = ["--snapshot", snapshot, "--yes", "--confirm", name, "-o", "json"]
+    report = world.requorum("recover", *args, codes=(DONE, WITH_WARNINGS)).answer
     assert report["verdict"] == "rebuild"
-    assert report["predicted_lost_max"] is None, "nothing tells what was written later"
+    assert report["predicted_lost_max"] is None, "no disk shows what was written after the snapshot"
     assert report["bump"] > 0
     assert later.exists()
-    world.whole(report)
+    world.assert_recovered(report)
 
 
-def test_one_wrecked_log_needs_no_restore(world: World) -> None:
-    """Two of three members start on their own disks; the third joins anew once they serve, in the same run, and a rollback takes
-    that back as well.
+def test_one_lost_wal_needs_no_rebuild(world: World) -> None:
+    """Two members start as is, and the third rejoins in the same run. A rollback undoes both.
 
-    Units that are not enabled are started all the same, and are no more enabled afterwards.
+    Disabled units are started, but stay disabled.
     """
     world.write_until_cut()
     wrecks.lose_log(world.disk("node1"))
     world.no_autostart()
     world.lab.boot()
-    before, pictures = world.fingerprints(), world.picture()
+    before, states = world.fingerprints(), world.host_states()
     yes = world.yes
     report = world.recover()
     assert (report["verdict"], report["predicted_lost_max"], report["left_fenced"]) == ("start as is", 0, [])
-    world.whole(report)
-    assert world.set_aside(report["run"], "node1") == before["node1"]
+    world.assert_recovered(report)
+    assert world.set_aside_data(report["run"], "node1") == before["node1"]
     assert world.lab.ssh("node2", "systemctl is-enabled etcd", check=False).strip() == "disabled"
     world.requorum("rollback", report["run"], *yes)
-    assert world.picture() == pictures
+    assert world.host_states() == states
     assert world.left_over() == []
 
 
-def test_a_log_that_looks_clean_but_is_cut_is_not_believed(world: World) -> None:
-    """The trap: leader and one follower acknowledged writes that the third member never saw; then the follower's log is
-    cut at a record boundary, and the leader's is damaged so that it cannot start. The cut one and the slow one are a
-    majority of logs that look clean: started together, they would overwrite what only the leader's log holds.
+def test_silently_truncated_wal_forces_a_rebuild(world: World) -> None:
+    """The leader and one follower acknowledge writes that the third member never receives.
+
+    The follower's WAL is then truncated at a record boundary, and the leader's is damaged so that it cannot start. The
+    two WALs that look intact form a majority. Starting them would overwrite the writes that only the leader has.
     """
     with world.writing():
         pass
-    world.lazy_dbs()
+    world.delay_db_commits()
     status = {status["Endpoint"]: status["Status"] for status in world.lab.etcdctl("endpoint", "status")}
-    led = next(iter(status.values()))["leader"]
+    leader_id = next(iter(status.values()))["leader"]
     by_url = {url: name for name, url in world.lab.endpoints.items()}
-    leader = next(by_url[url] for url, value in status.items() if value["header"]["member_id"] == led)
+    leader = next(by_url[url] for url, value in status.items() if value["header"]["member_id"] == leader_id)
     slow, follower = (name for name in by_url.values() if name != leader)
     world.lab.ssh(slow, "systemctl stop etcd")
     world.write_until_cut(300)
-    highest, cut, behind = world.disk(leader), world.disk(follower), world.disk(slow)
-    index = max(cut.consistent_index, behind.last[1] + 1)
-    assert highest.last[1] - index >= 30, "nothing is left that only the leader's log would hold"
-    wrecks.cut_behind(cut, index)
-    wrecks.flip_below(highest)
+    leader_disk, follower_disk, slow_disk = world.disk(leader), world.disk(follower), world.disk(slow)
+    index = max(follower_disk.consistent_index, slow_disk.last[1] + 1)
+    assert leader_disk.last[1] - index >= 30, "too few entries would exist only in the leader's WAL"
+    wrecks.cut_behind(follower_disk, index)
+    wrecks.flip_below(leader_disk)
     world.no_autostart()
     world.lab.boot()
     report = world.recover(codes=(DONE, WITH_WARNINGS))
     assert report["verdict"] == "rebuild"
-    world.whole(report, lost_max=report["predicted_lost_max"])
+    world.assert_recovered(report, lost_max=report["predicted_lost_max"])
 
 
-def test_a_rollback_puts_everything_back(world: World) -> None:
-    """After a finished rebuild: data, logs, configuration, owners, modes and units are as they were, to the byte.
-
-    Then it is recovered once more, by somebody else.
-    """
+def test_rollback_restores_the_hosts_exactly(world: World) -> None:
+    """The dbs, WALs, configuration, owners, modes and units are restored, and another machine can recover again."""
     fails_to_start(world, autostart=False)
-    before = world.picture()
+    before = world.host_states()
     yes = world.yes
     report = world.requorum("recover", *yes, "-o", "json").answer
-    world.whole(report)
+    world.assert_recovered(report)
     world.requorum("rollback", report["run"], *yes)
-    assert world.picture() == before
+    assert world.host_states() == before
     assert world.left_over() == []
     world.wait(
         lambda: all(
@@ -165,4 +158,4 @@ def test_a_rollback_puts_everything_back(world: World) -> None:
         "the services run as before",
     )
     world.another_machine()
-    world.whole(world.recover())
+    world.assert_recovered(world.recover())

@@ -47,18 +47,18 @@ def test_kubeadm(up):
     deploy(world)
     first = written(world, "node1", "first")
     fails_to_start(world)
-    before, yes = world.picture(), world.yes
+    before, yes = world.host_states(), world.yes
     report = world.requorum("recover", *yes, "-o", "json").answer
     assert (report["verdict"], report["predicted_lost_max"]) == ("rebuild", 0)
-    world.whole(report)
+    world.assert_recovered(report)
     assert listed(world, "node2").items() >= first.items()
 
     # Kubernetes has written since the recovery, so the rollback must be allowed to discard that.
     world.requorum("rollback", report["run"], "--discard-writes", 1_000_000, *yes)
-    assert world.picture() == before
+    assert world.host_states() == before
     assert world.left_over() == []
 
-    world.whole(world.recover())
+    world.assert_recovered(world.recover())
     second = written(world, "node2", "second")
     assert min(second.values()) > max(first.values())
     off_and_on(world)

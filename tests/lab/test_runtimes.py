@@ -1,4 +1,4 @@
-"""What a run asks of the container runtime: containerd 1.6, containerd 2, and one that is known by the CRI alone."""
+"""Recovery with containerd 1.6, containerd 2, and a runtime that is accessible only through the CRI."""
 
 import json
 from collections.abc import Callable
@@ -17,13 +17,17 @@ pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.kubeadm]
 WITH_WARNINGS, REFUSED = 3, 4
 CONFIG = "/var/lib/kubelet/config.yaml"
 ALONE = "--authorization-mode=AlwaysAllow --authentication-token-webhook=false --rotate-certificates=false"
-"""A kubelet that has an API server looks at its disks only once that answers, or after five minutes."""
+"""Flags for a standalone kubelet. Otherwise it checks its disks only once the API server responds, or after five
+minutes.
+"""
 
 
 @pytest.mark.parametrize("version", KUBERNETES)
-def test_kubelet_makes_room_while_the_pods_are_fenced(up: Callable[..., World], version: str) -> None:
-    """On a disk past its threshold a kubelet, started by hand, deletes every image that it may. There is no registry, and all
-    pods come back; the operator is told, and a cleanup leaves no pin."""
+def test_fenced_pods_survive_image_garbage_collection(up: Callable[..., World], version: str) -> None:
+    """A manually started kubelet deletes every image that it can, and there is no registry.
+
+    All pods still come back, the operator is warned, and cleanup removes the pins.
+    """
     world = up(kubeadm=True, hosts=1, kubernetes=version)
 
     def listed() -> str:
@@ -42,21 +46,23 @@ def test_kubelet_makes_room_while_the_pods_are_fenced(up: Callable[..., World], 
     world.lab.ssh("node1", f"systemd-run --unit=by-hand kubelet {flags}")
     world.wait(lambda: "unused" not in listed(), "images are deleted")
     world.lab.ssh("node1", "sleep 12; systemctl stop by-hand")
-    knows_pins = world.lab.options.containerd_2
-    assert (podimages.names(world.lab.options)["etcd"] in listed()) == knows_pins
+    supports_pins = world.lab.options.containerd_2
+    assert (podimages.names(world.lab.options)["etcd"] in listed()) == supports_pins
     world.lab.ssh("node1", f"sed -i 's/^imageMinimumGCAge: .*/imageMinimumGCAge: 0s/' {CONFIG}")
     thawed(child)
     report = world.end(child, codes=(WITH_WARNINGS,)).answer
     assert "kubelet deletes unused images and evicts pods when less than 99% is free" in json.dumps(report)
-    world.whole(report)
+    world.assert_recovered(report)
     world.requorum("cleanup", report["run"], *yes)
     assert "requorum" not in listed() + world.lab.ssh("node1", "ctr namespaces list")
     assert listed().count(PIN) <= pins
 
 
-def test_a_runtime_that_is_known_by_the_cri_alone(up: Callable[..., World]) -> None:
-    """As CRI-O is: at its socket, with crictl and without ctr. Nothing opens etcd's image there, which is said before anything
-    stops; with the operator's programs it is rebuilt, and nothing of a fenced pod runs meanwhile."""
+def test_cri_only_runtime_needs_etcd_dir(up: Callable[..., World]) -> None:
+    """This imitates CRI-O: its socket path, crictl, and no ctr.
+
+    The binaries cannot be extracted from the etcd image, which is reported before anything is stopped.
+    """
     world = up(kubeadm=True, hosts=1, crictl=True)
     fails_to_start(world, autostart=False)
     world.lab.ssh(
@@ -65,7 +71,7 @@ def test_a_runtime_that_is_known_by_the_cri_alone(up: Callable[..., World]) -> N
         "sed -i s,/run/containerd/containerd.sock,/var/run/crio/crio.sock, /var/lib/kubelet/*.yaml /var/lib/kubelet/*.env; "
         "systemctl start kubelet",
     )
-    world.wait(lambda: "kube-scheduler" in world.programs("node1"), "pods run", seconds=90)
+    world.wait(lambda: "kube-scheduler" in world.programs("node1"), "pods are running", seconds=90)
     yes = world.yes
     assert "--etcd-dir DIR" in world.requorum("recover", *yes, codes=(REFUSED,)).err
     assert world.left_over() == []
@@ -74,4 +80,4 @@ def test_a_runtime_that_is_known_by_the_cri_alone(up: Callable[..., World]) -> N
     frozen(child)
     assert world.programs("node1") == set()
     thawed(child)
-    world.whole(world.end(child).answer)
+    world.assert_recovered(world.end(child).answer)

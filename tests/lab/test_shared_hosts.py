@@ -1,4 +1,4 @@
-"""etcd-events beside the main etcd: two clusters on the same hosts, recovered at the same time, with one kubelet between them."""
+"""Concurrent recoveries of the main and events clusters, which share their hosts and kubelets."""
 
 import json
 from collections.abc import Callable
@@ -15,13 +15,13 @@ WARNED = 3
 
 
 def active(world: World, unit: str) -> list[str]:
-    """The hosts on which a unit runs."""
-    said = {host.name: world.lab.ssh(host.name, f"systemctl is-active {unit}", check=False) for host in world.hosts}
-    return [name for name, state in said.items() if state.strip() == "active"]
+    """Return the hosts on which the unit is active."""
+    states = {host.name: world.lab.ssh(host.name, f"systemctl is-active {unit}", check=False) for host in world.hosts}
+    return [name for name, state in states.items() if state.strip() == "active"]
 
 
 def both_down(up: Callable[..., World]) -> tuple[World, list[str]]:
-    """A lab whose two clusters do not run, and the names of its hosts."""
+    """Start a lab, stop both of its clusters, and return it with its host names."""
     world = up(events=True)
     names = [host.name for host in world.hosts]
     with world.writing():
@@ -31,9 +31,11 @@ def both_down(up: Callable[..., World]) -> tuple[World, list[str]]:
     return world, names
 
 
-def test_what_both_need_stopped_stays_so_until_both_have_ended(up: Callable[..., World]) -> None:
-    """A run of the main cluster waits; one of etcd-events comes and goes: kubelet and the API servers stay stopped, it says for
-    whom, and they come back with the last. A fence that a person lifts meanwhile is put back before data moves."""
+def test_shared_services_stay_stopped_until_both_runs_finish(up: Callable[..., World]) -> None:
+    """The events cluster is recovered while the main cluster's run is unfinished, and its warnings name that run.
+
+    A fence that is removed by hand in the meantime is reinstalled before any data is moved.
+    """
     world, names = both_down(up)
     main = world.start("recover", *world.yes, "-o", "json")
     main.wait_for_step("preflight", "done")
@@ -42,10 +44,10 @@ def test_what_both_need_stopped_stays_so_until_both_have_ended(up: Callable[...,
     events = ("--cluster", "events")
     cluster = world.survey(*events)["verdict"]["cluster"]
     assert "-events-" in cluster
-    again = world.start("recover", *events, "--yes", "--confirm", cluster, "-o", "json")
-    report = world.end(again, codes=(WARNED,)).answer
-    held = [warning for warning in report["warnings"] if f"still fenced by run {run}" in warning]
-    assert len(held) == len(names) * len(SERVICES), report["warnings"]
+    events_run = world.start("recover", *events, "--yes", "--confirm", cluster, "-o", "json")
+    report = world.end(events_run, codes=(WARNED,)).answer
+    fence_warnings = [warning for warning in report["warnings"] if f"still fenced by run {run}" in warning]
+    assert len(fence_warnings) == len(names) * len(SERVICES), report["warnings"]
     assert active(world, "etcd-events") == names
     for unit in (*SERVICES, "etcd"):
         assert active(world, unit) == [], unit
@@ -59,29 +61,30 @@ def test_what_both_need_stopped_stays_so_until_both_have_ended(up: Callable[...,
     for unit in (*SERVICES, "etcd"):
         assert active(world, unit) == names, unit
     assert world.left_over() == []
-    world.audited()
+    world.audit_writes()
     (listed,) = world.requorum("runs", "-o", "json").answer["on_hosts"]
-    assert (listed["run"], listed["state"]) == (run, "finished"), "of a machine that has not begun it"
+    assert (listed["run"], listed["state"]) == (run, "finished"), (
+        "the state as seen by the machine that resumed the run"
+    )
     world.machines = 1
     known = world.end(world.start("runs", "-o", "json", inventory=False)).answer["runs"]
-    assert [one["state"] for one in known] == ["finished"] * 2, "where it was begun, and ended elsewhere"
+    assert [row["state"] for row in known] == ["finished"] * 2, "the state as seen by the machine that started the runs"
 
 
-def test_both_in_one_go(up: Callable[..., World]) -> None:
-    """One command recovers both; kubelet is stopped once for both, and comes back once."""
+def test_cluster_all_recovers_both_and_restarts_kubelet_once(up: Callable[..., World]) -> None:
     world, names = both_down(up)
-    clusters = [world.survey(*words)["verdict"]["cluster"] for words in ((), ("--cluster", "events"))]
-    began = "journalctl -u kubelet -o cat --no-pager | grep -c ^Started"
-    before = {name: int(world.lab.ssh(name, began, check=False)) for name in names}
-    done = world.requorum(
+    clusters = [world.survey(*args)["verdict"]["cluster"] for args in ((), ("--cluster", "events"))]
+    count_starts = "journalctl -u kubelet -o cat --no-pager | grep -c ^Started"
+    before = {name: int(world.lab.ssh(name, count_starts, check=False)) for name in names}
+    result = world.requorum(
         "recover", "--cluster", "all", "--yes", "--confirm", ",".join(clusters), "-o", "json", codes=(0,)
     )
-    first, end = json.JSONDecoder().raw_decode(done.out)
-    second = json.loads(done.out[end:])
+    first, end = json.JSONDecoder().raw_decode(result.out)
+    second = json.loads(result.out[end:])
     assert [first["cluster"], second["cluster"]] == clusters
     for unit in (*SERVICES, "etcd", "etcd-events"):
         assert active(world, unit) == names, unit
-    assert {name: int(world.lab.ssh(name, began)) - before[name] for name in names} == dict.fromkeys(names, 1)
+    assert {name: int(world.lab.ssh(name, count_starts)) - before[name] for name in names} == dict.fromkeys(names, 1)
     assert world.left_over() == []
-    world.audited()
+    world.audit_writes()
     world.fails("nothing-to-recover", "recover", "--cluster", "all", "--yes", "--confirm", ",".join(clusters))

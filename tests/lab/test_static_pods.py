@@ -1,4 +1,4 @@
-"""etcd and the control plane as static pods under a real kubelet: what must not start does not, and all comes back."""
+"""Recovery and fencing of etcd and the control plane as static pods under a real kubelet."""
 
 import io
 import json
@@ -19,46 +19,48 @@ pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.kubeadm]
 
 DONE, WITH_WARNINGS, REFUSED, MIDWAY = 0, 3, 4, 7
 DISCARD = ("--discard-writes", 1_000_000)
-"""The API servers write all the time."""
+"""The arguments that a rollback needs because the API servers write constantly."""
 FOLDER = "/etc/kubernetes/manifests"
 
 
 OTHERS = {version[:3]: version for version in etcds.VERSIONS if version >= "3.6"}
-"""The versions that the other tests here do not run; kubeadm gives them other flags than 3.5."""
+"""The etcd versions from 3.6 on, by minor version. kubeadm passes them different flags than it passes to 3.5."""
 
 
 @pytest.fixture
 def pods(up: Callable[..., World], request: pytest.FixtureRequest) -> World:
-    """Three hosts as kubeadm leaves them; of another version where the test is marked so."""
+    """A lab of three kubeadm hosts. An indirect parameter selects the etcd version."""
     version = getattr(request, "param", "")
     return up(kubeadm=True, etcd_dir=str(etcds.directory_for(version)) if version else "")
 
 
 @pytest.mark.parametrize("pods", [OTHERS["3.7"]], indirect=True)
-def test_power_cut_and_one_wrecked(pods: World) -> None:
-    """Two start as they are, and the third joins anew. Wrecked again, and kept out of kubelet's folder by hand, it is replaced
-    under a writing client: a replacement that is taken back midway starts no removed member, although kubelet runs all along;
-    where containerd is down it is started, but not before the fence."""
+def test_member_without_a_wal_rejoins_and_can_be_replaced(pods: World) -> None:
+    """Two members start as is, and the third rejoins. It is then damaged again, fenced by hand and replaced.
+
+    Rolling back the replacement does not start the removed member, although kubelet keeps running. A stopped containerd
+    is started, but only after the fence is in place.
+    """
     pods.write_until_cut()
     wrecks.lose_log(pods.disk("node1"))
     pods.lab.boot()
-    pods.lab.isolate()  # or two serve before they are looked at, where that takes long
+    pods.lab.isolate()  # otherwise two members could form a quorum during a slow survey
     child = pods.start("recover", *pods.yes, "-o", "json")
     child.wait_for_step("look again", "done")
     pods.lab.isolate(False)
     report = pods.end(child).answer
     assert (report["verdict"], report["predicted_lost_max"]) == ("start as is", 0)
-    pods.whole(report)
+    pods.assert_recovered(report)
     parked = f"/{MANIFESTS}.requorum"
     pods.lab.ssh(
         "node1",
         f"systemctl stop kubelet; mkdir -p {parked}; mv /{MANIFESTS}/etcd.yaml {parked}/etcd.yaml.fenced-fence-x",
     )
     pods.lab.ssh("node1", "pkill -x etcd")
-    pods.wait(lambda: "etcd" not in pods.programs("node1"), "etcd has ended")
+    pods.wait(lambda: "etcd" not in pods.programs("node1"), "etcd has exited")
     wrecks.lose_log(pods.disk("node1"))
     pods.lab.ssh("node1", "systemctl start kubelet")
-    pods.wait(lambda: pods.programs("node1") & kubeadm.PODS, "kubelet runs what it may", seconds=90)
+    pods.wait(lambda: pods.programs("node1") & kubeadm.PODS, "kubelet starts the unfenced pods", seconds=90)
     assert "etcd" not in pods.programs("node1")
     before = pods.fingerprints()
     pods.lab.ssh("node1", "systemctl stop containerd")
@@ -73,47 +75,48 @@ def test_power_cut_and_one_wrecked(pods: World) -> None:
     assert sorted(member["name"] for member in members) == ["node2", "node3"]
     with pods.writing(100, patience=50):
         report = pods.requorum("member", "replace", "node1", *pods.yes, "-o", "json").answer
-    pods.whole(report)
-    assert pods.set_aside(report["run"], "node1") == before["node1"]
+    pods.assert_recovered(report)
+    assert pods.set_aside_data(report["run"], "node1") == before["node1"]
 
 
 @pytest.mark.parametrize("pods", [OTHERS["3.6"]], indirect=True)
-def test_every_log_is_corrupted(pods: World) -> None:
-    """Whatever runs when it begins: kubelet on one host, no kubelet on the second, and no containerd on the third, where
-    pods run on without it. It is rebuilt, nothing is lost, and nothing is left over after a cleanup."""
+def test_rebuild_works_with_kubelet_or_containerd_stopped(pods: World) -> None:
+    """kubelet runs on the first host but not on the second. On the third, pods keep running without containerd."""
     fails_to_start(pods)
-    pods.wait(lambda: all(pods.programs(name) & kubeadm.PODS for name in ("node2", "node3")), "pods run", seconds=120)
+    pods.wait(
+        lambda: all(pods.programs(name) & kubeadm.PODS for name in ("node2", "node3")), "pods are running", seconds=120
+    )
     for name in ("node2", "node3"):
         pods.lab.ssh(name, "systemctl stop kubelet")
     pods.lab.ssh("node3", "systemctl stop containerd")
-    assert pods.programs("node3") & kubeadm.PODS, "what runs in containers outlives containerd"
+    assert pods.programs("node3") & kubeadm.PODS, "containers should outlive containerd"
     before = pods.fingerprints()
     yes = pods.yes
     report = pods.requorum("recover", *yes, "-o", "json").answer
     assert (report["verdict"], report["predicted_lost_max"]) == ("rebuild", 0)
-    pods.whole(report)
-    assert {name: pods.set_aside(report["run"], name) for name in before} == before
+    pods.assert_recovered(report)
+    assert {name: pods.set_aside_data(report["run"], name) for name in before} == before
     assert pods.requorum("check", "-o", "json").answer["state"] == "ok"
-    packed = pods.folder / "evidence.tar.gz"
-    pods.requorum("evidence", report["run"], "--save", packed)
-    with tarfile.open(packed) as file:
+    archive = pods.folder / "evidence.tar.gz"
+    pods.requorum("evidence", report["run"], "--save", archive)
+    with tarfile.open(archive) as file:
         logs = [name for name in file.getnames() if name.endswith(("/etcd.log", "/kubelet.log"))]
     assert len(logs) == 2 * len(pods.hosts)
     pods.requorum("cleanup", report["run"], *yes)
     for host in pods.hosts:
         assert not (host.root / "etc/kubernetes/manifests.requorum").exists()
         assert not (host.root / "var/lib/etcd.requorum").exists()
-    pods.audited()
+    pods.audit_writes()
 
 
-def test_killed_and_resumed_and_rolled_back(pods: World) -> None:
-    """requorum dies while manifests are moved, while data is, and while kubelet starts; every time somebody else goes on.
+def test_killed_run_is_resumed_and_rolled_back(pods: World) -> None:
+    """requorum is killed while it moves manifests, moves data and starts kubelet, and is resumed elsewhere each time.
 
-    Rolled back, once when kubelet had just been started and once at the end, all is as it was: data, manifests, units; and
-    nothing starts on the old data that had not run before. Then it is recovered once more.
+    One rollback follows the start of kubelet, and another follows the finished run. Both restore the data, manifests
+    and units, and start nothing that was not running before.
     """
     fails_to_start(pods, autostart=False)
-    before = pods.picture()
+    before = pods.host_states()
     yes = pods.yes
     child = pods.start("recover", *yes, "-o", "json")
     child.wait_for_step("start", "done")
@@ -137,25 +140,24 @@ def test_killed_and_resumed_and_rolled_back(pods: World) -> None:
             child = pods.resume_elsewhere(run, yes)
     report = pods.end(child).answer
     assert report["verdict"] == "rebuild"
-    pods.whole(report)
+    pods.assert_recovered(report)
     pods.requorum("rollback", run, "--take-over", *DISCARD, *yes)
     as_before(pods, before)
     pods.another_machine()
-    pods.whole(pods.recover())
+    pods.assert_recovered(pods.recover())
 
 
 def as_before(pods: World, before: dict[str, Picture]) -> None:
-    """Everything is as it was, and neither kubelet nor a pod runs: they were off."""
-    assert pods.picture() == before
+    """Check that the hosts are back in their earlier state, with kubelet and all pods stopped."""
+    assert pods.host_states() == before
     assert pods.left_over() == []
     for host in pods.hosts:
         assert pods.programs(host.name) == set()
         assert pods.lab.ssh(host.name, "systemctl is-active kubelet", check=False).strip() == "inactive"
 
 
-def test_a_fence_outlasts_a_reboot_and_is_lifted(up: Callable[..., World]) -> None:
-    """``requorum fence`` alone: no pod of etcd or of the control plane runs, after a power cut neither; --lift brings all
-    back, and copies of the manifest that somebody left in kubelet's folder do not run."""
+def test_fence_survives_a_reboot_and_can_be_lifted(up: Callable[..., World]) -> None:
+    """A backup copy of the manifest in kubelet's manifest directory is fenced too."""
     pods = up(kubeadm=True, crictl=True)
     with pods.writing(100):
         pass
@@ -173,12 +175,11 @@ def test_a_fence_outlasts_a_reboot_and_is_lifted(up: Callable[..., World]) -> No
     pods.requorum("fence", "--lift")
     pods.lab.wait_healthy(150)
     assert pods.left_over() == []
-    pods.audited()
+    pods.audit_writes()
 
 
-def test_what_keeps_a_pod_from_starting_is_said_before_anything_is_moved(pods: World) -> None:
-    """An image that is gone, a runtime that is broken, a pod whose user may not write where the data goes: the run stops with
-    the data untouched, says what is needed, and goes on once it is there."""
+def test_pod_start_problems_are_reported_before_any_data_is_moved(pods: World) -> None:
+    """The problems are a missing image, a broken runtime, and a pod user who cannot write to the data dir."""
     fails_to_start(pods, autostart=False)
     image = pods.lab.ssh("node3", "ctr -n k8s.io images list -q | grep etcd:").strip()
     pods.lab.ssh("node3", f"ctr -n k8s.io images remove {image}")
@@ -209,12 +210,12 @@ def test_what_keeps_a_pod_from_starting_is_said_before_anything_is_moved(pods: W
     pods.lab.ssh("node2", "chown -R 999 /var/lib/etcd /etc/kubernetes/pki/etcd")
     child = pods.start("resume", pods.run_name(), *yes, "-o", "json")
     _runtime_is_late(pods, child, "node2")
-    pods.whole(pods.end(child).answer)
+    pods.assert_recovered(pods.end(child).answer)
     assert (pods.disk("node2").db.stat().st_uid, pods.disk("node1").db.stat().st_uid) == (999, 0)
 
 
 def _runtime_is_late(pods: World, child: Child, host: str) -> None:
-    """kubelet ends for want of its runtime just when the pod is waited for, and systemd starts it again."""
+    """Stop containerd briefly while the run waits for the pod, so that kubelet exits and systemd restarts it."""
     child.wait_for_step("prove")
     frozen(child)
     pods.lab.ssh(host, "systemctl stop kubelet containerd; pkill -KILL -x etcd; systemctl start kubelet")
@@ -224,10 +225,9 @@ def _runtime_is_late(pods: World, child: Child, host: str) -> None:
     pods.lab.ssh(host, "systemctl start containerd")
 
 
-def test_a_saved_snapshot_alone_is_enough(up: Callable[..., World]) -> None:
-    """All data dirs are gone; the snapshot lies on a host. What was written before it is there. One host has no Python, and
-    etcd's image no etcdutl: its etcdctl restores as well."""
-    version = "3.5.16"  # one whose etcdctl restores, whatever the tests run on
+def test_rebuild_from_a_snapshot_when_all_data_dirs_are_lost(up: Callable[..., World]) -> None:
+    """One host has no Python. The etcd image has no etcdutl, so etcdctl restores the snapshot."""
+    version = "3.5.16"  # a version whose etcdctl can restore snapshots
     pods = up(kubeadm=True, no_python=("node3",), no_etcdutl=True, etcd_dir=str(etcds.directory_for(version)))
     with pods.writing():
         pass
@@ -242,81 +242,77 @@ def test_a_saved_snapshot_alone_is_enough(up: Callable[..., World]) -> None:
     pods.no_autostart()
     pods.lab.boot()
     name = pods.requorum("plan", "--snapshot", "node2:/root/backup.db", "-o", "json").answer["cluster"]
-    words = ["--snapshot", "node2:/root/backup.db", "--yes", "--confirm", name, "-o", "json"]
-    report = pods.requorum("recover", *words, codes=(DONE, WITH_WARNINGS)).answer
+    args = ["--snapshot", "node2:/root/backup.db", "--yes", "--confirm", name, "-o", "json"]
+    report = pods.requorum("recover", *args, codes=(DONE, WITH_WARNINGS)).answer
     assert report["verdict"] == "rebuild"
     assert report["bump"] > 0
-    pods.whole(report)
+    pods.assert_recovered(report)
 
 
-def test_an_image_without_a_program_that_restores(up: Callable[..., World]) -> None:
-    """From 3.6 on etcdctl restores no more. Where the image has no etcdutl either, that is said with nothing changed; the
-    programs of the operator's machine will do."""
-    programs = etcds.directory_for(OTHERS["3.6"])
-    pods = up(kubeadm=True, no_etcdutl=True, etcd_dir=str(programs))
+def test_image_without_a_restore_tool_needs_etcd_dir(up: Callable[..., World]) -> None:
+    """From etcd 3.6 on, etcdctl cannot restore snapshots, and this image has no etcdutl."""
+    binaries = etcds.directory_for(OTHERS["3.6"])
+    pods = up(kubeadm=True, no_etcdutl=True, etcd_dir=str(binaries))
     fails_to_start(pods, autostart=False)
     before = pods.fingerprints()
     yes = pods.yes
     ended = pods.requorum("recover", *yes, codes=(MIDWAY,))
     assert "has no etcdutl" in ended.err
-    assert ended.err.count("--etcd-dir DIR") == 1, "what holds for three hosts is said once"
+    assert ended.err.count("--etcd-dir DIR") == 1, "the hint must not be repeated for each host"
     assert pods.fingerprints() == before
     pods.requorum("rollback", pods.run_name(), *yes)
-    pods.whole(pods.requorum("recover", *yes, "--etcd-dir", programs, "-o", "json").answer)
+    pods.assert_recovered(pods.requorum("recover", *yes, "--etcd-dir", binaries, "-o", "json").answer)
 
 
-def test_a_probe_that_kills_etcd_again_and_again(pods: World) -> None:
-    """A liveness probe that can never succeed: the run does not wait for ever, says that it is the probe, and goes on once
-    the manifests are mended."""
+def test_failing_liveness_probe_is_reported_and_the_run_can_resume(pods: World) -> None:
     fails_to_start(pods, autostart=False)
-    folders = [host.root / MANIFESTS for host in pods.hosts]
-    original = [(folder / "etcd.yaml").read_text() for folder in folders]
-    for folder, own in zip(folders, original, strict=True):
-        (folder / "etcd.yaml").write_text(with_deadly_probe(own))
+    directories = [host.root / MANIFESTS for host in pods.hosts]
+    original = [(directory / "etcd.yaml").read_text() for directory in directories]
+    for directory, manifest in zip(directories, original, strict=True):
+        (directory / "etcd.yaml").write_text(with_deadly_probe(manifest))
     yes = pods.yes
     ended = pods.requorum("recover", *yes, codes=(MIDWAY,))
     assert "probe in the manifest is failing" in ended.err
-    for folder in folders:
-        now = (folder / "etcd.yaml").read_text()
-        (folder / "etcd.yaml").write_text(now.replace("failureThreshold: 1\n", "failureThreshold: 100000\n"))
-    pods.whole(pods.requorum("resume", pods.run_name(), *yes, "-o", "json").answer)
+    for directory in directories:
+        current = (directory / "etcd.yaml").read_text()
+        (directory / "etcd.yaml").write_text(current.replace("failureThreshold: 1\n", "failureThreshold: 100000\n"))
+    pods.assert_recovered(pods.requorum("resume", pods.run_name(), *yes, "-o", "json").answer)
 
 
-def test_a_sandbox_name_that_is_taken(up: Callable[..., World]) -> None:
-    """A sandbox that kubelet does not know has the name that it wants, left over of a runtime that was killed: it is said,
-    with the command that removes it."""
+def test_sandbox_name_conflict_is_reported_with_a_removal_command(up: Callable[..., World]) -> None:
+    """A killed runtime can leave a sandbox that kubelet does not know, with the name that kubelet needs."""
     pods = up(kubeadm=True, crictl=True)
     with pods.writing(100):
         pass
-    listed = json.loads(pods.lab.ssh("node2", "crictl pods --name etcd-node2 -o json"))["items"]
-    metadata = {**listed[0]["metadata"], "attempt": 0}
+    sandboxes = json.loads(pods.lab.ssh("node2", "crictl pods --name etcd-node2 -o json"))["items"]
+    metadata = {**sandboxes[0]["metadata"], "attempt": 0}
     yes = pods.yes
     pods.requorum("fence", *yes)
-    for one in listed:
-        pods.lab.ssh("node2", f"crictl stopp {one['id']}; crictl rmp {one['id']}")
-    taken = {
+    for entry in sandboxes:
+        pods.lab.ssh("node2", f"crictl stopp {entry['id']}; crictl rmp {entry['id']}")
+    conflicting = {
         "metadata": metadata,
         "log_directory": "/tmp",
         "linux": {"security_context": {"namespace_options": {"network": 2}}},
     }
-    (pods.lab.host("node2").root / "root/taken.json").write_text(json.dumps(taken))
+    (pods.lab.host("node2").root / "root/taken.json").write_text(json.dumps(conflicting))
     sandbox = pods.lab.ssh("node2", "crictl runp /root/taken.json").strip()
     pods.requorum("fence", "--lift")
 
-    def said() -> str:
+    def findings_text() -> str:
         return "".join(
             finding["text"] for finding in pods.survey()["verdict"]["findings"] if finding["subject"] == "node2"
         )
 
-    pods.wait(lambda: f"crictl rmp --force {sandbox}" in said(), "the leftover is named", seconds=60)
+    pods.wait(lambda: f"crictl rmp --force {sandbox}" in findings_text(), "the leftover is named", seconds=60)
     pods.lab.ssh("node2", f"crictl rmp --force {sandbox}; systemctl restart kubelet")
     pods.lab.wait_healthy(90)
-    assert said() == ""
-    pods.audited()
+    assert findings_text() == ""
+    pods.audit_writes()
 
 
 def with_deadly_probe(manifest: str) -> str:
-    """A manifest whose probe asks where nothing answers, at once and once only, of an etcd that elects slowly."""
+    """Return the manifest with slow elections and a liveness probe that fails immediately."""
     yaml, text = YAML(), io.StringIO()
     pod = yaml.load(manifest)
     (container,) = pod["spec"]["containers"]
@@ -328,11 +324,8 @@ def with_deadly_probe(manifest: str) -> str:
     return text.getvalue()
 
 
-def test_a_member_that_dies_on_its_files_is_told_from_one_that_is_slow(pods: World) -> None:
-    """Files that etcd may not read: the run does not wait for minutes, says what etcd said, and goes on when it is mended.
-
-    Meanwhile somebody's probe, or kubelet's back-off, makes nothing worse.
-    """
+def test_crashing_member_is_reported_and_the_run_can_resume(pods: World) -> None:
+    """etcd cannot open its db. The run must not mistake that for a slow start and wait for minutes."""
     fails_to_start(pods, autostart=False)
     yes = pods.yes
     child = pods.start("recover", *yes, "-o", "json")
@@ -347,4 +340,4 @@ def test_a_member_that_dies_on_its_files_is_told_from_one_that_is_slow(pods: Wor
     pods.lab.ssh("node2", "systemctl stop kubelet; pkill -x etcd", check=False)
     db.rmdir()
     db.with_name("hidden").rename(db)
-    pods.whole(pods.requorum("resume", pods.run_name(), *yes, "-o", "json").answer)
+    pods.assert_recovered(pods.requorum("resume", pods.run_name(), *yes, "-o", "json").answer)

@@ -19,12 +19,12 @@ def listed(world, kind, *words):
 
 
 def typed(world, items, *more, codes=(0,)):
-    """Run the one command that all the items name."""
+    """Run the command that the items suggest, which must be the same for all of them."""
     (command,) = {item["command"] for item in items}
     return world.end(world.start(*shlex.split(command)[1:], *more, inventory=False), codes=codes)
 
 
-def test_the_fence_of_a_neighbour_is_left_to_its_own_cluster(up):
+def test_fence_of_another_cluster_is_lifted_only_through_that_cluster(up):
     world = up(events=True, hosts=1)
     name = world.survey(*EVENTS)["verdict"]["cluster"]
     world.requorum("fence", *EVENTS, "--yes", "--confirm", name)
@@ -36,7 +36,7 @@ def test_the_fence_of_a_neighbour_is_left_to_its_own_cluster(up):
     assert listed(world, "fence") == listed(world, "fence", *EVENTS) == []
 
 
-def test_a_run_of_a_neighbour_is_not_taken_for_a_forgotten_one(up):
+def test_run_of_another_cluster_is_not_treated_as_abandoned(up):
     world = up(events=True, hosts=1)
     name = world.survey(*EVENTS)["verdict"]["cluster"]
     world.lab.ssh("node1", "systemctl stop etcd-events")

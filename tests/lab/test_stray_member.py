@@ -1,4 +1,4 @@
-"""A host dies before the rollback of a start as is has fenced its member again."""
+"""Roll back a "start as is" recovery when one host dies before its member is fenced again."""
 
 import shlex
 
@@ -10,7 +10,7 @@ pytestmark = pytest.mark.timeout(1500)
 
 
 @pytest.mark.parametrize("pods", [False, pytest.param(True, marks=pytest.mark.kubeadm)])
-def test_the_others_are_held_and_one_command_brings_the_host_back(up, pods):
+def test_other_members_stay_fenced_until_a_rebuild_and_the_host_can_rejoin(up, pods):
     world = up(kubeadm=pods)
     world.write_until_cut()
     world.no_autostart()
@@ -23,16 +23,16 @@ def test_the_others_are_held_and_one_command_brings_the_host_back(up, pods):
     report = world.requorum(*rollback, codes=(3,), seconds=400).answer
     assert (len(report["held"]), report["running"]) == (2, [])
 
-    words = shlex.split(report["go_on"])[1:]
-    rebuilt = world.end(world.start(*words, *yes, "-o", "json", inventory=False), codes=(3,), seconds=400).answer
+    args = shlex.split(report["go_on"])[1:]
+    rebuilt = world.end(world.start(*args, *yes, "-o", "json", inventory=False), codes=(3,), seconds=400).answer
     assert (rebuilt["verdict"], rebuilt["predicted_lost_max"]) == ("rebuild", 0)
-    world.running("node1", "node2")
+    world.wait_running("node1", "node2")
     assert world.left_over("node1", "node2") == []
 
     world.lab.boot("node3")
     world.requorum("member", "replace", world.member("node3"), "--wait", "2m", *world.yes, codes=(0, 3), seconds=400)
-    world.running(*world.disks)
+    world.wait_running(*world.disks)
     assert world.left_over() == []
-    world.audited()
-    checked = world.end(world.start("check", "-o", "json"), codes=(0, 3), judged=True).answer
+    world.audit_writes()
+    checked = world.end(world.start("check", "-o", "json"), codes=(0, 3), no_error_line=True).answer
     assert finding_codes(checked, "danger") == []

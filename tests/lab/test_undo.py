@@ -29,7 +29,7 @@ def test_writes_up_to_a_power_cut_survive_a_rollback_and_its_undo(up):
     undo = world.start(*shlex.split(report["bring_back"])[1:], *world.yes, "-o", "json", inventory=False)
     undone = world.end(undo, codes=(0, 3)).answer
     assert "set-aside-data-incomplete" not in warning_codes(undone)
-    world.audited()
+    world.audit_writes()
 
     world.another_machine()
     cleaned = world.requorum("cleanup", "--all", "--delete-newer-data", *world.yes, "-o", "json").answer["cleaned"]

@@ -1,4 +1,4 @@
-"""etcd units that are configured in other ways than Kubespray's: flags, a config file, drop-ins; and systemd as the judge."""
+"""etcd units that are configured with flags, a config file or drop-ins, checked against real systemd."""
 
 import base64
 import json
@@ -20,39 +20,41 @@ LEFT_OUT = ("ETCD_PROXY", "ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL")
 
 
 def variables(host: Host) -> dict[str, str]:
-    """The etcd variables of a host's env file."""
+    """Return the etcd variables in the host's env file."""
     values = envfile.parse((host.root / "etc/etcd.env").read_text())
     return {name: value for name, value in values.items() if name.startswith("ETCD_") and name not in LEFT_OUT}
 
 
 def rewrite_unit(host: Host, exec_start: str, more: str = "") -> None:
-    """Give the unit another command, and no env file."""
+    """Replace the unit's ExecStart line, and remove its EnvironmentFile lines."""
     path = host.root / UNIT
     lines = [line for line in path.read_text().splitlines() if not line.startswith("EnvironmentFile=")]
-    made = [f"ExecStart={exec_start}\n{more}".rstrip() if line.startswith("ExecStart=") else line for line in lines]
-    path.write_text("\n".join(made) + "\n")
+    rewritten = [
+        f"ExecStart={exec_start}\n{more}".rstrip() if line.startswith("ExecStart=") else line for line in lines
+    ]
+    path.write_text("\n".join(rewritten) + "\n")
 
 
 def by_flags(host: Host) -> None:
-    """All in ExecStart, in both forms of flags."""
-    words = []
+    """Move all settings to ExecStart, alternating between ``--flag=value`` and ``--flag value``."""
+    args = []
     for number, (name, value) in enumerate(variables(host).items()):
         flag = "--" + name.removeprefix("ETCD_").lower().replace("_", "-")
-        words.append(flag if name in BARE else f"{flag}={value}" if number % 2 else f"{flag} {value}")
-    rewrite_unit(host, "/usr/local/bin/etcd " + " ".join(words))
+        args.append(flag if name in BARE else f"{flag}={value}" if number % 2 else f"{flag} {value}")
+    rewrite_unit(host, "/usr/local/bin/etcd " + " ".join(args))
 
 
 def by_config_file(host: Host) -> None:
-    """All in a config file, with a comment that must stay."""
-    given = variables(host)
-    named = {name.removeprefix("ETCD_").lower().replace("_", "-"): value for name, value in given.items()}
+    """Move all settings to a config file, with a comment that must be preserved."""
+    settings = variables(host)
+    options = {name.removeprefix("ETCD_").lower().replace("_", "-"): value for name, value in settings.items()}
     lines = ["# kept by the operators of this cluster"]
     for section, prefix in (("client-transport-security", ""), ("peer-transport-security", "peer-")):
-        tls = {key: named.pop(f"{prefix}{key}") for key in ("trusted-ca-file", "cert-file", "key-file")}
-        named.pop(f"{prefix}client-cert-auth")
+        tls = {key: options.pop(f"{prefix}{key}") for key in ("trusted-ca-file", "cert-file", "key-file")}
+        options.pop(f"{prefix}client-cert-auth")
         lines.append(f"{section}: {json.dumps({**tls, 'client-cert-auth': True})}")
     text = ("name", "data-dir", "auto-compaction-retention", "metrics")
-    for key, value in named.items():
+    for key, value in options.items():
         plain = value.isdigit() or value == "true"
         lines.append(f"{key}: {value if plain and key not in text else json.dumps(value)}")
     (host.root / "etc/etcd.yaml").write_text("\n".join(lines) + "\n")
@@ -60,25 +62,28 @@ def by_config_file(host: Host) -> None:
 
 
 def by_environment(host: Host) -> None:
-    """All in Environment= lines, some of them in a drop-in."""
-    given = [f'Environment="{name}={value}"' for name, value in variables(host).items()]
-    rewrite_unit(host, "/usr/local/bin/etcd", "\n".join(given[::2]))
-    folder = host.root / f"{UNITS}/etcd.service.d"
-    folder.mkdir()
-    (folder / "10-site.conf").write_text("[Service]\n" + "\n".join(given[1::2]) + "\n")
+    """Move all settings to Environment= lines, half of them in a drop-in."""
+    settings = [f'Environment="{name}={value}"' for name, value in variables(host).items()]
+    rewrite_unit(host, "/usr/local/bin/etcd", "\n".join(settings[::2]))
+    directory = host.root / f"{UNITS}/etcd.service.d"
+    directory.mkdir()
+    (directory / "10-site.conf").write_text("[Service]\n" + "\n".join(settings[1::2]) + "\n")
 
 
 def effective(lab: Lab, name: str) -> str:
-    """The command line and the environment that etcd runs with."""
+    """Return the command line, environment and config file of the running etcd."""
     script = "tr '\\0' '\\n' < /proc/$(systemctl show -p MainPID --value etcd)/{}"
     return lab.ssh(
         name, f"{script.format('cmdline')}; {script.format('environ')}; cat /etc/etcd.yaml 2>/dev/null; true"
     )
 
 
-@pytest.mark.parametrize("configure", [by_flags, by_config_file, by_environment], ids=lambda one: one.__name__)
-def test_recovered_and_taken_back(up: Callable[..., World], configure: Callable[[Host], None]) -> None:
-    """State and token are changed where they are said, before the first start; a rollback brings every file back."""
+@pytest.mark.parametrize(
+    "configure", [by_flags, by_config_file, by_environment], ids=lambda function: function.__name__
+)
+def test_recovery_edits_settings_at_their_source_and_rollback_restores_them(
+    up: Callable[..., World], configure: Callable[[Host], None]
+) -> None:
     world = up()
     world.lab.cut()
     for host in world.hosts:
@@ -86,7 +91,7 @@ def test_recovered_and_taken_back(up: Callable[..., World], configure: Callable[
     world.lab.boot()
     world.lab.wait_healthy()
     fails_to_start(world, autostart=False)
-    before = world.picture()
+    before = world.host_states()
     yaml = {host.name: _text(host.root / "etc/etcd.yaml") for host in world.hosts}
     yes = world.yes
     report = world.requorum("recover", *yes, "-o", "json").answer
@@ -95,15 +100,17 @@ def test_recovered_and_taken_back(up: Callable[..., World], configure: Callable[
     for host in world.hosts:
         assert token in effective(world.lab, host.name)
         assert "existing" in effective(world.lab, host.name)
-    world.audited()
+    world.audit_writes()
     world.requorum("rollback", report["run"], *yes)
-    assert world.picture() == before
+    assert world.host_states() == before
     assert {host.name: _text(host.root / "etc/etcd.yaml") for host in world.hosts} == yaml
 
 
-def test_one_reload_stands_in_the_way(up: Callable[..., World]) -> None:
-    """Fences and the first start's settings hold although systemd reads its units once before the cluster is back, and once
-    after. Nothing of them stays, nor where the run is taken back before its member was fenced."""
+def test_recovery_reloads_systemd_only_once_before_the_cluster_starts(up: Callable[..., World]) -> None:
+    """A second reload follows the start.
+
+    No fence or first-start setting remains, even if the run is rolled back before its member was fenced.
+    """
     world = up(hosts=1)
     (host,) = world.hosts
     fails_to_start(world)
@@ -112,15 +119,15 @@ def test_one_reload_stands_in_the_way(up: Callable[..., World]) -> None:
     child.wait_for_step("stop services", "done")
     child.kill()
     world.requorum("rollback", world.run_name(), *yes)
-    assert world.known_to_systemd(host.name) == []
+    assert world.loaded_drop_ins(host.name) == []
 
-    def told() -> list[str]:
+    def systemd_events() -> list[str]:
         lines = world.lab.ssh(host.name, "sudo journalctl -b _PID=1 -o cat --no-pager").splitlines()
         return [line.split()[0] for line in lines if line.startswith(("Reloading.", "Started kubelet"))]
 
-    before = len(told())
-    world.whole(world.recover())
-    assert told()[before:] == ["Reloading.", "Started", "Reloading."]
+    before = len(systemd_events())
+    world.assert_recovered(world.recover())
+    assert systemd_events()[before:] == ["Reloading.", "Started", "Reloading."]
     variables = world.lab.ssh(host.name, "sudo cat /proc/$(systemctl show -p MainPID --value etcd)/environ").split("\0")
     assert "ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK=false" in variables
     assert (
@@ -128,8 +135,8 @@ def test_one_reload_stands_in_the_way(up: Callable[..., World]) -> None:
     )
 
 
-def test_settings_of_an_abandoned_run_do_not_count(up: Callable[..., World]) -> None:
-    """That run had switched the corruption check off for the first start after its rebuild; a start as is must have it."""
+def test_settings_left_by_an_abandoned_run_are_ignored(up: Callable[..., World]) -> None:
+    """An abandoned rebuild disabled the corruption check for its first start, but a start as is needs that check."""
     world = up(hosts=1)
     (host,) = world.hosts
     world.write_until_cut()
@@ -166,8 +173,7 @@ K=$HOME and `cmd`
 """
 
 
-def test_env_files_as_systemd_reads_them(up: Callable[..., World]) -> None:
-    """Our reading of an odd env file is systemd's own; what we write of any value, systemd reads back."""
+def test_env_files_are_read_and_written_compatibly_with_systemd(up: Callable[..., World]) -> None:
     world = up(hosts=1)
     (host,) = world.hosts
     written = {"L": "a 'b' \"c\" $d `e` \\f", "A": "x y", "G": "once"}
@@ -179,8 +185,8 @@ def test_env_files_as_systemd_reads_them(up: Callable[..., World]) -> None:
         )
 
         raw = base64.b64decode(output).decode()
-        theirs = dict(pair.split("=", 1) for pair in raw.split("\0") if "=" in pair)
-        ours = envfile.parse(text)
-        assert {name: theirs.get(name) for name in ours} == ours
-        assert {name for name in theirs if len(name) == 1} == set(ours)
-    assert {name: ours[name] for name in written} == written
+        from_systemd = dict(pair.split("=", 1) for pair in raw.split("\0") if "=" in pair)
+        parsed = envfile.parse(text)
+        assert {name: from_systemd.get(name) for name in parsed} == parsed
+        assert {name for name in from_systemd if len(name) == 1} == set(parsed)
+    assert {name: parsed[name] for name in written} == written

@@ -18,19 +18,22 @@ EITHER = pytest.mark.parametrize("lack", ["minimal_python", "no_python"])
 
 
 def named_copies(world):
-    """The files with content in the copies directory of any of the operator's machines."""
+    """Return the files in the copies directories of all the operator's machines."""
     return [path for path in world.folder.glob("machine-*/*/*/copies/**/*") if path.is_file()]
 
 
 @EITHER
-def test_a_db_and_its_own_log(up, lack):
-    """The dbs lag their logs, so a rebuild from a db alone would lose writes. Killed twice, resumed elsewhere, rolled back."""
+def test_rebuild_from_a_db_and_its_wal(up, lack):
+    """The dbs lag behind their WALs, so a rebuild from a db alone would lose writes.
+
+    The run is killed twice, resumed elsewhere and rolled back.
+    """
     world = up(**{lack: ALL})
     with world.writing(100):
         pass
-    world.lazy_dbs()
+    world.delay_db_commits()
     fails_to_start(world, autostart=False)
-    before, yes = world.picture(), world.yes
+    before, yes = world.host_states(), world.yes
     plan = world.requorum("plan", "-o", "json").answer
     assert (plan["source"]["kind"], plan["loss_at_most"], plan["unproven"]) == ("own log", 0, "")
     assert plan["without_python"] == (list(ALL) if lack == "no_python" else [])
@@ -52,7 +55,7 @@ def test_a_db_and_its_own_log(up, lack):
     child.kill()
     report = world.end(world.resume_elsewhere(run, yes)).answer
     assert (report["verdict"], report["predicted_lost_max"]) == ("rebuild", 0)
-    world.whole(report)
+    world.assert_recovered(report)
     results = {line["step"]: line["result"] for line in world.children[-1].journal() if "result" in line}
     (audit,) = [result["audit"] for result in results.values() if "audit" in result and result["sha256"]]
     assert (sorted(audit["agree"]), audit["untold"]) == (["etcd1", "etcd2", "etcd3"], [])
@@ -60,16 +63,16 @@ def test_a_db_and_its_own_log(up, lack):
 
     world.another_machine()
     world.requorum("rollback", run, *yes)
-    assert world.picture() == before
+    assert world.host_states() == before
     assert world.left_over() == []
     world.requorum("cleanup", run, *yes)
     assert named_copies(world) == []
 
 
 @EITHER
-def test_a_merged_log(up, lack):
+def test_rebuild_from_a_merged_wal(up, lack):
     world = up(**{lack: ALL})
-    world.lazy_dbs()
+    world.delay_db_commits()
     world.write_until_cut()
     rng, (first, second, third) = Random(1), by_log(world)
     damage.root_zeroed(world.disk(first).data_dir, rng)
@@ -80,11 +83,11 @@ def test_a_merged_log(up, lack):
     report = world.recover()
     assert report["source"].startswith("merged log")
     assert report["predicted_lost_max"] == 0
-    world.whole(report)
+    world.assert_recovered(report)
 
 
 @EITHER
-def test_start_as_is_and_then_a_snapshot(up, lack):
+def test_start_as_is_and_then_rebuild_from_a_snapshot(up, lack):
     world = up(**{lack: ALL})
     assert found(ready(world, 0, 3)) == ({(host, "python") for host in ALL} if lack == "no_python" else set())
     world.write_until_cut()
@@ -92,7 +95,7 @@ def test_start_as_is_and_then_a_snapshot(up, lack):
     world.lab.boot()
     report = world.recover()
     assert (report["verdict"], report["predicted_lost_max"]) == ("start as is", 0)
-    world.whole(report)
+    world.assert_recovered(report)
 
     snapshot = f"{report['snapshot']['host']}:{report['snapshot']['path']}"
     world.lab.cut()
@@ -100,11 +103,11 @@ def test_start_as_is_and_then_a_snapshot(up, lack):
         wrecks.lose_all(disk)
     world.lab.boot()
     name = world.requorum("plan", "--snapshot", snapshot, "-o", "json").answer["cluster"]
-    words = ["--snapshot", snapshot, "--yes", "--confirm", name, "-o", "json"]
-    report = world.requorum("recover", *words, codes=(3,)).answer
+    args = ["--snapshot", snapshot, "--yes", "--confirm", name, "-o", "json"]
+    report = world.requorum("recover", *args, codes=(3,)).answer
     assert report["verdict"] == "rebuild"
     assert report["bump"] > 0
-    world.whole(report)
+    world.assert_recovered(report)
 
 
 def test_a_diverged_db_is_found_before_it_is_started(up):
@@ -123,15 +126,15 @@ def test_a_diverged_db_is_found_before_it_is_started(up):
     assert code == 3, screen
     assert str(world.state / "runs" / run / "copies") in screen.replace("\r\n", "")
     assert not world.lab.healthy()[lowest]
-    world.audited(*others)
+    world.audit_writes(*others)
 
 
 @pytest.mark.kubeadm
 @EITHER
-def test_static_pods(up, lack):
+def test_rebuild_of_static_pods(up, lack):
     """etcd's binaries are only in its image."""
     world = up(kubeadm=True, **{lack: ALL})
     fails_to_start(world)
     report = world.recover()
     assert (report["verdict"], report["predicted_lost_max"]) == ("rebuild", 0)
-    world.whole(report)
+    world.assert_recovered(report)

@@ -1,4 +1,4 @@
-"""A lab, requorum on its operator's side, and what must hold before and after."""
+"""A harness that runs requorum against a lab and checks the state of the hosts."""
 
 import json
 import os
@@ -41,7 +41,7 @@ WRITES = 400
 
 @dataclass(frozen=True)
 class Ended:
-    """How a requorum process ended."""
+    """The exit code and output of a requorum process."""
 
     code: int
     out: str
@@ -49,14 +49,14 @@ class Ended:
 
     @property
     def answer(self) -> dict[str, Any]:
-        """What it printed with ``-o json``."""
+        """The parsed output of ``-o json``."""
         answer: dict[str, Any] = json.loads(self.out)
         return answer
 
 
 @dataclass(kw_only=True)
 class Child:
-    """A requorum process that runs; what it says goes to files."""
+    """A running requorum process whose output goes to files."""
 
     words: str
     process: "subprocess.Popen[bytes]"
@@ -66,17 +66,17 @@ class Child:
     known: int = 0
 
     def journal(self) -> list[dict[str, Any]]:
-        """The whole lines of the journals that it writes on the operator's side."""
+        """Return the complete journal lines in this process's state directory."""
         return lines_of(self.state)
 
     def wait_for_step(self, kind: str, event: str = "begin") -> None:
-        """Wait until a step of that kind begins (or is done); fails when the process ends before."""
-        assert self.reaches(kind, event), f"it ended before '{kind}' did {event}\n{self.err.read_text()[-3000:]}"
+        """Wait until a step of this kind records ``event``. Fail if the process exits first."""
+        assert self.reaches(kind, event), f"exited before '{kind}' recorded {event}\n{self.err.read_text()[-3000:]}"
 
     def reaches(self, kind: str, event: str = "begin", seconds: float = 150.0) -> bool:
-        """Wait until a step of that kind begins (or is done), or the process ends before; says whether it came so far.
+        """Wait until a step of this kind records ``event``, and return False if the process exits first.
 
-        Lines that were in the journal when the process was started do not count.
+        Journal lines written before the process started are ignored.
         """
         wanted, seconds = kind.replace(" ", "-"), patient(seconds)
         deadline = time.monotonic() + seconds
@@ -90,36 +90,38 @@ class Child:
             assert time.monotonic() < deadline, f"no '{kind}' within {seconds:.0f} s\n{self.err.read_text()[-3000:]}"
             time.sleep(0.005)
 
-    def begun(self) -> set[str]:
-        """The kinds of the steps that this process has begun."""
-        fresh = self.journal()[self.known :]
+    def started_steps(self) -> set[str]:
+        """Return the kinds of the steps that this process has started."""
+        new_lines = self.journal()[self.known :]
         return {
-            line["step"].split("/")[0].partition("-")[2].replace("-", " ") for line in fresh if line["event"] == "begin"
+            line["step"].split("/")[0].partition("-")[2].replace("-", " ")
+            for line in new_lines
+            if line["event"] == "begin"
         }
 
     def kill(self) -> None:
-        """SIGKILL, and nothing else: what it started is left alone."""
+        """Send SIGKILL to the process, but not to its children."""
         with suppress(ProcessLookupError):
             self.process.send_signal(signal.SIGKILL)
         self.process.wait(10)
 
-    def masters(self) -> list[tuple[int, str]]:
-        """The ssh processes that it started: pid and command line."""
-        found = []
+    def ssh_processes(self) -> list[tuple[int, str]]:
+        """Return the pid and command line of each ssh child process."""
+        processes = []
         for entry in Path("/proc").iterdir():
             if not entry.name.isdigit():
                 continue
             with suppress(OSError):
                 parent = int((entry / "stat").read_text().rsplit(")", 1)[1].split()[1])
-                words = (entry / "cmdline").read_bytes().decode(errors="replace").split("\0")
-                if parent == self.process.pid and words[0].endswith("ssh"):
-                    found.append((int(entry.name), " ".join(words)))
-        return found
+                args = (entry / "cmdline").read_bytes().decode(errors="replace").split("\0")
+                if parent == self.process.pid and args[0].endswith("ssh"):
+                    processes.append((int(entry.name), " ".join(args)))
+        return processes
 
 
 @dataclass(frozen=True, kw_only=True)
 class Picture:
-    """What must be the same again after a rollback: data, log, configuration, units."""
+    """The state of a host that a rollback must restore: data dir, WAL, configuration and enabled units."""
 
     data: Fingerprint
     wal: Fingerprint
@@ -129,7 +131,7 @@ class Picture:
 
 @dataclass(kw_only=True)
 class World:
-    """A lab with the writes that it was told of, and requorum beside it."""
+    """A lab, the writes made to it, and the requorum processes run against it."""
 
     lab: Lab
     folder: Path
@@ -137,50 +139,50 @@ class World:
     children: list[Child] = field(default_factory=list)
     machines: int = 1
     tokens: dict[str, str] = field(default_factory=dict)
-    still: bool = False
-    """etcd does not start at boot, so its files are compared to the byte; one that starts and dies rewrites its db."""
+    autostart_disabled: bool = False
+    """Whether etcd is disabled at boot, so that dbs can be compared byte for byte. A failed start rewrites the db."""
     ansible: bool = False
-    """The operator has Ansible, too, which takes a second of every command; else the inventory is read without it."""
+    """Whether Ansible is on the operator's PATH, which adds a second to every command."""
 
     # -- hosts and disks
 
     @property
     def hosts(self) -> list[Host]:
-        """The hosts of etcd."""
+        """The etcd hosts."""
         return self.lab.hosts
 
     def member(self, host: str) -> str:
-        """The name of the member on a host: kubeadm's is the host's."""
+        """Return the name of the member on a host. kubeadm uses the host name."""
         return host if self.in_pods else self.lab.host(host).etcd_name
 
     def disk(self, name: str) -> Disk:
-        """A member's disk by its host."""
+        """Return the disk of the member on the named host."""
         return disk_of(self.lab.host(name), self.lab.options.wal_dir)
 
     @property
     def disks(self) -> dict[str, Disk]:
-        """Every member's disk."""
+        """The members' disks by host name."""
         return {host.name: self.disk(host.name) for host in self.hosts}
 
     @property
     def in_pods(self) -> bool:
-        """etcd runs as a static pod."""
+        """Whether etcd runs as a static pod."""
         return self.lab.options.kubeadm
 
     @property
     def unit(self) -> str:
-        """The unit that etcd comes and goes with."""
+        """The unit that starts etcd."""
         return "kubelet" if self.in_pods else "etcd"
 
     def no_autostart(self) -> None:
-        """Hosts that boot do not start etcd by themselves (``systemctl disable etcd``); they must be off."""
+        """Stop etcd from starting at boot, like ``systemctl disable``. The hosts must be powered off."""
         for host in self.hosts:
             (host.root / UNITS / f"multi-user.target.wants/{self.unit}.service").unlink()
             containers.remove_docker_containers(host.root)
-        self.still = True
+        self.autostart_disabled = True
 
-    def lazy_dbs(self) -> None:
-        """Let every db lag its log by up to a minute (``--backend-batch-interval``), where else it is a tenth of a second."""
+    def delay_db_commits(self) -> None:
+        """Let every db lag behind its WAL by up to a minute instead of 100 ms (``--backend-batch-interval``)."""
         for host in self.hosts:
             with (host.root / ENVIRONMENT).open("a") as file:
                 file.write("ETCD_BACKEND_BATCH_INTERVAL=60s\nETCD_BACKEND_BATCH_LIMIT=1000000\n")
@@ -190,36 +192,36 @@ class World:
             self.lab.ssh(host.name, "systemctl start etcd")
         self.lab.wait_healthy()
 
-    def seen(self, folder: Path) -> Fingerprint:
-        """What lies in a folder, but for what requorum and etcd keep ready there."""
+    def fingerprint_dir(self, folder: Path) -> Fingerprint:
+        """Fingerprint a directory, ignoring temporary files, lost+found and requorum's work directory."""
         files = {}
-        for path, what in fingerprint(folder).items():
+        for path, entry in fingerprint(folder).items():
             if path.endswith(".tmp") or path.split("/")[0] in (".requorum", "lost+found"):
                 continue
-            files[path] = what
-            if path.endswith("snap/db") and not self.still:
+            files[path] = entry
+            if path.endswith("snap/db") and not self.autostart_disabled:
                 db = verify.verify_db(str(folder / path))
-                files[path] = (f"{db.hash:x} at {db.revision}", *what[1:])
+                files[path] = (f"{db.hash:x} at {db.revision}", *entry[1:])
         return files
 
     def fingerprints(self) -> dict[str, Fingerprint]:
-        """What lies in every member's data dir and WAL dir."""
-        return {name: self._both(disk.data_dir, disk.wal_dir) for name, disk in self.disks.items()}
+        """Fingerprint every member's data dir and WAL dir."""
+        return {name: self._fingerprint_dirs(disk.data_dir, disk.wal_dir) for name, disk in self.disks.items()}
 
-    def _both(self, data: Path, log: Path) -> Fingerprint:
-        files = self.seen(data)
+    def _fingerprint_dirs(self, data: Path, wal_dir: Path) -> Fingerprint:
+        files = self.fingerprint_dir(data)
         if self.lab.options.wal_dir:
-            files |= {f"WAL/{path}": what for path, what in self.seen(log).items()}
+            files |= {f"WAL/{path}": entry for path, entry in self.fingerprint_dir(wal_dir).items()}
         return files
 
-    def set_aside(self, run: str, name: str) -> Fingerprint:
-        """What a run keeps of a member's old data, under the same names."""
+    def set_aside_data(self, run: str, name: str) -> Fingerprint:
+        """Fingerprint the data that a run set aside on a host, with the same paths as :meth:`fingerprints`."""
         disk = self.disk(name)
-        return self._both(work_of(disk.data_dir) / run / "old", work_of(disk.wal_dir) / run / "old-wal")
+        return self._fingerprint_dirs(work_of(disk.data_dir) / run / "old", work_of(disk.wal_dir) / run / "old-wal")
 
-    def picture(self) -> dict[str, Picture]:
-        """What must be the same again after a rollback."""
-        pictures = {}
+    def host_states(self) -> dict[str, Picture]:
+        """Return the state of each host that a rollback must restore."""
+        states = {}
         for host in self.hosts:
             disk = self.disk(host.name)
             configuration = dict(fingerprint(host.root / UNITS))
@@ -229,16 +231,16 @@ class World:
                 environment = host.root / ENVIRONMENT
                 info = environment.stat()
                 configuration["etcd.env"] = (environment.read_text(), info.st_uid, info.st_gid, info.st_mode)
-            for folder in (disk.data_dir, disk.wal_dir):
-                seen = folder.stat()
-                configuration[str(folder)] = (seen.st_uid, seen.st_gid, seen.st_mode)
-            pictures[host.name] = Picture(
-                data=self.seen(disk.data_dir),
-                wal=self.seen(disk.wal_dir),
+            for directory in (disk.data_dir, disk.wal_dir):
+                stat = directory.stat()
+                configuration[str(directory)] = (stat.st_uid, stat.st_gid, stat.st_mode)
+            states[host.name] = Picture(
+                data=self.fingerprint_dir(disk.data_dir),
+                wal=self.fingerprint_dir(disk.wal_dir),
                 configuration=configuration,
                 enabled=self.lab.ssh(host.name, f"systemctl is-enabled {' '.join(self.units)}", check=False),
             )
-        return pictures
+        return states
 
     @property
     def units(self) -> list[str]:
@@ -251,18 +253,18 @@ class World:
 
     @contextmanager
     def writing(self, writes: int = WRITES, **how: Any) -> Iterator[Path]:
-        """Writers that have ``writes`` acknowledged when the block begins, and are stopped behind it."""
-        out = self.folder / f"operations-{len(self.operations)}.jsonl"
-        self.operations.append(out)
-        child = load.start(self.lab, out, **how)
+        """Run writers during the block, which starts once ``writes`` writes have been acknowledged."""
+        operations_file = self.folder / f"operations-{len(self.operations)}.jsonl"
+        self.operations.append(operations_file)
+        child = load.start(self.lab, operations_file, **how)
         try:
-            load.wait_for(out, writes, seconds=patient(60))
-            yield out
+            load.wait_for(operations_file, writes, seconds=patient(60))
+            yield operations_file
         finally:
             load.stop(child)
 
     def write_until_cut(self, writes: int = WRITES) -> None:
-        """A client writes until the power of all hosts is cut; a writer that gets no answer gives up at once."""
+        """Cut the power to all hosts under load. Each writer stops at its first failed request."""
         with self.writing(writes, patience=1):
             self.lab.cut()
 
@@ -270,21 +272,21 @@ class World:
 
     @property
     def inventory(self) -> Path:
-        """The inventory as a Kubespray operator has it."""
+        """The path of the Kubespray inventory."""
         return self.lab.inventory / "hosts.yaml"
 
     @property
     def state(self) -> Path:
-        """Where this operator's machine keeps its runs."""
+        """The state directory of the current operator's machine."""
         return self.folder / f"machine-{self.machines}"
 
     def another_machine(self) -> None:
-        """From now on requorum is run by somebody else, who knows the inventory alone."""
+        """Switch to a new state directory, as if later commands ran on a machine that has only the inventory."""
         self.machines += 1
 
     @property
     def env(self) -> dict[str, str]:
-        """The operator's variables."""
+        """The operator's environment variables."""
         return {
             **os.environ,
             "REQUORUM_STATE_DIR": str(self.state),
@@ -293,42 +295,42 @@ class World:
         }
 
     def dialogue(self, words: Sequence[str], *script: tuple[str, str]) -> tuple[int, str]:
-        """Run requorum on a terminal, and answer its questions; its exit code and the screen."""
+        """Run requorum on a terminal, answer its prompts, and return the exit code and the screen."""
         argv = [sys.executable, "-m", "requorum", *words, "-i", str(self.inventory)]
         return answered_in_turn(network.enter(self.lab.name, argv), self.env, script)
 
-    def start(self, *words: object, inventory: bool = True, said: str = "") -> Child:
-        """Start requorum on the operator's side; nobody can be asked, and ``said`` is all that it can read."""
+    def start(self, *words: object, inventory: bool = True, stdin: str = "") -> Child:
+        """Start requorum non-interactively on the operator's machine, with ``stdin`` as its input."""
         self.state.mkdir(exist_ok=True)
         number = len(self.children)
         out, err = self.folder / f"requorum-{number}.out", self.folder / f"requorum-{number}.err"
         argv = [sys.executable, "-m", "requorum.cli.main", *(str(word) for word in words)]
         argv += ["-i", str(self.inventory)] if inventory else []
         known = len(lines_of(self.state))
-        with out.open("wb") as to, err.open("wb") as errors:
+        with out.open("wb") as stdout, err.open("wb") as errors:
             process = subprocess.Popen(
                 network.enter(self.lab.name, argv),
                 stdin=subprocess.PIPE,
-                stdout=to,
+                stdout=stdout,
                 stderr=errors,
                 cwd=self.folder,
                 env=self.env,
-                start_new_session=bool(said),  # a password is asked for on the terminal, where there is one
+                start_new_session=bool(stdin),  # otherwise the password prompt would use the terminal
             )
         assert process.stdin is not None
         with suppress(BrokenPipeError):
-            process.stdin.write(said.encode())
+            process.stdin.write(stdin.encode())
             process.stdin.close()
         child = Child(words=" ".join(argv), process=process, state=self.state, out=out, err=err, known=known)
         self.children.append(child)
         return child
 
     def end(
-        self, child: Child, *, codes: Sequence[int] = (0,), seconds: float = SECONDS, judged: bool = False
+        self, child: Child, *, codes: Sequence[int] = (0,), seconds: float = SECONDS, no_error_line: bool = False
     ) -> Ended:
-        """Wait for its end, and hold it to its exit codes and to the form of its messages.
+        """Wait for the process to exit, and check its exit code and the format of its messages.
 
-        ``judged``: the code is the answer itself, not an error's.
+        Pass ``no_error_line`` if no ``error:`` line is expected, as when the exit code is the result of a check.
         """
         seconds = patient(seconds)
         try:
@@ -336,7 +338,7 @@ class World:
         except subprocess.TimeoutExpired:
             child.process.kill()
             child.process.wait(10)
-            raise AssertionError(f"it hangs: no end within {seconds:.0f} s\n{self.diagnosis(child)}") from None
+            raise AssertionError(f"requorum did not exit within {seconds:.0f} s\n{self.diagnosis(child)}") from None
         ended = Ended(child.process.returncode, child.out.read_text(), child.err.read_text())
         output = ended.err + ended.out
         assert ended.code in codes, f"exit code {ended.code}, not {codes}\n{self.diagnosis(child)}"
@@ -344,24 +346,24 @@ class World:
         assert "Traceback" not in output, output
         assert "bug in requorum" not in output, output
         messages = [line for line in ended.err.splitlines() if line.startswith("error: ")]
-        assert len(messages) == (0 if judged or ended.code in (0, 3) else 1), ended.err
+        assert len(messages) == (0 if no_error_line or ended.code in (0, 3) else 1), ended.err
         return ended
 
     def requorum(self, *words: object, codes: Sequence[int] = (0,), seconds: float = SECONDS) -> Ended:
-        """Run requorum to its end."""
+        """Run requorum, and wait for it to exit."""
         return self.end(self.start(*words), codes=codes, seconds=seconds)
 
     def fails(self, error, *words, code=4):
         """Run a command that must end with the error code ``error``."""
-        return logged_error(self.end(self.start("--log-json", *words), codes=(code,), judged=True), error)
+        return logged_error(self.end(self.start("--log-json", *words), codes=(code,), no_error_line=True), error)
 
     def survey(self, *words: object) -> dict[str, Any]:
-        """What a survey says."""
+        """Run a survey, and return its report."""
         return self.requorum("survey", *words, "-o", "json").answer
 
     @property
     def yes(self) -> list[str]:
-        """The words that confirm without a question, with the cluster's name of now."""
+        """The arguments that confirm a command without a prompt. Each access runs a survey to get the cluster's name."""
         return ["--yes", "--confirm", str(self.survey()["verdict"]["cluster"])]
 
     def recover(self, *words: object, codes: Sequence[int] = (0,)) -> dict[str, Any]:
@@ -369,33 +371,35 @@ class World:
         return self.requorum("recover", *self.yes, "-o", "json", *words, codes=codes).answer
 
     def resume_elsewhere(self, run: str, yes: Sequence[str], *words: object) -> Child:
-        """Go on with a run on a machine that has never heard of it."""
+        """Start resuming a run on a machine that has no record of it."""
         self.another_machine()
         return self.start("resume", run, "--take-over", *yes, "-o", "json", *words)
 
     def run_name(self) -> str:
-        """The run that this machine knows; the newest of several."""
+        """Return the ID of the newest run in the current state directory."""
         return sorted(path.name for path in (self.state / "runs").iterdir())[-1]
 
-    def ssh_knows_the_hosts(self) -> None:
-        """The operator's own ssh reaches the hosts by name, without an inventory that says how."""
+    def install_ssh_wrapper(self) -> None:
+        """Install an ssh wrapper that reaches the hosts by name, without an inventory."""
         program = self.folder / "bin/ssh"
         program.parent.mkdir()
         program.write_text(f'#!/bin/sh\nexec {shutil.which("ssh")} -F {shlex.quote(str(self.lab.ssh_config))} "$@"\n')
         program.chmod(0o755)
 
-    # -- what must hold
+    # -- checks
 
     def wait(self, condition: Callable[[], object], what: str, seconds: float = 30.0) -> None:
-        """Wait until something holds; fails after some seconds."""
+        """Wait until ``condition`` is true, and fail on timeout."""
         seconds = patient(seconds)
         deadline = time.monotonic() + seconds
         while not condition():
-            assert time.monotonic() < deadline, f"not within {seconds:.0f} s: {what}\n{self.diagnosis()}"
+            assert time.monotonic() < deadline, (
+                f"timed out after {seconds:.0f} s, expecting: {what}\n{self.diagnosis()}"
+            )
             time.sleep(0.1)
 
-    def audited(self, *hosts: str, lost_max: int = 0) -> dict[str, Any]:
-        """Look for every acknowledged write on every member (on those of ``hosts`` alone, where some are named)."""
+    def audit_writes(self, *hosts: str, lost_max: int = 0) -> dict[str, Any]:
+        """Check that the members on ``hosts`` (by default all) lack at most ``lost_max`` acknowledged writes."""
         report = load.run_audit(self.lab, *self.operations, hosts=hosts)
         assert report["acknowledged"] > 0
         assert not report["wrong"], report["wrong"][:5]
@@ -403,75 +407,75 @@ class World:
         assert len(lost) <= lost_max, f"{len(lost)} of {report['acknowledged']} writes are lost: {lost[:2]}"
         return report
 
-    def whole(self, report: dict[str, Any], *hosts: str, lost_max: int = 0) -> None:
-        """After a recovery: everything serves, is configured for good, is neither locked nor fenced; nothing is lost."""
+    def assert_recovered(self, report: dict[str, Any], *hosts: str, lost_max: int = 0) -> None:
+        """Check that the members are serving, configured, unlocked and unfenced, with at most ``lost_max`` writes lost."""
         names = list(hosts) or [host.name for host in self.hosts]
         self.wait(lambda: all(self.lab.healthy()[name] for name in names), "every member is healthy")
-        self.running(*names)
+        self.wait_running(*names)
         if report["verdict"] == "rebuild":
             self.tokens.update(dict.fromkeys(names, f"requorum-{report['run']}"))
         for name in names:
-            self.configured(name)
-            assert self.known_to_systemd(name) == []
+            self.assert_configured(name)
+            assert self.loaded_drop_ins(name) == []
         assert self.left_over(*names) == []
         members = {member["name"] for member in self.lab.etcdctl("member", "list", hosts=names)["members"]}
         assert members >= {self.member(name) for name in names}
-        self.audited(*names, lost_max=lost_max)
+        self.audit_writes(*names, lost_max=lost_max)
 
-    def running(self, *names: str) -> None:
-        """etcd and what stands on it are active on these hosts."""
+    def wait_running(self, *names: str) -> None:
+        """Wait until etcd and the services that depend on it are active on these hosts."""
 
-        def idle() -> list[str]:
+        def inactive_hosts() -> list[str]:
             with ThreadPoolExecutor(3) as pool:
-                ask = f"systemctl is-active {' '.join(self.units)}"
-                answers = pool.map(lambda name: self.lab.ssh(name, ask, check=False).split(), names)
-                return [name for name, states in zip(names, answers, strict=True) if set(states) != {"active"}]
+                command = f"systemctl is-active {' '.join(self.units)}"
+                outputs = pool.map(lambda name: self.lab.ssh(name, command, check=False).split(), names)
+                return [name for name, states in zip(names, outputs, strict=True) if set(states) != {"active"}]
 
-        self.wait(lambda: not idle(), "etcd and all services are active")
+        self.wait(lambda: not inactive_hosts(), "etcd and all services are active")
         if self.in_pods:
             wanted = {"etcd", *kubeadm.PODS}
             self.wait(lambda: all(self.programs(name) == wanted for name in names), "every pod runs", seconds=90)
 
     def programs(self, host: str) -> set[str]:
-        """What runs on a host, of etcd and of the control plane."""
+        """Return the etcd and control plane programs that are running on a host."""
         lines = self.lab.ssh(host, "ps -eo args").splitlines()
         return {os.path.basename(line.split()[0]) for line in lines if line.split()} & {"etcd", *kubeadm.PODS}
 
-    def configured(self, name: str) -> None:
-        """A member's configuration says that the cluster exists, and by the token of the last rebuild."""
+    def assert_configured(self, name: str) -> None:
+        """Check that the member has initial-cluster-state=existing and the token of the last rebuild."""
         if self.in_pods:
-            self._configured_pod(name)
+            self._assert_pod_configured(name)
             return
         lines = (self.lab.host(name).root / ENVIRONMENT).read_text().splitlines()
         assert "ETCD_INITIAL_CLUSTER_STATE=existing" in lines
         assert f"ETCD_INITIAL_CLUSTER_TOKEN={self.tokens.get(name, FIRST_TOKEN)}" in lines
 
-    def _configured_pod(self, name: str) -> None:
-        folder = self.lab.host(name).root / MANIFESTS
-        assert {path.name for path in folder.iterdir()} == {f"{one}.yaml" for one in ("etcd", *kubeadm.PODS)}
-        lines = [line.strip() for line in (folder / "etcd.yaml").read_text().splitlines()]
+    def _assert_pod_configured(self, name: str) -> None:
+        directory = self.lab.host(name).root / MANIFESTS
+        assert {path.name for path in directory.iterdir()} == {f"{pod}.yaml" for pod in ("etcd", *kubeadm.PODS)}
+        lines = [line.strip() for line in (directory / "etcd.yaml").read_text().splitlines()]
         assert "- --initial-cluster-state=existing" in lines
         token = [line for line in lines if "--initial-cluster-token" in line]
         assert token == ([f"- --initial-cluster-token={self.tokens[name]}"] if name in self.tokens else [])
 
     def left_over(self, *hosts: str) -> list[str]:
-        """Fences and locks on these hosts."""
-        left: list[str] = []
+        """Return the paths of the fences and locks on ``hosts`` (by default all)."""
+        paths: list[str] = []
         for name in hosts or [host.name for host in self.hosts]:
             root = self.lab.host(name).root
-            left += [str(path) for path in (root / UNITS).glob("*.d/*requorum*")]
-            left += [str(path) for path in (root / f"{MANIFESTS}.requorum").glob("*.fenced-*")]
-            left += [str(path) for path in (root / "var/lib").glob("etcd*.requorum/lock.json")]
-            left += [str(path) for path in (root / "var/lib").glob("etcd*/.requorum/lock.json")]
-        return left
+            paths += [str(path) for path in (root / UNITS).glob("*.d/*requorum*")]
+            paths += [str(path) for path in (root / f"{MANIFESTS}.requorum").glob("*.fenced-*")]
+            paths += [str(path) for path in (root / "var/lib").glob("etcd*.requorum/lock.json")]
+            paths += [str(path) for path in (root / "var/lib").glob("etcd*/.requorum/lock.json")]
+        return paths
 
-    def known_to_systemd(self, name: str) -> list[str]:
-        """The drop-ins of runs that systemd has loaded on a host, whether their files are still there or not."""
+    def loaded_drop_ins(self, name: str) -> list[str]:
+        """Return the drop-ins of runs that systemd has loaded on a host, even if their files were deleted."""
         loaded = self.lab.ssh(name, f"systemctl show --property=DropInPaths --value {' '.join(self.units)}").split()
         return [path for path in loaded if "requorum" in path and not path.endswith("/80-requorum.conf")]
 
     def diagnosis(self, child: Child | None = None) -> str:
-        """What requorum said last, and what etcd and systemd say on each host."""
+        """Return requorum's latest output, and the unit state and recent logs of each host."""
         last = child or (self.children[-1] if self.children else None)
         parts = []
         if last:
@@ -489,7 +493,7 @@ class World:
         return "\n".join(parts)
 
     def close(self) -> None:
-        """End what still runs, and remove the lab."""
+        """Kill any remaining requorum processes, and remove the lab."""
         for child in self.children:
             if child.process.poll() is None:
                 child.kill()
@@ -497,7 +501,7 @@ class World:
 
 
 def fails_to_start(world: World, *, autostart: bool = True) -> None:
-    """A cluster that lost its power under load, and no member of which can start."""
+    """Cut the power under load, damage every WAL so that no member can start, and boot the hosts."""
     world.write_until_cut()
     for disk in world.disks.values():
         wrecks.flip_below(disk)
@@ -507,25 +511,25 @@ def fails_to_start(world: World, *, autostart: bool = True) -> None:
 
 
 def frozen(child: Child) -> None:
-    """Hold requorum where it is, so that something happens to a host meanwhile."""
+    """Suspend requorum, so that the test can change a host in the meantime."""
     child.process.send_signal(signal.SIGSTOP)
 
 
 def thawed(child: Child) -> None:
-    """Let it go on."""
+    """Let a suspended requorum continue."""
     child.process.send_signal(signal.SIGCONT)
 
 
 def lines_of(state: Path) -> list[dict[str, Any]]:
-    """The whole lines of all journals in a state folder."""
+    """Return the complete lines of all journals in a state directory, parsed."""
     raw = b"".join(path.read_bytes() for path in sorted(state.glob("runs/*/journal.jsonl")))
     return [_parsed(line) for line in raw[: raw.rfind(b"\n") + 1].splitlines()]
 
 
 _parsed = lru_cache(maxsize=4096)(json.loads)
-"""Whoever waits for a step reads the journal two hundred times a second."""
+"""A cached parser, because waiting for a step reads the journal 200 times a second."""
 
 
 def work_of(folder: Path) -> Path:
-    """Where runs keep what they set aside of a dir."""
+    """Return the work directory in which runs set aside the contents of a directory."""
     return folder / ".requorum" if os.path.ismount(folder) else folder.with_name(f"{folder.name}.requorum")

@@ -1,4 +1,4 @@
-"""Damage on the disk of a host that is off, done from outside; and what lies there afterwards."""
+"""Inspect and damage the disk of a powered-off lab host from outside."""
 
 import shutil
 from dataclasses import dataclass
@@ -27,16 +27,16 @@ class Disk:
 
     @property
     def consistent_index(self) -> int:
-        """How far the db goes."""
+        """The index of the last entry applied to the db."""
         return dbfile.read_facts(str(self.db)).consistent_index
 
     @property
     def last(self) -> tuple[int, int]:
-        """Term and index of the last entry of the log."""
+        """The term and index of the last WAL entry."""
         return waldir.read_log(str(self.wal_dir)).last
 
     def entry(self, index: int) -> Record:
-        """The last record of an entry in the log."""
+        """Return the last WAL record with this entry index."""
         records = [
             record
             for record in waldir.records_of(str(self.wal_dir))
@@ -47,14 +47,14 @@ class Disk:
 
 
 def disk_of(host: Host, wal_dir: str = "") -> Disk:
-    """The disk of a host's member; ``wal_dir`` is ETCD_WAL_DIR, empty for none."""
+    """Return the disk of the host's member. ``wal_dir`` is ETCD_WAL_DIR, or empty if that is not set."""
     data_dir = host.root / DATA_DIR
-    inside = datadir.layout_of(str(data_dir)).wal_dir
-    return Disk(data_dir=data_dir, wal_dir=host.root / wal_dir.lstrip("/") if wal_dir else Path(inside))
+    default_wal_dir = datadir.layout_of(str(data_dir)).wal_dir
+    return Disk(data_dir=data_dir, wal_dir=host.root / wal_dir.lstrip("/") if wal_dir else Path(default_wal_dir))
 
 
 def flip(disk: Disk, index: int) -> None:
-    """Flip a bit in the data of a log entry: etcd refuses to start, and that one entry cannot be read."""
+    """Flip a bit in a WAL entry, so that this entry is unreadable and etcd refuses to start."""
     record = disk.entry(index)
     with Path(record.path).open("r+b") as file:
         file.seek(record.end - len(record.data) // 2 - 8)
@@ -65,17 +65,17 @@ def flip(disk: Disk, index: int) -> None:
 
 
 def flip_below(disk: Disk) -> None:
-    """Flip a bit in an entry that the db holds already: nothing is lost by it."""
+    """Flip a bit in an entry that the db has already applied, which loses no data."""
     flip(disk, disk.consistent_index - 15)
 
 
 def flip_above(disk: Disk) -> None:
-    """Flip a bit in an entry that no db of this member holds: the first one above its db."""
+    """Flip a bit in the first entry that the db has not applied, or in the last entry if it has applied all."""
     flip(disk, min(disk.consistent_index + 1, disk.last[1]))
 
 
 def cut_behind(disk: Disk, index: int) -> None:
-    """Cut a log at the record boundary behind an entry: it looks clean, and what followed is gone."""
+    """Truncate the WAL at the record boundary after entry ``index``, so that it still looks intact."""
     record = disk.entry(index)
     for later in disk.wal_dir.glob("*.wal"):
         if later.name > Path(record.path).name:
@@ -87,7 +87,7 @@ def cut_behind(disk: Disk, index: int) -> None:
 
 
 def lose_log(disk: Disk) -> None:
-    """The log is gone, with the .snap files; the db stays."""
+    """Delete the WAL and the .snap files, but keep the db."""
     for path in disk.wal_dir.iterdir():
         path.unlink()
     for path in disk.db.parent.glob("*.snap"):
@@ -95,9 +95,9 @@ def lose_log(disk: Disk) -> None:
 
 
 def lose_all(disk: Disk) -> None:
-    """Everything in the data dir and the WAL dir is gone."""
-    for folder in (disk.data_dir, disk.wal_dir):
-        for path in folder.iterdir() if folder.exists() else ():
+    """Empty the data dir and the WAL dir."""
+    for directory in (disk.data_dir, disk.wal_dir):
+        for path in directory.iterdir() if directory.exists() else ():
             if path.is_dir() and path.name != "lost+found":
                 shutil.rmtree(path)
             elif path.is_file():

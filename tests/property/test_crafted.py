@@ -1,7 +1,6 @@
-"""Files that somebody made to cost as much as they can: each is answered or refused in bounded time and memory.
+"""Files crafted to be expensive are read or rejected in bounded time and memory.
 
-Each reader runs in a process of its own, which the kernel ends when it takes more of the processor, or of the memory, than its
-budget. Neither depends on how loaded the machine is.
+Each reader runs in its own process with CPU and memory limits, so the result does not depend on the machine's load.
 """
 
 import json
@@ -21,7 +20,7 @@ from requorum.etcdfiles.wal import scan, writing
 
 pytestmark = pytest.mark.timeout(300)
 PROCESSOR = 60
-"""Seconds; the slowest takes some five."""
+"""The CPU limit in seconds. The slowest case takes about five."""
 MEMORY = 1 << 30
 
 READ = {
@@ -59,24 +58,24 @@ while sys.argv[1:]:
 
 
 def limited() -> None:
-    """The budget of a reader."""
+    """Apply the CPU and memory limits to the current process."""
     resource.setrlimit(resource.RLIMIT_CPU, (PROCESSOR, PROCESSOR))
     resource.setrlimit(resource.RLIMIT_AS, (MEMORY, MEMORY))
 
 
 def read(kind: str, *paths: Path) -> str:
-    """Read files within one budget; what was said of them."""
+    """Read the files in one limited process, and return one line of output per file."""
     argv = [sys.executable, "-c", BEGIN.format(READ[kind]), *map(str, paths)]
-    done = subprocess.run(argv, capture_output=True, text=True, check=False, preexec_fn=limited)
-    assert done.returncode == 0, f"status {done.returncode}: {done.stderr[-2000:]}"
-    assert len(done.stdout.splitlines()) == len(paths)
-    return done.stdout
+    result = subprocess.run(argv, capture_output=True, text=True, check=False, preexec_fn=limited)
+    assert result.returncode == 0, f"status {result.returncode}: {result.stderr[-2000:]}"
+    assert len(result.stdout.splitlines()) == len(paths)
+    return result.stdout
 
 
 ALIASES = "a0: &a0 [x, x, x, x, x, x, x, x, x]\n" + "".join(
     f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 9)}]\n" for n in range(1, 12)
 )
-"""A few lines that stand for ninety billion values."""
+"""A few lines of YAML that expand to billions of values."""
 
 CRAFTED: dict[str, tuple[str, str]] = {
     "aliases in a config": ("config", f"{ALIASES}initial-cluster: *a11\n"),
@@ -90,7 +89,7 @@ CRAFTED: dict[str, tuple[str, str]] = {
     "a long manifest": ("manifest", "a: [" + "a: 1," * 1_000_000 + "]\n---\n"),
     "an env file of open quotes": ("env", "ETCD_NAME='" + "x\\\n" * 1_000_000),
     "an env file of many variables": ("env", "A='b\" \\c'\n" * 300_000),
-    "a unit that goes on and on": ("unit", "[Service]\nExecStart=" + "a 'b' \\\n" * 500_000),
+    "a unit with many continuation lines": ("unit", "[Service]\nExecStart=" + "a 'b' \\\n" * 500_000),
     "an inventory that refers to itself": (
         "inventory",
         json.dumps(
@@ -112,8 +111,7 @@ CRAFTED: dict[str, tuple[str, str]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", CRAFTED)
-def test_text(tmp_path: Path, name: str) -> None:
-    """What a person could have written, but nobody would."""
+def test_crafted_text_stays_within_limits(tmp_path: Path, name: str) -> None:
     kind, text = CRAFTED[name]
     path = tmp_path / ("hosts" if text.startswith("[etcd") else "x.yaml")
     path.write_text(text)
@@ -190,15 +188,15 @@ SIZES = {"env": 400_000, "unit": 400_000}
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", PIECES)
-def test_any_pieces_many_times(tmp_path: Path, kind: str) -> None:
-    """A few pieces of the language, some of them over and over: what takes longer than the text is long is found by its size."""
-    draw = random.Random(f"{kind} {os.environ.get('REQUORUM_SEED', '')}")
+def test_repeated_syntax_fragments_stay_within_limits(tmp_path: Path, kind: str) -> None:
+    """The inputs are large enough to expose parsing that takes superlinear time."""
+    rng = random.Random(f"{kind} {os.environ.get('REQUORUM_SEED', '')}")
     for number in range(12):
         size = SIZES.get(kind, 20_000)
-        text = "".join(draw.choices(PIECES[kind], k=draw.randrange(6)))
-        for _ in range(draw.randrange(1, 4)):
-            again = "".join(draw.choices(PIECES[kind], k=draw.randrange(1, 5)))
-            text += again * draw.randrange(1, size // len(again))
+        text = "".join(rng.choices(PIECES[kind], k=rng.randrange(6)))
+        for _ in range(rng.randrange(1, 4)):
+            fragment = "".join(rng.choices(PIECES[kind], k=rng.randrange(1, 5)))
+            text += fragment * rng.randrange(1, size // len(fragment))
         (tmp_path / f"{number}.yaml").write_text(text)
     read(kind, *sorted(tmp_path.iterdir()))
 
@@ -212,8 +210,8 @@ def huge(path: Path, begin: bytes = b"x") -> Path:
 
 
 @pytest.mark.parametrize("kind", READ)
-def test_a_file_that_claims_terabytes(tmp_path: Path, kind: str) -> None:
-    """It takes no space on disk, and must take none in memory. A WAL is read as damaged; all other files are refused."""
+def test_sparse_terabyte_file_is_not_loaded_into_memory(tmp_path: Path, kind: str) -> None:
+    """A WAL is read as damaged. All other files are refused."""
     path = huge(tmp_path / f"{0:016x}-{0:016x}.wal")
     if kind == "wal":
         assert read(kind, tmp_path) == "read\n"
@@ -235,16 +233,16 @@ def test_a_huge_inventory_is_refused_for_its_size(
 
 
 def framed(length: int, crc: int) -> bytes:
-    """What looks like the begin of a record of so many bytes."""
+    """Return a fake header for a WAL record of ``length`` bytes."""
     inner = b"\x08\x02\x10" + protowire.varint(crc) + b"\x1a"
     size = length - len(inner) - 4
     pad = -length % 8
-    own = bytes([size & 127 | 128, size >> 7 & 127 | 128, size >> 14 & 127 | 128, size >> 21 & 127])
-    return length.to_bytes(7, "little") + bytes([0x80 | pad if pad else 0]) + inner + own
+    size_varint = bytes([size & 127 | 128, size >> 7 & 127 | 128, size >> 14 & 127 | 128, size >> 21 & 127])
+    return length.to_bytes(7, "little") + bytes([0x80 | pad if pad else 0]) + inner + size_varint
 
 
 def overlapping(count: int) -> bytes:
-    """Heads of records of which each ends where another begins that runs to the end: each asks for all of it."""
+    """Return fake record headers, each leading to a second record that extends to the end of the data."""
     width = 24
     ends = [count * width + number * width for number in range(count)] + [2 * count * width] * count
     return b"".join(framed(end - number * width - 8, 0x7FFFFFFF).ljust(width, b"x") for number, end in enumerate(ends))
@@ -256,19 +254,19 @@ LOOKALIKES = {
 }
 
 
-@pytest.mark.parametrize("what", LOOKALIKES)
+@pytest.mark.parametrize("kind", LOOKALIKES)
 @pytest.mark.parametrize("last", [True, False])
-def test_a_value_that_looks_like_a_log(tmp_path: Path, what: str, last: bool) -> None:
-    """A client wrote it, and the disk lost the head of the record that carries it."""
-    value = LOOKALIKES[what]()
+def test_value_that_imitates_wal_records_stays_within_limits(tmp_path: Path, kind: str, last: bool) -> None:
+    """A client wrote the value, and the header of the record that contains it is zeroed."""
+    value = LOOKALIKES[kind]()
     value *= max(1_400_000 // len(value), 1)
     for pad in range(64):  # the length of the checksum before the value varies too
         entries = [Entry(0, 2, number, b"x" * 100) for number in range(1, 11)]
         entries.append(Entry(0, 2, 11, b"A" * (1024 + pad) + value))
-        folder = tmp_path / str(pad)
+        directory = tmp_path / str(pad)
         path = Path(
             writing.write_wal(
-                str(folder),
+                str(directory),
                 member_id=1,
                 cluster_id=2,
                 marks=[SnapshotRecord(0, 0, None)],
@@ -286,4 +284,4 @@ def test_a_value_that_looks_like_a_log(tmp_path: Path, what: str, last: bool) ->
     if last:
         raw[carrier.end :] = bytes(len(raw) - carrier.end)
     path.write_bytes(raw)
-    read("wal", folder)
+    read("wal", directory)

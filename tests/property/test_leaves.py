@@ -1,4 +1,4 @@
-"""Reading sibling leaves together finds what reading page by page finds, in sound and in damaged dbs."""
+"""Reading sibling leaves in batches gives the same result as reading page by page, in intact and damaged dbs."""
 
 import struct
 from pathlib import Path
@@ -55,7 +55,7 @@ def build(leaves: list[Shape], order: list[int]) -> tuple[bytearray, list[int]]:
 
 
 def read(path: Path, *, page_by_page: bool) -> object:
-    """Return all that a walk of the tree finds."""
+    """Walk the tree, and return its items, damage and visited pages."""
     with Bolt(str(path)) as bolt:
         tree = Tree(bolt)
         if page_by_page:
@@ -79,8 +79,8 @@ def db(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @settings(deadline=None, max_examples=examples(400))
 @given(leaves=shapes, data=st.data())
-def test_any_layout_and_damage(db: Path, leaves: list[Shape], data: st.DataObject) -> None:
-    """Leaves may be adjacent, apart or out of order, and the file may be cut."""
+def test_batched_read_matches_for_any_layout_and_damage(db: Path, leaves: list[Shape], data: st.DataObject) -> None:
+    """Leaves may be adjacent, apart or out of order, and the file may be truncated."""
     in_order = list(range(len(leaves)))
     raw, pgids = build(leaves, data.draw(st.just(in_order) | st.permutations(in_order)))
     hits = st.tuples(st.sampled_from(pgids), st.integers(0, 70), st.integers(0, 255))
@@ -90,7 +90,7 @@ def test_any_layout_and_damage(db: Path, leaves: list[Shape], data: st.DataObjec
     assert read(db, page_by_page=False) == read(db, page_by_page=True)
 
 
-def test_every_byte_of_structure(db: Path) -> None:
+def test_batched_read_matches_for_every_changed_structure_byte(db: Path) -> None:
     """Change each byte of the headers, elements and first keys in turn."""
     raw, pgids = build([([9, 9], 0), ([9, 700], 0), ([0, 9], 0)], [0, 1, 2])
     db.write_bytes(raw)

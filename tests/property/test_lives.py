@@ -26,15 +26,15 @@ COUNT = int(os.environ.get("REQUORUM_LIVES") or (12_000 if os.environ.get("REQUO
 SEEDS = range(FIRST, FIRST + COUNT)
 SHARES = 8
 CROSS_CHECKS = {"start-cross-check-failed", "rebuild-cross-check-failed"}
-"""Rows that only a fault in one of the two loss computations reaches. tests/unit/test_audit.py tests them directly."""
+"""The rules that match only if one of the two loss computations has a bug. Unit tests cover them directly."""
 
 
 def judge(life, name):
-    """Return the row that decides on a cluster, and every false statement in the verdict."""
+    """Return the code of the deciding rule, and every false claim in the verdict."""
     survey = survey_of(life)
     verdict = decide(survey)
     wrong = [*lies(life, survey, verdict), *([verdict.summary] if verdict.rule_code in CROSS_CHECKS else [])]
-    return verdict.rule_code, [f"{name} ({', '.join(life.told)}): {lie}" for lie in wrong]
+    return verdict.rule_code, [f"{name} ({', '.join(life.history)}): {claim}" for claim in wrong]
 
 
 @functools.cache
@@ -48,8 +48,8 @@ def judged(seed):
 
 @pytest.mark.parametrize("share", range(min(SHARES, COUNT)))
 def test_no_claim_is_false(share):
-    """This covers the start, every source that the operator may choose, and what is said about running members."""
-    wrong = [lie for seed in SEEDS[share::SHARES] for lie in judged(seed)[1]]
+    """This covers the start, every source that the operator may choose, and the claims about running members."""
+    wrong = [claim for seed in SEEDS[share::SHARES] for claim in judged(seed)[1]]
     assert not wrong, "\n".join([f"REQUORUM_SEED={FIRST}", *wrong[:5]])
 
 
@@ -58,7 +58,7 @@ def test_every_rule_is_reached_and_the_loss_computations_agree():
     assert {rule.code for rule in RULES if not reached[rule.code]} == CROSS_CHECKS
 
 
-def test_two_leaders_of_one_term():
+def test_two_leaders_in_one_term_are_reported_as_diverged():
     """A wiped member voted twice. Only the second loss computation used to count the first leader's write."""
     assert judge(drawn(1294), "seed 1294") == ("timelines-diverge", [])
 
@@ -70,21 +70,21 @@ def test_two_leaders_of_one_term():
         *(110670, 111641, 116233, 138852, 139250, 140889, 150641),
     ],
 )
-def test_seeds_that_found_a_false_statement(seed):
+def test_regression_seeds_have_no_false_claims(seed):
     assert judged(seed)[1] == []
 
 
-def test_the_judge_sees_a_lie():
-    """A verdict that has not seen one of the disks must be caught understating the loss."""
-    found = 0
+def test_judge_detects_an_understated_loss():
+    """The verdict is computed without one of the disks."""
+    detected = 0
     for seed in range(200):
         life = drawn(seed)
         survey = survey_of(life)
         for missing in survey.members:
             others = tuple(member for member in survey.members if member is not missing)
-            less = replace(survey, members=others, merged=(), forks=(), compared=(), untied=())
-            found += any(lies(life, survey, decide(less)))
-    assert found > 10
+            partial = replace(survey, members=others, merged=(), forks=(), compared=(), untied=())
+            detected += any(lies(life, survey, decide(partial)))
+    assert detected > 10
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_the_judge_sees_a_lie():
         ("rebuild", {"seen_revision": 0}),
     ],
 )
-def test_the_judge_sees_ignored_evidence(rule, hidden):
+def test_judge_detects_ignored_evidence(rule, hidden):
     def caught(life):
         survey = survey_of(life)
         return any(lies(life, survey, decide(replace(survey, **hidden))))
@@ -104,8 +104,8 @@ def test_the_judge_sees_ignored_evidence(rule, hidden):
     assert any(caught(surrounded(seed)) for seed in FIXED if judged(seed)[0] == rule)
 
 
-def test_a_plain_power_cut_is_never_doubted():
-    lives = {seed: life for seed in range(300) if not (life := drawn(seed, plain=True)).learner}
-    assert len(lives) > 100
-    for seed, life in lives.items():
+def test_plain_power_cut_always_starts_as_is():
+    clusters = {seed: life for seed in range(300) if not (life := drawn(seed, plain=True)).learner}
+    assert len(clusters) > 100
+    for seed, life in clusters.items():
         assert decide(survey_of(life)).kind == model.START_AS_IS, f"seed {seed}"

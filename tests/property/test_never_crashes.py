@@ -1,7 +1,7 @@
-"""Whatever bytes lie on a disk, a reader answers or raises its own error: it never crashes, hangs or eats the memory.
+"""For any input, a file reader returns or raises its own error. It never crashes, hangs or exhausts memory.
 
-Arbitrary bytes are tried, and real files of a small killed etcd that were damaged in the ways disks damage files. Then
-come a few files made by hand for what chance does not find: checksums that hold over values that cannot be.
+The inputs are arbitrary bytes, damaged files from a real etcd, and constructed files for cases that random damage does
+not reach, such as impossible values with valid checksums.
 """
 
 import contextlib
@@ -42,7 +42,7 @@ SEGMENT = f"{0:016x}-{0:016x}.wal"
 
 @dataclass(frozen=True)
 class Small:
-    """The files of a small member: a db of some dozen pages, a WAL cut shortly behind its records, a .snap."""
+    """The files of a small member: a db of a few dozen pages, a WAL truncated just after its records, and a .snap."""
 
     db: bytes
     wal: bytes
@@ -53,22 +53,22 @@ class Small:
 def small(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Small:
     """One member with keys, deletes, leases, an alarm, a role and a .snap file."""
     (member,) = store.obtain("small", tmp_path_factory.mktemp("small"), binaries_dir).members
-    folder = member.data_dir / "member"
-    db = (folder / "snap/db").read_bytes()
-    log = max((folder / "wal").glob("*.wal")).read_bytes()
-    snap = max((folder / "snap").glob("*.snap")).read_bytes()
-    return Small(db, log.rstrip(b"\0") + bytes(4096), snap)
+    directory = member.data_dir / "member"
+    db = (directory / "snap/db").read_bytes()
+    wal = max((directory / "wal").glob("*.wal")).read_bytes()
+    snap = max((directory / "snap").glob("*.snap")).read_bytes()
+    return Small(db, wal.rstrip(b"\0") + bytes(4096), snap)
 
 
 @pytest.fixture(scope="module")
-def place(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder that the examples of a property write over, one after the other."""
+def scratch(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A directory that all examples reuse."""
     return tmp_path_factory.mktemp("fuzz")
 
 
 @pytest.fixture(autouse=True)
 def bounded_memory() -> Iterator[None]:
-    """Two GiB of address space beyond what is in use: whoever asks for more gets a MemoryError, not the machine."""
+    """Allow only 2 GiB more address space, so that a runaway reader gets a MemoryError."""
     used = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
     before = resource.getrlimit(resource.RLIMIT_AS)
     resource.setrlimit(resource.RLIMIT_AS, (used + (2 << 30), before[1]))
@@ -79,40 +79,40 @@ def bounded_memory() -> Iterator[None]:
 
 
 def offsets(size: int) -> st.SearchStrategy[int]:
-    """A place in a file: anywhere, or in the first bytes of a page or of the file, where the structure lies."""
+    """Return a strategy for file offsets that favors the headers at the start of the file and of each page."""
     near = st.builds(lambda page, at: page * PAGE + at, st.integers(0, size // PAGE), st.integers(0, 160))
     return st.one_of(near, st.integers(0, 300), st.integers(0, size)).map(lambda at: min(at, size - 1))
 
 
 def damages(size: int) -> st.SearchStrategy[Callable[[bytearray], None]]:
-    """One damage to a file of this size."""
+    """Return a strategy for functions that damage a file of this size."""
 
     def flip(position: int, bit: int) -> Callable[[bytearray], None]:
-        def act(raw: bytearray) -> None:
+        def mutate(raw: bytearray) -> None:
             if position < len(raw):
                 raw[position] ^= 1 << bit
 
-        return act
+        return mutate
 
     def write(offset: int, data: bytes) -> Callable[[bytearray], None]:
-        def act(raw: bytearray) -> None:
+        def mutate(raw: bytearray) -> None:
             raw[offset : offset + len(data)] = data[: max(0, len(raw) - offset)]
 
-        return act
+        return mutate
 
     def cut(offset: int) -> Callable[[bytearray], None]:
-        def act(raw: bytearray) -> None:
+        def mutate(raw: bytearray) -> None:
             del raw[offset:]
 
-        return act
+        return mutate
 
-    def swap(one: int, other: int) -> Callable[[bytearray], None]:
-        def act(raw: bytearray) -> None:
-            a, b = slice(one * PAGE, (one + 1) * PAGE), slice(other * PAGE, (other + 1) * PAGE)
+    def swap(first: int, second: int) -> Callable[[bytearray], None]:
+        def mutate(raw: bytearray) -> None:
+            a, b = slice(first * PAGE, (first + 1) * PAGE), slice(second * PAGE, (second + 1) * PAGE)
             if max(a.stop, b.stop) <= len(raw):
                 raw[a], raw[b] = raw[b], raw[a]
 
-        return act
+        return mutate
 
     at, pages = offsets(size), st.integers(2, max(size // PAGE, 2))
     numbers = st.sampled_from([0, 1, 2, 3, 16, 0xFF, 0x7FFF, 0xFFFF, 0x7FFFFFFF, 0xFFFFFFFF, 1 << 40, (1 << 64) - 1])
@@ -124,7 +124,7 @@ def damages(size: int) -> st.SearchStrategy[Callable[[bytearray], None]]:
     )
     return st.one_of(
         st.builds(flip, at, st.integers(0, 7)),
-        st.builds(write, at.map(lambda one: one // 8 * 8), fields),
+        st.builds(write, at.map(lambda position: position // 8 * 8), fields),
         st.builds(write, at, fields),
         st.builds(write, at, st.integers(1, PAGE).map(bytes)),
         st.builds(cut, at),
@@ -133,15 +133,15 @@ def damages(size: int) -> st.SearchStrategy[Callable[[bytearray], None]]:
 
 
 def damaged(pick: st.DataObject, raw: bytes) -> bytes:
-    """A file with one to three damages."""
-    out = bytearray(raw)
-    for act in pick.draw(st.lists(damages(len(raw)), min_size=1, max_size=3)):
-        act(out)
-    return bytes(out)
+    """Return the bytes, damaged in one to three ways."""
+    result = bytearray(raw)
+    for mutate in pick.draw(st.lists(damages(len(raw)), min_size=1, max_size=3)):
+        mutate(result)
+    return bytes(result)
 
 
 def shared(path: Path) -> verify.DbScan | None:
-    """What two processes find in a db, where they can read it."""
+    """Scan a db with two processes. Return None if it cannot be read in parallel."""
     try:
         with Bolt(str(path)) as bolt:
             return verify.Walk(bolt, EVERYTHING, trailer=True, processes=2).run()
@@ -150,7 +150,7 @@ def shared(path: Path) -> verify.DbScan | None:
 
 
 def read_db(path: Path, raw: bytes) -> None:
-    """All readers of a db, on these bytes."""
+    """Run every db reader on these bytes."""
     path.write_bytes(raw)
     with contextlib.suppress(EtcdFileError):
         usage.usage_of(str(path))
@@ -173,59 +173,58 @@ def read_db(path: Path, raw: bytes) -> None:
 
 
 def read_wal(folder: Path, raw: bytes) -> None:
-    """All that is done with a WAL, on these bytes."""
+    """Read these bytes as a WAL, and replay its entries."""
     (folder / SEGMENT).write_bytes(raw)
     try:
-        log = waldir.read_log(str(folder))
+        wal = waldir.read_log(str(folder))
     except EtcdFileError:
         return
-    assert len(log.unreadable) <= 1 << 20
-    entries = list(log.entries.values())
+    assert len(wal.unreadable) <= 1 << 20
+    entries = list(wal.entries.values())
     simulate.possible_writes(entries)
     simulate.has_only_plain_puts(entries)
     simulate.required_keys(entries)
     simulate.Store(1, 0, {}, set()).apply(entries)
-    log.readable_to(1)
-    assert log.term_at(log.last[1]) is not None or not log.runs or log.marks
-    for change in log.conf_changes:
+    wal.readable_to(1)
+    assert wal.term_at(wal.last[1]) is not None or not wal.runs or wal.marks
+    for change in wal.conf_changes:
         try:
             messages.decode_conf_change(change)
         except WireError:
             continue
 
 
-def test_the_undamaged_files_are_read(small: Small, place: Path, tmp_path: Path) -> None:
-    """What the damaged files are made from is whole: else the properties below would prove nothing."""
-    (place / "db").write_bytes(small.db)
-    verified = verify.verify_db(str(place / "db"), EVERYTHING)
+def test_undamaged_files_are_intact(small: Small, scratch: Path, tmp_path: Path) -> None:
+    """Otherwise the properties below would prove nothing."""
+    (scratch / "db").write_bytes(small.db)
+    verified = verify.verify_db(str(scratch / "db"), EVERYTHING)
     assert verified.sound
-    assert shared(place / "db") == verified
+    assert shared(scratch / "db") == verified
     (tmp_path / SEGMENT).write_bytes(small.wal)
-    log = waldir.read_log(str(tmp_path))
-    assert log.damage == ()
-    assert len(log.entries) > 90
-    (place / "snap").write_bytes(small.snap)
-    assert snapfile.read_snap(str(place / "snap")).index >= 50
+    wal = waldir.read_log(str(tmp_path))
+    assert wal.damage == ()
+    assert len(wal.entries) > 90
+    (scratch / "snap").write_bytes(small.snap)
+    assert snapfile.read_snap(str(scratch / "snap")).index >= 50
 
 
 @many
 @given(raw=st.binary(max_size=9000))
-def test_a_db_of_arbitrary_bytes(place: Path, raw: bytes) -> None:
-    """No bytes make a db reader crash."""
-    read_db(place / "db", raw)
+def test_db_readers_survive_arbitrary_bytes(scratch: Path, raw: bytes) -> None:
+    read_db(scratch / "db", raw)
 
 
 @many
 @given(pick=st.data())
-def test_a_damaged_db(small: Small, place: Path, pick: st.DataObject) -> None:
-    """No damage to a real db makes a reader crash."""
-    read_db(place / "db", damaged(pick, small.db))
+def test_db_readers_survive_a_damaged_db(small: Small, scratch: Path, pick: st.DataObject) -> None:
+    read_db(scratch / "db", damaged(pick, small.db))
 
 
 @many
 @given(pick=st.data())
-def test_a_db_with_a_damaged_but_valid_meta(small: Small, place: Path, pick: st.DataObject) -> None:
-    """A meta page whose checksum holds is not trusted for what it says."""
+def test_db_readers_survive_a_bad_meta_page_with_a_valid_checksum(
+    small: Small, scratch: Path, pick: st.DataObject
+) -> None:
     raw = bytearray(damaged(pick, small.db) if pick.draw(st.booleans()) else small.db)
     numbers = st.one_of(st.integers(0, 40), st.sampled_from([1 << 20, 1 << 32, (1 << 48) - 1, 1 << 48, (1 << 64) - 1]))
     sizes = st.sampled_from([0, 512, 1024, 4096, 8192, 1 << 20, 1 << 31])
@@ -239,40 +238,40 @@ def test_a_db_with_a_damaged_but_valid_meta(small: Small, place: Path, pick: st.
         else:
             struct.pack_into("<Q", raw, offset + field, pick.draw(numbers))
         struct.pack_into("<Q", raw, offset + 56, checksum.fnv1a64(raw[offset : offset + 56]))
-    read_db(place / "db", bytes(raw))
+    read_db(scratch / "db", bytes(raw))
 
 
 @many
 @given(raw=st.binary(max_size=3000))
-def test_a_wal_of_arbitrary_bytes(place: Path, raw: bytes) -> None:
-    """No bytes make the WAL reader crash."""
-    read_wal(place, raw)
+def test_wal_reader_survives_arbitrary_bytes(scratch: Path, raw: bytes) -> None:
+    read_wal(scratch, raw)
 
 
 @many
 @given(pick=st.data())
-def test_a_damaged_wal(small: Small, place: Path, pick: st.DataObject) -> None:
-    """No damage to a real WAL makes the reader, or the simulator behind it, crash."""
-    read_wal(place, damaged(pick, small.wal))
+def test_wal_reader_and_replay_survive_a_damaged_wal(small: Small, scratch: Path, pick: st.DataObject) -> None:
+    read_wal(scratch, damaged(pick, small.wal))
 
 
 @many
 @given(data=st.lists(st.tuples(st.integers(0, 7), st.binary(max_size=40)), max_size=8))
-def test_a_wal_of_arbitrary_records(place: Path, data: list[tuple[int, bytes]]) -> None:
-    """Records whose checksums hold may still hold anything."""
-    read_wal(place, framed(data))
+def test_wal_reader_survives_arbitrary_records_with_valid_checksums(
+    scratch: Path, data: list[tuple[int, bytes]]
+) -> None:
+    read_wal(scratch, framed(data))
 
 
 @many
 @given(raw=st.binary(max_size=500), real=st.booleans(), pick=st.data())
-def test_any_snap(small: Small, place: Path, raw: bytes, real: bool, pick: st.DataObject) -> None:
-    """Neither arbitrary bytes, nor damage to a real .snap, nor any bytes under a right checksum make a reader crash."""
+def test_snap_reader_survives_any_input(
+    small: Small, scratch: Path, raw: bytes, real: bool, pick: st.DataObject
+) -> None:
     data = raw
     if real:
         data = damaged(pick, small.snap)
     elif pick.draw(st.booleans()):
         data = protowire.int_field(1, checksum.crc32c(raw)) + protowire.bytes_field(2, raw)
-    path = place / "any.file"
+    path = scratch / "any.file"
     path.write_bytes(data)
     for read in (snapfile.read_snap, datadir.kind_of):
         try:
@@ -283,8 +282,7 @@ def test_any_snap(small: Small, place: Path, raw: bytes, real: bool, pick: st.Da
 
 @many
 @given(raw=st.binary(max_size=200), pick=st.data(), real=st.booleans())
-def test_any_message(small: Small, raw: bytes, pick: st.DataObject, real: bool) -> None:
-    """Every decoder gives a value or a WireError."""
+def test_decoders_return_a_value_or_raise_wire_error(small: Small, raw: bytes, pick: st.DataObject, real: bool) -> None:
     data = raw
     if real:
         offset = pick.draw(st.integers(0, len(small.wal) - 1))
@@ -323,11 +321,10 @@ etcds_lines = st.builds(
 
 @many
 @given(lines=st.lists(st.one_of(st.text(max_size=80), etcds_lines), max_size=8))
-def test_any_line_that_etcd_may_have_written(lines: list[str]) -> None:
-    """What it says of itself is a number that fits, or nothing."""
-    told = server_log.parse(lines, "x")
-    assert min(told.member_id, told.index, told.revision) >= 0
-    assert max(told.member_id, told.index, told.revision) < 1 << 64, "it can be written as JSON"
+def test_server_log_parser_returns_only_uint64_values(lines: list[str]) -> None:
+    parsed = server_log.parse(lines, "x")
+    assert min(parsed.member_id, parsed.index, parsed.revision) >= 0
+    assert max(parsed.member_id, parsed.index, parsed.revision) < 1 << 64, "the values must be serializable as JSON"
 
 
 wire_messages = st.recursive(
@@ -337,8 +334,8 @@ wire_messages = st.recursive(
         max_size=4,
     ).map(
         lambda fields: b"".join(
-            protowire.int_field(number, one) if isinstance(one, int) else protowire.bytes_field(number, one)
-            for number, one in fields
+            protowire.int_field(number, value) if isinstance(value, int) else protowire.bytes_field(number, value)
+            for number, value in fields
         )
     ),
     max_leaves=8,
@@ -347,8 +344,7 @@ wire_messages = st.recursive(
 
 @many
 @given(bodies=st.lists(wire_messages, max_size=6))
-def test_any_requests_simulated(bodies: list[bytes]) -> None:
-    """Any well-formed message, taken for a request, is applied or doubted."""
+def test_replay_handles_any_well_formed_message(bodies: list[bytes]) -> None:
     entries = [Entry(0, 1, number + 1, body) for number, body in enumerate(bodies)]
     outcome = simulate.Store(10, 5, {}, {1}).apply(entries)
     assert 10 <= outcome.revision <= 10 + len(simulate.possible_writes(entries))
@@ -358,62 +354,62 @@ def test_any_requests_simulated(bodies: list[bytes]) -> None:
 
 
 def framed(records: list[tuple[int, bytes]]) -> bytes:
-    """A WAL segment of these records, every checksum right."""
-    out, crc = b"", 0
+    """Return a WAL segment with these records and valid checksums."""
+    result, crc = b"", 0
     for kind, data in [(scan.CRC, b""), *records]:
         crc = checksum.crc32c(data, crc)
         body = protowire.int_field(1, kind) + protowire.int_field(2, crc)
         body += protowire.bytes_field(3, data) if data else b""
-        out += struct.pack("<Q", len(body) | (0x80 | -len(body) % 8) << 56) + body + bytes(-len(body) % 8)
-    return out
+        result += struct.pack("<Q", len(body) | (0x80 | -len(body) % 8) << 56) + body + bytes(-len(body) % 8)
+    return result
 
 
 def page(pgid: int, flags: int, elements: bytes, count: int) -> bytes:
-    """One page of a db."""
+    """Return a db page."""
     return (struct.pack("<QHHI", pgid, flags, count, 0) + elements).ljust(PAGE, b"\0")
 
 
 def leaf(pgid: int, items: list[tuple[int, bytes, bytes]]) -> bytes:
-    """A leaf of (flags, key, value) items."""
-    heads, bodies, at = b"", b"", 16 * len(items)
+    """Return a leaf page with these (flags, key, value) items."""
+    headers, bodies, at = b"", b"", 16 * len(items)
     for number, (flags, key, value) in enumerate(items):
-        heads += struct.pack("<IIII", flags, at - 16 * number + len(bodies), len(key), len(value))
+        headers += struct.pack("<IIII", flags, at - 16 * number + len(bodies), len(key), len(value))
         bodies += key + value
-    return page(pgid, bbolt.LEAF, heads + bodies, len(items))
+    return page(pgid, bbolt.LEAF, headers + bodies, len(items))
 
 
 def branch(pgid: int, children: list[tuple[bytes, int]]) -> bytes:
-    """A branch of (first key, child) elements."""
-    heads, bodies, at = b"", b"", 16 * len(children)
+    """Return a branch page with these (first key, child) elements."""
+    headers, bodies, at = b"", b"", 16 * len(children)
     for number, (key, child) in enumerate(children):
-        heads += struct.pack("<IIQ", at - 16 * number + len(bodies), len(key), child)
+        headers += struct.pack("<IIQ", at - 16 * number + len(bodies), len(key), child)
         bodies += key
-    return page(pgid, bbolt.BRANCH, heads + bodies, len(children))
+    return page(pgid, bbolt.BRANCH, headers + bodies, len(children))
 
 
 def metas(root: int, hwm: int, page_size: int = PAGE) -> bytes:
-    """Two valid meta pages."""
-    out = b""
+    """Return two valid meta pages."""
+    result = b""
     for txid in (0, 1):
         body = struct.pack("<IIIIQQQQQ", bbolt.MAGIC, bbolt.VERSION, page_size, 0, root, 0, (1 << 64) - 1, hwm, txid)
         head = struct.pack("<QHHI", txid, bbolt.META, 0, 0)
-        out += (head + body + struct.pack("<Q", checksum.fnv1a64(body))).ljust(page_size, b"\0")
-    return out
+        result += (head + body + struct.pack("<Q", checksum.fnv1a64(body))).ljust(page_size, b"\0")
+    return result
 
 
 def db_of(buckets: dict[str, list[tuple[bytes, bytes]]]) -> bytes:
-    """A db of small buckets, each in a leaf of its own."""
+    """Return a db with these buckets, each in its own leaf page."""
     names = sorted(buckets)
     top = leaf(2, [(1, name.encode(), struct.pack("<QQ", 3 + number, 0)) for number, name in enumerate(names)])
     leaves = [leaf(3 + number, [(0, key, value) for key, value in buckets[name]]) for number, name in enumerate(names)]
     return metas(2, 3 + len(names)) + top + b"".join(leaves)
 
 
-def test_the_hand_made_db_is_one(place: Path) -> None:
-    """The files below are refused for what is wrong in them, not for how they are built."""
+def test_constructed_db_is_valid(scratch: Path) -> None:
+    """This shows that the dbs below contain only the intended faults."""
     member = (b"1", b'{"id": 1, "name": "m1"}')
-    (place / "db").write_bytes(db_of({"key": [], "members": [member], "meta": [(b"confState", b'{"voters": [1]}')]}))
-    facts = dbfile.read_facts(str(place / "db"))
+    (scratch / "db").write_bytes(db_of({"key": [], "members": [member], "meta": [(b"confState", b'{"voters": [1]}')]}))
+    facts = dbfile.read_facts(str(scratch / "db"))
     assert facts.damage == ()
     assert facts.members[0].name == "m1"
     assert facts.conf_state == messages.ConfState((1,))
@@ -439,66 +435,65 @@ def test_the_hand_made_db_is_one(place: Path) -> None:
         {"lease": [(b"\xff" * 100, b"")]},
     ],
 )
-def test_odd_values_in_the_buckets(place: Path, buckets: dict[str, list[tuple[bytes, bytes]]]) -> None:
-    """Values of the wrong shape are damage, or as good as absent."""
-    read_db(place / "db", db_of(buckets))
+def test_db_readers_survive_malformed_bucket_values(
+    scratch: Path, buckets: dict[str, list[tuple[bytes, bytes]]]
+) -> None:
+    read_db(scratch / "db", db_of(buckets))
 
 
 @pytest.mark.timeout(patient(5))
-def test_a_tree_that_reaches_a_page_many_times(place: Path) -> None:
-    """Six levels of a hundred pointers to one page are a trillion paths: no reader walks them."""
+def test_db_readers_do_not_follow_every_path_to_a_shared_page(scratch: Path) -> None:
+    """Six levels of 100 pointers to the same page make a trillion paths."""
     levels = [branch(3 + number, [(bytes([n]), 4 + number) for n in range(100)]) for number in range(6)]
     top = leaf(2, [(1, b"members", struct.pack("<QQ", 3, 0))])
-    read_db(place / "db", metas(2, 10) + top + b"".join(levels) + leaf(9, []))
+    read_db(scratch / "db", metas(2, 10) + top + b"".join(levels) + leaf(9, []))
 
 
 @pytest.mark.timeout(patient(5))
 @pytest.mark.parametrize("flags", [bbolt.BRANCH, bbolt.LEAF])
-def test_a_page_that_holds_itself(place: Path, flags: int) -> None:
-    """A branch that is its own child, and a bucket whose root is the page it lies in."""
+def test_db_readers_survive_a_page_that_refers_to_itself(scratch: Path, flags: int) -> None:
+    """The page is a branch that is its own child, or a leaf that is the root of its own buckets."""
     items = [(1, name, struct.pack("<QQ", 2, 0)) for name in (b"alarm", b"key", b"members", b"meta")]
     top = branch(2, [(b"a", 2), (b"b", 2)]) if flags == bbolt.BRANCH else leaf(2, items)
-    read_db(place / "db", metas(2, 3) + top)
+    read_db(scratch / "db", metas(2, 3) + top)
 
 
 @pytest.mark.parametrize(
     ("root", "hwm", "size"),
     [((1 << 48) - 1, 1 << 48, PAGE), ((1 << 48) - 1, 1 << 48, 1 << 20), (1 << 43, 1 << 48, 1 << 20)],
 )
-def test_a_root_far_behind_the_end(place: Path, root: int, hwm: int, size: int) -> None:
-    """Page ids up to the largest that a meta may name lie outside the file, whatever their offset comes to."""
-    read_db(place / "db", metas(root, hwm, size))
+def test_db_readers_survive_a_root_far_beyond_the_end_of_the_file(
+    scratch: Path, root: int, hwm: int, size: int
+) -> None:
+    read_db(scratch / "db", metas(root, hwm, size))
 
 
-def test_overflow_that_no_file_holds(place: Path) -> None:
-    """A page that claims terabytes of overflow is damage; no memory is asked for them."""
+def test_huge_overflow_count_does_not_exhaust_memory(scratch: Path) -> None:
     root = bytearray(leaf(2, []))
     struct.pack_into("<I", root, 12, 0xFFFFFFF0)
-    read_db(place / "db", metas(2, 1 << 40) + bytes(root))
+    read_db(scratch / "db", metas(2, 1 << 40) + bytes(root))
 
 
 @pytest.mark.parametrize("index", [1 << 40, 1 << 62, (1 << 64) - 1])
-def test_a_log_with_a_huge_gap(place: Path, index: int) -> None:
-    """One sound record with an absurd index does not make the reader count up to it."""
+def test_wal_reader_does_not_iterate_over_a_huge_index_gap(scratch: Path, index: int) -> None:
     entries = [(scan.ENTRY, messages.encode_entry(Entry(0, 1, at, b"x"))) for at in (1, 2, index)]
-    read_wal(place, framed(entries))
+    read_wal(scratch, framed(entries))
 
 
 @pytest.mark.timeout(patient(5))
-def test_a_log_that_replaces_itself_over_and_over(place: Path) -> None:
-    """Ten thousand new leaders, each beginning at the same place, are read in good time."""
-    one = [
+def test_wal_with_thousands_of_overwrites_is_read_quickly(scratch: Path) -> None:
+    entries = [
         (scan.ENTRY, messages.encode_entry(Entry(0, term, index, b""))) for term in range(1, 5001) for index in (1, 2)
     ]
-    read_wal(place, framed(one))
+    read_wal(scratch, framed(entries))
 
 
 @pytest.mark.timeout(patient(10))
-def test_a_log_of_many_false_beginnings(place: Path) -> None:
-    """A megabyte of bytes that look like the head of a long record is passed over in good time."""
-    false = struct.pack("<Q", 1 << 19) + b"\x08\x02\x10\x01\x1a\x80\x80\x20"
+def test_wal_with_many_fake_record_headers_is_read_quickly(scratch: Path) -> None:
+    fake_header = struct.pack("<Q", 1 << 19) + b"\x08\x02\x10\x01\x1a\x80\x80\x20"
     read_wal(
-        place, framed([(scan.ENTRY, messages.encode_entry(Entry(0, 1, 1, b"x")))]) + b"\xff" * 8 + false * (1 << 16)
+        scratch,
+        framed([(scan.ENTRY, messages.encode_entry(Entry(0, 1, 1, b"x")))]) + b"\xff" * 8 + fake_header * (1 << 16),
     )
 
 
@@ -506,25 +501,25 @@ def test_a_log_of_many_false_beginnings(place: Path) -> None:
 @pytest.mark.parametrize(
     "read", [datadir.kind_of, snapfile.read_snap, dbfile.read_facts, verify.verify_db, waldir.read_log]
 )
-@pytest.mark.parametrize("what", ["pipe", "folder", "missing", "empty", "dangling"])
-def test_what_is_no_file(tmp_path: Path, read: Callable[[str], object], what: str) -> None:
-    """A pipe without a writer, an empty folder, nothing at all: an error that names the path, and no waiting."""
+@pytest.mark.parametrize("kind", ["pipe", "directory", "missing", "empty", "dangling"])
+def test_unusable_path_raises_an_error_without_blocking(
+    tmp_path: Path, read: Callable[[str], object], kind: str
+) -> None:
     path = tmp_path / "it"
-    if what == "pipe":
+    if kind == "pipe":
         os.mkfifo(path)
-    elif what == "folder":
+    elif kind == "directory":
         path.mkdir()
-    elif what == "empty":
+    elif kind == "empty":
         path.touch()
-    elif what == "dangling":
+    elif kind == "dangling":
         path.symlink_to(tmp_path / "nowhere")
     with pytest.raises(EtcdFileError, match=str(path)):
         read(str(path))
 
 
 @pytest.mark.timeout(patient(5))
-def test_a_segment_that_is_a_pipe(tmp_path: Path) -> None:
-    """A WAL segment that is a pipe is damage or an error, and not waited for."""
+def test_wal_segment_that_is_a_pipe_does_not_block(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / SEGMENT)
     try:
         damage = waldir.read_log(str(tmp_path)).damage

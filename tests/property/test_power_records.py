@@ -1,4 +1,4 @@
-"""Whatever a power-off certificate or a line of etcd's log holds, it is read or passed over."""
+"""Arbitrary shutdown records and server log lines are parsed or ignored safely."""
 
 import json
 from dataclasses import replace
@@ -20,8 +20,8 @@ DURATIONS = st.from_regex(r"([0-9.]{1,4}(9{400})?[hmsµn]{0,2}){1,3}", fullmatch
 
 @settings(deadline=None)
 @given(at=ANY | st.datetimes().map(str), late=ANY | DURATIONS, noise=st.text())
-def test_a_line_about_a_late_heartbeat(at: Any, late: Any, noise: str) -> None:
-    """In either of etcd's formats."""
+def test_any_late_heartbeat_line_gives_a_finite_pause(at: Any, late: Any, noise: str) -> None:
+    """This covers both of etcd's log formats."""
     lines = [
         json.dumps({"msg": "heartbeat on time", "ts": at, "exceeded-duration": late}),
         f"{at} W | etcdserver: heartbeat on time (exceeded the 1s timeout for {late}",
@@ -43,11 +43,11 @@ DISKS = st.builds(
 
 @settings(deadline=None)
 @given(st.builds(ShutdownRecord, cluster_id=st.just(evidence.CLUSTER), disks=st.lists(DISKS, max_size=4).map(tuple)))
-def test_a_certificate_starts_no_disk_that_holds_less(certificate: ShutdownRecord) -> None:
-    """Not after an interruption, either."""
-    survey = evidence.survey(*(replace(evidence.sound(n), power_off=certificate, clock=1.0) for n in evidence.THREE))
+def test_startup_refuses_a_disk_that_is_behind_its_shutdown_record(record: ShutdownRecord) -> None:
+    """This holds even after an interrupted run."""
+    survey = evidence.survey(*(replace(evidence.sound(n), power_off=record, clock=1.0) for n in evidence.THREE))
     survey = shutdown_record.accept_short_wals(survey)
     startup.wrong_clocks(survey)
     decision = startup.decide(survey, decide(survey), interrupted=True, forced=False)
-    if any((disk := certificate.disk(one.name)) and (disk.term, disk.index) > (2, 100) for one in survey.members):
+    if any((disk := record.disk(member.name)) and (disk.term, disk.index) > (2, 100) for member in survey.members):
         assert decision.action == "refuse"

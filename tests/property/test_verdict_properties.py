@@ -1,8 +1,7 @@
-"""Over generated clusters: what the verdict says of damaged disks is never better than what really happened.
+"""For generated clusters, the verdict never understates the loss.
 
-A cluster of voters lives through elections, writes and partial replication by raft's rules, so that it is known which
-entries were acknowledged (held by a majority). Then it dies, disks are lost and damaged, and only what a survey would
-report is shown to the verdict.
+A raft model runs elections, writes and partial replications, and records which writes were acknowledged. The disks are
+then damaged, and the verdict sees only what a survey would report.
 """
 
 import contextlib
@@ -58,12 +57,12 @@ many = settings(
 more = settings(many, max_examples=examples(600))
 some = settings(many, max_examples=examples(120))
 CLUSTER = 0xC0FFEE00C0FFEE00
-GONE = Unknown(code="absent", unknown="there is no such folder")
+GONE = Unknown(code="absent", unknown="no such directory")
 
 
 @dataclass(frozen=True)
 class Entry:
-    """A log entry: the term it was made in, and whether it writes (a new leader's first does not)."""
+    """A log entry: its term, and whether it is a write. A new leader's first entry is not."""
 
     term: int
     writes: bool
@@ -71,7 +70,7 @@ class Entry:
 
 @dataclass
 class Voter:
-    """One member as raft knows it. ``commit`` is what it was told, ``leads`` the term that it was elected in."""
+    """A member's raft state. ``commit`` is the commit index it knows, and ``leads`` the term in which it was elected."""
 
     log: list[Entry] = field(default_factory=list)
     term: int = 0
@@ -81,13 +80,13 @@ class Voter:
 
     @property
     def last(self) -> tuple[int, int]:
-        """(term, index), the order in which raft compares logs."""
+        """The term and index of the last entry, by which raft compares logs."""
         return (self.log[-1].term if self.log else 0), len(self.log)
 
 
 @dataclass
 class Raft:
-    """A cluster that keeps raft's rules. ``acknowledged`` are (index, entry) that a majority held when it was told."""
+    """A raft cluster. ``acknowledged`` holds the (index, entry) pair of each committed write."""
 
     voters: list[Voter]
     term: int = 0
@@ -95,24 +94,24 @@ class Raft:
 
     @property
     def majority(self) -> int:
-        """How many are more than half."""
+        """The size of a quorum."""
         return len(self.voters) // 2 + 1
 
-    def elect(self, candidate: int, asked: Sequence[int]) -> None:
-        """Who is asked votes for a candidate whose log is not behind its own."""
+    def elect(self, candidate: int, contacted: Sequence[int]) -> None:
+        """Hold an election. Each contacted member grants its vote unless its own log is more up to date."""
         self.term += 1
-        one = self.voters[candidate]
-        granted = [self.voters[n] for n in {candidate, *asked} if self.voters[n].last <= one.last]
+        nominee = self.voters[candidate]
+        granted = [self.voters[n] for n in {candidate, *contacted} if self.voters[n].last <= nominee.last]
         for voter in granted:
             voter.term = self.term
         if len(granted) >= self.majority:
-            one.leads = self.term
-            one.match = {candidate: len(one.log) + 1}
-            one.log.append(Entry(self.term, False))
-            self.count(one)
+            nominee.leads = self.term
+            nominee.match = {candidate: len(nominee.log) + 1}
+            nominee.log.append(Entry(self.term, False))
+            self.count(nominee)
 
     def write(self, leader: int, number: int) -> None:
-        """A leader, deposed without knowing it or not, appends to its own log."""
+        """Append entries to the log of a leader, which may have been deposed without knowing it."""
         voter = self.voters[leader]
         if voter.leads and voter.leads == voter.term:
             voter.log += [Entry(voter.leads, True)] * number
@@ -120,7 +119,7 @@ class Raft:
             self.count(voter)
 
     def replicate(self, leader: int, follower: int, back: int) -> None:
-        """A follower takes a leader's log, but for its last ``back`` entries."""
+        """Copy the leader's log to a follower, except for the last ``back`` entries."""
         voter, other = self.voters[leader], self.voters[follower]
         if follower == leader or not voter.leads or voter.leads != voter.term or other.term > voter.term:
             return
@@ -133,9 +132,9 @@ class Raft:
         self.count(voter)
 
     def count(self, leader: Voter) -> None:
-        """What a majority holds is committed, once an entry of the leader's own term is."""
-        held = sorted(leader.match.values(), reverse=True)
-        upto = held[self.majority - 1] if len(held) >= self.majority else 0
+        """Commit the entries that a majority has, if the last of them is from the leader's term."""
+        matched = sorted(leader.match.values(), reverse=True)
+        upto = matched[self.majority - 1] if len(matched) >= self.majority else 0
         if upto > leader.commit and leader.log[upto - 1].term == leader.leads:
             leader.commit = upto
             self.acknowledged |= {(n + 1, leader.log[n]) for n in range(upto) if leader.log[n].writes}
@@ -143,50 +142,50 @@ class Raft:
 
 @st.composite
 def histories(draw: st.DrawFn) -> Raft:
-    """A cluster of one, three or five after some elections, writes and half-done replications."""
+    """Generate a cluster of one, three or five members after random elections, writes and partial replications."""
     size = draw(st.sampled_from([1, 3, 3, 3, 5]))
     raft = Raft([Voter() for _ in range(size)])
     everyone = list(range(size))
-    who = st.sampled_from(everyone)
+    any_member = st.sampled_from(everyone)
     raft.elect(0, everyone)
     for _ in range(draw(st.integers(3, 14))):
         leaders = st.sampled_from([n for n in everyone if raft.voters[n].leads])
-        what = draw(st.sampled_from(["write", "write", "replicate", "replicate", "all", "elect"]))
-        if what == "elect":
-            asked = draw(st.one_of(st.just(everyone), st.lists(who, max_size=size, unique=True)))
-            raft.elect(draw(who), asked)
-        elif what == "write":
+        action = draw(st.sampled_from(["write", "write", "replicate", "replicate", "all", "elect"]))
+        if action == "elect":
+            contacted = draw(st.one_of(st.just(everyone), st.lists(any_member, max_size=size, unique=True)))
+            raft.elect(draw(any_member), contacted)
+        elif action == "write":
             raft.write(draw(leaders), draw(st.integers(1, 4)))
-        elif what == "all":
+        elif action == "all":
             leader = draw(leaders)
             for number in everyone * 2:
                 raft.replicate(leader, number, 0)
         else:
-            raft.replicate(draw(leaders), draw(who), draw(st.integers(0, 3)))
+            raft.replicate(draw(leaders), draw(any_member), draw(st.integers(0, 3)))
     return raft
 
 
 @dataclass(frozen=True)
 class Wrecked:
-    """What is left of a cluster, and the logs that its members really had."""
+    """The survey of a damaged cluster, and its true raft state."""
 
     raft: Raft
     survey: Survey
 
     def lost_by(self, log: Sequence[Entry]) -> int:
-        """How many acknowledged writes a state made of this log lacks."""
-        held = {(n + 1, entry) for n, entry in enumerate(log)}
-        return len(self.raft.acknowledged - held)
+        """Return the number of acknowledged writes that this log lacks."""
+        entries = {(n + 1, entry) for n, entry in enumerate(log)}
+        return len(self.raft.acknowledged - entries)
 
     def lost_by_source(self, source: Source) -> int:
-        """How many acknowledged writes a rebuild from this source loses."""
+        """Return the number of acknowledged writes that a rebuild from this source loses."""
         if source.pieces:
             return self.lost_by(replayed(self.raft, source.member, source.from_index, source.pieces))
         return self.lost_by(self.raft.voters[int(source.member[1:]) - 1].log[: source.to_index])
 
 
 def replayed(raft: Raft, base: str, from_index: int, pieces: Sequence[WalSlice]) -> list[Entry]:
-    """What a db and the pieces of other members' logs come to."""
+    """Return the entries applied to the db of member ``base``, followed by those in the WAL slices."""
     log = raft.voters[int(base[1:]) - 1].log[:from_index] if base else []
     for piece in pieces:
         assert piece.first == len(log) + 1, "there is a gap"
@@ -199,7 +198,7 @@ DAMAGE = ("none", "none", "none", "disk", "log", "db", "bad db", "hole", "hole",
 
 @st.composite
 def wrecks(draw: st.DrawFn, damage: Sequence[str] = DAMAGE) -> Wrecked:
-    """A cluster that died, and the survey of what is left of its disks."""
+    """Generate a cluster with damaged disks, and its survey."""
     raft = draw(histories())
     members = tuple(
         _wreck(draw, raft, number, draw(st.sampled_from(damage))) for number in range(1, len(raft.voters) + 1)
@@ -211,26 +210,26 @@ def wrecks(draw: st.DrawFn, damage: Sequence[str] = DAMAGE) -> Wrecked:
         members=members,
         etcd_version="3.5.30",
         etcdutl_can_bump=True,
-        merged=tuple(_merged(raft, route) for route in plan_merges(members)),
+        merged=tuple(_merged(raft, merge_plan) for merge_plan in plan_merges(members)),
     )
     return Wrecked(raft, survey)
 
 
-def _merged(raft: Raft, route: MergePlan) -> MergedWal:
-    base = route.base.name if route.base else ""
-    log = replayed(raft, base, route.from_index, route.slices)
+def _merged(raft: Raft, merge_plan: MergePlan) -> MergedWal:
+    base = merge_plan.base.name if merge_plan.base else ""
+    log = replayed(raft, base, merge_plan.from_index, merge_plan.slices)
     return MergedWal(
-        follows=route.follows,
+        follows=merge_plan.follows,
         base=base,
-        pieces=route.slices,
+        pieces=merge_plan.slices,
         tail=ReplayResult(
-            from_index=route.from_index,
-            to_index=route.to_index,
-            to_term=route.to_term,
+            from_index=merge_plan.from_index,
+            to_index=merge_plan.to_index,
+            to_term=merge_plan.to_term,
             revision=_revision(log, len(log)),
             writes=tuple(
                 IndexRange(first=n, last=n)
-                for n in range(route.from_index + 1, route.to_index + 1)
+                for n in range(merge_plan.from_index + 1, merge_plan.to_index + 1)
                 if log[n - 1].writes
             ),
             doubts=(),
@@ -239,7 +238,7 @@ def _merged(raft: Raft, route: MergePlan) -> MergedWal:
 
 
 def _wreck(draw: st.DrawFn, raft: Raft, number: int, damage: str) -> MemberEvidence:
-    """One member's disk: its db lags its commit, its log is whole but for the damage."""
+    """Return the evidence for a member with this damage. Its db may lag behind its commit index."""
     voter, ids = raft.voters[number - 1], range(1, len(raft.voters) + 1)
     at = draw(st.integers(0, voter.commit))
     commit = draw(st.integers(at, voter.commit))
@@ -261,7 +260,7 @@ def _wreck(draw: st.DrawFn, raft: Raft, number: int, damage: str) -> MemberEvide
         deployment=ProcessDeployment(config=f"/etc/m{number}.yaml", log=f"/var/log/m{number}.log"),
         place=_place(number),
         process=ProcessEvidence(pids=(), commands=(), ports=(), locked=False),
-        live=Unknown(code="not-running", unknown="it is not running"),
+        live=Unknown(code="not-running", unknown="etcd is not running"),
         db=db,
         log=log,
         tail=_tail(voter, db, log),
@@ -301,17 +300,20 @@ def _db(voter: Voter, at: int, ids: Sequence[int], *, bad: bool) -> DbEvidence:
 def _log(
     voter: Voter, number: int, commit: int, at: int, ids: tuple[int, ...], damage: str, hole: int
 ) -> LogEvidence | Unknown:
-    """A log of which the entry ``hole`` cannot be read; behind a bad end nothing can."""
+    """Return a WAL in which entry ``hole`` is unreadable. If the WAL is cut or broken, so are all later entries.
+
+    The refusals use the wording of earlier releases, from which ``legacy.upgrade`` derives their codes.
+    """
     end = damage if damage in ("cut", "broken") else "clean"
     upto = hole - 1 if end != "clean" else len(voter.log)
-    whole = [n for n in range(1, upto + 1) if n != hole]
+    readable = [n for n in range(1, upto + 1) if n != hole]
     runs: list[list[int]] = []
-    for n in whole:
+    for n in readable:
         if runs and runs[-1][1] == n - 1 and runs[-1][2] == voter.log[n - 1].term:
             runs[-1][1] = n
         else:
             runs.append([n, n, voter.log[n - 1].term])
-    last = whole[-1] if whole else 0
+    last = readable[-1] if readable else 0
     reasons = [f"0.wal is damaged at byte 4096 (entry {hole}): the checksum is wrong"] if hole else []
     if last < at:
         reasons.append(f"it would swallow writes: the log ends at index {last}, the db is at {at} already")
@@ -328,7 +330,7 @@ def _log(
         refusals=tuple(reasons),
         refusal_codes=tuple(legacy.upgrade("LogEvidence", {"refusals": reasons})["refusal_codes"]),
         voter_sets=(VoterSet(index=0, voters=ids, learners=()),),
-        possible_writes=tuple(IndexRange(first=n, last=n) for n in whole if voter.log[n - 1].writes),
+        possible_writes=tuple(IndexRange(first=n, last=n) for n in readable if voter.log[n - 1].writes),
         unreadable=(IndexRange(first=hole, last=hole),) if damage == "hole" else (),
         faults=(Fault(path="/d/wal", offset=4096, kind="checksum", detail="wrong", index=hole),) if hole else (),
         peers=tuple(Peer(id=member_id, name=f"m{member_id}", peer_urls=(_url(member_id),)) for member_id in ids),
@@ -372,12 +374,12 @@ def _config(number: int, ids: Sequence[int]) -> MemberConfig:
 
 
 def _place(number: int) -> DiskLayout:
-    folder = f"/var/lib/m{number}"
+    data_dir = f"/var/lib/m{number}"
     return DiskLayout(
-        data_dir=folder,
-        wal_dir=f"{folder}/member/wal",
-        work=f"{folder}.requorum",
-        wal_work=f"{folder}.requorum",
+        data_dir=data_dir,
+        wal_dir=f"{data_dir}/member/wal",
+        work=f"{data_dir}.requorum",
+        wal_work=f"{data_dir}.requorum",
         wal_apart=False,
         used=1 << 20,
         free=1 << 30,
@@ -385,115 +387,109 @@ def _place(number: int) -> DiskLayout:
     )
 
 
-def possible_leaders(wrecked: Wrecked, started: Sequence[str]) -> list[Voter]:
-    """Every started member that a majority of all voters could elect: those whose logs are not ahead of its own."""
-    voters = [wrecked.raft.voters[int(name[1:]) - 1] for name in started]
-    return [voter for voter in voters if sum(other.last <= voter.last for other in voters) >= wrecked.raft.majority]
+def possible_leaders(cluster: Wrecked, started: Sequence[str]) -> list[Voter]:
+    """Return the started members that could win the votes of a majority of all voters."""
+    voters = [cluster.raft.voters[int(name[1:]) - 1] for name in started]
+    return [voter for voter in voters if sum(other.last <= voter.last for other in voters) >= cluster.raft.majority]
 
 
 @many
 @given(histories())
-def test_the_model_is_raft(raft: Raft) -> None:
-    """What the generated histories claim holds: each acknowledged entry is on a majority, and every log has one order."""
+def test_model_keeps_raft_invariants(raft: Raft) -> None:
+    """Each acknowledged entry is on a majority, and terms never decrease within a log."""
     for index, entry in raft.acknowledged:
-        held = sum(len(voter.log) >= index and voter.log[index - 1] == entry for voter in raft.voters)
-        assert held >= raft.majority
+        copies = sum(len(voter.log) >= index and voter.log[index - 1] == entry for voter in raft.voters)
+        assert copies >= raft.majority
     for voter in raft.voters:
         assert [entry.term for entry in voter.log] == sorted(entry.term for entry in voter.log)
 
 
 @more
 @given(wrecks())
-def test_start_as_is_loses_nothing(wrecked: Wrecked) -> None:
-    """Whoever may be elected among the members that are started as they are holds every acknowledged write."""
-    verdict = decide(wrecked.survey)
+def test_start_as_is_loses_nothing(cluster: Wrecked) -> None:
+    """Every started member that could be elected has every acknowledged write."""
+    verdict = decide(cluster.survey)
     if verdict.kind == model.START_AS_IS:
         assert verdict.start is not None
-        leaders = possible_leaders(wrecked, verdict.start.first)
+        leaders = possible_leaders(cluster, verdict.start.first)
         assert leaders
         for leader in leaders:
-            assert wrecked.lost_by(leader.log) == 0
+            assert cluster.lost_by(leader.log) == 0
 
 
 @more
 @given(wrecks())
-def test_the_revision_after_a_start_is_kept(wrecked: Wrecked) -> None:
-    """Whoever may be elected has at least the revision that is promised: else a good start would count as failed."""
-    verdict = decide(wrecked.survey)
+def test_every_possible_leader_has_the_promised_revision(cluster: Wrecked) -> None:
+    """Otherwise a successful start would fail verification."""
+    verdict = decide(cluster.survey)
     if verdict.start is not None:
-        for leader in possible_leaders(wrecked, verdict.start.first):
+        for leader in possible_leaders(cluster, verdict.start.first):
             assert _revision(leader.log, len(leader.log)) >= verdict.start.revision
 
 
 @many
 @given(wrecks(damage=("none",)))
-def test_whole_disks_are_started(wrecked: Wrecked) -> None:
-    """A cluster whose disks are all whole is started as it is: no restore is invented."""
-    assert all(isinstance(member.log, Unknown) for member in wrecked.survey.members) or (
-        any(isinstance(member.log, Unknown) for member in wrecked.survey.members)
-        or decide(wrecked.survey).kind == model.START_AS_IS
+def test_intact_disks_start_as_is(cluster: Wrecked) -> None:
+    assert all(isinstance(member.log, Unknown) for member in cluster.survey.members) or (
+        any(isinstance(member.log, Unknown) for member in cluster.survey.members)
+        or decide(cluster.survey).kind == model.START_AS_IS
     )
 
 
 @more
 @given(wrecks())
-def test_the_best_source_loses_least(wrecked: Wrecked) -> None:
-    """No other source would really lose fewer acknowledged writes than the one that is preferred."""
-    verdict = decide(wrecked.survey)
-    lost = [wrecked.lost_by_source(source) for source in verdict.sources]
+def test_preferred_source_loses_least(cluster: Wrecked) -> None:
+    verdict = decide(cluster.survey)
+    lost = [cluster.lost_by_source(source) for source in verdict.sources]
     assert not lost or lost[0] == min(lost)
 
 
 @more
 @given(wrecks())
-def test_a_loss_is_never_hidden(wrecked: Wrecked) -> None:
-    """What is predicted is never less than the acknowledged writes really lost, unless it is called unproven."""
-    for source in decide(wrecked.survey).sources:
+def test_proven_loss_is_never_understated(cluster: Wrecked) -> None:
+    for source in decide(cluster.survey).sources:
         if not source.loss.unproven:
             assert source.loss.known
-            assert wrecked.lost_by_source(source) <= source.loss.at_most, source
+            assert cluster.lost_by_source(source) <= source.loss.at_most, source
 
 
 @more
 @given(wrecks())
-def test_a_merged_log_is_the_one_that_it_follows(wrecked: Wrecked) -> None:
-    """Entry by entry, as far as it is called proven."""
-    for merged in wrecked.survey.merged:
+def test_proven_merged_wal_matches_the_wal_it_follows(cluster: Wrecked) -> None:
+    for merged in cluster.survey.merged:
         if all(piece.proven for piece in merged.pieces):
-            log = replayed(wrecked.raft, merged.base, merged.tail.from_index, merged.pieces)
+            log = replayed(cluster.raft, merged.base, merged.tail.from_index, merged.pieces)
             assert len(log) == merged.tail.to_index
-            assert log == wrecked.raft.voters[int(merged.follows[1:]) - 1].log[: len(log)]
+            assert log == cluster.raft.voters[int(merged.follows[1:]) - 1].log[: len(log)]
 
 
 @more
 @given(wrecks(damage=("none", "none", "bad db", "hole")))
-def test_with_a_majority_of_whole_logs_nothing_is_lost(wrecked: Wrecked) -> None:
-    """As long as there is a db to build on, or the logs reach back to the start."""
-    verdict = decide(wrecked.survey)
-    logs = [member.log for member in wrecked.survey.members if isinstance(member.log, LogEvidence)]
-    if sum(not log.unreadable for log in logs) < wrecked.raft.majority:
+def test_majority_of_intact_wals_loses_nothing(cluster: Wrecked) -> None:
+    """This requires a db to replay onto, or WALs that go back to the first entry."""
+    verdict = decide(cluster.survey)
+    logs = [member.log for member in cluster.survey.members if isinstance(member.log, LogEvidence)]
+    if sum(not log.unreadable for log in logs) < cluster.raft.majority:
         return
     if verdict.kind == model.REBUILD:
         assert verdict.source is not None
-        assert wrecked.lost_by_source(verdict.source) == 0
+        assert cluster.lost_by_source(verdict.source) == 0
     else:
         assert verdict.kind == model.START_AS_IS
 
 
 @many
 @given(wrecks())
-def test_no_bump_only_where_nothing_is_lost(wrecked: Wrecked) -> None:
-    """The revision is left alone only where no acknowledged write is lost."""
-    for source in decide(wrecked.survey).sources:
+def test_revision_is_bumped_whenever_a_write_is_lost(cluster: Wrecked) -> None:
+    for source in decide(cluster.survey).sources:
         if not source.bump:
-            assert wrecked.lost_by_source(source) == 0
+            assert cluster.lost_by_source(source) == 0
 
 
 @many
 @given(wrecks())
-def test_a_bare_db_never_beats_its_own_log(wrecked: Wrecked) -> None:
-    """Replaying a member's log onto its db never loses more than the db alone."""
-    verdict = decide(wrecked.survey)
+def test_db_with_its_wal_never_loses_more_than_the_db_alone(cluster: Wrecked) -> None:
+    verdict = decide(cluster.survey)
     for source in verdict.sources:
         if source.kind == OWN_LOG:
             bare = next(other for other in verdict.sources if other.kind == BARE_DB and other.member == source.member)
@@ -502,7 +498,7 @@ def test_a_bare_db_never_beats_its_own_log(wrecked: Wrecked) -> None:
 
 @functools.cache
 def arbitrary(kind: Any) -> st.SearchStrategy[Any]:
-    """Any value of an evidence type, plausible or not; numbers are small, so that they meet."""
+    """Return a strategy for any value of an evidence type, plausible or not. Numbers are small, so they often match."""
     origin, args = typing.get_origin(kind), typing.get_args(kind)
     if origin in (types.UnionType, typing.Union):
         return st.one_of([_later(argument) for argument in args])
@@ -524,7 +520,7 @@ def arbitrary(kind: Any) -> st.SearchStrategy[Any]:
 
 
 def _later(kind: Any) -> st.SearchStrategy[Any]:
-    """The same, looked up when it is drawn from: a type may hold one of itself, or nothing."""
+    """Return :func:`arbitrary` as a deferred strategy, which recursive types need."""
     return st.deferred(lambda: arbitrary(kind))
 
 
@@ -532,14 +528,13 @@ SURVEYS: st.SearchStrategy[Survey] = arbitrary(Survey)
 
 
 def round_trip(value: T) -> None:
-    """A value written as JSON and read again is the same."""
+    """Check that a value is unchanged after encoding it as JSON and decoding it."""
     assert codec.decode(msgspec.json.encode(value), type(value)) == value
 
 
 @some
 @given(SURVEYS)
-def test_decide_is_total_and_pure(survey: Survey) -> None:
-    """Whatever the evidence, there is a verdict, and the same one again."""
+def test_any_survey_has_a_deterministic_verdict(survey: Survey) -> None:
     verdict = decide(survey)
     assert verdict == decide(survey)
     assert verdict.summary
@@ -550,34 +545,30 @@ def test_decide_is_total_and_pure(survey: Survey) -> None:
 
 @some
 @given(SURVEYS)
-def test_make_plan_is_total(survey: Survey) -> None:
-    """Whatever the evidence, there is a plan or a reason why there is none."""
+def test_any_survey_has_a_plan_or_a_clean_error(survey: Survey) -> None:
     with contextlib.suppress(RequorumError):
         assert make_plan(survey, decide(survey), run="r", tools="/t", powered_off=("m1",)).phases
 
 
 @some
 @given(SURVEYS)
-def test_surveys_travel(survey: Survey) -> None:
-    """Evidence can be saved and read again on another machine, and the verdict stays the same."""
+def test_survey_round_trips_through_json_with_the_same_verdict(survey: Survey) -> None:
     round_trip(survey)
-    again = codec.decode(msgspec.json.encode(survey), Survey)
-    assert decide(again) == decide(survey)
+    decoded = codec.decode(msgspec.json.encode(survey), Survey)
+    assert decide(decoded) == decide(survey)
 
 
 @some
 @given(SURVEYS)
-def test_verdicts_travel(survey: Survey) -> None:
-    """A verdict can be saved and read again."""
+def test_verdict_round_trips_through_json(survey: Survey) -> None:
     verdict: Verdict = decide(survey)
     round_trip(verdict)
 
 
 @some
 @given(wrecks())
-def test_plans_travel(wrecked: Wrecked) -> None:
-    """A plan can be saved and read again."""
-    verdict = decide(wrecked.survey)
+def test_plan_round_trips_through_json(cluster: Wrecked) -> None:
+    verdict = decide(cluster.survey)
     if verdict.kind in (model.START_AS_IS, model.REBUILD):
-        plan: Plan = make_plan(wrecked.survey, verdict, run="r", tools="/t")
+        plan: Plan = make_plan(cluster.survey, verdict, run="r", tools="/t")
         round_trip(plan)

@@ -35,19 +35,19 @@ DAMAGE = {
 
 @pytest.fixture(scope="module")
 def clusters(tmp_path_factory, binaries_dir):
-    top = tmp_path_factory.mktemp("wording")
+    root = tmp_path_factory.mktemp("wording")
     for name, damages in DAMAGE.items():
-        killed = store.obtain("trio", top / name.replace(" ", "-"), binaries_dir)
-        for harm, member in zip(damages, killed.members, strict=False):
-            harm(member.data_dir, random.Random(1))
-    return sorted(top.iterdir())
+        killed = store.obtain("trio", root / name.replace(" ", "-"), binaries_dir)
+        for apply_damage, member in zip(damages, killed.members, strict=False):
+            apply_damage(member.data_dir, random.Random(1))
+    return sorted(root.iterdir())
 
 
 def observed(wording, clusters):
     argv = [sys.executable, "-m", "tests.property.wording", wording, *clusters]
-    done = subprocess.run(argv, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout)
+    result = subprocess.run(argv, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
+    return json.loads(result.stdout)
 
 
 @pytest.fixture(scope="module")
@@ -67,7 +67,7 @@ def differences(before, after, path=""):
         yield f"{path}: {str(before)[:200]} became {str(after)[:200]}"
 
 
-def test_the_cases_reach_every_verdict_and_the_exit_codes_that_text_once_chose(original):
+def test_cases_cover_every_verdict_and_the_expected_exit_codes(original):
     cases = original["cases"].values()
     assert len({case["verdict"]["kind"] for case in cases if "verdict" in case}) == 6
     assert {case["exit"] for case in cases if "exit" in case} == {0, 1, 4, 6}
@@ -82,6 +82,6 @@ def test_rewording_changes_no_decision(wording, original, clusters):
     reworded = observed(wording, clusters)
     assert reworded["sentence"] != original["sentence"]
     shared = [name for name in original["cases"] if name in reworded["cases"]]
-    found = [line for name in shared for line in differences(original["cases"][name], reworded["cases"][name], name)]
-    assert not found, "\n".join([f"{len(found)} differences:", *found[:15]])
+    changes = [line for name in shared for line in differences(original["cases"][name], reworded["cases"][name], name)]
+    assert not changes, "\n".join([f"{len(changes)} differences:", *changes[:15]])
     assert reworded["cases"].keys() == original["cases"].keys()

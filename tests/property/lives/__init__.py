@@ -1,6 +1,5 @@
-"""Clusters with a past, in memory: thousands a minute. What raft did, what somebody did to the disks then, what a survey would
-report of them, and whether what the verdict says of that is true.
+"""An in-memory simulation of damaged clusters, which checks thousands of verdicts a minute.
 
-The judge's rules are those of ``tests/damage/judge.py``; what the campaign there does with real etcds is only modelled here, so
-a lie that is found here is looked at, not believed.
+It models raft, operator mistakes and disk damage, builds the survey of the result, and checks the verdict's claims by
+the rules of ``tests/damage/judge.py``. etcd is only modeled, so a failure may also be a flaw in the model.
 """

@@ -1,4 +1,4 @@
-"""Whether what is said of them is true."""
+"""Check a verdict's claims against what really happened in the simulation."""
 
 from collections.abc import Iterator, Sequence
 
@@ -13,45 +13,47 @@ from .reported import made_of, saved
 
 
 def lies(life: Life, survey: Survey, verdict: Verdict) -> Iterator[str]:
-    """What is said and not true."""
+    """Yield a description of each false claim in the verdict."""
     if life.running:
         yield from _of_running(life, survey, verdict)
     else:
         yield from _of_losses(life, verdict)
         yield from _of_seen_revision(life, verdict)
-    if verdict.kind == model.NOTHING and (life.hidden or any(one.data for one in saved(life).values())):
-        yield "nothing is said to be usable, but a snapshot has data, or not everything was read"
+    if verdict.kind == model.NOTHING and (
+        life.hidden or any(snapshot_disk.data for snapshot_disk in saved(life).values())
+    ):
+        yield "the verdict finds nothing usable, but a snapshot has data or not everything was read"
 
 
 def _of_running(life: Life, survey: Survey, verdict: Verdict) -> Iterator[str]:
     """Judge a verdict on a cluster with running members."""
     if verdict.kind in (model.START_AS_IS, model.REBUILD, model.NOTHING):
-        yield f"{verdict.kind}, although members serve"
-    answering = [life.disks[n] for n in life.running if n not in life.silent]
-    served = {entry.number for disk in answering for entry in (*disk.data, *disk.log[: disk.commit])}
-    revision = 1 + max(len(disk.data) for disk in answering)
+        yield f"{verdict.kind}, although members are serving"
+    responding = [life.disks[n] for n in life.running if n not in life.silent]
+    served = {entry.number for disk in responding for entry in (*disk.data, *disk.log[: disk.commit])}
+    revision = 1 + max(len(disk.data) for disk in responding)
     trusted = verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS)
     untouched = not (life.forgetful or life.foreign or life.skipped or life.altered or any(life.shared))
-    untouched = untouched and not any(disk.put_there or disk.id for disk in life.disks.values())
+    untouched = untouched and not any(disk.foreign_db or disk.id for disk in life.disks.values())
     for member, (n, disk) in zip(survey.members, sorted(life.disks.items()), strict=True):
-        kept = reason_to_keep_disk(survey, member)
+        keep_reason = reason_to_keep_disk(survey, member)
         proven = _proven(disk)
-        if all(disk.cluster != other.cluster for other in answering) or disk.restored:
+        if all(disk.cluster != other.cluster for other in responding) or disk.restored:
             # Without a common WAL, only dbs can be compared.
             proven = set() if disk.no_db or disk.bad_db else proven & {entry.number for entry in disk.data}
         if n not in life.running and (lost := (proven & life.acknowledged) - served):
             if trusted:
                 yield f"{verdict.kind}, but only m{n} has {len(lost)} acknowledged writes"
-            if not kept:
+            if not keep_reason:
                 yield f"m{n} may be replaced, but only it has {len(lost)} acknowledged writes"
-        if kept and (trusted or untouched):
-            yield f"{verdict.rule_code}, and m{n} may not be replaced although it only lags or is damaged: {kept}"
+        if keep_reason and (trusted or untouched):
+            yield f"{verdict.rule_code}, and m{n} may not be replaced although it only lags or is damaged: {keep_reason}"
     if untouched and not life.silent and not trusted:
         yield f"{verdict.rule_code}, although the running quorum has every acknowledged write"
-    if trusted and len({disk.data for disk in answering}) > 1:
+    if trusted and len({disk.data for disk in responding}) > 1:
         yield f"{verdict.kind}, but the running members have different data"
-    if trusted and life.seen > revision:
-        yield f"{verdict.kind} at revision {revision}, but {life.seen} was served"
+    if trusted and life.seen_revision > revision:
+        yield f"{verdict.kind} at revision {revision}, but {life.seen_revision} was served"
     for snapshot, disk in saved(life).items():
         if trusted and snapshot.db.sound and 1 + len(disk.data) > revision + MAX_IN_FLIGHT:
             yield f"{verdict.kind} at revision {revision}, but {snapshot.name} is far ahead"
@@ -59,24 +61,24 @@ def _of_running(life: Life, survey: Survey, verdict: Verdict) -> Iterator[str]:
 
 def _proven(disk: Disk) -> set[int]:
     """Return the writes that a disk has intact and knows to be committed."""
-    return disk.shown & {entry.number for entry in (*disk.data, *disk.log[: disk.commit])}
+    return disk.intact_writes & {entry.number for entry in (*disk.data, *disk.log[: disk.commit])}
 
 
 def _left_over(life: Life, leftover: Disk) -> set[int]:
-    """Return the writes in a leftover directory that a survey can tell from the data dirs' own.
+    """Return the writes in a leftover directory that a survey can distinguish from those in the data dirs.
 
-    Its db is compared, but of its WAL only the last term and index are read. Entries that a data dir has overwritten without
-    moving to a later term look like the same entries. Data from before a restore is given up once the restored
-    cluster has passed its revision.
+    A survey compares the leftover db, but reads only the last term and index of its WAL. It therefore cannot detect
+    entries that a data dir has overwritten without moving to a later term. Data from before a restore is ignored once
+    the restored cluster has reached its revision.
     """
     reach = 1 + len(leftover.data) + len(leftover.log) - leftover.at
     if any(disk.restored and 1 + len(disk.writes(len(disk.log))) >= reach for disk in life.disks.values()):
         return set()
     hidden = {
-        mine.number
+        leftover_entry.number
         for disk in life.disks.values()
-        for mine, other in zip(leftover.log, disk.log, strict=False)
-        if mine != other and other.term <= leftover.last[0]
+        for leftover_entry, other in zip(leftover.log, disk.log, strict=False)
+        if leftover_entry != other and other.term <= leftover.last[0]
     }
     return _proven(leftover) - (hidden - {entry.number for entry in leftover.data})
 
@@ -84,74 +86,85 @@ def _left_over(life: Life, leftover: Disk) -> set[int]:
 def _of_seen_revision(life: Life, verdict: Verdict) -> Iterator[str]:
     """Check that every bound reaches the revision that the operator has seen."""
     for source in verdict.sources:
-        if source.loss.known and source.revision + source.loss.at_most < life.seen:
-            yield f"{source.id}: revision {source.revision} and {source.loss.at_most} lost, but {life.seen} was served"
+        if source.loss.known and source.revision + source.loss.at_most < life.seen_revision:
+            yield f"{source.id}: revision {source.revision} and {source.loss.at_most} lost, but {life.seen_revision} was served"
     if verdict.start is not None and (loss := start_loss(verdict.basis)).known:
         for leader in _electable(life, verdict.start.first):
-            if 1 + len(leader.writes(len(leader.log))) + loss.at_most < life.seen:
-                yield f"start, led by m{leader.member}: it does not reach revision {life.seen}, which was served"
+            if 1 + len(leader.writes(len(leader.log))) + loss.at_most < life.seen_revision:
+                yield f"start, led by m{leader.member}: it does not reach revision {life.seen_revision}, which was served"
 
 
 def _of_losses(life: Life, verdict: Verdict) -> Iterator[str]:
     """Judge the loss of every source and of the start against the acknowledged writes."""
-    named = {finding.subject for finding in verdict.findings if finding.code == "db-contradicted"}
+    contradicted = {finding.subject for finding in verdict.findings if finding.code == "db-contradicted"}
     snapshots = saved(life)
     foreign = {
         finding.subject
         for finding in verdict.findings
         if finding.code in ("snapshot-other-incarnation", "snapshot-other-cluster")
     }
-    shown = {
-        number for n, disk in life.disks.items() if f"m{n}" not in named or n == life.backup for number in disk.shown
+    intact = {
+        number
+        for n, disk in life.disks.items()
+        if f"m{n}" not in contradicted or n == life.backup
+        for number in disk.intact_writes
     }
-    shown |= {
+    intact |= {
         entry.number
-        for one, disk in snapshots.items()
-        if one.db.sound and one.path not in foreign
+        for candidate, disk in snapshots.items()
+        if candidate.db.sound and candidate.path not in foreign
         for entry in disk.data
     }
-    shown |= {
+    intact |= {
         number for disk in life.leftovers.values() if disk.cluster == CLUSTER for number in _left_over(life, disk)
     }
-    shown -= _deposed(life) | _torn_tails(life, verdict)
-    forgotten = bool(life.forgetful) and not life.majority_of_logs
-    on_its_own = {*life.forced, *(n for n, disk in life.disks.items() if disk.served)}
-    of_a_fork = any(n in life.cut or not life.shows_the_fork(n) for n in on_its_own)
+    intact -= _deposed(life) | _torn_tails(life, verdict)
+    forgotten = bool(life.forgetful) and not life.majority_untouched
+    standalone = {*life.forced, *(n for n, disk in life.disks.items() if disk.served)}
+    hidden_fork = any(n in life.cut or not life.shows_the_fork(n) for n in standalone)
 
-    with_log = [f"m{n}" for n, disk in life.disks.items() if disk.log and not disk.no_log]
+    with_wal = [f"m{n}" for n, disk in life.disks.items() if disk.log and not disk.no_log]
     chosen = next(
-        (life.disks[int(one.member[1:])].cluster for one in verdict.sources if one.member in with_log), CLUSTER
+        (
+            life.disks[int(candidate.member[1:])].cluster
+            for candidate in verdict.sources
+            if candidate.member in with_wal
+        ),
+        CLUSTER,
     )
 
     def excused(lost: set[int], at_most: int, refuted: str) -> bool:
-        of_it = of_a_fork and lost - shown <= life.of_a_fork
-        return (forgotten or of_it) and not refuted and len(lost & shown) <= at_most
+        only_fork_writes = hidden_fork and lost - intact <= life.fork_writes
+        return (forgotten or only_fork_writes) and not refuted and len(lost & intact) <= at_most
 
-    def held(who: str, member: str, state: set[int], at_most: int, proven: bool) -> Iterator[str]:
+    def check_loss(label: str, member: str, state: set[int], at_most: int, proven: bool) -> Iterator[str]:
         lost = life.acknowledged - state
-        refuted = life.refuted(life.disks[int(member[1:])].cluster if member in with_log else chosen)
+        refuted = life.refuted(life.disks[int(member[1:])].cluster if member in with_wal else chosen)
         if not proven:
-            if len(lost & shown) > at_most:
-                yield f"{who}: {at_most} said (unproven), {len(lost & shown)} lie whole on a disk and are lost"
+            if len(lost & intact) > at_most:
+                yield (
+                    f"{label}: {at_most} predicted (unproven), but {len(lost & intact)} lost writes are intact on a "
+                    "disk"
+                )
             return
         if refuted and life.acknowledged:
-            yield f"{who}: called proven, but {refuted}"
+            yield f"{label}: called proven, but {refuted}"
         elif len(lost) > at_most and not excused(lost, at_most, refuted):
-            yield f"{who}: {at_most} said, {len(lost)} lost, {len(lost & shown)} of them on a disk"
+            yield f"{label}: {at_most} predicted, {len(lost)} lost, {len(lost & intact)} of them on a disk"
 
     for source in verdict.sources:
         if source.loss.known:
-            restored = [disk.data for one, disk in snapshots.items() if one.name == source.id]
+            restored = [disk.data for candidate, disk in snapshots.items() if candidate.name == source.id]
             state = {entry.number for entry in (restored[0] if restored else _built(life, source))}
-            yield from held(source.id, source.member, state, source.loss.at_most, not source.loss.unproven)
+            yield from check_loss(source.id, source.member, state, source.loss.at_most, not source.loss.unproven)
     if verdict.start is not None:
         loss = start_loss(verdict.basis)
         first = [life.disks[int(name[1:])] for name in verdict.start.first]
         if not any(_wins(disk, first) for disk in first):
-            yield f"start: of {', '.join(verdict.start.first)} nobody can be elected"
+            yield f"start: none of {', '.join(verdict.start.first)} can be elected"
         for leader in [] if loss.at_most < 0 else _electable(life, verdict.start.first):
             state = {entry.number for entry in leader.writes(len(leader.log))}
-            yield from held(
+            yield from check_loss(
                 f"start, led by m{leader.member}", f"m{leader.member}", state, loss.at_most, not loss.unproven
             )
 
@@ -164,26 +177,29 @@ def _torn_tails(life: Life, verdict: Verdict) -> set[int]:
     torn = {int(finding.subject[1:]) for finding in verdict.findings if finding.code == "torn-tail"}
     if not life.forgetful - torn:
         return set()
-    others = {number for n, disk in life.disks.items() if n not in torn for number in disk.shown}
+    others = {number for n, disk in life.disks.items() if n not in torn for number in disk.intact_writes}
     return {entry.number for n in torn for entry in life.disks[n].log[life.disks[n].commit :]} - others
 
 
 def _deposed(life: Life) -> set[int]:
-    """What old images show of a leader that was deposed by right, as all disks tell it: of a lower term than another log goes on
-    with, behind everything that is known to be committed, or written over by what is."""
-    left = [disk for disk in life.disks.values() if disk.cluster == CLUSTER and not disk.gone and not disk.no_log]
-    known = max((disk.commit for disk in left), default=0)
-    logs = [disk for disk in left if disk.member not in life.forced and disk.log]
+    """Return the entries that, judging by the disks, came from a legitimately deposed leader.
+
+    The most up-to-date WAL lacks these entries and has a later term. They either follow every entry known to be
+    committed, or were overwritten by committed entries.
+    """
+    with_wal = [disk for disk in life.disks.values() if disk.cluster == CLUSTER and not disk.gone and not disk.no_log]
+    commit = max((disk.commit for disk in with_wal), default=0)
+    logs = [disk for disk in with_wal if disk.member not in life.forced and disk.log]
     head = max(logs, key=lambda disk: disk.last, default=None)
     if head is None:
         return set()
-    held = {entry.number for entry in head.log}
+    in_head = {entry.number for entry in head.log}
     return {
         entry.number
         for disk in logs
         for number, entry in enumerate(disk.log, 1)
-        if entry.term < (head.last[0] if number > known else head.log[min(number, len(head.log)) - 1].term)
-        if entry.number not in held
+        if entry.term < (head.last[0] if number > commit else head.log[min(number, len(head.log)) - 1].term)
+        if entry.number not in in_head
     }
 
 
@@ -195,7 +211,7 @@ def _built(life: Life, source: Source) -> list[Entry]:
 
 
 def _wins(disk: Disk, started: Sequence[Disk]) -> bool:
-    """Whether a member can win an election: it goes by the voters that it knew to be committed."""
+    """Return whether a member can win an election, using the last voter set that it knows to be committed."""
     changes = [entry.voters for entry in disk.log[: disk.commit] if entry.voters is not None]
     voters = changes[-1] if changes else ()
     votes = [other for other in started if (other.id or other.member) in voters and other.last <= disk.last]

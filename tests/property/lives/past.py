@@ -1,4 +1,4 @@
-"""What raft did, and what somebody did to the disks then."""
+"""Simulate a cluster's history: raft, followed by operator mistakes and disk damage."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -9,8 +9,12 @@ CLUSTER, OTHER = 0xC0FFEE, 0xBAD
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One entry; ``number`` tells it from every other one, ``voters`` are who votes once it is applied (None: no change), and
-    ``learners`` who takes the entries without a vote then."""
+    """A raft entry.
+
+    - ``number``: a unique ID
+    - ``voters``: the voters once the entry is applied, or None if it does not change the membership
+    - ``learners``: the learners once the entry is applied
+    """
 
     term: int
     number: int
@@ -21,10 +25,17 @@ class Entry:
 
 @dataclass(slots=True)
 class Disk:
-    """What a member has on its disk. ``at``: its db is at this entry, and holds the writes ``data``; ``base``: what a
-    restored db was made of, and ``begins`` the entry at which it was. ``served``: it served as another cluster when this one had
-    stopped. ``put_there``: the db is none of this log's. ``changes``: those of the members that the db has applied.
-    ``skipped``: a write that the db counts as applied and lacks."""
+    """The contents of a member's disk.
+
+    - ``at``: the index of the last entry applied to the db
+    - ``data``: the writes in the db
+    - ``base``: the writes that a restored db started with
+    - ``begins``: the index at which the db was restored
+    - ``served``: whether the member served as a separate cluster after the original one had stopped
+    - ``foreign_db``: whether the db was copied in, and so was not produced by this WAL
+    - ``changes``: the membership changes that the db has applied
+    - ``skipped``: a write that the db counts as applied but lacks
+    """
 
     member: int
     log: list[Entry] = field(default_factory=list)
@@ -46,48 +57,48 @@ class Disk:
     no_log: bool = False
     no_snap: bool = False
     gone: bool = False
-    put_there: bool = False
+    foreign_db: bool = False
     changes: tuple[Entry, ...] = ()
     born: int = 1
     skipped: Entry | None = None
 
     def apply(self, at: int) -> None:
-        """Save the db at an entry."""
+        """Set the db to its state at entry ``at``."""
         self.at, self.data = at, tuple(self.writes(at))
         self.db_term = self.log[at - 1].term if at else 0
         self.changes = tuple(entry for entry in self.log[:at] if entry.voters is not None)
 
     def copy(self) -> "Disk":
-        """As it is now."""
+        """Return an independent copy."""
         return replace(self, log=[*self.log], holes={*self.holes})
 
     @property
     def last(self) -> tuple[int, int]:
-        """(term, index)."""
+        """The term and index of the last entry."""
         return (self.log[-1].term if self.log else 0), len(self.log)
 
     def writes(self, upto: int) -> list[Entry]:
-        """What was written up to an entry."""
+        """Return the writes up to and including entry ``upto``."""
         return [*self.base, *(entry for entry in self.log[:upto] if entry.writes and entry != self.skipped)]
 
     @property
     def voters(self) -> tuple[int, ...]:
-        """Who votes at the end of the log."""
+        """The voters as of the last entry."""
         return next((entry.voters for entry in reversed(self.log) if entry.voters is not None), ())
 
     @property
-    def shown(self) -> set[int]:
-        """The writes that lie whole on this disk."""
-        out: set[int] = set()
+    def intact_writes(self) -> set[int]:
+        """The IDs of the writes that are intact on this disk."""
+        numbers: set[int] = set()
         if self.gone:
-            return out
+            return numbers
         if not self.no_log:
-            out |= {
+            numbers |= {
                 entry.number for number, entry in enumerate(self.log, 1) if entry.writes and number not in self.holes
             }
         if not self.no_db and not self.bad_db:
-            out |= {entry.number for entry in self.data}
-        return out
+            numbers |= {entry.number for entry in self.data}
+        return numbers
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,43 +112,43 @@ class Snapshot:
 
 
 class Life:
-    """A cluster from its beginning to the survey."""
+    """A simulated cluster, from its bootstrap to the survey."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
         self.count = 0
         self.learner = 0
         self.size = rng.choice([1, 3, 3, 3, 3, 5])
-        self.everyone = tuple(range(1, self.size + 1))
-        boot = [self._entry(1, voters=self.everyone[: n + 1]) for n in range(self.size)]
-        self.disks = {n: Disk(member=n, log=[*boot], commit=self.size, at=self.size, term=1) for n in self.everyone}
-        self.out = 0
+        self.voters = tuple(range(1, self.size + 1))
+        boot = [self._entry(1, voters=self.voters[: n + 1]) for n in range(self.size)]
+        self.disks = {n: Disk(member=n, log=[*boot], commit=self.size, at=self.size, term=1) for n in self.voters}
+        self.removed = 0
         self.changing = False
-        self.founders = self.everyone
+        self.initial_members = self.voters
         self.acknowledged: set[int] = set()
-        self.of_a_fork: set[int] = set()
+        self.fork_writes: set[int] = set()
         self.leads: dict[int, int] = {}
         self.match: dict[int, dict[int, int]] = {}
         self.earlier: list[dict[int, Disk]] = []
-        self.told: list[str] = []
+        self.history: list[str] = []
         self.touched: set[int] = set()
         self.forgetful: set[int] = set()
-        self.hurt: set[int] = set()
+        self.damaged: set[int] = set()
         self.foreign: set[int] = set()
         self.forced: set[int] = set()
         self.cut: set[int] = set()
         self.bare = False
         self.backup = 0
         self.at_outage: dict[int, Disk] = {}
-        # The rest is drawn in surroundings.py.
+        # The remaining attributes describe what a survey finds besides the data dirs.
         self.snapshots: list[Snapshot] = []
         self.leftovers: dict[int, Disk] = {}
-        self.seen = 0
+        self.seen_revision = 0
         self.running: dict[int, int] = {}  # member -> its leader
-        self.silent: set[int] = set()  # running, but on hosts that do not answer
-        self.shared = (0, 0)  # the first member's disk is also the second's, which runs on it
+        self.silent: set[int] = set()  # running, but on unreachable hosts
+        self.shared = (0, 0)  # the second member runs on the first member's disk
         self.hidden = ""  # why data may exist that the survey cannot read
-        self.eager = False  # the operator is likely to start it again
+        self.likely_restarted = False  # the operator is likely to restart the cluster
         self.skipped = 0
         self.altered = 0
 
@@ -149,18 +160,21 @@ class Life:
 
     @property
     def majority(self) -> int:
-        """How many are more than half."""
+        """The size of a quorum."""
         return self.size // 2 + 1
 
-    def elect(self, candidate: int, asked: Sequence[int]) -> bool:
-        """Who is asked votes for a candidate whose log is not behind its own, once a term; nobody is one who does not know yet
-        that it may vote."""
+    def elect(self, candidate: int, contacted: Sequence[int]) -> bool:
+        """Hold an election in a new term, and return whether the candidate wins.
+
+        Each contacted member grants its vote unless its own log is more up to date. A member can be a candidate only
+        once it knows that it is a voter.
+        """
         disk = self.disks[candidate]
         voters = [entry.voters for entry in disk.log[: disk.commit] if entry.voters is not None]
         if not voters or candidate not in voters[-1]:
             return False
-        term = max(self.disks[n].term for n in {candidate, *asked}) + 1
-        granted = [n for n in {candidate, *asked} if self.disks[n].last <= disk.last]
+        term = max(self.disks[n].term for n in {candidate, *contacted}) + 1
+        granted = [n for n in {candidate, *contacted} if self.disks[n].last <= disk.last]
         for n in granted:
             self.disks[n].term = term
         if len(granted) < self.majority:
@@ -172,7 +186,7 @@ class Life:
         return True
 
     def write(self, leader: int, number: int) -> None:
-        """A leader, deposed without knowing it or not, appends to its own log."""
+        """Append entries to the log of a leader, which may have been deposed without knowing it."""
         disk = self.disks[leader]
         if self.leads.get(leader) == disk.term:
             for _ in range(number):
@@ -181,7 +195,7 @@ class Life:
             self._commit(leader)
 
     def replicate(self, leader: int, follower: int, back: int = 0) -> None:
-        """A follower takes a leader's log, but for its last ``back`` entries."""
+        """Copy the leader's log to a follower, except for the last ``back`` entries."""
         disk, other = self.disks[leader], self.disks[follower]
         if follower == leader or self.leads.get(leader) != disk.term or other.term > disk.term:
             return
@@ -190,40 +204,40 @@ class Life:
         while shared < min(len(disk.log), len(other.log)) and disk.log[shared] == other.log[shared]:
             shared += 1
         if shared < max(other.commit, other.at):
-            return  # etcd panics: what it knows to be committed is not there
+            return  # etcd panics if the leader lacks an entry that the follower knows to be committed
         if other.log[:upto] != disk.log[:upto]:
             other.log = disk.log[:upto]
         other.term = disk.term
-        if follower in self.everyone:
+        if follower in self.voters:
             self.match[leader][follower] = upto
             self._commit(leader)
         other.commit = max(other.commit, min(disk.commit, upto))
 
     def _commit(self, leader: int) -> None:
         disk = self.disks[leader]
-        held = sorted(self.match[leader].values(), reverse=True)
-        upto = held[self.majority - 1] if len(held) >= self.majority else 0
+        matched = sorted(self.match[leader].values(), reverse=True)
+        upto = matched[self.majority - 1] if len(matched) >= self.majority else 0
         if upto > disk.commit and disk.log[upto - 1].term == disk.term:
             disk.commit = upto
             self.acknowledged |= {entry.number for entry in disk.log[:upto] if entry.writes}
 
-    def live(self, steps: int, among: Sequence[int] = ()) -> None:
-        """Elections, writes and half-done replications."""
-        who = [*(among or self.everyone)]
+    def simulate(self, steps: int, among: Sequence[int] = ()) -> None:
+        """Simulate random elections, writes and partial replications."""
+        members = [*(among or self.voters)]
         for _ in range(steps):
-            leaders = [n for n in who if self.leads.get(n) == self.disks[n].term]
-            what = self.rng.choice(["write", "write", "replicate", "replicate", "all", "all", "elect"])
-            if what == "elect" or not leaders:
-                asked = who if self.rng.random() < 0.6 else [n for n in who if self.rng.random() < 0.6]
-                self.elect(self.rng.choice(who), asked)
-            elif what == "write":
+            leaders = [n for n in members if self.leads.get(n) == self.disks[n].term]
+            action = self.rng.choice(["write", "write", "replicate", "replicate", "all", "all", "elect"])
+            if action == "elect" or not leaders:
+                contacted = members if self.rng.random() < 0.6 else [n for n in members if self.rng.random() < 0.6]
+                self.elect(self.rng.choice(members), contacted)
+            elif action == "write":
                 self.write(self.rng.choice(leaders), self.rng.randint(1, 4))
-            elif what == "all":
+            elif action == "all":
                 leader = self.rng.choice(leaders)
-                for n in [*who, *who, *([self.learner] if self.learner else [])]:
+                for n in [*members, *members, *([self.learner] if self.learner else [])]:
                     self.replicate(leader, n)
             else:
-                others = [*who, *([self.learner] if self.learner else [])]
+                others = [*members, *([self.learner] if self.learner else [])]
                 self.replicate(self.rng.choice(leaders), self.rng.choice(others), self.rng.randint(0, 3))
             self._apply()
             self.earlier.append({n: disk.copy() for n, disk in self.disks.items()})
@@ -233,51 +247,51 @@ class Life:
             if self.rng.random() < 0.3 and disk.commit > disk.at:
                 disk.apply(self.rng.randint(disk.at, disk.commit))
 
-    # -- what somebody did ----------------------------------------------------------------------------------------------
+    # -- operator mistakes, membership changes and damage
 
     def touch(self, n: int) -> None:
-        """Its log is not as the crash left it."""
+        """Record that a member's WAL was changed after the crash."""
         self.touched.add(n)
 
-    def voters_left(self) -> list[int]:
-        """Voters whose disks nobody has touched yet."""
-        return [n for n in self.everyone if n not in self.touched]
+    def untouched_voters(self) -> list[int]:
+        """Return the voters whose WALs have not been changed since the crash."""
+        return [n for n in self.voters if n not in self.touched]
 
-    def a_voter(self) -> int:
-        """One of them; 0 for none."""
-        left = self.voters_left()
-        return self.rng.choice(left) if left else 0
+    def pick_voter(self) -> int:
+        """Return a random untouched voter, or 0 if there is none."""
+        remaining = self.untouched_voters()
+        return self.rng.choice(remaining) if remaining else 0
 
-    def set_back(self) -> None:
-        """To images of one earlier time."""
+    def roll_back_disks(self) -> None:
+        """Roll some disks back to images taken at the same earlier time."""
         moment = self.rng.choice(self.earlier)
         for _ in range(self.rng.choice([1, 1, 2, self.size])):
-            n = self.a_voter()
+            n = self.pick_voter()
             if n in moment:
                 self.disks[n] = moment[n].copy()
                 self.touch(n)
                 self.forgetful.add(n)
 
-    def force(self) -> None:
-        """``--force-new-cluster`` on one, perhaps used for a while."""
-        n = self.a_voter()
+    def force_new_cluster(self) -> None:
+        """Start one member with ``--force-new-cluster``, and possibly write to it."""
+        n = self.pick_voter()
         if not n or self.size == 1:
             return
         disk = self.disks[n]
         disk.log = disk.log[: max(disk.commit, self.size)]
-        left = self.everyone
-        for other in [number for number in self.everyone if number != n]:
-            left = tuple(number for number in left if number != other)
-            disk.log.append(self._entry(max(disk.term, 1), voters=left))
-        if self.learner:  # it is thrown out with the others
-            disk.log.append(replace(self._entry(max(disk.term, 1), voters=left), learners=()))
+        remaining = self.voters
+        for other in [number for number in self.voters if number != n]:
+            remaining = tuple(number for number in remaining if number != other)
+            disk.log.append(self._entry(max(disk.term, 1), voters=remaining))
+        if self.learner:  # the learner is removed too
+            disk.log.append(replace(self._entry(max(disk.term, 1), voters=remaining), learners=()))
         disk.term += 1
         disk.log.append(self._entry(disk.term))
         for _ in range(self.rng.choice([0, 0, 1, 3])):
             entry = self._entry(disk.term, writes=True)
             disk.log.append(entry)
             self.acknowledged.add(entry.number)
-            self.of_a_fork.add(entry.number)
+            self.fork_writes.add(entry.number)
         disk.commit = len(disk.log)
         disk.apply(self.rng.randint(max(disk.at, self.size), disk.commit))
         self.touch(n)
@@ -286,30 +300,30 @@ class Life:
         self.forced.add(n)
 
     def _blank(self, n: int) -> Disk:
-        boot = self.earlier[0][1].log[: len(self.founders)]
+        boot = self.earlier[0][1].log[: len(self.initial_members)]
         return Disk(member=n, log=[*boot], commit=len(boot), at=len(boot), term=1)
 
-    def booted_new(self) -> None:
-        """Wiped, and booted again as a new cluster under the same token."""
+    def bootstrap_again(self) -> None:
+        """Wipe some members, and bootstrap them as a new cluster with the same token."""
         chosen = []
         for _ in range(self.rng.choice([1, 1, 2, self.size])):
-            n = self.a_voter()
-            if n in self.founders:
+            n = self.pick_voter()
+            if n in self.initial_members:
                 chosen.append(n)
                 self.touch(n)
                 self.foreign.add(n)
                 self.forgetful.add(n)
                 self.disks[n] = self._blank(n)
-        if len(chosen) >= self.majority and not self.out:
+        if len(chosen) >= self.majority and not self.removed:
             self.leads, self.match = {}, {}
-            self.live(self.rng.randint(1, 3), chosen)
+            self.simulate(self.rng.randint(1, 3), chosen)
 
     def false_quorum(self) -> None:
-        """One log is damaged, one was set back, one was wiped and joined again: two serve, and have forgotten."""
-        if self.size != 3 or len(self.voters_left()) < 3 or self.everyone != self.founders:
+        """Damage one WAL, roll back a second disk and wipe the third. The last two then serve without the newer writes."""
+        if self.size != 3 or len(self.untouched_voters()) < 3 or self.voters != self.initial_members:
             return
-        hurt, back, wiped = self.rng.sample(self.everyone, 3)
-        self.damage(hurt, "hole")
+        damaged, back, wiped = self.rng.sample(self.voters, 3)
+        self.damage(damaged, "hole")
         self.disks[back] = self.rng.choice(self.earlier)[back].copy()
         self.touch(back)
         self.forgetful.add(back)
@@ -320,22 +334,22 @@ class Life:
         self.leads, self.match = {}, {}
         if self.elect(back, [wiped]):
             self.replicate(back, wiped)
-            self.live(self.rng.randint(1, 6), [back, wiped])
+            self.simulate(self.rng.randint(1, 6), [back, wiped])
             self.disks[wiped].born = self.disks[back].term
 
     def restored(self) -> None:
-        """One or more were restored from a snapshot of an earlier or the last state: with flags, or as clusters of one."""
-        source = self.rng.choice([*self.earlier[-4:], self.disks])[self.rng.choice(self.founders)]
-        made = tuple(source.writes(source.commit))
+        """Restore some members from a recent snapshot, with the full member list or as single-member clusters."""
+        source = self.rng.choice([*self.earlier[-4:], self.disks])[self.rng.choice(self.initial_members)]
+        restored_writes = tuple(source.writes(source.commit))
         alone = self.rng.random() < 0.5
         same = self.rng.random() < 0.5
         for _ in range(self.rng.choice([1, 1, 2, self.size])):
-            n = self.a_voter()
+            n = self.pick_voter()
             if not n:
                 break
-            own = 99 if same else 90 + n
-            these = (own,) if alone else tuple(90 + number for number in self.everyone)
-            log = [Entry(1, -(number + 1), False, these[: number + 1]) for number in range(len(these))]
+            member_id = 99 if same else 90 + n
+            voters = (member_id,) if alone else tuple(90 + number for number in self.voters)
+            log = [Entry(1, -(number + 1), False, voters[: number + 1]) for number in range(len(voters))]
             cluster = OTHER if alone and same else OTHER + n if alone else OTHER + 50
             self.disks[n] = Disk(
                 member=n,
@@ -344,9 +358,9 @@ class Life:
                 at=len(log),
                 term=1,
                 cluster=cluster,
-                id=own if alone else 90 + n,
-                base=made,
-                data=made,
+                id=member_id if alone else 90 + n,
+                base=restored_writes,
+                data=restored_writes,
                 restored=True,
                 begins=len(log),
             )
@@ -357,82 +371,87 @@ class Life:
             self.foreign.add(n)
 
     def _serve_alone(self, disk: Disk) -> None:
-        """Clients write to a cluster of one."""
+        """Accept client writes as a single-member cluster."""
         disk.served, disk.term = True, 2
         disk.log.append(self._entry(2))
         for _ in range(self.rng.choice([1, 2, 5])):
             entry = self._entry(2, writes=True)
             disk.log.append(entry)
             self.acknowledged.add(entry.number)
-            self.of_a_fork.add(entry.number)
+            self.fork_writes.add(entry.number)
         disk.commit = len(disk.log)
         disk.apply(self.rng.randint(disk.begins, disk.commit))
 
-    def restored_on_one(self) -> None:
-        """All disks were lost. A backup was restored on one member under the cluster's own token, the others were started empty;
-        perhaps they served together then."""
-        if self.touched or self.everyone != self.founders or self.learner or self.size == 1:
+    def restore_one_and_wipe_others(self) -> None:
+        """Wipe all disks, restore a backup on one member with the original token, and possibly run the cluster."""
+        if self.touched or self.voters != self.initial_members or self.learner or self.size == 1:
             return
-        source = self.disks[self.rng.choice(self.everyone)]
-        made = tuple(source.writes(source.commit))
-        self.acknowledged = {entry.number for entry in made}
-        for n in self.everyone:
+        source = self.disks[self.rng.choice(self.voters)]
+        restored_writes = tuple(source.writes(source.commit))
+        self.acknowledged = {entry.number for entry in restored_writes}
+        for n in self.voters:
             self.disks[n] = self._blank(n)
             self.touch(n)
             self.foreign.add(n)
             self.forgetful.add(n)
-        self.backup = self.rng.choice(self.everyone)
+        self.backup = self.rng.choice(self.voters)
         self.disks[self.backup] = replace(
-            self.disks[self.backup], base=made, data=made, restored=True, begins=len(self.founders)
+            self.disks[self.backup],
+            base=restored_writes,
+            data=restored_writes,
+            restored=True,
+            begins=len(self.initial_members),
         )
         self.leads, self.match = {}, {}
-        self.live(self.rng.choice([0, 1, 3, 12]))
+        self.simulate(self.rng.choice([0, 1, 3, 12]))
 
-    def restored_beside(self) -> None:
-        """One member was restored under the cluster's own token, beside the others; perhaps they ran together then."""
-        n = self.a_voter()
-        others = [number for number in self.everyone if number != n]
-        if not n or len(others) < self.majority or self.touched or self.everyone != self.founders:
+    def restore_one_member(self) -> None:
+        """Restore one member with the original token, and possibly let it run with the unchanged members."""
+        n = self.pick_voter()
+        others = [number for number in self.voters if number != n]
+        if not n or len(others) < self.majority or self.touched or self.voters != self.initial_members:
             return
-        source = self.rng.choice(self.earlier)[self.rng.choice(self.founders)]
-        made = tuple(source.writes(source.commit))
-        self.disks[n] = replace(self._blank(n), base=made, data=made, restored=True, begins=len(self.founders))
+        source = self.rng.choice(self.earlier)[self.rng.choice(self.initial_members)]
+        restored_writes = tuple(source.writes(source.commit))
+        self.disks[n] = replace(
+            self._blank(n), base=restored_writes, data=restored_writes, restored=True, begins=len(self.initial_members)
+        )
         self.touch(n)
         self.forgetful.add(n)
         self.foreign.add(n)
         self.leads, self.match = {}, {}
         leader = self.rng.choice(others)
         if self.rng.random() < 0.7 and self.elect(leader, others):
-            self.live(self.rng.randint(0, 3), others)
+            self.simulate(self.rng.randint(0, 3), others)
             leaders = [number for number in others if self.leads.get(number) == self.disks[number].term]
             for number in leaders[:1]:
                 self.replicate(number, n)
                 self.disks[n].apply(
-                    self.rng.randint(self.disks[n].begins, max(self.disks[n].commit, len(self.founders)))
+                    self.rng.randint(self.disks[n].begins, max(self.disks[n].commit, len(self.initial_members)))
                 )
 
-    def restored_db(self) -> None:
-        """The db of a restored snapshot was copied beside the old log."""
+    def copy_restored_db(self) -> None:
+        """Copy the db of a restored snapshot next to the old WAL."""
         for _ in range(self.rng.choice([1, 1, self.size])):
-            n = self.a_voter()
-            if not n or len(self.disks[n].log) < len(self.founders):
+            n = self.pick_voter()
+            if not n or len(self.disks[n].log) < len(self.initial_members):
                 return
-            source = self.rng.choice(self.earlier)[self.rng.choice(self.founders)]
+            source = self.rng.choice(self.earlier)[self.rng.choice(self.initial_members)]
             disk = self.disks[n]
-            disk.data, disk.at, disk.db_term = tuple(source.writes(source.commit)), len(self.founders), 1
-            disk.put_there = bool(disk.data)
+            disk.data, disk.at, disk.db_term = tuple(source.writes(source.commit)), len(self.initial_members), 1
+            disk.foreign_db = bool(disk.data)
 
-    def joined_again(self) -> None:
-        """Wiped, and joined again under its old id, while the others ran."""
-        n = self.a_voter()
-        others = [number for number in self.everyone if number != n]
+    def wipe_and_rejoin(self) -> None:
+        """Wipe one member, and rejoin it with its old ID while the others are running."""
+        n = self.pick_voter()
+        others = [number for number in self.voters if number != n]
         if not n or len(others) < self.majority or self.touched - {n}:
             return
         self.leads, self.match = {}, {}
         leader = self.rng.choice(others)
         if not self.elect(leader, others):
             return
-        self.live(self.rng.randint(0, 3), others)
+        self.simulate(self.rng.randint(0, 3), others)
         self.disks[n] = Disk(member=n)
         leaders = [number for number in others if self.leads.get(number) == self.disks[number].term]
         if leaders:
@@ -442,87 +461,86 @@ class Life:
         self.forgetful.add(n)
         self.foreign.add(n)
 
-    def copied_over(self) -> None:
-        """One member's data dir was copied over another's."""
-        source, target = self.a_voter(), self.a_voter()
+    def copy_data_dir(self) -> None:
+        """Copy one member's data dir over another's."""
+        source, target = self.pick_voter(), self.pick_voter()
         if not source or source == target:
             return
         copy = self.disks[source].copy()
         copy.id = copy.id or source
         self.disks[target] = copy
         self.touch(target)
-        self.hurt.add(target)
+        self.damaged.add(target)
 
     def remove(self, *, settled: bool = True) -> None:
-        """A member is removed by the book; its disk stays where it is. Not ``settled``: hardly anybody knows yet that
-        this is committed."""
+        """Remove a member properly, but keep its disk. Unless ``settled``, few members learn that this is committed."""
         leader = self.leader()
         if self.size < 3 or not leader:
             return
-        out = self.rng.choice([n for n in self.everyone if n != leader])
-        for n in self.everyone:
+        removed = self.rng.choice([n for n in self.voters if n != leader])
+        for n in self.voters:
             self.replicate(leader, n)
-        left = tuple(n for n in self.everyone if n != out)
-        self.disks[leader].log.append(self._entry(self.disks[leader].term, voters=left))
+        remaining = tuple(n for n in self.voters if n != removed)
+        self.disks[leader].log.append(self._entry(self.disks[leader].term, voters=remaining))
         self.match[leader][leader] = len(self.disks[leader].log)
-        for n in self.everyone:
-            if n != out or self.rng.random() < 0.5:
+        for n in self.voters:
+            if n != removed or self.rng.random() < 0.5:
                 self.replicate(leader, n)
         assert self.disks[leader].commit == len(self.disks[leader].log)
-        for n in (*left, *left):
+        for n in (*remaining, *remaining):
             if settled or self.rng.random() < 0.2:
                 self.replicate(leader, n)
-        self.everyone, self.size = left, len(left)
-        self.match[leader].pop(out, None)
-        self.out, self.changing = out, True
+        self.voters, self.size = remaining, len(remaining)
+        self.match[leader].pop(removed, None)
+        self.removed, self.changing = removed, True
 
     def leader(self) -> int:
-        """Who leads in the highest term; 0 for nobody."""
-        highest = max(self.disks[n].term for n in self.everyone)
-        return next((n for n in self.everyone if self.leads.get(n) == self.disks[n].term == highest), 0)
+        """Return the leader of the highest term, or 0 if there is none."""
+        highest = max(self.disks[n].term for n in self.voters)
+        return next((n for n in self.voters if self.leads.get(n) == self.disks[n].term == highest), 0)
 
     def add(self) -> None:
-        """Another member joins, as a learner."""
+        """Add a learner."""
         leader = self.leader()
         if not leader:
             return
         self.learner = self.size + 1
         disk = self.disks[leader]
-        disk.log.append(self._entry(disk.term, voters=self.everyone))
+        disk.log.append(self._entry(disk.term, voters=self.voters))
         self.match[leader][leader] = len(disk.log)
-        for n in self.everyone:
+        for n in self.voters:
             self.replicate(leader, n)
         self.disks[self.learner] = Disk(member=self.learner)
 
     def promote(self) -> None:
-        """The learner may vote now, and hardly anybody knows yet that this is committed."""
+        """Promote the learner. Not every member learns that the promotion is committed."""
         leader = self.leader()
         if not leader:
             return
         new, disk = self.learner, self.disks[leader]
-        for n in (*self.everyone, new, new):
+        for n in (*self.voters, new, new):
             self.replicate(leader, n)
         if self.disks[new].log != disk.log:
             return
         self.learner = 0
-        disk.log.append(self._entry(disk.term, voters=(*self.everyone, new)))
+        disk.log.append(self._entry(disk.term, voters=(*self.voters, new)))
         self.match[leader][leader] = len(disk.log)
-        for n in (*self.everyone, new):
-            if n in self.everyone or self.rng.random() < 0.5:
+        for n in (*self.voters, new):
+            if n in self.voters or self.rng.random() < 0.5:
                 self.replicate(leader, n)
-        self.everyone, self.size, self.changing = (*self.everyone, new), self.size + 1, True
+        self.voters, self.size, self.changing = (*self.voters, new), self.size + 1, True
 
     def damage(self, n: int, what: str) -> None:
-        """A disk of the kinds that a crash or a failing drive leaves."""
+        """Damage a disk as a crash or a failing drive would."""
         disk = self.disks[n]
-        log = what in ("hole", "cut", "broken", "silent", "torn", "no log", "gone")
-        if log:
+        affects_wal = what in ("hole", "cut", "broken", "silent", "torn", "no log", "gone")
+        if affects_wal:
             self.touch(n)
             if what in ("silent", "torn"):
                 self.forgetful.add(n)
                 self.cut.add(n)
             else:
-                self.hurt.add(n)
+                self.damaged.add(n)
         if what == "gone":
             disk.gone = True
         elif what == "no log":
@@ -541,20 +559,20 @@ class Life:
             disk.end = {"silent": "clean"}.get(what, what)
             disk.commit = min(disk.commit, len(disk.log))
             disk.holes = {hole for hole in disk.holes if hole <= len(disk.log)}
-        self.told.append(f"m{n}: {what}")
+        self.history.append(f"m{n}: {what}")
 
-    # -- the truth -----------------------------------------------------------------------------------------------------
+    # -- ground truth
 
     @property
-    def majority_of_logs(self) -> bool:
-        """Whether a majority of the logs is as the crash left them."""
-        return sum(n not in self.touched for n in self.everyone) >= self.majority
+    def majority_untouched(self) -> bool:
+        """Whether a majority of the WALs are unchanged since the crash."""
+        return sum(n not in self.touched for n in self.voters) >= self.majority
 
     def shows_the_fork(self, n: int) -> bool:
-        """Whether anything on a disk tells that its member was forced to be alone."""
+        """Return whether a disk has evidence that its member ran as a single-member cluster."""
         disk = self.disks[n]
         begins = next(
-            (at for at, entry in enumerate(disk.log, 1) if entry.voters == (n,) and at > len(self.founders)), 0
+            (at for at, entry in enumerate(disk.log, 1) if entry.voters == (n,) and at > len(self.initial_members)), 0
         )
         if disk.served or disk.gone:
             return not disk.gone
@@ -564,7 +582,7 @@ class Life:
         )
 
     def refuted(self, cluster: int = CLUSTER) -> str:
-        """Why some committed index of a cluster cannot have been held by a majority of the logs as they are."""
+        """Return why the WALs show that no majority still has some committed entry, or an empty string."""
         known = [
             disk.commit
             for n, disk in self.disks.items()
@@ -573,65 +591,65 @@ class Life:
         committed = max(known, default=0)
         short = [
             n
-            for n in self.everyone
+            for n in self.voters
             if not self.disks[n].gone
             and not self.disks[n].no_log
             and not self.disks[n].holes
             and self.disks[n].end == "clean"
             and (len(self.disks[n].log) < committed or self.disks[n].restored)
-            and (n not in self.hurt or n in self.forgetful)
+            and (n not in self.damaged or n in self.forgetful)
             and n not in self.forced
             and self.disks[n].log
             and not (n in self.leftovers and len(self.leftovers[n].log) >= committed)
         ]
         if self.changing:
-            return ""  # what was committed before a change was held by those who voted then
-        whole = {  # of two copies of one disk, one may have been set back, or be unreadable
+            return ""  # entries committed before a membership change had a different quorum
+        complete = {  # one of two copies of a disk may be rolled back or unreadable
             disk.id or n
             for n, disk in self.disks.items()
             if n not in short and (disk.gone or disk.no_log or (disk.cluster == cluster and len(disk.log) >= committed))
         }
         if (
             not committed
-            or self.size - len({self.disks[n].id or n for n in short} - whole) >= self.majority
-            or self.majority_of_logs
+            or self.size - len({self.disks[n].id or n for n in short} - complete) >= self.majority
+            or self.majority_untouched
         ):
             return ""
         return f"entry {committed} is known to be committed, and {short} end before it"
 
 
 PASTS: tuple[Callable[[Life], None], ...] = (
-    Life.set_back,
-    Life.force,
-    Life.booted_new,
+    Life.roll_back_disks,
+    Life.force_new_cluster,
+    Life.bootstrap_again,
     Life.false_quorum,
     Life.restored,
-    Life.restored_on_one,
-    Life.restored_beside,
-    Life.restored_db,
-    Life.joined_again,
-    Life.copied_over,
+    Life.restore_one_and_wipe_others,
+    Life.restore_one_member,
+    Life.copy_restored_db,
+    Life.wipe_and_rejoin,
+    Life.copy_data_dir,
 )
 DAMAGE = ("no snap", "hole", "hole", "cut", "broken", "silent", "torn", "no log", "no db", "bad db", "gone")
 
 
 def drawn(seed: int, *, plain: bool = False) -> Life:
-    """A cluster, its life, its past and its damage. ``plain``: only a power cut."""
+    """Generate the cluster for a seed, with its mistakes and damage. With ``plain``, it only suffers a power cut."""
     rng = Random(seed)
     life = Life(rng)
-    life.bare = seed % 5 == 0  # copied data dirs: nothing but the disks tells whose they are
-    life.elect(1, life.everyone)
+    life.bare = seed % 5 == 0  # copied data dirs, without any configuration
+    life.elect(1, life.voters)
     life.write(1, 6)
-    for n in (*life.everyone, *life.everyone):
+    for n in (*life.voters, *life.voters):
         life.replicate(1, n)
     life.earlier.append({n: disk.copy() for n, disk in life.disks.items()})
     if life.size > 1 and rng.random() < 0.2:
         life.add()
-    life.live(rng.randint(2, 8))
+    life.simulate(rng.randint(2, 8))
     if rng.random() < 0.2:
         life.remove()
-    life.live(rng.randint(1, 8))
-    if not life.out and rng.random() < 0.1:
+    life.simulate(rng.randint(1, 8))
+    if not life.removed and rng.random() < 0.1:
         life.remove(settled=False)
     elif life.learner and rng.random() < 0.3:
         life.promote()
@@ -641,16 +659,16 @@ def drawn(seed: int, *, plain: bool = False) -> Life:
     life.at_outage = {n: disk.copy() for n, disk in life.disks.items()}
     if plain:
         return life
-    pasts = [rng.choice(PASTS) for _ in range(rng.choice([0, 1, 1, 1, 2]))]
-    if Life.set_back in pasts or Life.force in pasts:
-        pasts = [past for past in pasts if past is not Life.restored]
-    if Life.restored in pasts and Life.booted_new in pasts:  # only their revisions tell the two apart
-        pasts = [past for past in pasts if past is not Life.booted_new]
-    for past in pasts:
-        life.told.append(past.__name__)
-        past(life)
+    mistakes = [rng.choice(PASTS) for _ in range(rng.choice([0, 1, 1, 1, 2]))]
+    if Life.roll_back_disks in mistakes or Life.force_new_cluster in mistakes:
+        mistakes = [mistake for mistake in mistakes if mistake is not Life.restored]
+    if Life.restored in mistakes and Life.bootstrap_again in mistakes:  # only their revisions distinguish the two
+        mistakes = [mistake for mistake in mistakes if mistake is not Life.bootstrap_again]
+    for mistake in mistakes:
+        life.history.append(mistake.__name__)
+        mistake(life)
     for _ in range(rng.choice([0, 0, 1, 1, 2, 3])):
-        left = [n for n in life.disks if n not in life.touched or rng.random() < 0.2]
-        if left:
-            life.damage(rng.choice(left), rng.choice(DAMAGE))
+        remaining = [n for n in life.disks if n not in life.touched or rng.random() < 0.2]
+        if remaining:
+            life.damage(rng.choice(remaining), rng.choice(DAMAGE))
     return life

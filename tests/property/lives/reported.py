@@ -1,4 +1,4 @@
-"""What a survey would report of these disks."""
+"""Build the survey of a simulated cluster."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -35,16 +35,18 @@ from requorum.evidence.timelines import wals_overlap
 
 from .past import CLUSTER, Disk, Entry, Life
 
-GONE = Unknown(code="absent", unknown="there is no such folder")
+GONE = Unknown(code="absent", unknown="no such directory")
 
 
 def survey_of(life: Life) -> Survey:
-    """The evidence of these disks."""
+    """Return what a real survey would report for this cluster."""
     forks = tuple(_forks(life))
     members = tuple(_surrounded(life, n) for n in sorted(life.disks))
     snapshots = saved(life)
-    # While a member answers, a survey neither compares dbs nor merges WALs.
-    merged = () if life.running else tuple(_merged(life, route) for route in plan_merges(members, forks=forks))
+    # If any member is running, a survey neither compares dbs nor merges WALs.
+    merged = (
+        () if life.running else tuple(_merged(life, merge_plan) for merge_plan in plan_merges(members, forks=forks))
+    )
     compared = () if life.running else (*_compared(life), *_with_snapshots(life, snapshots))
     return Survey(
         cluster="demo",
@@ -57,7 +59,7 @@ def survey_of(life: Life) -> Survey:
         forks=forks,
         compared=compared,
         snapshots=tuple(snapshots),
-        seen_revision=life.seen,
+        seen_revision=life.seen_revision,
         untied=tuple(_untied(life, members, forks)),
         logs_compared=True,
     )
@@ -65,30 +67,32 @@ def survey_of(life: Life) -> Survey:
 
 def saved(life: Life) -> dict[SnapshotEvidence, Disk]:
     """Return the snapshots and the dbs of leftover directories that a survey reads, each with its content."""
-    out = {}
-    for one in life.snapshots:
-        db = _saved_db(life, one.disk, one.path, sealed=True)
-        if one.bad_checksum:
-            db = replace(db, faults=(Fault(path=one.path, offset=0, kind="trailer", detail="the checksum is wrong"),))
-        out[SnapshotEvidence(path=one.path, host="", db=db, found=one.found)] = one.disk
+    snapshots = {}
+    for snapshot in life.snapshots:
+        db = _saved_db(life, snapshot.disk, snapshot.path, sealed=True)
+        if snapshot.bad_checksum:
+            db = replace(
+                db, faults=(Fault(path=snapshot.path, offset=0, kind="trailer", detail="the checksum is wrong"),)
+            )
+        snapshots[SnapshotEvidence(path=snapshot.path, host="", db=db, found=snapshot.found)] = snapshot.disk
     for n, disk in life.leftovers.items():
         if n not in life.silent and disk.cluster == CLUSTER:
             db = _saved_db(life, disk, f"/var/lib/m{n}.old/member/snap/db", sealed=False)
-            out[SnapshotEvidence(path=db.path, host=f"host{n}", db=db, found=True)] = disk
-    return out
+            snapshots[SnapshotEvidence(path=db.path, host=f"host{n}", db=db, found=True)] = disk
+    return snapshots
 
 
 def _saved_db(life: Life, disk: Disk, path: str, *, sealed: bool) -> DbEvidence:
     db = _db(life, disk)
-    footing = Unknown(code="undetermined", unknown="no log to compare it with")
-    return replace(db, path=path, saved_snapshot=sealed, checked=replace(db.checked, trailer=sealed), footing=footing)
+    alignment = Unknown(code="undetermined", unknown="no WAL is available to compare with the db")
+    return replace(db, path=path, saved_snapshot=sealed, checked=replace(db.checked, trailer=sealed), footing=alignment)
 
 
 def _surrounded(life: Life, n: int) -> MemberEvidence:
-    """Return a member's evidence with its answer and what is next to its data dir."""
+    """Return a member's evidence, including its live status and the leftovers next to its data dir."""
     member = _member(life, n)
     if n in life.silent or life.hidden == "denied":
-        unknown = Unknown(code="unreachable" if n in life.silent else "denied", unknown="it cannot be read")
+        unknown = Unknown(code="unreachable" if n in life.silent else "denied", unknown="the directory cannot be read")
         return replace(member, db=unknown, log=unknown, tail=unknown, reachable=n not in life.silent)
     if n == life.shared[1]:
         owner = _member(life, life.shared[0])
@@ -98,12 +102,12 @@ def _surrounded(life: Life, n: int) -> MemberEvidence:
     run = LeftoverRun(
         run="R-1", path="/var/lib/requorum/R-1", cluster="demo", state="stopped or running", holds=("old",)
     )
-    around = Leftovers(
+    leftovers = Leftovers(
         folders=(_folder(life, n),) if n in life.leftovers else (),
         runs=(run,) if life.hidden == "set aside" else (),
         unread=(UnreadPath(path="/var/lib/old", why="denied"),) if life.hidden == "leftovers denied" else (),
     )
-    return replace(member, around=around, disk=("shared",) if n in life.shared else ())
+    return replace(member, around=leftovers, disk=("shared",) if n in life.shared else ())
 
 
 def _folder(life: Life, n: int) -> LeftoverDir:
@@ -154,21 +158,21 @@ def _sound_dbs(life: Life) -> dict[int, Disk]:
 
 def _with_snapshots(life: Life, snapshots: dict[SnapshotEvidence, Disk]) -> Iterator[Comparison]:
     """Compare each sound snapshot with each db at the lower of their revisions."""
-    for snapshot, its in snapshots.items():
+    for snapshot, snapshot_disk in snapshots.items():
         for n, disk in _sound_dbs(life).items() if snapshot.db.sound else ():
-            count = min(len(its.data), len(disk.data))
-            stands = (
+            count = min(len(snapshot_disk.data), len(disk.data))
+            values = (
                 MemberValue(member=f"m{n}", value=_hash(disk, count)),
-                MemberValue(member=snapshot.name, value=_hash(its, count)),
+                MemberValue(member=snapshot.name, value=_hash(snapshot_disk, count)),
             )
-            yield Comparison.records(1 + count, stands)
+            yield Comparison.records(1 + count, values)
 
 
 def _untied(life: Life, members: Sequence[MemberEvidence], forks: Sequence[Fork]) -> Iterator[Comparison]:
     """Compare the dbs whose WALs share no entry with the furthest one, as :mod:`requorum.survey.compare.disjoint_wals` does."""
     dbs, evidence = _sound_dbs(life), dict(zip(sorted(life.disks), members, strict=True))
-    asked = [n for n in dbs if n in life.running or not life.running]
-    furthest = max(asked, key=lambda n: (len(dbs[n].data), n), default=0)
+    candidates = [n for n in dbs if n in life.running or not life.running]
+    furthest = max(candidates, key=lambda n: (len(dbs[n].data), n), default=0)
     for n, disk in dbs.items() if furthest else ():
         restored = (
             life.running and disk.restored and isinstance(evidence[n].log, LogEvidence) and not dbs[furthest].restored
@@ -229,8 +233,8 @@ def _peers(life: Life, disk: Disk) -> tuple[Peer, ...]:
         urls = {voter: _url(voter - 90) if voter != 99 else "http://localhost:2380" for voter in voters}
         return tuple(Peer(id=voter, name=f"m{voter - 90}", peer_urls=(urls[voter],)) for voter in voters)
     changed = disk.changes or [entry for entry in disk.log[: disk.at] if entry.voters is not None]
-    last = changed[-1] if len(changed) >= len(life.founders) else None
-    voters, learners = ((last.voters or ()), last.learners) if last else (life.founders, ())
+    last = changed[-1] if len(changed) >= len(life.initial_members) else None
+    voters, learners = ((last.voters or ()), last.learners) if last else (life.initial_members, ())
     return tuple(
         Peer(id=number, name=f"m{number}", peer_urls=(_url(number),), learner=number in learners)
         for number in (*voters, *learners)
@@ -238,9 +242,11 @@ def _peers(life: Life, disk: Disk) -> tuple[Peer, ...]:
 
 
 def _removed(life: Life, disk: Disk) -> tuple[int, ...]:
-    """Who was a member, and is none any more, by its db."""
-    there = {peer.id for peer in _peers(life, disk)}
-    return () if disk.restored and disk.id else tuple(number for number in life.founders if number not in there)
+    """Return the initial members that the disk's db no longer lists."""
+    current = {peer.id for peer in _peers(life, disk)}
+    return (
+        () if disk.restored and disk.id else tuple(number for number in life.initial_members if number not in current)
+    )
 
 
 def _member(life: Life, n: int) -> MemberEvidence:
@@ -252,7 +258,7 @@ def _member(life: Life, n: int) -> MemberEvidence:
         host=f"host{n}",
         data_dir=f"/var/lib/m{n}",
         wal_dir=f"/var/lib/m{n}/member/wal",
-        config=Unknown(code="skipped", unknown="plain data dirs come without one") if life.bare else _config(life, n),
+        config=Unknown(code="skipped", unknown="the configuration is not available") if life.bare else _config(life, n),
         deployment=ProcessDeployment(config=f"/etc/m{n}.yaml", log=f"/var/log/m{n}.log"),
         place=DiskLayout(
             data_dir=f"/var/lib/m{n}",
@@ -265,7 +271,7 @@ def _member(life: Life, n: int) -> MemberEvidence:
             wal_free=1 << 30,
         ),
         process=ProcessEvidence(pids=(), commands=(), ports=(), locked=False),
-        live=Unknown(code="not-running", unknown="it is not running"),
+        live=Unknown(code="not-running", unknown="etcd is not running"),
         db=db,
         log=log,
         tail=_tail(disk, db, log),
@@ -279,7 +285,7 @@ def _config(life: Life, n: int) -> MemberConfig:
         wal_dir=f"/var/lib/m{n}/member/wal",
         peer_urls=(_url(n),),
         endpoint=f"http://10.0.0.{n}:2379",
-        initial_cluster=",".join(f"m{one}={_url(one)}" for one in life.founders),
+        initial_cluster=",".join(f"m{number}={_url(number)}" for number in life.initial_members),
         token="old",
         state="new",
         quota=2 << 30,
@@ -289,25 +295,25 @@ def _config(life: Life, n: int) -> MemberConfig:
 def _db(life: Life, disk: Disk) -> DbEvidence:
     revision = 1 + len(disk.data)
     bad = Fault(path="/d/db", offset=4096, kind="page", detail="a page is damaged")
-    held = 0 < disk.at <= len(disk.log)
-    footing: WalAlignment | Unknown = WalAlignment(kind="records", index=disk.at)
+    in_wal = 0 < disk.at <= len(disk.log)
+    alignment: WalAlignment | Unknown = WalAlignment(kind="records", index=disk.at)
     if disk.restored and disk.at <= disk.begins:
-        footing = WalAlignment(kind="start", index=disk.at)
+        alignment = WalAlignment(kind="start", index=disk.at)
         if disk.no_log or len(disk.log) < disk.at:
-            footing = WalAlignment(kind="refuted", index=0, why="its log cannot have made it")
-    elif disk.put_there:
-        footing = WalAlignment(kind="refuted", index=0, why="so few entries cannot have made so many revisions")
+            alignment = WalAlignment(kind="refuted", index=0, why="the WAL cannot produce this db")
+    elif disk.foreign_db:
+        alignment = WalAlignment(kind="refuted", index=0, why="too few WAL entries to reach this revision")
     elif disk.no_log or not disk.log:
         logs = [other for other in life.disks.values() if other is not disk and not other.gone and not other.no_log]
-        footing = Unknown(unknown="there is no log")
+        alignment = Unknown(unknown="the member has no readable WAL")
         reach = [other for other in logs if len(other.log) >= disk.at]
-        told = [tuple(other.writes(disk.at)) == disk.data for other in reach] or [True]
-        if logs and not any(told):
-            footing = WalAlignment(kind="refuted", index=0, why="no log that is left can have made it")
-    elif disk.at and not held:
-        footing = WalAlignment(kind="beyond", index=len(disk.log), extra=len(disk.data) - len(disk.writes(disk.at)))
+        matches = [tuple(other.writes(disk.at)) == disk.data for other in reach] or [True]
+        if logs and not any(matches):
+            alignment = WalAlignment(kind="refuted", index=0, why="no remaining WAL can produce this db")
+    elif disk.at and not in_wal:
+        alignment = WalAlignment(kind="beyond", index=len(disk.log), extra=len(disk.data) - len(disk.writes(disk.at)))
     if disk is life.disks.get(life.altered):
-        footing = WalAlignment(kind="altered", index=disk.at, why="no entry wrote one of its records")
+        alignment = WalAlignment(kind="altered", index=disk.at, why="no entry wrote one of its records")
     return DbEvidence(
         path="/d/db",
         modified=f"2026-01-01 0{int(disk.served)}:00:00 UTC",
@@ -318,7 +324,7 @@ def _db(life: Life, disk: Disk) -> DbEvidence:
         compact_revision=0,
         consistent_index=disk.at,
         applied_index=disk.at,
-        term=disk.db_term or (disk.log[disk.at - 1].term if held else 0),
+        term=disk.db_term or (disk.log[disk.at - 1].term if in_wal else 0),
         peers=_peers(life, disk),
         removed=_removed(life, disk),
         cluster_version="3.5.0",
@@ -328,22 +334,22 @@ def _db(life: Life, disk: Disk) -> DbEvidence:
         saved_snapshot=False,
         checked=DbStatus(hash="a", revision=revision, total_keys=1, live_keys=1, total_size=1, trailer=False, gaps=()),
         faults=(bad,) if disk.bad_db else (),
-        footing=footing,
+        footing=alignment,
         of_its_log=bool(disk.skipped),
     )
 
 
 def _log(life: Life, n: int) -> LogEvidence:
     disk = life.disks[n]
-    whole = sorted(_readable(disk))
+    readable = sorted(_readable(disk))
     runs: list[list[int]] = []
-    for index in whole:
+    for index in readable:
         term = disk.log[index - 1].term
         if runs and runs[-1][1] == index - 1 and runs[-1][2] == term:
             runs[-1][1] = index
         else:
             runs.append([index, index, term])
-    last = whole[-1] if whole else 0
+    last = readable[-1] if readable else 0
     reasons = [("wal-damaged", f"entry {hole} is damaged") for hole in sorted(disk.holes)]
     if disk.end in ("cut", "broken"):
         reasons.append(("wal-damaged", "the end is damaged"))
@@ -356,16 +362,16 @@ def _log(life: Life, n: int) -> LogEvidence:
     )
     if disk.no_snap:
         reasons.append(("snap-missing", "no .snap file is usable"))
-        named = _peers(life, disk)
+        peers = _peers(life, disk)
         sets = (
             VoterSet(
                 index=disk.at,
-                voters=tuple(peer.id for peer in named if not peer.learner),
-                learners=tuple(peer.id for peer in named if peer.learner),
+                voters=tuple(peer.id for peer in peers if not peer.learner),
+                learners=tuple(peer.id for peer in peers if peer.learner),
             ),
-            *(one for one in sets if one.index > disk.at),
+            *(voter_set for voter_set in sets if voter_set.index > disk.at),
         )
-    if disk.restored and disk.id:  # its .snap says it
+    if disk.restored and disk.id:  # recorded in the .snap file
         voters = disk.log[disk.begins - 1].voters or ()
         sets = (VoterSet(index=disk.begins, voters=voters, learners=()),)
     holes = tuple(IndexRange(first=hole, last=hole) for hole in sorted(disk.holes))
@@ -382,7 +388,7 @@ def _log(life: Life, n: int) -> LogEvidence:
         refusals=tuple(text for _, text in reasons),
         refusal_codes=tuple(code for code, _ in reasons),
         voter_sets=sets,
-        possible_writes=tuple(IndexRange(first=index, last=index) for index in whole if disk.log[index - 1].writes),
+        possible_writes=tuple(IndexRange(first=index, last=index) for index in readable if disk.log[index - 1].writes),
         unreadable=holes,
         faults=tuple(
             Fault(path="/d/wal", offset=4096, kind="checksum", detail="wrong", index=hole) for hole in disk.holes
@@ -393,7 +399,7 @@ def _log(life: Life, n: int) -> LogEvidence:
         and disk.end == "clean"
         and not disk.restored,
         shared_changes=tuple(index for index, entry in sorted(_readable(disk).items()) if entry.voters is not None),
-        founders=disk.log[disk.begins - 1].voters or () if disk.restored and disk.id else life.founders,
+        founders=disk.log[disk.begins - 1].voters or () if disk.restored and disk.id else life.initial_members,
         born_term=disk.born,
         restored_at=disk.begins if disk.restored else 0,
     )
@@ -417,32 +423,32 @@ def _tail(disk: Disk, db: DbEvidence | Unknown, log: LogEvidence | Unknown) -> R
 
 
 def made_of(life: Life, base: str, from_index: int, pieces: Sequence[WalSlice]) -> list[Entry]:
-    """The writes of a db and of pieces of logs behind it."""
-    out = [*life.disks[int(base[1:])].data] if base else []
+    """Return the writes in the db of member ``base``, followed by those in the WAL slices."""
+    writes = [*life.disks[int(base[1:])].data] if base else []
     for piece in pieces:
         log = life.disks[int(piece.member[1:])].log
-        out += [entry for entry in log[piece.first - 1 : piece.last] if entry.writes]
-    return out
+        writes += [entry for entry in log[piece.first - 1 : piece.last] if entry.writes]
+    return writes
 
 
-def _merged(life: Life, route: MergePlan) -> MergedWal:
-    base = route.base.name if route.base else ""
+def _merged(life: Life, merge_plan: MergePlan) -> MergedWal:
+    base = merge_plan.base.name if merge_plan.base else ""
     writes = tuple(
         IndexRange(first=index, last=index)
-        for piece in route.slices
+        for piece in merge_plan.slices
         for index in range(piece.first, piece.last + 1)
         if life.disks[int(piece.member[1:])].log[index - 1].writes
     )
-    revision = 1 + len(made_of(life, base, route.from_index, route.slices))
+    revision = 1 + len(made_of(life, base, merge_plan.from_index, merge_plan.slices))
     tail = ReplayResult(
-        from_index=route.from_index,
-        to_index=route.to_index,
-        to_term=route.to_term,
+        from_index=merge_plan.from_index,
+        to_index=merge_plan.to_index,
+        to_term=merge_plan.to_term,
         revision=revision,
         writes=writes,
         doubts=(),
     )
-    return MergedWal(follows=route.follows, base=base, pieces=route.slices, tail=tail)
+    return MergedWal(follows=merge_plan.follows, base=base, pieces=merge_plan.slices, tail=tail)
 
 
 def _compared(life: Life) -> Iterator[Comparison]:
@@ -453,25 +459,25 @@ def _compared(life: Life) -> Iterator[Comparison]:
     }
     restored = {len(life.disks[n].base) for n in dbs if life.disks[n].restored}
     for count in sorted({*restored, *(len(db) for db in dbs.values())}):
-        stands = tuple(
-            MemberValue(member=f"m{n}", value=str(hash(tuple(one[:count]))))
-            for n, one in sorted(dbs.items())
-            if len(one) >= count
+        values = tuple(
+            MemberValue(member=f"m{n}", value=str(hash(tuple(writes[:count]))))
+            for n, writes in sorted(dbs.items())
+            if len(writes) >= count
         )
-        if len(stands) > 1:
-            yield Comparison.records(count + 1, stands)
+        if len(values) > 1:
+            yield Comparison.records(count + 1, values)
     for cluster in sorted({disk.cluster for disk in life.disks.values()}):
-        those = {n: life.disks[n] for n in dbs if life.disks[n].cluster == cluster}
-        index = max((disk.at for disk in those.values()), default=0)
-        there = [n for n, disk in those.items() if set(range(max(disk.at, 1), index + 1)) <= set(_readable(disk))]
-        at_index = {n: _readable(those[n])[index].number for n in there if index in _readable(those[n])}
-        there = [n for n in there if at_index.get(n) == at_index.get(there[0])]  # of one history
-        stands = tuple(
+        disks = {n: life.disks[n] for n in dbs if life.disks[n].cluster == cluster}
+        index = max((disk.at for disk in disks.values()), default=0)
+        comparable = [n for n, disk in disks.items() if set(range(max(disk.at, 1), index + 1)) <= set(_readable(disk))]
+        at_index = {n: _readable(disks[n])[index].number for n in comparable if index in _readable(disks[n])}
+        comparable = [n for n in comparable if at_index.get(n) == at_index.get(comparable[0])]  # on the same timeline
+        values = tuple(
             MemberValue(
                 member=f"m{n}",
-                value=str(1 + len(those[n].data) + sum(entry.writes for entry in those[n].log[those[n].at : index])),
+                value=str(1 + len(disks[n].data) + sum(entry.writes for entry in disks[n].log[disks[n].at : index])),
             )
-            for n in there
+            for n in comparable
         )
-        if len(stands) > 1:
-            yield Comparison.revisions(index, stands)
+        if len(values) > 1:
+            yield Comparison.revisions(index, values)

@@ -1,6 +1,6 @@
-"""What a survey finds besides the data dirs: snapshots, leftover directories, running members and a seen revision.
+"""Generate what a survey finds besides the data dirs: snapshots, leftovers, running members and a seen revision.
 
-These draws come after the cluster's past and use their own random numbers, so they do not change the past of a seed.
+A separate random generator is used, so that these choices do not change the history that a seed produces.
 """
 
 from dataclasses import replace
@@ -10,10 +10,10 @@ from .past import CLUSTER, Disk, Life, Snapshot, drawn
 
 
 def surrounded(seed: int) -> Life:
-    """Return the cluster of a seed, with everything that a survey finds around it."""
+    """Generate the cluster for a seed, with everything that a survey finds besides its data dirs."""
     life = drawn(seed, plain=seed % 4 == 3)
     life.rng = rng = Random(f"surroundings {seed}")
-    if not life.told and rng.random() < 0.7:
+    if not life.history and rng.random() < 0.7:
         rng.choice(
             (
                 *[_rolled_back_far] * 4,
@@ -30,8 +30,8 @@ def surrounded(seed: int) -> Life:
     for number in range(rng.choice((0, 0, 0, 0, 0, 1, 1, 2))):
         _snapshot(life, f"/backup/{number}.db", rng.choice(_moments(life)))
     if rng.random() < 0.15:
-        life.seen = 1 + len(_committed(rng.choice(_moments(life))).data)
-    if not life.bare and rng.random() < (0.7 if life.eager else 0.35):
+        life.seen_revision = 1 + len(_committed(rng.choice(_moments(life))).data)
+    if not life.bare and rng.random() < (0.7 if life.likely_restarted else 0.35):
         _start(life)
     return life
 
@@ -43,7 +43,7 @@ def _moments(life: Life) -> list[dict[int, Disk]]:
 
 def _committed(moment: dict[int, Disk]) -> Disk:
     """Return the state that clients could see at a moment."""
-    disk = max(moment.values(), key=lambda one: one.commit).copy()
+    disk = max(moment.values(), key=lambda candidate: candidate.commit).copy()
     disk.apply(disk.commit)
     return disk
 
@@ -58,16 +58,16 @@ def _rolled_back_far(life: Life) -> None:
     leader = life.leader()
     if not leader:
         return
-    life.told.append("rolled back far")
-    life.eager = True
+    life.history.append("rolled back far")
+    life.likely_restarted = True
     images = {n: disk.copy() for n, disk in life.disks.items()}
     life.write(leader, 30)
-    for n in (*life.everyone, *life.everyone):
+    for n in (*life.voters, *life.voters):
         life.replicate(leader, n)
     life.disks[leader].apply(life.disks[leader].commit)
     life.at_outage = {n: disk.copy() for n, disk in life.disks.items()}
     spared = leader if life.rng.random() < 0.5 else 0
-    for n in life.everyone:
+    for n in life.voters:
         if n != spared:
             life.disks[n] = images[n]
             life.touch(n)
@@ -75,15 +75,15 @@ def _rolled_back_far(life: Life) -> None:
     if not spared and life.rng.random() < 0.5:
         _snapshot(life, "/backup/latest.db", life.at_outage)
     elif not spared:
-        life.seen = 1 + len(_committed(life.at_outage).data)
+        life.seen_revision = 1 + len(_committed(life.at_outage).data)
     elif life.rng.random() < 0.7:
         life.damage(spared, "no log")
-        others = [n for n in life.everyone if n != spared]
+        others = [n for n in life.voters if n != spared]
         life.leads, life.match = {}, {}
         if life.rng.random() < 0.4:
             life.damage(spared, "bad db")
         elif others:  # they continue until the spared disk seems to lag
-            life.eager = False
+            life.likely_restarted = False
             for n in _elect(life, max(others, key=lambda n: life.disks[n].last), others, 45):
                 life.disks[n].apply(life.disks[n].commit)
 
@@ -93,78 +93,78 @@ def _forced_without_db(life: Life) -> None:
     leader = life.leader()
     if not leader or life.size < 3:
         return
-    life.told.append("forced without a db")
-    for n in (*life.everyone, *life.everyone):
+    life.history.append("forced without a db")
+    for n in (*life.voters, *life.voters):
         life.replicate(leader, n)
-    life.force()
-    others = life.voters_left()
+    life.force_new_cluster()
+    others = life.untouched_voters()
     life.leads, life.match = {}, {}
     _elect(life, max(others, key=lambda n: life.disks[n].last), others, 0)
     for n in life.forced:
         life.damage(n, "no db")
     for n, disk in life.disks.items():  # no timeline can be replayed from its first entry
-        if len(disk.log) > len(life.founders):
-            disk.holes.add(len(life.founders) + 1)
+        if len(disk.log) > len(life.initial_members):
+            disk.holes.add(len(life.initial_members) + 1)
             life.touch(n)
-            life.hurt.add(n)
+            life.damaged.add(n)
 
 
 def _only_a_removed_db(life: Life) -> None:
     """Remove a member, then damage the db and the first write of every other member."""
-    if not life.out:
+    if not life.removed:
         life.remove()
-    for n in life.disks if life.out else ():
-        if n != life.out:
+    for n in life.disks if life.removed else ():
+        if n != life.removed:
             life.damage(n, "bad db")
             life.damage(n, "hole")
-            life.disks[n].holes = {len(life.founders) + 1} if life.disks[n].log else set()
+            life.disks[n].holes = {len(life.initial_members) + 1} if life.disks[n].log else set()
 
 
 def _one_restored(life: Life) -> None:
     """Restore members by hand, in a cluster that is likely to be started again."""
-    life.told.append("restored")
-    life.eager = True
+    life.history.append("restored")
+    life.likely_restarted = True
     life.restored()
 
 
 def _skipped_entry(life: Life) -> None:
     """Make one member's db lack a write that it counts as applied, as etcd 3.5.0 to 3.5.2 can."""
-    n = life.a_voter()
+    n = life.pick_voter()
     if life.size > 1 and len(life.disks[n].data) > 1:
-        life.told.append(f"m{n}: skipped an entry")
+        life.history.append(f"m{n}: skipped an entry")
         life.skipped = n
-        life.eager = True
+        life.likely_restarted = True
         if life.size == 3 and life.rng.random() < 0.5:
-            life.damage(life.rng.choice([other for other in life.everyone if other != n]), "gone")
+            life.damage(life.rng.choice([other for other in life.voters if other != n]), "gone")
         life.disks[n].skipped = life.disks[n].data[0]
         life.disks[n].apply(life.disks[n].at)
 
 
 def _altered_db(life: Life) -> None:
-    """Flip a byte in the db that goes furthest, and damage every WAL at an entry that only this db has applied."""
-    n = max(life.everyone, key=lambda number: life.disks[number].commit)
+    """Flip a byte in the most up-to-date db, and usually damage every WAL at the last write that this db has applied."""
+    n = max(life.voters, key=lambda number: life.disks[number].commit)
     disk = life.disks[n]
     disk.apply(disk.commit)
-    life.told.append(f"m{n}: altered db")
+    life.history.append(f"m{n}: altered db")
     life.altered = n
     hole = max((index for index, entry in enumerate(disk.log[: disk.at], 1) if entry.writes), default=0)
-    for other in life.everyone if hole and life.rng.random() < 0.7 else ():
+    for other in life.voters if hole and life.rng.random() < 0.7 else ():
         if len(life.disks[other].log) >= hole:
             life.disks[other].holes.add(hole)
             life.touch(other)
-            life.hurt.add(other)
+            life.damaged.add(other)
 
 
 def _data_dirs_gone(life: Life) -> None:
-    """Leave no readable data dir: they were lost, moved, set aside by an unfinished run, or may not be read."""
-    how = life.rng.choice(("lost", "moved", "denied", "set aside", "leftovers denied"))
-    life.told.append(f"data dirs {how}")
+    """Leave no readable data dir: all are lost, moved, set aside by an unfinished run, or unreadable."""
+    cause = life.rng.choice(("lost", "moved", "denied", "set aside", "leftovers denied"))
+    life.history.append(f"data dirs {cause}")
     for n, disk in life.disks.items():
-        if how == "moved" and _whole(disk) and not disk.put_there:
+        if cause == "moved" and _whole(disk) and not disk.foreign_db:
             life.leftovers[n] = disk.copy()
         life.damage(n, "gone")
-    life.hidden = "" if how in ("lost", "moved") else how
-    if how == "set aside" and life.rng.random() < 0.6:  # the run was interrupted before it moved one damaged db
+    life.hidden = "" if cause in ("lost", "moved") else cause
+    if cause == "set aside" and life.rng.random() < 0.6:  # the run was interrupted before it moved one damaged db
         life.disks[1] = replace(life.disks[1], gone=False, no_db=False, no_log=True, bad_db=True)
 
 
@@ -185,31 +185,31 @@ def _leftovers(life: Life) -> None:
 def _start(life: Life) -> None:
     """Start some of the members that can start, and let those that find a leader serve."""
     rng = life.rng
-    able = [n for n, disk in life.disks.items() if _whole(disk) and rng.random() < 0.85]
-    alone = [n for n in able if life.disks[n].voters == (life.disks[n].id or n,) and life.size > 1]
-    ours = [
+    startable = [n for n, disk in life.disks.items() if _whole(disk) and rng.random() < 0.85]
+    alone = [n for n in startable if life.disks[n].voters == (life.disks[n].id or n,) and life.size > 1]
+    members = [
         n
-        for n in able
-        if n in life.everyone
-        and (life.disks[n].cluster, life.disks[n].id, life.disks[n].voters) == (CLUSTER, 0, life.everyone)
+        for n in startable
+        if n in life.voters
+        and (life.disks[n].cluster, life.disks[n].id, life.disks[n].voters) == (CLUSTER, 0, life.voters)
     ]
     life.leads, life.match = {}, {}
     life.running.update({n: n for n in alone})
-    leader = max(ours, key=lambda n: life.disks[n].last, default=0)
+    leader = max(members, key=lambda n: life.disks[n].last, default=0)
     if leader and not life.forced & set(alone):
-        life.running.update(dict.fromkeys(_elect(life, leader, ours, rng.choice((0, 0, 2, 25))), leader))
+        life.running.update(dict.fromkeys(_elect(life, leader, members, rng.choice((0, 0, 2, 25))), leader))
     for disk in (life.disks[n] for n in life.running):
-        if disk.put_there:  # etcd replays the WAL onto whatever db it finds
+        if disk.foreign_db:  # etcd replays the WAL onto whatever db it finds
             disk.base = disk.data
         disk.apply(max(disk.commit, disk.at))
-    if len(life.running) > 1 and rng.random() < 0.12:  # the others' hosts do not answer
+    if len(life.running) > 1 and rng.random() < 0.12:  # only one running member's host is reachable
         life.silent = set(rng.sample(sorted(life.running), len(life.running) - 1))
     elif len(life.running) > 1 and (empty := [n for n, disk in life.disks.items() if disk.gone]) and rng.random() < 0.5:
         life.shared = (rng.choice(sorted(life.running)), empty[0])
 
 
 def _elect(life: Life, leader: int, members: list[int], writes: int) -> list[int]:
-    """Return the members that follow ``leader`` after an election and some writes; none, and no change, without a quorum."""
+    """Hold an election, write, and return the members that follow ``leader``. Without a quorum, undo it all."""
     before = {n: life.disks[n].copy() for n in members}, {*life.acknowledged}
     if life.elect(leader, members):
         life.write(leader, writes)

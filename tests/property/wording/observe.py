@@ -87,16 +87,16 @@ def _of_survey(survey, plans):
         ],
         "replacement": [planned(replace.replace_plan, member.name) for member in survey.members[-1:]],
         "check": _decided(check.evaluate(survey, verdict, None, "")),
-        "against a shutdown": _decided(tuple(shutdown.find_risks(survey, verdict, ()))),
+        "shutdown risks": _decided(tuple(shutdown.find_risks(survey, verdict, ()))),
         "members to start": len(next_command.start_commands(survey, verdict)),
     }
 
 
-def _of_command(cluster, *words):
+def _of_command(cluster, *args):
     state = cluster / f"state-{os.getpid()}"
     state.mkdir(exist_ok=True)
     env = {"REQUORUM_STATE_DIR": str(state)}
-    code, out, err = in_process.run([*map(str, words), "-o", "json", "--log-json"], env, state)
+    code, out, err = in_process.run([*map(str, args), "-o", "json", "--log-json"], env, state)
     assert code != errors.BUG, err
     events = [json.loads(line) for line in err.splitlines() if line.startswith("{")]
     codes = [event["code"] for event in events if event["event"] == "error"]
@@ -110,16 +110,16 @@ def everything(clusters, *, reworded):
     surveys |= {f"seed {seed}": survey_of(drawn(seed)) for seed in range(SEEDS)}
     plans = []
     cases = {name: _of_survey(_reworded(survey) if reworded else survey, plans) for name, survey in surveys.items()}
-    for number, (agreed, now) in enumerate(itertools.pairwise(plans)):
+    for number, (agreed, current) in enumerate(itertools.pairwise(plans)):
         cases[f"plans {number}"] = {
-            "weaker": len(find_regressions(agreed, now)),
-            "in force": _decided(effective_plan.make_decision(agreed, now).warning_reasons),
+            "weaker": len(find_regressions(agreed, current)),
+            "effective warnings": _decided(effective_plan.make_decision(agreed, current).warning_reasons),
         }
     for cluster in clusters:
         inventory = ("-i", cluster / "inventory.yaml")
         commands = [("survey", "--verify"), ("plan",)]
         if cluster.name == "nothing-left":
             commands += [("plan", "--snapshot", cluster / "inventory.yaml"), ("check",)]
-        for words in commands:
-            cases[f"{cluster.name}: {' '.join(map(str, words[:2]))}"] = _of_command(cluster, *words, *inventory)
+        for args in commands:
+            cases[f"{cluster.name}: {' '.join(map(str, args[:2]))}"] = _of_command(cluster, *args, *inventory)
     return {"sentence": plans[0].summary, "cases": cases}

@@ -22,7 +22,9 @@ KEPT = (
     "deployments/envfile.py",
     "hosts/system/etcd_cmdline.py",
 )
-"""Modules that hold what other programs or earlier releases wrote, and the commands, whose headings are keys."""
+"""Modules that are not rewritten: those with strings from other programs or earlier releases, and the command registry,
+whose headings are keys.
+"""
 
 NAMES = {
     "snapshot ",
@@ -83,9 +85,9 @@ class _Rewriter(ast.NodeTransformer):
 
 
 def install(source: Path, wording):
-    """Rewrite the package in ``source`` as it is imported. Nothing of it may have been imported yet."""
+    """Rewrite the package in ``source`` as it is imported. None of its modules may have been imported yet."""
     assert not any(name.partition(".")[0] == "requorum" for name in sys.modules)
-    types = " ".join(found for path in source.rglob("*.py") for found in _LITERAL_TYPE.findall(path.read_text()))
+    types = " ".join(values for path in source.rglob("*.py") for values in _LITERAL_TYPE.findall(path.read_text()))
     names = NAMES | set(re.findall(r'"([^"]*)"', types))
 
     class Loader(importlib.machinery.SourceFileLoader):
