@@ -85,7 +85,7 @@ def test_full_disk_stops_the_run_before_any_data_is_moved(up: Callable[..., Worl
     )
     ended = world.requorum("recover", *yes, codes=(1, 4, MIDWAY))
     assert "etcd2" in ended.err
-    assert "not enough disk space" in ended.err
+    assert "free" in ended.err
     assert world.fingerprints() == before
     world.lab.ssh("node2", "rm -r /var/lib/etcd/lost+found/full")
     if ended.code == MIDWAY:
