@@ -504,6 +504,8 @@ def arbitrary(kind: Any) -> st.SearchStrategy[Any]:
         return st.one_of([_later(argument) for argument in args])
     if origin is Literal:
         return st.sampled_from(args)
+    if origin is tuple and args[-1] is not Ellipsis:
+        return st.tuples(*map(arbitrary, args))
     if origin is tuple:
         return st.lists(arbitrary(args[0]), max_size=3).map(tuple)
     if isinstance(kind, type) and dataclasses.is_dataclass(kind):
