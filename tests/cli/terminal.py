@@ -1,4 +1,4 @@
-"""requorum on a real terminal, with somebody who answers its questions."""
+"""Run requorum on a real terminal, and answer its prompts."""
 
 import fcntl
 import os
@@ -20,8 +20,10 @@ Ask = Callable[..., tuple[int, str]]
 
 
 def ask_on(requorum: Requorum, children: "list[subprocess.Popen[bytes]]") -> Ask:
-    """``on_terminal(answer, *words, times=1)``: run a command on a terminal, answer so many of its questions; its exit code
-    and the screen. Whether things may be stopped is answered with yes."""
+    """Return the function ``on_terminal(answer, *words, times=1)``, which returns a command's exit code and screen.
+
+    It agrees to begin the recovery, and types ``answer`` at the first ``times`` prompts for the cluster's name.
+    """
 
     def run(answer: bytes, *words: object, seconds: float = 30, times: int = 1) -> tuple[int, str]:
         child, master = _started(argv(*words), requorum.env)
@@ -38,8 +40,8 @@ def ask_on(requorum: Requorum, children: "list[subprocess.Popen[bytes]]") -> Ask
                     screen += read
                 if not agreed and b"Begin the recovery?" in screen:
                     agreed = bool(os.write(master, b"y\n"))
-                if answered < times and screen.replace(b"\r\n", b" ").count(b"to go on") > answered:
-                    time.sleep(0.3)  # as a person does: what is typed before the prompt reads may be thrown away
+                if answered < times and screen.replace(b"\r\n", b" ").count(b") to continue") > answered:
+                    time.sleep(0.3)  # input that arrives before the prompt starts reading may be discarded
                     os.write(master, answer)
                     answered += 1
                     deadline = time.monotonic() + patient(20) if answered == times else deadline
@@ -49,7 +51,7 @@ def ask_on(requorum: Requorum, children: "list[subprocess.Popen[bytes]]") -> Ask
             child.wait(patient(1))
         except subprocess.TimeoutExpired:
             raise AssertionError(
-                f"it does not end after {answer!r}:\n{screen.decode(errors='replace')[-1500:]}"
+                f"the command did not exit after {answer!r}:\n{screen.decode(errors='replace')[-1500:]}"
             ) from None
         finally:
             os.close(master)
@@ -63,27 +65,27 @@ def ask_on(requorum: Requorum, children: "list[subprocess.Popen[bytes]]") -> Ask
 
 
 def dialogue(requorum: Requorum, words: Sequence[object], *script: tuple[str, str]) -> tuple[int, str]:
-    """Run a command on a terminal, and answer each question of a script in its turn; its exit code and the screen."""
+    """Run requorum on a terminal with a script of (prompt, answer) pairs. Return the exit code and the screen."""
     return answered_in_turn(argv(*words), requorum.env, script)
 
 
 def answered_in_turn(
     command: Sequence[str], env: Mapping[str, str], script: Sequence[tuple[str, str]]
 ) -> tuple[int, str]:
-    """The same for any command line."""
+    """Run any program on a terminal with a script of (prompt, answer) pairs. Return the exit code and the screen."""
     child, master = _started(command, env)
-    screen, seen, left = "", 0, list(script)
+    screen, offset, pending = "", 0, list(script)
     try:
         while True:
-            assert select.select([master], [], [], patient(90))[0], f"it waits:\n{screen}"
+            assert select.select([master], [], [], patient(90))[0], f"the command is stuck:\n{screen}"
             try:
                 screen += os.read(master, 65536).decode(errors="replace")
             except OSError:
                 break
-            if left and left[0][0] in screen[seen:]:
-                seen = len(screen)
-                os.write(master, f"{left.pop(0)[1]}\n".encode())
-        assert not left, screen
+            if pending and pending[0][0] in screen[offset:]:
+                offset = len(screen)
+                os.write(master, f"{pending.pop(0)[1]}\n".encode())
+        assert not pending, screen
         suggested.check(screen)
         return child.wait(30), screen
     finally:
@@ -93,7 +95,7 @@ def answered_in_turn(
 
 
 class Terminal:
-    """A command on a terminal that the test reads and types on; ``raw`` is all that it has written."""
+    """A command running on a terminal that the test controls. ``raw`` is its output so far."""
 
     def __init__(self, command, env, *, term="xterm", columns=80):
         self.child, self._master = _started(command, env, term, columns)
@@ -112,7 +114,7 @@ class Terminal:
         return self._received.decode(errors="replace")
 
     def read(self, seconds):
-        """Take what arrives next within ``seconds``; return whether anything did."""
+        """Wait up to ``seconds`` for more output, and return whether any arrived."""
         if not select.select([self._master], [], [], seconds)[0]:
             return False
         try:
@@ -167,5 +169,5 @@ def _started(
 
 
 def _own_terminal() -> None:
-    """In the child: make the terminal its own, so that Ctrl-C reaches it."""
+    """Make stdin the child's controlling terminal, so that Ctrl-C reaches the child."""
     fcntl.ioctl(0, termios.TIOCSCTTY, 0)

@@ -1,4 +1,4 @@
-"""An operator who types nothing but what the messages say."""
+"""A simulated operator who runs only the commands that requorum's hints suggest."""
 
 import re
 import shlex
@@ -12,14 +12,18 @@ from .process import Ended, Requorum, well_formed
 
 MOST = 8
 AGAIN = 3
-"""So many times a command is typed whose hint says that it goes on."""
+"""The maximum number of attempts at a command whose hint says to rerun it."""
 TAKES_A_VALUE = ("--without", "--powered-off", "--discard-writes", "-i")
 
 
 @dataclass
 class Typist:
-    """Knows the cluster's name and its inventory. ``backwards``: of several commands one that goes back is typed first.
-    ``heals``: what is sick may be well again by the next command. ``later`` is what follows once the run is taken back."""
+    """An operator who knows only the cluster's name and inventory.
+
+    - ``backwards``: prefer a rollback if a hint offers several commands.
+    - ``heals``: a failed host may work again by the next command.
+    - ``later``: the command to run once the rollback has finished.
+    """
 
     requorum: Requorum
     inventory: Path
@@ -31,7 +35,7 @@ class Typist:
     said: list[str] = field(default_factory=list)
 
     def type(self, command: str) -> Ended:
-        """Type one command; its end must be well formed, and no bug, unless it was killed."""
+        """Run one command. Unless it is killed, its output must be well formed and report no internal error."""
         self.typed.append(command)
         words = [*shlex.split(command), *self.yes]
         if words[0] == "recover" or "-i" in words:
@@ -47,11 +51,11 @@ class Typist:
         return ended
 
     def do(self, line: str) -> None:
-        """What a hint wants to be done with a plain command, and on which host."""
+        """Run a shell command from a hint locally, ignoring any "on HOST" suffix."""
         subprocess.run(line.partition(" on ")[0], shell=True, check=True, timeout=10)
 
     def follow(self, command: str) -> Ended:
-        """Go on as the hints say until something is done (0, or 3 with warnings), or all members serve."""
+        """Follow the hints until a command exits with 0 or 3, or all members are serving."""
         while len(self.typed) < MOST:
             ended = self.type(command)
             if ended.code in (0, 3):
@@ -59,45 +63,50 @@ class Typist:
                     return ended
                 command, self.later = self.later, ""
                 continue
-            off = re.search(r": (--(?:powered-off|without) [\w-]+)", ended.hint)
-            see_to_it = re.search("must be writable|mend the disk", ended.hint)
-            if ended.code == 1 and see_to_it and not off and not commands(ended.hint):
-                return ended  # nothing was begun, and somebody has to see to that disk first
+            skip_option = re.search(r"`(--(?:powered-off|without) [\w-]+)", ended.hint)
+            needs_repair = re.search("is writable by this user|repair the disk", ended.hint)
+            if ended.code == 1 and needs_repair and not skip_option and not commands(ended.hint):
+                return ended  # no run was started, and the disk must be repaired first
             if ended.code < 0:
-                continue  # killed without a word: the same again
+                continue  # a killed command prints no hint, so rerun it
             if "nothing to recover: all" in ended.err and not commands(ended.hint):
-                return ended  # it had come to its end, and was killed before it could say so
-            if ended.code == 5 and "is it still booting?" in ended.hint and self.typed.count(command) < AGAIN:
-                continue  # nothing is changed, and the same command tells what to do without that host
-            if name := re.search(r"this cluster: --confirm (\S+)", ended.hint):
-                self.yes = ["--yes", "--confirm", name[1]]  # a rebuilt cluster has another
+                return ended  # the run had finished, but was killed before it could report that
+            if ended.code == 5 and "is still booting" in ended.hint and self.typed.count(command) < AGAIN:
+                continue  # nothing was changed, and a rerun explains how to continue without the host
+            if name := re.search(r"`--confirm (\S+)` to confirm this cluster", ended.hint):
+                self.yes = ["--yes", "--confirm", name[1]]  # a rebuild changes the cluster's name
                 continue
-            if off and off[1] not in command and not commands(ended.hint):
-                command += f" {off[1]}"
+            if skip_option and skip_option[1] not in command and not commands(ended.hint):
+                command += f" {skip_option[1]}"
                 continue
             lines = by_hand(ended.hint)
             for line in lines:
                 self.do(line)
             if lines:
-                command = next(iter(commands(ended.hint.partition("; then ")[2])), command)
-                continue  # "and type the command again"
-            if "-i INVENTORY the same command" in ended.hint and "-i" not in command:
+                command = next(iter(commands(ended.hint.partition(", then ")[2])), command)
+                continue
+            if "add `-i INVENTORY`" in ended.hint and "-i" not in command:
                 command += " -i INVENTORY"
                 continue
-            hint = ended.hint if self.heals else re.sub(r"once [^:]+ is well again: [^;]+;", "", ended.hint)
-            if anew := re.search(r"requorum recover [^;,]+(?= then begins anew)", hint):
-                (self.later,) = commands(anew[0])
-                hint = hint.replace(anew[0], "")
-            new = [one for one in commands(hint) if self.typed.count(one) < (AGAIN if one == command else 1)]
-            if not new:
+            hint = ended.hint if self.heals else re.sub(r"once [^;`]+ is working again, [^;]+;", "", ended.hint)
+            if restart := re.search(r"then `requorum recover [^`]+` to start over", hint):
+                (self.later,) = commands(restart[0])
+                hint = hint.replace(restart[0], "")
+            choices = [
+                choice for choice in commands(hint) if self.typed.count(choice) < (AGAIN if choice == command else 1)
+            ]
+            if not choices:
                 break
-            command = next((one for one in new if one.startswith("rollback") == self.backwards), new[0])
-        raise AssertionError("a dead end:\n" + "\n".join(self.said))
+            command = next(
+                (choice for choice in choices if choice.startswith("rollback") == self.backwards), choices[0]
+            )
+        raise AssertionError("the hints lead to a dead end:\n" + "\n".join(self.said))
 
 
 def commands(hint: str) -> list[str]:
-    """The commands in a hint, each with its run and its options, but without the path of the inventory."""
-    found, hint = [], re.sub(r"(requorum (?:recover|member replace)[^;,]*?) -i /[^\s;,]+", r"\1", hint)
+    """Return the requorum commands in a hint. The inventory path is dropped from those that start a new run."""
+    hint = re.sub(r"`([^`]*)`", r"\1; ", hint)
+    suggested, hint = [], re.sub(r"(requorum (?:recover|member replace)[^;,]*?) -i /[^\s;,]+", r"\1", hint)
     for part in re.split(r"\brequorum (?=[a-z])", hint)[1:]:
         words = part.split()
         taken = words[:1]
@@ -110,11 +119,13 @@ def commands(hint: str) -> list[str]:
             taken.append(plain)
             if plain != word:
                 break
-        found.append(" ".join(taken).rstrip(",;:)"))
+        suggested.append(" ".join(taken).rstrip(",;:)"))
     replaced = [f"{words} -i INVENTORY" for words in re.findall(r"\brequorum (member replace [\w-]+)", hint)]
-    return [one for one in found if one.partition(" ")[0] in ("resume", "rollback", "recover", "cleanup")] + replaced
+    return [
+        command for command in suggested if command.partition(" ")[0] in ("resume", "rollback", "recover", "cleanup")
+    ] + replaced
 
 
 def by_hand(hint: str) -> list[str]:
-    """What a hint wants to be done with plain commands."""
-    return re.findall(r"\b(?:mv|rm) /\S+(?: /[^\s,]+)?|\bkill -CONT \d+ on [\w-]+", hint)
+    """Return the ``mv``, ``rm`` and ``kill`` commands in a hint. A ``kill`` keeps its "on HOST" suffix."""
+    return re.findall(r"\b(?:mv|rm) /\S+(?: /[^\s,]+)?|\bkill -CONT \d+ on [\w-]+", hint.replace("`", ""))
