@@ -105,7 +105,7 @@ def test_history_fills_the_quota(version: str, requorum: Requorum, made: Make) -
     clusters.spoil_log(full.first)
     before = full.configs(), full.disks()
     output = recovered(requorum, full).out
-    assert "it takes writes again" in output
+    assert "now accepts them again" in output
     assert "was compacted" in output
     for member in full.members:
         assert f"quota-backend-bytes: {QUOTA}\n" in member.config.read_text()
@@ -168,7 +168,7 @@ def test_a_cluster_that_lives_and_refuses_writes(requorum: Requorum, made: Make)
     report = json.loads(done.out)
     assert report["state"] == "critical"
     assert "alarm-active" in finding_codes(report, "danger")
-    assert "etcd refuses every write: the alarm NOSPACE of m1 stands" in report["summary"]
+    assert "rejects all writes because a db reached its quota: the alarm NOSPACE (raised by m1)" in report["summary"]
     type_what_it_says(full, report["summary"])
     put(full.first, "/after")
     assert "alarm-active" not in finding_codes(requorum.json("check", "-i", full.inventory, code=3))
@@ -185,7 +185,7 @@ def test_corrupt_is_never_disarmed(requorum: Requorum, made: Make) -> None:
     report = json.loads(done.out)
     assert report["proof"]["alarms"] == ["CORRUPT"]
     (said,) = [reason["text"] for reason in report["warning_reasons"] if reason["code"] == "alarm-active"]
-    assert "CORRUPT of 77, which is no member any more" in said
+    assert "CORRUPT (raised by former member 77)" in said
     with pytest.raises(RequestFailed, match="corrupt"):
         put(full.first, "/after")
     type_what_it_says(full, said)

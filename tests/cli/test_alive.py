@@ -104,7 +104,7 @@ def test_settings_that_were_changed_since_the_start(requorum: Requorum, three: C
     assert told["verdict"]["rule"] == "D", told["verdict"]["summary"]
     assert len({member["live"]["member_id"] for member in told["survey"]["members"]}) == len(three.members)
     checked = requorum("check", "-i", three.inventory, "-o", "json", code=3, answers=True).out
-    assert f"it answers at {last.client_url}, and its configuration says {url}" in checked
+    assert f"responds at {last.client_url} but is configured for {url}" in checked
 
 
 def test_rebuild_refuses_a_live_data_dir(requorum: Requorum, live: Cluster) -> None:
@@ -132,7 +132,7 @@ def test_recover_refuses_when_a_majority_lives(requorum: Requorum, three: Cluste
     three.running += cluster.start(three.members[:2], three.etcd_dir)
     ended = requorum("recover", "-i", three.inventory, *three.yes, code=4)
     assert "replace m3" in ended.err
-    assert "live members" in ended.hint
+    assert "running members" in ended.hint
     _serves(three)
 
 

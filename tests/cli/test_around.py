@@ -107,7 +107,7 @@ def test_a_log_that_nothing_leads_to_any_more(requorum: Requorum, one: Cluster) 
     argv += ["--initial-advertise-peer-urls", member.peer_url]
     subprocess.run(argv, check=True, capture_output=True, timeout=60)
     told = survey(requorum, "-i", one.inventory)
-    assert f"loss cannot be known, because {member.name}'s {elsewhere} holds" in told["verdict"]["summary"]
+    assert f"unknown number of writes lost: {member.name}'s {elsewhere}" in told["verdict"]["summary"]
     assert finding_codes(told, "danger") == ["leftover-ahead"]
     (danger,) = found(told, "leftover-ahead")
     assert f"requorum rebuild {elsewhere} -o FILE" in danger
@@ -124,8 +124,8 @@ def test_a_member_folder_of_another_name(requorum: Requorum, one: Cluster, name:
     assert told["verdict"]["kind"] == "start as is"
     assert finding_codes(told, "danger") == ["member-dir-renamed"]
     (danger,) = found(told, "member-dir-renamed")
-    assert f"its data is in {aside}; etcd looks for {one.data}/member" in danger
-    assert f"first rename {aside} to member" in told["verdict"]["summary"]
+    assert f"its data is in {aside}; rename that directory to {one.data}/member" in danger
+    assert f"first rename {aside} to 'member'" in told["verdict"]["summary"]
     one.start()
     one.call("/v3/kv/put", key=b64("/new"), value=b64("x"))
     one.kill()
@@ -133,8 +133,8 @@ def test_a_member_folder_of_another_name(requorum: Requorum, one: Cluster, name:
     (danger,) = [
         text for text in found(told, "leftover-ahead", "danger") if str(aside) in text and "requorum rebuild" in text
     ]
-    assert "of this very member" in danger
-    assert "That is more than its data dir holds" in danger
+    assert "this member" in danger
+    assert "is ahead of the data dir" in danger
     before = wreck.fingerprint(aside)
     out = tmp_path / "out.db"
     requorum("rebuild", aside, "-o", out, "--etcd-dir", one.etcd_dir, code=0)
@@ -175,7 +175,7 @@ def test_an_empty_dir_while_the_old_one_lies_elsewhere(
     told = survey(requorum, "-i", one.inventory)
     (danger,) = found(told, "data-moved", "danger")
     assert f"{old}" in danger
-    assert ("(named in " in danger) == (named != "beside")
+    assert ("(referenced in " in danger) == (named != "beside")
 
 
 def test_members_on_one_host_are_no_finds(requorum: Requorum, three: Cluster, tmp_path: Path) -> None:
@@ -222,7 +222,7 @@ def test_a_longer_disk_of_the_cluster_itself(requorum: Requorum, one: Cluster) -
     (danger,) = [
         text for text in found(survey(requorum, "-i", one.inventory), "leftover-ahead", "danger") if str(kept) in text
     ]
-    assert "of this very member" in danger
+    assert "this member" in danger
 
 
 @pytest.mark.etcd
@@ -243,7 +243,7 @@ def test_disks_that_were_set_back_while_they_were_off(requorum: Requorum, three:
         image.rename(path)
     told = survey(requorum, "--verify", "-i", three.inventory)
     (danger,) = [text for text in found(told, "revision-ahead", "danger") if str(revision) in text]
-    assert any(f"({member.directory / 'etcd.log'}) says so" in danger for member in three.members)
+    assert any(f"({member.directory / 'etcd.log'})" in danger for member in three.members)
     assert told["verdict"]["kind"] == "rebuild"
     assert "(unproven)" in told["verdict"]["summary"]
     assert {bool(source["loss"]["unproven"]) for source in told["verdict"]["sources"]} == {True}
@@ -269,7 +269,9 @@ def test_a_run_that_is_half_done(requorum: Requorum, one: Cluster) -> None:
     assert f"requorum rollback {run}" in danger
     assert told["verdict"]["kind"] == "undecided"
     assert f"requorum resume {run}" in told["verdict"]["summary"]
-    assert requorum("plan", "-i", one.inventory, code=4).hint.startswith(f"hint: requorum resume {run} goes on")
+    assert requorum("plan", "-i", one.inventory, code=4).hint.startswith(
+        f"hint: run `requorum resume {run}` to continue"
+    )
     requorum("rollback", run, *one.yes, "--discard-writes", "9", code=0)
     told = survey(requorum, "-i", one.inventory)
     assert not found(told, "run-unfinished", "danger")
@@ -284,7 +286,7 @@ def test_recover_again_after_it_was_killed(requorum: Requorum, one: Cluster) -> 
     child.communicate(timeout=10)
     wait_until(lambda: originals.serving([one.first]), "it serves", 60)
     ended = requorum("recover", "-i", one.inventory, *one.yes, code=4)
-    assert ended.hint.startswith(f"hint: requorum resume {requorum.run_name()} goes on")
+    assert ended.hint.startswith(f"hint: run `requorum resume {requorum.run_name()}` to continue")
 
 
 @pytest.mark.etcd
@@ -359,7 +361,7 @@ def test_files_that_went_while_etcd_runs(requorum: Requorum, one: Cluster, how: 
     if lost == "moved":
         assert str(one.data.with_name("moved away")) in danger
         return
-    command = danger.partition("as root: ")[2].partition(". A snapshot")[0]
+    command = danger.partition("as root: ")[2].partition(". To build a snapshot")[0]
     subprocess.run(["/bin/sh", "-ec", command], check=True, timeout=30)
     assert child.poll() is None
     assert one.revision() == was
@@ -421,7 +423,7 @@ def test_keys_of_the_v2_api(requorum: Requorum, one: Cluster, where: str, tmp_pa
     one.kill()
     told = survey(requorum, "-i", one.inventory)
     (danger,) = found(told, "v2-keys", "danger")
-    assert danger.startswith("2 keys of the v2 API (/coreos.com/network/a, /coreos.com/network/b)")
+    assert danger.startswith("2 v2 API keys (/coreos.com/network/a, /coreos.com/network/b)")
     assert told["verdict"]["kind"] == "start as is"
     requorum("plan", "-i", one.inventory, code=0)
     out = tmp_path / "out.db"
@@ -430,7 +432,7 @@ def test_keys_of_the_v2_api(requorum: Requorum, one: Cluster, where: str, tmp_pa
     ended = requorum(
         "rebuild", one.data, "-o", out, "--etcd-dir", one.etcd_dir, "--source", "data: db + own log", code=3
     )
-    assert "not in it: 2 keys of the v2 API" in ended.out
+    assert "does not include 2 v2 API keys" in ended.out
     clusters.spoil_log(one.first)
     assert "--source" in requorum("recover", "-i", one.inventory, *one.yes, code=4).hint
 

@@ -320,8 +320,8 @@ def test_neither_status_nor_metrics(requorum, make):
 def test_on_call_asks_once(requorum, make):
     live = make(STRICT, 1)
     live.kill()
-    script = [("Do you have", "y"), ("Password of", PASSWORD), ("Recover the", "y"), ("Begin the", "y")]
-    code, shown = dialogue(requorum, ["on-call", "-i", live.inventory], *script, ("to go on", live.command()[-1]))
+    script = [("Do you have", "y"), ("Password for", PASSWORD), ("Recover the", "y"), ("Begin the", "y")]
+    code, shown = dialogue(requorum, ["on-call", "-i", live.inventory], *script, (") to continue", live.command()[-1]))
     assert code == 0, shown
     assert MARK not in shown
     assert "--ask-etcd-pass" in shown

@@ -107,7 +107,7 @@ def test_a_log_is_read_past_a_bad_sector(on_bad_disk: Callable[..., Path], crash
     assert all(whole.entries[index] == entry for index, entry in log.entries.items())
     assert log.last == whole.last
     told = [(damage.offset, damage.detail) for damage in log.damage if damage.kind == "unreadable"]
-    assert told == [(block, "the disk does not give back 4096 bytes")]
+    assert told == [(block, "4096 bytes cannot be read from the disk")]
 
 
 @pytest.mark.root

@@ -169,7 +169,7 @@ def test_a_bad_journal(requorum: Requorum, stopped: tuple[Cluster, Path], name: 
     for command in ("rollback", "resume"):
         ended = requorum(command, folder.name, *cluster.yes, code=2)
         assert folder.name in ended.err
-        assert lacks(ended.err, "there is no run")
+        assert lacks(ended.err, "was not found on this machine")
     assert configs == cluster.configs()
     assert (path.read_bytes() if path.is_file() else b"") == kept
     assert folder.name in listed.out + listed.err, "the run is hidden"

@@ -74,7 +74,7 @@ def test_a_tie_is_refused_with_what_differs(requorum: Requorum, disks: Path, etc
     assert "--source" in ended.hint
     assert not out.exists()
     output = requorum(*words, "--source", f"{path.parent.name}: bare db", code=3, seconds=60).out
-    assert f"not in it: {other.parent.name}'s db: " in output
+    assert f"omits data from {other.parent.name}'s db: " in output
     assert out.exists()
 
 
@@ -84,7 +84,7 @@ def test_a_log_settles_it(requorum: Requorum, disks: Path, etcd_dir: Path, tmp_p
     damage.value_flipped(other, Random(2))
     out = tmp_path / "out.db"
     output = requorum("rebuild", path, other, "-o", out, "--etcd-dir", etcd_dir, code=0, seconds=60).out
-    assert "the log says that it was altered" in " ".join(output.split())
+    assert "data does not match the WAL entries" in " ".join(output.split())
     assert f"from {path.parent.name}: db + own log" in output or f"on {path.parent.name}'s db" in output
     assert out.exists()
 

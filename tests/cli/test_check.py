@@ -32,9 +32,12 @@ def test_no_warning_stands_forever(requorum: Requorum, three: Cluster) -> None:
     three.inventory.write_text(f"{inventory}  initial-cluster-state: {{date: 2026-01-02}}\n")
     said = requorum("check", *where, code=3)
     assert said.out.count("requorum harden") == said.out.count("[initial-cluster-state]") == 1
-    assert "needs a reason" in said.err
+    assert "must have a `reason`" in said.err
     three.inventory.write_text(three.inventory.read_text().replace("02}", "02, reason: a test bed}"))
-    assert "accepted on 2026-01-02: initial-cluster-state (a test bed)" in requorum("check", *where, code=0).out
+    assert (
+        "initial-cluster-state is silenced in the inventory (accepted on 2026-01-02): a test bed"
+        in requorum("check", *where, code=0).out
+    )
     three.inventory.write_text(inventory)
     requorum("harden", *where, code=4)
     requorum("harden", *where, *three.yes, code=0)
@@ -45,22 +48,22 @@ def test_no_warning_stands_forever(requorum: Requorum, three: Cluster) -> None:
     assert not list(three.root.glob("m*/*requorum*"))
     requorum("check", *where, code=0)
     three.inventory.write_text(f"{inventory}snapshots: [saved.db]\n")  # it lies on the members' own machine
-    assert "with every disk gone: everything" in requorum("check", "--ready", *where, code=0).out
+    assert "if all disks fail: all data" in requorum("check", "--ready", *where, code=0).out
 
 
 def test_ready_without_etcd(requorum: Requorum, three: Cluster) -> None:
     """etcd is down. A voter that the inventory lacks is a danger, which cannot be accepted; what hosts say is no markup."""
     where, before = ("-i", three.inventory), three.disks()
-    assert "as it stands: no restore is needed" in requorum("check", "--ready", *where, code=0).out
+    assert "in the current state: no restore is needed" in requorum("check", "--ready", *where, code=0).out
     requorum("check", "--ready", "--hosts", "a.invalid", "--powered-off", "a.invalid", code=1, answers=True)
     three.replace_in_config(three.first, "name: m1", "name: <script>m1")
     two = three.inventory.read_text().partition("  m3:")[0]
     three.inventory.write_text(f"{two}accepted:\n  members: {{date: 2026-01-02, reason: no}}\n")
     page = requorum("check", "--ready", *where, "-o", "html", code=1, answers=True).out
-    assert "no host for m3" in page
+    assert "missing from the inventory: m3" in page
     assert "&lt;script&gt;m1" in page
     assert "<script" not in page
-    assert re.search("--ready was last done on .* ago: not ready", requorum("check", *where, code=1, answers=True).out)
+    assert re.search("readiness check ran on .* ago: not ready", requorum("check", *where, code=1, answers=True).out)
     assert three.disks() == before
 
 

@@ -17,7 +17,7 @@ def test_the_right_name(one: Cluster, on_terminal: Ask) -> None:
     clusters.spoil_log(one.first)
     code, shown = on_terminal(b"mistyped\n" + one.confirm.encode() + b"\n", "recover", "-i", one.inventory)
     assert code == 0
-    assert shown.index("verdict:") < shown.index("Begin the recovery?") < shown.index("Everything is checked")
+    assert shown.index("verdict:") < shown.index("Begin the recovery?") < shown.index("All checks are complete")
     assert one.revision() > 100
 
 
@@ -72,7 +72,7 @@ def test_it_asks_before_it_stops_anything(requorum: Requorum, one: Cluster) -> N
         requorum, ["recover", "-i", one.inventory], ("Begin the recovery?", "yse"), ("Begin the recovery?", "")
     )
     assert code == 4
-    assert re.search(r"on m1: etcd\s+That takes about \d+ s", shown)
+    assert re.search(r"on m1: etcd\s+The recovery takes about \d+ s", shown)
     assert one.configs() == before
     assert not (requorum.state / "runs").exists()
 

@@ -18,7 +18,7 @@ def test_a_leftover_force_new_cluster(requorum: Requorum, three: Cluster) -> Non
     before, configs = three.disks(), three.configs()
     ended = requorum.fails("hazardous-setting", "recover", "-i", three.inventory, *three.yes)
     assert f"{victim.config}:{line} has force-new-cluster: true" in ended.err
-    assert f"take it out there ({victim.config}:{line})" in ended.hint
+    assert f"remove the setting ({victim.config}:{line})" in ended.hint
     assert (three.disks(), three.configs()) == (before, configs)
     told = json.loads(requorum("survey", "-i", three.inventory, "-o", "json", code=0).out)
     (hazard,) = told["survey"]["members"][1]["config"]["hazards"]
@@ -47,6 +47,6 @@ def test_names_that_do_not_resolve(requorum: Requorum, three: Cluster) -> None:
     three.replace_in_config(victim, victim.client_url, "http://etcd-c.invalid:2379")
     configs = three.configs()
     ended = requorum.fails("unresolved-name", "recover", "-i", three.inventory, *three.yes)
-    assert "etcd-c.invalid does not resolve" in ended.err
+    assert "cannot resolve etcd-c.invalid" in ended.err
     assert "/etc/hosts" in ended.hint
     assert three.configs() == configs

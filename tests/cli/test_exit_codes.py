@@ -35,7 +35,7 @@ def test_done_is_0_and_the_answer_is_on_stdout(requorum: Requorum, one: Cluster)
     done = requorum("recover", "-i", one.inventory, *one.yes, "-o", "json", code=0)
     assert done.out.startswith("{")
     assert '"schema": "requorum/Recovery/v1"' in done.out
-    assert "prove" in done.err
+    assert "verify the cluster" in done.err
     assert one.revision() > 100
 
 
@@ -43,7 +43,7 @@ def test_failed_with_nothing_changed_is_1(requorum: Requorum, one: Cluster, tmp_
     """Without etcd's programs nothing is begun."""
     before = one.disks(), one.configs()
     ended = requorum("recover", "-i", one.inventory, *one.yes, "--etcd-dir", tmp_path, code=1)
-    assert "etcd is not found" in ended.err
+    assert "etcd was not found" in ended.err
     assert "--etcd-dir" in ended.hint
     assert before == (one.disks(), one.configs())
 
@@ -56,7 +56,7 @@ def test_usage_is_2(requorum: Requorum, one: Cluster) -> None:
     requorum("survey", code=2)
     assert "requorum runs" in requorum("resume", "no-such-run", *one.yes, code=2).hint
     assert "m1: bare db" in requorum("plan", "-i", one.inventory, "--source", "nothing", code=2).hint
-    assert "no etcd data dir" in requorum("survey", one.root, code=2).err
+    assert "not an etcd data dir" in requorum("survey", one.root, code=2).err
     requorum("survey", one.data / "member", code=0)  # the inside of a data dir is as good as the dir
 
 
@@ -122,9 +122,9 @@ def test_stopped_midway_is_7_and_resume_goes_on(requorum: Requorum, one: Cluster
         run = requorum.run_name()
         assert f"pid {backup.pid}" in ended.err
         assert f"requorum resume {run}" in ended.hint
-        runbook = Path(ended.err.partition("What is left, by hand: ")[2].split()[0]).read_text()
-        assert "unlock" in runbook
-        assert "unlock" not in ended.err
+        runbook = Path(ended.err.partition("Runbook for the remaining steps: ")[2].split()[0]).read_text()
+        assert "release the locks" in runbook
+        assert "release the locks" not in ended.err
         assert requorum("resume", requorum.run_name(), "--runbook", code=0).out == runbook
         assert "no member's data was changed" in ended.err
         assert backup.poll() is None

@@ -48,7 +48,7 @@ def test_a_disk_with_little_room(requorum: Requorum, one: Cluster, free: int) ->
     child.wait(60)
     ended = requorum.end(child, code=child.returncode)
     assert ended.code in (1, 7)
-    assert "room" in ended.err or "No space left" in ended.err
+    assert "disk space" in ended.err or "No space left" in ended.err
     assert ended.hint
     assert wreck.fingerprint(disk / "data") == before
     _room(one, 900 * MB)
@@ -70,6 +70,6 @@ def test_no_room_for_the_snapshot_of_what_was_proven(requorum: Requorum, one: Cl
     _room(one, (now.f_blocks - now.f_bfree + 2) * now.f_frsize)
     child.send_signal(signal.SIGCONT)
     ended = requorum.end(child, code=3)
-    assert "this state was not saved as a snapshot" in ended.out + ended.err
-    assert "finished" in requorum("runs", "-i", one.inventory, code=0).out
+    assert "a snapshot of the recovered cluster could not be saved" in ended.out + ended.err
+    assert "finished" in requorum("runs", "-i", one.inventory, code=0).out.split()
     assert one.revision() > 100

@@ -76,7 +76,7 @@ def test_an_etcd_that_was_stopped(requorum: Requorum, one: Cluster) -> None:
     (holder,) = processes.find_holders([one.data])
     os.kill(holder.pid, signal.SIGSTOP)
     ended = requorum("resume", requorum.run_name(), *one.yes, code=7, seconds=60)
-    assert f"its etcd (pid {holder.pid}) was stopped by a signal" in ended.err
+    assert f"etcd (pid {holder.pid}) was suspended by a signal" in ended.err
     (command,) = re.findall(r"kill -CONT \d+", ended.hint)
     subprocess.run(["/bin/sh", "-c", command], check=True, timeout=10)
     requorum("resume", requorum.run_name(), *one.yes, code=0)
@@ -102,7 +102,7 @@ def test_an_etcd_whose_disk_does_not_answer(requorum: Requorum, one: Cluster) ->
         ended = requorum.end(child, code=7, seconds=120)
     finally:
         subprocess.run(["fsfreeze", "-u", disk], check=True, timeout=30)
-    assert "for its disk" in ended.err
+    assert "blocked on disk I/O" in ended.err
     assert f"requorum resume {requorum.run_name()}" in ended.hint
     requorum("resume", requorum.run_name(), *one.yes, code=0)
     assert one.revision() > 100

@@ -73,7 +73,7 @@ def test_a_failed_hook_stops_the_list_and_can_be_rerun(requorum, one, tmp_path):
     report = json.loads(ended.out)
     run = report["run"]
     assert (states(report), warning_codes(report)) == (["succeeded", "failed", "not-run"], ["hook-failed"])
-    assert report["warnings"][0].endswith(f"requorum hooks {run}")
+    assert f"`requorum hooks {run}`" in report["warnings"][0]
     facts = dict(line.split("=", 1) for line in (one.root / "facts").read_text().splitlines() if "=" in line)
     expected = {"RUN": run, "KIND": "rebuild", "CLUSTER": "solo", "LOSS": "none", "LOST_MAX": 0}
     expected |= {"REVISION": report["proof"]["revision"], "BUMP": report["bump"], "INVENTORY": one.inventory}
@@ -158,7 +158,7 @@ def test_every_way_to_recover_runs_the_hooks_once(requorum, one, tmp_path, way):
         requorum.killed_at("done", "start", 1, "recover", "-i", one.inventory, *one.yes)
         requorum("resume", requorum.run_name(), *one.yes, code=0)
     elif way == "on-call":
-        answers = [("Recover the", "y"), ("Stop it now?", "y"), ("to go on", one.confirm)]
+        answers = [("Recover the", "y"), ("Begin the recovery?", "y"), (") to continue", one.confirm)]
         code, shown = dialogue(requorum, ["on-call", "-i", one.inventory], *answers)
         assert code == 0, shown
         assert ">> ran" in shown

@@ -74,8 +74,8 @@ class TestThePlanThatWasSaved:
         """With --yes it ends with 4 before anything is begun, and says what is gone."""
         before, configs = three.disks(), three.configs()
         ended = requorum.fails("plan-weaker", "recover", "--plan", saved, *three.yes)
-        assert "the proof that nothing else was lost is gone" in ended.err
-        assert ("raised by 1000000" in ended.err) == binaries.find([three.etcd_dir]).can_bump
+        assert "the reported loss is no longer proven" in ended.err
+        assert ("bumped by 1000000" in ended.err) == binaries.find([three.etcd_dir]).can_bump
         assert (three.disks(), three.configs()) == (before, configs)
         assert not (requorum.state / "runs").exists()
 
@@ -84,8 +84,8 @@ class TestThePlanThatWasSaved:
         """On a terminal it is asked about; what is carried out, and how it ends, is what the disks say now."""
         code, shown = on_terminal(three.confirm.encode() + b"\n", "recover", "--plan", saved, seconds=120, times=2)
         assert code == 3, shown
-        assert said(shown).count("the proof that nothing else was lost is gone") >= 2
-        assert "that nothing else was lost is not proven" in said(shown)
+        assert said(shown).count("the reported loss is no longer proven") >= 2
+        assert "the loss is not proven" in said(shown)
         assert three.revision() > 1_000_000
 
 
@@ -101,7 +101,7 @@ def test_the_proof_is_lost_behind_the_fence(requorum: Requorum, three: Cluster) 
     for member in victims:
         cut_the_end(member)
     ended = requorum.fails("plan-weaker", "resume", run, *three.yes)
-    assert "the proof that nothing else was lost is gone" in ended.err
+    assert "the reported loss is no longer proven" in ended.err
     assert f"requorum rollback {run}" in ended.hint
     assert "no member's data was changed" in ended.err
     assert all(member.config.read_text().startswith(f"# fenced by requorum run {run}") for member in three.members)
@@ -228,7 +228,7 @@ class TestOneCluster:
     def test_one_id_on_three_nodes(self, requorum: Requorum, three_of_one: Cluster) -> None:
         """Revision and hash are the same everywhere, and still nothing is well."""
         answer = json.loads(requorum("check", "-i", three_of_one.inventory, "-o", "json", code=1, answers=True).out)
-        assert any("one member id" in finding["text"] for finding in answer["findings"])
+        assert any("the same member ID" in finding["text"] for finding in answer["findings"])
         assert "member-not-serving" not in finding_codes(answer)
         assert lacks(json.dumps(answer["findings"]), "member replace")
 
@@ -255,7 +255,7 @@ class TestOneCluster:
         _found_again(three, back)
         report = requorum.json("check", "-i", three.inventory, code=1, answers=True)
         assert "stopped-disk-ahead" in finding_codes(report, "danger", "m1")
-        assert lacks(json.dumps(report["findings"]), "(never restore one)")
+        assert lacks(json.dumps(report["findings"]), "never restore a single member")
         assert lacks(json.dumps(report["findings"]), "member replace")
         for words in (("plan",), ("member", "replace", "m1", *three.yes)):
             refused = requorum.fails("stopped-disk-ahead", *words, "-i", three.inventory)
@@ -294,7 +294,7 @@ class TestASourceThatIsNamed:
             ended = requorum("plan", "-i", three.inventory, code=4)
             assert "--source" in ended.hint
             assert known[0] in ended.hint
-            assert lacks(ended.hint, "leave")
+            assert all(lacks(ended.hint, word) for word in ("leave", "exclude", "--without"))
         name = shown["verdict"]["cluster"]
         named = ("--source", known[0], "--yes", "--confirm", name)
         done = requorum("recover", "-i", three.inventory, *named, "-o", "json", code=3)
@@ -463,7 +463,7 @@ class TestTheRecordsOfEveryDisk:
         plan = json.loads(requorum("plan", *given, "--source", f"snapshot {one.saved}", "-o", "json", code=0).out)
         name = ("--yes", "--confirm", plan["cluster"])
         done = requorum("recover", *given, "--source", f"snapshot {one.saved}", *name, code=3)
-        assert "given up, and kept in the old data: m1's db" in said(done.out)
+        assert "remains in the set-aside data dir: m1's db" in said(done.out)
 
 
 @pytest.mark.etcd
@@ -479,10 +479,10 @@ def test_alive_at_the_last_moment(
         context = Context(journal=made, connections=connections, ask=lambda _: True)
         live_guard.refuse_if_live(context, made.plan.members)
         three.start()
-        with pytest.raises(Refused, match="stops nothing that lives") as caught:
+        with pytest.raises(Refused, match="refusing to stop a live cluster") as caught:
             live_guard.refuse_if_live(context, made.plan.members)
         assert "requorum fence" in caught.value.hint
-        with pytest.raises(Refused, match="m2 answers"):
+        with pytest.raises(Refused, match="m2 is running with a leader"):
             live_guard.refuse_if_live(context, [made.plan.member("m2")], "m1 may be fenced")
         for child in three.running[:2]:
             child.kill()

@@ -33,11 +33,11 @@ def test_local_programs_and_hooks_run_and_time_out(mac):
     script = """
 from requorum.hosts import hook_process
 from requorum.hosts.system import commands
-print(hook_process.run_here(["sh", "-c", "exit 5"], {}, "/", 60, bool).status)
-print(hook_process.run_here(["sleep", "600"], {}, "/", 0.1, bool).how)
+print(hook_process.run_locally(["sh", "-c", "exit 5"], {}, "/", 60, bool).status)
+print(hook_process.run_locally(["sleep", "600"], {}, "/", 0.1, bool).how)
 try:
     commands.run(["sleep", "600"], seconds=0.1)
-except programs.TimedOut:
+except commands.TimedOut:
     print(commands.run(["echo", "ran"], seconds=60).out)
 """
     output = subprocess.check_output([sys.executable, "-c", script], env=mac.env, text=True)

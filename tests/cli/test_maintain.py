@@ -39,9 +39,9 @@ def test_a_defragmentation_bug_is_named_before_the_question(requorum: Requorum, 
     """It does not change the exit code: a scheduled run that worked goes on working."""
     live = named(made(QUOTA, version=etcds.WHEEL))
     assert len(do(requorum, live, "maintain", "--dry-run")["known_faults"]) == 1
-    code, shown = dialogue(requorum, ["maintain", "-i", live.inventory], ("to go on", ""))
+    code, shown = dialogue(requorum, ["maintain", "-i", live.inventory], (") to continue", ""))
     assert code == 4
-    assert shown.index(f"warning: etcd {etcds.WHEEL}") < shown.index("to go on")
+    assert shown.index(f"warning: etcd {etcds.WHEEL}") < shown.index(") to continue")
 
 
 def term(live: Cluster) -> int:
@@ -128,7 +128,7 @@ def test_corrupt_leads_to_member_replace(requorum: Requorum, made: Make) -> None
     assert "requorum member replace m2" in said
     do(requorum, live, "member", "replace", "m2", code=3)
     said = do(requorum, live, "maintain", code=4)
-    assert "all members have one hash now" in said
+    assert "all members now have the same hash" in said
     type_what_it_says(live, said)
     put(live.members[1], "/after")
 
@@ -151,8 +151,8 @@ def test_a_host_that_slept_and_a_db_that_grows(requorum: Requorum, made: Make) -
     put(live.first, "/large", "v" * (1 << 20))
     live.call("/v3/cluster/member/add", peerURLs=["http://127.0.0.1:1"], isLearner=True)
     found = findings(requorum, live, "unshare", "--time", "--boottime=7200", "--fork")
-    assert found["suspended"].startswith("warning: its host was suspended for")
-    assert "reaches its quota in about 3 days" in found["growth"]
+    assert found["suspended"].startswith("warning: the host was suspended for")
+    assert "will reach its quota in about 3 days" in found["growth"]
     assert "has never started; it is a learner" in found["unstarted"]
     assert "1 of 1 voters" in found["quorum-margin"]
 
@@ -168,7 +168,7 @@ def test_members_that_stood_still(version: str, requorum: Requorum, made: Make) 
         for pid in pids:
             os.kill(pid, number)
         time.sleep(seconds)
-    wait_until(lambda: "it stood still" in findings(requorum, live).get("suspended", ""), "it is recognised")
+    wait_until(lambda: "etcd logged a stall" in findings(requorum, live).get("suspended", ""), "it is recognised")
 
 
 def test_an_old_backup(requorum: Requorum, made: Make) -> None:
@@ -194,4 +194,6 @@ def test_strangers(stranger: str, requorum: Requorum, made: Make, tmp_path: Path
     else:
         live.running[2].send_signal(signal.SIGSTOP)
         change_members(live, live.first, "not found", "remove", id_of(last))
-    assert findings(requorum, live)["strangers"].startswith(f"warning: {stranger}")
+    assert findings(requorum, live)["strangers"].startswith(
+        "warning: a different member" if stranger == "an impostor" else "warning: etcd is running as member"
+    )

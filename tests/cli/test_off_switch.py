@@ -132,7 +132,7 @@ def test_off_and_on(version: str, requorum: Requorum, made: Make) -> None:
     assert "requorum startup" in requorum("survey", "-i", live.inventory, code=0).out
     back = do(requorum, live, "startup")
     assert (back["as_certified"], back["recovery"], live.revision(), live.configs()) == (True, None, revision, configs)
-    assert "last power-off certificate" in requorum("check", "-i", live.inventory, code=3, answers=True).out
+    assert "last shutdown record" in requorum("check", "-i", live.inventory, code=3, answers=True).out
 
 
 @pytest.mark.slow
@@ -180,10 +180,10 @@ def _anothers(live: Cluster) -> None:
 
 
 CHANGES: dict[str, Callable[[Cluster], object]] = {
-    "its log is gone": lambda live: shutil.rmtree(live.data),
-    "its disk is another member's": _anothers,
-    "its log ends at entry": lambda live: clusters.cut_log_below_db(live.first),
-    "its db": lambda live: damage.value_flipped(live.data, Random(1)),
+    "the WAL is missing": lambda live: shutil.rmtree(live.data),
+    "the disk belongs to another member": _anothers,
+    "the WAL ends at entry": lambda live: clusters.cut_log_below_db(live.first),
+    "the db": lambda live: damage.value_flipped(live.data, Random(1)),
 }
 
 
@@ -198,7 +198,7 @@ def test_a_disk_changes_while_it_is_off(said: str, requorum: Requorum, live: Clu
     output = refused(requorum, live)
     assert f"m1: {said}" in output
     assert "requorum recover" in output
-    assert lacks(output, "mixed up")
+    assert lacks(output, "disks were swapped")
     child = requorum.start("recover", "-i", live.inventory, *live.yes)
     _, err = child.communicate(timeout=300)
     assert child.returncode in (0, 3), err
@@ -216,8 +216,8 @@ def test_two_disks_are_mixed_up(requorum: Requorum, live: Cluster, tmp_path: Pat
 
     do(requorum, live, "shutdown")
     swap()
-    assert "hint: disks are mixed up (m1 has m2's, m2 has m1's): put each back" in refused(requorum, live)
-    assert lacks(refused(requorum, live, "--force"), "there is no power-off certificate")
+    assert "hint: disks were swapped (m1 has m2's disk, m2 has m1's disk); return each disk" in refused(requorum, live)
+    assert lacks(refused(requorum, live, "--force"), "no shutdown record was found")
     swap()
     assert do(requorum, live, "startup")["as_certified"]
 
@@ -232,10 +232,10 @@ def test_every_disk_is_set_back(requorum: Requorum, live: Cluster, tmp_path: Pat
     shutil.rmtree(live.root)
     (tmp_path / "then").rename(live.root)
     output = refused(requorum, live)
-    assert "its log ends at entry" in output
+    assert "the WAL ends at entry" in output
     assert lacks(output, "no write lost")
     do(requorum, live, "shutdown", "--force", code=3)
-    assert "its log ends at entry" in refused(requorum, live), "a second certificate does not make them good"
+    assert "the WAL ends at entry" in refused(requorum, live), "a second certificate does not make them good"
     assert not do(requorum, live, "startup", "--force")["as_certified"]
 
 
@@ -249,7 +249,7 @@ def test_a_disk_is_set_back_beside_a_quorum(requorum: Requorum, live: Cluster, t
     shutil.rmtree(live.data)
     (tmp_path / "then").rename(live.data)
     do(requorum, live, "startup", "--powered-off", "m1", code=3)
-    assert "its log ends at entry" in do(requorum, live, "startup", code=3)["warnings"][0]
+    assert "the WAL ends at entry" in do(requorum, live, "startup", code=3)["warnings"][0]
     assert running(live) == ["m2", "m3"]
 
 
@@ -259,13 +259,15 @@ def test_certificates_that_do_not_count_and_a_wrong_clock(requorum: Requorum, li
     own = do(requorum, live, "shutdown")["certificate"]
     later = [{**disk, "clock": disk["clock"] + 365 * 86400} for disk in own["disks"]]
     certificate_of(live.first).write_text(json.dumps({**own, "serial": 2, "disks": later}))
-    assert "its clock stands 365 days before the shutdown" in refused(requorum, live)
+    assert "it shows a time 365 days before the shutdown" in refused(requorum, live)
     others = [{**own, "cluster_id": 7, "serial": 9, "disks": []}, {**own, "run": "before-off", "serial": 0}, [1]]
     for member, other in zip(live.members, others, strict=True):
         certificate_of(member).write_text(json.dumps(other))
     back = do(requorum, live, "startup", code=3)
     assert back["as_certified"]
-    for warning, said in zip(back["warnings"], ("another cluster", "an older", "cannot be read"), strict=True):
+    for warning, said in zip(
+        back["warnings"], ("another cluster", "an earlier shutdown", "cannot be read"), strict=True
+    ):
         assert said in warning
 
 
@@ -284,9 +286,7 @@ def test_the_power_fails_as_etcd_opens_its_log(count: int, requorum: Requorum, l
     for member in live.members[:count]:
         *_, last = waldir.records_of(str(member.data_dir / "member/wal"))
         os.truncate(last.path, last.end)
-    assert (
-        "try requorum startup first" in requorum("survey", "--verify", "-i", live.inventory, "-o", "json", code=0).out
-    )
+    assert "try `requorum startup" in requorum("survey", "--verify", "-i", live.inventory, "-o", "json", code=0).out
     assert do(requorum, live, "startup")["as_certified"]
 
 
@@ -323,7 +323,7 @@ def test_a_supervisor_starts_it_again(requorum: Requorum, made: Make) -> None:
     written(live)
     child = requorum.start("shutdown", "-i", live.inventory, *live.yes, "--force")
     out, err = child.communicate(timeout=300)
-    assert (child.returncode, "safe to" in out, "of m1 again" in err) == (7, False, True), out + err
+    assert (child.returncode, "safe to" in out, "restarted unexpectedly on m1" in err) == (7, False, True), out + err
     child = requorum.start("shutdown", "-i", live.inventory, *live.yes, "--force", "--hold")
     assert "safe to" in child.communicate(timeout=300)[0]
     assert running(live) == []
@@ -358,9 +358,9 @@ def test_a_member_serves_on_a_damaged_log(requorum: Requorum, live: Cluster) -> 
     wait_until(lambda: dbfile.read_facts(str(live.db)).revision > 10, "its db has the writes")
     clusters.spoil_log(live.first)
     for said in (do(requorum, live, "shutdown", code=4), requorum("check", "-i", live.inventory, code=3).out):
-        assert "m1: it runs, but would not start again" in said
+        assert "m1: the member is running but would fail to restart" in said
         assert "requorum member replace m1" in said
-    code, screen = dialogue(requorum, ("member", "replace", "m1", "-i", live.inventory), ("to go on:", ""))
+    code, screen = dialogue(requorum, ("member", "replace", "m1", "-i", live.inventory), (") to continue:", ""))
     assert (code, len(running(live))) == (4, 3), screen
     do(requorum, live, "member", "replace", "m1")
     assert not do(requorum, live, "shutdown")["certificate"]["doubts"]
@@ -370,7 +370,7 @@ def test_a_member_serves_on_a_damaged_log(requorum: Requorum, live: Cluster) -> 
 def test_a_peer_url_is_stale(requorum: Requorum, live: Cluster) -> None:
     """The connections that stand hide it, until they end."""
     change_members(live, live.first, "updated", "update", id_of(live.members[2]), "--peer-urls=http://127.0.0.1:1")
-    assert "would look for m3 at http://127.0.0.1:1" in do(requorum, live, "shutdown", code=4)
+    assert "the cluster lists m3 at http://127.0.0.1:1" in do(requorum, live, "shutdown", code=4)
 
 
 @pytest.mark.slow
@@ -414,7 +414,7 @@ def test_the_second_of_two_clusters_fails(requorum: Requorum, made: Make) -> Non
     assert (f"changed: {names[0]} is shut down" in ended.err, "safe to" in ended.out) == (True, False), ended
     in_the_way.unlink()
     assert requorum("shutdown", *where, *yes, code=0).out.count("safe to") == 1
-    code, screen = dialogue(requorum, ("startup", *where), ("to go on:", names[1]), ("to go on:", ""))
+    code, screen = dialogue(requorum, ("startup", *where), (") to continue:", names[1]), (") to continue:", ""))
     assert (code, f"changed: {names[1]} is up" in screen, running(live)) == (7, True, []), screen
     assert requorum("startup", *where, *yes, code=0).out.count(" is up") == 2
 
@@ -424,7 +424,7 @@ def test_etcd_comes_up_while_a_start_is_offered(requorum: Requorum, one: Cluster
     child = requorum.stopped_at("begin", "lock", 1, "startup", "-i", one.inventory, *one.yes)
     one.start()
     child.send_signal(signal.SIGCONT)
-    assert "etcd was serving already" in requorum.end(child, code=0).out
+    assert "etcd was already serving" in requorum.end(child, code=0).out
 
 
 def test_a_startup_never_rebuilds(requorum: Requorum, one: Cluster) -> None:
@@ -450,7 +450,7 @@ def test_bad_words_and_a_second_shutdown(requorum: Requorum, made: Make, on_term
     live = written(made(0))
     for words in (["--back-by", "2001-01-01"], ["--kubeconfig", "/nowhere"], ["--within", "9"]):
         requorum("shutdown", "-i", live.inventory, *words, code=2)
-    assert "holds none" in do(requorum, live, "shutdown", "--drain", code=4)
+    assert "has no Kubernetes data" in do(requorum, live, "shutdown", "--drain", code=4)
     assert "snapshot save" in requorum("shutdown", "-i", live.inventory, "--dry-run", code=0).out
     assert on_terminal(b"\n", "shutdown", "-i", live.inventory)[0] == 4
     first = requorum.stopped_at("begin", "settle", 1, "shutdown", "-i", live.inventory, *live.yes, "--suspend")

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
 def consent(name: str) -> list[tuple[str, str]]:
     """The answers that a recovery wants."""
-    return [("Begin the recovery?", "y"), ("to go on", name)]
+    return [("Begin the recovery?", "y"), (") to continue", name)]
 
 
 def test_from_nothing_to_the_proof(requorum: Requorum, one: Cluster) -> None:
@@ -29,7 +29,7 @@ def test_from_nothing_to_the_proof(requorum: Requorum, one: Cluster) -> None:
     assert code == 0, shown
     typed = [line for line in shown.splitlines() if line.startswith("$ ")]
     assert typed == [f"$ requorum {words} -i {one.inventory}" for words in ("survey --verify", "recover", "check")]
-    assert (shown.count("verdict: "), shown.count("log term/index")) == (1, 1)
+    assert (shown.count("verdict: "), shown.count("WAL term/index")) == (1, 1)
     assert shown.splitlines()[-1].startswith("Done.")
     assert one.revision() > 100
 
@@ -39,15 +39,15 @@ def test_a_host_that_does_not_answer(requorum: Requorum, three: Cluster) -> None
     three.inventory.write_text(f"{three.inventory.read_text()}    address: 127.0.0.1\n    port: 1\n")
     words, before = ["on-call", "-i", three.inventory], (three.disks(), three.configs())
     requorum(*words, code=4)
-    code, shown = dialogue(requorum, words, ("certainly powered off", ""))
+    code, shown = dialogue(requorum, words, ("is powered off and will stay off?", ""))
     assert (code, (three.disks(), three.configs())) == (4, before)
-    assert "m3: not reached: ssh" in shown
+    assert "m3: unreachable: ssh" in shown
     assert lacks(shown, "no db")
     code, shown = dialogue(
-        requorum, words, ("certainly powered off", "y"), ("Recover the", "y"), *consent(three.confirm)
+        requorum, words, ("is powered off and will stay off?", "y"), ("Recover the", "y"), *consent(three.confirm)
     )
     assert code == 3, shown
-    assert shown.count("log term/index") == 1
+    assert shown.count("WAL term/index") == 1
     assert shown.splitlines()[-1].startswith("Done.")
     assert three.revision() > 100
 
@@ -69,7 +69,7 @@ def test_no_question_is_asked_without_room(requorum: Requorum, one: Cluster, com
     shutil.copytree(saved, folder, dirs_exist_ok=True)
     code, shown = dialogue(requorum, [command, "-i", one.inventory])
     assert code == 1, shown
-    assert "make room" in shown
+    assert "free up space" in shown
     assert not (requorum.state / "runs").exists()
 
 
@@ -86,7 +86,7 @@ def test_a_run_that_was_left(requorum: Requorum, one: Cluster) -> None:
     """No second one is begun, although the data dir is empty just now."""
     clusters.spoil_log(one.first)
     requorum.killed_at("done", "set-aside", 1, "recover", "-i", one.inventory, *one.yes)
-    code, shown = dialogue(requorum, ["on-call", "-i", one.inventory], ("Go on with it?", "y"))
+    code, shown = dialogue(requorum, ["on-call", "-i", one.inventory], ("Resume the run?", "y"))
     assert code == 0, shown
     assert f"$ requorum resume {requorum.run_name()}" in shown
     assert lacks(shown, "verdict: ")
@@ -98,7 +98,7 @@ def test_quorum_holds(requorum: Requorum, three: Cluster) -> None:
     clusters.spoil_log(broken)
     three.running += cluster.start([member for member in three.members if member != broken], three.etcd_dir)
     code, shown = dialogue(
-        requorum, ["on-call", "-i", three.inventory], ("Replace it?", "y"), ("to go on", three.confirm)
+        requorum, ["on-call", "-i", three.inventory], ("Replace the member?", "y"), (") to continue", three.confirm)
     )
     assert code == 3, shown  # the others still say that the cluster is new
     assert f"$ requorum member replace {broken.name}" in shown
@@ -110,7 +110,9 @@ def test_only_the_operator_chooses(requorum: Requorum, three: Cluster) -> None:
         shutil.rmtree(member.data_dir)
         run([three.etcd_dir / "etcdutl", "snapshot", "restore", three.saved, "--data-dir", member.data_dir])
     words, before = ["on-call", "-i", three.inventory], three.configs()
-    assert dialogue(requorum, words, ("newest backup", ""), ("The number", ""))[0] == 4
-    code, shown = dialogue(requorum, words, ("newest backup", ""), ("The number", "2"), ("Begin the recovery?", "n"))
+    assert dialogue(requorum, words, ("newest backup", ""), ("Number of the source", ""))[0] == 4
+    code, shown = dialogue(
+        requorum, words, ("newest backup", ""), ("Number of the source", "2"), ("Begin the recovery?", "n")
+    )
     assert (code, three.configs()) == (4, before)
     assert "--source 'm2: bare db'" in shown

@@ -52,11 +52,11 @@ def test_a_whole_recovery_and_back(requorum: Requorum, one: Cluster) -> None:
 import json
 from pathlib import Path
 from requorum import errors, operations
-from requorum.operations.hosts import Where
+from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
 
-where = Where(inventory_path=Path({str(one.inventory)!r}))
-with operations.hosts.opened(where) as world:
+where = HostSelection(inventory_path=Path({str(one.inventory)!r}))
+with operations.hosts.open_cluster(where) as world:
     for wrong in (Operator(yes=True, confirm="another"), Operator()):
         try:
             operations.recover.recover(world, wrong)
@@ -69,7 +69,7 @@ print(json.dumps([done.verdict, done.proof.revision, back.undone > 0, [row.state
 """
     refused, unasked, answer = _run(requorum, one.root, program).splitlines()
     assert "'another' is not this cluster's name" in refused
-    assert "nobody can be asked" in unasked
+    assert "cannot ask for confirmation" in unasked
     verdict, revision, undone, states = json.loads(answer)
     assert (verdict, undone) == ("start as is", True)
     assert revision > 300

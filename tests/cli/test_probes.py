@@ -54,11 +54,11 @@ def test_http_on_another_port(requorum, make):
     live = make(prepare=Secured.move_http, enable=False)
     members = endpoints(live)
     first = members[0]
-    assert health.check(first.host, first.config, lambda: first.tools).serving
-    failed = health.check(first.host, first.config, lambda: replace(first.tools, etcdctl="/missing"))
+    assert health.check(first.host, first.config, lambda: first.binaries).serving
+    failed = health.check(first.host, first.config, lambda: replace(first.binaries, etcdctl="/missing"))
     assert (failed.serving, "/health" in failed.reason, "/missing" in failed.reason) == (False, True, True)
     leader = next(
-        member for member in members if health.is_leader(member.host, member.config, lambda: first.tools) is True
+        member for member in members if health.is_leader(member.host, member.config, lambda: first.binaries) is True
     )
     leader.text(["move-leader", f"{first.json(['endpoint', 'status'])[0]['Status']['header']['member_id']:x}"])
     requorum(*live.command("shutdown"), code=0)
@@ -75,7 +75,7 @@ def test_logins_on_a_host_without_python(make):
 
     host = Shell("m1", recording)
     member = replace(endpoints(live)[0], host=host)
-    assert health.check(host, member.config, lambda: member.tools).serving
+    assert health.check(host, member.config, lambda: member.binaries).serving
     with pytest.raises(Denied):
         member.text(["role", "list"])
     cert, key = map(str, live.certificate("root"))

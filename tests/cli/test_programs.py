@@ -42,7 +42,7 @@ def test_one_is_missing(requorum: Requorum, one: Cluster, tmp_path: Path) -> Non
     for left in range(3):
         folder = _programs(tmp_path / str(left), **{name: _says("3.5.30") for name in NAMES[:left]})
         ended = requorum("plan", "-i", one.inventory, "--etcd-dir", folder, code=1)
-        assert f"{NAMES[left]} is not found" in ended.err
+        assert f"{NAMES[left]} was not found" in ended.err
         assert ended.hint
 
 
@@ -52,11 +52,11 @@ def test_another_minor_version(requorum: Requorum, one: Cluster, tmp_path: Path)
     for version in ("3.4.35", "3.7.1"):
         folder = _programs(tmp_path / version, **dict.fromkeys(NAMES, _says(version)))
         ended = requorum.fails("version-mismatch", "plan", "-i", one.inventory, "--etcd-dir", folder)
-        assert "of 3.5" in ended.hint
+        assert "etcdutl 3.5" in ended.hint
     folder = _programs(tmp_path / "3.6.1", **dict.fromkeys(NAMES, _says("3.6.1")))
     assert "minor-upgrade" in warning_codes(requorum.json("plan", "-i", one.inventory, "--etcd-dir", folder))
     mixed = _programs(tmp_path / "mixed", **dict.fromkeys(NAMES, _says("3.5.30")) | {"etcdutl": _says("3.6.1")})
-    assert "one minor version" in requorum("plan", "-i", one.inventory, "--etcd-dir", mixed, code=1).hint
+    assert "the same minor version" in requorum("plan", "-i", one.inventory, "--etcd-dir", mixed, code=1).hint
     assert one.disks() == before
 
 
@@ -100,8 +100,8 @@ def test_programs_that_hang(requorum: Requorum, one: Cluster, tmp_path: Path) ->
     planning = requorum.start("plan", "-i", one.inventory, "--etcd-dir", dumb)
     fencing = requorum.start("recover", "-i", one.inventory, "--etcd-dir", slow, *one.yes)
     ended = requorum.end(planning, code=1, seconds=30)
-    assert "did not end within 10 s" in ended.err
-    assert "did not end within 10 s" in requorum.end(fencing, code=7, seconds=30).err
+    assert "timed out after 10 s" in ended.err
+    assert "timed out after 10 s" in requorum.end(fencing, code=7, seconds=30).err
     assert one.disks() == before
     requorum("rollback", requorum.run_name(), *one.yes, code=0)
     assert one.configs() == configs

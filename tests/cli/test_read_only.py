@@ -84,5 +84,5 @@ def test_it_is_replaced(requorum: Requorum, three: Cluster) -> None:
     _read_only(kept)  # the survey looks where etcd writes: it is found when the run tries what it will do
     ended = requorum("member", "replace", sick.name, "-i", three.inventory, *three.yes, code=1)
     assert "Read-only file system" in ended.err
-    assert "mend the disk" in ended.hint
+    assert "repair the disk" in ended.hint
     assert lacks(ended.err, "--without")

@@ -28,7 +28,7 @@ def test_members_that_differ(requorum: Requorum, three: Cluster) -> None:
     damage.value_flipped(other.data_dir, Random(1))
     three.running += cluster.start([other], three.etcd_dir)
     ended = requorum("resume", requorum.run_name(), *three.yes, code=3)
-    assert "the members differ" in ended.out
+    assert "the members have different data" in ended.out
     assert lacks(ended.out, "every member is at revision")
     assert not list(three.root.glob("m*/data.requorum/lock.json"))
     requorum("fence", "-i", three.inventory, *three.yes, code=0)

@@ -72,7 +72,7 @@ def test_what_only_a_stopped_disk_holds(requorum: Requorum, three: Cluster, forg
     living = _verdict(requorum, three)
     assert living["rule"] == ("B" if forgotten else "E"), living["summary"]
     if forgotten:
-        assert "m3's disk holds at most" in living["summary"]
+        assert "m3's disk has at most" in living["summary"]
         requorum.fails("stopped-disk-ahead", "member", "replace", "m3", "-i", three.inventory, *three.yes)
     three.kill()
     dead = _verdict(requorum, three, "--verify")

@@ -58,7 +58,7 @@ def test_an_impostor(requorum: Requorum, three: Cluster) -> None:
     name = member.name
     _bootstrap(three, member, initial_cluster=f"{name}={member.peer_url}", initial_cluster_token="fresh")
     before = three.disks()
-    assert f"{name}: not counted: its log belongs to an impostor" in _said(
+    assert f"{name}: disk excluded: its WAL belongs to a new one-member cluster" in _said(
         requorum("survey", "-i", three.inventory, code=0).out
     )
     assert three.disks() == before
@@ -81,7 +81,7 @@ def test_a_foreign_cluster_id(requorum: Requorum, three: Cluster) -> None:
     assert "other-cluster" in finding_codes(requorum.json("survey", "-i", three.inventory), subject="m3")
     for command in ("survey", "plan"):
         output = _said(requorum(command, "-i", three.inventory, code=0).out)
-        assert "m3: not counted: its log belongs to another cluster" in output
+        assert "m3: disk excluded: its WAL belongs to another cluster" in output
 
 
 @pytest.mark.etcd
@@ -113,7 +113,7 @@ def test_the_swallow_trap(requorum: Requorum, one: Cluster) -> None:
     report = requorum.json("survey", one.data)
     assert "db-ahead-of-wal" in finding_codes(report, "danger")
     assert report["verdict"]["kind"] == "rebuild"
-    assert "rebuild from m1: bare db" in _said(requorum("plan", "-i", one.inventory, code=0).out)
+    assert "rebuild from m1's db alone" in _said(requorum("plan", "-i", one.inventory, code=0).out)
 
 
 def test_the_swallow_trap_in_one_of_three(requorum: Requorum, three: Cluster) -> None:
@@ -122,7 +122,7 @@ def test_the_swallow_trap_in_one_of_three(requorum: Requorum, three: Cluster) ->
     clusters.cut_log_below_db(member)
     output = _said(requorum("plan", "-i", three.inventory, code=0).out)
     others = ", ".join(other.name for other in three.members if other is not member)
-    assert f"danger: {member.name}: must not start as it is: it would swallow writes" in output
+    assert f"danger: {member.name}: must not be started as is: etcd would skip new writes" in output
     assert f"start {others}, but not {member.name} loss: no write lost" in output
 
 
@@ -149,7 +149,7 @@ def test_the_founder_founds_the_cluster_again(requorum: Requorum, etcd_dir: Path
         _asked_alone(grown, entries)
         output = _said(requorum("survey", "-i", grown.inventory, "--verify", code=0).out)
         assert "start m2, m3, but not m1 loss: no write lost" in output
-        assert "begun anew" in output
+        assert "the WAL was recreated" in output
         members = requorum.json("survey", "-i", grown.inventory, "--verify")["survey"]["members"]
         assert "altered" not in [member["db"]["footing"].get("kind") for member in members]
 
@@ -175,8 +175,8 @@ def test_a_log_that_is_gone(requorum: Requorum, one: Cluster) -> None:
     """A db without its log is rebuilt from, never started."""
     shutil.rmtree(one.data / "member" / "wal")
     output = _said(requorum("plan", "-i", one.inventory, code=0).out)
-    assert "no log" in output
-    assert "rebuild from m1: bare db" in output
+    assert "no WAL" in output
+    assert "rebuild from m1's db alone" in output
 
 
 @pytest.mark.etcd
@@ -188,7 +188,7 @@ def test_a_member_started_after_its_log_was_gone(requorum: Requorum, one: Cluste
     one.kill()
     before = one.disks()
     output = _said(requorum("survey", "-i", one.inventory, code=0).out)
-    assert "swallows all that is written" in output
+    assert "skips new writes as already applied" in output
     assert "verdict: rebuild" in output
     assert one.disks() == before
     nameless = "--yes", "--confirm", "solo-00000000"  # what the new log says of its cluster counts for nothing
@@ -233,7 +233,7 @@ def test_members_that_were_not_surveyed(requorum: Requorum, three: Cluster) -> N
     three.inventory.write_text(lines)
     before = three.disks()
     ended = requorum.fails("member-not-surveyed", "plan", "-i", three.inventory)
-    assert "m2, m3 voted in this cluster" in ended.err
+    assert "not every voting member was surveyed: m2, m3" in ended.err
     assert "--powered-off" in ended.hint
     requorum.fails("member-not-surveyed", "plan", "-i", three.inventory, "--powered-off", "m2")
     requorum("plan", "-i", three.inventory, "--powered-off", "m2", "--powered-off", "m3", code=0)

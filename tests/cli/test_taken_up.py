@@ -90,7 +90,7 @@ def test_one_host_offers_a_plan(left: Left, elsewhere: Requorum, tmp_path: Path,
     (left.work("m1").parent / evil / "plan.json").write_text(json.dumps(plan))
     words = () if command == "evidence" else YES[:3]
     ended = elsewhere.fails("plan-copies-differ", command, evil, "-i", left.root / "inventory.yaml", *words)
-    assert "1 of 3 hosts have the same plan" in ended.err
+    assert "1 of 3 hosts (m1) have the same plan" in ended.err
     assert f"requorum recover -i {left.root / 'inventory.yaml'}" in ended.hint
     assert lacks(ended.hint, "lock.json")
     assert not proof.exists()

@@ -42,12 +42,12 @@ def test_a_rebuild_needs_the_programs_that_wrote_it(
         "version-mismatch", "recover", "-i", three.inventory, "--etcd-dir", next_etcd_dir, *three.yes
     )
     assert "m1 3.6.16" in ended.err
-    assert "--etcd-dir DIR with etcd, etcdctl and etcdutl of 3.5" in ended.hint
+    assert "etcd, etcdctl and etcdutl 3.5 for m1, m2, m3 with `--etcd-dir DIR`" in ended.hint
     assert three.disks() == before
     requorum("plan", "-i", three.inventory, "--etcd-dir", etcd_dir, code=0)
     out = three.root / "out.db"
     ended = requorum(
         "rebuild", *(member.data_dir for member in three.members), "-o", out, "--etcd-dir", next_etcd_dir, code=4
     )
-    assert "of 3.5" in ended.hint
+    assert "etcdutl 3.5" in ended.hint
     assert not out.exists()

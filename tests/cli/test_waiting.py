@@ -49,13 +49,13 @@ def test_a_slow_sudo_is_named_on_terminals_only(requorum, hosts, tmp_path):
 
 def test_nothing_is_drawn_over_a_prompt_and_the_wait_after_it_is_shown(requorum, hosts):
     with Terminal(argv("survey", *HOSTS, "-K"), requorum.env) as terminal:
-        terminal.expect("sudo password of the hosts: $")
+        terminal.expect("sudo password for the hosts: $")
         assert not terminal.read(waiting.QUIET_SECONDS + 0.5)
         terminal.type("secret")
         terminal.expect(WAITING)
         hosts.release_sudo()
         _, lines = terminal.end()
-    assert lines[0] == "sudo password of the hosts: "
+    assert lines[0] == "sudo password for the hosts: "
     assert "secret" not in terminal.raw
 
 
