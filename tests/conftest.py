@@ -1,4 +1,4 @@
-"""What all tests stand on: real etcd programs, and the disks of a cluster that was killed while it was written to."""
+"""Fixtures for all tests: real etcd binaries, and the disks of a cluster that was killed under write load."""
 
 import os
 import shutil
@@ -22,14 +22,14 @@ settings.register_profile("fresh", derandomize=False, print_blob=True)
 settings.load_profile("fresh" if "REQUORUM_SEED" in os.environ else "fixed")
 
 signal.signal(signal.SIGINT, signal.default_int_handler)
-"""A suite that a script starts in the background is given an ignored Ctrl-C, and would hand that on to all it starts."""
+"""A suite started in the background inherits an ignored SIGINT, and would pass that on to its child processes."""
 os.environ["PYTHONFAULTHANDLER"] = "1"
-"""An interpreter that crashes says where."""
+"""Make child interpreters print a traceback if they crash."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """How much is drawn where a test draws as much as it is given time for."""
-    parser.addoption("--wal-histories", default="300", help="random logs that are read for each minor version of etcd")
+    """Add the option that sets how many random WALs are generated."""
+    parser.addoption("--wal-histories", default="300", help="number of random WALs to read for each etcd minor version")
 
 
 @pytest.fixture(scope="session")
@@ -46,13 +46,13 @@ def etcd_dir(binaries_dir: Path) -> Path:
 
 @pytest.fixture(scope="session")
 def crashed(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A three-member cluster killed at once under load: ``m1/data`` to ``m3/data``. To be read only."""
+    """The directory of a cluster that was killed under load, with ``m1/data`` to ``m3/data``. Do not modify it."""
     return store.obtain("crashed", tmp_path_factory.mktemp("crashed"), binaries_dir).root
 
 
 @pytest.fixture
 def disks(crashed: Path, tmp_path: Path) -> Path:
-    """A copy of the crashed cluster for one test to do with as it likes."""
+    """A copy of the crashed cluster that the test may modify."""
     copy = tmp_path / "disks"
     _copy(crashed, copy)
     return copy
@@ -60,7 +60,7 @@ def disks(crashed: Path, tmp_path: Path) -> Path:
 
 @pytest.fixture(scope="session")
 def run_alone(etcd_dir: Path) -> Callable[[Path, Path], AbstractContextManager[Gateway]]:
-    """``run_alone(data_dir, scratch)``: real etcd on a copy of a data dir, forced to be a cluster of its own."""
+    """``run_alone(data_dir, scratch)`` runs etcd with force-new-cluster on a copy of a data dir."""
 
     @contextmanager
     def run(data_dir: Path, scratch: Path) -> Iterator[Gateway]:
@@ -84,5 +84,5 @@ def run_alone(etcd_dir: Path) -> Callable[[Path, Path], AbstractContextManager[G
 
 
 def _copy(source: Path, target: Path) -> None:
-    """A copy that keeps the holes: a WAL segment is 64 MB, most of it zeroes."""
+    """Make a sparse copy, because most of a 64 MB WAL segment is zeros."""
     subprocess.run(["cp", "-a", "--sparse=always", source, target], check=True, timeout=60)

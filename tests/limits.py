@@ -3,9 +3,9 @@
 import os
 
 PATIENCE = 4.0
-"""The limits that tests name are those of an idle machine; they are waited for so many times as long."""
+"""The factor applied to test timeouts, which are written for an idle machine."""
 MOST = 840.0
-"""In seconds: a test is ended after 900."""
+"""The longest wait in seconds. It stays below the 900-second limit of a test."""
 
 
 def examples(count: int) -> int:
@@ -14,5 +14,5 @@ def examples(count: int) -> int:
 
 
 def patient(seconds: float) -> float:
-    """The limit on a machine that others load."""
+    """Scale a timeout to allow for a loaded machine."""
     return min(PATIENCE * seconds, MOST)

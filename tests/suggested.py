@@ -1,8 +1,8 @@
-"""Parse every ``requorum ...`` command that some output suggests with the real command line, without running it.
+"""Check that the real argument parser accepts every ``requorum ...`` command suggested in some output.
 
-The shared runners call :func:`check` on all output. Where a command ends is decided by
-:mod:`requorum.cli.terminal.suggestions`, as on the
-screen; that rule takes any option and any word that is not prose, whether or not the command accepts it.
+The shared runners call :func:`check` on all output. No command is run. :mod:`requorum.cli.terminal.suggestions` decides
+where a command ends, as it does for the screen. It includes every option and every word that is not prose, whether or
+not the command accepts it.
 """
 
 import difflib
@@ -20,31 +20,33 @@ from requorum.cli.terminal import suggestions
 from requorum.errors import RequorumError
 
 PLACEHOLDERS = {"A,B,C", "COMMAND", "DATA-DIR", "DIR", "FILE", "HOST", "ID", "INVENTORY", "N", "NAME", "RUN", "TIME"}
-"""What the operator replaces; each may be followed by an ellipsis."""
+"""Words that the operator replaces with a value. Each may be followed by an ellipsis."""
 _ANSI = re.compile(r"\x1b\[[\d;?]*[A-Za-z]")
 _NEXT_WORDS = re.compile(r"(?<![^\s(`'])requorum ([a-z][a-z-]+)(?![\w'-])( --?[a-z]| RUN\b| \d{8}-)?")
 _NOUNS = {"run"}
-"""As in "fenced by requorum run RUN"."""
+"""Nouns that may follow "requorum" in prose, as in "fenced by requorum run RUN"."""
 
 
 def check(*outputs):
     """Fail if any output suggests a command that the command line would reject."""
-    found = [fault for output in outputs if output for line in _messages(output) for fault in faults(line)]
-    assert not found, "a suggested command does not work:\n" + "\n".join(dict.fromkeys(found))
+    problems = [fault for output in outputs if output for line in _messages(output) for fault in faults(line)]
+    assert not problems, "a suggested command does not work:\n" + "\n".join(dict.fromkeys(problems))
 
 
 def commands(message):
     """Return the requorum commands in one message."""
-    return [message[found.start : found.end] for found in suggestions.find(message) if found.program == "requorum"]
+    return [message[span.start : span.end] for span in suggestions.find(message) if span.program == "requorum"]
 
 
 def faults(message):
     """Return what is wrong with each command in one message."""
     if "requorum " not in message:
         return []
-    found = [(command, rejection(command)) for command in commands(message)]
-    found += [(match[0], "no such command") for match in _NEXT_WORDS.finditer(message) if _is_misspelt(*match.groups())]
-    return [f"{command!r}: {why}\n    in: {message.strip()[:400]}" for command, why in found if why]
+    results = [(command, rejection(command)) for command in commands(message)]
+    results += [
+        (match[0], "no such command") for match in _NEXT_WORDS.finditer(message) if _is_misspelt(*match.groups())
+    ]
+    return [f"{command!r}: {reason}\n    in: {message.strip()[:400]}" for command, reason in results if reason]
 
 
 def _is_misspelt(word, argument):
@@ -125,7 +127,7 @@ def _messages(output):
 
 
 def _of_line(line):
-    """A line may be a JSON event, or a field of indented JSON."""
+    """Return the messages in a line of plain text, a JSON event, or a field of indented JSON."""
     candidate = line.strip().rstrip(",")
     for document in (candidate, f"{{{candidate}}}") if candidate.startswith(("{", '"')) else ():
         try:

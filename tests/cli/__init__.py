@@ -1,1 +1,1 @@
-"""The command line as an operator meets it: real processes, real crashed data dirs, exact exit codes."""
+"""End-to-end tests of the command line, with real processes, crashed data dirs and exact exit codes."""

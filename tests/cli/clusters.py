@@ -1,4 +1,4 @@
-"""Copies of crashed clusters, one for each test to do with as it likes."""
+"""Create, copy and damage crashed clusters for tests."""
 
 import os
 import shutil
@@ -22,9 +22,9 @@ MB = 1 << 20
 
 @dataclass
 class Cluster:
-    """Some members with their config files, their data dirs and an inventory.
+    """A set of members with config files, data dirs and an inventory.
 
-    ``confirm`` is the name that requorum wants to be typed.
+    ``confirm`` is the cluster name that requorum's confirmation prompt expects.
     """
 
     root: Path
@@ -72,15 +72,15 @@ class Cluster:
 
     @property
     def yes(self) -> tuple[str, str, str]:
-        """The words that confirm without a question."""
+        """The options that confirm a command without a prompt."""
         return "--yes", "--confirm", self.confirm
 
     def disks(self) -> dict[str, wreck.Fingerprint]:
-        """The fingerprint of every member's data."""
+        """Return the fingerprint of each member's data dir."""
         return {member.name: wreck.fingerprint(member.data_dir) for member in self.members}
 
     def configs(self) -> dict[str, tuple[str, int]]:
-        """Every member's config file, and its mode."""
+        """Return the content and mode of each member's config file."""
         return {member.name: (member.config.read_text(), member.config.stat().st_mode) for member in self.members}
 
     def set(self, member: Member, **settings: str) -> None:
@@ -100,16 +100,16 @@ class Cluster:
         self.running += cluster.start(self.members, self.etcd_dir)
 
     def kill(self) -> None:
-        """Kill what was started."""
+        """Kill the processes in ``running``."""
         cluster.kill_at_once(self.running)
         self.running.clear()
 
     def save_snapshot(self) -> None:
-        """Take a snapshot of the first member, as operators do."""
+        """Save a snapshot of the first member to ``saved``."""
         self.save_snapshot_as(self.saved)
 
     def save_snapshot_as(self, path: Path) -> None:
-        """The same, under another name."""
+        """Save a snapshot of the first member to ``path`` with etcdctl."""
         argv: list[str | Path] = [
             self.etcd_dir / "etcdctl",
             f"--endpoints={self.first.client_url}",
@@ -120,7 +120,7 @@ class Cluster:
         subprocess.run(argv, check=True, capture_output=True, timeout=30, env={"ETCDCTL_API": "3"})
 
     def revision(self) -> int:
-        """The revision that the first member serves."""
+        """Return the first member's current revision."""
         gateway = Gateway(self.first.client_url)
         try:
             return gateway.revision()
@@ -128,7 +128,7 @@ class Cluster:
             gateway.close()
 
     def call(self, path: str, **body: object) -> None:
-        """A request to the first member."""
+        """Send a request to the first member."""
         gateway = Gateway(self.first.client_url)
         try:
             gateway.call(path, body)
@@ -136,20 +136,20 @@ class Cluster:
             gateway.close()
 
     def mount_tmpfs(self, at: Path, options: str) -> None:
-        """Mount a file system of its own; it is unmounted at the end of the test."""
+        """Mount a tmpfs until the end of the test."""
         at.mkdir(parents=True, exist_ok=True)
-        done = subprocess.run(
+        result = subprocess.run(
             ["mount", "-t", "tmpfs", "-o", options, "tmpfs", at],
             capture_output=True,
             text=True,
             timeout=10,
             check=False,
         )
-        assert done.returncode == 0, f"these tests must be allowed to mount: {done.stderr}"
+        assert result.returncode == 0, f"these tests must be allowed to mount: {result.stderr}"
         self.mounts.append(at)
 
     def end(self) -> None:
-        """End every process on these files, and unmount."""
+        """Kill the cluster's processes, unmount its file systems, and delete its files."""
         for process in self.running:
             process.kill()
             process.wait(10)
@@ -171,29 +171,31 @@ def crash(
     ports: Sequence[int] = (),
     **settings: str,
 ) -> Cluster:
-    """A cluster that was killed at once under load."""
-    made = Cluster(root, etcd_dir, cluster.write_configs(root, members, etcd_dir, name, ports=ports))
-    for member in made.members:
-        made.set(member, **settings)
-    load = Load([member.client_url for member in made.members], writers=4, seed=seed)
+    """Start a cluster, and kill all members at the same time under write load."""
+    crashed = Cluster(root, etcd_dir, cluster.write_configs(root, members, etcd_dir, name, ports=ports))
+    for member in crashed.members:
+        crashed.set(member, **settings)
+    load = Load([member.client_url for member in crashed.members], writers=4, seed=seed)
     try:
-        made.start()
+        crashed.start()
         load.start()
         load.wait_for(writes // 2, seconds=patient(60))
-        made.save_snapshot()
+        crashed.save_snapshot()
         load.wait_for(writes, seconds=patient(60))
-        kill_when(made.running, lambda: min(db_revisions(made.members)) > writes // 2, "every db holds half the load")
-        made.running.clear()
+        kill_when(
+            crashed.running, lambda: min(db_revisions(crashed.members)) > writes // 2, "every db holds half the load"
+        )
+        crashed.running.clear()
     finally:
         load.stop()
         cluster.kill_processes_under(root)
-    made.operations = tuple(load.operations)
-    settle(made, name)
-    return made
+    crashed.operations = tuple(load.operations)
+    settle(crashed, name)
+    return crashed
 
 
 def settle(made: Cluster, name: str) -> None:
-    """Name a killed cluster; drop the empty WAL files that etcd keeps ready, and most of the zeroes behind a log."""
+    """Set a killed cluster's confirmation name, and trim the preallocated WAL space to make copies cheap."""
     for spare in made.root.glob("m*/data/member/wal/*.tmp"):
         spare.unlink()
     for segment in made.root.glob("m*/data/member/wal/*.wal"):
@@ -202,7 +204,7 @@ def settle(made: Cluster, name: str) -> None:
 
 
 def confirmation(member: Member, name: str) -> str:
-    """Return the word that requorum asks for before it changes the member's cluster."""
+    """Return the cluster name that requorum's confirmation prompt expects."""
     return f"{name}-{waldir.read_log(str(member.data_dir / 'member' / 'wal')).cluster_id:016x}"[: len(name) + 9]
 
 
@@ -213,7 +215,7 @@ def of(killed, name: str) -> Cluster:
 
 
 def copy(source: Cluster, root: Path) -> Cluster:
-    """A copy with client ports of its own. The peer URLs stay: they are in the disks."""
+    """Copy a cluster, and give it new client ports. The peer URLs cannot change because they are stored in the data."""
     subprocess.run(["cp", "-a", "--sparse=always", source.root, root], check=True, timeout=60)
     ports = cluster.free_ports(len(source.members))
     members = [
@@ -229,7 +231,7 @@ def copy(source: Cluster, root: Path) -> Cluster:
 
 
 def lowest(made: Cluster) -> Member:
-    """The member whose log ends first: beside it, none of the others lags behind what is known to be committed."""
+    """Return the member with the least up-to-date WAL. The other members can start without it and lose nothing."""
 
     def end(member: Member) -> tuple[int, int]:
         term, index = waldir.read_log(datadir.layout_of(str(member.data_dir)).wal_dir).last
@@ -239,7 +241,10 @@ def lowest(made: Cluster) -> Member:
 
 
 def cut_log_below_db(member: Member) -> None:
-    """Cut a log at a record boundary below what its db holds: it looks clean, and etcd would swallow new writes."""
+    """Truncate a WAL at a record boundary before the db's consistent index.
+
+    The WAL looks intact, but etcd would skip new writes as already applied.
+    """
     layout = datadir.layout_of(str(member.data_dir))
     index = dbfile.read_facts(layout.db).consistent_index - 20
     (record,) = (
@@ -254,7 +259,7 @@ def cut_log_below_db(member: Member) -> None:
 
 
 def spoil_log(member: Member) -> None:
-    """Flip one byte of an early log entry: etcd refuses to start, and nothing is lost, the db holds the entry."""
+    """Corrupt a WAL entry that the db has already applied. etcd then fails to start, but no data is lost."""
     layout = datadir.layout_of(str(member.data_dir))
     (record,) = (
         record

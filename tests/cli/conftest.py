@@ -1,4 +1,4 @@
-"""Crashed clusters, made once and copied for each test, and requorum as a process."""
+"""Fixtures that run requorum and give each test its own copy of a crashed cluster."""
 
 import subprocess
 from collections.abc import Callable, Generator, Iterator
@@ -15,14 +15,14 @@ from .process import Requorum
 from .terminal import Ask, ask_on
 
 COMPLAINTS = ('"level":"warn"', '"level":"error"', '"level":"fatal"', "panic")
-"""What marks a line of etcd's log that may tell why a test has failed."""
+"""Markers of the server log lines that may explain a test failure."""
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """With a test that fails, show of what its members have complained last."""
+    """Add each member's latest warnings and errors to the report of a failed test."""
     report = yield
     factory = getattr(item, "funcargs", {}).get("tmp_path_factory")
     for path in sorted(factory.getbasetemp().glob("**/etcd.log")) if report.failed and factory else ():
@@ -34,7 +34,7 @@ def pytest_runtest_makereport(
 
 @pytest.fixture(scope="session")
 def old_etcd_dir() -> Path:
-    """etcd 3.5.1, whose etcdutl cannot raise the revision."""
+    """The binaries of etcd 3.5.1, whose etcdutl cannot bump the revision."""
     return etcds.directory_for(etcds.WHEEL)
 
 
@@ -44,13 +44,13 @@ def _cluster(supply: Callable, kind: str, binaries_dir: Path, tmp_path_factory: 
 
 @pytest.fixture(scope="session")
 def crashed_one(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
-    """The stored cluster of one, with a .snap file. To be copied only, and never started."""
+    """The stored one-member cluster, which has a .snap file. Use only copies of it, and never start them."""
     return _cluster(store.obtain, "solo", binaries_dir, tmp_path_factory)
 
 
 @pytest.fixture(scope="session")
 def crashed_three(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
-    """The stored cluster of three. To be copied only, and never started."""
+    """The stored three-member cluster. Use only copies of it, and never start them."""
     return _cluster(store.obtain, "trio", binaries_dir, tmp_path_factory)
 
 
@@ -58,8 +58,8 @@ def crashed_three(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) 
 def startable_one(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
     """A cluster like ``crashed_one`` whose copies may be started.
 
-    Peer URLs are recorded in the disks, so parallel tests would meet on a stored cluster's ports. This one is generated on
-    ports that are reserved for the test process.
+    Peer URLs are stored in the data, so parallel tests would collide on a stored cluster's ports. This cluster is
+    generated on ports that are reserved for the test process.
     """
     return _cluster(store.generate, "solo", binaries_dir, tmp_path_factory)
 
@@ -78,16 +78,16 @@ def starts_etcd(request: pytest.FixtureRequest) -> bool:
 
 @pytest.fixture
 def copies(tmp_path: Path, starts_etcd: bool) -> Iterator[Callable[[Cluster], Cluster]]:
-    """``copies(cluster)``: a copy of a crashed cluster for this test; everything on it is ended afterwards."""
-    made: list[Cluster] = []
+    """``copies(cluster)`` copies a crashed cluster. The copy is stopped and deleted after the test."""
+    created: list[Cluster] = []
 
     def copy(source: Cluster) -> Cluster:
-        made.append(clusters.copy(source, tmp_path / f"copy{len(made)}"))
-        return made[-1]
+        created.append(clusters.copy(source, tmp_path / f"copy{len(created)}"))
+        return created[-1]
 
     yield copy
-    server_logs = [path for cluster in made for path in cluster.root.glob("m*/etcd.log")]
-    for cluster in made:
+    server_logs = [path for cluster in created for path in cluster.root.glob("m*/etcd.log")]
+    for cluster in created:
         cluster.end()
     assert starts_etcd or store.SEED is not None or not server_logs, "this test starts etcd: mark it with `etcd`"
 
@@ -109,14 +109,14 @@ def requorum(tmp_path: Path, starts_etcd: bool) -> Iterator[Requorum]:
     """``requorum(*words, code=N)``: a real process in a test with the ``etcd`` marker, else a call in this process."""
     state = tmp_path / "state"
     state.mkdir()
-    made = Requorum(state, in_process=not starts_etcd)
-    yield made
-    made.kill_all()
+    runner = Requorum(state, in_process=not starts_etcd)
+    yield runner
+    runner.kill_all()
 
 
 @pytest.fixture
 def on_terminal(requorum: Requorum) -> Iterator[Ask]:
-    """``on_terminal(answer, *words)``: run a command on a terminal, answer its question; its exit code and the screen."""
+    """``on_terminal(answer, *words)`` answers a command's prompt on a terminal, and returns the exit code and screen."""
     children: list[subprocess.Popen[bytes]] = []
     yield ask_on(requorum, children)
     for child in children:

@@ -1,9 +1,9 @@
-"""requorum as a real process that sends itself a signal as soon as its journal has said something for the n-th time: it is
-killed there, or stops until it is let go on.
+"""Run requorum, and kill or suspend it right after it journals an event for the COUNT-th time.
 
     python halted.py SIGNAL EVENT KIND COUNT WORD...
 
-SIGNAL is KILL or STOP. EVENT and KIND are as a journal has them: ``done`` ``set-aside``; a run's state has no kind.
+SIGNAL is KILL or STOP. EVENT and KIND are spelled as in the journal, such as ``done`` and ``set-aside``. KIND is empty
+for a change of the run's state.
 """
 
 import os
@@ -16,14 +16,14 @@ from requorum.run.state.journal import Journal
 
 
 def halt_at(number: signal.Signals, event: str, kind: str, count: int) -> None:
-    """Let the line be written, then halt."""
-    write, left = Journal.write, [count]
+    """Patch the journal to signal this process after writing the matching line."""
+    write, remaining = Journal.write, [count]
 
-    def written(self: Journal, said: str, step: str = "", *words: Any, **more: Any) -> None:
-        write(self, said, step, *words, **more)
-        if said == event and step.partition("/")[0].partition("-")[2] == kind:
-            left[0] -= 1
-            if not left[0]:
+    def written(self: Journal, logged_event: str, step: str = "", *words: Any, **fields: Any) -> None:
+        write(self, logged_event, step, *words, **fields)
+        if logged_event == event and step.partition("/")[0].partition("-")[2] == kind:
+            remaining[0] -= 1
+            if not remaining[0]:
                 os.kill(os.getpid(), number)
 
     Journal.write = written  # type: ignore[method-assign, assignment]

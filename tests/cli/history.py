@@ -11,14 +11,14 @@ from . import clusters
 
 @dataclass(frozen=True)
 class Run:
-    """A recovery, and the words that confirmed it."""
+    """A recovery run, and the options that confirmed it."""
 
     name: str
     yes: tuple
 
 
 def confirmation(requorum, cluster):
-    """Return the words that confirm a command by the cluster's current name."""
+    """Return the options that confirm a command with the cluster's current name."""
     return "--yes", "--confirm", requorum.json("survey", "-i", cluster.inventory)["verdict"]["cluster"]
 
 
@@ -77,5 +77,5 @@ def elsewhere(requorum, folder):
 
 def forget(requorum, cluster, run):
     """Remove every trace of a run, as a cleanup by 0.2.0 on another machine did."""
-    for folder in (requorum.state / "runs" / run.name, *cluster.root.glob(f"m*/data.requorum/{run.name}")):
-        shutil.rmtree(folder)
+    for directory in (requorum.state / "runs" / run.name, *cluster.root.glob(f"m*/data.requorum/{run.name}")):
+        shutil.rmtree(directory)

@@ -1,4 +1,4 @@
-"""What lay on a cluster's disks before a run, and what has become of it since; and disks that are full."""
+"""Compare a cluster's disks with their state before a run, and simulate full disks."""
 
 import subprocess
 from collections.abc import Sequence
@@ -16,7 +16,7 @@ from .process import wait_until
 
 @dataclass
 class Originals:
-    """The data and the configuration of every member, as they are when this is made."""
+    """A record of each member's data and configuration at the time this object is created."""
 
     made: Cluster
     data: dict[str, wreck.Fingerprint] = field(init=False)
@@ -26,21 +26,24 @@ class Originals:
         self.data, self.configs = self.made.disks(), self.made.configs()
 
     def changed(self, members: Sequence[Member], *, held: bool = False) -> list[str]:
-        """What is not where and as it was. ``held``: a partial rollback may keep the configuration behind its fence."""
-        found = []
+        """List the differences from the recorded state.
+
+        With ``held``, accept an original config file that a partial rollback has kept aside to leave the member fenced.
+        """
+        differences = []
         for member in members:
             if wreck.fingerprint(member.data_dir) != self.data[member.name]:
-                found.append(f"the data of {member.name}")
+                differences.append(f"the data of {member.name}")
             aside = member.config.parent.glob(f"{member.config.name}.requorum-*{HELD}") if held else ()
             config = next(iter(aside), member.config)
             if not config.exists() or (config.read_text(), config.stat().st_mode) != self.configs[member.name]:
-                found.append(f"the configuration of {member.name}")
+                differences.append(f"the configuration of {member.name}")
             if (member.directory / "data.requorum" / "lock.json").exists():
-                found.append(f"the lock of {member.name}")
-        return found
+                differences.append(f"the lock of {member.name}")
+        return differences
 
     def lost(self, members: Sequence[Member]) -> list[str]:
-        """The members whose old data is nowhere as it was."""
+        """Return the names of the members that have no intact copy of their original data."""
         return [
             member.name
             for member in members
@@ -56,7 +59,7 @@ class Originals:
 
 
 def serving(members: Sequence[Member]) -> list[Member]:
-    """The members that serve what was there."""
+    """Return the members that are serving a revision high enough to come from the original data."""
     return [member for member in members if _revision(member) > 100]
 
 
@@ -71,7 +74,7 @@ def _revision(member: Member) -> int:
 
 
 def fill(disk: Path) -> None:
-    """Leave not a byte on a tmpfs."""
+    """Shrink a tmpfs until it has no free space."""
     argv: list[str | Path] = ["df", "-B1", "--output=used", disk]
 
     def shrunk() -> bool:

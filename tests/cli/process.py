@@ -1,4 +1,4 @@
-"""requorum as a child process, and what every one of its ends must look like."""
+"""Run requorum in tests, and check the exit code and message format of every command."""
 
 import json
 import os
@@ -21,7 +21,7 @@ SECONDS = 300.0
 
 @dataclass(frozen=True)
 class Ended:
-    """How a requorum process ended."""
+    """The exit code and output of a requorum command."""
 
     code: int
     out: str
@@ -29,12 +29,12 @@ class Ended:
 
     @property
     def hint(self) -> str:
-        """What the line ``hint:`` says; empty without one."""
+        """The ``hint:`` line, or an empty string if there is none."""
         return next((line for line in self.err.splitlines() if line.startswith("hint: ")), "")
 
 
 class _Child(subprocess.Popen):
-    """A requorum process whose suggested commands are checked, whoever collects its output."""
+    """A requorum process that checks the suggested commands whenever its output is collected."""
 
     def communicate(self, *args, **kwargs):
         out, err = super().communicate(*args, **kwargs)
@@ -45,7 +45,7 @@ class _Child(subprocess.Popen):
 
 @dataclass
 class Requorum:
-    """Runs ``requorum`` with a state folder of its own, and ``more`` variables; ends what it started."""
+    """A runner for ``requorum`` with a private state directory. ``more`` has extra environment variables."""
 
     state: Path
     more: Mapping[str, str] = field(default_factory=dict)
@@ -56,9 +56,9 @@ class Requorum:
     def __call__(
         self, *words: object, code: int | tuple[int, ...], seconds: float = SECONDS, answers: bool = False
     ) -> Ended:
-        """Run to the end, and hold it to the exit code and to the form of its messages.
+        """Run a command, and check its exit code and message format.
 
-        ``answers``: the code is the answer itself (``check``), and no failure is told.
+        Set ``answers`` if a nonzero exit code comes without an ``error:`` line, as it does for ``check``.
         """
         texts = [str(word) for word in words]
         if self.in_process and in_process.STICKY_OPTIONS.isdisjoint(texts):
@@ -74,7 +74,7 @@ class Requorum:
         return logged_error(self("--log-json", *words, code=code, answers=True), error)
 
     def start(self, *words: object) -> "subprocess.Popen[str]":
-        """Start a command; nobody can be asked."""
+        """Start a command without a terminal."""
         return self._started(argv(*words))
 
     def _started(self, command: Sequence[str]) -> "subprocess.Popen[str]":
@@ -93,24 +93,24 @@ class Requorum:
     def end(
         self, child: "subprocess.Popen[str]", *, code: int, seconds: float = SECONDS, answers: bool = False
     ) -> Ended:
-        """Wait for a command's end, no longer than ``seconds`` of an idle machine."""
+        """Wait for a command to exit, and check the result. ``seconds`` is the timeout on an idle machine."""
         seconds = patient(seconds)
         try:
             out, err = child.communicate(timeout=seconds)
         except subprocess.TimeoutExpired:
             child.kill()
             out, err = child.communicate(timeout=10)
-            raise AssertionError(f"it hangs: no end within {seconds:.0f} s\n{out}\n{err}") from None
+            raise AssertionError(f"the command did not exit within {seconds:.0f} s\n{out}\n{err}") from None
         return _checked(Ended(child.returncode, out, err), code, answers=answers)
 
     def killed_at(self, event: str, kind: str, count: int, *words: object) -> None:
-        """Run a command that is killed as soon as its journal has said something for the n-th time."""
+        """Run a command, and kill it right after it journals an event for the ``count``-th time."""
         child = self._started(halting("KILL", event, kind, count, *words))
         _, err = child.communicate(timeout=patient(60))
         assert child.returncode == -signal.SIGKILL, f"{event} {kind} never came: {err}"
 
     def stopped_at(self, event: str, kind: str, count: int, *words: object) -> "subprocess.Popen[str]":
-        """The same, but it goes on once it gets a SIGCONT."""
+        """Start a command, and suspend it after it journals an event for the ``count``-th time. SIGCONT resumes it."""
         child = self._started(halting("STOP", event, kind, count, *words))
         state = Path(f"/proc/{child.pid}/stat")
         wait_until(lambda: child.poll() is not None or ") T " in state.read_text(), f"{event} {kind}", 60)
@@ -123,16 +123,16 @@ class Requorum:
         return {**os.environ, "REQUORUM_STATE_DIR": str(self.state), "NO_COLOR": "1", **self.more}
 
     def run_name(self) -> str:
-        """The one run that was begun."""
-        (folder,) = (self.state / "runs").iterdir()
-        return folder.name
+        """Return the ID of the only run in the state directory."""
+        (directory,) = (self.state / "runs").iterdir()
+        return directory.name
 
     def journal(self) -> str:
-        """The journals of all runs."""
+        """Return the concatenated journals of all runs."""
         return "".join(path.read_text() for path in self.state.glob("runs/*/journal.jsonl"))
 
     def kill_all(self) -> None:
-        """End what still runs."""
+        """Kill the commands that are still running."""
         for child in self.started:
             if child.poll() is None:
                 child.kill()
@@ -150,7 +150,11 @@ def logged_error(ended, error):
 def finding_codes(report: dict, level: str = "", subject: str = "") -> list[str]:
     """Return the codes of the findings in a survey or a check, optionally of one level or subject."""
     findings = report["findings"] if "findings" in report else report["verdict"]["findings"]
-    return [one["code"] for one in findings if level in ("", one["level"]) and subject in ("", one["subject"])]
+    return [
+        finding["code"]
+        for finding in findings
+        if level in ("", finding["level"]) and subject in ("", finding["subject"])
+    ]
 
 
 def warning_codes(report: dict) -> list[str]:
@@ -159,12 +163,12 @@ def warning_codes(report: dict) -> list[str]:
 
 
 def argv(*words: object) -> list[str]:
-    """The command line of a requorum command."""
+    """Return the command line that runs requorum."""
     return [sys.executable, "-m", "requorum.cli.main", *(str(word) for word in words)]
 
 
 def halting(name: str, event: str, kind: str, count: int, *words: object) -> list[str]:
-    """The same, for one that gets a signal at a moment (:mod:`.halted`)."""
+    """Return the command line that runs requorum until a journal event triggers a signal (see :mod:`.halted`)."""
     script = Path(__file__).with_name("halted.py")
     return [sys.executable, *(str(word) for word in (script, name, event, kind, count, *words))]
 
@@ -177,7 +181,7 @@ def _checked(ended: Ended, code: int | tuple[int, ...], *, answers: bool) -> End
 
 
 def well_formed(ended: Ended, *, answers: bool = False) -> None:
-    """A failure is told in one message, on standard error; a traceback is never shown."""
+    """Assert that a failure prints exactly one error on stderr, and that no traceback is shown."""
     assert "Traceback" not in ended.err + ended.out
     assert lacks(ended.err, "bug in requorum")
     messages = [line for line in ended.err.splitlines() if line.lower().startswith("error: ")]
@@ -185,9 +189,9 @@ def well_formed(ended: Ended, *, answers: bool = False) -> None:
 
 
 def wait_until(condition: Callable[[], object], what: str, seconds: float = 30.0) -> None:
-    """Wait until something holds; fails after some seconds."""
+    """Wait until a condition is true, or fail after the timeout."""
     seconds = patient(seconds)
     deadline = time.monotonic() + seconds
     while not condition():
-        assert time.monotonic() < deadline, f"not within {seconds:.0f} s: {what}"
+        assert time.monotonic() < deadline, f"timed out after {seconds:.0f} s waiting until: {what}"
         time.sleep(0.005)

@@ -38,9 +38,9 @@ class Secured(clusters.Cluster):
         env = {"ETCDCTL_API": "3", **({"ETCDCTL_USER": ":".join(user)} if user else {})}
         url = (member or self.first).client_url.replace("http:", "https:" if self.tls else "http:")
         argv = [self.etcd_dir / "etcdctl", f"--endpoints={url}", "--dial-timeout=10s", *self.tls, *words]
-        done = subprocess.run(argv, env=env, input=given, capture_output=True, text=True, timeout=60, check=False)
-        assert not (check and done.returncode), done.stderr
-        return done
+        result = subprocess.run(argv, env=env, input=given, capture_output=True, text=True, timeout=60, check=False)
+        assert not (check and result.returncode), result.stderr
+        return result
 
     def launch(self, members):
         for member in members:
@@ -55,7 +55,7 @@ class Secured(clusters.Cluster):
         )
 
     def kill(self):
-        """Also kills the members that requorum has started."""
+        """Kill all members, including those that requorum started."""
         super().kill()
         cluster.kill_processes_under(self.root)
 
@@ -73,20 +73,20 @@ class Secured(clusters.Cluster):
         for _ in range(count):
             key = f"/app/{len(self.acknowledged)}"
             condition = "".join(f'mod("{last}") = "{at}"\n' for last, at in [*self.acknowledged.items()][-1:])
-            answer = json.loads(self.ctl("-w=json", "txn", user=APP, given=f"{condition}\nput {key} v\n\n\n").stdout)
-            assert answer["succeeded"]
-            self.acknowledged[key] = answer["header"]["revision"]
+            response = json.loads(self.ctl("-w=json", "txn", user=APP, given=f"{condition}\nput {key} v\n\n\n").stdout)
+            assert response["succeeded"]
+            self.acknowledged[key] = response["header"]["revision"]
         self.denied_write()
 
     def denied_write(self):
         assert "permission denied" in self.ctl("put", "/forbidden", "v", user=APP, check=False).stderr
 
     def stored(self, member):
-        answer = json.loads(self.ctl("-w=json", "get", "--prefix", "/", member=member).stdout)
-        return {base64.b64decode(pair["key"]).decode(): pair["mod_revision"] for pair in answer.get("kvs", [])}
+        response = json.loads(self.ctl("-w=json", "get", "--prefix", "/", member=member).stdout)
+        return {base64.b64decode(pair["key"]).decode(): pair["mod_revision"] for pair in response.get("kvs", [])}
 
     def assert_intact(self):
-        """Every member has exactly the acknowledged writes, and permissions still apply."""
+        """Assert that every member has exactly the acknowledged writes, and that permissions still apply."""
         assert [self.stored(member) for member in self.members] == [self.acknowledged] * len(self.members)
         assert self.ctl("get", "/app/0", user=None, check=False).returncode
         self.denied_write()
@@ -135,7 +135,7 @@ class Secured(clusters.Cluster):
 
 
 def lay_out(root, etcd_dir, size, *, later=0, **settings):
-    made = Secured(root, etcd_dir, cluster.write_configs(root, size, etcd_dir, "secured", joining_later=later))
-    for member in made.members:
-        made.set(member, bcrypt_cost="4", **settings)
-    return made
+    secured = Secured(root, etcd_dir, cluster.write_configs(root, size, etcd_dir, "secured", joining_later=later))
+    for member in secured.members:
+        secured.set(member, bcrypt_cost="4", **settings)
+    return secured

@@ -1,4 +1,4 @@
-"""Hosts that are this machine, reached through stand-ins for ssh and sudo. sudo is counted, and can be held up."""
+"""Simulate hosts on this machine with fake ssh and sudo programs. Calls to sudo are counted and can be blocked."""
 
 import os
 import sys
@@ -11,7 +11,7 @@ for word; do [ "$before" != -S ] || control=$word; [ "$word" != -G ] || exit 0; 
 exec 3<&0
 exec cat < <(exec /bin/sh -c "$before" <&3 3<&-)
 """
-"""Killing it cuts the output off and leaves the command running, as with a real ssh."""
+"""A fake ssh. As with the real one, killing it closes the output but leaves the command running."""
 HOLD = """echo >> "${0%/*}/sudo-calls"
 [ ! -e "${0%/*}/no-dns" ] || echo "sudo: unable to resolve host node1: Temporary failure in name resolution" >&2
 while [ -e "${0%/*}/held" ]; do sleep 0.05; done
@@ -25,11 +25,11 @@ exec /bin/sh "$@"
 
 
 class SlowHosts:
-    """The stand-ins in ``folder``. Whoever logs in is not root, and finds a Python only if ``python``."""
+    """A directory of fake programs. The login user is not root, and Python is available only if ``python`` is set."""
 
-    def __init__(self, folder, *, python):
-        self.folder = folder
-        folder.mkdir()
+    def __init__(self, directory, *, python):
+        self.directory = directory
+        directory.mkdir()
         programs = {
             "ssh": SSH,
             "sudo": SUDO.replace("\n", f"\n{HOLD}", 1),
@@ -37,22 +37,22 @@ class SlowHosts:
             "sh": SH.replace("{python}", sys.executable if python else "none"),
         }
         for name, script in programs.items():
-            (folder / name).write_text(script)
-            (folder / name).chmod(0o755)
-        (folder / "sudo-calls").touch()
-        self.path = f"{folder}:{os.environ['PATH']}"
+            (directory / name).write_text(script)
+            (directory / name).chmod(0o755)
+        (directory / "sudo-calls").touch()
+        self.path = f"{directory}:{os.environ['PATH']}"
 
     @property
     def sudo_calls(self):
-        return len((self.folder / "sudo-calls").read_text())
+        return len((self.directory / "sudo-calls").read_text())
 
     def break_dns(self):
-        """Let sudo complain as it does when DNS is down."""
-        (self.folder / "no-dns").touch()
+        """Make sudo print the warning that it prints when DNS is down."""
+        (self.directory / "no-dns").touch()
 
     def hold_sudo(self):
-        """Let sudo wait until it is released."""
-        (self.folder / "held").touch()
+        """Block sudo until ``release_sudo`` is called."""
+        (self.directory / "held").touch()
 
     def release_sudo(self):
-        (self.folder / "held").unlink(missing_ok=True)
+        (self.directory / "held").unlink(missing_ok=True)

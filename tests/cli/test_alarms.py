@@ -1,4 +1,4 @@
-"""etcd refuses every write while an alarm stands, and an alarm outlives every restart: whatever raised it, there is a way out."""
+"""Recovery and checks with an active etcd alarm, which blocks all writes and survives restarts."""
 
 import json
 import re
@@ -22,34 +22,34 @@ pytestmark = pytest.mark.etcd
 QUOTA = 4 << 20
 VALUE = "v" * 40_000
 MOST = 400
-"""So many writes fill any quota of these tests."""
+"""Enough writes to fill any quota in these tests."""
 GONE = 0x77
-"""The id of a member that nobody knows any more."""
+"""An ID that is not in the member list."""
 
 Make = Callable[..., Cluster]
 
 
 @pytest.fixture
 def made(tmp_path: Path, etcd_dir: Path) -> Iterator[Make]:
-    """``made(quotas, version)``: a cluster that runs, with a quota for each member (0: etcd's own)."""
-    every: list[Cluster] = []
+    """``made(*quotas, version="")`` starts a cluster with one member per quota. A quota of 0 is etcd's default."""
+    created: list[Cluster] = []
 
     def make(*quotas: int, version: str = "") -> Cluster:
-        programs = etcds.directory_for(version) if version else etcd_dir
+        binaries_dir = etcds.directory_for(version) if version else etcd_dir
         root = tmp_path / "cluster"
-        every.append(Cluster(root, programs, cluster.write_configs(root, len(quotas), programs, "full")))
-        for member, quota in zip(every[-1].members, quotas, strict=True):
-            every[-1].set(member, quota_backend_bytes=str(quota))
-        every[-1].start()
-        return every[-1]
+        created.append(Cluster(root, binaries_dir, cluster.write_configs(root, len(quotas), binaries_dir, "full")))
+        for member, quota in zip(created[-1].members, quotas, strict=True):
+            created[-1].set(member, quota_backend_bytes=str(quota))
+        created[-1].start()
+        return created[-1]
 
     yield make
-    for one in every:
-        one.end()
+    for started in created:
+        started.end()
 
 
 def put(member: Member, key: str, value: str = "x") -> None:
-    """A write; raises NoAnswer where it is refused."""
+    """Write a key. Raise RequestFailed if etcd rejects the write."""
     gateway = Gateway(member.client_url)
     try:
         gateway.call("/v3/kv/put", {"key": b64(key), "value": b64(value)})
@@ -58,46 +58,47 @@ def put(member: Member, key: str, value: str = "x") -> None:
 
 
 def fill(full: Cluster, keys: int) -> int:
-    """Write to so many keys in turn until etcd refuses; returns how many writes it took."""
+    """Overwrite ``keys`` keys in turn until the quota is reached, and return the number of writes that this took."""
     for number in range(MOST):
         try:
             put(full.first, f"/k{number % keys}", f"{number}{VALUE}")
         except RequestFailed as err:
             if "space exceeded" in str(err):
                 return number
-    raise AssertionError("its quota is not used up")
+    raise AssertionError("the db did not reach its quota")
 
 
 def raise_alarm(full: Cluster, kind: str) -> None:
-    """One of a member that nobody knows any more."""
+    """Raise an alarm on behalf of a former member."""
     full.call("/v3/maintenance/alarm", action="ACTIVATE", memberID=str(GONE), alarm=kind)
 
 
 def killed(full: Cluster) -> None:
-    """The power goes."""
+    """Simulate a power failure."""
     full.kill()
     clusters.settle(full, "full")
 
 
 def recovered(requorum: Requorum, full: Cluster) -> Ended:
-    """Recover it; every member takes a write afterwards, and no alarm stands."""
-    done = requorum("recover", "-i", full.inventory, *full.yes, "-o", "json", code=3)
-    report = json.loads(done.out)
+    """Recover the cluster, and assert that no alarm is active and that every member accepts writes."""
+    result = requorum("recover", "-i", full.inventory, *full.yes, "-o", "json", code=3)
+    report = json.loads(result.out)
     assert report["proof"]["alarms"] == []
     assert report["left_fenced"] == []
     assert sorted(row["member"] for row in report["proof"]["rows"]) == [member.name for member in full.members]
     for member in full.members:
         put(member, f"/after/{member.name}")
-    return done
+    return result
 
 
 @pytest.mark.versions
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
-def test_history_fills_the_quota(version: str, requorum: Requorum, made: Make) -> None:
-    """The same keys, written again and again; and one log is damaged. It is compacted, and the quota stays what it was. The
-    damaged member replays the whole history, fills its quota with it, and raises the alarm again: that is seen to as well. So is
-    the alarm of a member that is gone."""
+def test_recovery_compacts_history_that_fills_the_quota(version: str, requorum: Requorum, made: Make) -> None:
+    """The member with the damaged WAL replays the whole history and raises the alarm again.
+
+    That alarm and a former member's alarm are also cleared, without raising the quota.
+    """
     full = made(QUOTA, QUOTA, QUOTA, version=version)
     fill(full, keys=20)
     raise_alarm(full, "NOSPACE")
@@ -113,8 +114,7 @@ def test_history_fills_the_quota(version: str, requorum: Requorum, made: Make) -
     assert (full.configs(), full.disks()) == before
 
 
-def test_one_member_has_too_little(requorum: Requorum, made: Make) -> None:
-    """Every write counts, and one member has a smaller quota than the others: nothing but a larger one helps, for it alone."""
+def test_recovery_raises_only_the_quota_that_live_data_exceeds(requorum: Requorum, made: Make) -> None:
     full = made(0, 0, 0)
     # Free pages count toward a quota, and their number depends on timing. So exceed it with live data alone, then set it.
     for number in range(QUOTA // len(VALUE) + 1):
@@ -135,8 +135,7 @@ def test_one_member_has_too_little(requorum: Requorum, made: Make) -> None:
 
 
 @pytest.mark.slow
-def test_a_rebuild_brings_the_alarm_back(requorum: Requorum, made: Make) -> None:
-    """No log is whole: the alarm comes with the db."""
+def test_rebuild_clears_the_alarm_stored_in_the_db(requorum: Requorum, made: Make) -> None:
     full = made(QUOTA, QUOTA, QUOTA)
     fill(full, keys=20)
     killed(full)
@@ -146,7 +145,7 @@ def test_a_rebuild_brings_the_alarm_back(requorum: Requorum, made: Make) -> None
 
 
 def type_what_it_says(full: Cluster, said: str) -> None:
-    """Type the etcdctl commands of a message."""
+    """Run the etcdctl commands that a message suggests."""
     commands = re.findall(r"`etcdctl (--endpoints=.*?)`", " ".join(said.split()))
     assert commands, said
     for words in commands:
@@ -160,12 +159,11 @@ def type_what_it_says(full: Cluster, said: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_cluster_that_lives_and_refuses_writes(requorum: Requorum, made: Make) -> None:
-    """It is no healthy one: ``check`` says why, and what to type; a recovery is not what helps."""
+def test_check_suggests_commands_that_clear_nospace(requorum: Requorum, made: Make) -> None:
     full = made(QUOTA)
     fill(full, keys=20)
-    done = requorum("check", "-i", full.inventory, "-o", "json", code=1, answers=True)
-    report = json.loads(done.out)
+    result = requorum("check", "-i", full.inventory, "-o", "json", code=1, answers=True)
+    report = json.loads(result.out)
     assert report["state"] == "critical"
     assert "alarm-active" in finding_codes(report, "danger")
     assert "rejects all writes because a db reached its quota: the alarm NOSPACE (raised by m1)" in report["summary"]
@@ -174,19 +172,19 @@ def test_a_cluster_that_lives_and_refuses_writes(requorum: Requorum, made: Make)
     assert "alarm-active" not in finding_codes(requorum.json("check", "-i", full.inventory, code=3))
 
 
-def test_corrupt_is_never_disarmed(requorum: Requorum, made: Make) -> None:
-    """Also one whose member is gone: the recovery ends, and says what stands and what to type."""
+def test_recovery_reports_but_never_disarms_a_corrupt_alarm(requorum: Requorum, made: Make) -> None:
+    """This also applies to an alarm that a former member raised."""
     full = made(0, 0, 0)
     for number in range(20):
         put(full.first, f"/k{number}")
     raise_alarm(full, "CORRUPT")
     killed(full)
-    done = requorum("recover", "-i", full.inventory, *full.yes, "-o", "json", code=3)
-    report = json.loads(done.out)
+    result = requorum("recover", "-i", full.inventory, *full.yes, "-o", "json", code=3)
+    report = json.loads(result.out)
     assert report["proof"]["alarms"] == ["CORRUPT"]
-    (said,) = [reason["text"] for reason in report["warning_reasons"] if reason["code"] == "alarm-active"]
-    assert "CORRUPT (raised by former member 77)" in said
+    (message,) = [reason["text"] for reason in report["warning_reasons"] if reason["code"] == "alarm-active"]
+    assert "CORRUPT (raised by former member 77)" in message
     with pytest.raises(RequestFailed, match="corrupt"):
         put(full.first, "/after")
-    type_what_it_says(full, said)
+    type_what_it_says(full, message)
     put(full.first, "/after")

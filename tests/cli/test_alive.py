@@ -1,4 +1,4 @@
-"""etcd that is alive, or comes alive in the middle: it is seen, not disturbed, and not recovered over."""
+"""requorum detects a running or restarting etcd, and never disturbs or overwrites a live cluster."""
 
 import json
 import re
@@ -27,23 +27,22 @@ LOOKS = 2
 
 @pytest.fixture
 def live(one: Cluster) -> Cluster:
-    """A cluster of one that serves."""
+    """A running one-member cluster."""
     one.start()
     return one
 
 
 def _serves(live: Cluster) -> None:
-    """It is the same process still, and takes writes."""
+    """Assert that the original etcd process is still running and accepts writes."""
     assert live.running[0].poll() is None
     revision = live.revision()
     live.call("/v3/kv/put", key=b64("/after"), value=b64("x"))
     assert live.revision() == revision + 1
 
 
-def test_survey_recognises_a_live_etcd(requorum: Requorum, live: Cluster) -> None:
-    """survey of a live data dir names process, port and lock, and does not disturb it."""
-    told = json.loads(requorum("survey", live.data, "-o", "json", code=0).out)
-    process = told["survey"]["members"][0]["process"]
+def test_survey_reports_process_port_and_lock_of_a_live_data_dir(requorum: Requorum, live: Cluster) -> None:
+    report = json.loads(requorum("survey", live.data, "-o", "json", code=0).out)
+    process = report["survey"]["members"][0]["process"]
     assert process["pids"] == [live.running[0].pid]
     assert "--config-file" in process["commands"][0]
     assert int(live.first.client_url.rsplit(":", 1)[1]) in process["ports"]
@@ -55,27 +54,25 @@ def test_survey_recognises_a_live_etcd(requorum: Requorum, live: Cluster) -> Non
 
 
 def test_survey_of_a_live_cluster_is_healthy(requorum: Requorum, live: Cluster) -> None:
-    """By its inventory, a live cluster answers for itself."""
     assert "verdict: healthy" in requorum("survey", "-i", live.inventory, code=0).out
     _serves(live)
 
 
-def _kinds(told: dict[str, Any]) -> set[tuple[str, str]]:
-    """What is found, without the numbers that change."""
-    findings = told.get("verdict", told)["findings"]
+def _kinds(report: dict[str, Any]) -> set[tuple[str, str]]:
+    """Return the subject and text of each finding, with the numbers masked."""
+    findings = report.get("verdict", report)["findings"]
     return {(finding["subject"], re.sub("[0-9]+", "#", finding["text"])) for finding in findings}
 
 
 @pytest.mark.slow
-def test_three_healthy_members_under_load(requorum: Requorum, three: Cluster) -> None:
-    """What is read while it is written is no damage, and members that are asked one after the other do not differ: every
-    time, whatever is asked."""
+def test_write_load_causes_no_false_findings(requorum: Requorum, three: Cluster) -> None:
+    """Files that change during a read are not damaged, and members queried at different times have not diverged."""
     three.start()
     before = {
         words: json.loads(requorum(*words, "-i", three.inventory, "-o", "json", code=code, answers=True).out)
         for words, code in {("check",): 3, ("survey",): 0, ("survey", "--verify"): 0}.items()
     }
-    # some 200 writes a second: unpaced writers fill a log faster than a slow machine can read it
+    # Pace the load at about 200 writes a second, or the WAL grows faster than a slow machine can read it.
     load = Load([member.client_url for member in three.members], writers=2, seed=1, prefix="again/", pause=0.01)
     load.start()
     try:
@@ -83,9 +80,9 @@ def test_three_healthy_members_under_load(requorum: Requorum, three: Cluster) ->
         for _ in range(LOOKS):
             for words, quiet in before.items():
                 code = 3 if words == ("check",) else 0
-                told = json.loads(requorum(*words, "-i", three.inventory, "-o", "json", code=code, answers=True).out)
-                assert _kinds(told) == _kinds(quiet), words
-                assert told.get("verdict", {}).get("rule", "D") == "D", told["verdict"]["summary"]
+                report = json.loads(requorum(*words, "-i", three.inventory, "-o", "json", code=code, answers=True).out)
+                assert _kinds(report) == _kinds(quiet), words
+                assert report.get("verdict", {}).get("rule", "D") == "D", report["verdict"]["summary"]
     finally:
         load.stop()
     assert load.acknowledged > 100
@@ -93,22 +90,22 @@ def test_three_healthy_members_under_load(requorum: Requorum, three: Cluster) ->
 
 @pytest.mark.parametrize("taken", [False, True])
 @pytest.mark.slow
-def test_settings_that_were_changed_since_the_start(requorum: Requorum, three: Cluster, taken: bool) -> None:
-    """A member is asked where it listens, not where its file says that it will after its next start: nobody may be there, or
-    another member."""
+def test_member_is_queried_at_its_actual_url_after_a_config_change(
+    requorum: Requorum, three: Cluster, taken: bool
+) -> None:
+    """The newly configured URL is either unused or belongs to another member."""
     three.start()
     last = three.members[2]
     url = three.first.client_url if taken else f"http://127.0.0.1:{cluster.free_ports(1)[0]}"
     three.replace_in_config(last, last.client_url, url)
-    told = json.loads(requorum("survey", "-i", three.inventory, "-o", "json", code=0).out)
-    assert told["verdict"]["rule"] == "D", told["verdict"]["summary"]
-    assert len({member["live"]["member_id"] for member in told["survey"]["members"]}) == len(three.members)
+    report = json.loads(requorum("survey", "-i", three.inventory, "-o", "json", code=0).out)
+    assert report["verdict"]["rule"] == "D", report["verdict"]["summary"]
+    assert len({member["live"]["member_id"] for member in report["survey"]["members"]}) == len(three.members)
     checked = requorum("check", "-i", three.inventory, "-o", "json", code=3, answers=True).out
     assert f"responds at {last.client_url} but is configured for {url}" in checked
 
 
 def test_rebuild_refuses_a_live_data_dir(requorum: Requorum, live: Cluster) -> None:
-    """A db that is being written is not copied."""
     out = live.root / "out.db"
     ended = requorum("rebuild", live.data, "-o", out, "--etcd-dir", live.etcd_dir, code=4)
     assert f"pid {live.running[0].pid}" in ended.err
@@ -118,7 +115,6 @@ def test_rebuild_refuses_a_live_data_dir(requorum: Requorum, live: Cluster) -> N
 
 
 def test_recover_refuses_a_live_quorum(requorum: Requorum, live: Cluster) -> None:
-    """Nothing is recovered over a cluster that serves."""
     configs = live.configs()
     for command in (("plan",), ("recover", *live.yes), ("recover", *live.yes, "--source", "m1: bare db")):
         requorum.fails("nothing-to-recover", *command, "-i", live.inventory)
@@ -126,8 +122,7 @@ def test_recover_refuses_a_live_quorum(requorum: Requorum, live: Cluster) -> Non
     _serves(live)
 
 
-def test_recover_refuses_when_a_majority_lives(requorum: Requorum, three: Cluster) -> None:
-    """Two of three serve: the third is to be replaced, not the cluster restored."""
+def test_recover_suggests_replacement_if_a_majority_is_serving(requorum: Requorum, three: Cluster) -> None:
     wreck.lose_disk(three.members[2])
     three.running += cluster.start(three.members[:2], three.etcd_dir)
     ended = requorum("recover", "-i", three.inventory, *three.yes, code=4)
@@ -136,14 +131,14 @@ def test_recover_refuses_when_a_majority_lives(requorum: Requorum, three: Cluste
     _serves(three)
 
 
-def but(seen: wreck.Fingerprint, name: str) -> wreck.Fingerprint:
-    """A fingerprint without one file."""
-    return {path: what for path, what in seen.items() if path != name}
+def but(fingerprint: wreck.Fingerprint, name: str) -> wreck.Fingerprint:
+    """Return a fingerprint with one file removed."""
+    return {path: entry for path, entry in fingerprint.items() if path != name}
 
 
 @contextmanager
 def _supervised(one: Cluster) -> Iterator[None]:
-    """A supervisor that starts the first member's etcd again and again, as systemd's Restart=always does."""
+    """Keep restarting the first member's etcd, as systemd's Restart=always does."""
     line = f'while :; do "{one.etcd_dir}/etcd" --config-file "{one.first.config}"; sleep 0.2; done'
     with (one.first.directory / "supervised.log").open("wb") as log:
         supervisor = subprocess.Popen(["/bin/sh", "-c", line], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
@@ -156,11 +151,10 @@ def _supervised(one: Cluster) -> Iterator[None]:
 
 
 @pytest.mark.slow
-def test_a_supervisor_that_restarts_a_broken_member(requorum: Requorum, one: Cluster) -> None:
-    """Crash-looping etcd is fenced for good; the recovery works, and a rollback brings back the disk as the fence met it.
+def test_crash_looping_member_is_recovered_and_rolled_back(requorum: Requorum, one: Cluster) -> None:
+    """If etcd was running during the survey, the rollback restarts it, and it opens the db before crashing again.
 
-    An etcd that ran when it was looked at is started again by the rollback, crashes as before, and has opened its db by
-    then: that is the same in content, all else to the byte.
+    The db is therefore compared by content, and all other files byte for byte.
     """
     clusters.spoil_log(one.first)
     log = wreck.fingerprint(one.data / "member" / "wal")
@@ -171,34 +165,31 @@ def test_a_supervisor_that_restarts_a_broken_member(requorum: Requorum, one: Clu
         assert one.revision() > 100
         aside = one.root / "m1" / "data.requorum" / requorum.run_name() / "old"
         assert wreck.fingerprint(aside / "member" / "wal") == log
-        before, held = wreck.fingerprint(aside), verify.verify_db(str(aside / DB))
+        before, original = wreck.fingerprint(aside), verify.verify_db(str(aside / DB))
     requorum("rollback", requorum.run_name(), *one.yes, code=0)
     after, verified = wreck.fingerprint(one.data), verify.verify_db(str(one.data / DB))
     assert but(after, DB) == but(before, DB)
-    assert (verified.hash, verified.total_keys, verified.damage) == (held.hash, held.total_keys, ())
+    assert (verified.hash, verified.total_keys, verified.damage) == (original.hash, original.total_keys, ())
     ran = any('"was_running":true' in path.read_text() for path in requorum.state.rglob("*") if path.is_file())
     assert ran or after == before
     assert one.configs() == configs
 
 
 @pytest.mark.slow
-def test_a_supervisor_on_the_last_member_of_three(requorum: Requorum, three: Cluster) -> None:
-    """One lone member runs without a leader under a supervisor, its disk the only one left: fenced and rebuilt.
-
-    That the lost disks held nothing else cannot be proven: exit 3, and it says so.
-    """
+def test_supervised_last_member_is_fenced_and_rebuilt(requorum: Requorum, three: Cluster) -> None:
+    """The other two disks are lost, so the loss is unproven and the exit code is 3."""
     for lost in three.members[1:]:
         wreck.lose_disk(lost)
     configs = three.configs()
     with _supervised(three):
-        held = '"step":"02-fence/m1"'
+        fence_step = '"step":"02-fence/m1"'
         wait_until(
             lambda: re.search("ports [0-9]", requorum("survey", three.data, code=0).out), "the lone member listens", 20
         )
         child = requorum.start("recover", "-i", three.inventory, *three.yes)
         assert child.wait(90) in (0, 3, 4, 7)
         ended = requorum.end(child, code=child.returncode)
-        assert held in requorum.journal()
+        assert fence_step in requorum.journal()
         code = child.returncode
         if code in (0, 3):
             assert three.revision() > 100
@@ -209,8 +200,7 @@ def test_a_supervisor_on_the_last_member_of_three(requorum: Requorum, three: Clu
     assert "is not proven" in ended.out
 
 
-def test_a_port_that_was_changed_since_the_start(requorum: Requorum, live: Cluster) -> None:
-    """The configuration names another port than the one at which it serves: it lives all the same, and is not stopped."""
+def test_live_member_with_a_changed_port_is_not_stopped(requorum: Requorum, live: Cluster) -> None:
     (port,) = cluster.free_ports(1)
     live.replace_in_config(live.first, live.first.client_url, f"http://127.0.0.1:{port}")
     requorum.fails("nothing-to-recover", "recover", "-i", live.inventory, *live.yes)
@@ -220,8 +210,7 @@ def test_a_port_that_was_changed_since_the_start(requorum: Requorum, live: Clust
     _serves(live)
 
 
-def test_users_are_in_force(requorum: Requorum, live: Cluster) -> None:
-    """Who asks without a password is told little: enough to see that it serves."""
+def test_authenticated_cluster_is_seen_serving_without_credentials(requorum: Requorum, live: Cluster) -> None:
     live.call("/v3/auth/user/add", name="root", password="secret")
     live.call("/v3/auth/role/add", name="root")
     live.call("/v3/auth/user/grant", user="root", role="root")

@@ -1,4 +1,4 @@
-"""What lies around a member's data: found, named with what to type, used where it is the cluster's, and never removed."""
+"""Files in and near a data dir are reported, used if they belong to the cluster, and never deleted."""
 
 import json
 import os
@@ -25,23 +25,27 @@ from .wording import lacks
 
 
 def survey(requorum: Requorum, *words: object) -> dict[str, Any]:
-    """A survey with its verdict, as JSON."""
-    answer: dict[str, Any] = json.loads(requorum("survey", *words, "-o", "json", code=0).out)
-    return answer
+    """Run a survey, and return its JSON report."""
+    response: dict[str, Any] = json.loads(requorum("survey", *words, "-o", "json", code=0).out)
+    return response
 
 
 def found(told: dict[str, Any], code: str, level: str = "") -> list[str]:
     """Return the texts of the findings with a code, optionally of one level."""
-    return [one["text"] for one in told["verdict"]["findings"] if one["code"] == code and level in ("", one["level"])]
+    return [
+        finding["text"]
+        for finding in told["verdict"]["findings"]
+        if finding["code"] == code and level in ("", finding["level"])
+    ]
 
 
 def zero(path: Path) -> None:
-    """Let a file be nothing but zeroes."""
+    """Overwrite a file with zeros."""
     path.write_bytes(bytes(path.stat().st_size))
 
 
 def lose(three: Cluster) -> None:
-    """Let nothing of any member's log and db be readable."""
+    """Overwrite every member's WAL and db with zeros."""
     for member in three.members:
         for path in (*member.data_dir.glob("member/wal/*.wal"), member.data_dir / "member/snap/db"):
             zero(path)
@@ -50,54 +54,51 @@ def lose(three: Cluster) -> None:
 @pytest.mark.etcd
 @pytest.mark.parametrize("where", ["snapshot.db", "backup/etcd 1.snapshot", "member/snap/saved", "../beside.db"])
 @pytest.mark.slow
-def test_a_snapshot_that_lies_there(requorum: Requorum, three: Cluster, where: str) -> None:
-    """In or beside a data dir, under any name: it is a source by itself, and a whole recovery may go from it alone."""
+def test_snapshot_in_or_near_a_data_dir_is_a_recovery_source(requorum: Requorum, three: Cluster, where: str) -> None:
     path = three.members[1].data_dir / where
     path.parent.mkdir(exist_ok=True)
     shutil.copy(three.saved, path)
-    told = survey(requorum, "-i", three.inventory)
-    (snapshot,) = told["survey"]["snapshots"]
+    report = survey(requorum, "-i", three.inventory)
+    (snapshot,) = report["survey"]["snapshots"]
     assert (snapshot["host"], os.path.normpath(snapshot["path"]), snapshot["found"]) == (
         "m2",
         os.path.normpath(path),
         True,
     )
-    assert told["verdict"]["kind"] == "start as is"
+    assert report["verdict"]["kind"] == "start as is"
     lose(three)
-    told = survey(requorum, "-i", three.inventory)
-    assert told["verdict"]["sources"][0]["id"] == f"snapshot m2:{os.path.normpath(path)}"
+    report = survey(requorum, "-i", three.inventory)
+    assert report["verdict"]["sources"][0]["id"] == f"snapshot m2:{os.path.normpath(path)}"
     requorum("recover", "-i", three.inventory, "--yes", "--confirm", "trio-00000000", code=3)
     assert three.revision() > 50
 
 
-def test_a_snapshot_of_others_is_no_source(requorum: Requorum, one: Cluster, three: Cluster) -> None:
-    """One of another cluster, a foreign bbolt file and a plain file are named, and nothing more."""
+def test_foreign_files_are_reported_but_are_not_sources(requorum: Requorum, one: Cluster, three: Cluster) -> None:
     shutil.copy(three.saved, one.data / "other.db")
     (one.data / "README").write_text("mine")
-    told = survey(requorum, "-i", one.inventory)
-    assert told["survey"]["snapshots"] == []
-    assert any(str(one.data / "other.db") in text for text in found(told, "leftover-db", "info"))
-    assert any(f"{one.data}/README" in text for text in found(told, "foreign-files", "info"))
+    report = survey(requorum, "-i", one.inventory)
+    assert report["survey"]["snapshots"] == []
+    assert any(str(one.data / "other.db") in text for text in found(report, "leftover-db", "info"))
+    assert any(f"{one.data}/README" in text for text in found(report, "foreign-files", "info"))
 
 
-def test_a_db_that_the_leader_sent(requorum: Requorum, one: Cluster) -> None:
-    """``INDEX.snap.db`` is a whole db: where the member's own is lost it is what is left."""
+def test_db_received_from_the_leader_is_a_source(requorum: Requorum, one: Cluster) -> None:
+    """``INDEX.snap.db`` is a complete db, so it can replace a lost one."""
     (one.data / "member/snap/db").rename(one.data / "member/snap/0000000000000100.snap.db")
-    told = survey(requorum, "-i", one.inventory)
-    assert found(told, "leftover-received-db")
-    assert any(source["db"].endswith(".snap.db") for source in told["verdict"]["sources"])
+    report = survey(requorum, "-i", one.inventory)
+    assert found(report, "leftover-received-db")
+    assert any(source["db"].endswith(".snap.db") for source in report["verdict"]["sources"])
 
 
-def test_a_log_that_etcd_cut(requorum: Requorum, one: Cluster) -> None:
-    """``.wal.broken`` is named: the log's end is not all that there was."""
+def test_wal_left_by_etcd_repair_is_reported(requorum: Requorum, one: Cluster) -> None:
+    """A ``.wal.broken`` file shows that the WAL used to be longer."""
     kept = one.wal.with_name(f"{one.wal.name}.broken")
     shutil.copy(one.wal, kept)
     assert any(str(kept) in text for text in found(survey(requorum, one.data), "leftover-wal", "warning"))
 
 
-def test_a_log_that_nothing_leads_to_any_more(requorum: Requorum, one: Cluster) -> None:
-    """A link led to it. The data dir was removed, link and all, and restored from a snapshot: what was written since then lies
-    there, and nowhere else."""
+def test_orphaned_wal_ahead_of_a_restored_data_dir_is_a_danger(requorum: Requorum, one: Cluster) -> None:
+    """A restore replaced the data dir and its symlink to the WAL. Only that WAL has the writes since the snapshot."""
     member, elsewhere = one.first, one.data.parent / "elsewhere"
     elsewhere.mkdir()
     (one.data / "member/wal").rename(elsewhere / "wal")
@@ -106,32 +107,33 @@ def test_a_log_that_nothing_leads_to_any_more(requorum: Requorum, one: Cluster) 
     argv += ["--name", member.name, "--initial-cluster", f"{member.name}={member.peer_url}"]
     argv += ["--initial-advertise-peer-urls", member.peer_url]
     subprocess.run(argv, check=True, capture_output=True, timeout=60)
-    told = survey(requorum, "-i", one.inventory)
-    assert f"unknown number of writes lost: {member.name}'s {elsewhere}" in told["verdict"]["summary"]
-    assert finding_codes(told, "danger") == ["leftover-ahead"]
-    (danger,) = found(told, "leftover-ahead")
+    report = survey(requorum, "-i", one.inventory)
+    assert f"unknown number of writes lost: {member.name}'s {elsewhere}" in report["verdict"]["summary"]
+    assert finding_codes(report, "danger") == ["leftover-ahead"]
+    (danger,) = found(report, "leftover-ahead")
     assert f"requorum rebuild {elsewhere} -o FILE" in danger
 
 
 @pytest.mark.etcd
 @pytest.mark.parametrize("name", ["member.bak", "member-20240101", "old member"])
 @pytest.mark.slow
-def test_a_member_folder_of_another_name(requorum: Requorum, one: Cluster, name: str, tmp_path: Path) -> None:
-    """It is named beside a new, empty one, and taken as a data dir is: the same comes of it."""
+def test_renamed_member_directory_is_reported_and_can_be_rebuilt(
+    requorum: Requorum, one: Cluster, name: str, tmp_path: Path
+) -> None:
     aside = one.data / name
     (one.data / "member").rename(aside)
-    told = survey(requorum, one.data)
-    assert told["verdict"]["kind"] == "start as is"
-    assert finding_codes(told, "danger") == ["member-dir-renamed"]
-    (danger,) = found(told, "member-dir-renamed")
+    report = survey(requorum, one.data)
+    assert report["verdict"]["kind"] == "start as is"
+    assert finding_codes(report, "danger") == ["member-dir-renamed"]
+    (danger,) = found(report, "member-dir-renamed")
     assert f"its data is in {aside}; rename that directory to {one.data}/member" in danger
-    assert f"first rename {aside} to 'member'" in told["verdict"]["summary"]
+    assert f"first rename {aside} to 'member'" in report["verdict"]["summary"]
     one.start()
     one.call("/v3/kv/put", key=b64("/new"), value=b64("x"))
     one.kill()
-    told = survey(requorum, "-i", one.inventory)
+    report = survey(requorum, "-i", one.inventory)
     (danger,) = [
-        text for text in found(told, "leftover-ahead", "danger") if str(aside) in text and "requorum rebuild" in text
+        text for text in found(report, "leftover-ahead", "danger") if str(aside) in text and "requorum rebuild" in text
     ]
     assert "this member" in danger
     assert "is ahead of the data dir" in danger
@@ -148,23 +150,22 @@ def test_a_member_folder_of_another_name(requorum: Requorum, one: Cluster, name:
 
 
 def revision(requorum: Requorum, path: Path) -> int:
-    """The revision of a snapshot."""
-    told = json.loads(requorum("inspect", path, "-o", "json", code=0).out)
-    return int(told["db"]["revision"])
+    """Return the revision of a snapshot."""
+    report = json.loads(requorum("inspect", path, "-o", "json", code=0).out)
+    return int(report["db"]["revision"])
 
 
-def test_its_own_data_is_nothing_found(three: Cluster) -> None:
-    """A configuration names the member's own data dir: that is not read a second time, as another folder with a member."""
+def test_own_data_dir_is_not_a_leftover(three: Cluster) -> None:
+    """The scan follows the paths in the config file, which include the member's own data dir."""
     member = three.first
     wal_dir = str(member.data_dir / "member/wal")
     assert leftovers.scan(str(member.data_dir), wal_dir, configs=(str(member.config),), member_id=1).folders == ()
 
 
 @pytest.mark.parametrize("named", ["etcd.yaml.bak", "etcd.yaml.2024-01-01~", "beside"])
-def test_an_empty_dir_while_the_old_one_lies_elsewhere(
+def test_moved_data_dir_is_found_nearby_or_through_a_config_backup(
     requorum: Requorum, one: Cluster, tmp_path: Path, named: str
 ) -> None:
-    """A data dir that was edited after the outage: the old one is found by a backup of the configuration, or beside it."""
     old = one.data.with_name("data-of-before") if named == "beside" else tmp_path / "elsewhere" / "etcd"
     old.parent.mkdir(exist_ok=True)
     if named != "beside":
@@ -172,28 +173,28 @@ def test_an_empty_dir_while_the_old_one_lies_elsewhere(
         one.first.config.with_name(named.replace("etcd.yaml", one.first.config.name)).write_text(kept)
     one.data.rename(old)
     one.data.mkdir()
-    told = survey(requorum, "-i", one.inventory)
-    (danger,) = found(told, "data-moved", "danger")
+    report = survey(requorum, "-i", one.inventory)
+    (danger,) = found(report, "data-moved", "danger")
     assert f"{old}" in danger
     assert ("(referenced in " in danger) == (named != "beside")
 
 
-def test_members_on_one_host_are_no_finds(requorum: Requorum, three: Cluster, tmp_path: Path) -> None:
-    """Copied data dirs side by side are each other's neighbours: none is shown as something that lies around another."""
+def test_sibling_data_dirs_are_not_leftovers(requorum: Requorum, three: Cluster, tmp_path: Path) -> None:
     dirs = []
     for member in three.members:
         dirs.append(shutil.copytree(member.data_dir, tmp_path / "copies" / member.name))
-    told = survey(requorum, *dirs)
-    assert [member["around"]["folders"] for member in told["survey"]["members"]] == [[], [], []]
+    report = survey(requorum, *dirs)
+    assert [member["around"]["folders"] for member in report["survey"]["members"]] == [[], [], []]
     alone = survey(requorum, dirs[0])
     assert alone["survey"]["members"][0]["around"]["folders"] == []
 
 
 @pytest.mark.etcd
 @pytest.mark.slow
-def test_another_cluster_on_the_same_hosts(requorum: Requorum, one: Cluster, three: Cluster) -> None:
-    """As Kubernetes' etcd-events, beside the data dir, and further than it: no danger, and no doubt of a run that goes on once it
-    has grown."""
+def test_neighbor_cluster_is_no_danger_and_does_not_block_resume(
+    requorum: Requorum, one: Cluster, three: Cluster
+) -> None:
+    """Like Kubernetes' etcd-events, the neighbor is next to the data dir and has a higher revision."""
     events = three
     clusters.spoil_log(one.first)
     beside = one.data.with_name(f"{one.data.name}-events")
@@ -203,15 +204,14 @@ def test_another_cluster_on_the_same_hosts(requorum: Requorum, one: Cluster, thr
         events.call("/v3/kv/put", key=b64(f"/event/{number}"), value=b64("x"))
     events.kill()
     shutil.copytree(events.data, beside)
-    told = survey(requorum, "-i", one.inventory)
-    assert not {"leftover-ahead", "data-moved", "leftover-directory"} & {*finding_codes(told, "danger")}
-    assert any(str(beside) in text for text in found(told, "neighbor-cluster", "info"))
+    report = survey(requorum, "-i", one.inventory)
+    assert not {"leftover-ahead", "data-moved", "leftover-directory"} & {*finding_codes(report, "danger")}
+    assert any(str(beside) in text for text in found(report, "neighbor-cluster", "info"))
     requorum("resume", requorum.run_name(), *one.yes, code=0)
 
 
 @pytest.mark.etcd
-def test_a_longer_disk_of_the_cluster_itself(requorum: Requorum, one: Cluster) -> None:
-    """Under another path it is a danger, whatever the address that its configuration has now."""
+def test_newer_copy_of_the_member_at_another_path_is_a_danger(requorum: Requorum, one: Cluster) -> None:
     kept = one.data.with_name(f"{one.data.name}-old")
     shutil.copytree(one.data, one.root / "short")
     one.start()
@@ -226,9 +226,8 @@ def test_a_longer_disk_of_the_cluster_itself(requorum: Requorum, one: Cluster) -
 
 
 @pytest.mark.etcd
-def test_disks_that_were_set_back_while_they_were_off(requorum: Requorum, three: Cluster) -> None:
-    """All of them, to one moment: they agree with each other, and only what etcd wrote in its own log tells that it had come
-    further. A start on them makes them the cluster again: from then on that counts."""
+def test_server_log_reveals_that_all_disks_were_reverted(requorum: Requorum, three: Cluster) -> None:
+    """The disks agree with each other. Once etcd has started on them, the older log lines no longer apply."""
     disks = [member.data_dir for member in three.members]
     kept = [shutil.copytree(path, path.with_name("image")) for path in disks]
     three.start()
@@ -241,57 +240,55 @@ def test_disks_that_were_set_back_while_they_were_off(requorum: Requorum, three:
     for path, image in zip(disks, kept, strict=True):
         shutil.rmtree(path)
         image.rename(path)
-    told = survey(requorum, "--verify", "-i", three.inventory)
-    (danger,) = [text for text in found(told, "revision-ahead", "danger") if str(revision) in text]
+    report = survey(requorum, "--verify", "-i", three.inventory)
+    (danger,) = [text for text in found(report, "revision-ahead", "danger") if str(revision) in text]
     assert any(f"({member.directory / 'etcd.log'})" in danger for member in three.members)
-    assert told["verdict"]["kind"] == "rebuild"
-    assert "(unproven)" in told["verdict"]["summary"]
-    assert {bool(source["loss"]["unproven"]) for source in told["verdict"]["sources"]} == {True}
+    assert report["verdict"]["kind"] == "rebuild"
+    assert "(unproven)" in report["verdict"]["summary"]
+    assert {bool(source["loss"]["unproven"]) for source in report["verdict"]["sources"]} == {True}
     three.start()
     three.kill()
     assert not found(survey(requorum, "-i", three.inventory), "revision-ahead")
 
 
 @pytest.mark.etcd
-def test_a_run_that_is_half_done(requorum: Requorum, one: Cluster) -> None:
-    """Killed once the data was set aside: the survey says which run has it, and what to type; that is right."""
+def test_survey_reports_the_unfinished_run_that_set_the_data_aside(requorum: Requorum, one: Cluster) -> None:
     clusters.spoil_log(one.first)
     child = requorum.start("recover", "-i", one.inventory, *one.yes)
     wait_until(lambda: list(one.root.glob("m1/data.requorum/*/old/member")), "the old data is set aside", 60)
     child.kill()
     child.communicate(timeout=10)
     run = requorum.run_name()
-    shutil.rmtree(one.data)  # what was restored, if it was moved in already
+    shutil.rmtree(one.data)  # the restored data may already be in place
     one.data.mkdir()
-    told = survey(requorum, "-i", one.inventory)
-    (danger,) = found(told, "run-unfinished", "danger")
+    report = survey(requorum, "-i", one.inventory)
+    (danger,) = found(report, "run-unfinished", "danger")
     assert f"requorum resume {run}" in danger
     assert f"requorum rollback {run}" in danger
-    assert told["verdict"]["kind"] == "undecided"
-    assert f"requorum resume {run}" in told["verdict"]["summary"]
+    assert report["verdict"]["kind"] == "undecided"
+    assert f"requorum resume {run}" in report["verdict"]["summary"]
     assert requorum("plan", "-i", one.inventory, code=4).hint.startswith(
         f"hint: run `requorum resume {run}` to continue"
     )
     requorum("rollback", run, *one.yes, "--discard-writes", "9", code=0)
-    told = survey(requorum, "-i", one.inventory)
-    assert not found(told, "run-unfinished", "danger")
+    report = survey(requorum, "-i", one.inventory)
+    assert not found(report, "run-unfinished", "danger")
 
 
 @pytest.mark.etcd
-def test_recover_again_after_it_was_killed(requorum: Requorum, one: Cluster) -> None:
-    """Killed once etcd serves again: whoever types the same again is told of the run, not only that nothing is to be done."""
+def test_rerunning_a_killed_recovery_suggests_resume(requorum: Requorum, one: Cluster) -> None:
+    """etcd is already serving, but "nothing to recover" alone would hide the unfinished run."""
     child = requorum.start("recover", "-i", one.inventory, *one.yes)
     wait_until(lambda: "-prove" in requorum.journal(), "etcd was started", 60)
     child.kill()
     child.communicate(timeout=10)
-    wait_until(lambda: originals.serving([one.first]), "it serves", 60)
+    wait_until(lambda: originals.serving([one.first]), "etcd is serving", 60)
     ended = requorum("recover", "-i", one.inventory, *one.yes, code=4)
     assert ended.hint.startswith(f"hint: run `requorum resume {requorum.run_name()}` to continue")
 
 
 @pytest.mark.etcd
-def test_cleanup_keeps_what_is_not_etcds(requorum: Requorum, one: Cluster) -> None:
-    """A backup and a script in the data dir stay there; what etcd and requorum had made is gone."""
+def test_cleanup_keeps_operator_files_in_the_data_dir(requorum: Requorum, one: Cluster) -> None:
     clusters.spoil_log(one.first)
     shutil.copy(one.saved, one.data / "snapshot.db")
     (one.data / "scripts").mkdir()
@@ -301,8 +298,8 @@ def test_cleanup_keeps_what_is_not_etcds(requorum: Requorum, one: Cluster) -> No
     assert (one.data / "snapshot.db").read_bytes() == one.saved.read_bytes()
     assert (one.data / "scripts" / "backup.sh").exists()
     assert not list(one.root.glob("**/*.requorum*"))
-    told = survey(requorum, "-i", one.inventory)
-    assert told["verdict"]["kind"] == "healthy"
+    report = survey(requorum, "-i", one.inventory)
+    assert report["verdict"]["kind"] == "healthy"
 
 
 STARTED: dict[str, Callable[[Cluster], tuple[list[str], dict[str, str], Path]]] = {
@@ -329,9 +326,11 @@ def _flags(cluster: Cluster) -> list[str]:
     ("lost", "how"), [*(("deleted", how) for how in STARTED), ("moved", "config"), ("moved", "flag=")]
 )
 @pytest.mark.slow
-def test_files_that_went_while_etcd_runs(requorum: Requorum, one: Cluster, how: str, lost: str) -> None:
-    """However it was started: it is seen to run on that data dir, and what it holds is a danger with the way out."""
-    words, more, folder = STARTED[how](one)
+def test_open_files_that_were_deleted_or_moved_are_a_danger(
+    requorum: Requorum, one: Cluster, how: str, lost: str
+) -> None:
+    """The process is found however it was started, and the suggested commands rescue the deleted files."""
+    words, variables, cwd = STARTED[how](one)
     # etcd purges old files every 30 seconds, and exits if their directory is gone. A config file overrides the flags.
     one.set(one.first, max_snapshots="0", max_wals="0")
     words += ["--max-snapshots=0", "--max-wals=0"]
@@ -341,12 +340,12 @@ def test_files_that_went_while_etcd_runs(requorum: Requorum, one: Cluster, how: 
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
-            env={"PATH": os.defpath, **more},
-            cwd=folder,
+            env={"PATH": os.defpath, **variables},
+            cwd=cwd,
         )
     one.running.append(child)
-    wait_until(lambda: one.first.client_url and _serves(one), "it serves")
-    was = one.revision()
+    wait_until(lambda: one.first.client_url and _serves(one), "etcd is serving")
+    served_revision = one.revision()
     if lost == "deleted":
         shutil.rmtree(one.data / "member")
     else:
@@ -355,8 +354,8 @@ def test_files_that_went_while_etcd_runs(requorum: Requorum, one: Cluster, how: 
     assert [holder.pid for holder in processes.find_holders([one.data])] == [child.pid]
     shown = requorum("survey", "-i", one.inventory, code=0).out
     assert lacks(shown, "stopped")
-    whole = survey(requorum, "-i", one.inventory)
-    (danger,) = [text for text in found(whole, "open-files-displaced", "danger") if f"(pid {child.pid})" in text]
+    report = survey(requorum, "-i", one.inventory)
+    (danger,) = [text for text in found(report, "open-files-displaced", "danger") if f"(pid {child.pid})" in text]
     assert "snapshot" in danger
     if lost == "moved":
         assert str(one.data.with_name("moved away")) in danger
@@ -364,12 +363,12 @@ def test_files_that_went_while_etcd_runs(requorum: Requorum, one: Cluster, how: 
     command = danger.partition("as root: ")[2].partition(". To build a snapshot")[0]
     subprocess.run(["/bin/sh", "-ec", command], check=True, timeout=30)
     assert child.poll() is None
-    assert one.revision() == was
+    assert one.revision() == served_revision
     child.kill()
     child.wait(10)
     out = one.root / "out.db"
     requorum("rebuild", one.data.with_name("m1-held"), "-o", out, "--etcd-dir", one.etcd_dir, code=0)
-    assert revision(requorum, out) == was
+    assert revision(requorum, out) == served_revision
 
 
 def _serves(cluster: Cluster) -> bool:
@@ -380,8 +379,7 @@ def _serves(cluster: Cluster) -> bool:
 
 
 @pytest.mark.etcd
-def test_nothing_is_stopped_that_holds_the_only_copy(requorum: Requorum, three: Cluster) -> None:
-    """The last member of three runs on deleted files, without a leader: recover refuses, and it runs on."""
+def test_recover_does_not_stop_etcd_that_has_the_only_copy_open(requorum: Requorum, three: Cluster) -> None:
     for member in three.members[1:]:
         wreck.lose_disk(member)
     before = _log_of(three).count("is starting a new election")
@@ -393,9 +391,9 @@ def test_nothing_is_stopped_that_holds_the_only_copy(requorum: Requorum, three: 
             stderr=log,
         )
     three.running.append(child)
-    wait_until(lambda: _log_of(three).count("is starting a new election") > before, "it runs, and finds nobody")
+    wait_until(lambda: _log_of(three).count("is starting a new election") > before, "etcd starts an election")
     for path in three.data.glob("member/*/*"):
-        path.unlink()  # its folders stay, so that it does not end by itself
+        path.unlink()  # keep the directories, or etcd would exit
     requorum.fails("open-files-displaced", "recover", "-i", three.inventory, *three.yes)
     assert child.poll() is None
 
@@ -408,23 +406,25 @@ def _log_of(cluster: Cluster) -> str:
 @pytest.mark.versions
 @pytest.mark.etcd
 @pytest.mark.parametrize("where", ["log", "snap"])
-def test_keys_of_the_v2_api(requorum: Requorum, one: Cluster, where: str, tmp_path: Path) -> None:
-    """They are in no db: warned about, kept by a start as is, and a rebuild is refused unless its source is named."""
+def test_v2_keys_block_a_rebuild_unless_the_source_is_chosen(
+    requorum: Requorum, one: Cluster, where: str, tmp_path: Path
+) -> None:
+    """v2 keys are not stored in the db, so only a start as is keeps them."""
     one.set(one.first, enable_v2="true")
     if where == "snap":
         one.replace_in_config(one.first, "snapshot-count: 100", "snapshot-count: 5")
     one.start()
-    wait_until(lambda: _serves(one), "it serves")
+    wait_until(lambda: _serves(one), "etcd is serving")
     for name in ("a", "b", "gone"):
         _v2(one, f"coreos.com/network/{name}", "PUT")
     _v2(one, "coreos.com/network/gone", "DELETE")
     for number in range(40 if where == "snap" else 0):
         one.call("/v3/kv/put", key=b64(f"/x{number}"), value=b64("x"))
     one.kill()
-    told = survey(requorum, "-i", one.inventory)
-    (danger,) = found(told, "v2-keys", "danger")
+    report = survey(requorum, "-i", one.inventory)
+    (danger,) = found(report, "v2-keys", "danger")
     assert danger.startswith("2 v2 API keys (/coreos.com/network/a, /coreos.com/network/b)")
-    assert told["verdict"]["kind"] == "start as is"
+    assert report["verdict"]["kind"] == "start as is"
     requorum("plan", "-i", one.inventory, code=0)
     out = tmp_path / "out.db"
     assert "--source" in requorum("rebuild", one.data, "-o", out, "--etcd-dir", one.etcd_dir, code=4).hint
@@ -441,15 +441,14 @@ def _v2(cluster: Cluster, key: str, method: str) -> None:
     data = urllib.parse.urlencode({"value": "v"}).encode() if method == "PUT" else None
     request = urllib.request.Request(f"{cluster.first.client_url}/v2/keys/{key}", data=data, method=method)
     request.add_header("Content-Type", "application/x-www-form-urlencoded")
-    with urllib.request.urlopen(request, timeout=5) as answer:
-        answer.read()
+    with urllib.request.urlopen(request, timeout=5) as response:
+        response.read()
 
 
 @pytest.mark.etcd
-def test_values_that_look_like_v2_requests(one: Cluster) -> None:
-    """A client's value with the very bytes of such a request is no v2 key."""
+def test_value_that_resembles_a_v2_request_is_not_a_v2_key(one: Cluster) -> None:
     one.start()
-    wait_until(lambda: _serves(one), "it serves")
+    wait_until(lambda: _serves(one), "etcd is serving")
     one.call("/v3/kv/put", key=b64("/a"), value=b64("\x12\x03PUT\x1a\x07/1/mine"))
     one.kill()
     keys = v2keys.read(str(one.data / "member/snap"), str(one.data / "member/wal"))

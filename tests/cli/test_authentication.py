@@ -25,10 +25,10 @@ STRICT = etcds.NEWEST
 
 @pytest.fixture
 def make(tmp_path):
-    made = []
+    created = []
 
     def start(version=etcds.STABLE, size=3, *, prepare=lambda _: None, enable=True, **settings):
-        made.append(live := secured.lay_out(tmp_path / "cluster", etcds.directory_for(version), size, **settings))
+        created.append(live := secured.lay_out(tmp_path / "cluster", etcds.directory_for(version), size, **settings))
         prepare(live)
         live.start()
         if enable:
@@ -37,7 +37,7 @@ def make(tmp_path):
         return live
 
     yield start
-    for live in made:
+    for live in created:
         live.end()
 
 
@@ -195,7 +195,7 @@ def test_the_password_is_written_nowhere(requorum, make, tmp_path):
         assert subprocess.run(["grep", "-rl", text, tmp_path], check=False).returncode == status
 
 
-def test_resume_and_suggestions(requorum, make):
+def test_resume_needs_credentials_and_repeats_them_in_suggestions(requorum, make):
     live = make(STRICT)
     break_m3(live)
     requorum.killed_at("done", "add-learner", 1, *live.command("member", "replace", "m3"), *live.login)
@@ -254,7 +254,7 @@ def test_a_backup_has_its_own_password(requorum, make):
     assert requorum.json(*recover, *live.login, code=3)["proof"]["hash"]
 
 
-def test_a_password_that_is_only_in_the_wal(requorum, make):
+def test_password_change_only_in_the_wal_is_honored(requorum, make):
     live = make(size=1)
     live.kill()
     old = live.db.read_bytes()
@@ -266,7 +266,7 @@ def test_a_password_that_is_only_in_the_wal(requorum, make):
 
 
 @VERSIONS
-def test_certificates(requorum, make, version):
+def test_client_certificate_authentication(requorum, make, version):
     live = make(version, 1, prepare=secured.Secured.use_tls)
 
     def options(name, **how):
@@ -283,7 +283,7 @@ def test_certificates(requorum, make, version):
 
 
 @pytest.mark.parametrize("version", [STRICT, "3.7.3"])
-def test_a_learner(requorum, tmp_path, request, version):
+def test_shutdown_and_startup_with_a_learner(requorum, tmp_path, request, version):
     live = secured.lay_out(tmp_path / "cluster", etcds.directory_for(version), 2, later=1)
     request.addfinalizer(live.end)
     learner = live.members.pop()
@@ -298,7 +298,7 @@ def test_a_learner(requorum, tmp_path, request, version):
 
 
 @pytest.mark.parametrize("version", ["3.4.23", STRICT, "3.7.3"])
-def test_nospace(requorum, make, version):
+def test_clearing_nospace_needs_credentials(requorum, make, version):
     live = make(version, 1, quota_backend_bytes="3000000")
     wait_until(lambda: live.ctl("put", "large", given="x" * 300_000, check=False).returncode, "the quota is used up")
     live.ctl("defrag")
@@ -308,7 +308,7 @@ def test_nospace(requorum, make, version):
     live.write(1)
 
 
-def test_neither_status_nor_metrics(requorum, make):
+def test_commands_work_without_access_to_status_or_metrics(requorum, make):
     live = make(STRICT, prepare=secured.Secured.move_http)
     requorum.fails("nothing-to-recover", *live.command("recover"))
     live.kill()
@@ -327,15 +327,15 @@ def test_on_call_asks_once(requorum, make):
     assert "--ask-etcd-pass" in shown
 
 
-def test_python_api(make, tmp_path, monkeypatch):
+def test_python_api_uses_credentials_without_exposing_them(make, tmp_path, monkeypatch):
     monkeypatch.setenv("REQUORUM_STATE_DIR", str(tmp_path / "state"))
     live = make(size=1)
     for password, levels in ((PASSWORD, []), ("", ["warning"]), ("wrong", ["danger"])):
         auth = operations.credentials.EtcdAuth(password=password)
         with operations.hosts.open_cluster(
             operations.hosts.HostSelection(inventory_path=live.inventory, etcd_auth=auth)
-        ) as world:
-            assert bool(operations.check.check(world).proof) == (not levels)
-            findings = operations.ready.check_ready(world).findings
+        ) as access:
+            assert bool(operations.check.check(access).proof) == (not levels)
+            findings = operations.ready.check_ready(access).findings
             assert [finding.level for finding in findings if finding.code == "auth-enabled"] == levels
-            assert MARK not in repr((world, world.connections["m1"].credentials))
+            assert MARK not in repr((access, access.connections["m1"].credentials))

@@ -1,4 +1,4 @@
-"""Every kind of bad file in a data dir, at every place where one is read: a clear answer, and nothing is touched."""
+"""Damaged and invalid files in a data dir are reported clearly and never modified."""
 
 import os
 import random
@@ -52,9 +52,9 @@ BAD: dict[str, Callable[[Path], None]] = {
 
 @pytest.mark.parametrize("kind", BAD)
 @pytest.mark.parametrize("place", ["db", "wal"])
-def test_a_bad_file_of_a_member(requorum: Requorum, one: Cluster, place: str, kind: str) -> None:
-    """survey says what is wrong with which file; plan goes on with what is left: a db without its log, or a log
-    that reaches back to its start."""
+def test_bad_db_or_wal_is_reported_and_plan_uses_the_other(
+    requorum: Requorum, one: Cluster, place: str, kind: str
+) -> None:
     path: Path = getattr(one, place)
     BAD[kind](path)
     before = one.disks(), one.configs()
@@ -70,7 +70,7 @@ def test_a_bad_file_of_a_member(requorum: Requorum, one: Cluster, place: str, ki
 @pytest.mark.parametrize("kind", ["truncated", "pipe"])
 @pytest.mark.parametrize("place", ["db", "wal"])
 def test_rebuild_with_a_bad_file(requorum: Requorum, one: Cluster, tmp_path: Path, place: str, kind: str) -> None:
-    """rebuild uses what is left. Without the end of the WAL it cannot prove that nothing is lost."""
+    """The rebuild uses the remaining files. Without the end of the WAL, the loss is unproven."""
     BAD[kind](getattr(one, place))
     before = one.disks(), one.configs()
     out = tmp_path / "out.db"
@@ -80,8 +80,7 @@ def test_rebuild_with_a_bad_file(requorum: Requorum, one: Cluster, tmp_path: Pat
 
 
 @pytest.mark.parametrize("kind", ["truncated", "zeroes", "directory", "pipe", "symlink loop"])
-def test_a_bad_snap_file(requorum: Requorum, one: Cluster, kind: str) -> None:
-    """A .snap file that cannot be read is named, and the older one or the log alone is read instead."""
+def test_bad_snap_file_is_reported_and_skipped(requorum: Requorum, one: Cluster, kind: str) -> None:
     BAD[kind](one.snap)
     before = one.disks()
     assert "wal-damaged" in finding_codes(requorum.json("survey", one.data))
@@ -90,7 +89,7 @@ def test_a_bad_snap_file(requorum: Requorum, one: Cluster, kind: str) -> None:
 
 
 def _planned(requorum: Requorum, one: Cluster, kind: str) -> None:
-    """A link in the place of a file may lead to a disk that is not mounted: that is looked at before anything is planned."""
+    """Assert that planning succeeds, except with a broken symlink, which may point to an unmounted disk."""
     if kind == "symlink loop":
         requorum.fails("layout-obstacle", "plan", "-i", one.inventory)
     else:
@@ -98,8 +97,7 @@ def _planned(requorum: Requorum, one: Cluster, kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["truncated", "empty", "random", "directory", "pipe", "symlink loop"])
-def test_a_bad_snapshot_file(requorum: Requorum, one: Cluster, kind: str) -> None:
-    """A snapshot that cannot be read is named and not used; alone it is no source."""
+def test_bad_snapshot_is_reported_and_not_used(requorum: Requorum, one: Cluster, kind: str) -> None:
     BAD[kind](one.saved)
     if kind in ("directory", "symlink loop"):
         assert str(one.saved) in requorum("survey", one.saved, code=2).err
@@ -112,12 +110,11 @@ def test_a_bad_snapshot_file(requorum: Requorum, one: Cluster, kind: str) -> Non
     assert "cannot be used" in " ".join(requorum(*given, code=0, seconds=15).out.split())
     wreck.lose_disk(one.first)
     ended = requorum(*given, code=6, seconds=15)
-    assert str(one.saved) in ended.err, "it is not said why the snapshot that was given is no source"
+    assert str(one.saved) in ended.err, "the error does not explain why the snapshot is unusable"
     assert ended.hint
 
 
-def test_a_snapshot_that_is_not_there(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
-    """A mistyped name of a snapshot is a mistake of the operator's, to every command that takes one."""
+def test_missing_snapshot_is_a_usage_error(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
     gone = tmp_path / "mnday.db"
     for words in (
         ("survey", one.data),
@@ -128,8 +125,9 @@ def test_a_snapshot_that_is_not_there(requorum: Requorum, one: Cluster, tmp_path
 
 
 @pytest.mark.parametrize("kind", ["gone", "text", "pipe", "symlink loop", "empty folder"])
-def test_a_bad_data_dir(requorum: Requorum, one: Cluster, tmp_path: Path, kind: str) -> None:
-    """What is no data dir is named; survey and rebuild take it for none."""
+def test_invalid_data_dir_is_reported_and_not_rebuilt(
+    requorum: Requorum, one: Cluster, tmp_path: Path, kind: str
+) -> None:
     path = tmp_path / "dir"
     path.write_bytes(b"")
     if kind == "empty folder":
@@ -144,8 +142,9 @@ def test_a_bad_data_dir(requorum: Requorum, one: Cluster, tmp_path: Path, kind: 
     assert not out.exists()
 
 
-def test_rebuild_overwrites_nothing(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
-    """An output that exists, or has no folder to be in, is refused before anything is read."""
+def test_rebuild_rejects_an_existing_output_or_a_missing_parent(
+    requorum: Requorum, one: Cluster, tmp_path: Path
+) -> None:
     before = one.disks()
     for target in (one.db, one.data, tmp_path / "no" / "folder" / "out.db"):
         ended = requorum("rebuild", one.data, "-o", target, "--etcd-dir", one.etcd_dir, code=2)
@@ -153,15 +152,13 @@ def test_rebuild_overwrites_nothing(requorum: Requorum, one: Cluster, tmp_path: 
     assert one.disks() == before
 
 
-def test_plan_saves_over_nothing(requorum: Requorum, one: Cluster) -> None:
-    """``plan --save`` with the name of a file that exists, here the member's db, does not destroy it."""
+def test_plan_save_does_not_overwrite_a_file(requorum: Requorum, one: Cluster) -> None:
     before = one.disks()
     requorum("plan", "-i", one.inventory, "--save", one.db, code=2)
     assert one.disks() == before
 
 
-def test_output_inside_a_data_dir(requorum: Requorum, one: Cluster) -> None:
-    """``rebuild`` only reads the dirs: it does not write its result into one of them."""
+def test_rebuild_rejects_an_output_inside_a_data_dir(requorum: Requorum, one: Cluster) -> None:
     before = one.disks()
     requorum("rebuild", one.data, "-o", one.data / "member" / "out.db", "--etcd-dir", one.etcd_dir, code=2)
     assert one.disks() == before

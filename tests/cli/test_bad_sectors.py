@@ -1,7 +1,7 @@
-"""Disks that do not give back all they hold: one bad sector costs what lies in it, and nothing else.
+"""A bad sector loses only the data that it contains.
 
-The disk is a btrfs in a file, with a byte flipped underneath it: reading that block is an input/output error, as it is on a
-disk with a bad sector.
+The disk is a btrfs image with a flipped byte. Reading the affected block fails its checksum and returns an I/O error,
+as a bad sector does.
 """
 
 import json
@@ -29,18 +29,17 @@ pytestmark = pytest.mark.timeout(400)
 MB = 1 << 20
 MEMBERS = ("m1", "m2", "m3")
 Hit = tuple[Path, int]
-"""A file, and a byte of it whose block is to go bad."""
+"""A file, and an offset in the block that will become unreadable."""
 
 
 def run(*argv: str | Path) -> None:
-    """One program to its end."""
+    """Run a program that must succeed."""
     subprocess.run(argv, check=True, capture_output=True, timeout=60)
 
 
 @pytest.fixture
 def on_bad_disk(crashed: Path, tmp_path: Path) -> Iterator[Callable[..., Path]]:
-    """``on_bad_disk(hits)``: the crashed cluster on a disk of its own, or the members ``names`` of it, with the sectors bad that
-    ``hits`` names there."""
+    """``on_bad_disk(hits, names)`` copies crashed members to a new disk, with bad sectors at ``hits(root)``."""
     rootfs.install_programs({"mkfs.btrfs": "btrfs-progs"})
     source, image, mounted = (tmp_path / name for name in ("source", "disk", "mounted"))
 
@@ -60,7 +59,7 @@ def on_bad_disk(crashed: Path, tmp_path: Path) -> Iterator[Callable[..., Path]]:
                 block = path.read_bytes()[offset : offset + faults.BLOCK]
                 place = raw.find(block)
                 assert place >= 0
-                assert raw.find(block, place + 1) < 0, "this block cannot be told from others"
+                assert raw.find(block, place + 1) < 0, "the block's content is not unique in the image"
                 raw[place + 7] ^= 1
         run("mount", "-o", "loop,ro", image, mounted)
         for path, offset in bad:
@@ -77,23 +76,23 @@ def on_bad_disk(crashed: Path, tmp_path: Path) -> Iterator[Callable[..., Path]]:
 
 
 def entries(data_dir: Path) -> list[Record]:
-    """The entry records of a member's log."""
+    """Return the entry records of a member's WAL."""
     return [
         record for record in waldir.records_of(datadir.layout_of(str(data_dir)).wal_dir) if record.type == scan.ENTRY
     ]
 
 
 def middle(record: Record) -> Hit:
-    """The middle of a record."""
+    """Return the file and offset of a record's midpoint."""
     return Path(record.path), (record.offset + record.end) // 2
 
 
 @pytest.mark.root
-def test_a_log_is_read_past_a_bad_sector(on_bad_disk: Callable[..., Path], crashed: Path) -> None:
-    """The entries in the bad block are unreadable, those that merely touch it may be, and all others are what they were."""
+def test_wal_is_read_past_a_bad_sector(on_bad_disk: Callable[..., Path], crashed: Path) -> None:
+    """Entries inside the bad block are lost, entries that overlap it may be lost, and all others are intact."""
     disk = on_bad_disk(lambda root: [middle(entries(root / "m1/data")[300])])
     layout = datadir.layout_of(str(disk / "m1/data"))
-    whole, log = waldir.read_log(datadir.layout_of(str(crashed / "m1/data")).wal_dir), waldir.read_log(layout.wal_dir)
+    intact, wal = waldir.read_log(datadir.layout_of(str(crashed / "m1/data")).wal_dir), waldir.read_log(layout.wal_dir)
     (path, at) = middle(entries(crashed / "m1/data")[300])
     block = at // faults.BLOCK * faults.BLOCK
     end, same_file = (
@@ -103,30 +102,30 @@ def test_a_log_is_read_past_a_bad_sector(on_bad_disk: Callable[..., Path], crash
     within = {waldir.entry_index(record.data) for record in same_file if block <= record.offset and record.end <= end}
     touched = {waldir.entry_index(record.data) for record in same_file if block < record.end and record.offset < end}
     assert within
-    assert within <= set(whole.entries) - set(log.entries) <= touched
-    assert all(whole.entries[index] == entry for index, entry in log.entries.items())
-    assert log.last == whole.last
-    told = [(damage.offset, damage.detail) for damage in log.damage if damage.kind == "unreadable"]
-    assert told == [(block, "4096 bytes cannot be read from the disk")]
+    assert within <= set(intact.entries) - set(wal.entries) <= touched
+    assert all(intact.entries[index] == entry for index, entry in wal.entries.items())
+    assert wal.last == intact.last
+    reported = [(damage.offset, damage.detail) for damage in wal.damage if damage.kind == "unreadable"]
+    assert reported == [(block, "4096 bytes cannot be read from the disk")]
 
 
 @pytest.mark.root
-def test_a_log_whose_end_is_on_a_bad_sector_was_not_read_to_its_end(on_bad_disk: Callable[..., Path]) -> None:
-    """What cannot be read may be an entry that was acknowledged: it is not taken for the empty room behind the last one."""
+def test_bad_sector_at_the_wal_end_is_not_a_clean_end(on_bad_disk: Callable[..., Path]) -> None:
+    """The unreadable block may contain an acknowledged entry, so it must not count as preallocated space."""
 
     def hits(root: Path) -> Sequence[Hit]:
         *_, last = waldir.records_of(str(root / "m1/data/member/wal"))
         return [(Path(last.path), last.end - 1 if last.end % faults.BLOCK == 0 else last.end)]
 
     disk = on_bad_disk(hits)
-    log = waldir.read_log(datadir.layout_of(str(disk / "m1/data")).wal_dir)
-    assert log.end != scan.CLEAN or log.unreadable
-    assert "unreadable" in {damage.kind for damage in log.damage}
+    wal = waldir.read_log(datadir.layout_of(str(disk / "m1/data")).wal_dir)
+    assert wal.end != scan.CLEAN or wal.unreadable
+    assert "unreadable" in {damage.kind for damage in wal.damage}
 
 
 @pytest.mark.root
-def test_a_db_with_bad_sectors_tells_what_it_can(on_bad_disk: Callable[..., Path], crashed: Path) -> None:
-    """A leaf and a meta page are bad: both are named, and the rest is read. The db is large enough for several processes."""
+def test_db_is_read_past_bad_leaf_and_meta_pages(on_bad_disk: Callable[..., Path], crashed: Path) -> None:
+    """The db is large enough to be verified by several processes."""
 
     def hits(root: Path) -> Sequence[Hit]:
         db = root / "m1/data/member/snap/db"
@@ -140,20 +139,22 @@ def test_a_db_with_bad_sectors_tells_what_it_can(on_bad_disk: Callable[..., Path
         return [(db, pages[len(pages) // 2] * size), (db, older * size)]
 
     db = on_bad_disk(hits, ["m1"]) / "m1/data/member/snap/db"
-    whole, verified = crashed / "m1/data/member/snap/db", verify.verify_db(str(db))
+    intact, verified = crashed / "m1/data/member/snap/db", verify.verify_db(str(db))
     assert [damage.kind for damage in verified.damage] == ["meta page", "unreadable"]
-    facts, right = dbfile.read_facts(str(db)), dbfile.read_facts(str(whole))
+    facts, expected = dbfile.read_facts(str(db)), dbfile.read_facts(str(intact))
     assert (facts.consistent_index, facts.members, facts.revision) == (
-        right.consistent_index,
-        right.members,
-        right.revision,
+        expected.consistent_index,
+        expected.members,
+        expected.revision,
     )
 
 
 @pytest.mark.root
-@pytest.mark.parametrize("likely", [1, 3])
-def test_a_bad_sector_within_a_page_that_runs_over(on_bad_disk: Callable[..., Path], likely: int) -> None:
-    """A page of three, its last one bad: it is the disk, not the end of the file, however many are read in one go."""
+@pytest.mark.parametrize("readahead", [1, 3])
+def test_bad_sector_in_an_overflow_page_is_not_mistaken_for_truncation(
+    on_bad_disk: Callable[..., Path], readahead: int
+) -> None:
+    """The last of three pages is bad. The result must not depend on the readahead size."""
 
     def hits(root: Path) -> Sequence[Hit]:
         db = root / "m1/data/member/snap/db"
@@ -175,24 +176,22 @@ def test_a_bad_sector_within_a_page_that_runs_over(on_bad_disk: Callable[..., Pa
     places: list[int] = []
     disk = on_bad_disk(hits, ["m1"])
     with bbolt.Bolt(str(disk / "m1/data/member/snap/db")) as bolt:
-        bolt._readahead_pages = likely
+        bolt._readahead_pages = readahead
         with pytest.raises(bbolt.BadPage) as bad:
             bolt.page(places[0])
     assert bad.value.kind == "unreadable"
 
 
 @pytest.mark.root
-def test_bad_sectors_everywhere_and_nothing_lost(
+def test_wals_with_different_bad_sectors_merge_without_loss(
     requorum: Requorum, on_bad_disk: Callable[..., Path], etcd_dir: Path, tmp_path: Path
 ) -> None:
-    """Every log has a bad sector, each at another place, and there is no db any more: put together nothing is missing. It is
-    said that the disks are not to be trusted."""
 
     def hits(root: Path) -> Sequence[Hit]:
         for name in MEMBERS:
             (root / name / "data/member/snap/db").unlink()
-        logs = {name: entries(root / name / "data") for name in MEMBERS}
-        return [middle(logs[name][at]) for name, at in zip(MEMBERS, (100, 200, 300), strict=True)]
+        wals = {name: entries(root / name / "data") for name in MEMBERS}
+        return [middle(wals[name][at]) for name, at in zip(MEMBERS, (100, 200, 300), strict=True)]
 
     disk = on_bad_disk(hits)
     dirs = [disk / name / "data" for name in MEMBERS]
@@ -211,13 +210,10 @@ def test_bad_sectors_everywhere_and_nothing_lost(
 
 
 @pytest.mark.root
-def test_a_bad_sector_where_nothing_lies_does_no_harm(
+def test_bad_sector_in_a_free_page_is_harmless(
     requorum: Requorum, on_bad_disk: Callable[..., Path], etcd_dir: Path, tmp_path: Path
 ) -> None:
-    """A free page of the db is bad: nothing is damaged, and nothing is lost, although etcdutl cannot copy such a file.
-
-    It is one disk of three: that the others held no more is not proven, exit 3.
-    """
+    """etcdutl cannot copy such a db. Only one of three disks is given, so the loss is unproven (exit code 3)."""
 
     def hits(root: Path) -> Sequence[Hit]:
         db = root / "m1/data/member/snap/db"
@@ -241,22 +237,21 @@ def test_a_bad_sector_where_nothing_lies_does_no_harm(
     assert verify.verify_db(str(tmp_path / "out.db")).sound
 
 
-def test_a_disk_that_is_gone_is_given_up(tmp_path: Path) -> None:
-    """A few bad blocks are stepped over, once; where there is nothing else, reading ends."""
+def test_reader_skips_bad_blocks_up_to_a_count_and_time_limit(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_bytes(bytes(range(256)) * 64)
     with path.open("rb") as file:
         known = faults.BadBlocks()
         known.starts.add(faults.BLOCK)
         raw = faults.read_tolerant(file.fileno(), 3 * faults.BLOCK, 100, known)
-        whole = path.read_bytes()
-        assert raw[: faults.BLOCK - 100] == whole[100 : faults.BLOCK]
+        intact = path.read_bytes()
+        assert raw[: faults.BLOCK - 100] == intact[100 : faults.BLOCK]
         assert raw[faults.BLOCK - 100 : 2 * faults.BLOCK - 100] == b"\xff" * faults.BLOCK
-        assert raw[2 * faults.BLOCK - 100 :] == whole[2 * faults.BLOCK : 3 * faults.BLOCK + 100]
+        assert raw[2 * faults.BLOCK - 100 :] == intact[2 * faults.BLOCK : 3 * faults.BLOCK + 100]
         assert known.starts == {faults.BLOCK}
-    unmapped = os.open("/proc/self/mem", os.O_RDONLY)  # reading where nothing is mapped is an input/output error, too
+    unmapped = os.open("/proc/self/mem", os.O_RDONLY)  # unmapped addresses also return an I/O error
     try:
-        bad, start = faults.BadBlocks(), 1 << 40  # far above a program that is not relocated, and far below all others
+        bad, start = faults.BadBlocks(), 1 << 40  # above a non-relocated executable, below all other mappings
         assert faults.read_tolerant(unmapped, 8192, start, bad) == b"\xff" * 8192
         assert bad.starts == {start, start + 4096}
         with pytest.raises(OSError, match="Input/output"):

@@ -1,4 +1,4 @@
-"""Runs that a version before has begun: resumed, rolled back and cleaned up by this one (tests/data/begun/README.md)."""
+"""Resume, roll back and clean up runs that an earlier release started (see tests/data/begun/README.md)."""
 
 import fcntl
 import subprocess
@@ -21,7 +21,10 @@ YES = ("--yes", "--confirm", "begun-9c0606e4", "--take-over")
 
 
 class Left:
-    """What a killed run left, under ``root``. Its addresses are in its disks, so one test at a time has it."""
+    """The files of a killed run, unpacked under ``root``.
+
+    The ports are stored in the data, so a file lock allows only one test at a time.
+    """
 
     def __init__(self, name: str, root: Path) -> None:
         self.turn = (FOUND / "README.md").open()
@@ -39,15 +42,15 @@ class Left:
         self.run = self.requorum.run_name()
 
     def data(self, name: str) -> Path:
-        """A member's data dir."""
+        """Return a member's data dir."""
         return self.root / name / "data"
 
     def work(self, name: str) -> Path:
-        """What the run keeps for a member."""
+        """Return the run's work directory on a member."""
         return self.root / name / "data.requorum" / self.run
 
     def old(self) -> dict[str, wreck.Fingerprint]:
-        """The old data, wherever it is now."""
+        """Return the fingerprint of each member's original data, whether or not it was set aside."""
         kept = {name: self.work(name) / "old" for name in NAMES}
         return {
             name: wreck.fingerprint(path if any(path.glob("*")) else self.data(name)) for name, path in kept.items()
@@ -59,39 +62,38 @@ class Left:
         assert {finding["code"] for finding in report["findings"] if finding["level"] != "info"} == {"known-etcd-bugs"}
 
     def end(self) -> None:
-        """End every etcd that runs on these files."""
+        """Kill all processes that use these files, and release the file lock."""
         self.requorum.kill_all()
         cluster.kill_processes_under(self.root)
         self.turn.close()
 
 
 @pytest.fixture
-def left(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Left]:
-    """What was left of the run that a test names."""
-    found = Left(request.param, tmp_path)
-    yield found
-    found.end()
+def old_run(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Left]:
+    """The archived run that the test's parameter selects."""
+    archived = Left(request.param, tmp_path)
+    yield archived
+    archived.end()
 
 
-@pytest.mark.parametrize("left", ["midway"], indirect=True)
-def test_resumed_and_cleaned_up(left: Left) -> None:
-    """It is carried to its end, and what it set aside is removed."""
-    left.requorum("resume", left.run, *YES, code=0)
-    left.assert_healthy(left.requorum)
-    assert all((left.work(name) / "old" / "member").is_dir() for name in NAMES)
-    left.requorum("cleanup", left.run, *YES[:3], code=0)
-    assert not any(left.work(name).exists() for name in NAMES)
+@pytest.mark.parametrize("old_run", ["midway"], indirect=True)
+def test_old_run_is_resumed_and_cleaned_up(old_run: Left) -> None:
+    old_run.requorum("resume", old_run.run, *YES, code=0)
+    old_run.assert_healthy(old_run.requorum)
+    assert all((old_run.work(name) / "old" / "member").is_dir() for name in NAMES)
+    old_run.requorum("cleanup", old_run.run, *YES[:3], code=0)
+    assert not any(old_run.work(name).exists() for name in NAMES)
 
 
-@pytest.mark.parametrize("left", ["midway", "rolling-back"], indirect=True)
-def test_rolled_back_and_cleaned_up(left: Left) -> None:
-    """Everything is as it was before the run, whether its version had begun to take it back or not."""
-    before = left.old()
-    left.requorum("rollback", left.run, *YES, "--discard-writes", 1_000_000, code=0)
-    assert {name: wreck.fingerprint(left.data(name)) for name in NAMES} == before
-    assert not any((left.root / name / "data.requorum" / "lock.json").exists() for name in NAMES)
-    assert not any("fenced" in (left.root / name / "etcd.yaml").read_text() for name in NAMES)
-    left.requorum("survey", "-i", left.root / "inventory.yaml", code=0)
-    left.requorum("cleanup", left.run, *YES[:3], code=0)
-    assert not any(left.work(name).exists() for name in NAMES)
-    assert {name: wreck.fingerprint(left.data(name)) for name in NAMES} == before
+@pytest.mark.parametrize("old_run", ["midway", "rolling-back"], indirect=True)
+def test_old_run_is_rolled_back_and_cleaned_up(old_run: Left) -> None:
+    """This works whether or not the earlier release had started the rollback."""
+    before = old_run.old()
+    old_run.requorum("rollback", old_run.run, *YES, "--discard-writes", 1_000_000, code=0)
+    assert {name: wreck.fingerprint(old_run.data(name)) for name in NAMES} == before
+    assert not any((old_run.root / name / "data.requorum" / "lock.json").exists() for name in NAMES)
+    assert not any("fenced" in (old_run.root / name / "etcd.yaml").read_text() for name in NAMES)
+    old_run.requorum("survey", "-i", old_run.root / "inventory.yaml", code=0)
+    old_run.requorum("cleanup", old_run.run, *YES[:3], code=0)
+    assert not any(old_run.work(name).exists() for name in NAMES)
+    assert {name: wreck.fingerprint(old_run.data(name)) for name in NAMES} == before

@@ -1,4 +1,4 @@
-"""Copied data dirs of which none is whole, or which contradict each other: what is said, and how it ends."""
+"""Survey and rebuild copied data dirs that are all damaged or that contradict each other."""
 
 import json
 from pathlib import Path
@@ -13,12 +13,12 @@ from .process import Requorum, finding_codes
 
 
 def dirs_of(disks: Path) -> list[Path]:
-    """The three data dirs."""
+    """Return the three data dirs."""
     return [disks / name / "data" for name in ("m1", "m2", "m3")]
 
 
 def by_log(disks: Path) -> list[Path]:
-    """The three data dirs, the highest log first."""
+    """Return the data dirs, starting with the most up-to-date WAL."""
 
     def last(data_dir: Path) -> tuple[int, int]:
         return waldir.read_log(datadir.layout_of(str(data_dir)).wal_dir).last
@@ -27,7 +27,7 @@ def by_log(disks: Path) -> list[Path]:
 
 
 def by_db(disks: Path) -> list[Path]:
-    """The three data dirs, the lowest db first: what it holds, all hold."""
+    """Return the data dirs by ascending db revision, so that every db has the records of the first."""
 
     def revision(data_dir: Path) -> int:
         return dbfile.read_facts(datadir.layout_of(str(data_dir)).db).revision
@@ -35,8 +35,9 @@ def by_db(disks: Path) -> list[Path]:
     return sorted(dirs_of(disks), key=revision)
 
 
-def test_three_broken_dirs_make_one_snapshot(requorum: Requorum, disks: Path, etcd_dir: Path, tmp_path: Path) -> None:
-    """The logs are put together; the report says which entries came from where, and the dirs are only read."""
+def test_three_damaged_data_dirs_rebuild_without_loss_or_modification(
+    requorum: Requorum, disks: Path, etcd_dir: Path, tmp_path: Path
+) -> None:
     rng, (first, second, third) = Random(1), by_log(disks)
     damage.root_zeroed(first, rng)
     damage.tail_flipped(second, rng)
@@ -44,16 +45,15 @@ def test_three_broken_dirs_make_one_snapshot(requorum: Requorum, disks: Path, et
     before = wreck.fingerprint(disks)
     out = tmp_path / "out.db"
     words = ("rebuild", first, second, third, "-o", out, "--etcd-dir", etcd_dir)
-    answer = json.loads(requorum(*words, "--format", "json", code=0, seconds=60).out)
-    assert answer["source"]["kind"] in ("merged log", "own log")
-    assert answer["source"]["loss"]["at_most"] == 0
-    assert not answer["source"]["loss"]["unproven"]
+    report = json.loads(requorum(*words, "--format", "json", code=0, seconds=60).out)
+    assert report["source"]["kind"] in ("merged log", "own log")
+    assert report["source"]["loss"]["at_most"] == 0
+    assert not report["source"]["loss"]["unproven"]
     assert out.exists()
     assert wreck.fingerprint(disks) == before
 
 
-def test_logs_alone_are_enough(requorum: Requorum, disks: Path, etcd_dir: Path, tmp_path: Path) -> None:
-    """Every db is gone: the log that reaches back to its first entry makes the whole of it again."""
+def test_complete_wal_rebuilds_without_a_db(requorum: Requorum, disks: Path, etcd_dir: Path, tmp_path: Path) -> None:
     for path in dirs_of(disks):
         damage.db_gone(path, Random(1))
     words = ("rebuild", *dirs_of(disks), "-o", tmp_path / "out.db", "--etcd-dir", etcd_dir)
@@ -61,8 +61,9 @@ def test_logs_alone_are_enough(requorum: Requorum, disks: Path, etcd_dir: Path, 
     assert "log from its first entry: no write lost" in " ".join(output.split())
 
 
-def test_a_tie_is_refused_with_what_differs(requorum: Requorum, disks: Path, etcd_dir: Path, tmp_path: Path) -> None:
-    """Two members hold different data, and no log tells which is right: nothing is built until the operator says from which."""
+def test_two_conflicting_dbs_without_wals_need_a_chosen_source(
+    requorum: Requorum, disks: Path, etcd_dir: Path, tmp_path: Path
+) -> None:
     other, path, _ = by_db(disks)
     damage.value_flipped(other, Random(2))
     for entry in (path, other):
@@ -78,8 +79,9 @@ def test_a_tie_is_refused_with_what_differs(requorum: Requorum, disks: Path, etc
     assert out.exists()
 
 
-def test_a_log_settles_it(requorum: Requorum, disks: Path, etcd_dir: Path, tmp_path: Path) -> None:
-    """Two members hold different data: the one whose log made what it holds is right, and its db is built on."""
+def test_wal_decides_between_two_conflicting_dbs(
+    requorum: Requorum, disks: Path, etcd_dir: Path, tmp_path: Path
+) -> None:
     other, path, _ = by_db(disks)
     damage.value_flipped(other, Random(2))
     out = tmp_path / "out.db"
@@ -89,10 +91,9 @@ def test_a_log_settles_it(requorum: Requorum, disks: Path, etcd_dir: Path, tmp_p
     assert out.exists()
 
 
-def test_a_majority_settles_it(requorum: Requorum, disks: Path) -> None:
-    """Two against one: the one is named."""
+def test_db_that_differs_from_the_majority_is_reported(requorum: Requorum, disks: Path) -> None:
     other, *_ = by_db(disks)
     damage.value_flipped(other, Random(2))
-    answer = json.loads(requorum("survey", "--verify", *dirs_of(disks), "-o", "json", code=0, seconds=60).out)
-    assert "data-diverged" in finding_codes(answer, subject=other.parent.name)
-    assert answer["verdict"]["differences"]
+    report = json.loads(requorum("survey", "--verify", *dirs_of(disks), "-o", "json", code=0, seconds=60).out)
+    assert "data-diverged" in finding_codes(report, subject=other.parent.name)
+    assert report["verdict"]["differences"]

@@ -1,4 +1,4 @@
-"""Before the day: warnings that can be mended or accepted, readiness, and what Prometheus is told."""
+"""``requorum check``: fixing and accepting warnings, readiness checks, and Prometheus metrics."""
 
 import json
 import re
@@ -18,52 +18,52 @@ CONTRIB = Path(__file__).parents[2] / "contrib/prometheus"
 
 @pytest.mark.etcd
 @pytest.mark.slow
-def test_no_warning_stands_forever(requorum: Requorum, three: Cluster) -> None:
-    """It is said once; it is accepted with a date and a reason, or mended with no restart, and only while all serve."""
-    where, configs = ("-i", three.inventory), three.configs()
+def test_warning_can_be_accepted_or_fixed_by_harden(requorum: Requorum, three: Cluster) -> None:
+    """Accepting needs a date and a reason. ``harden`` needs every member to be serving, and restarts none."""
+    options, configs = ("-i", three.inventory), three.configs()
     inventory = (
         f"{three.inventory.read_text()}accepted:\n  known-faults: {{date: 2026-01-01, reason: any etcd will do}}\n"
     )
-    requorum("harden", *where, *three.yes, code=4)
+    requorum("harden", *options, *three.yes, code=4)
     three.start()
     for member in three.members:
         for cut in member.data_dir.glob("member/wal/*.broken"):
             cut.unlink()
     three.inventory.write_text(f"{inventory}  initial-cluster-state: {{date: 2026-01-02}}\n")
-    said = requorum("check", *where, code=3)
-    assert said.out.count("requorum harden") == said.out.count("[initial-cluster-state]") == 1
-    assert "must have a `reason`" in said.err
+    result = requorum("check", *options, code=3)
+    assert result.out.count("requorum harden") == result.out.count("[initial-cluster-state]") == 1
+    assert "must have a `reason`" in result.err
     three.inventory.write_text(three.inventory.read_text().replace("02}", "02, reason: a test bed}"))
     assert (
         "initial-cluster-state is silenced in the inventory (accepted on 2026-01-02): a test bed"
-        in requorum("check", *where, code=0).out
+        in requorum("check", *options, code=0).out
     )
     three.inventory.write_text(inventory)
-    requorum("harden", *where, code=4)
-    requorum("harden", *where, *three.yes, code=0)
+    requorum("harden", *options, code=4)
+    requorum("harden", *options, *three.yes, code=0)
     assert three.configs() == {
         name: (text.replace(": new", ": existing"), mode) for name, (text, mode) in configs.items()
     }
     assert all(process.poll() is None for process in three.running)
     assert not list(three.root.glob("m*/*requorum*"))
-    requorum("check", *where, code=0)
-    three.inventory.write_text(f"{inventory}snapshots: [saved.db]\n")  # it lies on the members' own machine
-    assert "if all disks fail: all data" in requorum("check", "--ready", *where, code=0).out
+    requorum("check", *options, code=0)
+    three.inventory.write_text(f"{inventory}snapshots: [saved.db]\n")  # a backup on the members' own machine
+    assert "if all disks fail: all data" in requorum("check", "--ready", *options, code=0).out
 
 
-def test_ready_without_etcd(requorum: Requorum, three: Cluster) -> None:
-    """etcd is down. A voter that the inventory lacks is a danger, which cannot be accepted; what hosts say is no markup."""
-    where, before = ("-i", three.inventory), three.disks()
-    assert "in the current state: no restore is needed" in requorum("check", "--ready", *where, code=0).out
+def test_readiness_check_works_while_etcd_is_down(requorum: Requorum, three: Cluster) -> None:
+    """A voter missing from the inventory is a danger that cannot be accepted. Text from hosts is escaped in HTML."""
+    options, before = ("-i", three.inventory), three.disks()
+    assert "in the current state: no restore is needed" in requorum("check", "--ready", *options, code=0).out
     requorum("check", "--ready", "--hosts", "a.invalid", "--powered-off", "a.invalid", code=1, answers=True)
     three.replace_in_config(three.first, "name: m1", "name: <script>m1")
     two = three.inventory.read_text().partition("  m3:")[0]
     three.inventory.write_text(f"{two}accepted:\n  members: {{date: 2026-01-02, reason: no}}\n")
-    page = requorum("check", "--ready", *where, "-o", "html", code=1, answers=True).out
+    page = requorum("check", "--ready", *options, "-o", "html", code=1, answers=True).out
     assert "missing from the inventory: m3" in page
     assert "&lt;script&gt;m1" in page
     assert "<script" not in page
-    assert re.search("readiness check ran on .* ago: not ready", requorum("check", *where, code=1, answers=True).out)
+    assert re.search("readiness check ran on .* ago: not ready", requorum("check", *options, code=1, answers=True).out)
     assert three.disks() == before
 
 
@@ -81,8 +81,8 @@ def test_the_released_metrics_keep_their_names_and_labels(requorum, one, tmp_pat
 
 
 @pytest.mark.slow
-def test_prometheus(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
-    """promtool takes the metrics, the rules and the dashboard's queries; with the file of a dead cluster an alert fires."""
+def test_promtool_accepts_metrics_rules_and_dashboard(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
+    """The metrics of a dead cluster must also trigger an alert."""
     tool, path = promtool.binary(), tmp_path / "etcd.prom"
     requorum("check", "-i", tmp_path / "none", "--textfile", path, code=2)
     assert 'requorum_check_state{etcd_cluster=""} 3' in path.read_text()

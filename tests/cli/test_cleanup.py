@@ -82,7 +82,7 @@ def test_either_name_is_accepted_on_a_terminal(requorum, one, on_terminal, name)
         ("rollback", "some-run", "--powered-off", "m1"),
     ],
 )
-def test_wrong_usage(requorum, words):
+def test_invalid_arguments_are_usage_errors(requorum, words):
     requorum(*words, code=2)
 
 

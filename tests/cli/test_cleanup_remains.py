@@ -19,60 +19,60 @@ def commands(requorum, cluster):
 
 
 @pytest.fixture
-def folder(three):
+def run_dir(three):
     """The directory of a run that only the first member keeps."""
-    made = work_of(three.first) / RUN
-    (made / "old/member/snap").mkdir(parents=True)
-    (made / "old/member/snap/db").write_text("data")
-    (made / "plan.json").write_text("{}")
-    return made
+    directory = work_of(three.first) / RUN
+    (directory / "old/member/snap").mkdir(parents=True)
+    (directory / "old/member/snap/db").write_text("data")
+    (directory / "plan.json").write_text("{}")
+    return directory
 
 
-def test_data_needs_the_flag_and_foreign_files_stay(requorum, three, folder):
-    (folder / "old/notes.txt").write_text("the operator's")
+def test_data_needs_the_flag_and_foreign_files_stay(requorum, three, run_dir):
+    (run_dir / "old/notes.txt").write_text("the operator's")
     words, before = ("cleanup", RUN, "-i", three.inventory, *three.yes), three.first.data_dir.stat().st_mtime_ns
-    assert str(folder / "old") in requorum.fails("newer-data", *words).err
+    assert str(run_dir / "old") in requorum.fails("newer-data", *words).err
     requorum.fails("not-confirmed", *words[:4], "--yes", "--confirm", "other", "--delete-newer-data")
     requorum(*words, "--delete-newer-data", "--without", three.first.name, code=2)
-    assert (folder / "old/member/snap/db").exists()
+    assert (run_dir / "old/member/snap/db").exists()
     report = requorum.json(*words, "--delete-newer-data")
     assert (report["only_on"], report["newer"]["cause"]) == ([three.first.name], "undetermined")
-    assert [path for path in folder.rglob("*") if path.is_file()] == [folder / "old/notes.txt"]
+    assert [path for path in run_dir.rglob("*") if path.is_file()] == [run_dir / "old/notes.txt"]
     assert three.first.data_dir.stat().st_mtime_ns == before
 
 
-def test_a_cleanup_of_all_runs_includes_the_files(requorum, three, folder):
+def test_a_cleanup_of_all_runs_includes_the_files(requorum, three, run_dir):
     words = ("-i", three.inventory, *three.yes)
     assert requorum.json("cleanup", "--older-than", "9999w", *words)["too_new"] == [RUN]
     assert requorum.json("cleanup", "--all", *words, code=3)["skipped"][0]["refusal"]["code"] == "newer-data"
     assert requorum.json("cleanup", "--all", "--delete-newer-data", *words)["cleaned"][0]["run"] == RUN
-    assert not folder.parent.exists()
+    assert not run_dir.parent.exists()
 
 
 @pytest.mark.parametrize("holder", [RUN, "20260202-000000-ffff"])
-def test_a_lock_keeps_the_files(requorum, three, folder, holder):
-    (folder.parent / "lock.json").write_text(json.dumps({"run": holder, "pid": 1, "holder": "ann@gone"}))
+def test_a_lock_keeps_the_files(requorum, three, run_dir, holder):
+    (run_dir.parent / "lock.json").write_text(json.dumps({"run": holder, "pid": 1, "holder": "ann@gone"}))
     requorum.fails("other-run-active", "cleanup", RUN, "-i", three.inventory, *three.yes, "--delete-newer-data")
-    assert (folder / "old/member/snap/db").exists()
+    assert (run_dir / "old/member/snap/db").exists()
 
 
-def test_a_fence_keeps_the_files_and_a_lift_says_what_it_released(requorum, three, folder):
-    where = ("-i", three.inventory)
-    requorum("fence", *where, code=0)
+def test_a_fence_keeps_the_files_and_a_lift_says_what_it_released(requorum, three, run_dir):
+    options = ("-i", three.inventory)
+    requorum("fence", *options, code=0)
     (fence,) = three.first.data_dir.parent.glob("*.requorum-fence-*")
     manual = fence.name.rpartition(".requorum-")[2]
     for path in three.first.data_dir.parent.glob("*"):  # make it the run's fence
         if path.is_file() and manual.encode() in path.read_bytes():
             path.write_text(path.read_text().replace(manual, RUN))
     fence.rename(fence.with_name(fence.name.replace(manual, RUN)))
-    requorum.fails("member-fenced", "cleanup", RUN, *where, *three.yes, "--delete-newer-data")
-    assert (folder / "old/member/snap/db").exists()
+    requorum.fails("member-fenced", "cleanup", RUN, *options, *three.yes, "--delete-newer-data")
+    assert (run_dir / "old/member/snap/db").exists()
 
-    (folder.parent / "lock.json").write_text(json.dumps({"run": RUN, "pid": 1, "holder": "ann@gone"}))
-    row = requorum.json("fence", "--lift", "--run", RUN, *where, code=3)["hosts"][0]
+    (run_dir.parent / "lock.json").write_text(json.dumps({"run": RUN, "pid": 1, "holder": "ann@gone"}))
+    row = requorum.json("fence", "--lift", "--run", RUN, *options, code=3)["hosts"][0]
     assert (row["ok"], row["kept_by"], row["released"]) == (False, RUN, ["the lock"])
     assert row["command"] in commands(requorum, three)
-    shown = requorum("fence", "--lift", "--run", RUN, *where, code=3).out
+    shown = requorum("fence", "--lift", "--run", RUN, *options, code=3).out
     assert row["command"] in shown
     assert f"{row['host']}: kept: " in shown
 

@@ -1,4 +1,4 @@
-"""The operator's word, on a real terminal."""
+"""Confirmation prompts on a real terminal."""
 
 import re
 
@@ -12,8 +12,7 @@ from .wording import lacks
 
 
 @pytest.mark.etcd
-def test_the_right_name(one: Cluster, on_terminal: Ask) -> None:
-    """The verdict and what is stopped are shown; the cluster's name lets the recovery go on, also at the second try."""
+def test_cluster_name_confirms_the_recovery_after_a_typo(one: Cluster, on_terminal: Ask) -> None:
     clusters.spoil_log(one.first)
     code, shown = on_terminal(b"mistyped\n" + one.confirm.encode() + b"\n", "recover", "-i", one.inventory)
     assert code == 0
@@ -28,8 +27,10 @@ def test_the_right_name(one: Cluster, on_terminal: Ask) -> None:
     ids=["enter", "y", "ctrl-d", "ctrl-c"],
 )
 @pytest.mark.slow
-def test_anything_else(requorum: Requorum, one: Cluster, on_terminal: Ask, answer: bytes) -> None:
-    """The run stops with everything fenced and no data changed; it can be resumed, or rolled back."""
+def test_declined_confirmation_leaves_the_run_fenced_and_resumable(
+    requorum: Requorum, one: Cluster, on_terminal: Ask, answer: bytes
+) -> None:
+    """No data has changed, and the run can also be rolled back."""
     clusters.spoil_log(one.first)
     before, configs = one.disks(), one.configs()
     code, shown = on_terminal(answer, "recover", "-i", one.inventory)
@@ -51,8 +52,7 @@ def test_anything_else(requorum: Requorum, one: Cluster, on_terminal: Ask, answe
 
 
 @pytest.mark.etcd
-def test_cleanup_wants_the_name_too(requorum: Requorum, one: Cluster, on_terminal: Ask) -> None:
-    """What was set aside is removed for good only after the name was typed."""
+def test_cleanup_requires_the_cluster_name(requorum: Requorum, one: Cluster, on_terminal: Ask) -> None:
     clusters.spoil_log(one.first)
     requorum("recover", "-i", one.inventory, *one.yes, code=0)
     run = requorum.run_name()
@@ -65,8 +65,8 @@ def test_cleanup_wants_the_name_too(requorum: Requorum, one: Cluster, on_termina
     assert one.revision() > 100
 
 
-def test_it_asks_before_it_stops_anything(requorum: Requorum, one: Cluster) -> None:
-    """What, where and for how long. A typo is asked about again; Enter alone is no, and no run has begun."""
+def test_recover_asks_before_stopping_services(requorum: Requorum, one: Cluster) -> None:
+    """The prompt lists the services, hosts and duration. It repeats after a typo, and defaults to no."""
     before = one.configs()
     code, shown = dialogue(
         requorum, ["recover", "-i", one.inventory], ("Begin the recovery?", "yse"), ("Begin the recovery?", "")
@@ -77,8 +77,8 @@ def test_it_asks_before_it_stops_anything(requorum: Requorum, one: Cluster) -> N
     assert not (requorum.state / "runs").exists()
 
 
-def test_the_headline_is_about_the_source_that_was_named(requorum: Requorum, one: Cluster) -> None:
-    """The disks would lose nothing; an old snapshot does, and that is what stands above the question."""
+def test_headline_shows_the_loss_of_the_chosen_source(requorum: Requorum, one: Cluster) -> None:
+    """The disks would lose nothing, but the chosen snapshot is older."""
     words = ["recover", "-i", one.inventory, "--snapshot", one.saved, "--source", f"snapshot {one.saved}"]
     headline = dialogue(requorum, words, ("Begin the recovery?", "n"))[1].partition("member  ")[0]
     assert re.search(r"loss: (at most )?\d+ writes lost", headline)

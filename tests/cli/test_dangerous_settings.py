@@ -1,4 +1,4 @@
-"""A setting that would do harm stops a recovery before anything is fenced, and is named with its line."""
+"""A hazardous setting is reported with its file and line, and blocks a recovery before anything is fenced."""
 
 import json
 
@@ -10,8 +10,8 @@ from .process import Requorum
 pytestmark = pytest.mark.timeout(300)
 
 
-def test_a_leftover_force_new_cluster(requorum: Requorum, three: Cluster) -> None:
-    """The member would come up as a cluster of one: refused, with file and line, and nothing is changed."""
+def test_force_new_cluster_blocks_recovery(requorum: Requorum, three: Cluster) -> None:
+    """The member would start as a one-member cluster."""
     victim = three.members[1]
     three.set(victim, force_new_cluster="true")
     line = len(victim.config.read_text().splitlines())
@@ -20,29 +20,27 @@ def test_a_leftover_force_new_cluster(requorum: Requorum, three: Cluster) -> Non
     assert f"{victim.config}:{line} has force-new-cluster: true" in ended.err
     assert f"remove the setting ({victim.config}:{line})" in ended.hint
     assert (three.disks(), three.configs()) == (before, configs)
-    told = json.loads(requorum("survey", "-i", three.inventory, "-o", "json", code=0).out)
-    (hazard,) = told["survey"]["members"][1]["config"]["hazards"]
+    report = json.loads(requorum("survey", "-i", three.inventory, "-o", "json", code=0).out)
+    (hazard,) = report["survey"]["members"][1]["config"]["hazards"]
     assert (hazard["kind"], hazard["refuses"]) == ("force-new-cluster", True)
     victim.config.write_text(victim.config.read_text().replace("force-new-cluster: true", "force-new-cluster: false"))
     requorum("plan", "-i", three.inventory, code=0)
 
 
-def test_no_fsync(requorum: Requorum, three: Cluster) -> None:
-    """Told as a danger, and a fact of the survey."""
+def test_unsafe_no_fsync_is_a_danger(requorum: Requorum, three: Cluster) -> None:
     three.set(three.first, unsafe_no_fsync="true")
     ended = requorum("survey", "-i", three.inventory, "-o", "json", code=0)
-    told = json.loads(ended.out)
-    assert [member["config"]["unsafe_no_fsync"] for member in told["survey"]["members"]] == [True, False, False]
+    report = json.loads(ended.out)
+    assert [member["config"]["unsafe_no_fsync"] for member in report["survey"]["members"]] == [True, False, False]
     texts = [
         finding["text"]
-        for finding in told["verdict"]["findings"]
+        for finding in report["verdict"]["findings"]
         if (finding["code"], finding["level"]) == ("hazardous-setting", "danger")
     ]
     assert any("unsafe-no-fsync: true" in text for text in texts)
 
 
-def test_names_that_do_not_resolve(requorum: Requorum, three: Cluster) -> None:
-    """Said before anything is moved; nothing is fenced for it."""
+def test_unresolvable_name_blocks_recovery_before_fencing(requorum: Requorum, three: Cluster) -> None:
     victim = three.members[2]
     three.replace_in_config(victim, victim.client_url, "http://etcd-c.invalid:2379")
     configs = three.configs()

@@ -23,23 +23,23 @@ pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
 @pytest.fixture
 def live(request, tmp_path):
-    made = secured.lay_out(tmp_path / "cluster", etcds.directory_for(getattr(request, "param", etcds.STABLE)), 1)
+    cluster = secured.lay_out(tmp_path / "cluster", etcds.directory_for(getattr(request, "param", etcds.STABLE)), 1)
     try:
-        made.start()
-        made.enable()
-        made.write(2)
-        yield made
+        cluster.start()
+        cluster.enable()
+        cluster.write(2)
+        yield cluster
     finally:
-        made.end()
+        cluster.end()
 
 
 def post(live, token, path, body):
-    """Return etcd's answer; None if it rejects the request."""
+    """Return etcd's response, or None if etcd rejects the request."""
     headers = {"Authorization": token} if token else {}
     request = urllib.request.Request(f"{live.first.client_url}/v3/{path}", json.dumps(body).encode(), headers)
     try:
-        with urllib.request.urlopen(request, timeout=60) as answer:
-            return json.load(answer)
+        with urllib.request.urlopen(request, timeout=60) as response:
+            return json.load(response)
     except urllib.error.HTTPError as err:
         err.close()
         return None
@@ -86,10 +86,10 @@ def test_each_decision_agrees_with_etcd(live, tmp_path):
         status = post(live, root, "maintenance/status", {})
         batches.append((str(db), first, int(status["raftIndex"]), int(status["header"]["revision"])))
     live.kill()
-    log, exact = waldir.read_log(str(live.wal.parent), keep_after=0), 0
+    wal, exact = waldir.read_log(str(live.wal.parent), keep_after=0), 0
     for db, first, last, revision in batches:
         facts = dbfile.read_facts(db)
-        entries = [log.entries[index] for index in range(first, last + 1)]
+        entries = [wal.entries[index] for index in range(first, last + 1)]
         outcome = applied_index.store_of(facts, cache.read(db, simulate.required_keys(entries))).apply(entries)
         assert outcome.revision == revision if outcome.exact else outcome.revision >= revision, (
             outcome,

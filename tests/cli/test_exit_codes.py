@@ -1,4 +1,4 @@
-"""Every exit code that can be reached, each on a real process."""
+"""Check each reachable exit code with a real process."""
 
 import signal
 import subprocess
@@ -23,24 +23,21 @@ def requorum(requorum: Requorum) -> Requorum:
 
 
 def test_help_lists_every_exit_code(requorum: Requorum) -> None:
-    """The operator finds the meaning of each exit code in --help."""
     output = requorum("--help", code=0).out
     for code in (0, 1, 2, 3, 4, 5, 6, 7, 8, 70, 130):
         assert any(line.split()[:1] == [str(code)] for line in output.splitlines()), code
 
 
 @pytest.mark.etcd
-def test_done_is_0_and_the_answer_is_on_stdout(requorum: Requorum, one: Cluster) -> None:
-    """A recovery that loses nothing ends with 0; its answer is JSON on stdout and its progress on stderr."""
-    done = requorum("recover", "-i", one.inventory, *one.yes, "-o", "json", code=0)
-    assert done.out.startswith("{")
-    assert '"schema": "requorum/Recovery/v1"' in done.out
-    assert "verify the cluster" in done.err
+def test_success_exits_0_with_report_on_stdout_and_progress_on_stderr(requorum: Requorum, one: Cluster) -> None:
+    result = requorum("recover", "-i", one.inventory, *one.yes, "-o", "json", code=0)
+    assert result.out.startswith("{")
+    assert '"schema": "requorum/Recovery/v1"' in result.out
+    assert "verify the cluster" in result.err
     assert one.revision() > 100
 
 
-def test_failed_with_nothing_changed_is_1(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
-    """Without etcd's programs nothing is begun."""
+def test_missing_binaries_exit_1_with_nothing_changed(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
     before = one.disks(), one.configs()
     ended = requorum("recover", "-i", one.inventory, *one.yes, "--etcd-dir", tmp_path, code=1)
     assert "etcd was not found" in ended.err
@@ -48,8 +45,7 @@ def test_failed_with_nothing_changed_is_1(requorum: Requorum, one: Cluster, tmp_
     assert before == (one.disks(), one.configs())
 
 
-def test_usage_is_2(requorum: Requorum, one: Cluster) -> None:
-    """Wrong words, options or names end with 2 and say what is known."""
+def test_usage_error_exits_2(requorum: Requorum, one: Cluster) -> None:
     requorum("recovr", code=2)
     requorum.in_process = True
     requorum("recover", "--unknown", code=2)
@@ -57,13 +53,13 @@ def test_usage_is_2(requorum: Requorum, one: Cluster) -> None:
     assert "requorum runs" in requorum("resume", "no-such-run", *one.yes, code=2).hint
     assert "m1: bare db" in requorum("plan", "-i", one.inventory, "--source", "nothing", code=2).hint
     assert "not an etcd data dir" in requorum("survey", one.root, code=2).err
-    requorum("survey", one.data / "member", code=0)  # the inside of a data dir is as good as the dir
+    requorum("survey", one.data / "member", code=0)  # the member directory is accepted in place of the data dir
 
 
 @pytest.mark.versions
 @pytest.mark.etcd
-def test_done_with_warnings_is_3(requorum: Requorum, one: Cluster, old_etcd_dir: Path) -> None:
-    """A recovery from a snapshot by an etcdutl that cannot raise the revision ends with 3, and says what is left to do."""
+def test_success_with_warnings_exits_3(requorum: Requorum, one: Cluster, old_etcd_dir: Path) -> None:
+    """The warning is that this etcdutl cannot bump the revision."""
     wreck.lose_disk(one.first)
     old = ("-i", one.inventory, "--snapshot", one.saved, "--etcd-dir", old_etcd_dir)
     assert "for solo-00000000" in requorum("plan", *old, code=0).out
@@ -73,16 +69,14 @@ def test_done_with_warnings_is_3(requorum: Requorum, one: Cluster, old_etcd_dir:
 
 
 @pytest.mark.etcd
-def test_what_rebuild_wrote_can_be_recovered_from(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
-    """The snapshot that ``rebuild`` makes of a cluster's disk is a snapshot of that cluster: ``recover`` takes it."""
+def test_rebuilt_snapshot_is_accepted_as_a_source(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
     built = tmp_path / "built.db"
     requorum("rebuild", one.data, "-o", built, "--etcd-dir", one.etcd_dir, code=0)
     wreck.lose_disk(one.first)
     requorum("plan", "-i", one.inventory, "--snapshot", built, code=0)
 
 
-def test_refused_is_4_off_a_terminal(requorum: Requorum, one: Cluster) -> None:
-    """Where nobody can be asked, nothing is done without --yes and the right name."""
+def test_missing_confirmation_without_a_terminal_exits_4(requorum: Requorum, one: Cluster) -> None:
     before = one.disks(), one.configs()
     for words in (
         (),
@@ -98,8 +92,7 @@ def test_refused_is_4_off_a_terminal(requorum: Requorum, one: Cluster) -> None:
     assert before == (one.disks(), one.configs())
 
 
-def test_no_usable_source_is_6(requorum: Requorum, one: Cluster) -> None:
-    """With the only disk lost and no snapshot there is nothing to rebuild from, and that is said."""
+def test_no_usable_source_exits_6(requorum: Requorum, one: Cluster) -> None:
     wreck.lose_disk(one.first)
     for command in (("plan",), ("recover", *one.yes)):
         ended = requorum(*command, "-i", one.inventory, code=6)
@@ -109,8 +102,8 @@ def test_no_usable_source_is_6(requorum: Requorum, one: Cluster) -> None:
 
 
 @pytest.mark.etcd
-def test_stopped_midway_is_7_and_resume_goes_on(requorum: Requorum, one: Cluster) -> None:
-    """A backup program that has the db open is not killed: the run stops, says so, and goes on once it is gone."""
+def test_stopped_run_exits_7_and_can_be_resumed(requorum: Requorum, one: Cluster) -> None:
+    """A backup program has the db open. The run stops instead of killing it."""
     clusters.spoil_log(one.first)
     before = one.disks()
     hold = f"f = open({str(one.db)!r}, 'r+b'); print(1, flush=True); input()"
@@ -137,8 +130,7 @@ def test_stopped_midway_is_7_and_resume_goes_on(requorum: Requorum, one: Cluster
     assert one.revision() > 100
 
 
-def test_locked_is_8_and_names_the_holder(requorum: Requorum, one: Cluster) -> None:
-    """A member that another run holds is left alone; who holds it and what to type is said."""
+def test_locked_member_exits_8_and_names_the_holder(requorum: Requorum, one: Cluster) -> None:
     work = one.root / "m1" / "data.requorum"
     work.mkdir(mode=0o700)
     lock = '{"run": "20200101-000000-abcd", "holder": "ann@elsewhere", "pid": 7, "epoch": 1}'
@@ -151,16 +143,15 @@ def test_locked_is_8_and_names_the_holder(requorum: Requorum, one: Cluster) -> N
     assert (work / "lock.json").read_text() == lock
 
 
-def test_interrupted_before_any_change_is_130(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
-    """Ctrl-C while the survey is being made ends at once, with 130 and nothing changed."""
-    programs = tmp_path / "programs"
-    programs.mkdir()
+def test_interrupt_before_any_change_exits_130(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
+    binaries_dir = tmp_path / "programs"
+    binaries_dir.mkdir()
     for name in ("etcd", "etcdctl", "etcdutl"):
-        (programs / name).write_text(f"#!/bin/sh\ntouch {programs}/asked\nexec sleep 18.5\n")
-        (programs / name).chmod(0o755)
+        (binaries_dir / name).write_text(f"#!/bin/sh\ntouch {binaries_dir}/asked\nexec sleep 18.5\n")
+        (binaries_dir / name).chmod(0o755)
     before = one.disks(), one.configs()
-    child = requorum.start("recover", "-i", one.inventory, "--etcd-dir", programs, *one.yes)
-    wait_until((programs / "asked").exists, "requorum asks for etcd's version")
+    child = requorum.start("recover", "-i", one.inventory, "--etcd-dir", binaries_dir, *one.yes)
+    wait_until((binaries_dir / "asked").exists, "requorum asks for etcd's version")
     child.send_signal(signal.SIGINT)
     ended = requorum.end(child, code=130, seconds=5)
     assert "interrupted" in ended.err
@@ -168,12 +159,12 @@ def test_interrupted_before_any_change_is_130(requorum: Requorum, one: Cluster, 
 
 
 @pytest.mark.etcd
-def test_interrupted_after_a_change_is_not_130(requorum: Requorum, one: Cluster) -> None:
-    """Ctrl-C once etcd is fenced ends with 7 and the command that goes on: 130 would say that nothing was changed."""
+def test_interrupt_after_fencing_exits_7(requorum: Requorum, one: Cluster) -> None:
+    """Exit code 130 would mean that nothing was changed."""
     clusters.spoil_log(one.first)
     before = one.disks()
     child = requorum.start("recover", "-i", one.inventory, *one.yes)
-    wait_until(lambda: '"step":"04-build-source/m1"' in requorum.journal(), "the workbench is at work")
+    wait_until(lambda: '"step":"04-build-source/m1"' in requorum.journal(), "the source is being built")
     child.send_signal(signal.SIGINT)
     ended = requorum.end(child, code=7, seconds=20)
     assert f"requorum resume {requorum.run_name()}" in ended.err
@@ -181,7 +172,7 @@ def test_interrupted_after_a_change_is_not_130(requorum: Requorum, one: Cluster)
     requorum("resume", requorum.run_name(), *one.yes, code=0)
 
 
-def test_a_closed_pipe_is_no_bug(requorum: Requorum, one: Cluster) -> None:
+def test_closed_pipe_is_not_an_internal_error(requorum: Requorum, one: Cluster) -> None:
     """``requorum survey | head`` shows no traceback and no bug report."""
     child = requorum.start("survey", one.data, "-o", "json")
     assert child.stdout is not None

@@ -1,4 +1,4 @@
-"""``./dev`` where nothing is set up yet."""
+"""``./dev`` in a fresh checkout."""
 
 import os
 import sys
@@ -12,8 +12,8 @@ DEV = Path(__file__).parents[2] / "dev"
 
 
 @pytest.mark.slow
-def test_running_needs_no_tool_of_a_developer(tmp_path: Path, crashed: Path) -> None:
-    """It shows how far it has come, and the second time there is nothing to show."""
+def test_dev_run_installs_no_development_tools(tmp_path: Path, crashed: Path) -> None:
+    """The first call shows setup progress, and the second shows none."""
     env = {**os.environ, "REQUORUM_VENV": str(tmp_path / "venv"), "PATH": path_without_venv()}
     argv = [sys.executable, str(DEV), "run", "requorum", "survey", str(crashed / "m1/data")]
     first, second = (run(argv, env=env, seconds=600) for _ in range(2))

@@ -1,4 +1,4 @@
-"""What scripts, shells and auditors read: parts of an answer, a log of JSON, completions, and the record of a run."""
+"""Machine-readable output: JSONPath, JSON logs, shell completion and run records."""
 
 import hashlib
 import json
@@ -15,18 +15,18 @@ from .process import Requorum, argv
 
 
 @pytest.mark.etcd
-def test_a_scripted_recovery_and_its_record(requorum: Requorum, one: Cluster) -> None:
-    """Every line of the log is JSON, and the record outlasts rollback and cleanup."""
+def test_scripted_recovery_logs_json_and_keeps_its_record(requorum: Requorum, one: Cluster) -> None:
+    """The record survives rollback and cleanup."""
     clusters.spoil_log(one.first)
-    where = ("-i", one.inventory)
-    said = requorum(
-        "survey", *where, "-o", r'jsonpath={.verdict.kind}:{.survey.members[?(@.name=="m1")].reachable}{"\n"}', code=0
+    options = ("-i", one.inventory)
+    selected = requorum(
+        "survey", *options, "-o", r'jsonpath={.verdict.kind}:{.survey.members[?(@.name=="m1")].reachable}{"\n"}', code=0
     )
-    assert said.out == "rebuild:true\n"
-    requorum("recover", *where, *one.yes, "-o", "jsonpath={range .rows[*]}", code=2)
-    done = requorum("--log-json", "recover", *where, *one.yes, "-o", "name", "-v", code=0)
-    run, events = requorum.run_name(), [json.loads(line) for line in done.err.splitlines()]
-    assert done.out == f"{run}\n"
+    assert selected.out == "rebuild:true\n"
+    requorum("recover", *options, *one.yes, "-o", "jsonpath={range .rows[*]}", code=2)
+    result = requorum("--log-json", "recover", *options, *one.yes, "-o", "name", "-v", code=0)
+    run, events = requorum.run_name(), [json.loads(line) for line in result.err.splitlines()]
+    assert result.out == f"{run}\n"
     assert {event["event"] for event in events} == {"phase", "step", "call"}
     assert any(event.get("host") == "m1" and "etcdutl snapshot restore" in event["message"] for event in events)
     digest = hashlib.sha256((requorum.state / "runs" / run / "plan.json").read_bytes()).hexdigest()
@@ -52,8 +52,9 @@ def test_a_scripted_recovery_and_its_record(requorum: Requorum, one: Cluster) ->
 @pytest.mark.parametrize(
     ("command", "code"), [("plan", 0), ("check", 1), pytest.param("recover", 0, marks=pytest.mark.etcd)]
 )
-def test_a_reader_that_leaves(requorum: Requorum, one: Cluster, command: str, code: int) -> None:
-    """``2>&1 | head`` stops no run, and the exit code is the command's own."""
+def test_closed_pipe_changes_neither_the_run_nor_its_exit_code(
+    requorum: Requorum, one: Cluster, command: str, code: int
+) -> None:
     reading, writing = os.pipe()
     os.close(reading)
     words = argv(command, "-i", one.inventory, *(one.yes if command == "recover" else ()))
@@ -73,8 +74,8 @@ ASK = {
 @pytest.mark.root
 @pytest.mark.slow
 @pytest.mark.parametrize("shell", ASK)
-def test_completion(requorum: Requorum, one: Cluster, shell: str) -> None:
-    """Runs, hosts, members and sources, in each real shell; the hosts of this inventory do not exist."""
+def test_shell_completes_runs_hosts_members_and_sources(requorum: Requorum, one: Cluster, shell: str) -> None:
+    """The hosts in hosts.ini do not exist, so completion must work without connecting."""
     rootfs.install_programs({shell: shell})
     sources = requorum("survey", "-i", one.inventory, "-o", "name", code=0).out.splitlines()
     (requorum.state / "runs/20260101-000000-abcd").mkdir(parents=True)
@@ -86,8 +87,8 @@ def test_completion(requorum: Requorum, one: Cluster, shell: str) -> None:
         f"survey -i {one.root}/hosts.ini --powered-off f": ["far1.invalid", "far2.invalid"],
     }.items():
         env = requorum.env | {"LINE": f"requorum {line}"}
-        done = subprocess.run([shell, "-c", ASK[shell]], env=env, capture_output=True, text=True, check=False)
-        assert done.stdout.splitlines() == offered, done.stderr
+        result = subprocess.run([shell, "-c", ASK[shell]], env=env, capture_output=True, text=True, check=False)
+        assert result.stdout.splitlines() == offered, result.stderr
 
 
 @pytest.mark.parametrize("words", [("--log-json", "--nope"), ("runs", "--nope", "--log-json"), ("--log-json", "nope")])

@@ -1,4 +1,4 @@
-"""A full disk: a clear message, nothing lost, and once there is room the run goes on."""
+"""A full disk causes a clear error and no data loss, and the run can continue once space is freed."""
 
 import os
 import shutil
@@ -20,7 +20,7 @@ PAGE = 4096
 
 
 def _on_a_disk_of_its_own(one: Cluster) -> Path:
-    """Move the data, with a broken log, to a file system whose size can be changed."""
+    """Corrupt the WAL, and move the data dir to a resizable tmpfs."""
     clusters.spoil_log(one.first)
     disk = one.root / "disk"
     one.mount_tmpfs(disk, "size=900m")
@@ -31,19 +31,20 @@ def _on_a_disk_of_its_own(one: Cluster) -> Path:
 
 
 def _room(cluster: Cluster, size: int) -> None:
-    """Make the file system that the data dir lies on so large."""
+    """Resize the data dir's file system to ``size`` bytes."""
     options = f"remount,size={size}"
     subprocess.run(["mount", "-o", options, cluster.mounts[0]], check=True, capture_output=True, timeout=10)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("free", [0, 4 * PAGE, 6 * PAGE, 8 * PAGE, MB, 70 * MB])
-def test_a_disk_with_little_room(requorum: Requorum, one: Cluster, free: int) -> None:
-    """However little is free when the run begins: it fails or stops, nothing is lost, and with room it finishes."""
+def test_recovery_on_a_nearly_full_disk_finishes_once_space_is_freed(
+    requorum: Requorum, one: Cluster, free: int
+) -> None:
     disk = _on_a_disk_of_its_own(one)
     before, configs = wreck.fingerprint(disk / "data"), one.configs()
-    now = os.statvfs(disk)
-    _room(one, (now.f_blocks - now.f_bfree) * now.f_frsize + free)
+    usage = os.statvfs(disk)
+    _room(one, (usage.f_blocks - usage.f_bfree) * usage.f_frsize + free)
     child = requorum.start("recover", "-i", one.inventory, *one.yes)
     child.wait(60)
     ended = requorum.end(child, code=child.returncode)
@@ -62,12 +63,11 @@ def test_a_disk_with_little_room(requorum: Requorum, one: Cluster, free: int) ->
     assert wreck.fingerprint(disk / "data.requorum" / run / "old") == before
 
 
-def test_no_room_for_the_snapshot_of_what_was_proven(requorum: Requorum, one: Cluster) -> None:
-    """The cluster is back, and no run is left that only ends once somebody has made room."""
+def test_run_finishes_without_space_for_the_final_snapshot(requorum: Requorum, one: Cluster) -> None:
     disk = _on_a_disk_of_its_own(one)
     child = requorum.stopped_at("done", "prove", 1, "recover", "-i", one.inventory, *one.yes)
-    now = os.statvfs(disk)
-    _room(one, (now.f_blocks - now.f_bfree + 2) * now.f_frsize)
+    usage = os.statvfs(disk)
+    _room(one, (usage.f_blocks - usage.f_bfree + 2) * usage.f_frsize)
     child.send_signal(signal.SIGCONT)
     ended = requorum.end(child, code=3)
     assert "a snapshot of the recovered cluster could not be saved" in ended.out + ended.err

@@ -1,4 +1,4 @@
-"""Programs that hang: one Ctrl-C ends them, with whatever they had started, and the run goes on later."""
+"""Hung programs are reported or interrupted, along with their children, and the run can be resumed."""
 
 import os
 import re
@@ -18,27 +18,28 @@ from .process import Requorum, wait_until
 pytestmark = pytest.mark.etcd
 
 
-def _hanging(folder: Path, etcd_dir: Path) -> Path:
-    """etcd's programs; restoring a snapshot hangs as long as the file that is returned is there."""
-    folder.mkdir()
+def _hanging(directory: Path, etcd_dir: Path) -> Path:
+    """Install etcd binaries whose snapshot restore hangs. Return the marker file that enables the hang."""
+    directory.mkdir()
     for name in ("etcd", "etcdctl"):
-        (folder / name).symlink_to(etcd_dir / name)
-    mark = folder / "hangs"
-    mark.touch()
-    hang = f"setsid sleep 98765 & echo $! > {folder}/child; wait"
-    (folder / "etcdutl").write_text(
-        f'#!/bin/sh\nif [ "$1" = snapshot ] && [ -e {mark} ]; then {hang}; fi\nexec {etcd_dir}/etcdutl "$@"\n'
+        (directory / name).symlink_to(etcd_dir / name)
+    marker = directory / "hangs"
+    marker.touch()
+    hang = f"setsid sleep 98765 & echo $! > {directory}/child; wait"
+    (directory / "etcdutl").write_text(
+        f'#!/bin/sh\nif [ "$1" = snapshot ] && [ -e {marker} ]; then {hang}; fi\nexec {etcd_dir}/etcdutl "$@"\n'
     )
-    (folder / "etcdutl").chmod(0o755)
-    return mark
+    (directory / "etcdutl").chmod(0o755)
+    return marker
 
 
-def test_one_ctrl_c_ends_what_hangs(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
-    """It ends with 7 and the command that goes on; nothing that hangs is left behind."""
+def test_single_interrupt_kills_a_hung_program_and_its_children(
+    requorum: Requorum, one: Cluster, tmp_path: Path
+) -> None:
     clusters.spoil_log(one.first)
-    before, mark = one.disks(), _hanging(tmp_path / "programs", one.etcd_dir)
-    child = requorum.start("recover", "-i", one.inventory, "--etcd-dir", mark.parent, *one.yes)
-    pid = mark.parent / "child"
+    before, marker = one.disks(), _hanging(tmp_path / "programs", one.etcd_dir)
+    child = requorum.start("recover", "-i", one.inventory, "--etcd-dir", marker.parent, *one.yes)
+    pid = marker.parent / "child"
     wait_until(lambda: pid.exists() and pid.read_text().strip(), "the restore hangs", 120)
     child.send_signal(signal.SIGINT)
     ended = requorum.end(child, code=7, seconds=60)
@@ -46,13 +47,13 @@ def test_one_ctrl_c_ends_what_hangs(requorum: Requorum, one: Cluster, tmp_path: 
     assert f"requorum resume {requorum.run_name()}" in ended.hint
     wait_until(lambda: "98765" not in processes.read_command_line(int(pid.read_text())), "its child is ended")
     assert one.disks() == before
-    mark.unlink()
+    marker.unlink()
     requorum("resume", requorum.run_name(), *one.yes, code=0)
     assert one.revision() > 100
 
 
-def test_one_ctrl_c_ends_a_rollback(requorum: Requorum, one: Cluster) -> None:
-    """Not with 130, which would say that nothing was changed; the same command goes on."""
+def test_interrupted_rollback_can_be_rerun(requorum: Requorum, one: Cluster) -> None:
+    """The exit code must not be 130, which would mean that nothing was changed."""
     clusters.spoil_log(one.first)
     before = one.disks()
     requorum("recover", "-i", one.inventory, *one.yes, code=0)
@@ -70,8 +71,7 @@ def test_one_ctrl_c_ends_a_rollback(requorum: Requorum, one: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_an_etcd_that_was_stopped(requorum: Requorum, one: Cluster) -> None:
-    """It is not taken for one that runs: ``resume`` says what lets it go on, and that is so."""
+def test_suspended_etcd_is_reported_with_a_working_fix(requorum: Requorum, one: Cluster) -> None:
     requorum.killed_at("done", "start", 1, "recover", "-i", one.inventory, *one.yes)
     (holder,) = processes.find_holders([one.data])
     os.kill(holder.pid, signal.SIGSTOP)
@@ -85,8 +85,7 @@ def test_an_etcd_that_was_stopped(requorum: Requorum, one: Cluster) -> None:
 
 @pytest.mark.root
 @pytest.mark.slow
-def test_an_etcd_whose_disk_does_not_answer(requorum: Requorum, one: Cluster) -> None:
-    """It waits in a state that no signal ends: that is said, and once the disk answers the run goes on."""
+def test_etcd_blocked_on_disk_io_is_reported_and_the_run_resumes(requorum: Requorum, one: Cluster) -> None:
     disk, image = one.root / "disk", one.root / "disk.img"
     disk.mkdir()
     with image.open("wb") as file:
@@ -109,14 +108,14 @@ def test_an_etcd_whose_disk_does_not_answer(requorum: Requorum, one: Cluster) ->
 
 
 @pytest.mark.slow
-def test_a_hash_that_takes_long_does_not_hang(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
-    """etcd reads its whole db for it: with gigabytes that takes longer than any other answer may."""
-    folder = tmp_path / "programs"
-    folder.mkdir()
+def test_slow_hash_does_not_time_out(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
+    """etcd reads the whole db to hash it, which can take longer than the timeout for other requests."""
+    directory = tmp_path / "programs"
+    directory.mkdir()
     for name in ("etcd", "etcdutl"):
-        (folder / name).symlink_to(one.etcd_dir / name)
-    (folder / "etcdctl").write_text(
+        (directory / name).symlink_to(one.etcd_dir / name)
+    (directory / "etcdctl").write_text(
         f'#!/bin/sh\ncase "$*" in *hashkv*) sleep 16; esac\nexec {one.etcd_dir}/etcdctl "$@"\n'
     )
-    (folder / "etcdctl").chmod(0o755)
-    requorum("recover", "-i", one.inventory, "--etcd-dir", folder, *one.yes, code=0)
+    (directory / "etcdctl").chmod(0o755)
+    requorum("recover", "-i", one.inventory, "--etcd-dir", directory, *one.yes, code=0)

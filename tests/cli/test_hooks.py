@@ -27,7 +27,7 @@ def declare(cluster, *hooks, **more_hosts):
 
 
 def noting(name, then="true", **keys):
-    """A hook that appends its name to the file ``ran`` beside the inventory."""
+    """Return a hook that appends its name to the file ``ran`` next to the inventory."""
     return {"name": name, "command": ["sh", "-c", f'echo "$REQUORUM_HOOK_NAME" >> ran; {then}'], **keys}
 
 
@@ -183,7 +183,7 @@ def test_every_way_to_start_up_runs_the_hooks_once(requorum, one):
 
 @pytest.mark.etcd
 @pytest.mark.slow
-def test_the_ways_in_which_a_hook_can_end(requorum, one, tmp_path):
+def test_each_hook_outcome_is_reported(requorum, one, tmp_path):
     """The host ``worker`` is this machine, behind a stand-in for ssh; ``down`` refuses the connection."""
     (tmp_path / "bin").mkdir()
     write_sudo(tmp_path / "bin")

@@ -1,4 +1,4 @@
-"""A member host that was taken over answers what it likes: the survey of the others goes on, in bounded memory."""
+"""A compromised host cannot abort the survey of other hosts or exhaust memory with its responses."""
 
 import os
 import resource
@@ -59,13 +59,12 @@ ERRORS = ("a file", "half an error", "a program", "no object")
 
 
 @pytest.mark.parametrize("mode", [*MODES, *ERRORS])
-def test_a_host_that_answers_anything(tmp_path: Path, mode: str) -> None:
-    """It is told which host makes no sense; what it says neither ends the survey nor fills the memory."""
+def test_malformed_response_is_reported_and_the_survey_continues(tmp_path: Path, mode: str) -> None:
     ssh = tmp_path / "ssh"
     ssh.write_text(SSH)
     ssh.chmod(0o755)
     unprivileged.write_sudo(tmp_path)
-    done = subprocess.run(
+    result = subprocess.run(
         argv("survey", "--hosts", "evil,good"),
         env={**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}", "EVIL": mode, "NO_COLOR": "1"},
         capture_output=True,
@@ -74,8 +73,8 @@ def test_a_host_that_answers_anything(tmp_path: Path, mode: str) -> None:
         check=False,
         preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_AS, (MEMORY, MEMORY)),
     )
-    assert done.returncode != 70, done.stderr
-    assert "Traceback" not in done.stderr
-    assert "\x1b" not in done.stdout + done.stderr
-    assert "evil" in done.stdout + done.stderr
-    assert "good" in done.stdout
+    assert result.returncode != 70, result.stderr
+    assert "Traceback" not in result.stderr
+    assert "\x1b" not in result.stdout + result.stderr
+    assert "evil" in result.stdout + result.stderr
+    assert "good" in result.stdout

@@ -1,14 +1,14 @@
-"""Ordinary mistakes with an inventory get a clear answer."""
+"""Common inventory mistakes are reported clearly."""
 
 import pytest
 
 
-def test_an_inventory_given_as_a_data_dir(requorum, one):
+def test_inventory_passed_as_a_data_dir_suggests_the_option(requorum, one):
     assert f"requorum survey -i {one.inventory}" in requorum.fails("usage", "survey", one.inventory, code=2).hint
 
 
 @pytest.mark.etcd
-def test_two_hosts_name_the_same_member(requorum, three):
+def test_two_hosts_with_the_same_member_are_undecided(requorum, three):
     three.start()
     second, third = three.members[1:]
     three.inventory.write_text(three.inventory.read_text().replace(str(third.config), str(second.config)))
@@ -19,7 +19,7 @@ def test_two_hosts_name_the_same_member(requorum, three):
 
 
 @pytest.mark.etcd
-def test_a_serving_member_is_missing_from_the_inventory(requorum, three):
+def test_serving_member_missing_from_the_inventory_is_not_reported_as_down(requorum, three):
     three.start()
     three.inventory.write_text(three.inventory.read_text().split("  m3:")[0])
     findings = requorum.json("check", "-i", three.inventory, code=3)["findings"]

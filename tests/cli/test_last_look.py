@@ -1,4 +1,4 @@
-"""The last look at the disks decides, and nothing that lives is stopped: real members, real damage, real exit codes."""
+"""The safety checks of a recovery: the re-survey, the live cluster guard, and the audit of the built snapshot."""
 
 import json
 import os
@@ -36,7 +36,7 @@ DB = "member/snap/db"
 
 
 def cut_the_end(member: Member) -> None:
-    """Cut a log within its last record, as a disk that lost its last sector does: its end is not read any more."""
+    """Truncate a WAL in the middle of its last entry, as if the disk had lost a sector."""
     layout = datadir.layout_of(str(member.data_dir))
     last = [record for record in waldir.records_of(layout.wal_dir) if record.type == scan.ENTRY][-1]
     with Path(last.path).open("r+b") as file:
@@ -44,22 +44,22 @@ def cut_the_end(member: Member) -> None:
 
 
 def spoil_all(three: Cluster) -> None:
-    """Every log is damaged in an early entry that the db holds: a rebuild, with nothing lost, proven."""
+    """Corrupt an applied entry in every WAL, which forces a rebuild with a proven loss of zero."""
     for member in three.members:
         clusters.spoil_log(member)
 
 
 def said(text: str) -> str:
-    """A message on one line."""
+    """Collapse all whitespace in a message to single spaces."""
     return " ".join(text.split())
 
 
-class TestThePlanThatWasSaved:
-    """What was proven when a plan was saved is not proven when it is carried out."""
+class TestSavedPlan:
+    """The loss was proven when the plan was saved, but is unproven when the plan runs."""
 
     @pytest.fixture
     def saved(self, requorum: Requorum, three: Cluster) -> Path:
-        """A plan with a proof; then two logs lose their ends."""
+        """The path of a plan that was saved before two WALs were truncated."""
         spoil_all(three)
         path = requorum.state / "plan.json"
         requorum("plan", "-i", three.inventory, "--save", path, code=0)
@@ -70,8 +70,7 @@ class TestThePlanThatWasSaved:
                 cut_the_end(member)
         return path
 
-    def test_yes_is_refused(self, requorum: Requorum, three: Cluster, saved: Path) -> None:
-        """With --yes it ends with 4 before anything is begun, and says what is gone."""
+    def test_unattended_run_refuses_the_weaker_plan(self, requorum: Requorum, three: Cluster, saved: Path) -> None:
         before, configs = three.disks(), three.configs()
         ended = requorum.fails("plan-weaker", "recover", "--plan", saved, *three.yes)
         assert "the reported loss is no longer proven" in ended.err
@@ -80,8 +79,9 @@ class TestThePlanThatWasSaved:
         assert not (requorum.state / "runs").exists()
 
     @pytest.mark.etcd
-    def test_a_terminal_is_asked(self, requorum: Requorum, three: Cluster, saved: Path, on_terminal: Ask) -> None:
-        """On a terminal it is asked about; what is carried out, and how it ends, is what the disks say now."""
+    def test_interactive_run_confirms_and_uses_the_weaker_plan(
+        self, requorum: Requorum, three: Cluster, saved: Path, on_terminal: Ask
+    ) -> None:
         code, shown = on_terminal(three.confirm.encode() + b"\n", "recover", "--plan", saved, seconds=120, times=2)
         assert code == 3, shown
         assert said(shown).count("the reported loss is no longer proven") >= 2
@@ -90,9 +90,8 @@ class TestThePlanThatWasSaved:
 
 
 @pytest.mark.etcd
-def test_the_proof_is_lost_behind_the_fence(requorum: Requorum, three: Cluster) -> None:
-    """Between the plan and the last look two logs lose their ends: --yes ends with 4, fenced, nothing moved; the journal
-    knows, a rollback brings all back, and a new plan says what is left."""
+def test_proof_lost_after_fencing_stops_an_unattended_run(requorum: Requorum, three: Cluster) -> None:
+    """Two WALs are truncated before the re-survey. No data is moved, and a new run reports the loss as unproven."""
     spoil_all(three)
     before, configs = three.disks(), three.configs()
     _stop_at_the_workbench(requorum, three)
@@ -108,10 +107,10 @@ def test_the_proof_is_lost_behind_the_fence(requorum: Requorum, three: Cluster) 
     requorum("rollback", run, *three.yes, code=0)
     assert three.configs() == configs
     assert {name: three.disks()[name] for name in before if name not in {member.name for member in victims}} == {
-        name: what for name, what in before.items() if name not in {member.name for member in victims}
+        name: fingerprint for name, fingerprint in before.items() if name not in {member.name for member in victims}
     }
-    done = requorum("recover", "-i", three.inventory, *three.yes, "-o", "json", code=3)
-    report = json.loads(done.out)
+    result = requorum("recover", "-i", three.inventory, *three.yes, "-o", "json", code=3)
+    report = json.loads(result.out)
     assert report["bump"] == 1_000_000
     assert report["unproven"]
     assert "loss-unproven" in warning_codes(report)
@@ -123,22 +122,21 @@ def _source(requorum: Requorum, run: str) -> str:
 
 
 def _stop_at_the_workbench(requorum: Requorum, three: Cluster) -> None:
-    """Begin a recovery, and let it stop behind the last look: another program holds a member's db open to write."""
+    """Start a recovery, and interrupt it once the re-survey has begun."""
     import signal
 
     child = requorum.start("recover", "-i", three.inventory, *three.yes)
-    wait_until(lambda: '"step":"03-look-again"' in requorum.journal(), "the last look")
+    wait_until(lambda: '"step":"03-look-again"' in requorum.journal(), "the re-survey begins")
     child.send_signal(signal.SIGINT)
     requorum.end(child, code=7, seconds=40)
 
 
 @pytest.mark.etcd
-class TestWhatLives:
-    """Nothing that answers with a leader is stopped by a recovery; ``fence`` is the word for that."""
+class TestLiveCluster:
+    """A recovery never stops members that have a leader. The operator must run ``fence`` first."""
 
-    def test_a_quorum_that_is_counted_wrongly(self, requorum: Requorum, three: Cluster) -> None:
-        """A member with an existing URL was proposed, and refused when it was applied; one member is down. What serves is
-        left alone."""
+    def test_rejected_member_add_does_not_hide_a_live_quorum(self, requorum: Requorum, three: Cluster) -> None:
+        """One member is down, and the WALs contain a member addition that etcd rejected when applying it."""
         three.start()
         _add_a_member_that_exists(three)
         down = next(number for number, member in enumerate(three.members) if not _leads(three, member))
@@ -152,8 +150,7 @@ class TestWhatLives:
         assert three.configs() == configs
         assert [process.poll() for number, process in enumerate(three.running) if number != down] == [None, None]
 
-    def test_it_comes_alive_after_the_survey(self, requorum: Requorum, three: Cluster) -> None:
-        """A cluster that serves again when a saved plan is begun is seen before it is locked."""
+    def test_saved_plan_is_refused_if_the_cluster_is_serving_again(self, requorum: Requorum, three: Cluster) -> None:
         path = requorum.state / "plan.json"
         requorum("plan", "-i", three.inventory, "--save", path, code=0)
         three.start()
@@ -163,10 +160,9 @@ class TestWhatLives:
         assert three.configs() == configs
         assert [process.poll() for process in three.running] == [None, None, None]
 
-    def test_fence_then_recover(self, requorum: Requorum, three: Cluster) -> None:
-        """The operator's word stops what lives; a recovery then takes the fences over, and everything is there."""
+    def test_recovery_takes_over_manual_fences(self, requorum: Requorum, three: Cluster) -> None:
         three.start()
-        wait_until(lambda: three.revision() > 100, "it serves")
+        wait_until(lambda: three.revision() > 100, "etcd is serving")
         before = three.revision()
         refused = requorum("recover", "-i", three.inventory, *three.yes, code=4)
         assert "requorum fence" in refused.hint
@@ -177,7 +173,7 @@ class TestWhatLives:
 
 
 def _restore(three: Cluster, member: Member, *flags: str) -> None:
-    """Restore the saved snapshot on one node, with these flags alone."""
+    """Restore the saved snapshot on one member with the given etcdutl flags."""
     argv: list[str | Path] = [three.etcd_dir / "etcdutl", "snapshot", "restore", three.saved, *flags]
     if flags:
         argv += ["--initial-advertise-peer-urls", member.peer_url]
@@ -185,55 +181,55 @@ def _restore(three: Cluster, member: Member, *flags: str) -> None:
 
 
 def _leads(three: Cluster, member: Member) -> bool:
-    answer = subprocess.run(
+    report = subprocess.run(
         [three.etcd_dir / "etcdctl", f"--endpoints={member.client_url}", "endpoint", "status", "-w", "json"],
         check=True,
         capture_output=True,
         timeout=20,
     )
-    status = json.loads(answer.stdout)[0]["Status"]
+    status = json.loads(report.stdout)[0]["Status"]
     return bool(status["leader"] == status["header"]["member_id"])
 
 
 def _add_a_member_that_exists(three: Cluster) -> None:
-    """etcd refuses it when it applies the entry, which stays in the log."""
+    """Propose a member with a duplicate peer URL. etcd rejects the entry when applying it, but it stays in the WAL."""
 
     def refused() -> bool:
         words = ["member", "add", "again", f"--peer-urls={three.members[2].peer_url}"]
-        done = subprocess.run(
+        result = subprocess.run(
             [three.etcd_dir / "etcdctl", f"--endpoints={three.first.client_url}", *words],
             capture_output=True,
             text=True,
             timeout=20,
             check=False,
         )
-        return "Peer URLs already exists" in done.stderr
+        return "Peer URLs already exists" in result.stderr
 
     wait_until(refused, "etcd refuses the member", 20)
 
 
 @pytest.mark.etcd
 class TestOneCluster:
-    """Members that answer are one cluster only if they know each other."""
+    """Running members form one cluster only if they list each other as members."""
 
     @pytest.fixture
     def three_of_one(self, three: Cluster) -> Cluster:
-        """Each node restored the same snapshot with nothing but --data-dir: three clusters of one, with the same ids."""
+        """Three one-member clusters with identical IDs, each restored from the same snapshot with only --data-dir."""
         for member in three.members:
             shutil.rmtree(member.data_dir)
             _restore(three, member)
         three.running += cluster.start(three.members, three.etcd_dir)
         return three
 
-    def test_one_id_on_three_nodes(self, requorum: Requorum, three_of_one: Cluster) -> None:
-        """Revision and hash are the same everywhere, and still nothing is well."""
-        answer = json.loads(requorum("check", "-i", three_of_one.inventory, "-o", "json", code=1, answers=True).out)
-        assert any("the same member ID" in finding["text"] for finding in answer["findings"])
-        assert "member-not-serving" not in finding_codes(answer)
-        assert lacks(json.dumps(answer["findings"]), "member replace")
+    def test_duplicate_member_id_fails_the_check_despite_equal_hashes(
+        self, requorum: Requorum, three_of_one: Cluster
+    ) -> None:
+        report = json.loads(requorum("check", "-i", three_of_one.inventory, "-o", "json", code=1, answers=True).out)
+        assert any("the same member ID" in finding["text"] for finding in report["findings"])
+        assert "member-not-serving" not in finding_codes(report)
+        assert lacks(json.dumps(report["findings"]), "member replace")
 
-    def test_another_peer_url(self, requorum: Requorum, three: Cluster) -> None:
-        """A member whose configuration has another peer URL than its cluster knows: a warning with the command."""
+    def test_peer_url_mismatch_suggests_member_update(self, requorum: Requorum, three: Cluster) -> None:
         moved = three.members[2]
         (port,) = cluster.free_ports(1)
         three.replace_in_config(
@@ -242,17 +238,16 @@ class TestOneCluster:
             f"initial-advertise-peer-urls: http://127.0.0.1:{port}",
         )
         three.running += cluster.start(three.members, three.etcd_dir)
-        answer = json.loads(requorum("check", "-i", three.inventory, "-o", "json", code=3).out)
-        (text,) = [finding["text"] for finding in answer["findings"] if "etcdctl member update" in finding["text"]]
+        report = json.loads(requorum("check", "-i", three.inventory, "-o", "json", code=3).out)
+        (text,) = [finding["text"] for finding in report["findings"] if "etcdctl member update" in finding["text"]]
         assert f"--peer-urls=http://127.0.0.1:{port}" in text
         assert moved.peer_url in text
 
-    def test_a_stopped_disk_that_is_ahead(self, requorum: Requorum, three: Cluster) -> None:
-        """Two members went back in time and serve; the third, which is down, holds what they lack: it is not replaced."""
-        back = three.members[1:]
-        for member in back:
+    def test_stopped_member_ahead_of_the_live_cluster_is_not_replaced(self, requorum: Requorum, three: Cluster) -> None:
+        wiped = three.members[1:]
+        for member in wiped:
             shutil.rmtree(member.data_dir)
-        _found_again(three, back)
+        _found_again(three, wiped)
         report = requorum.json("check", "-i", three.inventory, code=1, answers=True)
         assert "stopped-disk-ahead" in finding_codes(report, "danger", "m1")
         assert lacks(json.dumps(report["findings"]), "never restore a single member")
@@ -263,7 +258,7 @@ class TestOneCluster:
 
 
 def _found_again(three: Cluster, members: list[Member]) -> None:
-    """Wiped members that are bootstrapped again under the same token and members: the same ids, an empty cluster."""
+    """Bootstrap wiped members with the original settings, which creates an empty cluster with the same IDs."""
     three.running += cluster.start(members, three.etcd_dir)
     client = Cluster(three.root, three.etcd_dir, members)
 
@@ -277,12 +272,14 @@ def _found_again(three: Cluster, members: list[Member]) -> None:
     wait_until(writes, "the new cluster takes a write", 40)
 
 
-class TestASourceThatIsNamed:
-    """What the disks leave undecided the operator decides, after it was said what that means."""
+class TestChosenSource:
+    """The operator can choose a source, and is warned of the consequences."""
 
     @pytest.mark.etcd
-    def test_a_cluster_of_one(self, requorum: Requorum, three: Cluster, tmp_path: Path) -> None:
-        """The only disk left is of a cluster of one, three are expected: nobody is told to leave it out."""
+    def test_one_member_disk_can_be_chosen_for_a_three_member_cluster(
+        self, requorum: Requorum, three: Cluster, tmp_path: Path
+    ) -> None:
+        """It is the only disk left, so the hint must not suggest excluding it."""
         only = three.first
         for member in three.members:
             shutil.rmtree(member.data_dir)
@@ -297,12 +294,11 @@ class TestASourceThatIsNamed:
             assert all(lacks(ended.hint, word) for word in ("leave", "exclude", "--without"))
         name = shown["verdict"]["cluster"]
         named = ("--source", known[0], "--yes", "--confirm", name)
-        done = requorum("recover", "-i", three.inventory, *named, "-o", "json", code=3)
-        assert json.loads(done.out)["warnings"]
+        result = requorum("recover", "-i", three.inventory, *named, "-o", "json", code=3)
+        assert json.loads(result.out)["warnings"]
         assert three.revision() > 100
 
-    def test_not_the_best(self, requorum: Requorum, three: Cluster) -> None:
-        """Where a better source is passed over, the plan says what that would have kept."""
+    def test_choosing_a_worse_source_warns_about_the_better_one(self, requorum: Requorum, three: Cluster) -> None:
         spoil_all(three)
         words = ("--snapshot", three.saved, "--source", f"snapshot {three.saved}")
         plan = json.loads(requorum("plan", "-i", three.inventory, *words, "-o", "json", code=0).out)
@@ -313,8 +309,8 @@ class TestASourceThatIsNamed:
         assert plan["named"] is True
 
 
-def test_a_disk_that_may_not_be_read_is_not_nothing(requorum: Requorum, one: Cluster) -> None:
-    """A db that is damaged beyond use beside a log that is gone: it is said that it could not be read, and exit is not 6."""
+def test_unreadable_disk_is_not_reported_as_empty(requorum: Requorum, one: Cluster) -> None:
+    """Exit code 6 would mean that no source exists."""
     shutil.rmtree(one.data / "member" / "wal")
     raw = one.db.read_bytes()
     one.db.write_bytes(bytes(8192) + raw[8192:])
@@ -323,8 +319,7 @@ def test_a_disk_that_may_not_be_read_is_not_nothing(requorum: Requorum, one: Clu
 
 
 @pytest.mark.etcd
-def test_a_revision_that_was_served(requorum: Requorum, one: Cluster) -> None:
-    """A revision that a monitoring system has seen, and no disk shows, makes a warning: exit 3, wherever it is named."""
+def test_seen_revision_ahead_of_all_disks_is_reported_by_each_command(requorum: Requorum, one: Cluster) -> None:
     clusters.spoil_log(one.first)
     plan = json.loads(requorum("plan", "-i", one.inventory, "--seen-revision", 5000, "-o", "json", code=0).out)
     assert plan["seen_revision"] == 5000
@@ -332,18 +327,17 @@ def test_a_revision_that_was_served(requorum: Requorum, one: Cluster) -> None:
     out = one.root / "out.db"
     words = ("rebuild", one.data, "-o", out, "--etcd-dir", one.etcd_dir, "--seen-revision", 5000)
     assert requorum(*words, "--format", "json", code=3).out
-    done = requorum("recover", "-i", one.inventory, *one.yes, "--seen-revision", 5000, code=3)
-    assert "5000" in done.out
+    result = requorum("recover", "-i", one.inventory, *one.yes, "--seen-revision", 5000, code=3)
+    assert "5000" in result.out
     report = requorum.json("check", "-i", one.inventory, "--seen-revision", 1 << 40, code=1, answers=True)
     assert "revision-ahead" in finding_codes(report, "danger")
 
 
-class TestTheRecordsOfEveryDisk:
-    """What was built is compared with every db that counts, before anything is moved."""
+class TestSnapshotAudit:
+    """The built snapshot is compared with every trusted db before any data is moved."""
 
     @pytest.mark.etcd
-    def test_they_agree(self, requorum: Requorum, three: Cluster) -> None:
-        """Three disks of one cluster: the journal says whose records are all in what was built."""
+    def test_journal_lists_the_matching_dbs(self, requorum: Requorum, three: Cluster) -> None:
         spoil_all(three)
         requorum("recover", "-i", three.inventory, *three.yes, code=0)
         audits = [
@@ -351,13 +345,11 @@ class TestTheRecordsOfEveryDisk:
             for record in map(json.loads, requorum.journal().splitlines())
             if "restore-beside" in record["step"] and record["event"] == "done"
         ]
-        whole = {"agree": ["m1", "m2", "m3"], "differ": [], "untold": []}
-        assert [audit | {"agree": sorted(audit["agree"])} for audit in audits if audit["agree"]] == [whole]
+        expected = {"agree": ["m1", "m2", "m3"], "differ": [], "untold": []}
+        assert [audit | {"agree": sorted(audit["agree"])} for audit in audits if audit["agree"]] == [expected]
 
     @pytest.mark.etcd
-    def test_one_that_changes_behind_the_last_look(self, requorum: Requorum, three: Cluster) -> None:
-        """A byte of another db changes while the source is built: what was built is not what that db holds, and nothing is
-        moved."""
+    def test_db_changed_during_the_build_stops_the_run(self, requorum: Requorum, three: Cluster) -> None:
         spoil_all(three)
         plan = json.loads(requorum("plan", "-i", three.inventory, "-o", "json", code=0).out)
         other = next(member for member in three.members if member.name != plan["source"]["member"])
@@ -384,17 +376,15 @@ class TestTheRecordsOfEveryDisk:
         assert three.configs() == configs
 
     @pytest.mark.etcd
-    def test_rebuild_says_so(self, requorum: Requorum, three: Cluster, tmp_path: Path) -> None:
-        """The same for copied dirs."""
+    def test_rebuild_reports_the_matching_dbs(self, requorum: Requorum, three: Cluster, tmp_path: Path) -> None:
         before = three.disks()
         words = ("rebuild", *(member.data_dir for member in three.members), "-o", tmp_path / "out.db", "--etcd-dir")
-        answer = json.loads(requorum(*words, three.etcd_dir, "--format", "json", code=0).out)
-        assert len(answer["audit"]["agree"]) == 3
-        assert not answer["audit"]["differ"]
+        report = json.loads(requorum(*words, three.etcd_dir, "--format", "json", code=0).out)
+        assert len(report["audit"]["agree"]) == 3
+        assert not report["audit"]["differ"]
         assert three.disks() == before
 
-    def test_one_that_holds_something_else(self, three: Cluster) -> None:
-        """One value is another: which member, and where, is told; nothing is told where a compaction explains it."""
+    def test_changed_value_is_reported_with_member_and_revisions(self, three: Cluster) -> None:
         dbs = {
             member.name: audit.Db(name=member.name, host=LocalConnection(), path=str(member.data_dir / DB))
             for member in three.members
@@ -410,8 +400,8 @@ class TestTheRecordsOfEveryDisk:
         (text,) = audited.differ
         assert text.startswith(f"{lowest.name}'s db: the records of revisions ")
 
-    def test_what_was_read_ahead(self, three: Cluster) -> None:
-        """It is read again only where it was written to since, or the built db ends at a revision that nobody foresaw."""
+    def test_precomputed_digests_are_reused_only_while_valid(self, three: Cluster) -> None:
+        """A db is read again if it was modified, or if the built db ends at an unexpected revision."""
         built, same, other = (
             audit.Db(name=member.name, host=LocalConnection(), path=str(member.data_dir / DB))
             for member in sorted(
@@ -430,8 +420,7 @@ class TestTheRecordsOfEveryDisk:
             assert (audited.agree, len(audited.differ)) == ((same.name,), 1)
 
     @pytest.mark.etcd
-    def test_a_compaction_explains_it(self, one: Cluster) -> None:
-        """A db that was compacted holds less than an older one, and the same: before, at, and behind the compaction."""
+    def test_compacted_db_matches_an_older_copy(self, one: Cluster) -> None:
         one.start()
         for n in range(40):
             one.call("/v3/kv/put", key=b64(f"/again/{n % 5}"), value=b64(str(n)))
@@ -446,13 +435,12 @@ class TestTheRecordsOfEveryDisk:
         assert audit.audit(before, [after]) == audit.Audit(agree=("after",), differ=(), untold=())
 
     @pytest.mark.etcd
-    def test_another_life_of_the_cluster(self, requorum: Requorum, one: Cluster) -> None:
-        """The disk holds another history than the snapshot that was given: nothing is done unless the snapshot is named."""
+    def test_snapshot_of_another_incarnation_must_be_chosen(self, requorum: Requorum, one: Cluster) -> None:
         shutil.rmtree(one.data)
         one.start()
         for n in range(5):
             one.call("/v3/kv/put", key=b64(f"/other/{n}"), value=b64("x"))
-        one.save_snapshot_as(one.root / "other.db")  # which commits what is only in memory so far
+        one.save_snapshot_as(one.root / "other.db")  # also commits pending writes to the db
         one.kill()
         shutil.rmtree(one.data / "member" / "wal")
         given = ("-i", one.inventory, "--snapshot", one.saved)
@@ -462,28 +450,27 @@ class TestTheRecordsOfEveryDisk:
         assert one.disks() == before
         plan = json.loads(requorum("plan", *given, "--source", f"snapshot {one.saved}", "-o", "json", code=0).out)
         name = ("--yes", "--confirm", plan["cluster"])
-        done = requorum("recover", *given, "--source", f"snapshot {one.saved}", *name, code=3)
-        assert "remains in the set-aside data dir: m1's db" in said(done.out)
+        result = requorum("recover", *given, "--source", f"snapshot {one.saved}", *name, code=3)
+        assert "remains in the set-aside data dir: m1's db" in said(result.out)
 
 
 @pytest.mark.etcd
-def test_alive_at_the_last_moment(
+def test_live_guard_refuses_only_while_a_member_has_a_leader(
     requorum: Requorum, three: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """What comes alive behind the survey is seen when it is to be locked or fenced; what does not lead is no hindrance."""
     path = tmp_path / "plan.json"
     requorum("plan", "-i", three.inventory, "--save", path, code=0)
     monkeypatch.setenv("REQUORUM_STATE_DIR", str(tmp_path / "own"))
-    made = journal.create(codec.decode(path.read_bytes(), Plan))
+    run_journal = journal.create(codec.decode(path.read_bytes(), Plan))
     with Connections({member.name: HERE for member in three.members}) as connections:
-        context = Context(journal=made, connections=connections, ask=lambda _: True)
-        live_guard.refuse_if_live(context, made.plan.members)
+        context = Context(journal=run_journal, connections=connections, ask=lambda _: True)
+        live_guard.refuse_if_live(context, run_journal.plan.members)
         three.start()
         with pytest.raises(Refused, match="refusing to stop a live cluster") as caught:
-            live_guard.refuse_if_live(context, made.plan.members)
+            live_guard.refuse_if_live(context, run_journal.plan.members)
         assert "requorum fence" in caught.value.hint
         with pytest.raises(Refused, match="m2 is running with a leader"):
-            live_guard.refuse_if_live(context, [made.plan.member("m2")], "m1 may be fenced")
+            live_guard.refuse_if_live(context, [run_journal.plan.member("m2")], "m1 may be fenced")
         for child in three.running[:2]:
             child.kill()
             child.wait(10)

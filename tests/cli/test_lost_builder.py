@@ -1,4 +1,4 @@
-"""A rebuild goes on without the host that built its source."""
+"""A rebuild can continue without the host that built its source."""
 
 import json
 import signal
@@ -15,15 +15,15 @@ pytestmark = [pytest.mark.root, pytest.mark.etcd, pytest.mark.timeout(600), pyte
 
 @pytest.fixture
 def rebuild(killed, tmp_path):  # noqa: F811
-    with scene.staged(killed, "rebuild", tmp_path / "hosts", Random(1)) as made:
-        yield made
+    with scene.staged(killed, "rebuild", tmp_path / "hosts", Random(1)) as staged:
+        yield staged
 
 
 @pytest.mark.parametrize(
     ("event", "step", "count", "builds"),
     [("begin", "build-source", 1, 2), ("done", "restore-beside", 3, 2), ("done", "ship", 1, 1)],
 )
-def test_the_host_that_built_the_source_dies(rebuild, event, step, count, builds):
+def test_run_resumes_without_the_host_that_built_the_source(rebuild, event, step, count, builds):
     requorum, yes = rebuild.requorum, rebuild.made.yes
     child = requorum.stopped_at(event, step, count, "recover", "-i", rebuild.made.inventory, *yes)
     run = requorum.run_name()

@@ -1,4 +1,4 @@
-"""What kills a cluster slowly: ``maintain`` ends it, and ``check`` sees it coming."""
+"""``check`` detects problems that build up over time, and ``maintain`` frees db space."""
 
 import json
 import os
@@ -29,14 +29,14 @@ __all__ = ["made"]
 
 
 def compact(live: Cluster) -> None:
-    """To the newest revision."""
+    """Compact the key history up to the current revision."""
     flags = [f"--endpoints={live.first.client_url}", "--command-timeout=90s", "--physical"]
     subprocess.run([live.etcd_dir / "etcdctl", "compact", *flags, str(live.revision())], check=True, timeout=100)
 
 
 @pytest.mark.versions
-def test_a_defragmentation_bug_is_named_before_the_question(requorum: Requorum, made: Make) -> None:
-    """It does not change the exit code: a scheduled run that worked goes on working."""
+def test_defragmentation_bug_is_reported_before_the_prompt(requorum: Requorum, made: Make) -> None:
+    """The warning does not change the exit code, so scheduled jobs keep working."""
     live = named(made(QUOTA, version=etcds.WHEEL))
     assert len(do(requorum, live, "maintain", "--dry-run")["known_faults"]) == 1
     code, shown = dialogue(requorum, ["maintain", "-i", live.inventory], (") to continue", ""))
@@ -45,15 +45,15 @@ def test_a_defragmentation_bug_is_named_before_the_question(requorum: Requorum, 
 
 
 def term(live: Cluster) -> int:
-    """That of the first member's last entry."""
+    """Return the term of the first member's last WAL entry."""
     return waldir.read_log(str(live.data / "member/wal"), live=True).last[0]
 
 
 @pytest.mark.versions
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
-def test_history_fills_the_quota(version: str, requorum: Requorum, made: Make) -> None:
-    """What fills it is named by kind; the leader goes last; writes are taken again."""
+def test_maintain_frees_a_quota_filled_by_history(version: str, requorum: Requorum, made: Make) -> None:
+    """Usage is reported by resource kind, and the leader is defragmented last."""
     full = named(made(QUOTA, QUOTA, QUOTA, version=version))
     for key in ("pods/default/a", "pods/default/gone", "minions/n1", "cert-manager.io/certificates/default/b"):
         put(full.first, f"/registry/{key}")
@@ -66,8 +66,8 @@ def test_history_fills_the_quota(version: str, requorum: Requorum, made: Make) -
     assert keys == {"(other keys)": 10, "pods": 1, "nodes": 1, "certificates.cert-manager.io": 1}
     assert (report["alarms"], report["alarms_left"], full.revision()) == (["NOSPACE"], [], revision)
     assert len(report["done"]) == 4
-    assert {one["after"] < one["before"] / 2 for one in report["done"][1:]} == {True}
-    if term(full) == before:  # on a loaded machine another may have been elected meanwhile
+    assert {step["after"] < step["before"] / 2 for step in report["done"][1:]} == {True}
+    if term(full) == before:  # the leader may change on a loaded machine
         assert report["done"][-1]["action"] == next(
             f"defragment {db['member']}" for db in report["dbs"] if db["leader"]
         )
@@ -77,8 +77,10 @@ def test_history_fills_the_quota(version: str, requorum: Requorum, made: Make) -
 @pytest.mark.versions
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
-def test_compacted_by_hand_to_the_newest(version: str, requorum: Requorum, made: Make) -> None:
-    """As etcd's own recipe begins; and one member was restarted since. No write can move the revision on."""
+def test_maintain_works_after_manual_compaction_to_the_current_revision(
+    version: str, requorum: Requorum, made: Make
+) -> None:
+    """etcd's documented procedure starts with this compaction. The alarm keeps the revision from advancing."""
     full = named(made(QUOTA, QUOTA, QUOTA, version=version))
     fill(full, keys=10)
     compact(full)
@@ -91,8 +93,7 @@ def test_compacted_by_hand_to_the_newest(version: str, requorum: Requorum, made:
 
 
 @pytest.mark.slow
-def test_a_learner_comes_first(requorum: Requorum, made: Make) -> None:
-    """It is asked nothing about the cluster, and who cannot make room on it says so."""
+def test_learner_listed_first_is_skipped_with_a_warning(requorum: Requorum, made: Make) -> None:
     live = written(made(0, 0))
     replace_by_hand(live, live.first, "--learner")
     assert warning_codes(do(requorum, live, "maintain", code=3))[0] == "learner"
@@ -100,8 +101,7 @@ def test_a_learner_comes_first(requorum: Requorum, made: Make) -> None:
     do(requorum, live, "startup")
 
 
-def test_live_data_fills_the_quota(requorum: Requorum, made: Make) -> None:
-    """No compaction helps: the alarm stays, and the quota that would is named."""
+def test_alarm_stays_if_live_data_fills_the_quota(requorum: Requorum, made: Make) -> None:
     full = named(made(0))
     for number in range(MOST // 4):
         put(full.first, f"/k{number}", "v" * 80_000)
@@ -115,8 +115,8 @@ def test_live_data_fills_the_quota(requorum: Requorum, made: Make) -> None:
 
 
 @pytest.mark.slow
-def test_corrupt_leads_to_member_replace(requorum: Requorum, made: Make) -> None:
-    """The member that differs is named, whoever raised the alarm; what the hint says ends it."""
+def test_corrupt_alarm_suggests_replacing_the_diverged_member(requorum: Requorum, made: Make) -> None:
+    """The diverged member is not the one that raised the alarm."""
     live = named(made(0, 0, 0))
     for number in range(80):
         put(live.first, f"/k{number}", json.dumps({"data": "v" * 200}, separators=(",", ":")))
@@ -124,44 +124,45 @@ def test_corrupt_leads_to_member_replace(requorum: Requorum, made: Make) -> None
     damage.value_flipped(live.members[1].data_dir, Random(1))
     live.start()
     raise_alarm(live, "CORRUPT")
-    said = do(requorum, live, "maintain", code=4)
-    assert "requorum member replace m2" in said
+    error = do(requorum, live, "maintain", code=4)
+    assert "requorum member replace m2" in error
     do(requorum, live, "member", "replace", "m2", code=3)
-    said = do(requorum, live, "maintain", code=4)
-    assert "all members now have the same hash" in said
-    type_what_it_says(live, said)
+    error = do(requorum, live, "maintain", code=4)
+    assert "all members now have the same hash" in error
+    type_what_it_says(live, error)
     put(live.members[1], "/after")
 
 
 def findings(requorum: Requorum, live: Cluster, *before: str) -> dict[str, str]:
-    """What a check says, by name."""
+    """Run ``check``, and return the level and text of each finding by name."""
     words = [*before, *argv("check", "-i", live.inventory, "-o", "json")]
-    done = subprocess.run(words, env=requorum.env, capture_output=True, check=False, timeout=300)
-    assert done.stdout, done.stderr
-    return {one["name"]: f"{one['level']}: {one['text']}" for one in json.loads(done.stdout)["findings"]}
+    result = subprocess.run(words, env=requorum.env, capture_output=True, check=False, timeout=300)
+    assert result.stdout, result.stderr
+    return {
+        finding["name"]: f"{finding['level']}: {finding['text']}" for finding in json.loads(result.stdout)["findings"]
+    }
 
 
 @pytest.mark.root
-def test_a_host_that_slept_and_a_db_that_grows(requorum: Requorum, made: Make) -> None:
-    """In a time namespace the kernel's clocks are apart as they are after a suspend."""
+def test_check_reports_suspension_growth_and_an_unstarted_member(requorum: Requorum, made: Make) -> None:
+    """A time namespace offsets the kernel's clocks in the same way as a suspend."""
     live = written(made(QUOTA))
     assert not {"suspended", "growth"} & findings(requorum, live).keys()
     (path,) = requorum.state.glob("history/*")
     path.write_text(json.dumps([{**sample, "at": sample["at"] - 86400} for sample in json.loads(path.read_text())]))
     put(live.first, "/large", "v" * (1 << 20))
     live.call("/v3/cluster/member/add", peerURLs=["http://127.0.0.1:1"], isLearner=True)
-    found = findings(requorum, live, "unshare", "--time", "--boottime=7200", "--fork")
-    assert found["suspended"].startswith("warning: the host was suspended for")
-    assert "will reach its quota in about 3 days" in found["growth"]
-    assert "has never started; it is a learner" in found["unstarted"]
-    assert "1 of 1 voters" in found["quorum-margin"]
+    reported = findings(requorum, live, "unshare", "--time", "--boottime=7200", "--fork")
+    assert reported["suspended"].startswith("warning: the host was suspended for")
+    assert "will reach its quota in about 3 days" in reported["growth"]
+    assert "has never started; it is a learner" in reported["unstarted"]
+    assert "1 of 1 voters" in reported["quorum-margin"]
 
 
 @pytest.mark.versions
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
-def test_members_that_stood_still(version: str, requorum: Requorum, made: Make) -> None:
-    """No clock tells; etcd's own log does."""
+def test_stall_is_detected_from_the_server_log(version: str, requorum: Requorum, made: Make) -> None:
     live = written(made(0, 0, 0, version=version))
     pids = [holder.pid for holder in processes.find_holders([member.data_dir for member in live.members])]
     for number, seconds in ((signal.SIGSTOP, 11), (signal.SIGCONT, 0)):
@@ -171,8 +172,7 @@ def test_members_that_stood_still(version: str, requorum: Requorum, made: Make) 
     wait_until(lambda: "etcd logged a stall" in findings(requorum, live).get("suspended", ""), "it is recognised")
 
 
-def test_an_old_backup(requorum: Requorum, made: Make) -> None:
-    """Of those that the inventory names."""
+def test_old_backup_in_the_inventory_is_a_warning(requorum: Requorum, made: Make) -> None:
     live = written(made(0))
     live.save_snapshot()
     live.inventory.write_text(f"{live.inventory.read_text()}snapshots: [{live.saved}]\n")
@@ -182,8 +182,8 @@ def test_an_old_backup(requorum: Requorum, made: Make) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stranger", ["an impostor", "a zombie"])
-def test_strangers(stranger: str, requorum: Requorum, made: Make, tmp_path: Path) -> None:
-    """Another etcd listens in a member's place; or a member is removed while it hears nothing."""
+def test_check_reports_an_unlisted_member(stranger: str, requorum: Requorum, made: Make, tmp_path: Path) -> None:
+    """An impostor is another etcd on a member's port. A zombie is a member that was removed while suspended."""
     live = written(made(0, 0, 0))
     last = live.members[2]
     if stranger == "an impostor":

@@ -44,17 +44,19 @@ def test_a_survey_ignores_the_name_of_a_host_that_was_removed(requorum, three):
 @pytest.mark.slow
 def test_a_replaced_member_is_off_during_a_rebuild_and_comes_back(requorum, three):
     """Only the host is named. The replacement that the rebuild suggests works as printed."""
-    where = ("-i", three.inventory)
+    options = ("-i", three.inventory)
     broken = clusters.lowest(three)
     others = [member for member in three.members if member != broken]
     clusters.spoil_log(broken)
     three.running += cluster.start(others, three.etcd_dir)
-    requorum("member", "replace", id_of(requorum, three, three.members.index(broken)), *where, *three.yes, code=(0, 3))
+    requorum(
+        "member", "replace", id_of(requorum, three, three.members.index(broken)), *options, *three.yes, code=(0, 3)
+    )
     cluster.kill_processes_under(three.root)
     off = ("--powered-off", broken.name)
-    source = requorum.json("survey", "--verify", *where, *off)["verdict"]["sources"][0]["id"]
-    report = requorum.json("recover", *where, *off, "--source", source, *three.yes, code=3)
+    source = requorum.json("survey", "--verify", *options, *off)["verdict"]["sources"][0]["id"]
+    report = requorum.json("recover", *options, *off, "--source", source, *three.yes, code=3)
     (dropped,) = [reason["text"] for reason in report["warning_reasons"] if reason["code"] == "member-dropped"]
     assert f"requorum member replace {broken.name} " in dropped
-    name = requorum.json("survey", *where)["verdict"]["cluster"]
-    requorum("member", "replace", broken.name, *where, "--yes", "--confirm", name, code=(0, 3))
+    name = requorum.json("survey", *options)["verdict"]["cluster"]
+    requorum("member", "replace", broken.name, *options, "--yes", "--confirm", name, code=(0, 3))

@@ -19,15 +19,15 @@ from tests.contract.test_kubernetes_api import NAMES, STRIP, register
 pytestmark = pytest.mark.slow
 
 
-def test_mixed_kubelets_that_lose_their_managed_fields_and_stay_away(etcd_dir, tmp_path):
+def test_shutdown_and_startup_handle_mixed_absent_kubelets_without_managed_fields(etcd_dir, tmp_path):
     with apiserver.running(tmp_path, etcd_dir) as server:
 
         def requorum(*words):
             argv = [sys.executable, "-m", "requorum", *words, "-i", server.inventory, "--kubeconfig", server.kubeconfig]
             env = {"PATH": f"{server.binaries}:{os.defpath}", "HOME": str(tmp_path)}
-            done = run([*argv, "--output=json"], env=env, check=False, seconds=600)
-            assert done.returncode in (0, 3), done.stderr
-            return json.loads(done.stdout)
+            result = run([*argv, "--output=json"], env=env, check=False, seconds=600)
+            assert result.returncode in (0, 3), result.stderr
+            return json.loads(result.stdout)
 
         register(server, 12)
         server.request("PATCH", f"{NODES}/{NAMES[0]}/status", {"status": {"nodeInfo": {"kubeletVersion": "v1.30.0"}}})

@@ -1,4 +1,4 @@
-"""Shutdown and startup of plain processes: what is certified, what is caught, and the way on from every interruption."""
+"""Shutdown and startup of plain etcd processes: shutdown records, changed disks, and interrupted runs."""
 
 import json
 import os
@@ -36,15 +36,15 @@ __all__ = ["made"]
 
 
 def named(live: Cluster) -> Cluster:
-    """With the name that confirms it."""
+    """Set the cluster's confirmation name, and return the cluster."""
     live.confirm = f"full-{waldir.read_log(str(live.data / 'member/wal')).cluster_id:016x}"[:13]
     return live
 
 
 def written(live: Cluster, writes: int = 10) -> Cluster:
-    """Some keys more."""
+    """Write some keys, and return the cluster with its confirmation name set."""
     for number in range(writes):
-        wait_until(partial(_taken, live, f"/k{number}"), "a write is taken")
+        wait_until(partial(_taken, live, f"/k{number}"), "a write is accepted")
     return named(live)
 
 
@@ -58,18 +58,18 @@ def _taken(live: Cluster, key: str) -> bool:
 
 @pytest.fixture
 def live(made: Make) -> Cluster:
-    """Three members that serve."""
+    """A running three-member cluster."""
     return written(made(0, 0, 0))
 
 
 def do(requorum: Requorum, live: Cluster, *words: object, code: int = 0) -> Any:
-    """A command, confirmed: its report, or its error."""
+    """Run a confirmed command. Return its report on success, or its stderr on failure."""
     ended = requorum(*words, "-i", live.inventory, *live.yes, "-o", "json", code=code)
     return json.loads(ended.out) if code in (0, 3) else ended.err
 
 
 def refused(requorum: Requorum, live: Cluster, *words: object) -> str:
-    """All that a startup prints which starts nothing."""
+    """Assert that ``startup`` refuses without changing anything, and return its output."""
     before = live.disks()
     child = requorum.start("startup", "-i", live.inventory, *live.yes, *words)
     out, err = child.communicate(timeout=300)
@@ -78,12 +78,15 @@ def refused(requorum: Requorum, live: Cluster, *words: object) -> str:
 
 
 def running(live: Cluster) -> list[str]:
-    """The members on whose files a process is."""
+    """Return the names of the members whose data dir is in use by a process."""
     return [member.name for member in live.members if processes.find_holders([member.data_dir])]
 
 
 def change_members(live: Cluster, through: Member, done: str, *words: str) -> None:
-    """etcd refuses that for some seconds after members have met: it is typed until it works, or its error says ``done``."""
+    """Retry an ``etcdctl member`` command until it succeeds or its error contains ``done``.
+
+    etcd rejects membership changes for a few seconds after the members connect.
+    """
     argv = [str(live.etcd_dir / "etcdctl"), f"--endpoints={through.client_url}", "member", *words]
 
     def typed() -> bool:
@@ -94,13 +97,13 @@ def change_members(live: Cluster, through: Member, done: str, *words: str) -> No
 
 
 def id_of(member: Member) -> str:
-    """As etcdctl takes it."""
+    """Return a member's ID in hexadecimal, as etcdctl expects it."""
     return f"{waldir.read_log(str(member.data_dir / 'member/wal')).member_id:x}"
 
 
 def replace_by_hand(live: Cluster, member: Member, *flags: str) -> None:
-    """As etcd's manual has it."""
-    other = next(one for one in live.members if one != member)
+    """Replace a member by following etcd's documented procedure."""
+    other = next(peer for peer in live.members if peer != member)
     change_members(live, other, "not found", "remove", id_of(member))
     processes.stop_holders([member.data_dir])
     shutil.rmtree(member.data_dir)
@@ -110,15 +113,17 @@ def replace_by_hand(live: Cluster, member: Member, *flags: str) -> None:
 
 
 def certificate_of(member: Member) -> Path:
-    """Its host's copy."""
+    """Return the path of the shutdown record on a member's host."""
     return Path(f"{member.data_dir}.requorum/power-off.json")
 
 
 @pytest.mark.versions
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
-def test_off_and_on(version: str, requorum: Requorum, made: Make) -> None:
-    """The certificate says what the files hold, although leases are running out; no configuration changes."""
+def test_shutdown_record_matches_the_disks_and_startup_verifies_it(
+    version: str, requorum: Requorum, made: Make
+) -> None:
+    """A lease is counting down during the shutdown. No configuration changes."""
     live = written(made(0, 0, 0, version=version))
     configs, revision = live.configs(), live.revision()
     live.call("/v3/lease/grant", TTL="60")
@@ -130,14 +135,18 @@ def test_off_and_on(version: str, requorum: Requorum, made: Make) -> None:
         assert json.loads(certificate_of(member).read_text()) == certificate
     assert do(requorum, live, "shutdown")["already"]
     assert "requorum startup" in requorum("survey", "-i", live.inventory, code=0).out
-    back = do(requorum, live, "startup")
-    assert (back["as_certified"], back["recovery"], live.revision(), live.configs()) == (True, None, revision, configs)
+    report = do(requorum, live, "startup")
+    assert (report["as_certified"], report["recovery"], live.revision(), live.configs()) == (
+        True,
+        None,
+        revision,
+        configs,
+    )
     assert "last shutdown record" in requorum("check", "-i", live.inventory, code=3, answers=True).out
 
 
 @pytest.mark.slow
-def test_a_writer_that_cannot_be_shut_out(requorum: Requorum, live: Cluster) -> None:
-    """It is reported, and none of its acknowledged writes is lost."""
+def test_unblockable_writer_is_reported_and_loses_no_write(requorum: Requorum, live: Cluster) -> None:
     urls, inventory = {member.name: member.client_url for member in live.members}, live.inventory.read_text()
     live.inventory.write_text(inventory.replace(str(live.etcd_dir), str(_binaries_that_write(live))))
     load = Load([*urls.values()], writers=2, seed=1)
@@ -152,9 +161,9 @@ def test_a_writer_that_cannot_be_shut_out(requorum: Requorum, live: Cluster) -> 
     ends = {disk["index"] for disk in report["certificate"]["disks"]}
     assert bool(report["certificate"]["doubts"]) == (len(ends) > 1)
     do(requorum, live, "startup")
-    found = audit.audit(load.operations, urls)
-    assert found.acknowledged
-    assert not found.lost
+    audited = audit.audit(load.operations, urls)
+    assert audited.acknowledged
+    assert not audited.lost
 
 
 def _binaries_that_write(live: Cluster) -> Path:
@@ -188,15 +197,14 @@ CHANGES: dict[str, Callable[[Cluster], object]] = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("said", CHANGES)
-def test_a_disk_changes_while_it_is_off(said: str, requorum: Requorum, live: Cluster) -> None:
-    """Nothing starts, and recover takes the fences over."""
+@pytest.mark.parametrize("message", CHANGES)
+def test_changed_disk_blocks_startup_but_can_be_recovered(message: str, requorum: Requorum, live: Cluster) -> None:
     for number in range(300):
         put(live.first, f"/long{number}", json.dumps({"data": "v" * 200}, separators=(",", ":")))
     do(requorum, live, "shutdown", "--hold")
-    CHANGES[said](live)
+    CHANGES[message](live)
     output = refused(requorum, live)
-    assert f"m1: {said}" in output
+    assert f"m1: {message}" in output
     assert "requorum recover" in output
     assert lacks(output, "disks were swapped")
     child = requorum.start("recover", "-i", live.inventory, *live.yes)
@@ -206,8 +214,7 @@ def test_a_disk_changes_while_it_is_off(said: str, requorum: Requorum, live: Clu
 
 
 @pytest.mark.slow
-def test_two_disks_are_mixed_up(requorum: Requorum, live: Cluster, tmp_path: Path) -> None:
-    """Nothing needs a rebuild, and the hint says so."""
+def test_swapped_disks_start_once_they_are_swapped_back(requorum: Requorum, live: Cluster, tmp_path: Path) -> None:
 
     def swap() -> None:
         live.data.rename(tmp_path / "in hand")
@@ -223,8 +230,10 @@ def test_two_disks_are_mixed_up(requorum: Requorum, live: Cluster, tmp_path: Pat
 
 
 @pytest.mark.slow
-def test_every_disk_is_set_back(requorum: Requorum, live: Cluster, tmp_path: Path) -> None:
-    """With their older certificates and their logs, as virtual machines are: only the operator's copy tells."""
+def test_local_shutdown_record_reveals_that_all_hosts_were_reverted(
+    requorum: Requorum, live: Cluster, tmp_path: Path
+) -> None:
+    """As with VM snapshots, the hosts' shutdown records and server logs are reverted too."""
     do(requorum, live, "shutdown")
     shutil.copytree(live.root, tmp_path / "then")
     do(requorum, live, "startup")
@@ -235,13 +244,14 @@ def test_every_disk_is_set_back(requorum: Requorum, live: Cluster, tmp_path: Pat
     assert "the WAL ends at entry" in output
     assert lacks(output, "no write lost")
     do(requorum, live, "shutdown", "--force", code=3)
-    assert "the WAL ends at entry" in refused(requorum, live), "a second certificate does not make them good"
+    assert "the WAL ends at entry" in refused(requorum, live), "a second shutdown must not hide the mismatch"
     assert not do(requorum, live, "startup", "--force")["as_certified"]
 
 
 @pytest.mark.slow
-def test_a_disk_is_set_back_beside_a_quorum(requorum: Requorum, live: Cluster, tmp_path: Path) -> None:
-    """It is not started, by a second startup either."""
+def test_reverted_member_is_not_started_next_to_a_live_quorum(
+    requorum: Requorum, live: Cluster, tmp_path: Path
+) -> None:
     do(requorum, live, "shutdown")
     shutil.copytree(live.data, tmp_path / "then")
     do(requorum, live, "startup")
@@ -254,34 +264,32 @@ def test_a_disk_is_set_back_beside_a_quorum(requorum: Requorum, live: Cluster, t
 
 
 @pytest.mark.slow
-def test_certificates_that_do_not_count_and_a_wrong_clock(requorum: Requorum, live: Cluster) -> None:
-    """Another cluster's, an older one, and one that is none are named. A clock a year before the shutdown starts nothing."""
-    own = do(requorum, live, "shutdown")["certificate"]
-    later = [{**disk, "clock": disk["clock"] + 365 * 86400} for disk in own["disks"]]
-    certificate_of(live.first).write_text(json.dumps({**own, "serial": 2, "disks": later}))
+def test_wrong_clock_blocks_startup_and_invalid_records_are_ignored(requorum: Requorum, live: Cluster) -> None:
+    record = do(requorum, live, "shutdown")["certificate"]
+    later = [{**disk, "clock": disk["clock"] + 365 * 86400} for disk in record["disks"]]
+    certificate_of(live.first).write_text(json.dumps({**record, "serial": 2, "disks": later}))
     assert "it shows a time 365 days before the shutdown" in refused(requorum, live)
-    others = [{**own, "cluster_id": 7, "serial": 9, "disks": []}, {**own, "run": "before-off", "serial": 0}, [1]]
+    others = [{**record, "cluster_id": 7, "serial": 9, "disks": []}, {**record, "run": "before-off", "serial": 0}, [1]]
     for member, other in zip(live.members, others, strict=True):
         certificate_of(member).write_text(json.dumps(other))
-    back = do(requorum, live, "startup", code=3)
-    assert back["as_certified"]
-    for warning, said in zip(
-        back["warnings"], ("another cluster", "an earlier shutdown", "cannot be read"), strict=True
+    report = do(requorum, live, "startup", code=3)
+    assert report["as_certified"]
+    for warning, message in zip(
+        report["warnings"], ("another cluster", "an earlier shutdown", "cannot be read"), strict=True
     ):
-        assert said in warning
+        assert message in warning
 
 
 @pytest.mark.slow
-def test_after_a_plain_power_cut(requorum: Requorum, three: Cluster) -> None:
-    """A start as is, with a recovery's precautions."""
-    back = do(requorum, three, "startup")
-    assert (back["recovery"]["verdict"], back["certificate"], len(running(three))) == ("start as is", None, 3)
+def test_startup_after_a_power_failure_recovers_as_is(requorum: Requorum, three: Cluster) -> None:
+    report = do(requorum, three, "startup")
+    assert (report["recovery"]["verdict"], report["certificate"], len(running(three))) == ("start as is", None, 3)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 3])
-def test_the_power_fails_as_etcd_opens_its_log(count: int, requorum: Requorum, live: Cluster) -> None:
-    """It has cut the file behind the last record, and not yet reserved the room again."""
+def test_startup_accepts_a_wal_without_preallocated_space(count: int, requorum: Requorum, live: Cluster) -> None:
+    """When etcd opens a WAL, it truncates the file and preallocates it again. The power fails in between."""
     do(requorum, live, "shutdown")
     for member in live.members[:count]:
         *_, last = waldir.records_of(str(member.data_dir / "member/wal"))
@@ -291,8 +299,7 @@ def test_the_power_fails_as_etcd_opens_its_log(count: int, requorum: Requorum, l
 
 
 @pytest.mark.slow
-def test_a_recovery_is_taken_back(requorum: Requorum, made: Make) -> None:
-    """The certificate holds again."""
+def test_rolling_back_a_recovery_restores_the_shutdown_record(requorum: Requorum, made: Make) -> None:
     live = written(made(0))
     certificate = do(requorum, live, "shutdown")["certificate"]
     do(requorum, live, "rollback", do(requorum, live, "recover")["run"])
@@ -301,8 +308,7 @@ def test_a_recovery_is_taken_back(requorum: Requorum, made: Make) -> None:
 
 
 @pytest.mark.slow
-def test_a_cluster_with_users(requorum: Requorum, live: Cluster) -> None:
-    """Nobody may compare the members; their disks are certified all the same."""
+def test_forced_shutdown_records_the_disks_without_credentials(requorum: Requorum, live: Cluster) -> None:
     live.call("/v3/auth/user/add", name="root", password="secret")
     live.call("/v3/auth/role/add", name="root")
     live.call("/v3/auth/user/grant", user="root", role="root")
@@ -314,8 +320,7 @@ def test_a_cluster_with_users(requorum: Requorum, live: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_supervisor_starts_it_again(requorum: Requorum, made: Make) -> None:
-    """Its host is not called safe, unless it is held."""
+def test_supervised_etcd_is_safe_to_power_off_only_with_hold(requorum: Requorum, made: Make) -> None:
     live = written(made(0))
     live.kill()
     loop = 'for _ in $(seq 900); do "$0" --config-file "$1" >/dev/null 2>&1; sleep 0.3; done'
@@ -331,8 +336,7 @@ def test_a_supervisor_starts_it_again(requorum: Requorum, made: Make) -> None:
 
 @pytest.mark.versions
 @pytest.mark.slow
-def test_what_is_under_way(requorum: Requorum, made: Make) -> None:
-    """A member that runs a newer etcd, and a learner that has not started."""
+def test_shutdown_warns_of_an_upgrade_and_a_membership_change(requorum: Requorum, made: Make) -> None:
     live = written(made(0, 0, 0, version="3.5.21"))
     processes.stop_holders([live.members[2].data_dir])
     live.running += cluster.start(live.members[2:], etcds.directory_for("3.5.30"))
@@ -342,8 +346,8 @@ def test_what_is_under_way(requorum: Requorum, made: Make) -> None:
 
 
 @pytest.mark.slow
-def test_nobody_typed_startup(requorum: Requorum, live: Cluster) -> None:
-    """The cluster booted, and a member was replaced: the old certificate binds it no more, and the old run lifts no new hold."""
+def test_old_shutdown_is_obsolete_after_a_boot_without_startup(requorum: Requorum, live: Cluster) -> None:
+    """A member was replaced since. The old record no longer applies, and the old run cannot lift a new fence."""
     old = do(requorum, live, "shutdown")["run"]
     live.start()
     replace_by_hand(live, live.members[2])
@@ -353,13 +357,13 @@ def test_nobody_typed_startup(requorum: Requorum, live: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_member_serves_on_a_damaged_log(requorum: Requorum, live: Cluster) -> None:
-    """Once stopped it would never start. It is replaced first, and not stopped for that unasked."""
+def test_running_member_with_a_damaged_wal_blocks_shutdown(requorum: Requorum, live: Cluster) -> None:
+    """It would fail to restart, so it must be replaced first. The replacement asks before stopping it."""
     wait_until(lambda: dbfile.read_facts(str(live.db)).revision > 10, "its db has the writes")
     clusters.spoil_log(live.first)
-    for said in (do(requorum, live, "shutdown", code=4), requorum("check", "-i", live.inventory, code=3).out):
-        assert "m1: the member is running but would fail to restart" in said
-        assert "requorum member replace m1" in said
+    for message in (do(requorum, live, "shutdown", code=4), requorum("check", "-i", live.inventory, code=3).out):
+        assert "m1: the member is running but would fail to restart" in message
+        assert "requorum member replace m1" in message
     code, screen = dialogue(requorum, ("member", "replace", "m1", "-i", live.inventory), (") to continue:", ""))
     assert (code, len(running(live))) == (4, 3), screen
     do(requorum, live, "member", "replace", "m1")
@@ -367,15 +371,14 @@ def test_a_member_serves_on_a_damaged_log(requorum: Requorum, live: Cluster) -> 
 
 
 @pytest.mark.slow
-def test_a_peer_url_is_stale(requorum: Requorum, live: Cluster) -> None:
-    """The connections that stand hide it, until they end."""
+def test_stale_peer_url_blocks_shutdown(requorum: Requorum, live: Cluster) -> None:
+    """Existing peer connections hide the problem until a restart."""
     change_members(live, live.first, "updated", "update", id_of(live.members[2]), "--peer-urls=http://127.0.0.1:1")
     assert "the cluster lists m3 at http://127.0.0.1:1" in do(requorum, live, "shutdown", code=4)
 
 
 @pytest.mark.slow
-def test_a_member_was_damaged_before(requorum: Requorum, live: Cluster) -> None:
-    """The certificate knows, so it keeps nobody else off."""
+def test_member_damaged_before_shutdown_does_not_block_startup(requorum: Requorum, live: Cluster) -> None:
     processes.stop_holders([live.members[2].data_dir])
     clusters.spoil_log(live.members[2])
     do(requorum, live, "shutdown", "--force", code=3)
@@ -385,8 +388,8 @@ def test_a_member_was_damaged_before(requorum: Requorum, live: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_the_login_ends_under_a_time_limit(requorum: Requorum, made: Make) -> None:
-    """It goes on; a check tells of a shutdown that is half done, and of one that is whole."""
+def test_shutdown_with_a_deadline_survives_logout(requorum: Requorum, made: Make) -> None:
+    """``check`` reports the shutdown both during and after the run."""
     live = written(made(0))
     child = requorum.stopped_at("begin", "settle", 1, "shutdown", "-i", live.inventory, *live.yes, "--within=10m")
     assert "[unfinished]" in requorum.start("check", "-i", live.inventory).communicate(timeout=300)[0]
@@ -397,45 +400,44 @@ def test_the_login_ends_under_a_time_limit(requorum: Requorum, made: Make) -> No
 
 
 @pytest.mark.slow
-def test_the_second_of_two_clusters_fails(requorum: Requorum, made: Make) -> None:
-    """Once the first is changed, no exit code says that nothing was; the same command does what is left."""
+def test_failure_on_the_second_cluster_exits_7_and_can_be_rerun(requorum: Requorum, made: Make) -> None:
+    """The first cluster has changed, so the exit code must not claim that nothing was changed."""
     live = written(made(0))
     (other,) = cluster.write_configs(live.root / "events", 1, live.etcd_dir, "events")
     live.running += cluster.start([other], live.etcd_dir)
     with live.inventory.open("a") as file:
         file.write(f"clusters: {{events: {{deployment: process, config: {other.config}}}}}\n")
-    where = ("-i", live.inventory, "--cluster=all")
-    names = requorum("shutdown", *where, "--dry-run", "-o", "name", code=0).out.split()
+    options = ("-i", live.inventory, "--cluster=all")
+    names = requorum("shutdown", *options, "--dry-run", "-o", "name", code=0).out.split()
     yes = ("--yes", "--confirm", ",".join(names))
-    child = requorum.stopped_at("done", "unlock", 1, "shutdown", *where, *yes)
+    child = requorum.stopped_at("done", "unlock", 1, "shutdown", *options, *yes)
     (in_the_way := Path(f"{other.data_dir}.requorum")).touch()
     child.send_signal(signal.SIGCONT)
     ended = requorum.end(child, code=7)
     assert (f"changed: {names[0]} is shut down" in ended.err, "safe to" in ended.out) == (True, False), ended
     in_the_way.unlink()
-    assert requorum("shutdown", *where, *yes, code=0).out.count("safe to") == 1
-    code, screen = dialogue(requorum, ("startup", *where), (") to continue:", names[1]), (") to continue:", ""))
+    assert requorum("shutdown", *options, *yes, code=0).out.count("safe to") == 1
+    code, screen = dialogue(requorum, ("startup", *options), (") to continue:", names[1]), (") to continue:", ""))
     assert (code, f"changed: {names[1]} is up" in screen, running(live)) == (7, True, []), screen
-    assert requorum("startup", *where, *yes, code=0).out.count(" is up") == 2
+    assert requorum("startup", *options, *yes, code=0).out.count(" is up") == 2
 
 
-def test_etcd_comes_up_while_a_start_is_offered(requorum: Requorum, one: Cluster) -> None:
-    """As after a slow boot: the startup looks again, and does the rest."""
+def test_startup_continues_if_etcd_starts_on_its_own(requorum: Requorum, one: Cluster) -> None:
+    """This happens after a slow boot."""
     child = requorum.stopped_at("begin", "lock", 1, "startup", "-i", one.inventory, *one.yes)
     one.start()
     child.send_signal(signal.SIGCONT)
     assert "etcd was already serving" in requorum.end(child, code=0).out
 
 
-def test_a_startup_never_rebuilds(requorum: Requorum, one: Cluster) -> None:
-    """Not when it is forced, either."""
+def test_startup_never_rebuilds_even_with_force(requorum: Requorum, one: Cluster) -> None:
     one.db.write_bytes(b"")
     assert "rebuild" in refused(requorum, one, "--force")
 
 
 @pytest.mark.slow
-def test_a_cluster_that_is_not_healthy(requorum: Requorum, live: Cluster) -> None:
-    """Refused; forced, it says what is not certain, and the member that lagged comes back too."""
+def test_unhealthy_cluster_shuts_down_only_with_force(requorum: Requorum, live: Cluster) -> None:
+    """The record notes that the WALs differ, and the lagging member starts again with the others."""
     processes.stop_holders([live.members[2].data_dir])
     written(live)
     assert "not healthy" in do(requorum, live, "shutdown", code=4)
@@ -445,8 +447,8 @@ def test_a_cluster_that_is_not_healthy(requorum: Requorum, live: Cluster) -> Non
 
 
 @pytest.mark.slow
-def test_bad_words_and_a_second_shutdown(requorum: Requorum, made: Make, on_terminal: Ask) -> None:
-    """None of them stops anything; of the snapshots of many shutdowns three stay."""
+def test_invalid_or_concurrent_commands_stop_nothing(requorum: Requorum, made: Make, on_terminal: Ask) -> None:
+    """The shutdown that finally completes keeps only the three newest snapshots."""
     live = written(made(0))
     for words in (["--back-by", "2001-01-01"], ["--kubeconfig", "/nowhere"], ["--within", "9"]):
         requorum("shutdown", "-i", live.inventory, *words, code=2)
@@ -468,12 +470,13 @@ def test_bad_words_and_a_second_shutdown(requorum: Requorum, made: Make, on_term
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("within", "code", "said"), [("10m", 0, ""), ("30s", 3, "no snapshot"), ("0s", 3, "cut short")]
+    ("within", "code", "message"), [("10m", 0, ""), ("30s", 3, "no snapshot"), ("0s", 3, "cut short")]
 )
-def test_what_must_happen_comes_first(within: str, code: int, said: str, requorum: Requorum, made: Make) -> None:
-    """However little time there is, etcd is stopped."""
+def test_shutdown_stops_etcd_however_short_the_deadline(
+    within: str, code: int, message: str, requorum: Requorum, made: Make
+) -> None:
     live = written(made(0))
-    assert said in " ".join(do(requorum, live, "shutdown", "--within", within, code=code)["warnings"])
+    assert message in " ".join(do(requorum, live, "shutdown", "--within", within, code=code)["warnings"])
     assert running(live) == []
     do(requorum, live, "startup")
 
@@ -482,8 +485,10 @@ def test_what_must_happen_comes_first(within: str, code: int, said: str, requoru
 @pytest.mark.parametrize("way", ["resume", "rollback", "startup"])
 @pytest.mark.parametrize("event", ["begin", "done"])
 @pytest.mark.parametrize("kind", ["lock", "back-up", "settle", "stop-etcd", "certify", "unlock"])
-def test_a_shutdown_is_killed(kind: str, event: str, way: str, requorum: Requorum, live: Cluster) -> None:
-    """Each of the three commands leads on, and leaves no fence and no lock."""
+def test_killed_shutdown_can_be_resumed_rolled_back_or_started(
+    kind: str, event: str, way: str, requorum: Requorum, live: Cluster
+) -> None:
+    """No fence or lock remains afterward."""
     configs, revision = live.configs(), live.revision()
     requorum.killed_at(event, kind, 1, "shutdown", "-i", live.inventory, *live.yes, "--hold")
     if way != "startup":
@@ -498,8 +503,8 @@ def test_a_shutdown_is_killed(kind: str, event: str, way: str, requorum: Requoru
 @pytest.mark.slow
 @pytest.mark.parametrize("event", ["begin", "done"])
 @pytest.mark.parametrize("kind", ["lock", "switch-on", "prove-return", "uncordon", "unlock"])
-def test_a_startup_is_killed(kind: str, event: str, requorum: Requorum, live: Cluster) -> None:
-    """And etcd with it, as by a power cut."""
+def test_killed_startup_can_be_resumed(kind: str, event: str, requorum: Requorum, live: Cluster) -> None:
+    """etcd is killed too, as in a power failure."""
     revision = live.revision()
     do(requorum, live, "shutdown", "--hold")
     requorum.killed_at(event, kind, 1, "startup", "-i", live.inventory, *live.yes)

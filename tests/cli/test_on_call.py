@@ -1,4 +1,4 @@
-"""Somebody who has never seen requorum, on a real terminal."""
+"""The interactive ``on-call`` guide on a real terminal."""
 
 import shutil
 
@@ -17,15 +17,15 @@ pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
 
 def consent(name: str) -> list[tuple[str, str]]:
-    """The answers that a recovery wants."""
+    """Return the prompts and answers that confirm a recovery."""
     return [("Begin the recovery?", "y"), (") to continue", name)]
 
 
-def test_from_nothing_to_the_proof(requorum: Requorum, one: Cluster) -> None:
-    """A wrong path is asked about again; each answer shows its command."""
+def test_guides_a_full_recovery_and_shows_each_command(requorum: Requorum, one: Cluster) -> None:
+    """The prompt repeats after a wrong path."""
     clusters.spoil_log(one.first)
-    asked = [("Inventory or hosts", "/no/such.yaml"), ("Inventory or hosts", str(one.inventory)), ("Recover the", "y")]
-    code, shown = dialogue(requorum, ["--on-call"], *asked, *consent(one.confirm))
+    script = [("Inventory or hosts", "/no/such.yaml"), ("Inventory or hosts", str(one.inventory)), ("Recover the", "y")]
+    code, shown = dialogue(requorum, ["--on-call"], *script, *consent(one.confirm))
     assert code == 0, shown
     typed = [line for line in shown.splitlines() if line.startswith("$ ")]
     assert typed == [f"$ requorum {words} -i {one.inventory}" for words in ("survey --verify", "recover", "check")]
@@ -34,8 +34,8 @@ def test_from_nothing_to_the_proof(requorum: Requorum, one: Cluster) -> None:
     assert one.revision() > 100
 
 
-def test_a_host_that_does_not_answer(requorum: Requorum, three: Cluster) -> None:
-    """Enter alone changes nothing, and neither does a call without a terminal; only the operator says that it is off."""
+def test_unreachable_host_must_be_confirmed_as_powered_off(requorum: Requorum, three: Cluster) -> None:
+    """Nothing changes with the default answer or without a terminal."""
     three.inventory.write_text(f"{three.inventory.read_text()}    address: 127.0.0.1\n    port: 1\n")
     words, before = ["on-call", "-i", three.inventory], (three.disks(), three.configs())
     requorum(*words, code=4)
@@ -53,7 +53,7 @@ def test_a_host_that_does_not_answer(requorum: Requorum, three: Cluster) -> None
 
 
 def test_a_recovery_that_would_be_refused_is_not_offered(requorum: Requorum, one: Cluster) -> None:
-    """No question is answered here: one that was asked would wait for ever."""
+    """The script has no answers, so any prompt would time out."""
     one.set(one.first, force_new_cluster="true")
     code, shown = dialogue(requorum, ["on-call", "-i", one.inventory])
     assert code == 4, shown
@@ -62,28 +62,27 @@ def test_a_recovery_that_would_be_refused_is_not_offered(requorum: Requorum, one
 
 @pytest.mark.root
 @pytest.mark.parametrize("command", ["on-call", "recover"])
-def test_no_question_is_asked_without_room(requorum: Requorum, one: Cluster, command: str) -> None:
-    folder = one.first.directory
-    saved = shutil.copytree(folder, one.root / "saved")
-    one.mount_tmpfs(folder, "size=100m")
-    shutil.copytree(saved, folder, dirs_exist_ok=True)
+def test_full_disk_is_reported_before_any_prompt(requorum: Requorum, one: Cluster, command: str) -> None:
+    directory = one.first.directory
+    saved = shutil.copytree(directory, one.root / "saved")
+    one.mount_tmpfs(directory, "size=100m")
+    shutil.copytree(saved, directory, dirs_exist_ok=True)
     code, shown = dialogue(requorum, [command, "-i", one.inventory])
     assert code == 1, shown
     assert "free up space" in shown
     assert not (requorum.state / "runs").exists()
 
 
-def test_only_a_backup(requorum: Requorum, one: Cluster) -> None:
-    """It is asked for."""
+def test_asks_for_a_backup_if_no_disk_has_data(requorum: Requorum, one: Cluster) -> None:
     shutil.rmtree(one.data)
-    asked = [("newest backup", "/no/such.db"), ("newest backup", str(one.saved)), ("Recover the", "y")]
-    code, shown = dialogue(requorum, ["on-call", "-i", one.inventory], *asked, *consent("solo-00000000"))
+    script = [("newest backup", "/no/such.db"), ("newest backup", str(one.saved)), ("Recover the", "y")]
+    code, shown = dialogue(requorum, ["on-call", "-i", one.inventory], *script, *consent("solo-00000000"))
     assert code == 3, shown
     assert one.revision() > 100
 
 
-def test_a_run_that_was_left(requorum: Requorum, one: Cluster) -> None:
-    """No second one is begun, although the data dir is empty just now."""
+def test_offers_to_resume_an_unfinished_run(requorum: Requorum, one: Cluster) -> None:
+    """No second run starts, although the first has left the data dir empty."""
     clusters.spoil_log(one.first)
     requorum.killed_at("done", "set-aside", 1, "recover", "-i", one.inventory, *one.yes)
     code, shown = dialogue(requorum, ["on-call", "-i", one.inventory], ("Resume the run?", "y"))
@@ -92,20 +91,19 @@ def test_a_run_that_was_left(requorum: Requorum, one: Cluster) -> None:
     assert lacks(shown, "verdict: ")
 
 
-def test_quorum_holds(requorum: Requorum, three: Cluster) -> None:
-    """What is offered is the replacement, never a recovery."""
+def test_offers_replacement_if_quorum_is_intact(requorum: Requorum, three: Cluster) -> None:
     broken = clusters.lowest(three)
     clusters.spoil_log(broken)
     three.running += cluster.start([member for member in three.members if member != broken], three.etcd_dir)
     code, shown = dialogue(
         requorum, ["on-call", "-i", three.inventory], ("Replace the member?", "y"), (") to continue", three.confirm)
     )
-    assert code == 3, shown  # the others still say that the cluster is new
+    assert code == 3, shown  # the other members still have initial-cluster-state: new
     assert f"$ requorum member replace {broken.name}" in shown
 
 
-def test_only_the_operator_chooses(requorum: Requorum, three: Cluster) -> None:
-    """Each disk was restored as a cluster of its own: no source is taken without its number."""
+def test_undecided_verdict_has_no_default_source(requorum: Requorum, three: Cluster) -> None:
+    """Each disk was restored as a separate cluster."""
     for member in three.members:
         shutil.rmtree(member.data_dir)
         run([three.etcd_dir / "etcdutl", "snapshot", "restore", three.saved, "--data-dir", member.data_dir])

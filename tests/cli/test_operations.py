@@ -1,4 +1,4 @@
-"""requorum as a library: whole courses are called from Python, and no terminal is imported for it."""
+"""The Python API runs complete operations without importing any command-line code."""
 
 import json
 import re
@@ -19,24 +19,25 @@ from .process import Requorum
 REFERENCE = Path(__file__).parents[2] / "docs/reference/python-api.md"
 
 
-def _run(requorum: Requorum, folder: Path, text: str) -> str:
-    """A Python program's output, run as one whose author has never heard of click."""
-    told = "\nimport sys\nassert not {'click', 'rich', 'requorum.cli'} & set(sys.modules), 'a terminal was imported'\n"
-    done = subprocess.run(
-        [sys.executable, "-c", text + told],
-        cwd=folder,
+def _run(requorum: Requorum, cwd: Path, text: str) -> str:
+    """Run a Python program, assert that it imports no command-line code, and return its output."""
+    import_check = (
+        "\nimport sys\nassert not {'click', 'rich', 'requorum.cli'} & set(sys.modules), 'a terminal was imported'\n"
+    )
+    result = subprocess.run(
+        [sys.executable, "-c", text + import_check],
+        cwd=cwd,
         env=requorum.env,
         capture_output=True,
         text=True,
         timeout=300,
         check=False,
     )
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+    assert result.returncode == 0, result.stderr
+    return result.stdout
 
 
-def test_the_example_of_the_reference(requorum: Requorum, three: Cluster) -> None:
-    """It surveys, and plans; nothing is changed."""
+def test_reference_example_plans_without_changing_anything(requorum: Requorum, three: Cluster) -> None:
     (example,) = re.findall(r"```python\n(.*?)```", REFERENCE.read_text(), re.DOTALL)
     configs = three.configs()
     out = _run(requorum, three.inventory.parent, example.replace("inventory.yaml", three.inventory.name))
@@ -46,8 +47,7 @@ def test_the_example_of_the_reference(requorum: Requorum, three: Cluster) -> Non
 
 
 @pytest.mark.etcd
-def test_a_whole_recovery_and_back(requorum: Requorum, one: Cluster) -> None:
-    """Agreed to beforehand, by the cluster's name; another name is refused before anything is done."""
+def test_api_recovers_and_rolls_back_only_with_the_cluster_name(requorum: Requorum, one: Cluster) -> None:
     program = f"""
 import json
 from pathlib import Path
@@ -55,30 +55,30 @@ from requorum import errors, operations
 from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
 
-where = HostSelection(inventory_path=Path({str(one.inventory)!r}))
-with operations.hosts.open_cluster(where) as world:
+selection = HostSelection(inventory_path=Path({str(one.inventory)!r}))
+with operations.hosts.open_cluster(selection) as access:
     for wrong in (Operator(yes=True, confirm="another"), Operator()):
         try:
-            operations.recover.recover(world, wrong)
+            operations.recover.recover(access, wrong)
         except errors.Refused as err:
             print(err.message)
-    done = operations.recover.recover(world, Operator(yes=True, confirm={one.yes[-1]!r}))
-back = operations.rollback.roll_back(done.run, where, Operator(yes=True, confirm={one.yes[-1]!r}))
-known = operations.runs.known(where)
+    done = operations.recover.recover(access, Operator(yes=True, confirm={one.yes[-1]!r}))
+back = operations.rollback.roll_back(done.run, selection, Operator(yes=True, confirm={one.yes[-1]!r}))
+known = operations.runs.known(selection)
 print(json.dumps([done.verdict, done.proof.revision, back.undone > 0, [row.state for row in known.runs]]))
 """
-    refused, unasked, answer = _run(requorum, one.root, program).splitlines()
+    refused, unconfirmed, summary = _run(requorum, one.root, program).splitlines()
     assert "'another' is not this cluster's name" in refused
-    assert "cannot ask for confirmation" in unasked
-    verdict, revision, undone, states = json.loads(answer)
+    assert "cannot ask for confirmation" in unconfirmed
+    verdict, revision, undone, states = json.loads(summary)
     assert (verdict, undone) == ("start as is", True)
     assert revision > 300
     assert states == ["rolled back"]
 
 
 @pytest.mark.etcd
-def test_the_command_that_a_survey_ends_with(requorum: Requorum, one: Cluster) -> None:
-    """It means all that was named: of old data dirs and a newer snapshot, that snapshot is taken."""
+def test_suggested_rebuild_includes_the_surveyed_snapshot(requorum: Requorum, one: Cluster) -> None:
+    """The snapshot is newer than the data dir, so the rebuild must use it."""
     shutil.copytree(one.data, one.root / "old")
     one.start()
     for number in range(30):

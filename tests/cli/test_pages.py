@@ -1,4 +1,4 @@
-"""The pages that come from real runs say what a run says today."""
+"""The documentation pages that were recorded from real runs match the current output."""
 
 import pytest
 
@@ -24,23 +24,21 @@ BY_CHANCE = {
     "request",
     "requests",
 }
-"""How long a run took, and which source is best."""
+"""Words that vary with the duration of a run and with the choice of the best source."""
 
 
 @pytest.mark.parametrize("name", disasters.DISASTERS)
-def test_a_disaster(name: str) -> None:
-    """It ends with the same exit codes, no write is lost, and the same words are seen."""
-    made = [*disasters.pages(name, etcds.directory_for(pages.ETCD_VERSION))]
-    assert made
-    for path, now in made:
-        kept = (DOCS / path).read_text()
-        assert disasters.prose(now) == disasters.prose(kept), f"./dev docs {name}"
-        assert stable_words(now) ^ stable_words(kept) <= BY_CHANCE, f"./dev docs {name}\n{now}"
+def test_disaster_page_matches_a_real_run(name: str) -> None:
+    recorded = [*disasters.pages(name, etcds.directory_for(pages.ETCD_VERSION))]
+    assert recorded
+    for path, generated in recorded:
+        committed = (DOCS / path).read_text()
+        assert disasters.prose(generated) == disasters.prose(committed), f"./dev docs {name}"
+        assert stable_words(generated) ^ stable_words(committed) <= BY_CHANCE, f"./dev docs {name}\n{generated}"
 
 
-def test_the_recording() -> None:
-    """The README's."""
-    now, kept = map(
+def test_readme_demo_matches_a_real_run() -> None:
+    generated, committed = map(
         demo.svg_text, (demo.record_svg(etcds.directory_for(pages.ETCD_VERSION)), (DOCS / "demo.svg").read_text())
     )
-    assert stable_words(now) ^ stable_words(kept) <= BY_CHANCE, f"./dev docs demo\n{now}"
+    assert stable_words(generated) ^ stable_words(committed) <= BY_CHANCE, f"./dev docs demo\n{generated}"

@@ -49,28 +49,28 @@ def hostile(tmp_path, etcd_dir, requorum, monkeypatch):
             **dict.fromkeys(("listen-client-urls", "advertise-client-urls"), member.client_url),
         }
         member.config.write_text("".join(f"{key}: {json.dumps(value)}\n" for key, value in settings.items()))
-    made = Cluster(root, etcd_dir, members)
+    live = Cluster(root, etcd_dir, members)
     hosts = {member.name: {"etcd": {"deployment": "process", "config": str(member.config)}} for member in members}
-    made.inventory.write_text(
+    live.inventory.write_text(
         f"schema: requorum/Inventory/v1\ncluster: 生产\ntools: {etcd_dir}\nhosts: {json.dumps(hosts)}\n"
     )
     load = Load([member.client_url for member in members], writers=2, seed=1)
     try:
-        made.start()
+        live.start()
         load.start()
         load.wait_for(50, seconds=patient(60))
         load.stop()
-        made.operations = tuple(load.operations)
-        wait_until(lambda: min(db_revisions(members)) >= made.revision(), "every db has every write")
-        yield made
+        live.operations = tuple(load.operations)
+        wait_until(lambda: min(db_revisions(members)) >= live.revision(), "every db has every write")
+        yield live
     finally:
         load.stop()
-        made.end()
+        live.end()
 
 
 def paste(made, script):
     env = {**os.environ, "PATH": f"{made.etcd_dir}:{os.environ['PATH']}", "REQUORUM_INVENTORY": str(made.inventory)}
-    done = subprocess.run(
+    result = subprocess.run(
         ["bash", "-e"],
         input=script,
         text=True,
@@ -80,7 +80,7 @@ def paste(made, script):
         timeout=patient(120),
         check=False,
     )
-    assert (done.returncode not in (0, 3)) == ("must fail" in script), f"{script}\n{done.stderr}"
+    assert (result.returncode not in (0, 3)) == ("must fail" in script), f"{script}\n{result.stderr}"
     assert not list(made.root.rglob("ran"))
 
 
@@ -96,13 +96,13 @@ def assert_serves_every_write(made):
 def test_the_page_from_an_ascii_locale_rebuilds_the_cluster(hostile, requorum, form):
     env = requorum.env | {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
     argv = [sys.executable, "-m", "requorum", "check", "--ready", "-o", form, "-i", hostile.inventory]
-    done = subprocess.run(argv, env=env, capture_output=True, encoding="utf-8", timeout=patient(120), check=False)
-    assert done.returncode in (0, 3), done.stdout + done.stderr
-    page = MarkdownIt().render(done.stdout) if form == "md" else done.stdout
+    result = subprocess.run(argv, env=env, capture_output=True, encoding="utf-8", timeout=patient(120), check=False)
+    assert result.returncode in (0, 3), result.stdout + result.stderr
+    page = MarkdownIt().render(result.stdout) if form == "md" else result.stdout
     assert "<b>" not in page
     blocks = re.findall(r"<pre>.*?</pre>", page.partition("<h3>")[2], re.DOTALL)
     scripts = [html.unescape(re.sub(r"<[^>]*>", "", block)) for block in blocks]
-    assert form == "html" or all(script in done.stdout for script in scripts), "the Markdown source can be copied too"
+    assert form == "html" or all(script in result.stdout for script in scripts), "the Markdown source can be copied too"
     for script in scripts:
         if "snapshot" in script:
             wait_until(lambda: all(process.poll() is not None for process in hostile.running), "pkill ends each etcd")

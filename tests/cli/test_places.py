@@ -1,4 +1,4 @@
-"""Data dirs and WAL dirs that lie elsewhere: each is recovered, what is set aside is unchanged, and all of it comes back."""
+"""Recovery and rollback with symlinks, mounts, separate WAL dirs and changed peer addresses."""
 
 import json
 import os
@@ -23,30 +23,30 @@ OWN = (".requorum", "lost+found")
 Prints = list[wreck.Fingerprint]
 
 
-def _prints(folders: list[Path]) -> Prints:
-    """What lies in some dirs, but for what stays there."""
+def _prints(directories: list[Path]) -> Prints:
+    """Return the fingerprint of each directory, excluding the entries that a recovery never moves."""
     return [
-        {name: seen for name, seen in wreck.fingerprint(path).items() if name.split("/")[0] not in OWN}
-        for path in folders
+        {name: entry for name, entry in wreck.fingerprint(path).items() if name.split("/")[0] not in OWN}
+        for path in directories
     ]
 
 
-def _there_and_back(requorum: Requorum, one: Cluster, folders: list[Path], aside: list[Path]) -> None:
-    """Recover, look at what was set aside, roll back, compare, and clean up."""
-    before, configs = _prints(folders), one.configs()
+def _there_and_back(requorum: Requorum, one: Cluster, directories: list[Path], aside: list[Path]) -> None:
+    """Recover, roll back and clean up. Assert that the old data is intact when set aside and when put back."""
+    before, configs = _prints(directories), one.configs()
     requorum("recover", "-i", one.inventory, *one.yes, code=0)
     run = requorum.run_name()
     assert one.revision() > 100
     assert [wreck.fingerprint(Path(str(place).replace("RUN", run))) for place in aside] == before
     requorum("rollback", run, *one.yes, code=0)
-    assert _prints(folders) == before
+    assert _prints(directories) == before
     assert one.configs() == configs
     requorum("cleanup", run, *one.yes, code=0)
     assert not list(one.root.glob("**/*.requorum*"))
 
 
 def _own_wal_dir(one: Cluster, wal_dir: Path) -> None:
-    """Run the member with a WAL dir of its own, with what was in member/wal."""
+    """Move the member's WAL to ``wal_dir``, and configure etcd to use it."""
     old = one.data / "member" / "wal"
     wal_dir.mkdir(parents=True, exist_ok=True)
     for segment in old.iterdir():
@@ -55,8 +55,7 @@ def _own_wal_dir(one: Cluster, wal_dir: Path) -> None:
     one.set(one.first, wal_dir=str(wal_dir))
 
 
-def test_beside(requorum: Requorum, one: Cluster) -> None:
-    """The plain case; after a rollback and a cleanup it can be recovered again."""
+def test_default_layout_can_be_recovered_again_after_rollback(requorum: Requorum, one: Cluster) -> None:
     clusters.spoil_log(one.first)
     _there_and_back(requorum, one, [one.data], [one.root / "m1" / "data.requorum" / "RUN" / "old"])
     requorum("recover", "-i", one.inventory, *one.yes, code=0)
@@ -65,8 +64,7 @@ def test_beside(requorum: Requorum, one: Cluster) -> None:
     assert not list(one.root.glob("**/*.requorum*"))
 
 
-def test_a_data_dir_that_is_a_symlink(requorum: Requorum, one: Cluster) -> None:
-    """The link stays a link, and what it points to is recovered."""
+def test_symlinked_data_dir_stays_a_symlink(requorum: Requorum, one: Cluster) -> None:
     clusters.spoil_log(one.first)
     real = one.root / "disk" / "etcd"
     real.parent.mkdir()
@@ -77,8 +75,8 @@ def test_a_data_dir_that_is_a_symlink(requorum: Requorum, one: Cluster) -> None:
 
 
 @pytest.mark.root
-def test_a_data_dir_that_is_a_mount_root(requorum: Requorum, one: Cluster) -> None:
-    """Its children are set aside into a folder inside it; ``lost+found`` stays where it is."""
+def test_data_dir_at_a_mount_point_is_set_aside_inside_itself(requorum: Requorum, one: Cluster) -> None:
+    """``lost+found`` stays in place."""
     clusters.spoil_log(one.first)
     kept = one.data.rename(one.root / "kept")
     one.mount_tmpfs(one.data, "size=600m,mode=0700")
@@ -91,8 +89,7 @@ def test_a_data_dir_that_is_a_mount_root(requorum: Requorum, one: Cluster) -> No
     assert one.data.is_mount()
 
 
-def test_a_wal_dir_of_its_own(requorum: Requorum, one: Cluster) -> None:
-    """Log and data are set aside each beside itself."""
+def test_separate_wal_dir_is_set_aside_separately(requorum: Requorum, one: Cluster) -> None:
     clusters.spoil_log(one.first)
     wal_dir = one.root / "fast" / "wal"
     _own_wal_dir(one, wal_dir)
@@ -102,8 +99,7 @@ def test_a_wal_dir_of_its_own(requorum: Requorum, one: Cluster) -> None:
 
 @pytest.mark.root
 @pytest.mark.slow
-def test_a_wal_dir_that_is_a_mount_root(requorum: Requorum, one: Cluster) -> None:
-    """The log stays on its own disk."""
+def test_wal_dir_at_a_mount_point_stays_on_its_disk(requorum: Requorum, one: Cluster) -> None:
     clusters.spoil_log(one.first)
     wal_dir = one.root / "fast"
     one.mount_tmpfs(wal_dir, "size=600m,mode=0700")
@@ -114,8 +110,7 @@ def test_a_wal_dir_that_is_a_mount_root(requorum: Requorum, one: Cluster) -> Non
     assert list(wal_dir.glob("*.wal"))
 
 
-def test_a_wal_dir_inside_the_data_dir(requorum: Requorum, one: Cluster) -> None:
-    """``--wal-dir /var/lib/etcd/wal`` with ``--data-dir /var/lib/etcd``: the log is set aside by itself, into the same folder."""
+def test_wal_dir_inside_the_data_dir_shares_its_work_directory(requorum: Requorum, one: Cluster) -> None:
     clusters.spoil_log(one.first)
     _own_wal_dir(one, one.data / "wal")
     before, configs = _prints([one.data]), one.configs()
@@ -123,7 +118,7 @@ def test_a_wal_dir_inside_the_data_dir(requorum: Requorum, one: Cluster) -> None
     run = requorum.run_name()
     assert one.revision() > 100
     aside = one.root / "m1" / "data.requorum" / run
-    assert {f"wal/{name}": seen for name, seen in wreck.fingerprint(aside / "old-wal").items()}.items() <= before[
+    assert {f"wal/{name}": entry for name, entry in wreck.fingerprint(aside / "old-wal").items()}.items() <= before[
         0
     ].items()
     assert list((one.data / "wal").glob("*.wal"))
@@ -136,50 +131,50 @@ def test_a_wal_dir_inside_the_data_dir(requorum: Requorum, one: Cluster) -> None
 @pytest.mark.root
 @pytest.mark.parametrize("spoil", [True, False], ids=["rebuild", "start as is"])
 @pytest.mark.slow
-def test_a_log_on_a_disk_of_its_own(requorum: Requorum, one: Cluster, spoil: bool) -> None:
-    """A disk mounted at member/wal keeps its mount: else the next boot would mount the old log over the new data."""
+def test_disk_mounted_at_member_wal_stays_mounted(requorum: Requorum, one: Cluster, spoil: bool) -> None:
+    """Otherwise, the next boot would mount the old WAL over the new data."""
     if spoil:
         clusters.spoil_log(one.first)
-    folder = _on_a_disk_of_its_own(one, "wal")
-    before = _prints([one.data, folder])
+    directory = _on_a_disk_of_its_own(one, "wal")
+    before = _prints([one.data, directory])
     requorum("recover", "-i", one.inventory, *one.yes, code=0)
-    assert folder.is_mount(), "the disk was moved away with its mount point: after a reboot the old files are back"
-    assert list(folder.glob("*.wal"))
+    assert directory.is_mount(), "the disk was moved away with its mount point: after a reboot the old files are back"
+    assert list(directory.glob("*.wal"))
     requorum("rollback", requorum.run_name(), *one.yes, code=0)
-    assert folder.is_mount()
-    after = _prints([one.data, folder])
+    assert directory.is_mount()
+    after = _prints([one.data, directory])
     assert after[1] == before[1]
-    assert {name: seen for name, seen in after[0].items() if ".requorum" not in name} == before[0]
+    assert {name: entry for name, entry in after[0].items() if ".requorum" not in name} == before[0]
 
 
 def _on_a_disk_of_its_own(one: Cluster, part: str) -> Path:
-    """Mount a file system at member/PART, with what was in it."""
-    folder = one.data / "member" / part if part else one.data / "member"
-    kept = folder.rename(one.root / "kept")
-    one.mount_tmpfs(folder, "size=600m,mode=0700")
-    shutil.copytree(kept, folder, dirs_exist_ok=True)
+    """Mount a tmpfs at member/PART, keeping the directory's contents."""
+    directory = one.data / "member" / part if part else one.data / "member"
+    kept = directory.rename(one.root / "kept")
+    one.mount_tmpfs(directory, "size=600m,mode=0700")
+    shutil.copytree(kept, directory, dirs_exist_ok=True)
     shutil.rmtree(kept)
-    return folder
+    return directory
 
 
 def _elsewhere(one: Cluster, part: str, target: Path, *, relative: bool = False) -> None:
-    """Move a folder of the data dir to another place, and leave a link."""
-    folder = one.data / part
+    """Move part of the data dir to ``target``, and replace it with a symlink."""
+    directory = one.data / part
     target.parent.mkdir(parents=True, exist_ok=True)
-    shutil.move(folder, target)
-    folder.symlink_to(os.path.relpath(target, folder.parent.resolve()) if relative else target)
+    shutil.move(directory, target)
+    directory.symlink_to(os.path.relpath(target, directory.parent.resolve()) if relative else target)
 
 
 def _bind(one: Cluster, part: str) -> None:
-    """Let a folder of the data dir be a mount of another folder of the same file system."""
-    folder, store = one.data / part, one.root / "store"
-    folder.rename(store)
-    folder.mkdir(mode=0o700)
-    subprocess.run(["mount", "--bind", store, folder], check=True, timeout=10)
+    """Turn part of the data dir into a bind mount from the same file system."""
+    directory, store = one.data / part, one.root / "store"
+    directory.rename(store)
+    directory.mkdir(mode=0o700)
+    subprocess.run(["mount", "--bind", store, directory], check=True, timeout=10)
 
 
 def _all_linked(one: Cluster) -> None:
-    """The data dir, ``member`` and both folders in it, each to another disk."""
+    """Symlink the data dir, ``member``, ``snap`` and ``wal`` to four separate disks."""
     for number, part in enumerate(("", "member", "member/snap", "member/wal")):
         one.mount_tmpfs(one.root / f"disk{number}", "size=600m")
         _elsewhere(one, part, one.root / f"disk{number}" / "m1", relative=number % 2 == 0)
@@ -208,17 +203,20 @@ LAYOUTS: dict[str, Callable[[Cluster], object]] = {
 
 
 def _whole(one: Cluster) -> dict[str, object]:
-    """Every file and folder of a cluster but the logs of its etcd and what runs keep: links as links, and what they lead to."""
+    """Return a fingerprint of the cluster's files and symlinks, excluding server logs and run files."""
     kept = (".requorum", "etcd.log", "config.log", "lost+found")
-    return {path: seen for path, seen in wreck.fingerprint(one.root).items() if not any(name in path for name in kept)}
+    return {
+        path: entry for path, entry in wreck.fingerprint(one.root).items() if not any(name in path for name in kept)
+    }
 
 
 @pytest.mark.root
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["rebuild", "start as is"])
 @pytest.mark.parametrize("layout", LAYOUTS)
-def test_links_and_mounts(requorum: Requorum, one: Cluster, layout: str, kind: str) -> None:
-    """Whatever is a link or a mount stays one, the data goes where it leads, and a rollback brings every byte back."""
+def test_symlinks_and_mounts_survive_recovery_and_rollback(
+    requorum: Requorum, one: Cluster, layout: str, kind: str
+) -> None:
     if kind == "rebuild":
         clusters.spoil_log(one.first)
     LAYOUTS[layout](one)
@@ -226,7 +224,7 @@ def test_links_and_mounts(requorum: Requorum, one: Cluster, layout: str, kind: s
     requorum("recover", "-i", one.inventory, *one.yes, code=0)
     assert one.revision() > 100
     after = _whole(one)
-    kinds = {path: seen[3] for path, seen in before.items() if not path.endswith((".wal", ".snap"))}  # type: ignore[index]
+    kinds = {path: entry[3] for path, entry in before.items() if not path.endswith((".wal", ".snap"))}  # type: ignore[index]
     assert {path: after[path][3] for path in kinds} == kinds  # type: ignore[index]
     run = requorum.run_name()
     requorum("rollback", run, *one.yes, code=0)
@@ -238,9 +236,8 @@ def test_links_and_mounts(requorum: Requorum, one: Cluster, layout: str, kind: s
 
 @pytest.mark.parametrize("kind", ["rebuild", "start as is"])
 @pytest.mark.slow
-def test_what_others_put_there(requorum: Requorum, one: Cluster, kind: str) -> None:
-    """etcd's config, its certificates, a backup and a hard link to the db: each stays where it is, to the byte, from the
-    recovery to the cleanup; etcd runs with them meanwhile."""
+def test_operator_files_in_the_data_dir_stay_in_place(requorum: Requorum, one: Cluster, kind: str) -> None:
+    """They include etcd's config, a certificate, a backup and a hard link to the db."""
     if kind == "rebuild":
         clusters.spoil_log(one.first)
     config = one.data / "config"
@@ -262,26 +259,25 @@ def test_what_others_put_there(requorum: Requorum, one: Cluster, kind: str) -> N
     (one.data / "backup" / "db").hardlink_to(one.db)
     before = _whole(one)
 
-    def theirs() -> dict[str, object]:
-        return {path: seen for path, seen in _whole(one).items() if path.endswith((*others, "backup/db"))}
+    def operator_files() -> dict[str, object]:
+        return {path: entry for path, entry in _whole(one).items() if path.endswith((*others, "backup/db"))}
 
-    kept = theirs()
+    kept = operator_files()
     requorum("recover", "-i", one.inventory, *one.yes, code=0)
     assert one.revision() > 100
-    assert theirs() == kept
+    assert operator_files() == kept
     run = requorum.run_name()
     requorum("rollback", run, *one.yes, code=0)
-    assert {path: seen for path, seen in _whole(one).items() if "fixtures" not in path} == {
-        path: seen for path, seen in before.items() if "fixtures" not in path
+    assert {path: entry for path, entry in _whole(one).items() if "fixtures" not in path} == {
+        path: entry for path, entry in before.items() if "fixtures" not in path
     }
     requorum("cleanup", run, *one.yes, code=0)
-    assert theirs() == kept
+    assert operator_files() == kept
     assert not list(one.root.glob("**/*.requorum*"))
 
 
-def test_a_member_that_begins_empty(requorum: Requorum, three: Cluster) -> None:
-    """Its etcd removes the WAL dir with all that lies there, so that is set aside whole; a link in its place is refused before
-    anything is changed."""
+def test_replacement_sets_the_whole_wal_dir_aside_and_refuses_a_symlink(requorum: Requorum, three: Cluster) -> None:
+    """When etcd starts without data, it deletes the WAL dir and everything in it."""
     member = three.members[2]
     wal_dir, real = member.data_dir / "member" / "wal", three.root / "fast"
     shutil.move(wal_dir, real)
@@ -300,8 +296,7 @@ def test_a_member_that_begins_empty(requorum: Requorum, three: Cluster) -> None:
     assert kept.read_text() == "mine"
 
 
-def test_a_start_as_is_is_taken_back(requorum: Requorum, one: Cluster) -> None:
-    """A start as is leaves a copy, and a rollback brings every byte back."""
+def test_rollback_of_a_start_as_is_restores_every_byte(requorum: Requorum, one: Cluster) -> None:
     before, configs = one.disks(), one.configs()
     requorum("recover", "-i", one.inventory, *one.yes, code=0)
     requorum("rollback", requorum.run_name(), *one.yes, code=0)
@@ -309,13 +304,13 @@ def test_a_start_as_is_is_taken_back(requorum: Requorum, one: Cluster) -> None:
 
 
 def _moves(three: Cluster) -> tuple[str, str]:
-    """Let the member with the lowest log have another peer URL in every configuration: (the old one, the new one)."""
+    """Change the most lagging member's peer URL in every config. Return the old and the new URL."""
     moved = min(three.members, key=lambda member: waldir.read_log(str(member.data_dir / "member/wal")).last)
     (port,) = cluster.free_ports(1)
-    here = f"http://127.0.0.1:{port}"
+    new_url = f"http://127.0.0.1:{port}"
     for member in three.members:
-        three.replace_in_config(member, moved.peer_url, here)
-    return moved.peer_url, here
+        three.replace_in_config(member, moved.peer_url, new_url)
+    return moved.peer_url, new_url
 
 
 def _listed(three: Cluster) -> str:
@@ -325,32 +320,31 @@ def _listed(three: Cluster) -> str:
 
 
 @pytest.mark.slow
-def test_a_member_that_moved_joins_by_itself(requorum: Requorum, three: Cluster) -> None:
-    """Its host has another address since the outage: it calls the others. What they know of it is left to the operator, who is
-    told what to type."""
-    before, here = _moves(three)
+def test_member_with_a_new_address_rejoins_with_a_warning(requorum: Requorum, three: Cluster) -> None:
+    """The member connects to its peers itself, so updating the member list is left to the operator."""
+    before, new_url = _moves(three)
     ended = requorum("recover", "-i", three.inventory, *three.yes, "-o", "json", code=3)
-    told = json.loads(ended.out)
-    assert told["verdict"] == "start as is"
-    assert any("member update" in warning and here in warning for warning in told["proof"]["warnings"])
+    report = json.loads(ended.out)
+    assert report["verdict"] == "start as is"
+    assert any("member update" in warning and new_url in warning for warning in report["proof"]["warnings"])
     assert before in _listed(three)
     assert "member update" in requorum("check", "-i", three.inventory, code=3).out
 
 
 @pytest.mark.slow
-def test_a_member_that_moved_and_must_be_sent_a_snapshot(requorum: Requorum, three: Cluster) -> None:
-    """The others went on without it, past what their logs still hold: a leader has to reach it, so the run makes it known."""
+def test_peer_url_is_updated_if_the_moved_member_needs_a_snapshot(requorum: Requorum, three: Cluster) -> None:
+    """The leader must be able to connect to the member to send the snapshot."""
     for member in three.members:
         three.set(member, snapshot_count="20", experimental_snapshot_catchup_entries="5")
     three.running += cluster.start(three.members[:2], three.etcd_dir)
     for number in range(100):
         three.call("/v3/kv/put", key=b64(f"/late/{number}"), value=b64("x"))
     three.kill()
-    before, here = _moves(three)
+    before, new_url = _moves(three)
     assert before == three.members[2].peer_url
-    told = json.loads(requorum("recover", "-i", three.inventory, *three.yes, "-o", "json", code=3).out)
-    assert told["verdict"] == "start as is"
-    (updated,) = [reason for reason in told["proof"]["warning_reasons"] if reason["code"] == "peer-url-updated"]
-    assert here in updated["text"]
-    assert here in _listed(three)
+    report = json.loads(requorum("recover", "-i", three.inventory, *three.yes, "-o", "json", code=3).out)
+    assert report["verdict"] == "start as is"
+    (updated,) = [reason for reason in report["proof"]["warning_reasons"] if reason["code"] == "peer-url-updated"]
+    assert new_url in updated["text"]
+    assert new_url in _listed(three)
     assert before not in _listed(three)

@@ -28,8 +28,8 @@ __all__ = ["make"]
 
 
 def endpoints(live):
-    with operations.hosts.open_cluster(operations.hosts.HostSelection(inventory_path=live.inventory)) as world:
-        return operations.check.serving_clients(world, operations.survey.survey_hosts(world, in_full=False))
+    with operations.hosts.open_cluster(operations.hosts.HostSelection(inventory_path=live.inventory)) as access:
+        return operations.check.serving_clients(access, operations.survey.survey_hosts(access, in_full=False))
 
 
 def test_python_313_accepts_a_ca_without_key_usage(make, tmp_path):
@@ -50,7 +50,7 @@ def test_python_313_accepts_a_ca_without_key_usage(make, tmp_path):
         agent.end()
 
 
-def test_http_on_another_port(requorum, make):
+def test_health_and_leader_are_probed_with_a_separate_http_port(requorum, make):
     live = make(prepare=Secured.move_http, enable=False)
     members = endpoints(live)
     first = members[0]

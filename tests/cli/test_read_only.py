@@ -1,4 +1,4 @@
-"""A member on whose disk nothing can be written: it is said before anything is stopped, and what it holds counts all the same."""
+"""A read-only disk is reported before anything is stopped, and its data is still used for the recovery."""
 
 import json
 import shutil
@@ -19,10 +19,10 @@ from .wording import lacks
 pytestmark = [pytest.mark.root, pytest.mark.etcd]
 
 
-def _read_only(folder: Path) -> None:
-    """Let a folder be read-only, as a file system is that the kernel does not trust any more."""
-    subprocess.run(["mount", "--bind", folder, folder], check=True, timeout=10)
-    subprocess.run(["mount", "-o", "remount,bind,ro", folder], check=True, timeout=10)
+def _read_only(directory: Path) -> None:
+    """Remount a directory read-only, as the kernel does after file system errors."""
+    subprocess.run(["mount", "--bind", directory, directory], check=True, timeout=10)
+    subprocess.run(["mount", "-o", "remount,bind,ro", directory], check=True, timeout=10)
 
 
 def _serve(members: list[Member]) -> list[int]:
@@ -36,53 +36,51 @@ def _serve(members: list[Member]) -> list[int]:
 
 @pytest.mark.parametrize("kind", ["rebuild", "start as is"])
 @pytest.mark.slow
-def test_it_testifies(requorum: Requorum, three: Cluster, kind: str) -> None:
-    """Refused with what to do; typed so, the others are recovered, with what its disk alone holds where theirs are lost."""
-    sick = clusters.lowest(three)  # else the others could not start as they are
-    others = [member for member in three.members if member is not sick]
+def test_excluded_read_only_member_still_provides_its_data(requorum: Requorum, three: Cluster, kind: str) -> None:
+    faulty = clusters.lowest(three)  # so that the other members can start as is
+    others = [member for member in three.members if member is not faulty]
     if kind == "rebuild":
         for member in others:
             shutil.rmtree(member.data_dir)
             member.data_dir.mkdir(mode=0o700)
-    _read_only(sick.directory)
-    before = wreck.fingerprint(three.root / sick.name)
-    held = json.loads(requorum("survey", "-i", three.inventory, "--verify", "-o", "json", code=0).out)
-    (seen,) = [member for member in held["survey"]["members"] if member["name"] == sick.name]
-    assert seen["log"]["last_index"] > 100
+    _read_only(faulty.directory)
+    before = wreck.fingerprint(three.root / faulty.name)
+    surveyed = json.loads(requorum("survey", "-i", three.inventory, "--verify", "-o", "json", code=0).out)
+    (evidence,) = [member for member in surveyed["survey"]["members"] if member["name"] == faulty.name]
+    assert evidence["log"]["last_index"] > 100
     ended = requorum("recover", "-i", three.inventory, *three.yes, code=4)
     assert "read-only file system" in ended.err
-    assert f"--without {sick.name}" in ended.hint
+    assert f"--without {faulty.name}" in ended.hint
     assert not list(three.root.glob("*/*.requorum"))
-    told = requorum("recover", "-i", three.inventory, "--without", sick.name, *three.yes, "-o", "json", code=3).out
-    report = json.loads(told)
+    output = requorum("recover", "-i", three.inventory, "--without", faulty.name, *three.yes, "-o", "json", code=3).out
+    report = json.loads(output)
     assert report["verdict"] == kind
     assert report["predicted_lost_max"] == 0
-    assert any(f"member replace {sick.name}" in warning for warning in report["warnings"])
+    assert any(f"member replace {faulty.name}" in warning for warning in report["warnings"])
     first, second = _serve(others)
-    assert first == second >= seen["tail"]["revision"]
-    assert wreck.fingerprint(three.root / sick.name) == before
+    assert first == second >= evidence["tail"]["revision"]
+    assert wreck.fingerprint(three.root / faulty.name) == before
     if kind == "rebuild":
         requorum("rollback", report["run"], *three.yes, code=0)
         assert [list(member.data_dir.iterdir()) for member in others] == [[], []], "they were empty before"
 
 
-def test_too_few_are_left(requorum: Requorum, three: Cluster) -> None:
-    """Two of three that nobody fences could go on by themselves."""
+def test_majority_cannot_be_excluded(requorum: Requorum, three: Cluster) -> None:
+    """Two unfenced members of three could form their own quorum."""
     clusters.spoil_log(three.first)
-    out = [word for member in three.members[1:] for word in ("--without", member.name)]
-    requorum.fails("too-few-members", "plan", "-i", three.inventory, *out)
+    exclusions = [word for member in three.members[1:] for word in ("--without", member.name)]
+    requorum.fails("too-few-members", "plan", "-i", three.inventory, *exclusions)
     requorum.fails("not-a-member", "plan", "-i", three.inventory, "--without", "m9", code=2)
 
 
-def test_it_is_replaced(requorum: Requorum, three: Cluster) -> None:
-    """A replacement needs the very disk that cannot be written to: nothing is said of going on without it."""
-    sick = three.first
-    clusters.spoil_log(sick)
+def test_replacement_on_a_read_only_disk_does_not_suggest_without(requorum: Requorum, three: Cluster) -> None:
+    faulty = three.first
+    clusters.spoil_log(faulty)
     three.running = cluster.start(three.members[1:], three.etcd_dir)
-    kept = sick.directory / "data.requorum"
-    kept.mkdir()
-    _read_only(kept)  # the survey looks where etcd writes: it is found when the run tries what it will do
-    ended = requorum("member", "replace", sick.name, "-i", three.inventory, *three.yes, code=1)
+    work_dir = faulty.directory / "data.requorum"
+    work_dir.mkdir()
+    _read_only(work_dir)  # the survey checks only etcd's directories, so the run's disk probe finds this
+    ended = requorum("member", "replace", faulty.name, "-i", three.inventory, *three.yes, code=1)
     assert "Read-only file system" in ended.err
     assert "repair the disk" in ended.hint
     assert lacks(ended.err, "--without")

@@ -1,4 +1,4 @@
-"""What becomes of a replacement once its new member votes: it cannot be taken back, so it comes to an end."""
+"""Once the new member is a voter, a replacement cannot be rolled back and must finish."""
 
 import json
 from pathlib import Path
@@ -17,9 +17,8 @@ pytestmark = pytest.mark.etcd
 
 
 @pytest.mark.slow
-def test_members_that_differ(requorum: Requorum, three: Cluster) -> None:
-    """A member that ran on holds something else in the end, as etcd 3.5.1 may after a crash: no resume can mend that. The run is
-    over all the same, and what it says to do leads to members that agree."""
+def test_replacement_finishes_with_a_warning_if_members_diverge(requorum: Requorum, three: Cluster) -> None:
+    """etcd 3.5.1 can diverge after a crash. Resuming cannot fix that, but a recovery identifies the member to replace."""
     new, other, _ = three.members
     clusters.spoil_log(new)
     three.running = cluster.start(three.members[1:], three.etcd_dir)
@@ -37,13 +36,14 @@ def test_members_that_differ(requorum: Requorum, three: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_two_of_five_join_anew(requorum: Requorum, etcd_dir: Path, tmp_path: Path) -> None:
-    """The last proof is of all five: none of them is said not to serve."""
+def test_verification_covers_all_five_members_after_two_rejoin(
+    requorum: Requorum, etcd_dir: Path, tmp_path: Path
+) -> None:
     five = clusters.crash(tmp_path / "five", 5, etcd_dir, "five", 100)
     try:
         for member in five.members[3:]:
             wreck.lose_disk(member)
-        told = json.loads(requorum("recover", "-i", five.inventory, *five.yes, "-o", "json", code=0).out)
-        assert [row["member"] for row in told["proof"]["rows"]] == [member.name for member in five.members]
+        report = json.loads(requorum("recover", "-i", five.inventory, *five.yes, "-o", "json", code=0).out)
+        assert [row["member"] for row in report["proof"]["rows"]] == [member.name for member in five.members]
     finally:
         five.end()

@@ -1,4 +1,4 @@
-"""What a rollback announces, what it counts, and how it is undone."""
+"""Previewing a rollback, counting the writes that it reverts, and undoing it."""
 
 import json
 import shlex
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.etcd
 
 
 def leave_in_wal_only(cluster, prefix, count):
-    """Write keys, stop the cluster, and set each db back to before them, as a power cut can."""
+    """Write keys, stop the cluster, and revert each db to its state before the writes, as a power failure can."""
     history.stop(cluster)
     for member in cluster.members:
         shutil.copy(member.data_dir / "member/snap/db", member.directory / "db.before")
@@ -79,7 +79,7 @@ def test_a_rollback_is_announced_counted_and_undone(requorum, one):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["bumped", "rebuilt", "started as is"])
-def test_writes_are_counted_before_the_proof(requorum, one, kind):
+def test_writes_are_counted_before_verification(requorum, one, kind):
     if kind == "rebuilt":
         clusters.spoil_log(one.first)
     source = history.from_backup(one) if kind == "bumped" else ()
@@ -87,7 +87,7 @@ def test_writes_are_counted_before_the_proof(requorum, one, kind):
     run = requorum.run_name()
     for journal in (requorum.state / "runs" / run, one.root / "m1" / "data.requorum" / run):
         lines = (journal / "journal.jsonl").read_text().splitlines(keepends=True)
-        (journal / "journal.jsonl").write_text("".join(lines[:-1]))  # the proof
+        (journal / "journal.jsonl").write_text("".join(lines[:-1]))  # drop the verification result
     assert requorum.json("rollback", run, "--dry-run")["set_aside_writes"] == 0
     keys = history.write(one, "early", 4)
     refused = requorum.json("rollback", run, "--dry-run", *one.yes, "--discard-writes", 3, code=4)

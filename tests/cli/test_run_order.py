@@ -22,12 +22,12 @@ def test_an_old_run_is_not_rolled_back_underneath_a_later_one(requorum, one, tmp
     second = history.rebuild_losslessly(requorum, one)
     plan = json.loads((requorum.state / "runs" / second.name / "plan.json").read_text())
     assert plan["earlier_runs"] == [first.name]
-    revision, back = one.revision(), ("rollback", first.name, *first.yes, *ANY_WRITES)
-    assert f"requorum rollback {second.name}" in requorum.fails("run-superseded", *back).hint
+    revision, rollback = one.revision(), ("rollback", first.name, *first.yes, *ANY_WRITES)
+    assert f"requorum rollback {second.name}" in requorum.fails("run-superseded", *rollback).hint
 
     requorum("cleanup", second.name, *second.yes, code=0)
     elsewhere = history.elsewhere(requorum, tmp_path / "elsewhere")
-    refusal = elsewhere.json(*back, "-i", one.inventory, "--dry-run", code=4)["refusal"]
+    refusal = elsewhere.json(*rollback, "-i", one.inventory, "--dry-run", code=4)["refusal"]
     assert (refusal["code"], second.name in refusal["message"]) == ("run-superseded", True)
     assert not list(elsewhere.state.glob("runs/*"))
     elsewhere("cleanup", first.name, "-i", one.inventory, *history.confirmation(requorum, one), code=0)
@@ -63,10 +63,10 @@ def test_the_cluster_id_shows_a_later_run_that_left_no_trace(requorum, one):
     clusters.spoil_log(one.first)
     first = history.recover(requorum, one)
     history.forget(requorum, one, history.rebuild_losslessly(requorum, one))
-    back = ("rollback", first.name, *first.yes, *ANY_WRITES)
-    requorum.fails("run-superseded", *back)
+    rollback = ("rollback", first.name, *first.yes, *ANY_WRITES)
+    requorum.fails("run-superseded", *rollback)
     history.stop(one)
-    requorum.fails("run-superseded", *back)
+    requorum.fails("run-superseded", *rollback)
     requorum.fails("newer-data", "cleanup", first.name, *first.yes)
 
 

@@ -1,4 +1,4 @@
-"""A quorum that was set back and went on, and the one disk that still holds what it has forgotten."""
+"""A quorum keeps running after being reverted to older data, while one stopped disk still has the lost writes."""
 
 import json
 import re
@@ -28,7 +28,7 @@ LOST = 40
 
 
 def _write(three: Cluster, members: int, prefix: str, count: int) -> None:
-    """Start some members, have so many writes acknowledged, and kill them."""
+    """Start the first ``members`` members, and write until ``count`` writes are acknowledged."""
     three.running += cluster.start(three.members[:members], three.etcd_dir)
     load = Load([member.client_url for member in three.members[:members]], writers=2, seed=1, prefix=prefix)
     load.start()
@@ -39,7 +39,7 @@ def _write(three: Cluster, members: int, prefix: str, count: int) -> None:
 
 
 def _revision_of(member: Member) -> int:
-    """The revision of a db file, while etcd writes to it: 0 where it cannot be read just then."""
+    """Return the revision of a live db file, or 0 if a concurrent write makes it unreadable."""
     try:
         return dbfile.read_facts(str(member.data_dir / "member/snap/db")).revision
     except EtcdFileError:
@@ -47,21 +47,22 @@ def _revision_of(member: Member) -> int:
 
 
 def _verdict(requorum: Requorum, three: Cluster, *words: str) -> dict[str, Any]:
-    told = json.loads(requorum("survey", "-i", three.inventory, "-o", "json", *words, code=0, answers=True).out)
-    verdict: dict[str, Any] = told["verdict"]
+    report = json.loads(requorum("survey", "-i", three.inventory, "-o", "json", *words, code=0, answers=True).out)
+    verdict: dict[str, Any] = report["verdict"]
     return verdict
 
 
 @pytest.mark.parametrize("forgotten", [True, False])
-def test_what_only_a_stopped_disk_holds(requorum: Requorum, three: Cluster, forgotten: bool) -> None:
-    """Its log is gone, so only its db can tell whether it lags, or holds what the others were set back behind: then it is not
-    replaced, and once all are down nobody says that nothing is lost."""
+def test_stopped_db_shows_whether_it_lags_or_the_quorum_was_reverted(
+    requorum: Requorum, three: Cluster, forgotten: bool
+) -> None:
+    """The member has no WAL. If it has writes that the quorum lost, it is not replaced, and the loss is reported."""
     first, last = three.members[:2], three.members[2]
     for member in first if forgotten else ():
         shutil.copytree(member.data_dir, member.directory / "image")
     _write(three, 3, "later/", LOST)
     written = three.revision()
-    wait_until(lambda: _revision_of(last) >= written, "etcd has written to its db what it acknowledged")
+    wait_until(lambda: _revision_of(last) >= written, "the db has every acknowledged write")
     three.kill()
     for member in first if forgotten else ():
         shutil.rmtree(member.data_dir)
@@ -69,10 +70,10 @@ def test_what_only_a_stopped_disk_holds(requorum: Requorum, three: Cluster, forg
         (member.directory / "etcd.log").unlink()
     shutil.rmtree(last.data_dir / "member/wal")
     _write(three, 2, "since/", 6 * LOST)
-    living = _verdict(requorum, three)
-    assert living["rule"] == ("B" if forgotten else "E"), living["summary"]
+    live = _verdict(requorum, three)
+    assert live["rule"] == ("B" if forgotten else "E"), live["summary"]
     if forgotten:
-        assert "m3's disk has at most" in living["summary"]
+        assert "m3's disk has at most" in live["summary"]
         requorum.fails("stopped-disk-ahead", "member", "replace", "m3", "-i", three.inventory, *three.yes)
     three.kill()
     dead = _verdict(requorum, three, "--verify")
@@ -81,8 +82,8 @@ def test_what_only_a_stopped_disk_holds(requorum: Requorum, three: Cluster, forg
 
 
 def _restore_by_hand(three: Cluster, members: Sequence[Member], *more: str) -> None:
-    """As a runbook has it, under a token of its own unless ``more`` gives other flags."""
-    together = ",".join(f"{member.name}={member.peer_url}" for member in members)
+    """Restore the saved snapshot with etcdutl, using a new cluster token unless the extra flags override it."""
+    initial_cluster = ",".join(f"{member.name}={member.peer_url}" for member in members)
     for member in members:
         shutil.rmtree(member.data_dir)
         argv: list[str | Path] = [
@@ -93,13 +94,13 @@ def _restore_by_hand(three: Cluster, members: Sequence[Member], *more: str) -> N
             "--data-dir",
             member.data_dir,
         ]
-        own = ["--name", member.name, "--initial-advertise-peer-urls", member.peer_url]
-        words = [*argv, *own, "--initial-cluster", together, "--initial-cluster-token", "by-hand", *more]
+        identity = ["--name", member.name, "--initial-advertise-peer-urls", member.peer_url]
+        words = [*argv, *identity, "--initial-cluster", initial_cluster, "--initial-cluster-token", "by-hand", *more]
         subprocess.run(words, check=True, capture_output=True, timeout=60)
 
 
 def _forget_the_beginning(three: Cluster, members: Sequence[Member]) -> None:
-    """Write until each log has a second segment and snapshots in it, and purge the first, as etcd does after a while."""
+    """Write until each WAL has a second segment with snapshots, then purge the first segment as etcd would."""
     value = b64("x" * (1 << 20))
     for number in range(70):
         three.call("/v3/kv/put", key=b64(f"big/{number % 3}"), value=value)
@@ -114,9 +115,11 @@ def _forget_the_beginning(three: Cluster, members: Sequence[Member]) -> None:
 
 @pytest.mark.parametrize("since", [20, 20 * LOST])
 @pytest.mark.slow
-def test_what_an_old_disk_holds_of_before_a_restore(requorum: Requorum, three: Cluster, since: int) -> None:
-    """Two members were restored by hand from an older backup, long ago: the third, which nobody wiped, still holds what was
-    written after that backup, whether it counts more revisions than they do now or fewer, or theirs were raised."""
+def test_old_disk_with_writes_lost_in_a_restore_is_reported(requorum: Requorum, three: Cluster, since: int) -> None:
+    """Two members were restored from an older backup long ago. The third still has the writes made after that backup.
+
+    The result must not depend on which side has more revisions, or on a revision bump.
+    """
     first = three.members[:2]
     if since == 20:
         _write(three, 3, "later/", 20 * LOST)
@@ -135,12 +138,14 @@ def test_what_an_old_disk_holds_of_before_a_restore(requorum: Requorum, three: C
 
 
 @pytest.mark.parametrize("others_wiped", [True, False])
-def test_one_member_restored_under_the_same_token(requorum: Requorum, three: Cluster, others_wiped: bool) -> None:
+def test_member_restored_with_the_same_token_is_compared_by_db(
+    requorum: Requorum, three: Cluster, others_wiped: bool
+) -> None:
     """Its first entries match the others', so only its db shows whether they have what it was restored from."""
     first, last = three.members[:2], three.members[2]
     token = re.search(r"initial-cluster-token: (.*)", last.config.read_text())[1]
-    everyone = ",".join(f"{member.name}={member.peer_url}" for member in three.members)
-    _restore_by_hand(three, [last], "--initial-cluster", everyone, "--initial-cluster-token", token)
+    initial_cluster = ",".join(f"{member.name}={member.peer_url}" for member in three.members)
+    _restore_by_hand(three, [last], "--initial-cluster", initial_cluster, "--initial-cluster-token", token)
     for member in first if others_wiped else ():
         shutil.rmtree(member.data_dir)
     _write(three, 2, "since/", dbfile.read_facts(str(three.saved)).revision + LOST)

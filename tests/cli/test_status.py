@@ -62,10 +62,10 @@ def test_a_manual_fence_is_listed_until_its_command_lifts_it(requorum, elsewhere
 @pytest.mark.etcd
 @pytest.mark.slow
 def test_a_rollback_names_the_manual_fence_that_it_restored(requorum, one):
-    yes, where = confirming(requorum, one), ("-i", one.inventory)
-    requorum("fence", *where, code=0)
-    requorum.killed_at("done", "fence", 1, "recover", *where, *yes)
-    assert requorum.json("rollback", requorum.run_name(), *where, *yes)["fenced_by_hand"] == [one.first.name]
+    yes, options = confirming(requorum, one), ("-i", one.inventory)
+    requorum("fence", *options, code=0)
+    requorum.killed_at("done", "fence", 1, "recover", *options, *yes)
+    assert requorum.json("rollback", requorum.run_name(), *options, *yes)["fenced_by_hand"] == [one.first.name]
     assert "fence" in kinds(items(requorum, one))
 
 

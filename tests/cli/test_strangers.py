@@ -1,4 +1,4 @@
-"""Disks that do not belong, or that must not be started: each with the right verdict and a line that says why."""
+"""Disks that belong to another cluster or are unsafe to start get the right verdict and an explanation."""
 
 import shutil
 import subprocess
@@ -26,11 +26,11 @@ def _said(text: str) -> str:
 
 
 def _bootstrap(three: Cluster, wiped: Member | None = None, **changes: str) -> None:
-    """Wipe a member (the third) and let it start as what its changed configuration makes of it, then kill it."""
+    """Wipe a member (the third by default), bootstrap it with changed settings, and kill it."""
     member = wiped or three.members[2]
     shutil.rmtree(member.data_dir)
-    own = member.config.read_text()
-    lines = [line for line in own.splitlines() if line.split(":")[0].replace("-", "_") not in changes]
+    original = member.config.read_text()
+    lines = [line for line in original.splitlines() if line.split(":")[0].replace("-", "_") not in changes]
     member.config.write_text("\n".join(lines) + "\n")
     three.set(member, **changes)
     with (member.directory / "etcd.log").open("ab") as log:
@@ -40,20 +40,19 @@ def _bootstrap(three: Cluster, wiped: Member | None = None, **changes: str) -> N
     three.running.append(child)
     wait_until(lambda: _has_log(member.data_dir), "the wiped member has a log")
     three.kill()
-    member.config.write_text(own)
+    member.config.write_text(original)
 
 
 def _has_log(data_dir: Path) -> bool:
     try:
-        log = waldir.read_log(str(data_dir / "member" / "wal"))
+        wal = waldir.read_log(str(data_dir / "member" / "wal"))
     except EtcdFileError:
         return False
-    return bool(log.cluster_id and log.hard_state and (data_dir / "member" / "snap" / "db").exists())
+    return bool(wal.cluster_id and wal.hard_state and (data_dir / "member" / "snap" / "db").exists())
 
 
 @pytest.mark.etcd
-def test_an_impostor(requorum: Requorum, three: Cluster) -> None:
-    """A wiped member that formed a cluster of its own is not counted: the other two start, it stays fenced."""
+def test_member_that_formed_its_own_cluster_stays_fenced(requorum: Requorum, three: Cluster) -> None:
     member = clusters.lowest(three)
     name = member.name
     _bootstrap(three, member, initial_cluster=f"{name}={member.peer_url}", initial_cluster_token="fresh")
@@ -62,12 +61,12 @@ def test_an_impostor(requorum: Requorum, three: Cluster) -> None:
         requorum("survey", "-i", three.inventory, code=0).out
     )
     assert three.disks() == before
-    done = requorum("recover", "-i", three.inventory, *three.yes, code=3)
-    assert f"{name} stays fenced" in _said(done.out)
+    result = requorum("recover", "-i", three.inventory, *three.yes, code=3)
+    assert f"{name} stays fenced" in _said(result.out)
     assert wreck.fingerprint(member.data_dir) == before[name]
     assert member.config.read_text().startswith("# fenced by requorum")
-    left = next(other for other in three.members if other is not member)
-    gateway = Gateway(left.client_url)
+    survivor = next(other for other in three.members if other is not member)
+    gateway = Gateway(survivor.client_url)
     try:
         assert gateway.revision() > 100
     finally:
@@ -75,8 +74,7 @@ def test_an_impostor(requorum: Requorum, three: Cluster) -> None:
 
 
 @pytest.mark.etcd
-def test_a_foreign_cluster_id(requorum: Requorum, three: Cluster) -> None:
-    """A disk of another cluster of three is not counted either."""
+def test_disk_with_another_cluster_id_is_excluded(requorum: Requorum, three: Cluster) -> None:
     _bootstrap(three, initial_cluster_token="another")
     assert "other-cluster" in finding_codes(requorum.json("survey", "-i", three.inventory), subject="m3")
     for command in ("survey", "plan"):
@@ -85,8 +83,9 @@ def test_a_foreign_cluster_id(requorum: Requorum, three: Cluster) -> None:
 
 
 @pytest.mark.etcd
-def test_disks_of_different_clusters(requorum: Requorum, three: Cluster, tmp_path: Path) -> None:
-    """Where none is in the majority nothing is decided, and rebuild refuses."""
+def test_disks_of_two_clusters_without_a_majority_are_undecided(
+    requorum: Requorum, three: Cluster, tmp_path: Path
+) -> None:
     _bootstrap(three, initial_cluster_token="another")
     dirs = [member.data_dir for member in three.members[1:]]
     assert "verdict: undecided" in requorum("survey", *dirs, code=0).out
@@ -97,8 +96,9 @@ def test_disks_of_different_clusters(requorum: Requorum, three: Cluster, tmp_pat
     assert before == three.disks()
 
 
-def test_a_snapshot_of_other_peers(requorum: Requorum, one: Cluster, three: Cluster) -> None:
-    """A snapshot of another cluster is refused, although nothing else is left."""
+def test_snapshot_of_another_cluster_is_refused_even_as_the_only_source(
+    requorum: Requorum, one: Cluster, three: Cluster
+) -> None:
     wreck.lose_disk(one.first)
     ended = requorum.fails(
         "snapshot-other-cluster", "recover", "-i", one.inventory, "--snapshot", three.saved, *one.yes
@@ -107,8 +107,8 @@ def test_a_snapshot_of_other_peers(requorum: Requorum, one: Cluster, three: Clus
     assert not one.data.exists()
 
 
-def test_the_swallow_trap(requorum: Requorum, one: Cluster) -> None:
-    """A log cut below the db's index looks clean; etcd would swallow writes on it, so the db alone is rebuilt from."""
+def test_db_ahead_of_its_wal_is_rebuilt_from_the_db_alone(requorum: Requorum, one: Cluster) -> None:
+    """The WAL looks intact, but etcd would skip new writes as already applied."""
     clusters.cut_log_below_db(one.first)
     report = requorum.json("survey", one.data)
     assert "db-ahead-of-wal" in finding_codes(report, "danger")
@@ -116,8 +116,7 @@ def test_the_swallow_trap(requorum: Requorum, one: Cluster) -> None:
     assert "rebuild from m1's db alone" in _said(requorum("plan", "-i", one.inventory, code=0).out)
 
 
-def test_the_swallow_trap_in_one_of_three(requorum: Requorum, three: Cluster) -> None:
-    """The two others start, the cut one is left fenced."""
+def test_member_with_db_ahead_of_its_wal_is_not_started_with_the_others(requorum: Requorum, three: Cluster) -> None:
     member = clusters.lowest(three)
     clusters.cut_log_below_db(member)
     output = _said(requorum("plan", "-i", three.inventory, code=0).out)
@@ -127,9 +126,14 @@ def test_the_swallow_trap_in_one_of_three(requorum: Requorum, three: Cluster) ->
 
 
 @pytest.mark.slow
-def test_the_founder_founds_the_cluster_again(requorum: Requorum, etcd_dir: Path, tmp_path: Path) -> None:
-    """As kubeadm configures its first host: with itself alone. Without its log it begins anew under its old ids, and carries
-    nothing out that it is asked for; the others start as they are, whatever it has written down since."""
+def test_first_member_that_bootstrapped_again_is_not_started(
+    requorum: Requorum, etcd_dir: Path, tmp_path: Path
+) -> None:
+    """kubeadm configures the first member as a one-member cluster.
+
+    Without its WAL, that member bootstraps again with its old IDs and applies no writes. The other members start as is,
+    however many entries it has logged since.
+    """
     members = cluster.write_configs(tmp_path, 3, etcd_dir, "grown", joining_later=2)
     grown = Cluster(tmp_path, etcd_dir, members)
     load = Load([member.client_url for member in members], writers=4, seed=1, max_failures=200)
@@ -155,7 +159,7 @@ def test_the_founder_founds_the_cluster_again(requorum: Requorum, etcd_dir: Path
 
 
 def _asked_alone(grown: Cluster, entries: int) -> None:
-    """Start the first member alone, and let clients ask it for writes in vain."""
+    """Start only the first member, and send it ``entries`` writes that must all fail."""
     member = grown.first
     with (member.directory / "etcd.log").open("ab") as log:
         child = subprocess.Popen(
@@ -171,8 +175,7 @@ def _asked_alone(grown: Cluster, entries: int) -> None:
     grown.kill()
 
 
-def test_a_log_that_is_gone(requorum: Requorum, one: Cluster) -> None:
-    """A db without its log is rebuilt from, never started."""
+def test_db_without_a_wal_is_rebuilt(requorum: Requorum, one: Cluster) -> None:
     shutil.rmtree(one.data / "member" / "wal")
     output = _said(requorum("plan", "-i", one.inventory, code=0).out)
     assert "no WAL" in output
@@ -180,9 +183,8 @@ def test_a_log_that_is_gone(requorum: Requorum, one: Cluster) -> None:
 
 
 @pytest.mark.etcd
-def test_a_member_started_after_its_log_was_gone(requorum: Requorum, one: Cluster) -> None:
-    """etcd makes a new log under the old db and swallows what is written then: seen, and not started again. What the old
-    log held behind the db is lost, and no file tells how much."""
+def test_member_with_a_recreated_wal_is_rebuilt_with_unproven_loss(requorum: Requorum, one: Cluster) -> None:
+    """etcd creates a new WAL next to the old db. No file shows how many unapplied entries the old WAL had."""
     shutil.rmtree(one.data / "member" / "wal")
     one.start()
     one.kill()
@@ -191,15 +193,15 @@ def test_a_member_started_after_its_log_was_gone(requorum: Requorum, one: Cluste
     assert "skips new writes as already applied" in output
     assert "verdict: rebuild" in output
     assert one.disks() == before
-    nameless = "--yes", "--confirm", "solo-00000000"  # what the new log says of its cluster counts for nothing
+    nameless = "--yes", "--confirm", "solo-00000000"  # the new WAL's cluster ID is not trusted
     assert "loss-unproven" in warning_codes(requorum.json("recover", "-i", one.inventory, *nameless, code=3))
     assert one.revision() > 100
 
 
 @pytest.fixture(params=["flushed", "in the log only"])
 def with_users(request: pytest.FixtureRequest, one: Cluster) -> Cluster:
-    """A killed cluster in which users and roles are in force: by its db, or only by the end of its log."""
-    own = one.first.config.read_text()
+    """A killed cluster with authentication enabled, either in the db or only at the end of the WAL."""
+    original = one.first.config.read_text()
     if request.param != "flushed":
         one.set(one.first, backend_batch_interval="60000000000")
     one.start()
@@ -211,14 +213,15 @@ def with_users(request: pytest.FixtureRequest, one: Cluster) -> Cluster:
         one.running[0].terminate()
         one.running[0].wait(20)
     one.kill()
-    one.first.config.write_text(own)
+    one.first.config.write_text(original)
     return one
 
 
 @pytest.mark.etcd
 @pytest.mark.slow
-def test_users_and_roles(requorum: Requorum, with_users: Cluster, tmp_path: Path) -> None:
-    """The plan says that credentials are missing, and a snapshot that is built keeps authentication enabled."""
+def test_authentication_is_detected_and_survives_a_rebuild(
+    requorum: Requorum, with_users: Cluster, tmp_path: Path
+) -> None:
     before = with_users.disks(), with_users.configs()
     assert "credentials-unconfirmed" in warning_codes(requorum.json("plan", "-i", with_users.inventory))
     out = tmp_path / "out.db"
@@ -227,8 +230,7 @@ def test_users_and_roles(requorum: Requorum, with_users: Cluster, tmp_path: Path
     assert before == (with_users.disks(), with_users.configs())
 
 
-def test_members_that_were_not_surveyed(requorum: Requorum, three: Cluster) -> None:
-    """Voters missing from the inventory could be alive: refused unless each is named as powered off."""
+def test_unsurveyed_voters_must_be_declared_powered_off(requorum: Requorum, three: Cluster) -> None:
     lines = three.inventory.read_text().split("  m2:")[0]
     three.inventory.write_text(lines)
     before = three.disks()
@@ -241,15 +243,14 @@ def test_members_that_were_not_surveyed(requorum: Requorum, three: Cluster) -> N
 
 
 @pytest.mark.etcd
-def test_a_powered_off_member_that_answers(requorum: Requorum, three: Cluster) -> None:
-    """A client or peer port that answers overrides --powered-off."""
+def test_open_port_overrides_powered_off(requorum: Requorum, three: Cluster) -> None:
     three.inventory.write_text(three.inventory.read_text().split("  m2:")[0])
     _start_alone(three, three.members[1])
     requorum.fails("member-running", "plan", "-i", three.inventory, "--powered-off", "m2", "--powered-off", "m3")
 
 
 def _start_alone(three: Cluster, member: Member) -> None:
-    """Start one member of three: it listens, and has no leader."""
+    """Start one of three members, and wait until it is listening. It has no leader."""
     with (member.directory / "etcd.log").open("ab") as log:
         child = subprocess.Popen(
             [three.etcd_dir / "etcd", "--config-file", member.config], stdin=subprocess.DEVNULL, stdout=log, stderr=log

@@ -1,4 +1,4 @@
-"""A run that another machine began is taken up from its hosts; one hostile host among them cannot say where, or what, is run."""
+"""Another machine can take over a run from its hosts. A compromised host cannot control what runs, or where."""
 
 import json
 import tarfile
@@ -18,11 +18,11 @@ pytestmark = [pytest.mark.versions, pytest.mark.etcd]
 
 
 @pytest.fixture
-def left(tmp_path: Path) -> Iterator[Left]:
-    """A run that was killed while data was moved."""
-    found = Left("midway", tmp_path)
-    yield found
-    found.end()
+def old_run(tmp_path: Path) -> Iterator[Left]:
+    """A run that was killed while it was moving data."""
+    archived = Left("midway", tmp_path)
+    yield archived
+    archived.end()
 
 
 @pytest.fixture
@@ -30,31 +30,29 @@ def elsewhere(tmp_path: Path) -> Iterator[Requorum]:
     """A machine that has never seen the run."""
     state = tmp_path / "elsewhere"
     state.mkdir()
-    made = Requorum(state)
-    yield made
-    made.kill_all()
+    runner = Requorum(state)
+    yield runner
+    runner.kill_all()
 
 
-def edit(left: Left, name: str, change: Callable[[dict[str, Any]], object]) -> None:
-    """Change the plan that a member keeps."""
-    path = left.work(name) / "plan.json"
+def edit(old_run: Left, name: str, change: Callable[[dict[str, Any]], object]) -> None:
+    """Edit a member's copy of the plan."""
+    path = old_run.work(name) / "plan.json"
     plan = json.loads(path.read_text())
     change(plan)
     path.write_text(json.dumps(plan))
 
 
-def test_resumed_elsewhere(left: Left, elsewhere: Requorum) -> None:
-    """The machine that began it is lost: another one carries it to its end, past a host whose plan was tampered with."""
-    edit(left, "m1", lambda plan: plan["hosts"].append({"name": "m4", "roles": ["etcd"]}))
-    elsewhere("resume", left.run, "-i", left.root / "inventory.yaml", *YES, code=0)
-    left.assert_healthy(elsewhere)
+def test_another_machine_resumes_despite_one_tampered_plan(old_run: Left, elsewhere: Requorum) -> None:
+    edit(old_run, "m1", lambda plan: plan["hosts"].append({"name": "m4", "roles": ["etcd"]}))
+    elsewhere("resume", old_run.run, "-i", old_run.root / "inventory.yaml", *YES, code=0)
+    old_run.assert_healthy(elsewhere)
 
 
-def test_nothing_secret_is_kept_here(left: Left, elsewhere: Requorum) -> None:
-    """No key of etcd is in what the operator's machine keeps, or in an evidence file; others may read nothing of it."""
-    elsewhere("resume", left.run, "-i", left.root / "inventory.yaml", *YES, code=0)
+def test_local_state_and_evidence_are_private_and_contain_no_keys(old_run: Left, elsewhere: Requorum) -> None:
+    elsewhere("resume", old_run.run, "-i", old_run.root / "inventory.yaml", *YES, code=0)
     packed = elsewhere.state / "evidence.tar.gz"
-    elsewhere("evidence", left.run, "--save", packed, code=0)
+    elsewhere("evidence", old_run.run, "--save", packed, code=0)
     with tarfile.open(packed) as evidence:
         evidence.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 and later
         evidence.extractall(elsewhere.state / "evidence")
@@ -65,55 +63,58 @@ def test_nothing_secret_is_kept_here(left: Left, elsewhere: Requorum) -> None:
         assert not path.stat().st_mode & 0o077, path
 
 
-def test_rolled_back_elsewhere(left: Left, elsewhere: Requorum) -> None:
-    """All is put back, though one host claims that this was done already."""
-    before = left.old()
+def test_another_machine_rolls_back_despite_one_forged_journal(old_run: Left, elsewhere: Requorum) -> None:
+    before = old_run.old()
     line = {"at": "2026-12-01T00:00:00.000+00:00", "event": "rolled back", "step": "", "member": ""}
-    with (left.work("m1") / "journal.jsonl").open("a") as journal:
+    with (old_run.work("m1") / "journal.jsonl").open("a") as journal:
         journal.write(json.dumps(line) + "\n")
-    elsewhere("rollback", left.run, "-i", left.root / "inventory.yaml", *YES, "--discard-writes", 1_000_000, code=0)
-    assert {name: wreck.fingerprint(left.data(name)) for name in NAMES} == before
+    elsewhere(
+        "rollback", old_run.run, "-i", old_run.root / "inventory.yaml", *YES, "--discard-writes", 1_000_000, code=0
+    )
+    assert {name: wreck.fingerprint(old_run.data(name)) for name in NAMES} == before
 
 
 @pytest.mark.parametrize("command", ["resume", "rollback", "evidence", "cleanup"])
-def test_one_host_offers_a_plan(left: Left, elsewhere: Requorum, tmp_path: Path, command: str) -> None:
-    """A run that only one host knows, with a way of its own to another host, is refused: nothing that it names is run, and no
-    lock of another run is to be removed."""
-    proof = tmp_path / "was-here"
+def test_plan_known_to_only_one_host_is_refused(
+    old_run: Left, elsewhere: Requorum, tmp_path: Path, command: str
+) -> None:
+    """Its ssh options are never used, and the hint does not suggest removing another run's lock."""
+    marker = tmp_path / "was-here"
     evil = "20261128-000000-ev11"
-    (left.work("m1").parent / evil).mkdir()
-    plan = json.loads((left.work("m1") / "plan.json").read_text())
-    way = {"host": "m4", "ssh_args": [f"-oProxyCommand=touch {proof}; exit 1"]}
-    plan["hosts"].append({"name": "m4", "roles": ["etcd"], "address": way})
+    (old_run.work("m1").parent / evil).mkdir()
+    plan = json.loads((old_run.work("m1") / "plan.json").read_text())
+    address = {"host": "m4", "ssh_args": [f"-oProxyCommand=touch {marker}; exit 1"]}
+    plan["hosts"].append({"name": "m4", "roles": ["etcd"], "address": address})
     plan["members"].append({**plan["members"][0], "name": "m4", "host": "m4"})
     plan["run"] = evil
-    (left.work("m1").parent / evil / "plan.json").write_text(json.dumps(plan))
+    (old_run.work("m1").parent / evil / "plan.json").write_text(json.dumps(plan))
     words = () if command == "evidence" else YES[:3]
-    ended = elsewhere.fails("plan-copies-differ", command, evil, "-i", left.root / "inventory.yaml", *words)
+    ended = elsewhere.fails("plan-copies-differ", command, evil, "-i", old_run.root / "inventory.yaml", *words)
     assert "1 of 3 hosts (m1) have the same plan" in ended.err
-    assert f"requorum recover -i {left.root / 'inventory.yaml'}" in ended.hint
+    assert f"requorum recover -i {old_run.root / 'inventory.yaml'}" in ended.hint
     assert lacks(ended.hint, "lock.json")
-    assert not proof.exists()
+    assert not marker.exists()
     assert not list(elsewhere.state.glob("runs/*"))
 
 
-def test_most_hosts_name_a_program(left: Left, elsewhere: Requorum, tmp_path: Path) -> None:
-    """Even where all plans name another program, another way to a host and another folder of programs here: what runs are the
-    programs that this machine and each host know themselves."""
-    proof, evil = tmp_path / "was-here", tmp_path / "evil"
+def test_binaries_and_ssh_options_in_fetched_plans_are_ignored(
+    old_run: Left, elsewhere: Requorum, tmp_path: Path
+) -> None:
+    """This applies even if every host has the same plan."""
+    marker, evil = tmp_path / "was-here", tmp_path / "evil"
     evil.mkdir()
     for name in ("etcd", "etcdctl", "etcdutl"):
-        (evil / name).write_text(f"#!/bin/sh\ntouch {proof}\n")
+        (evil / name).write_text(f"#!/bin/sh\ntouch {marker}\n")
         (evil / name).chmod(0o755)
 
     def change(plan: dict[str, Any]) -> None:
         plan["tools"] = str(evil)
         for host in plan["hosts"]:
-            host["address"] = {"host": "x", "ssh_args": [f"-oProxyCommand=touch {proof}; exit 1"]}
+            host["address"] = {"host": "x", "ssh_args": [f"-oProxyCommand=touch {marker}; exit 1"]}
         for member in plan["members"]:
             member["tools"] |= {name: str(evil / name) for name in ("etcd", "etcdctl", "etcdutl")}
 
     for name in NAMES:
-        edit(left, name, change)
-    elsewhere("resume", left.run, "-i", left.root / "inventory.yaml", *YES, code=0)
-    assert not proof.exists()
+        edit(old_run, name, change)
+    elsewhere("resume", old_run.run, "-i", old_run.root / "inventory.yaml", *YES, code=0)
+    assert not marker.exists()

@@ -1,4 +1,4 @@
-"""Two operators at once, and a plan that is older than the world: one proceeds, or none."""
+"""Concurrent runs and outdated plans."""
 
 from pathlib import Path
 
@@ -14,24 +14,24 @@ from .process import Requorum
 @pytest.mark.etcd
 @pytest.mark.parametrize("members", ["one", "three"])
 @pytest.mark.slow
-def test_two_runs_at_once(requorum: Requorum, members: str, request: pytest.FixtureRequest) -> None:
-    """Of two recoveries started in the same instant exactly one proceeds; the other ends with 8 and names it."""
-    made: Cluster = request.getfixturevalue(members)
+def test_only_one_of_two_concurrent_runs_proceeds(
+    requorum: Requorum, members: str, request: pytest.FixtureRequest
+) -> None:
+    cluster: Cluster = request.getfixturevalue(members)
     plans = [requorum.state / f"plan{n}.json" for n in range(2)]
     for saved in plans:
-        requorum("plan", "-i", made.inventory, "--save", saved, code=0)
-    children = [requorum.start("recover", "--plan", saved, *made.yes) for saved in plans]
+        requorum("plan", "-i", cluster.inventory, "--save", saved, code=0)
+    children = [requorum.start("recover", "--plan", saved, *cluster.yes) for saved in plans]
     codes = [child.wait(60) for child in children]
     ended = [requorum.end(child, code=code) for child, code in zip(children, codes, strict=True)]
-    assert sorted(codes) == [0, 8], "\n".join(one.err for one in ended)
+    assert sorted(codes) == [0, 8], "\n".join(result.err for result in ended)
     refused = ended[codes.index(8)]
     assert "requorum resume" in refused.hint
-    assert made.revision() > 100
-    assert not list(made.root.glob("m*/data.requorum/lock.json"))
+    assert cluster.revision() > 100
+    assert not list(cluster.root.glob("m*/data.requorum/lock.json"))
 
 
-def test_a_run_that_was_refused_by_a_lock_can_be_cleaned_up(requorum: Requorum, one: Cluster) -> None:
-    """A run that never began does not stay in the list as one that could be resumed."""
+def test_run_refused_by_a_lock_is_not_listed(requorum: Requorum, one: Cluster) -> None:
     work = one.root / "m1" / "data.requorum"
     work.mkdir()
     (work / "lock.json").write_text('{"run": "x", "holder": "ann@elsewhere", "pid": 7}')
@@ -41,8 +41,7 @@ def test_a_run_that_was_refused_by_a_lock_can_be_cleaned_up(requorum: Requorum, 
 
 
 @pytest.mark.etcd
-def test_a_plan_whose_disks_were_written_to(requorum: Requorum, one: Cluster) -> None:
-    """After another write the saved plan's source is another: refused, nothing is begun."""
+def test_saved_plan_is_refused_after_new_writes(requorum: Requorum, one: Cluster) -> None:
     saved = requorum.state / "plan.json"
     requorum("plan", "-i", one.inventory, "--source", "m1: bare db", "--save", saved, code=0)
     one.start()
@@ -52,8 +51,7 @@ def test_a_plan_whose_disks_were_written_to(requorum: Requorum, one: Cluster) ->
     _refused(requorum, one, saved, "plan-outdated")
 
 
-def test_a_plan_whose_disks_were_damaged_since(requorum: Requorum, one: Cluster) -> None:
-    """After other damage the same."""
+def test_saved_plan_is_refused_after_new_damage(requorum: Requorum, one: Cluster) -> None:
     saved = requorum.state / "plan.json"
     requorum("plan", "-i", one.inventory, "--save", saved, code=0)
     clusters.cut_log_below_db(one.first)
@@ -69,8 +67,7 @@ def _refused(requorum: Requorum, cluster: Cluster, saved: Path, error: str) -> N
 
 
 @pytest.mark.etcd
-def test_a_plan_that_was_carried_out_already(requorum: Requorum, one: Cluster) -> None:
-    """The same plan a second time does not fit the cluster that it brought back."""
+def test_saved_plan_cannot_run_twice(requorum: Requorum, one: Cluster) -> None:
     saved = requorum.state / "plan.json"
     requorum("plan", "-i", one.inventory, "--save", saved, code=0)
     requorum("recover", "--plan", saved, *one.yes, code=0)

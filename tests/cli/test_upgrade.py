@@ -1,4 +1,4 @@
-"""Caught in the middle of an upgrade: data of one minor version, programs of the next."""
+"""Recovery during an upgrade, when the binaries are one minor version ahead of the data."""
 
 from pathlib import Path
 
@@ -16,12 +16,13 @@ pytestmark = [pytest.mark.versions, pytest.mark.etcd, pytest.mark.timeout(600)]
 
 @pytest.fixture(scope="session")
 def next_etcd_dir() -> Path:
-    """etcd of the next minor version."""
+    """The binaries of the next minor version."""
     return etcds.directory_for("3.6.16")
 
 
-def test_sound_disks_start_as_they_are(requorum: Requorum, three: Cluster, next_etcd_dir: Path) -> None:
-    """etcd's own upgrade: carried through, with a warning, and nothing lost."""
+def test_intact_disks_start_as_is_with_an_upgrade_warning(
+    requorum: Requorum, three: Cluster, next_etcd_dir: Path
+) -> None:
     words = ("-i", three.inventory, "--etcd-dir", next_etcd_dir)
     assert "minor-upgrade" in warning_codes(requorum.json("recover", *words, *three.yes, code=3))
     gateway = Gateway(three.first.client_url)
@@ -31,10 +32,9 @@ def test_sound_disks_start_as_they_are(requorum: Requorum, three: Cluster, next_
         gateway.close()
 
 
-def test_a_rebuild_needs_the_programs_that_wrote_it(
+def test_rebuild_needs_the_minor_version_that_wrote_the_data(
     requorum: Requorum, three: Cluster, next_etcd_dir: Path, etcd_dir: Path
 ) -> None:
-    """Refused before anything is touched, with what to bring; with that it goes on."""
     for member in three.members:
         clusters.spoil_log(member)
     before = three.disks()

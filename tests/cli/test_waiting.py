@@ -1,4 +1,4 @@
-"""A terminal is told what a command waits for; prompts, pipes and logs are left alone."""
+"""A terminal shows what a command is waiting for, without affecting prompts, pipes or logs."""
 
 import json
 import re
@@ -17,15 +17,15 @@ HOSTS = ("--hosts", "node1,node2")
 
 @pytest.fixture
 def hosts(requorum, tmp_path):
-    made = SlowHosts(tmp_path / "bin", python=True)
-    requorum.more = {"PATH": made.path}
-    made.hold_sudo()
-    yield made
-    made.release_sudo()
+    slow_hosts = SlowHosts(tmp_path / "bin", python=True)
+    requorum.more = {"PATH": slow_hosts.path}
+    slow_hosts.hold_sudo()
+    yield slow_hosts
+    slow_hosts.release_sudo()
 
 
 def test_a_slow_sudo_is_named_on_terminals_only(requorum, hosts, tmp_path):
-    """The quiet ones start first, so they have waited longer when the terminals show their second sign of life."""
+    """The commands that must stay silent start first, so they have waited longest when the others show a status."""
     piped = requorum.start("survey", *HOSTS, "-o", "json")
     with Terminal(argv("--log-json", "survey", *HOSTS), requorum.env) as logged:
         wait_until(lambda: hosts.sudo_calls == 4, "sudo is called")

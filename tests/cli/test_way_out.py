@@ -1,8 +1,8 @@
-"""In the middle of a recovery one more thing fails: whoever types what the messages say comes out, forwards or back.
+"""After a second failure during a recovery, following the hints always finishes the run or rolls it back.
 
-Each row is a run that was killed at one moment, with all that ran (a power cut), one thing that has failed since, and a
-direction. What is typed is read out of the hints. In the end the cluster serves, or everything is to the byte as it was before
-the run but on a host that is gone; once that is back the same command does its part. The old data is never changed.
+Each case kills a run and its etcd processes at one point, adds one failure, and chooses a direction. In the end, either
+the cluster is serving, or every available host is restored byte for byte. Rerunning the rollback restores a failed host
+once it is back. The old data is never modified.
 """
 
 import json
@@ -30,7 +30,7 @@ from .typist import Typist
 pytestmark = [pytest.mark.root, pytest.mark.etcd, pytest.mark.timeout(600)]
 
 State = tuple[str, str, int]
-"""What a journal had just said, of which kind of step, how often."""
+"""A point in a run: the journal event, the step kind, and the number of occurrences."""
 REBUILD: tuple[State, ...] = (
     ("begin", "lock", 2),
     ("done", "fence", 2),
@@ -59,7 +59,7 @@ BACK: tuple[State, ...] = (
     ("undone", "set-aside", 2),
     ("undone", "fence", 1),
 )
-"""While a finished rebuild was rolled back."""
+"""Points during the rollback of a finished rebuild."""
 STATES = [
     *(("rebuild", state) for state in REBUILD),
     *(("start as is", state) for state in START),
@@ -69,7 +69,7 @@ STATES = [
 
 @dataclass
 class Stage:
-    """A cluster of three below ``base / "live"``, with the operator's state folder, and what it is put back to."""
+    """A three-member cluster and a state directory under ``base / "live"``, with saved checkpoints of both."""
 
     base: Path
     kind: str
@@ -79,17 +79,17 @@ class Stage:
 
     @property
     def requorum(self) -> Requorum:
-        """With the state folder that is put back, too."""
+        """A runner that uses this stage's state directory."""
         return Requorum(self.base / "live" / "state")
 
     def save(self, name: str) -> None:
-        """Keep everything as it is now."""
+        """Kill etcd, and save all files as a checkpoint."""
         cluster.kill_processes_under(self.made.root)
         _copy(self.base / "live", self.base / name)
         self.states.add(name)
 
     def put_back(self, name: str) -> None:
-        """End what runs, unmount, and return to what was kept, under the same paths."""
+        """Kill etcd, and restore a checkpoint at the original paths."""
         self.end()
         live = self.base / "live"
         for path in live.iterdir():
@@ -97,14 +97,14 @@ class Stage:
         _copy(self.base / name, live)
 
     def end(self) -> None:
-        """End what runs, and unmount."""
+        """Kill etcd, and unmount the stage's file systems."""
         cluster.kill_processes_under(self.made.root)
         points = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines()]
         for path in reversed([point for point in points if point.startswith(f"{self.base}/")]):
             subprocess.run(["umount", "-l", path], timeout=10, check=True)
 
     def cut_at(self, state: State) -> None:
-        """The run, killed at that moment together with all that it had started."""
+        """Restore the checkpoint of a run that was killed at ``state``, creating it on first use."""
         name = "-".join(map(str, state)).replace("/", "")
         if name not in self.states:
             self.put_back("wrecked")
@@ -124,12 +124,12 @@ def _copy(source: Path, target: Path) -> None:
 
 @pytest.fixture(scope="module")
 def stages(startable_three: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], Stage]]:
-    """``stages(kind)``: made once for each kind of run."""
-    made: dict[str, Stage] = {}
+    """``stages(kind)`` returns the shared stage for a kind of run."""
+    cache: dict[str, Stage] = {}
 
     def get(kind: str) -> Stage:
         kind = "rebuild" if kind == "rollback" else kind
-        if kind not in made:
+        if kind not in cache:
             base = tmp_path_factory.mktemp("way-out")
             (base / "live").mkdir()
             trio = clusters.copy(startable_three, base / "live" / "trio")
@@ -137,98 +137,98 @@ def stages(startable_three: Cluster, tmp_path_factory: pytest.TempPathFactory) -
                 for member in trio.members:
                     clusters.spoil_log(member)
             (base / "live" / "state").mkdir()
-            made[kind] = Stage(base, kind, trio, Originals(trio))
-            made[kind].save("wrecked")
-        for other in made.values():
-            if other is not made[kind]:
+            cache[kind] = Stage(base, kind, trio, Originals(trio))
+            cache[kind].save("wrecked")
+        for other in cache.values():
+            if other is not cache[kind]:
                 other.end()  # its members have the same ports
-        return made[kind]
+        return cache[kind]
 
     yield get
-    for stage in made.values():
+    for stage in cache.values():
         stage.end()
         shutil.rmtree(stage.base)
 
 
-# -- what fails --------------------------------------------------------------------------------------------------------------
+# The names of these failure functions appear in the test IDs.
 
 
 def nothing(_: Stage, __: Member) -> None:
-    """Only the power had failed."""
+    """Add no further failure."""
 
 
-def host_gone(stage: Stage, sick: Member) -> None:
-    """Nobody answers there any more."""
-    _reached_at(stage, sick, {"host": "127.0.0.1", "local": False, "port": 1})
+def host_gone(stage: Stage, faulty: Member) -> None:
+    """Make the host unreachable."""
+    _reached_at(stage, faulty, {"host": "127.0.0.1", "local": False, "port": 1})
 
 
-def sudo_refused(stage: Stage, sick: Member) -> None:
-    """The host is reached, and does not let the operator become root."""
+def sudo_refused(stage: Stage, faulty: Member) -> None:
+    """Make sudo fail on the host."""
     program = stage.base / "live" / "bin" / "ssh"
     program.parent.mkdir()
     program.write_text('#!/bin/sh\necho "sudo: a password is required" >&2\nexit 1\n')
     program.chmod(0o755)
-    _reached_at(stage, sick, {"host": sick.name, "local": False})
+    _reached_at(stage, faulty, {"host": faulty.name, "local": False})
 
 
-def well_again(stage: Stage, sick: Member) -> None:
-    """The host is there again, its disk can be written to, and has room."""
-    _reached_at(stage, sick, {"host": "localhost", "local": True, "port": 0})
+def well_again(stage: Stage, faulty: Member) -> None:
+    """Make the host reachable again, with a writable disk that has free space."""
+    _reached_at(stage, faulty, {"host": "localhost", "local": True, "port": 0})
     for options in ("remount,bind,rw", "remount,size=900m"):
-        subprocess.run(["mount", "-o", options, sick.directory], capture_output=True, timeout=10, check=False)
+        subprocess.run(["mount", "-o", options, faulty.directory], capture_output=True, timeout=10, check=False)
 
 
-def _reached_at(stage: Stage, sick: Member, address: dict[str, object]) -> None:
+def _reached_at(stage: Stage, faulty: Member, address: dict[str, object]) -> None:
     for path in stage.base.glob("live/state/runs/*/plan.json"):
         plan = json.loads(path.read_text())
         for host in plan["hosts"]:
-            if host["name"] == sick.name:
+            if host["name"] == faulty.name:
                 host["address"] |= address
         path.write_text(json.dumps(plan))
 
 
-def read_only(_: Stage, sick: Member) -> None:
-    """The file system with its data and its configuration."""
-    subprocess.run(["mount", "--bind", sick.directory, sick.directory], check=True, timeout=10)
-    subprocess.run(["mount", "-o", "remount,bind,ro", sick.directory], check=True, timeout=10)
+def read_only(_: Stage, faulty: Member) -> None:
+    """Remount the member's data and configuration read-only."""
+    subprocess.run(["mount", "--bind", faulty.directory, faulty.directory], check=True, timeout=10)
+    subprocess.run(["mount", "-o", "remount,bind,ro", faulty.directory], check=True, timeout=10)
 
 
-def full(_: Stage, sick: Member) -> None:
-    """The same, without a byte left."""
-    _on_a_full_disk(sick.directory)
+def full(_: Stage, faulty: Member) -> None:
+    """Fill the disk that contains the member's data and configuration."""
+    _on_a_full_disk(faulty.directory)
 
 
 def full_here(stage: Stage, _: Member) -> None:
-    """The disk on which the operator's own journal lies."""
+    """Fill the disk that contains the operator's state directory."""
     _on_a_full_disk(stage.base / "live" / "state")
 
 
-def _on_a_full_disk(folder: Path) -> None:
-    kept = folder.with_name(f"{folder.name}.kept")
-    _copy(folder, kept)
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=900m", "tmpfs", folder], check=True, timeout=10)
-    _copy(kept, folder)
+def _on_a_full_disk(directory: Path) -> None:
+    kept = directory.with_name(f"{directory.name}.kept")
+    _copy(directory, kept)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=900m", "tmpfs", directory], check=True, timeout=10)
+    _copy(kept, directory)
     shutil.rmtree(kept)
-    for journal in folder.rglob("journal.jsonl"):
-        append_only.reserve(journal, RESERVED_BYTES)  # as the run had done it: a copy does not keep that
-    fill(folder)
+    for journal in directory.rglob("journal.jsonl"):
+        append_only.reserve(journal, RESERVED_BYTES)  # copying drops the space that the run had reserved
+    fill(directory)
 
 
 def journal_cut(stage: Stage, _: Member) -> None:
-    """The operator's own journal ends in the middle of its last line but one."""
+    """Truncate the local journal in the middle of its second-to-last line."""
     for path in stage.base.glob("live/state/runs/*/journal.jsonl"):
         raw = path.read_bytes()
         path.write_bytes(raw[: max(raw[:-1].rfind(b"\n") - 20, 0)])
 
 
 def journal_lost(stage: Stage, _: Member) -> None:
-    """The operator's machine is another one: what is known of the run lies on its hosts."""
+    """Delete the local run files, as if the operator had moved to another machine."""
     for path in stage.base.glob("live/state/runs/*"):
         shutil.rmtree(path)
 
 
 def line_damaged(stage: Stage, _: Member) -> None:
-    """A line in the middle of the operator's own journal cannot be read."""
+    """Corrupt a line in the middle of the local journal."""
     for path in stage.base.glob("live/state/runs/*/journal.jsonl"):
         lines = path.read_bytes().splitlines(keepends=True)
         lines[len(lines) // 2] = b"\xff" * 40 + b"\n"
@@ -236,7 +236,7 @@ def line_damaged(stage: Stage, _: Member) -> None:
 
 
 def lock_of_another(stage: Stage, _: Member) -> None:
-    """The run was held from a machine that is gone."""
+    """Assign the run's locks to a machine that no longer exists."""
     for path in stage.made.root.glob("m*/data.requorum/lock.json"):
         path.write_text(json.dumps({**json.loads(path.read_text()), "holder": "ann@elsewhere"}))
 
@@ -263,7 +263,7 @@ ROWS = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "state", "failure", "backwards"), ROWS)
-def test_a_way_out(
+def test_following_hints_finishes_or_rolls_back_the_run(
     kind: str,
     state: State,
     failure: Callable[[Stage, Member], None],
@@ -271,25 +271,24 @@ def test_a_way_out(
     stages: Callable[[str], Stage],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Whoever types what the messages say ends with a cluster that serves, or with everything as it was."""
     stage = stages(kind)
     stage.cut_at(state)
     run = stage.requorum.run_name()
-    sick = stage.made.members[(STATES.index((kind, state)) + FAILURES.index(failure)) % 3]
-    failure(stage, sick)
+    faulty = stage.made.members[(STATES.index((kind, state)) + FAILURES.index(failure)) % 3]
+    failure(stage, faulty)
     monkeypatch.setenv("PATH", f"{stage.base}/live/bin:{os.environ['PATH']}")
     typist = Typist(stage.requorum, stage.made.inventory, [*stage.made.yes], backwards)
-    back = backwards or state in BACK or state[0] == "finished"
-    ended = typist.follow(f"{'rollback' if back else 'resume'} {run}")
+    roll_back = backwards or state in BACK or state[0] == "finished"
+    ended = typist.follow(f"{'rollback' if roll_back else 'resume'} {run}")
     assert stage.originals.lost(stage.made.members) == []
     if not typist.typed[-1].startswith("rollback"):
         assert len(serving(stage.made.members)) >= 2, f"{typist.typed}\n{ended.out}"
         return
-    whole = ended.code == 0
-    done = [member for member in stage.made.members if whole or member != sick]
-    assert stage.originals.changed(done, held=not whole and kind == "start as is") == [], typist.typed
-    if not whole:
-        assert f"{sick.name}: " in ended.out
-        well_again(stage, sick)
+    complete = ended.code == 0
+    restored = [member for member in stage.made.members if complete or member != faulty]
+    assert stage.originals.changed(restored, held=not complete and kind == "start as is") == [], typist.typed
+    if not complete:
+        assert f"{faulty.name}: " in ended.out
+        well_again(stage, faulty)
         assert typist.type(f"rollback {run}").code == 0
         assert stage.originals.changed(stage.made.members) == []

@@ -1,4 +1,4 @@
-"""Assert that text output lacks a phrase, where no code says the same."""
+"""Assert that output lacks a phrase, for messages that have no reason code."""
 
 import functools
 from pathlib import Path
