@@ -108,7 +108,7 @@ def test_orphaned_wal_ahead_of_a_restored_data_dir_is_a_danger(requorum: Requoru
     argv += ["--initial-advertise-peer-urls", member.peer_url]
     subprocess.run(argv, check=True, capture_output=True, timeout=60)
     report = survey(requorum, "-i", one.inventory)
-    assert f"unknown number of writes lost: {member.name}'s {elsewhere}" in report["verdict"]["summary"]
+    assert f"unknown number of writes lost: {elsewhere} on {member.name} contains" in report["verdict"]["summary"]
     assert finding_codes(report, "danger") == ["leftover-ahead"]
     (danger,) = found(report, "leftover-ahead")
     assert f"requorum rebuild {elsewhere} -o FILE" in danger
@@ -242,7 +242,10 @@ def test_server_log_reveals_that_all_disks_were_reverted(requorum: Requorum, thr
         image.rename(path)
     report = survey(requorum, "--verify", "-i", three.inventory)
     (danger,) = [text for text in found(report, "revision-ahead", "danger") if str(revision) in text]
-    assert any(f"({member.directory / 'etcd.log'})" in danger for member in three.members)
+    assert any(
+        f"according to {member.name}'s server log ({member.directory / 'etcd.log'})" in danger
+        for member in three.members
+    )
     assert report["verdict"]["kind"] == "rebuild"
     assert "(unproven)" in report["verdict"]["summary"]
     assert {bool(source["loss"]["unproven"]) for source in report["verdict"]["sources"]} == {True}

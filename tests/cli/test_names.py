@@ -57,6 +57,6 @@ def test_a_replaced_member_is_off_during_a_rebuild_and_comes_back(requorum, thre
     source = requorum.json("survey", "--verify", *options, *off)["verdict"]["sources"][0]["id"]
     report = requorum.json("recover", *options, *off, "--source", source, *three.yes, code=3)
     (dropped,) = [reason["text"] for reason in report["warning_reasons"] if reason["code"] == "member-dropped"]
-    assert f"requorum member replace {broken.name} " in dropped
+    assert f"requorum member replace {broken.name} " in dropped.replace("`", " ")
     name = requorum.json("survey", *options)["verdict"]["cluster"]
     requorum("member", "replace", broken.name, *options, "--yes", "--confirm", name, code=(0, 3))
