@@ -126,7 +126,7 @@ def _swap_commands(member: PlanMember, run: str) -> Iterable[Line]:
         line(Syntax("!"), "ls", f"{snap}/db", matching(wal, "*.wal"), Syntax("2>/dev/null"), PIPE, "grep", "."),
         *manual_commands.move_commands(dir_pairs(member, run, "new"), back=True),
         line("chown", f"--reference={data}", f"{data}/member", snap, wal),
-        line("echo", "swapped", note="continue only if this command prints the word swapped"),
+        line("echo", "swapped", note="continue only if this command prints 'swapped'"),
     )
 
 

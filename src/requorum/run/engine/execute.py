@@ -185,8 +185,8 @@ def _run_phase(context: Context, steps: list[Step], progress: Progress) -> list[
 def _keep_stopped(context: Context, phase: Phase) -> list[tuple[Step, Exception]]:
     """Before a phase that moves data, stop any Kubernetes services that were restarted and could write to etcd.
 
-    Return the "stop services" step and the error for each host on which this fails. Do nothing once a member has been
-    started, because kubelet is allowed to run from then on.
+    Return a ``(step, error)`` pair for each host whose services could not be stopped. Once a member has been started,
+    kubelet is allowed to run, so nothing is stopped.
     """
     begun_steps = context.begun_steps()
     if not registry.type_of(phase.steps[0]).moves_data or any(step.kind == "start" for step in begun_steps):
@@ -285,7 +285,10 @@ def _unreachable_hosts(context: Context, known: Sequence[str]) -> dict[str, str]
 
 
 def _save_remaining_runbook(journal: Journal) -> str:
-    """Save the remaining steps as a runbook, and return its location for display, or its text if saving fails."""
+    """Save the remaining steps as a runbook, and return its location for display.
+
+    If the file cannot be written, return the runbook's text instead.
+    """
     path, text = (
         journal.directory / "runbook.txt",
         "\n".join(runbook.remaining_lines(journal.plan, tuple(journal.done))),

@@ -111,9 +111,9 @@ def hint_after_promotion(journal: Journal, unavailable: Collection[str] = ()) ->
 
 
 def hint_before_changes(plan: Plan, unavailable: Collection[str]) -> str:
-    """Return the hint for a run that was discarded because hosts became unavailable before anything was changed.
+    """Return the hint for a run that lost access to hosts before it changed anything.
 
-    The hint is empty if too few hosts remain for a recovery.
+    For a recovery, the hint is empty if too few hosts remain.
     """
     flags = "".join(f" --powered-off {quote(host)}" for host in unavailable)
     verb = "is" if len(unavailable) == 1 else "are"

@@ -1,8 +1,10 @@
 """Check whether a run's set-aside data or snapshots may contain writes that the current cluster lacks.
 
-Deleting such data could lose writes permanently. A higher revision does not prove that the cluster has those writes,
-because its history may have diverged. Two more conditions must hold: every later run preserved the history up to the
-data's revision, and the last of those runs started the current cluster.
+Deleting such data could lose writes permanently. Comparing revisions is not enough, because the cluster's history may
+have diverged from the saved data. The check also requires that:
+
+- every later run preserved the history up to the saved data's revision
+- the last of those runs started the current cluster
 """
 
 from collections.abc import Sequence
@@ -77,9 +79,10 @@ def find(context: Context, current: Sequence[DataExtent], later: Sequence[LaterR
 
 
 def restored_by(run: str, revision: int, current: Sequence[DataExtent], later: Sequence[LaterRun]) -> str:
-    """Return the name of the run that undid the rollback of ``run`` by putting the set-aside data back into service.
+    """Return the ID of the later run that restored the data set aside by the rollback of ``run``.
 
-    Return an empty string unless the current cluster contains that data up to ``revision``.
+    Return an empty string if there is no such run, or if the current cluster may lack any of that data up to
+    ``revision``.
     """
     for restore in later:
         if restore.restores == run and 0 < revision <= restore.kept:
@@ -184,7 +187,7 @@ def _trace_revision(cluster_id: int, revision: int, later: Sequence[LaterRun]) -
 
 
 def _current_revision(cluster_id: int, current: Sequence[DataExtent]) -> int:
-    """Return the revision that a cluster is serving, falling back to the highest revision on its disks, or 0."""
+    """Return a cluster's latest revision, or 0 if unknown. Use the revisions on disk only if no member is serving."""
     extents = [extent for extent in current if cluster_id and extent.cluster_id == cluster_id]
     return max((extent.revision for extent in [extent for extent in extents if extent.serving] or extents), default=0)
 

@@ -147,9 +147,9 @@ def _available_members(journal: Journal, skipped: dict[str, str]) -> list[PlanMe
 
 
 def _lock(context: Context, member: PlanMember, skipped: dict[str, str]) -> bool:
-    """Lock a member for the rollback. Return True if the lock file could not be written because the disk has failed.
+    """Lock a member for the rollback.
 
-    In that case, the rollback relies on the lock file that the run wrote earlier.
+    If the disk is not writable, rely on the run's existing lock file and return True. Otherwise return False.
     """
     host, inherited = context.host(member), False
     try:
@@ -177,11 +177,11 @@ def _unlock(context: Context, member: PlanMember, skipped: dict[str, str], *, in
 
 
 def _require_strays_stopped(context: Context, skipped: dict[str, str]) -> None:
-    """Raise StoppedMidway if a member that missed the rollback still responds.
+    """Raise StoppedMidway if a member that could not be rolled back still responds.
 
-    This applies only to runs that started the members on their existing data. The rolled-back members have their old
-    WALs again, which lack the votes that they cast during the run. If they restarted now, they could elect a second
-    leader for the same term, and the members' data would diverge.
+    This applies only to runs that started the members on their existing data. Restoring the old WALs makes the other
+    members forget the votes that they cast during the run. If restarted, those members could elect a second leader for
+    the same term, and the cluster's data would diverge.
     """
     plan, journal = context.plan, context.journal
     if plan.kind != "start as is":

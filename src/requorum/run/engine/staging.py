@@ -18,15 +18,14 @@ def builds_on(journal: Journal, hosts: Collection[str]) -> bool:
 
 
 def outlives_builder(journal: Journal, hosts: Collection[str]) -> bool:
-    """Return whether the recovery snapshot was built on one of ``hosts``, and all members already have the restored db."""
+    """Return whether the recovery snapshot was built on one of ``hosts`` and has already reached every member."""
     return builds_on(journal, hosts) and distribute.STEP.result_in(journal) is not None
 
 
 def lacks_record(journal: Journal, hosts: Collection[str]) -> bool:
-    """Return whether a snapshot was built on one of ``hosts`` and distributed, but the journal lacks the build's
-    result.
+    """Return whether the journal lacks the details of a snapshot that one of ``hosts`` built and distributed.
 
-    That result is needed to describe the snapshot in the confirmation prompt.
+    Without those details, the confirmation prompt cannot describe the snapshot.
     """
     return outlives_builder(journal, hosts) and build_snapshot.STEP.result_in(journal, journal.plan.source_on) is None
 
@@ -34,8 +33,8 @@ def lacks_record(journal: Journal, hosts: Collection[str]) -> bool:
 def is_stale(journal: Journal, step: Step) -> bool:
     """Return whether a completed staging step must be repeated because its host has taken over building the snapshot.
 
-    Staging creates a WAL on every host, but a restored db only on the host that builds the snapshot. A host that took
-    over the build after it was staged therefore has no restored db yet.
+    Staging creates a restored db only on the host that builds the snapshot. If a host takes over that role after its
+    own staging step, it has no restored db yet.
     """
     if step.kind != "restore beside" or step.member != journal.plan.source_on:
         return False

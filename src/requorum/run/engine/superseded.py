@@ -20,7 +20,7 @@ from requorum.shellwords import quote
 class Superseded:
     """A description of how a run was superseded.
 
-    - ``why``: text that follows the run's name in a message, such as "was superseded by run X".
+    - ``why``: text that follows the run ID in a message, such as "was superseded by run X".
     - ``first``: the later run to roll back first, if that is possible.
     - ``hosts``: for an unfinished run, the hosts on which it was superseded.
     - ``remaining_hosts``: for an unfinished run, the hosts that can still be rolled back.

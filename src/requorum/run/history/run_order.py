@@ -32,11 +32,14 @@ _OTHER_TIMELINE = ("divergent-writes-lost", "source-chosen-undecided")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LaterRun:
-    """A summary of a finished run, used to assess earlier runs. The defaults apply if its plan or journal is lost.
+    """A summary of a finished run, used to decide whether earlier runs can safely be rolled back or cleaned up.
 
-    - ``before``, ``after``: the cluster ID before and after the run.
-    - ``kept``: the revision up to which the run preserved the cluster's timeline.
-    - ``restores``: the run whose rolled-back data this run restored, if any. ``kept`` then refers to that data.
+    The fields keep their defaults if the run's plan or journal is lost.
+
+    - ``before``: the cluster ID before the run.
+    - ``after``: the cluster ID after the run.
+    - ``kept``: the revision up to which the run preserved the data that it started from.
+    - ``restores``: the ID of the run whose rollback this run undid, if any.
     - ``hosts``: the hosts that took part, or empty if unknown.
     - ``reversible``: whether the run can still be rolled back.
     """
@@ -125,7 +128,7 @@ def _summary(journal: Journal) -> LaterRun:
 
 
 def _restored_run(snapshot: str) -> str:
-    """If ``snapshot`` is the path of data that a rollback set aside, return the rolled-back run's name, otherwise ""."""
+    """Return the ID of the run whose rollback set aside the data at the path ``snapshot``, or an empty string."""
     for end in (f"/{REPLAYED_SNAPSHOT}", f"/{data_extent.ROLLED_BACK}/member/snap/db"):
         if snapshot.endswith(end):
             return Path(snapshot.removesuffix(end)).name
@@ -133,10 +136,9 @@ def _restored_run(snapshot: str) -> str:
 
 
 def _read_summary(journal: Journal, plan: Plan) -> LaterRun:
-    """Summarize the run of ``plan`` from its journal.
+    """Read the journal of the run that ``plan`` describes, and return a summary of that run.
 
-    ``plan`` came from a host and is untrusted. Its work directories are therefore ignored unless the run of ``journal``
-    uses them too.
+    ``plan`` came from a host and is untrusted, so only work directories that also appear in ``journal.plan`` are read.
     """
     own_directories = {(member.host, member.place.work) for member in journal.plan.members}
     foreign = {

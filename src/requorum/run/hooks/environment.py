@@ -51,7 +51,10 @@ def environment(journal: Journal, hook: str) -> dict[str, str]:
 
 
 def _loss(journal: Journal) -> tuple[str, str]:
-    """Return the values of the LOSS and LOST_MAX hook variables. LOST_MAX is empty unless the bound is proven."""
+    """Return the values of the LOSS and LOST_MAX hook variables.
+
+    LOST_MAX is the proven maximum number of lost writes, or empty if no maximum is proven.
+    """
     plan = journal.plan
     if plan.switches:
         return "", ""  # a startup computes no loss, and may follow a recovery that had one

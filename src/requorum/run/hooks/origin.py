@@ -38,7 +38,10 @@ def without_commands(plan: Plan) -> Plan:
 
 
 def remember(run: str, inventory: Inventory) -> None:
-    """Record a run's inventory if it defines hooks. Write errors are ignored; later commands then need -i."""
+    """Record the location of a run's inventory, if the inventory defines hooks.
+
+    A write error is ignored, because the operator can still pass the inventory to later commands with ``-i``.
+    """
     if inventory.after_recovery.hooks and is_run_name(run):
         with contextlib.suppress(OSError):
             files.make_dir(_path(run).parent)

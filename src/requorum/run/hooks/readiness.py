@@ -80,7 +80,7 @@ def _not_ready_reason(connection: Connection, host: PlanHost) -> str:
 
 
 def _ready_url_of_process(connection: Connection) -> str:
-    """Return the /readyz URL of an API server run by systemd, or an empty string if none uses the host network."""
+    """Return the /readyz URL of an API server process on the host network, or an empty string if there is none."""
     for command in connection.call(processes.list_processes):
         if command.on_host and os.path.basename(command.words[0]) == API_SERVER:
             flags = settings.from_flags(command.words)

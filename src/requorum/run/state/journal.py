@@ -62,7 +62,7 @@ class Journal:
     - ``agreed``: the plan that the operator originally approved.
     - ``discarded``: the number of writes that a rollback was allowed to take out of service.
     - ``successor``: the run that took over from this one, and thereby ended it.
-    - ``superseded``: summaries of later runs that have been cleaned up, by run name.
+    - ``superseded``: summaries of later runs that have been cleaned up, by run ID.
     - ``operators``: the time of the first line from each ``user@machine``.
     - ``reached``: the time of the first event of each kind.
     - ``absent``: the hosts that are currently unavailable, with the reasons.
@@ -266,7 +266,7 @@ def _write_error(path: Path, err: OSError) -> RequorumError:
 
 
 def is_run_name(name: str) -> bool:
-    """Return whether ``name`` is a valid run name, and therefore safe to use as a directory name."""
+    """Return whether ``name`` is a valid run ID, and therefore safe to use as a directory name."""
     return bool(_RUN_NAME.fullmatch(name))
 
 

@@ -168,7 +168,7 @@ def acquire(
     command: str = "resume",
     has_ended: Callable[[str], bool] = lambda _run: False,
 ) -> str:
-    """Acquire a member's lock. If the lock is taken over from a shutdown or startup, return that run's name.
+    """Acquire a member's lock. If the lock is taken over from a shutdown or startup, return that run's ID.
 
     ``command`` is the subcommand to suggest in hints. ``has_ended`` returns whether a given run has ended, in which
     case that run's lock is stale and is replaced.

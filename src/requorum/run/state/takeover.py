@@ -50,7 +50,7 @@ def fetch(run: str, inventory: Inventory, connections: Connections, binaries_dir
     Refused if no majority has the same plan, or if the plan does not match these hosts.
     """
     if not journals.is_run_name(run):
-        raise UsageError(f"{run!r} is not a valid run name")
+        raise UsageError(f"{run!r} is not a valid run ID")
     hosts = [host for host in inventory.hosts if "etcd" in host.roles]
     reports = parallel_map(lambda host: _report_with_plan(host, connections[host.name], run), hosts)
     members = [report for report in reports if report is not None]
@@ -185,7 +185,7 @@ def _paths(layout: DiskLayout, deployment: Deployment) -> tuple[object, ...]:
 
 
 def list_runs(inventory: Inventory, connections: Connections) -> list[dict[str, Any]]:
-    """Return the name, hosts and state of every run that is stored on any host.
+    """Return the ID, hosts and state of every run that is stored on any host.
 
     The state is the most advanced one that any host recorded. It is empty if the run has neither finished nor started
     to roll back.
@@ -203,7 +203,7 @@ def list_runs(inventory: Inventory, connections: Connections) -> list[dict[str, 
 
 
 def _runs_on(host: Host, connection: Connection) -> dict[str, str]:
-    """Return the state of each run stored on a host, by run name. The result is empty if the host cannot be queried."""
+    """Return the state of each run stored on a host, by run ID. The result is empty if the host cannot be queried."""
     report, states = _member_on(host, connection), dict[str, str]()
     if report is None or report.layout is None:
         return states

@@ -1,4 +1,7 @@
-"""Find the fences, locks, image pins and files that runs have left on the hosts. Changes nothing and takes no lock."""
+"""Find the fences, locks, pinned container images and files that runs have left on the hosts.
+
+This module changes nothing and takes no locks.
+"""
 
 import contextlib
 from collections.abc import Iterator, Sequence
@@ -195,7 +198,7 @@ def _measure(connection: Connection, paths: Sequence[Path]) -> Iterator[Entry]:
 
 
 def runs_pods(survey: Survey, host: str) -> bool:
-    """Return whether kubelet runs etcd or the control plane on a host, in which case a run may have pinned images."""
+    """Return whether kubelet runs etcd or the control plane on a host."""
     members: list[MemberEvidence] = [member for member in survey.members if member.host == host]
     deployments = [member.known_deployment for member in members if member.known_deployment]
     return any(kubelet.UNIT in deployment.units for deployment in deployments) or any(
@@ -204,7 +207,10 @@ def runs_pods(survey: Survey, host: str) -> bool:
 
 
 def pins(connection: Connection) -> dict[str, tuple[str, ...]]:
-    """Return the images that each run has pinned. Raises RequorumError if the container runtime does not respond."""
+    """Return the container images that each run has pinned to protect them from garbage collection.
+
+    Raises RequorumError if the container runtime does not respond.
+    """
     images: dict[str, tuple[str, ...]] = {}
     for run, image in connection.call(image_pins.list_pins, kubelet.read(connection).socket):
         images[run] = (*images.get(run, ()), image)

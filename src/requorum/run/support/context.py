@@ -99,8 +99,9 @@ class Context:
         return self.connections[member.host]
 
     def binaries_of(self, member: PlanMember) -> Binaries:
-        """Return a member's etcd binaries, preferring the operator's own if etcd runs on this machine with no
-        supervisor.
+        """Return the etcd binaries to use for a member.
+
+        If the member runs on this machine without a supervisor, prefer the operator's local binaries.
         """
         is_local = not member.deployment.supervised and self.host(member).local
         return self.local_binaries if is_local and self.local_binaries else member.tools

@@ -27,7 +27,7 @@ def finished_on(connections: Connections, layouts: Sequence[tuple[str, DiskLayou
 
 
 def finished_in(survey: Survey, connections: Connections) -> IsFinished:
-    """Return the :func:`finished_on` predicate for the members of a survey."""
+    """Return a predicate that checks whether most surveyed members report a recovery or replacement as finished."""
     return finished_on(connections, traces.member_layouts(survey))
 
 

@@ -62,13 +62,13 @@ def responding_url(context: Context, members: Sequence[PlanMember]) -> str:
 
 
 def refuse_if_responding(plan: Plan, peers: Sequence[Peer], hosts: Sequence[Connection]) -> None:
-    """Raise Refused if any of ``hosts`` can connect to a peer URL of the supposedly lost member that the plan removes."""
+    """Raise Refused if the plan removes a lost member whose peer URL is still reachable from any of ``hosts``."""
     urls = {url for peer in peers if plan.lost and peer.id == plan.replaces for url in peer.peer_urls}
     probes = [(host, url) for url in sorted(urls) for host in hosts]
     for (host, url), responded in zip(probes, _probe_urls(probes), strict=True):
         if responded:
             raise Refused(
-                f"refusing to remove {plan.lost}: its peer URL {url} still responds to {host.name}",
+                f"refusing to remove {plan.lost}: its peer URL {url} is still reachable from {host.name}",
                 code="member-running",
                 changed="no member was removed",
                 hint="check the member name; to remove this member anyway, stop its etcd first",

@@ -87,5 +87,9 @@ def stop_pod(pod: ControlPod) -> Line:
 
 def restore_pod(pod: ControlPod, run: str) -> Line:
     """Return the command that moves a static pod's manifest back into kubelet's manifest directory."""
-    note = "then wait for /readyz" if pod.program == controlplane.COMPONENTS[0] else ""
+    note = (
+        "then wait for /readyz to report that the API server is ready"
+        if pod.program == controlplane.COMPONENTS[0]
+        else ""
+    )
     return line("mv", "-n", parked_manifests.fenced_path(Path(pod.manifest), run), pod.manifest, note=note)

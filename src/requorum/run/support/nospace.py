@@ -66,7 +66,7 @@ def clear_alarm(context: Context, members: Sequence[Endpoint], proof: Proof) -> 
     return (
         Reason(
             code="quota-freed",
-            text="etcd was rejecting all writes because a db had reached its quota, and now accepts them "
+            text="etcd was rejecting all writes because a db had reached its quota. Writes are now accepted "
             f"again{details}; find out what filled the db",
         ),
     )

@@ -68,9 +68,9 @@ def spare_seconds(context: Context) -> float:
 
 
 def run_optional(context: Context, omitted: Reason, action: Callable[[], Outcome], share: float = 1.0) -> Outcome:
-    """Run an optional shutdown action, with a timeout of ``share`` times :func:`spare_seconds`.
+    """Run an optional shutdown action, allowing it the fraction ``share`` of the time left for optional steps.
 
-    If no time is left, or the action fails during a forced shutdown, return an outcome with the warning ``omitted``.
+    ``omitted`` is the warning to report if no time is left, or if the action fails during a forced shutdown.
     """
     try:
         if (seconds := share * spare_seconds(context)) < 1:

@@ -70,10 +70,10 @@ def do(context: Context, _: None) -> SnapshotStarted:
 
 
 def finish_saving(context: Context, result: Callable[[], None]) -> str:
-    """Call ``result`` to finish saving the snapshot. Return the message of a tolerated error, or an empty string.
+    """Call ``result`` to finish saving the snapshot, and return an empty string on success.
 
-    A recovery tolerates a full or read-only disk and denied access. Any other error is raised. A replacement tolerates
-    no error, because it needs the snapshot before it changes anything.
+    In a recovery, return the error message if access is denied or the disk is full or read-only. Raise any other error.
+    In a member replacement, raise every error, because the snapshot must exist before anything is changed.
     """
     try:
         result()

@@ -47,16 +47,19 @@ def do(context: Context, host: PlanHost) -> Pinned:
 
 
 def renew(context: Context, host: PlanHost) -> None:
-    """On a host under disk pressure, retry failed pins and restore deleted images. Call this before starting pods."""
+    """If a host is under disk pressure, pin its container images again and restore any that kubelet deleted.
+
+    Call this before starting pods.
+    """
     if pressure := _pressure(context.journal, host):
         _pin(context, host, pressure)
 
 
 def release(context: Context, host: PlanHost) -> bool:
-    """Unpin the images unless the host is under disk pressure, and return whether they were unpinned.
+    """Unpin a host's container images unless it is under disk pressure, and return whether they were unpinned.
 
-    Under disk pressure, kubelet could delete an unpinned image before it has created the container. The pins then stay
-    until ``requorum cleanup`` frees the run's disk space.
+    Under disk pressure, kubelet could delete an unpinned image before the pod starts. On such a host, the images stay
+    pinned until ``requorum cleanup`` frees the run's disk space.
     """
     if _pressure(context.journal, host):
         renew(context, host)
@@ -70,7 +73,7 @@ def undo(context: Context, host: PlanHost) -> None:
 
 
 def unpin(connection: Connection, run: str) -> None:
-    """Remove a run's image pins from a host."""
+    """Unpin the container images that a run pinned on a host, so that kubelet can garbage-collect them again."""
     with _ignore_runtime_errors():
         connection.call(image_pins.unpin, kubelet.read(connection).socket, run)
 
@@ -84,9 +87,9 @@ def warnings(journal: Journal) -> list[Reason]:
             text=f"{host.name}: {pinned.pressure}; free up disk space on that host; "
             + (
                 (
-                    f"the images of the stopped pods are pinned until you run `requorum cleanup {journal.plan.run}` "
-                    "(old containerd versions ignore pins, so a spare copy is kept if the image layers are still "
-                    "present)"
+                    "the images of the stopped pods are pinned until you run "
+                    f"`requorum cleanup {journal.plan.run}`. Old containerd versions ignore pins, so a spare "
+                    "copy is kept of each image whose layers are still on disk"
                 )
                 if pinned.images
                 else "the images of the stopped pods could not be pinned and may have to be pulled again"

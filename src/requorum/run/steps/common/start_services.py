@@ -84,7 +84,10 @@ def _reloads_at_unlock(context: Context, host: PlanHost) -> bool:
 
 
 def _units_to_start(plan: Plan, host: PlanHost) -> list[str]:
-    """Return the units to start: in reverse stop order after a recovery, or with the API server first in a startup."""
+    """Return the systemd units to start, in order.
+
+    A recovery reverses the order in which they were stopped. A startup begins with the API server.
+    """
     return [service.unit for service in host.services[:: 1 if plan.switches else -1] if service.wanted]
 
 

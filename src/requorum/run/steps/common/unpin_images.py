@@ -14,7 +14,7 @@ from requorum.shellwords import Line, line, operands
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unpinned:
-    """The result of unpinning images. ``kept`` is true if the pins stay until ``requorum cleanup``."""
+    """The result of unpinning container images. ``kept`` is true if they stay pinned until ``requorum cleanup``."""
 
     kept: bool
 

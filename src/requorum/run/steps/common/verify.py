@@ -20,7 +20,7 @@ JOIN_SECONDS = 15.0
 
 MISMATCH_HINT = (
     "do not wipe any disk; run `requorum fence` to stop all members, then `requorum recover`. The recovery "
-    "reads every disk in full, and asks you if it cannot determine which one has the correct data"
+    "reads every disk in full. If it cannot determine which one has the correct data, it asks you to choose"
 )
 
 
@@ -63,8 +63,8 @@ def _nospace_commands(plan: Plan) -> tuple[Line, ...]:
 def do(context: Context, _: None) -> Proof:
     """Verify the cluster, and raise RequorumError for the first check that fails.
 
-    A resumed run repeats the checks, because the power may have failed in the meantime. The result of the first
-    verification is still the one returned, because a rollback counts new writes from the revision in that result.
+    A resumed run repeats the checks, because the power may have failed in the meantime. It still returns the original
+    result, whose revision a rollback uses to count new writes.
     """
     url_warnings = _update_peer_urls(context)
     rejoining = [member.rejoins for member in context.plan.members if member.rejoins]

@@ -94,7 +94,7 @@ def _join(context: Context) -> None:
 def _verify(context: Context, members: Sequence[PlanMember]) -> Proof:
     """Verify the members, and clear any NOSPACE alarm.
 
-    A new member can raise the alarm again by replaying a history that exceeds its quota, as observed in testing.
+    A new member can trigger the alarm if its db exceeds the quota while it catches up.
     """
     clients = [context.client_of(member) for member in members]
     proof = prove.verify_cluster(clients, 0, context.down_reason, quiet=False)
@@ -116,7 +116,10 @@ def undo(context: Context, member: PlanMember) -> None:
 
 
 def _replacement_context(context: Context, member: PlanMember) -> Context:
-    """Return a context whose plan replaces ``member``, for reusing the replacement steps. Do not write to its journal."""
+    """Return a context in which the member replacement steps act on ``member``.
+
+    Callers must not write to the returned context's journal.
+    """
     return replace(context, journal=replace(context.journal, plan=_replacement_plan(context.plan, member)))
 
 
@@ -133,7 +136,7 @@ def _replacement_plan(plan: Plan, member: PlanMember) -> Plan:
 
 
 def _with_current_members(context: Context) -> Context:
-    """Return the context with ``initial-cluster`` set to the current member list. etcd refuses to join if they differ."""
+    """Return the context with ``initial-cluster`` set to the current member list, as etcd requires for a join."""
     config = context.plan.replaced.config
     others = [peer for peer in member_api.list_members(context) if not set(peer.peer_urls) & set(config.peer_urls)]
     initial_cluster = [f"{peer.name or f'{peer.id:x}'}={url}" for peer in others for url in peer.peer_urls]

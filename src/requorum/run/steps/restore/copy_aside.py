@@ -14,7 +14,11 @@ from requorum.shellwords import Line, chain, line
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Copied:
-    """The number of files copied (``files``), and of hard links that were replaced with separate files (``parted``)."""
+    """The result of backing up a member's WAL and db.
+
+    - ``files``: the number of files copied.
+    - ``parted``: the number of hard links that were replaced with independent copies.
+    """
 
     files: int
     parted: int = 0
