@@ -94,7 +94,7 @@ def test_paths_map_to_the_host_and_flags_override_variables() -> None:
 
 def test_data_dir_outside_a_host_path_volume_is_refused() -> None:
     for other in (b"--data-dir=/home/etcd", b"--data-dir=/tmp/etcd"):
-        with pytest.raises(RequorumError, match="not on a hostPath volume"):
+        with pytest.raises(RequorumError, match="no volume of type hostPath"):
             manifest.read(OTHER.replace(b"--data-dir=/data/etcd", other), PATH)
 
 

@@ -340,7 +340,7 @@ def _host_path(container_path: str, mounts: Mapping[str, str], path: str) -> str
     matching = [target for target in mounts if normalized == target or normalized.startswith(target.rstrip("/") + "/")]
     if not matching:
         raise RequorumError(
-            f"{path}: {container_path} is not on a hostPath volume",
+            f"{path}: no volume of type hostPath contains {container_path}",
             hint="mount a hostPath volume at this path; otherwise etcd's files there are lost when the "
             "container is removed",
         )
