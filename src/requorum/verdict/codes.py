@@ -1,7 +1,7 @@
 """Stable codes for the reasons in a verdict, each with its meaning.
 
-Programs and tests read the codes; the accompanying text is for people and may be reworded. A released code keeps its
-meaning. The empty code means that there is no such reason, or that a version without codes saved the value.
+Programs and tests should rely on the codes, because messages may be reworded. The meaning of a released code never
+changes. A code is empty if no reason applies, or if the verdict was saved before requorum had codes.
 """
 
 from collections.abc import Mapping
@@ -187,8 +187,8 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "data-diverged": "The member's data differs from the majority's.",
     "data-not-compared": "The WAL shares no entry with the other members' WALs, and the dbs could not be compared.",
     "writes-not-confirmed": (
-        "A lagging member's newest writes were not found on the other members. Either those keys were later "
-        "changed or deleted, or the other members were rolled back."
+        "A lagging member's newest writes were not found on the other members. Either the affected keys were "
+        "later changed or deleted, or the other members' disks were reverted to an older state."
     ),
     "torn-tail": "The last WAL entries are damaged, but they never reached a quorum and so were never acknowledged.",
     "divergent-timeline": "The WAL diverges from the timeline that the verdict is based on.",
@@ -206,12 +206,15 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "commit-ahead": "A server log or shutdown record shows a committed entry that no disk has.",
     "revision-ahead": "The cluster once served a higher revision than any disk or snapshot contains.",
     "db-ahead-of-repair": "A db contains writes that etcd's automatic repair truncated from the WAL.",
-    "snapshot-ahead": "A snapshot is ahead of every disk.",
+    "snapshot-ahead": "A snapshot has newer data than every member's disk.",
     "snapshot-unconfirmed": (
-        "A snapshot has writes that no member's db has. A disk was wiped or rolled back, so the WALs may lack "
-        "those writes too."
+        "A snapshot has writes that no member's db has. The WALs may lack them too, because a disk was wiped "
+        "or reverted to an older state."
     ),
-    "snapshot-other-incarnation": "A snapshot is, or may be, from another incarnation of the cluster.",
+    "snapshot-other-incarnation": (
+        "A snapshot and the disks have, or may have, different histories because the cluster was restored or "
+        "re-created."
+    ),
     "snapshot-other-cluster": "A snapshot was rejected because it is from a cluster with different members.",
     "snapshot-unreadable": "A snapshot cannot be read.",
     "snapshot-damaged": "A snapshot is too damaged to use.",
@@ -237,10 +240,12 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "leftover-received-db": "The data dir contains a db snapshot received from a leader.",
     "leftover-db": "A snapshot or a copy of a db is in or next to the data dir.",
     "foreign-files": "The data dir contains files that do not belong to etcd.",
-    "leftovers-not-read": "Some files near the data dir could not be read.",
+    "leftovers-not-read": (
+        "Some files in or next to the data dir could not be read, so they were not checked for recoverable data."
+    ),
     "server-log-not-read": "etcd's server log could not be read, so it was not checked for signs of lost writes.",
     "v2-keys": "The cluster has v2 keys, which no db or snapshot contains.",
-    "shutdown-mismatch": "The disk differs from the shutdown record.",
+    "shutdown-mismatch": "The member's data differs from what `requorum shutdown` recorded.",
     "disks-swapped": "Disks were swapped between members.",
     "shutdown-covers-truncation": (
         "A WAL file is shorter than etcd's preallocated size, but every disk still has the data recorded at shutdown."
@@ -375,8 +380,8 @@ DOUBTS: Final[Mapping[DoubtCode, str]] = {
         "its own."
     ),
     "quorum-rolled-back": (
-        "The cluster kept running after being rolled back or restored. A member that appears to be lagging still "
-        "has writes that the others lost."
+        "The cluster kept running after being reverted or restored to an older state. A member that appears to "
+        "be lagging still has writes that the others lost."
     ),
     "data-diverged": "Members applied the same WAL with different results.",
     "restored-alone": "One member was restored from a snapshot whose data the other members lack.",
@@ -388,23 +393,28 @@ DOUBTS: Final[Mapping[DoubtCode, str]] = {
     "data-before-restore": "A leftover directory from before a restore may contain writes that the data dirs lack.",
     "db-ahead-of-repair": "A db contains writes that etcd's automatic repair truncated from the WAL.",
     "db-beyond-wals": "A member has no WAL. Its db differs from the other members' dbs and is ahead of all their WALs.",
-    "db-other-incarnation": "A db and the WALs are, or may be, from different incarnations of the cluster.",
+    "db-other-incarnation": (
+        "A db and the WALs have, or may have, different histories because the cluster was restored or re-created."
+    ),
     "db-contradicted": "The db chosen for the rebuild is internally inconsistent, or contradicts its WAL or the other members.",
     "db-altered": "The db chosen for the rebuild has a key-value record that does not match the WAL.",
     "merge-unproven": "A gap in a WAL was filled from another member's WAL, and the entry used may differ from the missing one.",
-    "snapshot-ahead": "A snapshot is ahead of every disk.",
+    "snapshot-ahead": "A snapshot has newer data than every member's disk.",
     "snapshot-unconfirmed": (
-        "A snapshot has writes that no member's db has. A disk was wiped or rolled back, so the WALs may lack "
-        "those writes too."
+        "A snapshot has writes that no member's db has. The WALs may lack them too, because a disk was wiped "
+        "or reverted to an older state."
     ),
-    "snapshot-other-incarnation": "The snapshot is, or may be, from another incarnation of the cluster.",
+    "snapshot-other-incarnation": (
+        "The snapshot and the disks have, or may have, different histories because the cluster was restored or "
+        "re-created."
+    ),
     "snapshot-bad-checksum": "The snapshot's checksum is wrong.",
     "snapshot-no-checksum": "The snapshot is a plain copy of a db and may be incomplete.",
     "not-counted": (
         "The disk to rebuild from was excluded, for example because it belongs to another cluster or a removed member."
     ),
     "ambiguous": "It is unclear which cluster, timeline or version of the data to recover.",
-    "cross-check-disagrees": "A second, independent count of the lost writes found more than the first.",
+    "cross-check-disagrees": "An independent check found more lost writes than were first calculated.",
 }
 
 Doubt = Reason[DoubtCode]
@@ -421,7 +431,7 @@ ExcludedCode = Literal[
     "leftover-ahead",
     "contradicts-quorum",
 ]
-"""The reason why a WAL is excluded from the quorum proof."""
+"""The reason why a WAL cannot be used to prove that no acknowledged write is missing."""
 
 EXCLUSIONS: Final[Mapping[ExcludedCode, str]] = {
     "re-bootstrapped": "The WAL contains only its bootstrap entries, while other WALs contain more.",
@@ -431,7 +441,7 @@ EXCLUSIONS: Final[Mapping[ExcludedCode, str]] = {
     ),
     "restored": "The disk was restored from a snapshot while the others were not.",
     "db-not-from-wal": "Replaying this WAL cannot produce the member's db.",
-    "copied-disk": "The disk has the member ID of another disk.",
+    "copied-disk": "Two disks have the same member ID.",
     "unsafe-no-fsync": "The member runs with `unsafe-no-fsync`.",
     "copy-ahead": "Another member's disk has this member's ID and a more up-to-date WAL.",
     "leftover-ahead": "A leftover directory contains a longer copy of this WAL.",
@@ -509,10 +519,10 @@ NO_START: Final[Mapping[NoStartCode, str]] = {
     "commit-beyond-wals": "A committed entry is missing from the WALs of all startable members.",
     "unproven": "It is not proven that the disks contain every acknowledged write.",
     "writes-elsewhere": "Another timeline or a leftover directory contains writes that would be lost.",
-    "snapshot-ahead": "A snapshot is ahead of every disk.",
+    "snapshot-ahead": "A snapshot has newer data than every member's disk.",
     "snapshot-unconfirmed": (
-        "A snapshot has writes that no member's db has. A disk was wiped or rolled back, so the WALs may lack "
-        "those writes too."
+        "A snapshot has writes that no member's db has. The WALs may lack them too, because a disk was wiped "
+        "or reverted to an older state."
     ),
     "revision-ahead": "The cluster once served a higher revision than any disk or snapshot contains.",
 }

@@ -50,7 +50,7 @@ _TIMELINES_DIVERGE = (
     "the WALs have diverged, and each timeline has writes that the others lack; you must choose which to keep"
 )
 _WITHOUT_PROOF = ("snapshot", "moved", "no db")
-"""The values of ``Facts.histories`` for which the quorum proof is irrelevant and is not shown."""
+"""The values of ``Facts.histories`` for which the verdict omits its proof that the WALs have every write."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -179,7 +179,10 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
 def _ahead_of_disks(
     case: TimelineCase,
 ) -> Reason[Literal["snapshot-ahead", "revision-ahead", "snapshot-unconfirmed"]] | None:
-    """Return the first sign that the disks may lack writes, from a snapshot or a revision that clients saw, or None."""
+    """Return evidence that the disks may be missing writes, or None if there is none.
+
+    The evidence is either a snapshot or a revision that the cluster is known to have reached.
+    """
     for finding in case.findings:
         if finding.code == "snapshot-ahead" or finding.code == "revision-ahead":
             prefix = "" if finding.subject == "cluster" else f"{finding.subject}: "
@@ -209,7 +212,10 @@ def _append_uncounted(sources: tuple[Source, ...], uncounted: Sequence[Source]) 
 def _apply_cross_check(
     survey: Survey, cluster: ClusterView, cases: Sequence[TimelineCase], observed: _Observed
 ) -> tuple[Source, ...]:
-    """Return the recovery sources, adding the lost writes that the cross-check found and marking each loss as unproven."""
+    """Return the recovery sources, corrected after an independent check found additional lost writes.
+
+    Each known loss is increased by the number of those writes and marked as unproven.
+    """
     extra_writes = count_missed_writes(survey, observed.sources[0], cluster.cluster_id) if observed.sources else 0
     adjusted = []
     for source in observed.sources:
@@ -217,16 +223,14 @@ def _apply_cross_check(
         if loss.known:
             loss = loss.doubted(Reason("cross-check-disagrees", observed.disagreement))
         if loss.known and extra_writes:
-            reason = (
-                f"the independent cross-check found {extra_writes} additional writes on other disks that would be lost"
-            )
+            reason = f"an independent check found {extra_writes} additional writes on other disks that would be lost"
             loss = replace(loss, at_most=loss.at_most + extra_writes, exact=False, why=(*loss.why, reason))
         adjusted.append(replace(source, loss=loss))
     return _append_uncounted(tuple(adjusted), () if observed.live.serving else uncounted_sources(survey, cases))
 
 
 def _unread_dbs(survey: Survey) -> Reason[ReadState] | None:
-    """Return a reason listing the inaccessible dbs, or None if there are none. Such dbs may still contain data."""
+    """Report the dbs that could not be accessed and so may still contain data. Return None if there are none."""
     unread = [
         f"{member.name}'s db: {member.db.unknown}"
         for member in survey.members
@@ -244,9 +248,9 @@ def _explain_rule(
     quorum_proof: QuorumProof | None,
     loss_caveat: str,
 ) -> tuple[str, tuple[str, ...]]:
-    """Return the summary and the proof lines for the matching rule.
+    """Return the verdict's summary and the lines that justify it.
 
-    ``loss_caveat`` is appended to each statement of the loss.
+    ``loss_caveat`` is appended wherever the text states how many writes would be lost.
     """
     if rule.letter == "H":
         return observed.histories.text, () if observed.histories.code in _WITHOUT_PROOF else explain_quorum_proof(
@@ -275,7 +279,7 @@ def _explain_rule(
         return describe_down_members(observed.live, survey, cluster), ()
     live, serving = observed.live, [member.name for member in observed.live.serving]
     disagreement = (
-        f"the two independent loss computations disagree: {observed.disagreement}; you must choose which data to keep"
+        f"two independent counts of lost writes disagree: {observed.disagreement}; you must choose which data to keep"
     )
     trust = "may be missing data" if live.conflict == "disk may be ahead" else "cannot be trusted"
     return {

@@ -32,10 +32,10 @@ SNAPSHOT = "snapshot"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Finding:
-    """An observation about the cluster, a host, a member or a file that the operator should know.
+    """An observation for the operator about the cluster, a host, a member or a file.
 
     - ``text``: the human-readable message. Program logic uses ``code`` instead.
-    - ``name``: the name to list in the inventory to accept this warning as known, if any.
+    - ``name``: the name that the operator can list in the inventory to acknowledge this warning. May be empty.
     - ``code``: the stable identifier of the type of finding.
     """
 
@@ -112,13 +112,15 @@ class Source:
     """Data from which the cluster can be rebuilt.
 
     - ``id``: the value to pass to ``--source``.
-    - ``kind``: "own log" (a db plus its own WAL), "merged log" (a merged WAL), "bare db" (a db alone) or "snapshot".
-    - ``db``: the path of the db. Empty for a merged WAL that is replayed onto an empty store.
-    - ``from_index``, ``to_index``: the entries after ``from_index`` up to ``to_index`` are replayed onto the db. They
-      are read from ``wal_dir``, or from ``pieces`` for a merged WAL.
+    - ``kind``: "own log" (a db and its own WAL), "merged log" (a WAL assembled from the members' WALs), "bare db" (a
+      db alone) or "snapshot".
+    - ``db``: the path of the db. Empty if a merged WAL is replayed onto an empty store.
+    - ``from_index``: the index after which WAL replay starts.
+    - ``to_index``: the last index to replay.
+    - ``pieces``: the ranges of entries that make up a merged WAL. Any other WAL is read from ``wal_dir``.
     - ``revision``: the predicted revision of the result. It is an upper bound unless ``revision_exact`` is true.
     - ``bump``: the amount to add to the revision during the restore.
-    - ``last_resort``: whether other evidence contradicts this source.
+    - ``last_resort``: whether this source is untrusted because other evidence contradicts it.
     """
 
     id: str
@@ -143,13 +145,14 @@ class Source:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WalSummary:
-    """The contribution of one member's WAL to the quorum proof.
+    """A summary of one member's WAL, used to prove that no acknowledged write is missing.
 
-    - ``term``, ``index``: the last entry that was read.
+    - ``term``: the term of the last entry that was read.
+    - ``index``: the index of that entry.
     - ``to_end``: false if the end of the WAL is damaged or missing.
     - ``unreadable``: the entries that cannot be read.
     - ``agrees_to``: the index up to which this WAL is known to match the most up-to-date WAL, or 0.
-    - ``excluded``, ``excluded_code``: why the proof does not trust this WAL. Empty if it does.
+    - ``excluded``: why this WAL cannot be used in the proof. Empty if it can.
     """
 
     member: str
@@ -167,19 +170,20 @@ class WalSummary:
 class QuorumProof:
     """The proof that the most up-to-date WAL contains every acknowledged write, or the reason why the proof fails.
 
-    An acknowledged write is in the WALs of a majority of the voters, so any ``needed`` complete WALs include it. By
-    raft's election rule, the most up-to-date of them contains all such writes.
+    Each acknowledged write is stored by a majority of the voters. If enough WALs are read to overlap every majority,
+    raft guarantees that the most up-to-date one contains all such writes.
 
     - ``follows``: the member with the most up-to-date WAL.
+    - ``needed``: the number of voters whose WAL must be read to the end.
     - ``read``: the number of voters whose WAL was read to the end.
     - ``witnesses``: a summary of each WAL.
-    - ``unproven``, ``unproven_code``: why the proof fails. Empty if it holds.
+    - ``unproven``: why the proof fails. Empty if it holds.
     - ``committed``: the highest index that any disk records as committed.
     - ``may_surface``: the maximum number of writes after ``committed``. They may never have been acknowledged.
     - ``suspects``: the members whose disks appear to have lost fsynced data.
-    - ``apart``, ``apart_code``: why the number of lost writes has no upper bound. Empty if it has one.
-    - ``elsewhere``: descriptions of writes on other timelines or in other clusters, which cannot be kept together with
-      this timeline. ``lost_elsewhere`` is an upper bound on their number.
+    - ``apart``: why the number of lost writes has no upper bound. Empty if it has one.
+    - ``elsewhere``: descriptions of writes that would be lost because they belong to another timeline or cluster.
+    - ``lost_elsewhere``: an upper bound on the number of those writes.
     """
 
     follows: str
@@ -238,21 +242,21 @@ class Verdict:
     """The decision on how to recover a cluster, with the supporting evidence.
 
     - ``cluster``: the name to type as confirmation (the inventory's name plus the first 8 digits of the cluster ID).
-    - ``probable``: whether the verdict is based on a quick survey.
+    - ``probable``: whether the verdict is based on a quick survey, which does not read every file in full.
     - ``start``: the members to start. Set only if ``kind`` is "start as is".
-    - ``sources``: the rebuild sources, best first.
-    - ``unsurveyed``: the voters for which nothing was read.
-    - ``refusal``, ``refusal_hint``, ``refusal_code``: why requorum refuses to act on the verdict, and how to fix that.
-    - ``rebuild_refusal``, ``rebuild_hint``, ``rebuild_refusal_code``: why a rebuild is refused, even if a start as is
-      would be allowed.
-    - ``basis``: the quorum proof, or None if there is no WAL.
-    - ``differences``: the comparisons in which the members' data differs.
-    - ``tie``: a difference in which no version has a majority, so that the operator must choose.
-    - ``rule``, ``rule_code``: the letter and the unique code of the matching rule in :mod:`requorum.verdict.rules`.
-    - ``no_start_code``: why a rebuild is needed instead of a start as is.
+    - ``sources``: the data that the cluster can be rebuilt from, best first.
+    - ``unsurveyed``: the voters whose data was not read.
+    - ``refusal``: why requorum refuses to act on the verdict. The remedy is in ``refusal_hint``.
+    - ``rebuild_refusal``: why a rebuild is refused, even if a restart is allowed. The remedy is in ``rebuild_hint``.
+    - ``basis``: the attempt to prove that the WALs have every acknowledged write, or None if there is no WAL.
+    - ``differences``: the differences found between the members' data.
+    - ``tie``: a difference that the operator must resolve because no majority of the members agrees.
+    - ``rule``: the letter of the matching rule in :mod:`requorum.verdict.rules`.
+    - ``rule_code``: the unique code of that rule.
+    - ``no_start_code``: why the cluster needs a rebuild instead of a restart.
     - ``startable``: the stopped members with intact disks that can rejoin the running quorum.
-    - ``rolled_back_writes``: writes set aside by a rollback that the recommended recovery does not restore. They are
-      in addition to its loss.
+    - ``rolled_back_writes``: writes that ``requorum rollback`` set aside. The recommended recovery neither restores
+      them nor counts them as lost.
     """
 
     schema: Literal["requorum/Verdict/v1"] = "requorum/Verdict/v1"

@@ -1,7 +1,8 @@
 """The rule table that maps facts about a cluster to a verdict.
 
-Exactly one rule matches any combination of facts, so the decision that can lose data can be reviewed in one place.
-Each rule has a unique code. Related rules share a letter, which appears in reports and must stay stable.
+A wrong verdict can lose data, so all the rules are kept in one place for review. Exactly one rule matches any
+combination of facts. Each rule has a unique code, and related rules share a letter. The letters appear in reports and
+must not change.
 """
 
 from dataclasses import dataclass, fields
@@ -43,17 +44,18 @@ ReadState = Literal["all", "not disks", "not set aside", "not leftovers"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """The inputs to the rule table.
+    """The facts about a surveyed cluster that determine its verdict.
 
-    - ``clusters``: "one" if the disks identify a single cluster, or else the reason why they do not.
+    - ``clusters``: "one" if it is clear which cluster to recover, or else the reason why it is unclear.
     - ``alive``: how many members report a leader. "led" means some, but fewer than a quorum.
-    - ``conflict``: the evidence that contradicts the running members, or "none".
-    - ``data``: "same" if the members that applied the same WAL agree or have a majority, or else "tie".
-    - ``histories``: "one" timeline, "decided" if one of several can be chosen, or else why the operator must choose.
-    - ``start``: whether the cluster can start as is.
-    - ``sources``: whether there is a source to rebuild from.
-    - ``audit``: whether the cross-check agrees with the computed loss.
-    - ``read``: "all" if every file was read, or else the kind of data that was not.
+    - ``conflict``: why the running members' data may be wrong or incomplete, or "none".
+    - ``data``: "tie" if members that applied the same WAL have different data and no majority agrees, or else "same".
+    - ``histories``: "one" if there is a single timeline, or "decided" if requorum chose one of several. Any other
+      value is the reason why the operator must choose.
+    - ``start``: whether the cluster can restart on its existing data.
+    - ``sources``: whether there is any data to rebuild from.
+    - ``audit``: "disagrees" if a second, independent count finds more lost writes than the first, or else "agrees".
+    - ``read``: "all" if every file was read, or else the kind of data that was not read.
     """
 
     clusters: Clusters
@@ -69,9 +71,10 @@ class Facts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
-    """One row of the rule table: the facts that it matches, its outcome and its reason.
+    """One row of the rule table, which maps a set of conditions to a verdict.
 
-    Each fact field lists the matching values, separated by ``|``. ``ANY`` matches every value.
+    Each condition lists the accepted values of one :class:`Facts` field, separated by ``|``. ``ANY`` accepts every
+    value.
     """
 
     letter: str
@@ -103,15 +106,15 @@ RULES = (
         letter="A",
         code="clusters-equal",
         outcome=model.UNDECIDED,
-        why="the disks belong to several clusters, and none has more disks than the others",
+        why="the disks belong to several clusters, and there is a tie for the most disks",
         clusters="equal",
     ),
     Rule(
         letter="A",
         code="minority-cluster-ahead",
         outcome=model.UNDECIDED,
-        why="most disks belong to one cluster, but a disk from another cluster with the same members may have "
-        "a higher revision",
+        why="a disk from another cluster with the same members may have newer data than the cluster with the "
+        "most disks",
         clusters="minority ahead",
     ),
     Rule(
@@ -160,8 +163,7 @@ RULES = (
         letter="B",
         code="disk-may-be-ahead-of-live",
         outcome=model.UNDECIDED,
-        why="a stopped member records a higher index or revision than the live cluster, but the evidence that "
-        "it is ahead is inconclusive",
+        why="a stopped member may have writes that the live cluster lacks, but the evidence is inconclusive",
         clusters="one",
         alive=_HAS_LEADER,
         conflict="disk may be ahead",
@@ -170,8 +172,7 @@ RULES = (
         letter="B",
         code="live-cluster-forced",
         outcome=model.UNDECIDED,
-        why="the live cluster may have been split off with --force-new-cluster, and may lack writes that the "
-        "other members have",
+        why="the live cluster may have been started with --force-new-cluster and may lack the other members' writes",
         clusters="one",
         alive=_HAS_LEADER,
         conflict="forced",
@@ -234,8 +235,8 @@ RULES = (
         letter="E",
         code="quorum-running",
         outcome=model.REPLACE_MEMBERS,
-        why="the cluster has quorum, and no stopped member is known to be ahead of it; a restore would discard "
-        "live data",
+        why="a restore would discard live data: the cluster has quorum and no stopped member is known to have "
+        "newer data",
         clusters="one",
         alive="quorum",
         conflict="none",
@@ -244,8 +245,8 @@ RULES = (
         letter="F",
         code="leader-without-quorum",
         outcome=model.UNDECIDED,
-        why="too few members responded for a quorum, but at least one reports a leader, so the cluster may "
-        "still be running",
+        why="the cluster may still be running: at least one member reports a leader, but a quorum could "
+        "not be confirmed",
         clusters="one",
         alive="led",
         conflict="none",
@@ -263,8 +264,8 @@ RULES = (
         letter="H",
         code="given-snapshot-unverified",
         outcome=model.UNDECIDED,
-        why="a snapshot that you supplied is ahead of the disks, but has a wrong checksum or may be from "
-        "another incarnation of the cluster",
+        why="your snapshot has a higher revision than the disks, but its checksum is wrong or its history may "
+        "differ from theirs",
         clusters="one",
         alive="none",
         data="same",
@@ -294,8 +295,7 @@ RULES = (
         letter="H",
         code="db-other-incarnation",
         outcome=model.UNDECIDED,
-        why="a db and the WALs are from different incarnations of the cluster, and each may have writes that "
-        "the other lacks",
+        why="a db and the WALs have different histories, and each may have writes that the other lacks",
         clusters="one",
         alive="none",
         data="same",
@@ -305,8 +305,7 @@ RULES = (
         letter="H",
         code="altered-db-ahead",
         outcome=model.UNDECIDED,
-        why="a db has a key-value record that does not match the WAL, but recovering without that db would "
-        "lose newer writes",
+        why="a key-value record in one db contradicts the WAL, but recovering without that db would lose newer writes",
         clusters="one",
         alive="none",
         data="same",
@@ -346,8 +345,7 @@ RULES = (
         letter="I",
         code="start-as-is",
         outcome=model.START_AS_IS,
-        why="a majority can start on its existing data and includes the most up-to-date WAL, which is proven "
-        "to be complete",
+        why="a quorum can restart on its existing data, and one of its WALs is proven to have every acknowledged write",
         clusters="one",
         alive="none",
         data="same",
@@ -411,7 +409,7 @@ RULES = (
         letter="L",
         code="leftovers-not-read",
         outcome=model.UNDECIDED,
-        why="no usable data was found, but files near a data dir could not be read",
+        why="no usable data was found, but unreadable leftover files may have some",
         clusters="one",
         alive="none",
         data="same",
@@ -424,7 +422,7 @@ RULES = (
         letter="M",
         code="start-cross-check-failed",
         outcome=model.UNDECIDED,
-        why="the members could start, but the loss cross-check found entries that they lack",
+        why="the members could start, but an independent check found writes that they lack",
         clusters="one",
         alive="none",
         data="same",
@@ -436,7 +434,7 @@ RULES = (
         letter="N",
         code="rebuild-cross-check-failed",
         outcome=model.UNDECIDED,
-        why="a rebuild is possible, but the cross-check found a larger loss than the main computation",
+        why="an independent check found that a rebuild may lose more writes than first calculated",
         clusters="one",
         alive="none",
         data="same",
@@ -450,9 +448,9 @@ RULES = (
 _FACT_DESCRIPTIONS = {
     "clusters": {
         "one": "the disks belong to one cluster",
-        "equal": "several clusters have the same number of disks",
-        "minority ahead": "a disk from another cluster may be ahead",
-        "lone member": "only a one-member cluster is left",
+        "equal": "two or more clusters are tied for the most disks",
+        "minority ahead": "a disk from another cluster may have the newest data",
+        "lone member": "the only WAL left belongs to a one-member cluster",
         "uncounted": "every disk with data was excluded from the recovery",
     },
     "alive": {
@@ -464,7 +462,7 @@ _FACT_DESCRIPTIONS = {
     },
     "conflict": {
         "none": "no problem was found with the live cluster's data",
-        "other cluster": "another cluster is running",
+        "other cluster": "the running members and most disks belong to different clusters",
         "shared disk": "a member is running on another member's disk",
         "disk ahead": "a stopped member is ahead of the live cluster",
         "disk may be ahead": "a stopped member may be ahead of the live cluster",
@@ -472,37 +470,44 @@ _FACT_DESCRIPTIONS = {
         "snapshot ahead": "a snapshot is ahead of the live cluster",
         "revision ahead": "--seen-revision is higher than the live cluster's revision",
         "db contradicts wal": "a running member's db contradicts its WAL",
-        "two clusters": "two clusters are running",
+        "two clusters": "the members are running as two separate clusters",
         "different data": "the running members have different data",
     },
-    "data": {"same": "all members, or a majority, agree on the data", "tie": "the members' data differs"},
+    "data": {
+        "same": "all members, or a majority, agree on the data",
+        "tie": "the members' data differs, and no majority agrees",
+    },
     "histories": {
         "one|decided": "the timeline to recover is unambiguous",
-        "snapshot": "a supplied snapshot is ahead of the disks and cannot be verified",
+        "snapshot": "your snapshot has a higher revision than the disks but cannot be verified",
         "restored alone": "only one member was restored from a snapshot",
-        "lagging diverged": "a lagging member has diverged",
-        "other incarnation": "a db is from another incarnation of the cluster",
-        "altered db": "the most up-to-date db has a record that does not match its WAL",
+        "lagging diverged": "a lagging member has writes that the others lack",
+        "other incarnation": "a db and the WALs have different histories",
+        "altered db": "a db has newer writes, but one of its key-value records contradicts the WAL",
         "moved": "the data was moved out of the data dirs",
-        "no db": "the most up-to-date timeline has no db",
+        "no db": "the most up-to-date timeline has no db to rebuild from",
         "open": "the WALs have diverged into several timelines",
     },
     "start": {"can": "the cluster can start as is", "cannot": "the cluster cannot start as is"},
     "sources": {"some": "a rebuild source is available", "none": "no rebuild source was found"},
-    "audit": {"agrees": "the loss cross-check passed", "disagrees": "the loss cross-check failed"},
+    "audit": {
+        "agrees": "an independent check found no additional lost writes",
+        "disagrees": "an independent check found additional lost writes",
+    },
     "read": {
         "all": "all files could be read",
         "not disks": "some files could not be read",
         "not set aside": "an unfinished run has set data aside",
-        "not leftovers": "files near a data dir could not be read",
+        "not leftovers": "leftover files that may contain etcd data could not be read",
     },
 }
 
 
 def describe_facts(code: str) -> list[tuple[str, list[str]]]:
-    """Return a (description, letters) pair for each condition of the rule ``code``.
+    """Explain step by step why the rule ``code`` was selected.
 
-    ``letters`` identifies the other rules in the table that this condition is the first to rule out.
+    Return one pair for each of the rule's conditions: a description, and the letters of the rules eliminated at that
+    step.
     """
     rule, candidates, steps = _rule_by_code(code), list(RULES), []
     for fact, descriptions in _FACT_DESCRIPTIONS.items():
@@ -516,7 +521,7 @@ def describe_facts(code: str) -> list[tuple[str, list[str]]]:
 
 
 def rule_reason(code: str) -> str:
-    """Return the reason text of the rule ``code``, or an empty string for a verdict that was saved without a code."""
+    """Return the explanation of the rule ``code``, or an empty string if ``code`` is empty, as in older verdicts."""
     return _rule_by_code(code).why if code else ""
 
 

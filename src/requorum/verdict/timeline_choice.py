@@ -25,7 +25,7 @@ _YOU_CHOOSE = "you must choose which data to keep"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TimelineCase:
-    """One timeline of the cluster, with its newest state, ranked recovery sources and findings."""
+    """A timeline that could be recovered, with its newest known state, its findings and the data to rebuild it from."""
 
     cluster: ClusterView
     baseline: LossBaseline
@@ -66,15 +66,17 @@ def evaluate_timeline(survey: Survey, cluster: ClusterView) -> TimelineCase:
 def choose_timeline(
     survey: Survey, cases: Sequence[TimelineCase]
 ) -> tuple[TimelineCase, Literal["one", "decided", "open"]]:
-    """Return the timeline to recover, and a status: "one" (no alternative), "decided" or "open" (the operator must
-    choose).
+    """Return the best timeline to recover, and the status of that choice.
 
-    A timeline that contains the writes of all others is always chosen. Any other timeline needs a majority of the
+    The status is "one" if there is no alternative, "decided" if one of several was chosen, or "open" if the operator
+    must choose.
+
+    A timeline that contains the writes of all others is always chosen. Otherwise, a timeline needs a majority of the
     voters from before the fork, and must meet one of these conditions:
 
     - It loses the fewest writes.
-    - Its loss is proven, and the fork is after ``MAX_EARLY_FORK_INDEX``. A late fork suggests that a minority ran
-      ``--force-new-cluster``, whereas an early one may mean that the majority was re-bootstrapped.
+    - Its number of lost writes is proven, and the fork is after ``MAX_EARLY_FORK_INDEX``. A late fork suggests that a
+      minority ran ``--force-new-cluster``, whereas an early one may mean that the majority was re-bootstrapped.
     """
     ids = {case.cluster.cluster_id for case in cases}
     if len(cases) == 1 or len(ids) > 1:
@@ -138,9 +140,9 @@ def describe_missing_db(case: TimelineCase, cases: Sequence[TimelineCase]) -> st
 
 
 def all_sources(cases: Sequence[TimelineCase], ambiguity: str) -> tuple[Source, ...]:
-    """Return the sources of all timelines and clusters, ranked and without duplicates.
+    """Return the recovery sources of all timelines and clusters, best first and without duplicates.
 
-    If ``ambiguity`` is not empty, every loss is marked as unknown for that reason.
+    A non-empty ``ambiguity`` explains why lost writes cannot be counted. Each source's loss is then marked as unknown.
     """
     by_id: dict[str, Source] = {}
     for case in cases:
@@ -153,11 +155,10 @@ def all_sources(cases: Sequence[TimelineCase], ambiguity: str) -> tuple[Source, 
 
 
 def _other_incarnation_members(survey: Survey, case: TimelineCase) -> tuple[str, ...]:
-    """Return the members whose dbs may be from a different incarnation of the cluster than the WALs.
+    """Return the members whose dbs may have a different history than the WALs because of a restore or re-bootstrap.
 
-    Such dbs and the WALs may each have writes that the other lacks. The result is empty if a rebuild without these dbs
-    has a known maximum loss. It is also empty for a quick survey, which cannot distinguish such a db from a damaged
-    one.
+    The result is empty if a rebuild without these dbs has a known maximum loss. It is also empty for a quick survey,
+    which cannot distinguish such a db from a damaged one.
     """
     other_incarnations = other_incarnation_dbs(case.cluster, case.baseline)
     others = [
@@ -173,9 +174,10 @@ def _other_incarnation_members(survey: Survey, case: TimelineCase) -> tuple[str,
 
 
 def _describe_altered_db(case: TimelineCase) -> str:
-    """Describe a db that has a corrupt record but newer data than the best trusted source, or return an empty string.
+    """Return a message if some newer writes can be recovered only from a corrupt db, or else an empty string.
 
-    The operator must then choose between keeping a wrong value and losing the newer writes.
+    The db has a key-value record that contradicts the WAL. The operator must either accept that record or lose the
+    newer writes.
     """
     best = next((source for source in case.sources if source.loss.known), None)
     for source in case.sources:

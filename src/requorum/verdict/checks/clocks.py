@@ -9,9 +9,9 @@ MAX_SKEW_SECONDS = 2.0
 
 
 def skews(survey: Survey) -> dict[str, float]:
-    """Return the skew in seconds of each host whose clock is wrong. A positive skew means that the clock is ahead.
+    """Return the skew in seconds of each host whose clock is wrong. The skew is positive if the clock is fast.
 
-    The reference is the time that most clocks agree on, including this machine's. In a tie, this machine's clock wins.
+    The time that most clocks agree on is assumed to be correct. This machine's clock is counted too, and breaks ties.
     """
     offsets = {host.name: host.clock_ahead for host in survey.hosts if not host.unreachable}
     if not offsets or max(offsets.values()) - min(offsets.values()) <= MAX_SKEW_SECONDS:
@@ -26,9 +26,9 @@ def skews(survey: Survey) -> dict[str, float]:
 
 
 def suspected_error(survey: Survey, host: str) -> float:
-    """Return how many seconds a host's clock appears to be ahead.
+    """Return how many seconds a host's clock appears to be ahead of the correct time.
 
-    The clock is compared with the majority of the clocks or, if all hosts agree, with this machine's clock.
+    If the hosts' clocks disagree, the majority is assumed to be correct. Otherwise, this machine's clock is used.
     """
     if skewed := skews(survey):
         return skewed.get(host, 0.0)

@@ -32,7 +32,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 MAX_LISTED = 5
 PURGE_SECONDS = 30
-"""The interval of etcd's file purge (``purgeFile``), which makes etcd exit if its snap or wal directory is gone."""
+"""How often etcd purges old files (``purgeFile``). etcd exits if a purge finds the snap or wal directory missing."""
 _MEMBER_SUBDIRS = ("snap", "wal")
 NO_USABLE_DATA = "no disk or snapshot contains usable data"
 
@@ -217,10 +217,12 @@ def _unfinished_run_hint(run: str, records: Sequence[tuple[MemberEvidence, Lefto
 
 
 def describe_moved_data(survey: Survey) -> str:
-    """Return advice to move data back into the data dirs, or an empty string unless they are all empty.
+    """Return advice to move data back into the data dirs, or an empty string if the advice does not apply.
 
-    The advice is given only in two cases. Either an unfinished run has set the data aside, or a leftover directory has
-    a WAL with entries that its db has not applied. Restoring that db alone would lose those entries.
+    It applies if all data dirs are empty and one of these is true:
+
+    - An unfinished run has set the data aside.
+    - A leftover directory has unapplied WAL entries, which would be lost if only its db were restored.
     """
     if any(member.readable_db or member.wal for member in survey.members):
         return ""
@@ -242,12 +244,13 @@ def describe_moved_data(survey: Survey) -> str:
 
 
 def unread_data_reason(survey: Survey) -> Reason[ReadState] | None:
-    """Explain that usable data may still exist because files were set aside or unreadable. Return None if none were."""
+    """Report any set-aside or unreadable files, which may still contain usable data. Return None if there are none."""
     if run := _describe_set_aside(survey):
         return Reason("not set aside", run)
     if any(has_unread_files(member) for member in survey.members):
         return Reason(
-            "not leftovers", "no usable data was found, but files near a data dir could not be read (see the warnings)"
+            "not leftovers",
+            "no usable data was found, but unreadable leftover files may have some (see the warnings)",
         )
     return None
 
@@ -260,9 +263,9 @@ def _describe_set_aside(survey: Survey) -> str:
 
 
 def _unfinished_runs(survey: Survey) -> dict[str, list[tuple[MemberEvidence, LeftoverRun]]]:
-    """Return the members' work directories for each unfinished run, keyed by run name.
+    """Return the members' work directories for each unfinished run, keyed by run ID.
 
-    A run is considered finished if the journals of most members say so, because a member's journal can be out of date.
+    A member's journal can be out of date, so a run counts as finished if most members record it as finished.
     """
     by_run: dict[str, list[tuple[MemberEvidence, LeftoverRun]]] = {}
     for member in survey.members:
@@ -276,7 +279,7 @@ def _unfinished_runs(survey: Survey) -> dict[str, list[tuple[MemberEvidence, Lef
 
 
 def _runs_holding_data(survey: Survey) -> dict[str, list[tuple[MemberEvidence, LeftoverRun]]]:
-    """Return the members' work directories for each unfinished run that has set data aside, keyed by run name."""
+    """Return the members' work directories for each unfinished run that has set data aside, keyed by run ID."""
     holding = {name: [pair for pair in records if pair[1].holds] for name, records in _unfinished_runs(survey).items()}
     return {name: records for name, records in holding.items() if records}
 

@@ -1,8 +1,8 @@
 """Determine which members are serving, and whether their data can be trusted.
 
-Having quorum does not prove that the data is complete. Members whose disks were wiped, truncated or rolled back can
-elect a leader and serve without writes that they once acknowledged. Members with different data can also all report
-that they are healthy.
+Having quorum does not prove that the data is complete. If disks were wiped, truncated or reverted to an older state,
+the members can elect a leader even though acknowledged writes are missing. Members can also report that they are
+healthy while serving different data.
 """
 
 import itertools
@@ -31,7 +31,8 @@ class LiveState:
 
     - ``serving``: the members that report a leader.
     - ``alive``: how many members are serving. "led" means some, but fewer than a quorum.
-    - ``conflict``, ``text``: the code and description of any evidence that the served data is wrong or incomplete.
+    - ``conflict``: why the served data may be wrong or incomplete, or "none".
+    - ``text``: a description of the conflict.
     - ``advice``: how to resolve the conflict.
     """
 
@@ -205,7 +206,10 @@ def _find_data_conflict(serving: Sequence[MemberEvidence]) -> Reason[Conflict] |
 def _check_missing_writes(
     survey: Survey, live: LiveState, stopped: Sequence[MemberEvidence], snapshots: Sequence[Source]
 ) -> LiveState:
-    """Return ``live``, marked with a conflict if a stopped member, a snapshot or ``--seen-revision`` is ahead of it."""
+    """Return ``live``, updated with any evidence that the running cluster is missing writes.
+
+    The evidence can come from a stopped member, a snapshot or ``--seen-revision``.
+    """
     disks_ahead = [ahead for member in stopped if (ahead := ahead_of_live(survey, member))]
     for ahead in disks_ahead:
         if ahead.code == "disk ahead":

@@ -44,14 +44,14 @@ def is_inaccessible(survey: Survey, member: MemberEvidence) -> bool:
 
 
 def certificate_faults(member: MemberEvidence) -> tuple[tuple[str, str], ...]:
-    """Return the level and text of each problem with a member's certificates, according to its host's clock."""
+    """Check a member's certificates against its host's clock, and return the severity and message of each problem."""
     return tuple((finding.level, finding.text) for finding in certificate_findings(member))
 
 
 def certificate_findings(member: MemberEvidence, clock_error: float = 0.0) -> list[Finding]:
-    """Check a member's TLS certificates against its host's clock, which may be ``clock_error`` seconds ahead.
+    """Check a member's TLS certificates against its host's clock, which may be ``clock_error`` seconds fast.
 
-    If the certificates are valid at the corrected time, the findings name the clock as the cause.
+    If correcting the clock would make the certificates valid, the findings name the clock as the cause.
     """
     findings = _check_certificates_at(member, member.clock)
     at_actual_time = _check_certificates_at(member, member.clock - clock_error)
@@ -198,9 +198,9 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
         if member in cluster.counted and (count := max_unconfirmed_writes(member, survey.untied)):
             last_writes = "last writes" if may_include_bump(count) else f"last {format_count(count, 'write')}"
             text = (
-                "this member lags so far that its WAL no longer overlaps the other members' WALs, and its "
-                f"{last_writes} were not found in their dbs. Either the affected keys were later changed or "
-                "deleted, or the other members were rolled back. Back up this member's data before you start it"
+                f"this member's WAL is too old to overlap the other members' WALs, and its {last_writes} were "
+                "not found in their dbs. Either the affected keys were later changed or deleted, or the other "
+                "disks were reverted to an older state. Back up this member's data before you start it"
             )
             findings.append(Finding(code="writes-not-confirmed", level="info", subject=member.name, text=text))
         if member.reachable or not any(host.unreachable for host in survey.hosts if host.name == member.host):

@@ -107,7 +107,7 @@ def is_unknown_to(setting: Setting, version: str) -> bool:
 
 
 def _release_that_added(setting: Setting, version: str) -> str:
-    """Return the release that added ``setting`` if it is a newer patch of the same minor version as ``version``.
+    """Return the later patch release of etcd ``version`` that added ``setting``.
 
     Return an empty string if there is no such release, or if ``version`` has no patch number.
     """

@@ -1,7 +1,8 @@
 """Decide whether a member that is not serving has data that the live cluster lacks.
 
-A running quorum can lack acknowledged writes if its disks were wiped, rolled back or restored. A stopped member may
-then have the last copy, so both the verdict and every procedure that would set that copy aside use this check.
+A running quorum can lack acknowledged writes if its disks were wiped, restored or reverted to an older state. A stopped
+member may have the only copy of those writes. This check therefore runs for the verdict, and again before a procedure
+sets that member's data aside.
 
 Uncommitted entries are ignored, because a crashed leader normally leaves some at the end of its WAL.
 """
@@ -60,7 +61,7 @@ class _LiveCluster:
 
     @property
     def recorded_restore(self) -> int:
-        """The revision from which requorum rebuilt this cluster, or 0 unless every serving member's journal shows it."""
+        """The revision from which requorum rebuilt this cluster, or 0 if any serving member has no record of it."""
         clusters = {status.cluster_id for status in self.statuses} - {0}
         runs_by_member = [member.leftovers.runs if member.leftovers else () for member in self.members]
         return min(
@@ -87,8 +88,7 @@ def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = Tr
     """Return evidence that ``member``'s disk is ahead of the live cluster, or None if there is none.
 
     If ``estimate`` is true, also report a disk with writes after the revision at which the live cluster was restored.
-    This can be a false alarm: ``requorum cleanup`` deletes the journal with the exact revision, leaving only a lower
-    bound.
+    After ``requorum cleanup``, only a lower bound on that revision is known, so false alarms are possible.
     """
     serving = [(peer, peer.status) for peer in survey.members if peer.status and peer.status.leader]
     if not serving or any(peer.name == member.name for peer, _ in serving):
@@ -135,14 +135,14 @@ def _is_from_other_cluster(member: MemberEvidence, running: _LiveCluster) -> boo
 def _check_divergence(
     survey: Survey, member: MemberEvidence, running: _LiveCluster, writes_since_restore: int = 0
 ) -> DiskAhead | None:
-    """Detect a disk that appears to lag but has writes that the live cluster lost in a rollback or restore."""
+    """Detect a disk that appears to lag but has writes that the live cluster lost by reverting to older data."""
     writes = max_unique_writes(member, survey.untied)
     if not writes:
         return None
     writes = max(writes, writes_since_restore)
     detail = (
-        f"has {format_max_writes(writes)} that the live cluster ({running.names}) lacks; the cluster kept running after being "
-        "rolled back or restored from older data"
+        f"has {format_max_writes(writes)} that the live cluster ({running.names}) lacks; the cluster kept "
+        "running after being reverted or restored to an older state"
     )
     return DiskAhead(code="disk ahead", text=f"{member.name}'s disk {detail}", detail=f"the disk {detail}")
 
@@ -257,9 +257,9 @@ def _describe_higher_revision(revision: int, running: _LiveCluster) -> str:
 
 
 def _check_weak_evidence(member: MemberEvidence, running: _LiveCluster, forks: Sequence[int]) -> DiskAhead | None:
-    """Detect any index or revision above the live cluster's, even in a damaged file.
+    """Check whether a stopped member records a higher index or revision than the live cluster, even in a damaged file.
 
-    A running member is exempt, because it may have advanced after the other members were queried.
+    A running member is skipped, because it may have received writes after the other members were queried.
     """
     if is_running(member):
         return None
@@ -300,7 +300,11 @@ def _in_running_wal(member: MemberEvidence, index: int, running: _LiveCluster) -
 
 
 def _check_membership(member: MemberEvidence, running: _LiveCluster) -> DiskAhead | None:
-    """Detect a live cluster whose member list includes neither this member nor a majority of the voters in its WAL."""
+    """Check whether the live cluster may have split off from this member's cluster.
+
+    A split is suspected if the live cluster lacks this member and has at most half of the voters listed in the member's
+    WAL.
+    """
     wal, live_ids = member.wal, running.ids
     if is_running(member) or wal is None or not live_ids or not wal.voter_sets:
         return None

@@ -72,9 +72,8 @@ def upgrade_findings(survey: Survey, members: Sequence[MemberEvidence]) -> list[
 def refusal(survey: Survey, members: Sequence[MemberEvidence], *, as_is: bool) -> tuple[str, str]:
     """Return the message and hint for refusing incompatible etcd binaries, or two empty strings if they are compatible.
 
-    Binaries may be one minor version newer than the data, as in a normal etcd upgrade. For a rebuild (``as_is`` is
-    false), at least one member must still have the data's version. Downgrading and skipping a minor version are always
-    refused.
+    Binaries must match the minor version that wrote the data, or be one minor version newer. For a rebuild (``as_is``
+    is false), at least one member must have matching binaries.
     """
     data_version = data_minor(members)
     usable = [member for member in members if member.layout and not member.layout.obstacle]

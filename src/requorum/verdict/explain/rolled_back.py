@@ -22,8 +22,9 @@ def writes_by_run(survey: Survey) -> dict[str, int]:
 
 
 def writes_missing_from(survey: Survey, source: Source | None) -> tuple[RolledBackWrites, ...]:
-    """Return the writes that rollbacks set aside and that ``source`` lacks. Pass None for a restart on the existing
-    data.
+    """Return the writes that ``requorum rollback`` set aside and a rebuild from ``source`` would not restore.
+
+    ``source`` is None if the cluster is restarted on its existing data instead.
     """
     lacking = _unrestored_writes(survey, [source.db] if source else [])
     for run in records_of(survey, source.db) if source else ():
@@ -34,7 +35,7 @@ def writes_missing_from(survey: Survey, source: Source | None) -> tuple[RolledBa
 
 
 def records_of(survey: Survey, path: str) -> tuple[LeftoverRun, ...]:
-    """Return the members' work directories for the run whose rollback set aside the db at ``path``, if any."""
+    """Find the run whose rollback set aside the db at ``path``, and return its work directory on each member."""
     return tuple(run for run in _runs(survey) if _is_data_of(run, path))
 
 

@@ -33,7 +33,10 @@ class Headline:
 
 
 def summarize(survey: Survey, verdict: Verdict, named: Source | None = None) -> Headline:
-    """Summarize a verdict or, if the operator chose the recovery source ``named``, the rebuild from that source."""
+    """Summarize a verdict.
+
+    If the operator chose a recovery source, pass it as ``named`` to summarize a rebuild from that source instead.
+    """
     if source := named or (verdict.source if verdict.kind == model.REBUILD else None):
         description = f"rebuild from {describe_source(source)}" + (f' (you chose "{source.id}")' if named else "")
         return _summarize_recovery(survey, verdict, description, source, source.modified)
