@@ -49,7 +49,7 @@ UNKNOWN: dict[UnknownCode, str] = {
 }
 
 NO_DATA_CODES: tuple[UnknownCode, ...] = ("absent", "empty")
-"""The only ``Unknown`` codes that guarantee that a member's db or WAL contains no data."""
+"""The reason codes that prove that a member's db or WAL is missing or empty, rather than just unreadable."""
 
 LogRefusalCode = Literal[
     "wal-truncated-by-etcd",
@@ -70,7 +70,7 @@ LOG_REFUSAL: dict[LogRefusalCode, str] = {
     "wal-damaged": "A WAL record is damaged.",
     "wal-metadata-missing": "The WAL has no cluster ID or no hard state.",
     "wal-gap": "Entries are missing in the middle of the WAL.",
-    "snap-ahead-of-db": "The newest .snap file is ahead of the db.",
+    "snap-ahead-of-db": "The newest .snap file has a higher raft index than the db.",
     "db-ahead-of-wal": "The db is ahead of the WAL, so etcd would skip new entries as already applied.",
     "unspecified": (
         "etcd cannot safely start from this WAL. The saved survey omits the reason code, or has one that this "

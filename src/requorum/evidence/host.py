@@ -34,8 +34,11 @@ class DiskLayout:
       separately.
     - ``wal_inside``: whether such a separate WAL directory is still under the data dir.
     - ``wal_fixed``: whether the WAL directory is a symlink or a mount point.
-    - ``used``, ``free``, ``wal_free``: disk space in bytes.
-    - ``obstacle``, ``remedy``: why the files cannot be moved and how to fix that, or empty if they can be moved.
+    - ``used``: the bytes that etcd's files occupy.
+    - ``free``: the free bytes on the db's file system.
+    - ``wal_free``: the free bytes on the WAL's file system.
+    - ``obstacle``: why the files cannot be moved, or empty if they can be.
+    - ``remedy``: how to remove that obstacle.
     - ``read_only``: whether the location is read-only, even for etcd.
     """
 
@@ -76,7 +79,8 @@ class Service:
     """A systemd unit of a Kubernetes component on a host.
 
     - ``wanted``: whether the unit is running or enabled at boot. For a fenced unit, this is its state before fencing.
-    - ``fences``: the IDs of the runs that have fenced the unit. ``fenced_by`` is the first of these IDs.
+    - ``fences``: the IDs of the runs that have fenced the unit.
+    - ``fenced_by``: the first of those IDs.
     """
 
     unit: str
@@ -91,10 +95,11 @@ class HostEvidence:
     """The reachability, clock and Kubernetes components of one host.
 
     - ``unreachable``: why the host cannot be reached, or empty if it can.
-    - ``fault``: why its services could not be listed although it responds.
-    - ``clock_ahead``: the seconds by which its clock is ahead of the operator's machine, accurate to the connection's
-      latency.
-    - ``python``: whether requorum's code can run on it. ``why_bare`` explains why an installed Python is unusable.
+    - ``fault``: the error from listing the services of a reachable host.
+    - ``clock_ahead``: the host's time minus the time on the operator's machine, in seconds. It is accurate to within
+      the connection's latency.
+    - ``python``: whether the host has a Python that can run requorum's code.
+    - ``why_bare``: why the installed Python is unusable.
     - ``pods``: the control plane's static pods, in the order in which they are stopped.
     """
 

@@ -1,7 +1,9 @@
 """Interpret the db comparisons made by :mod:`requorum.survey.compare.dbs`.
 
 Members that applied the same entries must have the same data, so a db that differs from the majority is not trusted.
-The ``disjoint`` parameters hold the db comparisons for members whose WAL shares no entry with the other WALs.
+
+A WAL that shares no entry with the other WALs cannot be compared with them, so its member's db is compared instead. The
+functions here take those results as ``disjoint``.
 """
 
 from collections import Counter
@@ -44,13 +46,10 @@ def could_not_compare(member: MemberEvidence, disjoint: Sequence[Comparison]) ->
 
 
 def max_unconfirmed_writes(member: MemberEvidence, disjoint: Sequence[Comparison]) -> int:
-    """Return an upper bound on how many of the member's newest writes were not found in the other members' dbs.
+    """Return an upper bound on the member's writes after the last revision at which its db matched the others.
 
-    These writes are not necessarily lost, because the other members may have since overwritten or deleted the same
-    keys.
-
-    ``disjoint`` has the db comparisons for members whose WALs do not overlap the others'. Return 0 if the member's db
-    was not compared, or if it was found to differ (see :func:`max_unique_writes`).
+    These writes are not necessarily lost: the other members may have since overwritten or deleted the same keys. Return
+    0 if the db comparisons in ``disjoint`` omit the member or show a difference.
     """
     comparisons = [comparison for comparison in _comparisons_for(member, disjoint) if comparison.of_records]
     if not comparisons or not all(comparison.agreed for comparison in comparisons):

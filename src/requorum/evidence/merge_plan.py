@@ -59,10 +59,10 @@ class _Segment:
 def plan_merges(
     members: Sequence[MemberEvidence], without: Sequence[str] = (), forks: Sequence[Fork] = ()
 ) -> tuple[MergePlan, ...]:
-    """Return the best merge plan for each timeline, omitting plans that use only one member's own db and WAL.
+    """Return the best WAL merge plan for each timeline, without using the dbs of the members in ``without``.
 
-    Plans are ranked by the highest index reached, then by whether all entries are proven to match the most up-to-date
-    WAL, then by the fewest entries to replay. The dbs of the members in ``without`` are not used.
+    The best plan reaches the highest index. Ties favor plans that provably match the most up-to-date WAL, and then
+    shorter replays. A plan is omitted if it needs only one member's own db and WAL.
     """
     clusters = sorted({member.wal.cluster_id for member in members if member.wal})
     plans = []
@@ -141,7 +141,10 @@ def _furthest_plan(
 
 
 def _is_on_timeline(db: DbEvidence, segments: Sequence[_Segment]) -> bool:
-    """Return whether the db's stored term matches the merged WAL at the db's index. Return True if either is unknown."""
+    """Return whether the db and the merged WAL agree on the term of the db's last applied entry.
+
+    An unknown or unreliable term is treated as a match.
+    """
     if db.applied_index != db.consistent_index:
         return True  # the stored index and term are known to be wrong, and the db was aligned by its records instead
     term = _term_at(segments, db.consistent_index)
@@ -221,7 +224,10 @@ def _reconstruct_wal(followed: MemberEvidence, others: Sequence[MemberEvidence])
 
 
 def _gaps(known: Sequence[_Segment], followed: MemberEvidence) -> list[tuple[IndexRange, tuple[int, int]]]:
-    """Return each missing index range with the terms just before and after it. The term before a leading gap is 0."""
+    """Return the index ranges of a WAL that ``known`` does not cover, each with the terms of the adjacent entries.
+
+    If a range starts at entry 1, the preceding term is 0.
+    """
     last = _wal(followed).last_index
     missing = minus(
         [IndexRange(first=1, last=last)], [IndexRange(first=segment.first, last=segment.last) for segment in known]

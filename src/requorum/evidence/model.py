@@ -137,16 +137,16 @@ class DbEvidence:
     """The metadata and condition of a db file.
 
     - ``modified``: the modification time, by the host's clock.
-    - ``applied_index``: the last entry reflected in the data. This is the consistent index unless the records prove
-      otherwise: a db has no checksums, and etcd 3.5.0 to 3.5.2 save the index and the data separately (etcd#13766).
+    - ``applied_index``: the last entry reflected in the data, normally the consistent index. The two can differ in a
+      corrupt db, or because etcd 3.5.0 to 3.5.2 save the index and the data separately (etcd#13766).
     - ``checked``: the result of reading the db in full.
-    - ``footing``: how the db aligns with the WAL.
+    - ``footing``: the WAL position at which the db's data ends.
     - ``configuration``: the voters and learners in the db's confState, which is stale after a restore.
-    - ``of_its_log``: whether every record was verified against a WAL of the db's timeline. This is checked only if
-      members differ or nothing else confirms the db.
-    - ``bumped``: the revision bump of a restore, if the survey looked for one (see
+    - ``of_its_log``: whether every key-value record was verified against a WAL of the db's timeline. This is checked
+      only if the members' data differs or no other evidence confirms the db.
+    - ``bumped``: the revision bump that a snapshot restore applied, if the survey looked for one (see
       :mod:`requorum.survey.readers.since_restore`).
-    - ``restored_revision``: a lower bound on the revision at the restore, excluding the bump, or 0 if unknown.
+    - ``restored_revision``: a lower bound on the restored snapshot's revision before any bump, or 0 if unknown.
     """
 
     path: str
@@ -221,13 +221,14 @@ MAX_COMPACTIONS = 64
 class LogEvidence:
     """The contents and condition of a member's WAL and .snap files.
 
-    - ``wal_dir``: the WAL directory, or the ``.wal.broken`` file if that has entries which etcd's repair truncated. In
-      that case the other fields describe the WAL before the repair.
+    - ``wal_dir``: the WAL directory. If etcd's repair removed entries, this is the ``.wal.broken`` file that still has
+      them, and the other fields describe the WAL before the repair.
     - ``runs``: all intact entries, as ranges by term.
     - ``end``: how the WAL ends according to the reader, such as "clean" or "torn", or :data:`SHORT_END`.
     - ``reads_from``: the index of the .snap file that etcd would load, or 0 if it would read the WAL from the start.
-    - ``refusals``, ``refusal_codes``: why etcd cannot safely start from this WAL, as messages and matching codes.
-    - ``classified_above``: the survey decoded the requests only in the entries after this index.
+    - ``refusals``: the reasons why etcd cannot safely start from this WAL.
+    - ``refusal_codes``: the code for each of those reasons.
+    - ``classified_above``: the index after which the survey decoded each entry's request.
     - ``possible_writes``: the decoded entries that could each add a revision.
     - ``peers``: the members added by entries of this WAL, with their URLs at that time.
     - ``blank``: whether the WAL starts at entry 1 and contains no client request.
@@ -315,9 +316,10 @@ class ReplayResult:
 
 
 NO_COMPARABLE_RECORDS = "nothing"
-"""The placeholder ``MemberValue.value`` for a snapshot that has too little in common with the dbs to be compared.
+"""The comparison result for a snapshot that has too little in common with the members' dbs to be compared.
 
-Either all of its records are newer than the dbs, or it has no checksum and matches fewer than half of a db's live keys.
+It is used if all of the snapshot's records are newer than the dbs. It is also used if a snapshot without a checksum
+matches fewer than half of a db's live keys.
 """
 NOT_COMPARED = "the dbs could not be compared"
 SHORT_END = "short"
@@ -389,14 +391,15 @@ class LiveEvidence:
 class MemberEvidence:
     """The evidence from one member's disk, process and host.
 
-    The properties return a field's value, or None in place of :class:`Unknown`.
+    A field is :class:`Unknown` if it could not be collected. The corresponding property returns None in that case.
 
     - ``hindrance``: what prevents the member from running, other than its own files.
     - ``absent``: true if etcd is not installed on the host.
     - ``disk``: the machine, device and inode of each of its files, to detect members that share the same files.
     - ``unresolved``: the host names in its configuration that do not resolve on its host.
     - ``still_at``: its registered peer URLs that differ from the configured ones but still resolve to its host.
-    - ``power_off``, ``power_off_here``: the shutdown record on its host, and the one on the operator's machine.
+    - ``power_off``: the record that ``requorum shutdown`` left on its host.
+    - ``power_off_here``: the shutdown record on the operator's machine.
     """
 
     name: str
@@ -519,8 +522,8 @@ class Survey:
     - ``verified``: whether every file was read in full.
     - ``logs_compared``: whether the contents of the WALs were compared. If so, ``forks`` lists every difference found.
     - ``seen_revision``: a revision that the cluster is known to have served.
-    - ``untied``: comparisons for the members whose WAL shares no entry with the others. Each is against the live
-      cluster or the most advanced db, lists that member first, and may have the kind ``not-compared``.
+    - ``untied``: the db comparisons for members whose WAL shares no entry with the other WALs. Each lists the member
+      first, followed by the live cluster or the most advanced db. Its kind may be ``not-compared``.
     """
 
     schema: Literal["requorum/Survey/v1"] = "requorum/Survey/v1"

@@ -25,8 +25,8 @@ def cluster_rebuild_records(members: Sequence[MemberEvidence], cluster_id: int) 
 def member_rebuild_records(member: MemberEvidence) -> tuple[LeftoverRun, ...]:
     """Return the member's work directories for the run that rebuilt its current data.
 
-    A run is matched by the ID of the cluster that it created. A run that stopped before recording that ID is matched if
-    the db's last revision is the target of the run's revision bump.
+    The run is identified by the ID of the cluster that it created. If no run recorded that ID, look for one that bumped
+    the revision to the db's last revision.
     """
     db, wal = member.readable_db, member.wal
     marker = db.last_revision if db and db.bumped else 0

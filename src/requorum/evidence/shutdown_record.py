@@ -35,13 +35,14 @@ class ShutdownRecord:
     """The state of a cluster when it was shut down.
 
     - ``serial``: a sequence number that orders the records, because clocks are unreliable after an outage.
-    - ``at``, ``by``: the time of the shutdown (UTC) and the operator (``user@machine``).
+    - ``at``: the time of the shutdown, in UTC.
+    - ``by``: the operator, as ``user@machine``.
     - ``hash``: the hash that all members reported for ``hash_revision`` with compact revision ``compacted``, or empty
       if they were not compared.
     - ``stopped``: the units and processes that were stopped, each as ``HOST: NAME``.
-    - ``doubts``: the problems found. If there are none, all WALs end at the same entry and all dbs are sound.
-    - ``closed_by``: the run that has since restarted the cluster. Until it is set, the disks are checked against this
-      record.
+    - ``doubts``: the problems found. If there are none, all WALs end at the same entry and all dbs are intact.
+    - ``closed_by``: the run that has since restarted the cluster. While this field is empty, the disks are checked
+      against this record.
     """
 
     schema: Literal["requorum/PowerOff/v1"] = "requorum/PowerOff/v1"

@@ -119,11 +119,9 @@ def shared_applied_index(
 ) -> int:
     """Return the index up to which the WAL of ``other`` is certain to match the entries that ``member`` applied.
 
-    This is the higher of two indexes: the commit index of ``other``, and the last index at which both members have the
-    same term. Return 0 if the members belong to different clusters or timelines.
-
-    If ``member`` has no WAL, its cluster ID is unknown. In that case, use its db's index and term if ``single_cluster``
-    is set, and otherwise return 0.
+    Entries match if ``other`` has committed them, or if both members have the same term at that index or a later one.
+    Return 0 if the members belong to different clusters or timelines. A member without a WAL has no cluster ID, so it
+    is assumed to be in the same cluster only if ``single_cluster`` is set.
     """
     if member.wal:
         if member.wal.cluster_id != wal.cluster_id or find_fork_point(other, member, forks):
@@ -183,10 +181,10 @@ def _first_term_mismatch(term_ranges: Sequence[TermRange], other: Sequence[TermR
 
 
 def share_term_after_fork(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]) -> bool:
-    """Return whether both WALs have entries of the same term at or after their fork point, which raft does not allow.
+    """Return whether two diverged WALs both have entries of one term at or after their fork point.
 
-    Entries of one term come from one leader, so the WALs should be identical up to those entries. If they are not, the
-    term had two leaders. That is possible only if a member voted twice after its disk was wiped or rolled back.
+    If so, that term had two leaders, which raft does not allow. A member must have voted twice after its disk was wiped
+    or reverted to an older state.
     """
     fork = find_fork_point(member, other, forks)
     if not fork:

@@ -29,9 +29,10 @@ def cluster_id_of(member: MemberEvidence) -> int:
 def choose_cluster(
     survey: Survey, members: Sequence[MemberEvidence], findings: list[Finding]
 ) -> tuple[int, Ambiguity | None, tuple[int, ...]]:
-    """Return the ID of the chosen cluster, the reason if the choice is ambiguous, and the competing cluster IDs.
+    """Choose which cluster to recover, and append a finding to ``findings`` for each disk of another cluster.
 
-    Append a finding to ``findings`` for each disk of another cluster.
+    Return ``(cluster ID, ambiguity, competing cluster IDs)``. ``ambiguity`` explains why the choice is uncertain, or is
+    None.
     """
     wals = {member.name: member.wal for member in members if member.wal}
     # Copies of one disk share a member ID, as do restores without flags. Together they count as one disk.
@@ -179,7 +180,7 @@ def _configured_size(member: MemberEvidence) -> int:
 
 
 def _was_always_alone(wal: LogEvidence) -> bool:
-    """Return whether every configuration in the WAL has the WAL's owner as the only voter, and no learners."""
+    """Return whether the WAL shows only a one-member cluster, consisting of the member that wrote the WAL."""
     return bool(wal.voter_sets) and all(
         len(voter_set.voters) == 1 and not voter_set.learners and wal.member_id in voter_set.voters
         for voter_set in wal.voter_sets

@@ -154,10 +154,10 @@ def check_dbs(
 
 
 def _was_forced(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
-    """Return whether a member appears to have run with ``--force-new-cluster`` and has no complete WAL.
+    """Return whether a member without a complete WAL appears to have run with ``--force-new-cluster``.
 
-    The sign is that its db marks members as removed that are still voters in the other members' most up-to-date WAL. A
-    db is flushed only periodically, so without a complete WAL the member's last acknowledged writes are unknown.
+    This is suspected if its db lists a voter as removed while the other members' most up-to-date WAL still includes
+    that voter. The member's last acknowledged writes are then unknown, because a db is flushed only periodically.
     """
     db, wal = member.readable_db, member.wal
     others = [other.wal for other in members if other is not member and other.wal]
@@ -274,7 +274,10 @@ def _check_separate_restore(member: MemberEvidence, members: Sequence[MemberEvid
 
 
 def _check_index_beyond_wals(member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence]) -> str:
-    """Return a message if the db's index is ahead of every WAL although its revision is not ahead of the other members."""
+    """Return a message if the db's consistent index is implausibly high, or else an empty string.
+
+    The index is implausible if it is past the end of every WAL although another member reaches the db's revision.
+    """
     ends = [max(other.wal.end_index, other.wal.commit) for other in members if other.wal]
     if not ends or db.consistent_index <= max(ends):
         return ""
@@ -297,10 +300,10 @@ def _check_index_beyond_wals(member: MemberEvidence, db: DbEvidence, members: Se
 
 
 def _check_compact_revision(member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence]) -> str:
-    """Return a message if the db's compact revision exceeds its last written revision, and no WAL or other db confirms
-    it.
+    """Return a message if the db's compact revision appears to be corrupt, or else an empty string.
 
-    At startup, etcd would raise the current revision to that possibly corrupt value.
+    The value is suspect if it exceeds the last written revision and appears in no WAL or other db. At startup, etcd
+    would raise the current revision to that value.
     """
     if db.revision == db.last_revision or (db.last_revision < 2 and db.revision < 2):
         return ""
@@ -333,7 +336,10 @@ def _check_member_list(member: MemberEvidence, db: DbEvidence) -> str:
 
 
 def _check_term(wal: LogEvidence | None, db: DbEvidence) -> str:
-    """Return a message if the db's term contradicts the WAL. etcd would then stop saving its consistent index."""
+    """Return a message if the db's raft term contradicts the WAL, or else an empty string.
+
+    A wrong term can stop etcd from saving the db's consistent index.
+    """
     if not db.term or wal is None:
         return ""
     term = wal.term_at(db.consistent_index)
@@ -392,8 +398,10 @@ def _compactions_conflict(
 ) -> bool:
     """Return whether two dbs' compact revisions differ in a way that replication lag cannot explain.
 
-    This is so if the newer db has the lower compact revision. It is also so if a WAL has all entries between the two
-    dbs' indexes, yet no entry requests the newer db's compaction.
+    Lag is ruled out in two cases:
+
+    - The newer db has the lower compact revision.
+    - A WAL has all entries between the two dbs' indexes, but no entry requests the newer db's compaction.
     """
     first, last = sorted((db.consistent_index, other.consistent_index))
     lower, higher = (db, other) if db.consistent_index <= other.consistent_index else (other, db)
@@ -448,9 +456,9 @@ def _metadata_outliers(members: Sequence[MemberEvidence]) -> list[tuple[str, str
 
 
 def _lists_extra_members(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
-    """Return whether the member's db is ahead of every WAL and lists a strict superset of the WALs' members.
+    """Return whether the db is ahead of every WAL and lists all members of the most up-to-date WAL, plus others.
 
-    This happens if the entries that added the extra members were lost when disks were wiped or rolled back.
+    This happens if wiping or reverting disks destroyed the entries that added the extra members.
     """
     wals = [other.wal for other in members if other.wal and other.wal.voter_sets]
     if member.readable_db is None or not wals:

@@ -68,11 +68,13 @@ def find_forced_split(member: MemberEvidence, others: Iterable[MemberEvidence]) 
 
 
 def find_forced_removals(wal: LogEvidence) -> tuple[int, tuple[int, ...]]:
-    """Find the entries that ``--force-new-cluster`` writes. Return their first index and the former voters, or (0, ()).
+    """Find the member removals that ``--force-new-cluster`` appended to a WAL.
 
-    They remove all other voters, one per entry, at the very end of a term. Learners may remain. Removing the members by
-    hand leaves the same pattern only if the last member is restarted before any further write. See
-    restartAsStandaloneNode and createConfChangeEnts in etcd's etcdserver/raft.go.
+    Return the index of the first removal and the former voters' IDs, or (0, ()) if there are none.
+
+    The flag removes all other voters in consecutive entries at the end of a term. Learners may remain. Manual removals
+    look the same only if the remaining member is restarted before any further write. See restartAsStandaloneNode and
+    createConfChangeEnts in etcd's etcdserver/raft.go.
     """
     sets = wal.voter_sets
     if len(sets) < 2 or sets[-1].voters != (wal.member_id,):
@@ -162,9 +164,8 @@ def check_forced_head(cluster: ClusterView, members: Sequence[MemberEvidence]) -
     if len(split.former_voters) - len(lacking) < majority(len(split.former_voters)):
         return Reason(
             "forced-member",
-            f"{head.name} {split.description}; some former voters' disks were rolled back and their earlier "
-            f"contents are unknown: a quorum once had entry {committed}, but it is now missing from the WAL on "
-            f"{join_names(lacking)}",
+            f"{head.name} {split.description}; some former voters lost an unknown amount of data: a quorum once "
+            f"had entry {committed}, but it is now missing from the WAL on {join_names(lacking)}",
         )
     complete = voters_with_complete_wals(others, split.former_voters, initial_member_ids(members))
     ahead = [member for member in others if split.index and _continues_after_split(member, split, head)]

@@ -120,9 +120,10 @@ def _owns_disk(member: MemberEvidence, peers: dict[int, Peer]) -> bool:
 def _find_copies(
     members: Sequence[MemberEvidence], peers: dict[int, Peer], findings: list[Finding]
 ) -> tuple[dict[str, str], frozenset[str]]:
-    """Return the members whose disk has another member's ID, and those of them that the quorum proof must ignore.
+    """Find the disks that have another member's ID, and append a finding for each.
 
-    For each ID, the proof uses the owner's disk or, if the owner is unknown, the disk with the most up-to-date WAL.
+    Return an explanation for each such member, and the names of those to ignore when counting a quorum. Only the disk
+    of the ID's owner is counted. If the owner is unknown, the disk with the most up-to-date WAL is counted instead.
     """
     holders: dict[tuple[int, int], list[MemberEvidence]] = defaultdict(list)
     for member in members:

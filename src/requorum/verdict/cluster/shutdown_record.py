@@ -10,7 +10,10 @@ from requorum.verdict.model import Finding
 
 
 def latest_record(members: Sequence[MemberEvidence]) -> ShutdownRecord | None:
-    """Return the latest shutdown record, or None. If copies differ, prefer one that shows that the cluster restarted."""
+    """Return the latest shutdown record, or None.
+
+    Among copies of the same record, prefer one that was updated when the cluster restarted.
+    """
     copies = [
         copy
         for member in members
@@ -31,7 +34,10 @@ def active_record(members: Sequence[MemberEvidence]) -> ShutdownRecord | None:
 
 
 def _applies_to(record: ShutdownRecord, member: MemberEvidence) -> bool:
-    """Return whether a shutdown record matches the member's cluster ID or, in case of a disk swap, its peer URLs."""
+    """Return whether a shutdown record has the member's cluster ID or configured peer URLs.
+
+    The URLs still match if the member's disk was swapped for one from another cluster.
+    """
     if member.wal and member.wal.cluster_id == record.cluster_id:
         return True
     disk = record.disk(member.name)

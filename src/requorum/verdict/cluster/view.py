@@ -192,10 +192,10 @@ def _build_view(
 def _members_in_other_clusters(
     survey: Survey, cluster_members: Sequence[MemberEvidence], voters: Collection[int]
 ) -> dict[int, str]:
-    """Return the names of this cluster's members whose disks now have another cluster's WAL, by original member ID.
+    """Map the original ID to the name of each member whose disk now has another cluster's WAL.
 
-    This happens when a snapshot is restored by hand. The original ID is looked up by the configured peer URLs. If the
-    configuration is unknown, the member is assigned the ID of any voter whose disk is missing.
+    A manual snapshot restore leaves such a disk. The original ID is looked up by peer URL. A member with an unknown
+    configuration is assumed to be one of the voters whose disks are missing.
     """
     peers = recorded_peers(cluster_members)
     clusters = {cluster_id_of(member) for member in cluster_members}
@@ -225,13 +225,16 @@ def _with_verified_dbs(members: Sequence[MemberEvidence]) -> list[MemberEvidence
 
 
 def _rolled_back_doubt(names: Sequence[str]) -> Doubt | None:
-    """Return why the loss is unknown if any lagging members (``names``) have writes that the others lack, or None."""
+    """Explain that the loss is unknown because the members in ``names`` have writes that the others lack.
+
+    Return None if ``names`` is empty.
+    """
     if not names:
         return None
     return Reason(
         "quorum-rolled-back",
         f"{join_names(names)} {'has' if len(names) == 1 else 'have'} writes that the other members lack; the "
-        "others kept running after being rolled back or restored, so more acknowledged writes may be missing",
+        "others kept running on reverted or restored disks, so more acknowledged writes may be missing",
     )
 
 

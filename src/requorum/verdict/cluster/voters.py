@@ -78,8 +78,8 @@ def _with_db_ahead_of_wal(counted: Sequence[MemberEvidence]) -> set[str]:
 def _was_ever_member(peer_id: int, counted: Sequence[MemberEvidence]) -> bool:
     """Return whether any db or WAL shows that ``peer_id`` was once a member.
 
-    This distinguishes a removed member from one whose "add member" entry was lost. That entry can be missing from the
-    member's own WAL, or be lost when the other members are re-bootstrapped or rolled back.
+    This distinguishes a removed member from one whose "add member" entry was lost, for example because the other
+    members were re-bootstrapped or reverted to an older state.
     """
     removed = {removed_id for other in counted if other.readable_db for removed_id in other.readable_db.removed}
     wals = [other.wal for other in counted if other.wal]
@@ -105,9 +105,10 @@ def _earlier_voter_sets(wals: Sequence[LogEvidence], applicable: Sequence[VoterS
 
 
 def _change_from_db(member: MemberEvidence) -> tuple[VoterSet, ...]:
-    """Return a tuple with the db's voter set if it reflects a membership change that is unreadable in the WAL.
+    """Use the db's member list to recover a voter change whose WAL entry is unreadable.
 
-    Otherwise return an empty tuple. Only entries after the WAL's last readable membership change are considered.
+    Return a tuple with the new voter set, or an empty tuple if there is no such change. Only entries after the WAL's
+    last readable membership change are considered.
     """
     wal, db = member.wal, member.sound_db
     if wal is None or db is None:

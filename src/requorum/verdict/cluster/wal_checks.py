@@ -114,7 +114,7 @@ def check_wals(
             )
         elif longer_copy := _member_with_longer_copy(member, with_wals):
             exclusion = Reason(
-                "copy-ahead", f"the disk was rolled back ({longer_copy} has a longer copy of this member's WAL)"
+                "copy-ahead", f"the disk lost entries ({longer_copy} has a longer copy of this member's WAL)"
             )
             findings.append(
                 Finding(
@@ -201,7 +201,11 @@ def _dir_with_longer_copy(member: MemberEvidence, min_index: int = 0) -> str:
 
 
 def _check_incarnation(member: MemberEvidence, with_wals: Sequence[MemberEvidence]) -> Exclusion | None:
-    """Return a reason to distrust the WAL if the member was restored separately or has an unrelated db, or None."""
+    """Return a reason to distrust the member's WAL, or None.
+
+    The WAL is distrusted if replaying it cannot produce the member's db, or if the member was restored from a snapshot
+    while others started with an empty store.
+    """
     if reason := describe_separate_restore(member.log, [other.log for other in with_wals if other is not member]):
         return Reason("restored", reason)
     alignment = member.sound_db.alignment if member.sound_db else None
@@ -217,14 +221,14 @@ def _check_lost_commit(
     sets: Sequence[VoterSet],
     in_other_cluster: Mapping[int, str],
 ) -> tuple[tuple[str, ...], str]:
-    """Find the members that may have lost a committed entry. Return their names and an explanation.
+    """Return the names of the ``candidates`` that may have lost a committed entry, and an explanation.
 
-    If fewer than a quorum of voters can still have the entry, some disk has lost it. A lagging WAL looks the same as
-    one that lost its tail, so all ``candidates`` whose WALs end before the entry are returned. If the WALs that end in
-    a torn write would complete the quorum, only their members are returned.
+    If fewer than a quorum of voters can still have the entry, some disk has lost it. A truncated WAL looks the same as
+    a lagging one, so every candidate whose WAL ends before the entry is suspected. However, if torn writes alone could
+    explain the shortfall, only the members with torn writes are suspected.
 
-    Members that are already untrusted can lack the entry too, but are never returned. These are the ones in
-    ``recreated`` or ``in_other_cluster``, and those whose WAL is known to be incomplete.
+    Members in ``recreated`` or ``in_other_cluster``, and those with incomplete WALs, add to the shortfall. They are not
+    returned, because they are already untrusted.
     """
     committed, source = max(((known_commit(member), member.name) for member in with_wals), default=(0, ""))
     if not sets or not committed:
@@ -264,13 +268,13 @@ def _check_lost_commit(
     )
     if others:
         return tuple(suspects), (
-            f"{premise} {_format_wals_end(suspects)} earlier, as does the re-created, truncated or restored "
-            f"data on {join_names(others)}; {join_names(suspects)} may have lost entries rather than "
-            "lagged, and so cannot prove which writes were acknowledged"
+            f"{premise} {_format_wals_end(suspects)} earlier; the data on {join_names(others)} was re-created, "
+            f"truncated or restored; {join_names(suspects)} may have lost entries rather than lagged, and so "
+            "cannot prove which writes were acknowledged"
         )
     return tuple(suspects), (
-        f"{premise} {_format_wals_end(suspects)} earlier; these disks were rolled back (restored from an older "
-        "image, or truncated) and cannot prove which writes were acknowledged"
+        f"{premise} {_format_wals_end(suspects)} earlier; these disks were reverted to an older state or "
+        "truncated, and cannot prove which writes were acknowledged"
     )
 
 
@@ -285,12 +289,11 @@ def _check_elections(
     sets: Sequence[VoterSet],
     head: MemberEvidence,
 ) -> tuple[tuple[str, ...], str]:
-    """Find a leader election that could not have been won without invalid votes. Return those voters and an
-    explanation.
+    """Check that each leader in the WAL of ``head`` could have been elected with valid votes.
 
-    Each term change in the WAL of ``head`` is checked. A vote is invalid if the voter's log ends in a later term than
-    the winner's (Raft paper, section 5.4.1), or if the voter's disk was wiped. Only voters in ``candidates``, the
-    members whose WALs are still trusted, are returned.
+    A vote is invalid if the voter's log ended in a later term than the leader's (Raft paper, section 5.4.1), or if the
+    voter's disk was wiped. For the first election that fails the check, return the ``candidates`` that could not have
+    cast a valid vote, and an explanation.
     """
     if not sets or head.wal is None:
         return (), ""
@@ -312,10 +315,10 @@ def _check_elections(
         if len(voters) - len(ineligible) >= majority(len(voters)):
             continue
         return tuple(sorted(set(ineligible.values()) & {member.name for member in candidates})), (
-            "a disk was wiped or rolled back, and writes may have been acknowledged on two timelines: the "
-            f"leader of term {entries.term} needed votes from {join_names(sorted(ineligible.values()))}, "
-            f"which could not validly vote for it (their WALs have a later term than {head.name}'s entry "
-            f"{previous.last}, or were re-created in term {entries.term} or later)"
+            "a disk was wiped or reverted, and writes may have been acknowledged on two timelines: the leader "
+            f"of term {entries.term} needed votes from {join_names(sorted(ineligible.values()))}; those voters "
+            f"were ineligible: their WALs have a later term than {head.name}'s entry {previous.last} "
+            f"or were re-created in term {entries.term} or later"
         )
     return (), ""
 

@@ -64,11 +64,10 @@ class LossBaseline:
     - ``non_members``: the writes on disks of other clusters and of removed members. If the loss is proven, only the
       clusters that preceded or succeeded this one are included.
     - ``unbounded``: why the number of lost writes has no upper bound.
-    - ``ahead_of_repair``: the revision of a db that is ahead because etcd's repair truncated its WAL, and an
+    - ``ahead_of_repair``: the revision of a db with writes that etcd's repair removed from the WAL, and an
       explanation. It is (0, None) if there is no such db.
-    - ``rebuild``: the members' records of the rebuild that created this cluster.
-    - ``maybe_denied``: how many revisions up to ``state`` may not exist, because authentication may have denied the
-      writes.
+    - ``rebuild``: the work directories of the run that rebuilt this cluster.
+    - ``maybe_denied``: the number of writes included in ``state`` that etcd may have rejected as unauthorized.
     """
 
     wal: LogEvidence | None
@@ -151,7 +150,7 @@ def compute_baseline(survey: Survey, cluster: ClusterView, merged_wals: tuple[Me
     if head_wal and committed > last:
         unproven = rolled_back = Reason(
             "commit-ahead",
-            f"the disks were rolled back or lost their last entries: they end at entry {last}, but {origin} shows "
+            f"the disks were reverted or lost their last entries: they end at entry {last}, but {origin} shows "
             f"that entry {committed} was committed",
         )
     rolled_back = rolled_back or proof_gaps.check_commit_beyond_wals(cluster, best.index)

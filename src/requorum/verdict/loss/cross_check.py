@@ -58,7 +58,7 @@ def cross_check_source(survey: Survey, source: Source, cluster: int = 0) -> str:
 
 
 def count_missed_writes(survey: Survey, source: Source, cluster: int = 0) -> int:
-    """Return how many lost writes the cross-check finds beyond those reported in ``source.loss``."""
+    """Independently recount the writes that ``source`` would lose, and return the excess over ``source.loss``."""
     count = _check_source(survey, source, cluster)[0]
     return max(count - source.loss.at_most, 0)
 
@@ -257,9 +257,10 @@ def _missing_spans(
     unacknowledged_from: int,
     covered_to: int,
 ) -> Iterable[tuple[int, int, int]]:
-    """Yield (first, last, term) for the possible writes in ``wal`` that the recovery lacks and no later term replaced.
+    """Yield (first, last, term) for each range of entries in ``wal`` whose writes the recovery may lose.
 
-    Entries up to ``covered_to`` are skipped, as are those from ``unacknowledged_from`` on if it is not 0.
+    Entries are skipped if they are superseded by a later term, at or before ``covered_to``, or at or after a nonzero
+    ``unacknowledged_from``.
     """
     edges = {1, choice.floor + 1, fork_index, wal.commit + 1, unacknowledged_from, covered_to + 1}
     for first, last, _ in choice.spans:

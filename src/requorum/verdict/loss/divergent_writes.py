@@ -83,10 +83,10 @@ def writes_in_leftover_dirs(cluster: ClusterView, last: int, survey: Survey) -> 
 def _writes_in_diverged_dir(
     member: MemberEvidence, directory: LeftoverDir, cluster: ClusterView, survey: Survey
 ) -> DivergentWrites | None:
-    """Return the writes in a leftover directory whose db has, or may have, diverged from the data dirs.
+    """Return the writes in a leftover directory whose db may have diverged from the current data dirs.
 
-    Records are compared, because a re-bootstrapped or rolled-back cluster can reuse terms and indexes. A directory that
-    ends before the oldest entry of the current WAL is considered obsolete and is ignored.
+    Key-value records are compared, because a cluster can reuse terms and indexes after it is re-bootstrapped or
+    reverted to an older state. A directory is ignored as obsolete if its data ends before the current WAL begins.
     """
     head_wal = cluster.head_wal
     matches = (file for file in survey.snapshots if file.path == directory.db and file.host in ("", member.host))
@@ -354,12 +354,11 @@ def successor_members(cluster: ClusterView, members: Sequence[MemberEvidence]) -
 def predecessor_members(
     cluster: ClusterView, members: Sequence[MemberEvidence], disjoint: Sequence[Comparison]
 ) -> tuple[MemberEvidence, ...]:
-    """Return the members whose disks predate a restore or re-bootstrap of the cluster and may have writes that it
-    lacks.
+    """Return the members whose disks may have writes from before the cluster was restored or re-bootstrapped.
 
-    If the cluster's WAL still goes back to its first entry, the cluster is new and the operator may have overlooked
-    the old disks, so all such members are returned. Otherwise a member is returned only if a db comparison found writes
-    that the cluster lacks.
+    While the cluster's WAL still has its first entry, the cluster is considered new and every old disk is reported, in
+    case the operator overlooked it. Later, a disk is reported only if a db comparison found writes that the cluster
+    lacks.
     """
     head_wal = cluster.head_wal
     if head_wal is None:

@@ -8,9 +8,10 @@ from requorum.verdict.loss.baseline import LossBaseline
 def other_incarnation_dbs(cluster: ClusterView, baseline: LossBaseline) -> dict[str, str]:
     """Return the members whose dbs may have writes that are in no WAL, each with the reason.
 
-    These dbs failed a consistency check, disagree with the most up-to-date WAL on a term, or cannot be matched to a
-    WAL. Unless ``baseline.unproven`` is set, members that were restored separately or ran with ``--force-new-cluster``
-    are omitted, because :class:`DbChecks` already reports them.
+    Such a db failed a consistency check, disagrees with the most up-to-date WAL on a term, or matches no WAL.
+
+    :class:`DbChecks` already reports members that were restored separately or ran with ``--force-new-cluster``. They
+    are repeated here only if ``baseline.unproven`` is set.
     """
     reasons = {}
     accounted_for = {*cluster.db_checks.redundant}

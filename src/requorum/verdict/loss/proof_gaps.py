@@ -46,10 +46,10 @@ def find_proof_gap(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt | None:
 
 
 def _check_applied_entries(cluster: ClusterView) -> Doubt | None:
-    """Report a db that has applied an entry that is missing from this timeline or is in fewer than a quorum of WALs.
+    """Report an applied entry that is now missing from this timeline, or is in fewer than a quorum of WALs.
 
-    An applied entry was once stored by a quorum, so disks must have been rolled back or wiped since. Only dbs that are
-    ahead of their own WAL, or have no WAL, are checked.
+    A quorum once stored every applied entry, so some disks must have been wiped or reverted to an older state. A db is
+    skipped if its own WAL reaches its applied index.
     """
     head_wal = cluster.head_wal
     if head_wal is None:
@@ -81,8 +81,8 @@ def _check_applied_entries(cluster: ClusterView) -> Doubt | None:
         if len(cluster.voters) - len(lacking) < majority(len(cluster.voters)):
             return Reason(
                 "applied-beyond-wals",
-                f"some disks were rolled back or wiped: {holder.name}'s db has applied entry "
-                f"{db.applied_index}, so a quorum once had that entry, but it is now missing from the WAL on "
+                f"some disks have lost data: {holder.name}'s db has applied entry {db.applied_index}, so a "
+                "quorum once had that entry, but it is now missing from the WAL on "
                 f"{join_names(sorted(lacking.values()))}",
             )
     return None
@@ -141,9 +141,9 @@ def _check_committed_entries(cluster: ClusterView, forks: Sequence[Fork]) -> Dou
         if voters and len(voters) - len(lacking) < majority(len(voters)):
             return Reason(
                 "committed-on-other-timeline",
-                f"some disks were rolled back or wiped, and their earlier contents are unknown: {holder.name} "
-                f"records entry {commit} as committed, so a quorum once had that entry, but the WAL now follows "
-                f"a different timeline on {join_names(sorted(lacking.values()))}",
+                f"some disks lost an unknown amount of data: {holder.name} records entry {commit} as committed, "
+                f"but too few voters still have it; the WAL on {join_names(sorted(lacking.values()))} now "
+                "follows a different timeline",
             )
     return None
 
@@ -193,17 +193,17 @@ def check_commit_beyond_wals(cluster: ClusterView, reached: int) -> Doubt | None
         if commit > end and not any(may_have_reached(other, commit) for other in cluster.counted):
             return Reason(
                 "commit-beyond-wals",
-                f"the WALs were truncated or rolled back, so later writes are unknown: {member.name} records "
-                f"entry {commit} as committed, but every WAL ends before it",
+                f"the WALs lost their last entries, so later writes are unknown: {member.name} records entry "
+                f"{commit} as committed, but every WAL ends before it",
             )
     return None
 
 
 def check_db_ahead_of_repair(cluster: ClusterView, trusted_revision: int) -> tuple[int, Doubt | None]:
-    """Find a db with writes that etcd's automatic repair truncated from the member's WAL.
+    """Find a db with writes that etcd's automatic repair removed from the member's WAL.
 
-    Return the db's revision and an explanation if it is ahead of ``trusted_revision``, the highest revision from all
-    other evidence. Otherwise return (0, None).
+    Return the db's revision and an explanation. Return (0, None) if no such db exceeds ``trusted_revision``, the
+    highest revision from all other evidence.
     """
     candidates = [
         (member.readable_db.last_revision, member.name)
@@ -239,9 +239,10 @@ def check_removed_member_ahead(cluster: ClusterView, max_revision: int) -> Doubt
 
 
 def check_db_beyond_wals(cluster: ClusterView, last: int, max_revision: int) -> Doubt | None:
-    """Report a member without a WAL whose db has diverged and is ahead of both entry ``last`` and ``max_revision``.
+    """Report a member that has no WAL and whose diverged db is newer than the rest of the cluster's data.
 
-    This happens if a db from elsewhere was copied into the data dir and then served to clients.
+    The db's index must exceed ``last``, and its revision must exceed ``max_revision``. This happens if the member
+    served clients from a db that was copied from elsewhere.
     """
     for member in cluster.counted:
         db = member.sound_db

@@ -20,7 +20,10 @@ NO_CHECKSUM = (
 )
 BAD_CHECKSUM = "the snapshot's checksum is wrong; all records are readable, but some values may be corrupt"
 _LOST_VOTE_CODES = ("rejoined", "re-bootstrapped", "copy-ahead", "leftover-ahead", "contradicts-quorum")
-"""The reason codes that indicate a wiped or rolled-back disk, whose member may have voted twice in one raft term."""
+"""The reason codes for a disk that was wiped or reverted to an older state.
+
+A member with such a disk may have voted twice in one raft term.
+"""
 
 
 def evaluate_snapshots(
@@ -76,9 +79,8 @@ def evaluate_snapshots(
         elif double_voter := _possible_double_voter(db, survey, cluster, baseline):
             count = db.revision - max(shared_revision, 1)
             text = (
-                f"the snapshot has {rolled_back.format_writes(count)} not found in any db; because "
-                f"{double_voter}'s disk was wiped or rolled back, the WALs may have different writes in the "
-                "same raft terms"
+                f"the snapshot has {rolled_back.format_writes(count)} not found in any db; the WALs may lack "
+                f"that data too, because {double_voter}'s disk was wiped or reverted to an older state"
             )
             findings.append(Finding(code="snapshot-unconfirmed", level="danger", subject=snapshot.path, text=text))
             unconfirmed = max(unconfirmed, count)
@@ -136,12 +138,11 @@ def _ahead_finding(snapshot: SnapshotEvidence, revisions: str, run: str) -> Find
 
 
 def _possible_double_voter(db: DbEvidence, survey: Survey, cluster: ClusterView, baseline: LossBaseline) -> str:
-    """Return the name of a wiped or rolled-back member if it makes a snapshot's writes unverifiable, or an empty
-    string.
+    """Return the name of a member that may have voted twice in one term, or an empty string.
 
-    If a snapshot has writes that no db has applied, only its index and term show that the WALs have the same writes.
-    This assumes one leader per term. A member that lost its disk state can break the assumption by voting twice in a
-    term.
+    This is checked only if the snapshot is newer than every trusted db. Such a snapshot is matched to the WALs by index
+    and term alone, which assumes one leader per term. A member whose disk was wiped or reverted to an older state can
+    break that assumption.
     """
     applied = [
         member.sound_db.revision
@@ -167,9 +168,10 @@ def _may_be_torn(snapshot: SnapshotEvidence, db: DbEvidence, survey: Survey, clu
 
 
 def _continues_snapshot(leftover: DivergentWrites, snapshot: SnapshotEvidence, db: DbEvidence) -> bool:
-    """Return whether the snapshot is a leftover directory's db, or is covered by that directory's WAL.
+    """Return whether a leftover directory contains all of a snapshot's data.
 
-    A WAL covers the snapshot if it ends in the snapshot's term, at or after the snapshot's index.
+    It does if the snapshot is the directory's own db, or if the directory's WAL reaches the snapshot's index and ends
+    in the snapshot's term.
     """
     return leftover.db == snapshot.path or (0 < db.term == leftover.term and db.consistent_index <= leftover.last)
 

@@ -83,8 +83,8 @@ def rank_sources(
         ]
     if unconfirmed > lacking:
         text = (
-            f"a snapshot has {format_count(unconfirmed, 'write')} not found in any db; the WALs may lack them because a disk was "
-            "wiped or rolled back"
+            f"a snapshot has {format_count(unconfirmed, 'write')} not found in any db; the WALs may lack them "
+            "because a disk was wiped or reverted"
         )
         doubt = Reason("snapshot-unconfirmed", text)
         sources, snapshots = (
@@ -152,8 +152,7 @@ def _demote_if_altered(source: Source, cluster: ClusterView) -> Source:
 
 
 def _account_for_incarnations(source: Source, other_incarnations: Mapping[str, str]) -> Source:
-    """Mark a recovery source's loss as unknown if it is unproven and a db may be from another incarnation of the
-    cluster.
+    """Change a recovery source's loss from unproven to unknown if any db may be from another cluster incarnation.
 
     Such a db may contain any number of acknowledged writes that are in no WAL.
     """

@@ -173,8 +173,8 @@ def start_as_is(
 def _pending_voter_sets(startable: Sequence[MemberEvidence], cluster: ClusterView) -> list[VoterSet]:
     """Return the voter sets in the startable members' WALs that are newer than those in ``cluster.voter_sets``.
 
-    These membership changes take effect if they are replicated after the start. ``cluster.voter_sets`` can lack them
-    because it is not taken from a WAL that ends with its own member's removal, for example.
+    These membership changes take effect if they are replicated after the start. One example is a WAL that ends with its
+    own member's removal.
     """
     last = cluster.voter_sets[-1]
     return [
@@ -187,10 +187,10 @@ def _pending_voter_sets(startable: Sequence[MemberEvidence], cluster: ClusterVie
 
 
 def _check_electable(startable: Sequence[MemberEvidence], cluster: ClusterView) -> NoStart | None:
-    """Return a reason not to start if only a learner has the newest entries or no voter can be elected, or else None.
+    """Return a reason not to start the cluster if no electable voter has the newest entries, or else None.
 
-    A new leader would overwrite the learner's extra entries. They may have been acknowledged by a voter that then lost
-    them to a torn write or a disk rollback.
+    A new leader would overwrite entries that only a learner has. Those entries may have been acknowledged: a voter can
+    lose entries through a torn write, or when its disk is reverted to an older state.
     """
     voters = [
         member for member in startable if member_id(member) in cluster.voters and not _considers_itself_learner(member)
