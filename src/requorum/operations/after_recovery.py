@@ -47,8 +47,7 @@ _ROW_KIND = cast("StepKind", "hook")
 def run_and_report(report: R, at: HostSelection, operator: Operator, *, planned_now: bool = False) -> R:
     """Run the hooks of a finished run, and return ``report`` with their results. Failures become warnings.
 
-    Set ``planned_now`` if this process created the plan from the inventory. The inventory is then reloaded only if the
-    plan has hooks.
+    Set ``planned_now`` if this process created the plan, to avoid reloading an inventory that had no hooks.
     """
     expected, inventory = True, None
     try:
@@ -123,7 +122,7 @@ def _has_hooks(run: str) -> bool:
 def load_hook_inventory(plan: Plan, at: HostSelection) -> Inventory:
     """Load the inventory that defines a run's hooks.
 
-    An inventory given with ``-i`` takes precedence, then the one recorded for the run, then the default. Raises
+    The order of precedence is the ``-i`` option, the inventory recorded for the run, and the default inventory. Raises
     UsageError if the inventory is unreadable or may belong to another cluster.
     """
     origin = hooks_origin.recall(plan.run)
@@ -148,7 +147,7 @@ def load_hook_inventory(plan: Plan, at: HostSelection) -> Inventory:
 
 
 def inherit_hooks(inventory: Inventory, earlier: Plan, at: HostSelection) -> Inventory:
-    """Return ``inventory`` with its hooks taken from the inventory file from which the plan ``earlier`` was made."""
+    """Return a copy of ``inventory`` that uses the hooks configured for an earlier run, whose plan is ``earlier``."""
     try:
         return replace(inventory, after_recovery=load_hook_inventory(earlier, at).after_recovery)
     except RequorumError as err:

@@ -101,7 +101,10 @@ class Blockers:
         )
 
     def finishing(self, run: str) -> str:
-        """Return the command that completes an unfinished run, or an empty string if the run is in progress."""
+        """Return the command that the operator should use to resolve an interrupted run, such as ``requorum resume``.
+
+        Return an empty string if a requorum process is still executing the run.
+        """
         if self.is_live(run):
             return ""
         locks = [lock for lock in self.locks if lock.run == run]
@@ -117,10 +120,9 @@ class Blockers:
         return self.typed(command, run, *["--take-over"] * any(lock.needs_take_over for lock in locks))
 
     def awaited(self, run: str) -> MemberEvidence | None:
-        """Return the member that a partial rollback is waiting for, or None.
+        """Return the only member that a partial rollback has yet to roll back, or None.
 
-        A member is returned only if it is the last one left to roll back, it is down, and a majority of the members are
-        serving.
+        The member is returned only if it is down while a majority of the members are serving.
         """
         # The verdict is no use here: it may be undecided while the skipped member's disk is ahead of the others.
         majority_serving = 2 * sum(map(is_serving_voter, self.survey.members)) > len(self.survey.members)
@@ -150,7 +152,7 @@ class Blockers:
         return any(self.standing(other).state == journal.FINISHED for other in later)
 
     def releasing(self, run: str, host: str, *, etcd_fenced: bool = False) -> str:
-        """Return the command that removes a run's fences, lock and image pins from a host.
+        """Return the command that clears a run's fences and lock from a host and unpins its container images.
 
         Set ``etcd_fenced`` if the run has fenced etcd on that host. The result is empty while the run is in progress.
         """

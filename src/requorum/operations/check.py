@@ -144,7 +144,7 @@ def _blocker_findings(cluster_access: ClusterAccess, assessment: SurveyAndVerdic
 
 
 def _trend_findings(cluster_access: ClusterAccess, survey: Survey, proof: Proof | None) -> Iterator[Finding]:
-    """Yield findings about hosts that were suspended and about projected db growth, by comparing with earlier checks."""
+    """Compare this health check with earlier ones, and yield findings about db growth and hosts that were suspended."""
     used = {row.member: row.db_in_use for row in proof.rows} if proof else {}
     histories = parallel_map(
         lambda member: samples.take_sample(cluster_access.connections[member.host], member, used.get(member.name, 0)),

@@ -244,7 +244,7 @@ def _resolve_hosts(access: ClusterAccess, plans: Sequence[Plan], names: Sequence
 
 
 def _find_runs(access: ClusterAccess, survey: Survey, local: Sequence[Plan], absent: dict[str, str]) -> list[str]:
-    """Return the IDs of the runs recorded on the cluster's hosts, plus the local runs that involve the same data dirs."""
+    """Return the IDs of a cluster's runs, whether they are recorded on its hosts or on this machine."""
     addresses = {host.name: host.address.host for host in access.inventory.hosts}
     disks = {
         (member.host, addresses[member.host], member.layout.data_dir) for member in survey.members if member.layout
@@ -329,9 +329,9 @@ def _changed_error(run: str) -> Refused:
 def _check_state(
     context: Context, without: Sequence[str], current: Sequence[DataExtent], later: Sequence[run_order.LaterRun]
 ) -> bool:
-    """Return whether the run is abandoned: unfinished, but superseded on every host by a later run or by newer data.
+    """Return True for an abandoned run, and False for a run that has ended. Raises Refused for any other run.
 
-    Raises Refused for any other unfinished run.
+    An unfinished run is abandoned once a later run or newer data has superseded it on every host.
     """
     journal, run = context.journal, context.plan.run
     pending_hosts = [member.host for member in rollback.pending_members(journal)]
@@ -404,7 +404,7 @@ def _require_members_released(context: Context, *, abandoned: bool, take_over: b
 
 
 def _require_services_unfenced(context: Context) -> None:
-    """Raise Refused if this run still fences services on a host that it skipped.
+    """Raise Refused if the run left kubelet or the control plane fenced on a host that it later skipped.
 
     The cleanup would delete the journal, which is the only evidence that those fences are safe to lift.
     """
@@ -518,7 +518,7 @@ def _delete(approved: _Approved, options: _Options) -> Cleaned:
 
 
 def _release(context: Context, *, take_over: bool) -> None:
-    """Release the locks, and the kubelet and control plane fences, of a run that can no longer be rolled back."""
+    """Release an abandoned run's locks, and lift its fences on kubelet and the control plane."""
     run = context.plan.run
     locked = [
         member

@@ -105,7 +105,10 @@ def require_deletable(remains: Remains) -> None:
 
 
 def delete(remains: Remains) -> Cleaned:
-    """Delete the run's image pins and files. The plan is deleted last, so that an interrupted cleanup can be retried."""
+    """Delete a run's remaining files, and unpin the container images that the run protected from garbage collection.
+
+    The plan is deleted last, so that an interrupted cleanup can be retried.
+    """
     run, kept = remains.run, []
     for member in remains.members:
         assert member.layout

@@ -10,7 +10,7 @@ from requorum.hosts.system import commands
 from requorum.verdict.model import Finding, Level
 
 _MINIMAL_PATH = "/usr/bin:/bin"
-"""The PATH that every cron implementation searches. Some distributions add the other directories in ``commands.PATH``."""
+"""The directories that are on cron's default PATH on every distribution."""
 _PATH_SETTING = re.compile(r"PATH\s*=(.*)")
 _JOB = re.compile(r"(?:@\w+|[\d*]\S*(?:\s+\S+){4})\s+(?:(?!PATH=)\w+=\S*\s+)*((?:(?:~|\$HOME)?/[\w./-]*)?\brequorum)\s")
 """The pattern for a cron job that runs requorum directly. Jobs that set their own PATH or use a wrapper do not match."""

@@ -69,14 +69,15 @@ def lift(
 ) -> Fences:
     """Lift the fences set by :func:`fence` and restart the services.
 
-    This also removes any locks and service fences that belong to runs that have ended. Members are started a short time
-    apart, so that their startup checks of their peers do not block each other.
+    This also clears the locks, kubelet fences and control plane fences left by runs that have ended. Member starts are
+    staggered, because etcd members that start together can block while querying each other.
 
     - ``powered_off``: hosts or members that are known to be powered off
-    - ``run``: release only this run's fences, locks and image pins, even if the members have no record of it
+    - ``run``: a run ID; release only that run's fences, locks and pinned container images, even if the members have no
+      record of the run
     - ``options``: command-line options that select these hosts, to append to suggested commands
 
-    Raises Refused if ``run`` is unfinished, belongs to another cluster, or is a manual fence.
+    Raises Refused if ``run`` identifies an unfinished run, another cluster's run, or a manual fence.
     """
     survey = surveys.survey_hosts(world, (), powered_off, in_full=False)
     blockers = Blockers(world, surveys.assess(survey), options)
@@ -94,11 +95,10 @@ def lift(
 
 
 def _manual_fences(blockers: Blockers) -> tuple[str, ...]:
-    """Return the names of the manual fences to lift.
+    """Return the names of the manual fences to lift, which are normally those on this cluster's etcd members.
 
-    Normally these are the manual fences on this cluster's etcd members. An interrupted lift may have unfenced etcd but
-    not the Kubernetes services. If no member has a manual fence, the result is therefore every manual fence on the
-    hosts that does not belong to another cluster.
+    If the members have none, return all manual fences on the hosts except those of other clusters. This covers a lift
+    that was interrupted between unfencing etcd and unfencing Kubernetes.
     """
     manual = {fence.run for fence in blockers.fences if fence.run.startswith(MANUAL_FENCE_PREFIX)}
     return _member_fences(blockers.survey) or tuple(run for run in manual if not blockers.is_neighbours(run))
@@ -122,7 +122,7 @@ def _lift_run(survey: Survey, run: str, connection: Connection, target: Target) 
     released = _release_leftovers(run.__eq__, connection, target)
     if traces.runs_pods(survey, connection.name) and run in traces.pins(connection):
         pin_images.unpin(connection, run)
-        released.append("the image pins")
+        released.append("the pinned container images")
     return f"released {', '.join(released)}" if released else "found nothing from this run to release on this host"
 
 
@@ -210,7 +210,7 @@ def _fence(run: str, connection: Connection, target: Target) -> str:
 
 
 def _release_leftovers(is_finished: leftover_fences.IsFinished, connection: Connection, target: Target) -> list[str]:
-    """Release the locks and service fences that finished runs left on a host, and return their names.
+    """Clear the lock and the Kubernetes fences that finished runs left on a host, and return what was released.
 
     Raises _EtcdStillFencedError if a finished run still fences etcd itself. That fence is not lifted.
     """

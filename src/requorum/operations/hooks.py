@@ -16,7 +16,7 @@ def run_hooks(
 ) -> Hooks:
     """Run the inventory's hooks for a finished run, starting at the first that has not succeeded.
 
-    - ``at``: the inventory, also used to fetch a run that was started on another machine
+    - ``at``: selects the inventory; if this machine has no record of the run, the run is fetched from the hosts
     - ``repeat``: also rerun the hooks that have already succeeded
     - ``ready_seconds``: maximum time to wait for one API server to become ready
 

@@ -166,7 +166,7 @@ def binaries_for_plan(plan: "Plan", at: HostSelection) -> Binaries | None:
 
 
 def _require_linux_binaries(selection: HostSelection, *, plain: bool) -> None:
-    """Raise an error on macOS if the same etcd binaries would have to run on both this machine and the hosts."""
+    """Reject settings that require Linux etcd binaries on this machine if it runs macOS."""
     if plain:
         capabilities.require_linux("an inventory that runs etcd as local processes")
     if selection.etcd_dir:
@@ -203,7 +203,7 @@ def absolute_snapshots(named: Sequence[str], hosts: Sequence[str]) -> tuple[str,
 
 
 def _group_notes(notes: Sequence[str]) -> dict[str, list[str]]:
-    """Map each distinct inventory note to the hosts that it applies to, so that it is printed only once."""
+    """Group ``HOST: MESSAGE`` strings by message, so that a message shared by several hosts is printed only once."""
     groups: dict[str, list[str]] = {}
     for note in notes:
         name, colon, text = note.partition(": ")

@@ -16,7 +16,7 @@ from requorum.evidence.model import DbEvidence, Fault, LogEvidence, Unknown
 from requorum.survey.readers import data_dir, wal
 
 MAX_LISTED = 10_000
-"""Maximum number of unreadable WAL entries listed by index. The JSON field ``unreadable_runs`` has the full ranges."""
+"""Maximum number of unreadable WAL entries to list individually. The list of unreadable ranges is never truncated."""
 
 
 def inspect(path: Path, *, verify: bool) -> dict[str, Any]:

@@ -140,7 +140,7 @@ def maintain(
 
 
 def _has_alarm(survey: Survey, kind: str) -> bool:
-    """Return whether an alarm is active, according to the running members or, if none responds, their dbs."""
+    """Return whether an etcd alarm of this kind is active. If no member responds, use the alarms stored in the dbs."""
     live_errors = [member.status.errors for member in survey.members if member.status]
     messages = live_errors or [member.readable_db.alarms for member in survey.members if member.readable_db]
     return any(kind in text for texts in messages for text in texts)
@@ -165,7 +165,7 @@ def _learner_warnings(survey: Survey) -> Iterator[Reason]:
                 Reason(
                     code="learner",
                     subject=member.name,
-                    text=f"{member.name} is a learner, which etcd cannot defragment, and will raise NOSPACE "
+                    text=f"{member.name} is a learner and cannot be defragmented, so it will raise NOSPACE "
                     "again if its db is full; rerun `requorum maintain` after removing the learner or "
                     f"promoting it with `etcdctl member promote {member.status.member_id:x}`",
                 )
@@ -222,10 +222,10 @@ def _require_restartable(assessment: SurveyAndVerdict, looping: Sequence[PlanMem
 
 
 def _break_crash_loop(access: ClusterAccess, member: PlanMember, stack: contextlib.ExitStack) -> None:
-    """Get a crash-looping etcd pod to serve.
+    """Bring a crash-looping etcd pod back into service.
 
-    This makes kubelet start the pod without the back-off delay. It then stops kubelet, so that the failing liveness
-    probe cannot kill etcd again.
+    Make kubelet start the pod without the back-off delay, then stop kubelet so that the failing liveness probe cannot
+    kill etcd again.
     """
     host, config = access.connections[member.host], member.config
     deadline, reason = time.monotonic() + prove.HEALTH_SECONDS, "kubelet has not started etcd"

@@ -88,7 +88,7 @@ def plan_from_verdict(
 
 
 def recovery_obstacle(world: ClusterAccess, judged: SurveyAndVerdict, powered_off: Sequence[str] = ()) -> str:
-    """Return the error message and hint with which a recovery would be refused.
+    """Explain why a recovery would be refused.
 
     Return an empty string if no refusal is expected, or if the verdict does not call for a recovery.
     """
@@ -131,7 +131,10 @@ def new_run_id() -> str:
 
 
 def expand_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> tuple[str, ...]:
-    """Expand ``powered_off`` to both host and member names. Raises UsageError for an unknown or ambiguous name."""
+    """Return both the host name and the member names for each ``--powered-off`` argument.
+
+    Raises UsageError for an unknown or ambiguous name.
+    """
     if not powered_off:
         return ()
     nodes = surveys.resolve_powered_off(world, survey, powered_off)

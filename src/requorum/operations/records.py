@@ -110,8 +110,9 @@ def archived_plan(run: str) -> Plan | None:
 
 
 def finished_journal(run: str, connections: Connections, absent: Mapping[str, str]) -> Journal | None:
-    """Return an archived run's journal, or None unless the run finished and ``connections`` covers all its members.
+    """Load a finished run's journal from this machine's archive.
 
+    Return None if the run is not archived, did not finish, or has a member whose host is not in ``connections``.
     ``absent`` maps each host that must not be contacted to the reason.
     """
     plan, directory = archived_plan(run), state_directory() / "records" / run

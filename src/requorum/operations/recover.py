@@ -164,7 +164,7 @@ def resume(
 
 
 def require_recovery_run(journal: Journal) -> None:
-    """Raise UsageError if the run is a shutdown or a startup, which are resumed and undone by their own operations."""
+    """Raise UsageError if the run is a shutdown or a startup."""
     if journal.plan.switches:
         raise UsageError(
             f"run {journal.plan.run} is a {journal.plan.kind} and did not move any data",
@@ -283,7 +283,7 @@ def _create_journal(plan: Plan, connections: Connections) -> Journal:
 
 
 def _require_report(recovery: Recovery | None) -> Recovery:
-    assert recovery is not None, "every plan ends with a verification"
+    assert recovery is not None, "the run ended without verifying the cluster"
     return recovery
 
 
@@ -431,7 +431,7 @@ def _report(journal: Journal, verification: Proof) -> Recovery:
 
 
 def _unrecovered_warnings(journal: Journal) -> list[Reason]:
-    """Return a warning for each member's db that differs from the recovery source that the operator chose."""
+    """Return warnings about data that is in a member's db but was not recovered from the chosen source."""
     audit = stage.audit_of(journal)
     return [
         Reason(

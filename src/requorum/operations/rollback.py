@@ -1,4 +1,4 @@
-"""Restore the state from before a run, or preview that rollback."""
+"""Roll back a run to restore the cluster's previous state, or preview the rollback."""
 
 import contextlib
 import shutil
@@ -329,7 +329,7 @@ def _incomplete_hosts(skipped: dict[str, str]) -> tuple[IncompleteHost, ...]:
 
 
 def _removed_member(context: Context) -> str:
-    """Return the member that the run started to remove, or an empty string. etcd cannot undo a member's removal."""
+    """Return the name of the member that the run removed or began to remove, or an empty string if there is none."""
     plan = context.plan
     steps = [step.id for phase in plan.phases for step in phase.steps if step.kind == "remove member"]
     return plan.lost or plan.replaced.name if any(step in context.journal.begun for step in steps) else ""

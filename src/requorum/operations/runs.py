@@ -35,9 +35,9 @@ def known(at: HostSelection) -> Runs:
 
 
 def _runs_on_hosts(selection: HostSelection) -> tuple[tuple[RunOnHosts, ...], tuple[str, ...]]:
-    """Return the runs recorded on the hosts, and the reasons why any hosts could not be queried.
+    """Return the runs recorded on the hosts, and an error message for each host that could not be queried.
 
-    Errors are raised only if the hosts or the inventory were specified explicitly.
+    If the whole lookup fails, the error is raised only if the operator specified the hosts or inventory explicitly.
     """
     if not run_hosts.has_inventory(selection):
         return (), ()

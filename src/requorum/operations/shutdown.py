@@ -63,8 +63,8 @@ def plan_shutdown(
     - ``take_over``: take over an existing lock; set this only if its holder is known to be dead
     - ``gate_name``: called with each cluster's name, and may raise Refused to reject it
 
-    Raises Refused, Locked or Unreachable. In a forced shutdown, an error in the second or a later cluster is not
-    raised, and that cluster is skipped. An error caused by a concurrent shutdown is always raised.
+    Raises Refused if a safety check fails, Locked if another run holds a lock, and Unreachable if no host responds. In
+    a forced shutdown, any cluster after the first is skipped on error, unless another shutdown is already in progress.
     """
     wanted = replace(wanted, force=wanted.force or math.isfinite(within))
     skipped: list[str] = []

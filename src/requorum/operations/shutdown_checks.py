@@ -42,7 +42,7 @@ def unsurveyed_running_members(world: ClusterAccess, survey: Survey) -> tuple[st
 
 
 def other_clusters(world: ClusterAccess, survey: Survey, seconds: float) -> dict[str, list[str]]:
-    """Map each other cluster that is running on these hosts to the hosts that it runs on.
+    """Find the other etcd clusters that are running on these hosts, and return their hosts by cluster name.
 
     A member that cannot be checked within ``seconds`` is assumed to be running.
     """

@@ -84,7 +84,7 @@ class NotStarted(Refused):
 class _Precheck:
     """The results of the checks that precede a startup.
 
-    - ``survey``: the survey, including the shutdown record even if ``assessment`` ignores it
+    - ``survey``: the original survey; in a forced startup, ``assessment`` holds a copy without the shutdown record
     - ``powered_off``: the names of the powered-off hosts and their members
     """
 
@@ -205,7 +205,11 @@ def _run_precheck(
     *,
     take_over: bool,
 ) -> _Precheck:
-    """Decide how to start a cluster, without changing it. Raises Refused, Locked or Unreachable if it must not start."""
+    """Decide how to start a cluster, without changing anything.
+
+    Raises Refused if starting is unsafe, Locked if another run holds a lock, and Unreachable if a required host is
+    down.
+    """
     names = _reachable_hosts(cluster_access, off)
     connections = [cluster_access.connections[name] for name in names]
     with in_background(lambda: parallel_map(machine.time_service, connections)) as time_services:
@@ -355,10 +359,10 @@ def _finish_after_recovery(
 
 
 def _reachable_hosts(cluster_access: ClusterAccess, off: Sequence[str]) -> list[str]:
-    """Return the names of the reachable hosts. Raises Unreachable if a host that is not in ``off`` is down.
+    """Return the names of the reachable hosts. Raises Unreachable if a host is down but was not declared powered off.
 
-    ``off`` lists the powered-off hosts. It may also contain member names or IDs, which cannot be mapped to hosts before
-    the survey. In that case, Unreachable is raised only if no host responds.
+    ``off`` holds the ``--powered-off`` arguments. If any is a member name or ID, its host is not known yet, so
+    Unreachable is raised only if every host is down.
     """
 
     def error_of(name: str) -> Unreachable | None:

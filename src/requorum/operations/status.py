@@ -36,7 +36,7 @@ _DIRECTORY_LABELS = {
 
 @dataclass(slots=True)
 class _HostListing:
-    """The files and image pins on one host, keyed by run, and any errors from listing them."""
+    """The files and pinned container images that each run left on one host, and any errors from listing them."""
 
     host: str
     entries: dict[str, list[Entry]] = field(default_factory=dict)
@@ -45,7 +45,7 @@ class _HostListing:
 
 
 def status(world: ClusterAccess, *, powered_off: Sequence[str] = (), options: Sequence[str] = ()) -> Status:
-    """List the unfinished runs, fences, locks, pending hooks, image pins and files that requorum has left behind.
+    """List requorum's unfinished runs, fences, locks, pending hooks, pinned container images and leftover files.
 
     - ``powered_off``: hosts or members that are known to be powered off
     - ``options``: command-line options that select these hosts, to append to suggested commands
@@ -96,7 +96,7 @@ def _list_host(blockers: Blockers, host: HostEvidence) -> _HostListing:
     try:
         listing.pins = traces.pins(connection) if traces.runs_pods(blockers.survey, host.name) else {}
     except (RequorumError, OSError) as err:
-        listing.faults.append(f"image pins could not be listed: {err}")
+        listing.faults.append(f"the pinned container images could not be listed: {err}")
     return listing
 
 
@@ -127,7 +127,7 @@ def _hook_items(blockers: Blockers, runs: Collection[str]) -> Iterator[Item]:
 
 
 def _unpin_command(blockers: Blockers, run: str, host: str) -> str:
-    """Return the next command to run in order to remove a run's image pins from a host."""
+    """Return the operator's next command for releasing the container images that a run pinned on a host."""
     if blockers.is_neighbours(run):
         return blockers.releasing(run, host)
     if blockers.standing(run).forgotten and not blockers.is_live(run):
@@ -188,7 +188,7 @@ def _file_items(blockers: Blockers, listing: _HostListing) -> Iterator[Item]:
 def _unfence_command(blockers: Blockers, run: str, host: str) -> str:
     """Return the command that lifts a run's fence on a host, or an empty string if there is no fence.
 
-    This command must come before any that removes the run's image pins or files.
+    The fence must be lifted before the run's files are deleted or its container images are unpinned.
     """
     fence = next((fence for fence in blockers.fences if (fence.host, fence.run) == (host, run)), None)
     return blockers.releasing(run, host, etcd_fenced=fence.of_etcd) if fence else ""

@@ -21,8 +21,8 @@ from requorum.verdict.decide import decide
 def assess(survey: Survey, seen_revision: int = 0) -> SurveyAndVerdict:
     """Compute the verdict for a survey, and return both.
 
-    ``seen_revision`` is a revision that the cluster is known to have served. If it is 0, the survey's own value is
-    used.
+    ``seen_revision`` is a revision that the cluster is known to have served. If nonzero, it overrides
+    ``survey.seen_revision``.
     """
     survey = replace(survey, seen_revision=seen_revision) if seen_revision else survey
     return SurveyAndVerdict(survey=survey, verdict=decide(survey))
@@ -118,7 +118,10 @@ def without_powered_off(world: ClusterAccess, survey: Survey, powered_off: Seque
 
 
 def resolve_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> dict[str, names.Node]:
-    """Resolve the ``--powered-off`` arguments to nodes, omitting hosts that are never surveyed, such as workers."""
+    """Map each ``--powered-off`` argument to the host or member that it names.
+
+    Hosts that are never surveyed, such as Kubernetes workers, are omitted.
+    """
     known = names.from_survey(survey)
     others = {host.name for host in (*world.inventory.hosts, *world.inventory.workers) if not known.knows(host.name)}
     if not names.peers_of(survey.members):  # without a member list, no name can be rejected

@@ -78,7 +78,7 @@ def _read_set_aside(context: Context) -> list[DataExtent]:
 
 
 def _completeness(data: DataExtent) -> tuple[int, int, bool]:
-    """Return a sort key that ranks members' set-aside data as raft ranks logs: by last replayable term, then index."""
+    """Return a sort key that ranks set-aside data by the term and index of its last recoverable raft entry."""
     assert data.db is not None
     if data.replay is not None:
         return data.replay.to_term, data.replay.to_index, _is_complete(data)

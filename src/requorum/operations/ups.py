@@ -17,7 +17,7 @@ from requorum.verdict.model import Finding, Level
 
 SETTINGS = Path("/etc/default/requorum")
 SEARCH_PATH = f"{commands.PATH}:/opt/bin:/root/.local/bin:/root/bin"
-"""The PATH used by the UPS hook and the startup unit."""
+"""The PATH used by the UPS shutdown hook and by the systemd unit that starts the cluster at boot."""
 _UNITS = ("requorum-ups.path", "requorum-ups.service")
 _HOOK = Path("/usr/share/requorum/ups/requorum-ups")
 _ENFORCE = Path("/sys/fs/selinux/enforce")
@@ -70,7 +70,10 @@ def _find_problems(host: Connection, cluster: str, others: Collection[str]) -> I
 
 
 def _selinux_problems(host: Connection) -> Iterator[str]:
-    """Check the systemd units that run the shutdown under SELinux, which prevents the UPS daemon from running ssh."""
+    """Check that the UPS hook's systemd units are set up if SELinux is enforcing.
+
+    The shutdown must run through these units, because SELinux prevents the UPS daemon from running ssh.
+    """
     if _read(host, _ENFORCE).strip() != "1":
         return
     watcher, service = host.call(systemd.show_units, _UNITS)

@@ -92,7 +92,9 @@ class MaintenanceAction:
 class Maintenance:
     """The report of ``requorum maintain``.
 
-    - ``dbs``, ``usage``, ``alarms``: the db sizes, space usage (largest first) and alarms before maintenance
+    - ``dbs``: the db sizes before maintenance
+    - ``usage``: the space used by each resource type before maintenance, largest first
+    - ``alarms``: the alarms that were active before maintenance
     - ``snapshot``: the ``HOST:PATH`` of the snapshot saved beforehand, if any
     - ``done``: the completed actions
     - ``alarms_left``: the alarms that are still active

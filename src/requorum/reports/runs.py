@@ -40,7 +40,7 @@ class Recovery:
     - ``predicted_lost_max``: the maximum number of lost writes, or None if it cannot be determined
     - ``bump``: the amount added to the revision
     - ``unproven``: why ``predicted_lost_max`` could not be proven; empty if it was proven
-    - ``weaker``: the guarantees that the re-survey found to be weaker than in the confirmed plan
+    - ``weaker``: the plan's guarantees that turned out to be weaker when the run surveyed the disks again
     - ``proof``: the result of verifying the running cluster
     - ``warnings``: all warnings, including those from the verification
     - ``removed``: the member that was removed without a replacement, if any
@@ -82,10 +82,11 @@ class Rollback:
     - ``set_aside_writes``: the number of writes made since the recovery that the rollback reverted
     - ``writes_exact``: if false, ``set_aside_writes`` is an estimate, and 0 means unknown
     - ``left``: the hosts that are not fully rolled back; rerun the rollback to finish them
-    - ``removed``: the member whose removal had started, which cannot be undone
+    - ``removed``: the member that the run removed or began to remove; a rollback cannot add it back
     - ``set_aside``: the locations of the data that the rollback set aside
     - ``bring_back``: the command that restores the set-aside data; empty if that data has no new writes
-    - ``running``, ``stopped``: the members with and without an etcd process at the end; their health is not checked
+    - ``running``: the members that have an etcd process after the rollback, whether healthy or not
+    - ``stopped``: the members that have no etcd process after the rollback
     - ``fenced_by_hand``: the members whose manual fence from before the run is back in place
     - ``held``: the members that stay fenced because a member in ``left`` could start with newer data and join them
     - ``go_on``: the command that recovers the ``held`` members on their own; empty if they are too few to recover
@@ -155,7 +156,7 @@ class RollbackPreview:
 class Cleaned:
     """The result of cleaning up one run.
 
-    - ``rolled_back``: whether the run had been rolled back, so its restored data was deleted instead of the old data
+    - ``rolled_back``: whether the run was rolled back; if so, the cleanup deleted the data that the rollback set aside
     - ``kept``: the files that were preserved because neither etcd nor requorum created them, as ``HOST: PATH``
     - ``left``: the hosts that were skipped
     - ``newer``: the deleted data that may be missing from the cluster
@@ -197,13 +198,14 @@ class Cleanup:
 class RunRow:
     """A summary of a run that was started on this machine. All times are UTC.
 
-    - ``done``, ``undone``, ``steps``: the numbers of completed, undone and total steps
-    - ``began``, ``last_sign``: the times of the run's start and its last journal entry
+    - ``steps``: the number of steps in the plan, of which ``done`` were completed and ``undone`` were rolled back
+    - ``began``: the time when the run started
+    - ``last_sign``: the time of the last journal entry
     - ``left``: the hosts on which a rollback is incomplete
     - ``by``: everyone who worked on the run, as ``user@machine``, beginning with the user who started it
     - ``plan_sha256``: the checksum of the run's plan.json
-    - ``loss``: ``predicted_lost_max`` and ``unproven`` as readable text
-    - ``seconds``: the duration until the run first ended, or None if it has not ended
+    - ``loss``: a description of the predicted data loss
+    - ``seconds``: the time that the run took to finish or, failing that, to be rolled back; None if it has not ended
     - ``set_aside_writes``: the writes that a rollback from this machine reverted, or -1 if unknown
     - ``cleaned_up``, ``cleaned_by``: the time and user of the cleanup; empty until the run is cleaned up
     - ``rolled_back_writes``: writes that rollbacks of earlier runs set aside and this run did not restore

@@ -12,11 +12,11 @@ ItemKind = Literal["unfinished-run", "fence", "lock", "hook", "image-pin", "set-
 class Item:
     """One thing that requorum has left behind, such as a fence, a lock or set-aside data.
 
-    - ``host``: empty for an unfinished run and for hooks
+    - ``host``: the host that has the item; empty for an unfinished run and for pending hooks
     - ``run``: the run that owns the item, if any
     - ``what``: a description of the item
-    - ``age_seconds``, ``size``: the time since the run started, and the size in bytes; None if unknown or not
-      applicable
+    - ``age_seconds``: the time since the run started, or None if unknown or not applicable
+    - ``size``: the size in bytes, or None if unknown or not applicable
     - ``command``: a requorum command that clears the item, or a shell command to run as root on ``host``
     - ``live``: whether the run is still in progress, in which case there is nothing to clear
     """
@@ -34,7 +34,10 @@ class Item:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Status:
-    """The items left on a cluster's hosts, most urgent first. ``unreachable`` lists the hosts that were not fully read."""
+    """The fences, locks, files and other items that requorum has left on a cluster's hosts, most urgent first.
+
+    ``unreachable`` lists the hosts that could not be fully inspected.
+    """
 
     schema: str = "requorum/Status/v1"
     cluster: str
