@@ -2,9 +2,9 @@
 
 import os
 
-PATIENCE = 4.0
+TIMEOUT_FACTOR = 4.0
 """The factor applied to test timeouts, which are written for an idle machine."""
-MOST = 840.0
+MAX_TIMEOUT = 840.0
 """The longest wait in seconds. It stays below the 900-second limit of a test."""
 
 
@@ -13,6 +13,6 @@ def examples(count: int) -> int:
     return count if "REQUORUM_SEED" in os.environ else count // 4
 
 
-def patient(seconds: float) -> float:
+def scaled_timeout(seconds: float) -> float:
     """Scale a timeout to allow for a loaded machine."""
-    return min(PATIENCE * seconds, MOST)
+    return min(TIMEOUT_FACTOR * seconds, MAX_TIMEOUT)

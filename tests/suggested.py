@@ -44,12 +44,12 @@ def faults(message):
         return []
     results = [(command, rejection(command)) for command in commands(message)]
     results += [
-        (match[0], "no such command") for match in _NEXT_WORDS.finditer(message) if _is_misspelt(*match.groups())
+        (match[0], "no such command") for match in _NEXT_WORDS.finditer(message) if _is_misspelled(*match.groups())
     ]
     return [f"{command!r}: {reason}\n    in: {message.strip()[:400]}" for command, reason in results if reason]
 
 
-def _is_misspelt(word, argument):
+def _is_misspelled(word, argument):
     """Tell "requorum recovr" and "requorum undo RUN" from prose such as "requorum recovers"."""
     names = cli.list_commands(click.Context(cli))
     if word in names or word in _NOUNS or word in suggestions.PROSE:
@@ -123,10 +123,10 @@ def _messages(output):
     output = re.sub(r"(?m)^(Usage:|complete) .*", "", output)  # a synopsis, and a line of a completion script
     if "\nOptions:\n" in output:  # click wraps help anywhere
         output = re.sub(r"(?<=\S)\n +(?=[^\s-])", " ", output)
-    return [message for line in output.split("\n") for message in _of_line(line)]
+    return [message for line in output.split("\n") for message in _line_messages(line)]
 
 
-def _of_line(line):
+def _line_messages(line):
     """Return the messages in a line of plain text, a JSON event, or a field of indented JSON."""
     candidate = line.strip().rstrip(",")
     for document in (candidate, f"{{{candidate}}}") if candidate.startswith(("{", '"')) else ():

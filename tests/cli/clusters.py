@@ -15,7 +15,7 @@ from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import Gateway
 from requorum.rehearsal.load import Load, Operation
 from tests.fixtures.killing import db_revisions, kill_when
-from tests.limits import patient
+from tests.limits import scaled_timeout
 
 MB = 1 << 20
 
@@ -179,9 +179,9 @@ def crash(
     try:
         crashed.start()
         load.start()
-        load.wait_for(writes // 2, seconds=patient(60))
+        load.wait_for(writes // 2, seconds=scaled_timeout(60))
         crashed.save_snapshot()
-        load.wait_for(writes, seconds=patient(60))
+        load.wait_for(writes, seconds=scaled_timeout(60))
         kill_when(
             crashed.running, lambda: min(db_revisions(crashed.members)) > writes // 2, "every db holds half the load"
         )
@@ -190,17 +190,17 @@ def crash(
         load.stop()
         cluster.kill_processes_under(root)
     crashed.operations = tuple(load.operations)
-    settle(crashed, name)
+    finalize(crashed, name)
     return crashed
 
 
-def settle(made: Cluster, name: str) -> None:
+def finalize(crashed: Cluster, name: str) -> None:
     """Set a killed cluster's confirmation name, and trim the preallocated WAL space to make copies cheap."""
-    for spare in made.root.glob("m*/data/member/wal/*.tmp"):
+    for spare in crashed.root.glob("m*/data/member/wal/*.tmp"):
         spare.unlink()
-    for segment in made.root.glob("m*/data/member/wal/*.wal"):
+    for segment in crashed.root.glob("m*/data/member/wal/*.wal"):
         os.truncate(segment, len(segment.read_bytes().rstrip(b"\0")) // MB * MB + 2 * MB)
-    made.confirm = confirmation(made.first, name)
+    crashed.confirm = confirmation(crashed.first, name)
 
 
 def confirmation(member: Member, name: str) -> str:
@@ -208,7 +208,7 @@ def confirmation(member: Member, name: str) -> str:
     return f"{name}-{waldir.read_log(str(member.data_dir / 'member' / 'wal')).cluster_id:016x}"[: len(name) + 9]
 
 
-def of(killed, name: str) -> Cluster:
+def from_fixture(killed, name: str) -> Cluster:
     """Wrap a killed cluster from :mod:`tests.fixtures`; ``name`` is the one in its inventory."""
     confirm = confirmation(killed.members[0], name)
     return Cluster(killed.root, killed.etcd_dir, [*killed.members], confirm, operations=killed.operations)
@@ -230,17 +230,17 @@ def copy(source: Cluster, root: Path) -> Cluster:
     return Cluster(root, source.etcd_dir, members, source.confirm, operations=source.operations)
 
 
-def lowest(made: Cluster) -> Member:
+def most_lagging(crashed: Cluster) -> Member:
     """Return the member with the least up-to-date WAL. The other members can start without it and lose nothing."""
 
     def end(member: Member) -> tuple[int, int]:
         term, index = waldir.read_log(datadir.layout_of(str(member.data_dir)).wal_dir).last
         return term, index
 
-    return min(made.members, key=end)
+    return min(crashed.members, key=end)
 
 
-def cut_log_below_db(member: Member) -> None:
+def truncate_wal_before_db(member: Member) -> None:
     """Truncate a WAL at a record boundary before the db's consistent index.
 
     The WAL looks intact, but etcd would skip new writes as already applied.
@@ -258,7 +258,7 @@ def cut_log_below_db(member: Member) -> None:
         file.truncate(size)
 
 
-def spoil_log(member: Member) -> None:
+def corrupt_wal(member: Member) -> None:
     """Corrupt a WAL entry that the db has already applied. etcd then fails to start, but no data is lost."""
     layout = datadir.layout_of(str(member.data_dir))
     (record,) = (

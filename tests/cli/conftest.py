@@ -14,7 +14,7 @@ from .clusters import Cluster
 from .process import Requorum
 from .terminal import Ask, ask_on
 
-COMPLAINTS = ('"level":"warn"', '"level":"error"', '"level":"fatal"', "panic")
+LOG_PROBLEM_MARKERS = ('"level":"warn"', '"level":"error"', '"level":"fatal"', "panic")
 """Markers of the server log lines that may explain a test failure."""
 
 
@@ -27,7 +27,9 @@ def pytest_runtest_makereport(
     factory = getattr(item, "funcargs", {}).get("tmp_path_factory")
     for path in sorted(factory.getbasetemp().glob("**/etcd.log")) if report.failed and factory else ():
         if path.stat().st_mtime > call.start:
-            lines = [line for line in path.read_text().splitlines() if any(mark in line for mark in COMPLAINTS)]
+            lines = [
+                line for line in path.read_text().splitlines() if any(mark in line for mark in LOG_PROBLEM_MARKERS)
+            ]
             report.sections.append((str(path), "\n".join(line[:400] for line in lines[-5:])))
     return report
 
@@ -39,7 +41,7 @@ def old_etcd_dir() -> Path:
 
 
 def _cluster(supply: Callable, kind: str, binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
-    return clusters.of(supply(kind, tmp_path_factory.mktemp(kind) / "cluster", binaries_dir), kind)
+    return clusters.from_fixture(supply(kind, tmp_path_factory.mktemp(kind) / "cluster", binaries_dir), kind)
 
 
 @pytest.fixture(scope="session")

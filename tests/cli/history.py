@@ -38,7 +38,7 @@ def rebuild_losslessly(requorum, cluster):
     write(cluster, "filler", 10)
     stop(cluster)
     for member in cluster.members:
-        clusters.spoil_log(member)
+        clusters.corrupt_wal(member)
     return recover(requorum, cluster)
 
 
@@ -69,10 +69,10 @@ def served(cluster):
         gateway.close()
 
 
-def elsewhere(requorum, folder):
+def elsewhere(requorum, directory):
     """Return requorum on a machine with an empty state directory, which is also its working directory."""
-    folder.mkdir()
-    return replace(requorum, state=folder)
+    directory.mkdir()
+    return replace(requorum, state=directory)
 
 
 def forget(requorum, cluster, run):

@@ -11,16 +11,16 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests import suggested
-from tests.limits import patient
+from tests.limits import scaled_timeout
 
 from . import in_process
 from .wording import lacks
 
-SECONDS = 300.0
+DEFAULT_TIMEOUT = 300.0
 
 
 @dataclass(frozen=True)
-class Ended:
+class CommandResult:
     """The exit code and output of a requorum command."""
 
     code: int
@@ -54,22 +54,22 @@ class Requorum:
     """Whether a call runs inside the test process. ``start`` always starts a real one."""
 
     def __call__(
-        self, *words: object, code: int | tuple[int, ...], seconds: float = SECONDS, answers: bool = False
-    ) -> Ended:
+        self, *words: object, code: int | tuple[int, ...], seconds: float = DEFAULT_TIMEOUT, answers: bool = False
+    ) -> CommandResult:
         """Run a command, and check its exit code and message format.
 
         Set ``answers`` if a nonzero exit code comes without an ``error:`` line, as it does for ``check``.
         """
         texts = [str(word) for word in words]
         if self.in_process and in_process.STICKY_OPTIONS.isdisjoint(texts):
-            return _checked(Ended(*in_process.run(texts, self.env, self.state)), code, answers=answers)
+            return _checked(CommandResult(*in_process.run(texts, self.env, self.state)), code, answers=answers)
         return self.end(self.start(*words), code=code, seconds=seconds, answers=answers)
 
     def json(self, *words: object, code: int = 0, answers: bool = False) -> dict:
         """Run a command with ``-o json``, and return its report."""
         return json.loads(self(*words, "-o", "json", code=code, answers=answers).out)
 
-    def fails(self, error: str, *words: object, code: int = 4) -> Ended:
+    def fails(self, error: str, *words: object, code: int = 4) -> CommandResult:
         """Run a command that must end with the error code ``error``. The result's ``err`` holds the error as it is printed."""
         return logged_error(self("--log-json", *words, code=code, answers=True), error)
 
@@ -91,27 +91,27 @@ class Requorum:
         return child
 
     def end(
-        self, child: "subprocess.Popen[str]", *, code: int, seconds: float = SECONDS, answers: bool = False
-    ) -> Ended:
+        self, child: "subprocess.Popen[str]", *, code: int, seconds: float = DEFAULT_TIMEOUT, answers: bool = False
+    ) -> CommandResult:
         """Wait for a command to exit, and check the result. ``seconds`` is the timeout on an idle machine."""
-        seconds = patient(seconds)
+        seconds = scaled_timeout(seconds)
         try:
             out, err = child.communicate(timeout=seconds)
         except subprocess.TimeoutExpired:
             child.kill()
             out, err = child.communicate(timeout=10)
             raise AssertionError(f"the command did not exit within {seconds:.0f} s\n{out}\n{err}") from None
-        return _checked(Ended(child.returncode, out, err), code, answers=answers)
+        return _checked(CommandResult(child.returncode, out, err), code, answers=answers)
 
     def killed_at(self, event: str, kind: str, count: int, *words: object) -> None:
         """Run a command, and kill it right after it journals an event for the ``count``-th time."""
-        child = self._started(halting("KILL", event, kind, count, *words))
-        _, err = child.communicate(timeout=patient(60))
+        child = self._started(halting_argv("KILL", event, kind, count, *words))
+        _, err = child.communicate(timeout=scaled_timeout(60))
         assert child.returncode == -signal.SIGKILL, f"{event} {kind} never came: {err}"
 
     def stopped_at(self, event: str, kind: str, count: int, *words: object) -> "subprocess.Popen[str]":
         """Start a command, and suspend it after it journals an event for the ``count``-th time. SIGCONT resumes it."""
-        child = self._started(halting("STOP", event, kind, count, *words))
+        child = self._started(halting_argv("STOP", event, kind, count, *words))
         state = Path(f"/proc/{child.pid}/stat")
         wait_until(lambda: child.poll() is not None or ") T " in state.read_text(), f"{event} {kind}", 60)
         assert child.returncode is None, f"{event} {kind} never came"
@@ -144,7 +144,7 @@ def logged_error(ended, error):
     (event,) = [event for event in map(json.loads, ended.err.splitlines()) if event["event"] == "error"]
     assert event["code"] == error, event
     lines = (("error", event["message"]), ("changed", event["changed"]), ("hint", event["hint"]))
-    return Ended(ended.code, ended.out, "".join(f"{name}: {text}\n" for name, text in lines if text))
+    return CommandResult(ended.code, ended.out, "".join(f"{name}: {text}\n" for name, text in lines if text))
 
 
 def finding_codes(report: dict, level: str = "", subject: str = "") -> list[str]:
@@ -167,20 +167,20 @@ def argv(*words: object) -> list[str]:
     return [sys.executable, "-m", "requorum.cli.main", *(str(word) for word in words)]
 
 
-def halting(name: str, event: str, kind: str, count: int, *words: object) -> list[str]:
+def halting_argv(name: str, event: str, kind: str, count: int, *words: object) -> list[str]:
     """Return the command line that runs requorum until a journal event triggers a signal (see :mod:`.halted`)."""
     script = Path(__file__).with_name("halted.py")
     return [sys.executable, *(str(word) for word in (script, name, event, kind, count, *words))]
 
 
-def _checked(ended: Ended, code: int | tuple[int, ...], *, answers: bool) -> Ended:
+def _checked(ended: CommandResult, code: int | tuple[int, ...], *, answers: bool) -> CommandResult:
     allowed = code if isinstance(code, tuple) else (code,)
     assert ended.code in allowed, f"exit code {ended.code}, not {code}\n{ended.err}\n{ended.out}"
-    well_formed(ended, answers=answers)
+    assert_well_formed(ended, answers=answers)
     return ended
 
 
-def well_formed(ended: Ended, *, answers: bool = False) -> None:
+def assert_well_formed(ended: CommandResult, *, answers: bool = False) -> None:
     """Assert that a failure prints exactly one error on stderr, and that no traceback is shown."""
     assert "Traceback" not in ended.err + ended.out
     assert lacks(ended.err, "bug in requorum")
@@ -188,10 +188,10 @@ def well_formed(ended: Ended, *, answers: bool = False) -> None:
     assert len(messages) == (0 if answers or ended.code in (0, 3) else 1), ended.err
 
 
-def wait_until(condition: Callable[[], object], what: str, seconds: float = 30.0) -> None:
+def wait_until(condition: Callable[[], object], description: str, seconds: float = 30.0) -> None:
     """Wait until a condition is true, or fail after the timeout."""
-    seconds = patient(seconds)
+    seconds = scaled_timeout(seconds)
     deadline = time.monotonic() + seconds
     while not condition():
-        assert time.monotonic() < deadline, f"timed out after {seconds:.0f} s waiting until: {what}"
+        assert time.monotonic() < deadline, f"timed out after {seconds:.0f} s waiting until: {description}"
         time.sleep(0.005)

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 
 from tests import suggested
-from tests.limits import patient
+from tests.limits import scaled_timeout
 
 from .process import Requorum, argv
 from .wording import lacks
@@ -26,9 +26,9 @@ def ask_on(requorum: Requorum, children: "list[subprocess.Popen[bytes]]") -> Ask
     """
 
     def run(answer: bytes, *words: object, seconds: float = 30, times: int = 1) -> tuple[int, str]:
-        child, master = _started(argv(*words), requorum.env)
+        child, master = _spawn(argv(*words), requorum.env)
         children.append(child)
-        screen, deadline, answered = b"", time.monotonic() + patient(seconds), 0
+        screen, deadline, answered = b"", time.monotonic() + scaled_timeout(seconds), 0
         agreed = False
         try:
             while time.monotonic() < deadline:
@@ -44,11 +44,11 @@ def ask_on(requorum: Requorum, children: "list[subprocess.Popen[bytes]]") -> Ask
                     time.sleep(0.3)  # input that arrives before the prompt starts reading may be discarded
                     os.write(master, answer)
                     answered += 1
-                    deadline = time.monotonic() + patient(20) if answered == times else deadline
+                    deadline = time.monotonic() + scaled_timeout(20) if answered == times else deadline
                 if child.poll() is not None and not select.select([master], [], [], 0)[0]:
                     break
             shown = screen.decode(errors="replace")
-            child.wait(patient(1))
+            child.wait(scaled_timeout(1))
         except subprocess.TimeoutExpired:
             raise AssertionError(
                 f"the command did not exit after {answer!r}:\n{screen.decode(errors='replace')[-1500:]}"
@@ -66,18 +66,16 @@ def ask_on(requorum: Requorum, children: "list[subprocess.Popen[bytes]]") -> Ask
 
 def dialogue(requorum: Requorum, words: Sequence[object], *script: tuple[str, str]) -> tuple[int, str]:
     """Run requorum on a terminal with a script of (prompt, answer) pairs. Return the exit code and the screen."""
-    return answered_in_turn(argv(*words), requorum.env, script)
+    return run_scripted(argv(*words), requorum.env, script)
 
 
-def answered_in_turn(
-    command: Sequence[str], env: Mapping[str, str], script: Sequence[tuple[str, str]]
-) -> tuple[int, str]:
+def run_scripted(command: Sequence[str], env: Mapping[str, str], script: Sequence[tuple[str, str]]) -> tuple[int, str]:
     """Run any program on a terminal with a script of (prompt, answer) pairs. Return the exit code and the screen."""
-    child, master = _started(command, env)
+    child, master = _spawn(command, env)
     screen, offset, pending = "", 0, list(script)
     try:
         while True:
-            assert select.select([master], [], [], patient(90))[0], f"the command is stuck:\n{screen}"
+            assert select.select([master], [], [], scaled_timeout(90))[0], f"the command is stuck:\n{screen}"
             try:
                 screen += os.read(master, 65536).decode(errors="replace")
             except OSError:
@@ -98,7 +96,7 @@ class Terminal:
     """A command running on a terminal that the test controls. ``raw`` is its output so far."""
 
     def __init__(self, command, env, *, term="xterm", columns=80):
-        self.child, self._master = _started(command, env, term, columns)
+        self.child, self._master = _spawn(command, env, term, columns)
         self._received = b""
 
     def __enter__(self):
@@ -125,7 +123,7 @@ class Terminal:
 
     def expect(self, pattern):
         """Read until a regular expression matches."""
-        deadline = time.monotonic() + patient(30)
+        deadline = time.monotonic() + scaled_timeout(30)
         while not re.search(pattern, self.raw):
             assert self.read(max(deadline - time.monotonic(), 0)), f"{pattern!r} never came:\n{self.raw[-2000:]}"
             assert time.monotonic() < deadline, f"{pattern!r} never came:\n{self.raw[-2000:]}"
@@ -136,7 +134,7 @@ class Terminal:
 
     def end(self):
         """Read to the end; return the exit code and the lines that stay on the screen."""
-        while self.read(patient(60)):
+        while self.read(scaled_timeout(60)):
             pass
         lines = [""]
         for piece in re.split(r"(\r\n|\x1b\[1A|\r\x1b\[2K)", re.sub(r"\x1b\[[\d;]*m", "", self.raw)):
@@ -150,7 +148,7 @@ class Terminal:
         return self.child.wait(10), lines
 
 
-def _started(
+def _spawn(
     command: Sequence[str], env: Mapping[str, str], term: str = "dumb", columns: int = 200
 ) -> "tuple[subprocess.Popen[bytes], int]":
     master, slave = pty.openpty()
@@ -162,12 +160,12 @@ def _started(
         stderr=slave,
         env={**env, "TERM": term, "COLUMNS": str(columns)},
         start_new_session=True,
-        preexec_fn=_own_terminal,
+        preexec_fn=_set_controlling_terminal,
     )
     os.close(slave)
     return child, master
 
 
-def _own_terminal() -> None:
+def _set_controlling_terminal() -> None:
     """Make stdin the child's controlling terminal, so that Ctrl-C reaches the child."""
     fcntl.ioctl(0, termios.TIOCSCTTY, 0)

@@ -15,15 +15,15 @@ from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
 
 from . import clusters
 from .clusters import Cluster
-from .process import Ended, Requorum, finding_codes
+from .process import CommandResult, Requorum, finding_codes
 
 pytestmark = pytest.mark.etcd
 
 QUOTA = 4 << 20
 VALUE = "v" * 40_000
-MOST = 400
+MAX_WRITES = 400
 """Enough writes to fill any quota in these tests."""
-GONE = 0x77
+FORMER_MEMBER_ID = 0x77
 """An ID that is not in the member list."""
 
 Make = Callable[..., Cluster]
@@ -59,7 +59,7 @@ def put(member: Member, key: str, value: str = "x") -> None:
 
 def fill(full: Cluster, keys: int) -> int:
     """Overwrite ``keys`` keys in turn until the quota is reached, and return the number of writes that this took."""
-    for number in range(MOST):
+    for number in range(MAX_WRITES):
         try:
             put(full.first, f"/k{number % keys}", f"{number}{VALUE}")
         except RequestFailed as err:
@@ -70,16 +70,16 @@ def fill(full: Cluster, keys: int) -> int:
 
 def raise_alarm(full: Cluster, kind: str) -> None:
     """Raise an alarm on behalf of a former member."""
-    full.call("/v3/maintenance/alarm", action="ACTIVATE", memberID=str(GONE), alarm=kind)
+    full.call("/v3/maintenance/alarm", action="ACTIVATE", memberID=str(FORMER_MEMBER_ID), alarm=kind)
 
 
-def killed(full: Cluster) -> None:
+def cut_power(full: Cluster) -> None:
     """Simulate a power failure."""
     full.kill()
-    clusters.settle(full, "full")
+    clusters.finalize(full, "full")
 
 
-def recovered(requorum: Requorum, full: Cluster) -> Ended:
+def recover_and_check(requorum: Requorum, full: Cluster) -> CommandResult:
     """Recover the cluster, and assert that no alarm is active and that every member accepts writes."""
     result = requorum("recover", "-i", full.inventory, *full.yes, "-o", "json", code=3)
     report = json.loads(result.out)
@@ -102,10 +102,10 @@ def test_recovery_compacts_history_that_fills_the_quota(version: str, requorum: 
     full = made(QUOTA, QUOTA, QUOTA, version=version)
     fill(full, keys=20)
     raise_alarm(full, "NOSPACE")
-    killed(full)
-    clusters.spoil_log(full.first)
+    cut_power(full)
+    clusters.corrupt_wal(full.first)
     before = full.configs(), full.disks()
-    output = recovered(requorum, full).out
+    output = recover_and_check(requorum, full).out
     assert "now accepts them again" in output
     assert "was compacted" in output
     for member in full.members:
@@ -122,9 +122,9 @@ def test_recovery_raises_only_the_quota_that_live_data_exceeds(requorum: Requoru
     full.kill()
     full.replace_in_config(full.members[1], "quota-backend-bytes: 0", f"quota-backend-bytes: {QUOTA}")
     full.start()
-    fill(full, keys=MOST)
-    killed(full)
-    output = recovered(requorum, full).out
+    fill(full, keys=MAX_WRITES)
+    cut_power(full)
+    output = recover_and_check(requorum, full).out
     report = json.loads(output)
     for part in (report, report["proof"]):
         assert [reason["code"] for reason in part["warning_reasons"]].count("quota-freed") == 1
@@ -138,16 +138,16 @@ def test_recovery_raises_only_the_quota_that_live_data_exceeds(requorum: Requoru
 def test_rebuild_clears_the_alarm_stored_in_the_db(requorum: Requorum, made: Make) -> None:
     full = made(QUOTA, QUOTA, QUOTA)
     fill(full, keys=20)
-    killed(full)
+    cut_power(full)
     for member in full.members:
-        clusters.spoil_log(member)
-    assert json.loads(recovered(requorum, full).out)["verdict"] == "rebuild"
+        clusters.corrupt_wal(member)
+    assert json.loads(recover_and_check(requorum, full).out)["verdict"] == "rebuild"
 
 
-def type_what_it_says(full: Cluster, said: str) -> None:
+def run_suggested_etcdctl(full: Cluster, message: str) -> None:
     """Run the etcdctl commands that a message suggests."""
-    commands = re.findall(r"`etcdctl (--endpoints=.*?)`", " ".join(said.split()))
-    assert commands, said
+    commands = re.findall(r"`etcdctl (--endpoints=.*?)`", " ".join(message.split()))
+    assert commands, message
     for words in commands:
         subprocess.run(
             [full.etcd_dir / "etcdctl", *words.split()],
@@ -167,7 +167,7 @@ def test_check_suggests_commands_that_clear_nospace(requorum: Requorum, made: Ma
     assert report["state"] == "critical"
     assert "alarm-active" in finding_codes(report, "danger")
     assert "rejects all writes because a db reached its quota: the alarm NOSPACE (raised by m1)" in report["summary"]
-    type_what_it_says(full, report["summary"])
+    run_suggested_etcdctl(full, report["summary"])
     put(full.first, "/after")
     assert "alarm-active" not in finding_codes(requorum.json("check", "-i", full.inventory, code=3))
 
@@ -178,7 +178,7 @@ def test_recovery_reports_but_never_disarms_a_corrupt_alarm(requorum: Requorum, 
     for number in range(20):
         put(full.first, f"/k{number}")
     raise_alarm(full, "CORRUPT")
-    killed(full)
+    cut_power(full)
     result = requorum("recover", "-i", full.inventory, *full.yes, "-o", "json", code=3)
     report = json.loads(result.out)
     assert report["proof"]["alarms"] == ["CORRUPT"]
@@ -186,5 +186,5 @@ def test_recovery_reports_but_never_disarms_a_corrupt_alarm(requorum: Requorum, 
     assert "CORRUPT (raised by former member 77)" in message
     with pytest.raises(RequestFailed, match="corrupt"):
         put(full.first, "/after")
-    type_what_it_says(full, message)
+    run_suggested_etcdctl(full, message)
     put(full.first, "/after")

@@ -63,14 +63,14 @@ def crash_with_old_dbs(live, writes=5):
         db_of(member).write_bytes(content)
 
 
-OWN_LOG = ("--source", "m1: db + own log")
+OWN_WAL_SOURCE = ("--source", "m1: db + own log")
 
 
 @VERSIONS
 def test_rebuild_keeps_denied_writes_denied(requorum, make, version):
     live = make(version, 1)
     crash_with_old_dbs(live)
-    before, recover = live.disks(), live.command("recover", *OWN_LOG)
+    before, recover = live.disks(), live.command("recover", *OWN_WAL_SOURCE)
     requorum.fails("auth-failed", *recover, *live.password_file("wrong"))
     assert (live.disks(), requorum.journal()) == (before, "")
     report = requorum.json(*recover, *live.login, code=3)
@@ -145,7 +145,7 @@ def test_the_announced_loss_covers_the_real_one(requorum, make, version):
     os.truncate(live.wal, last.end)
     os.truncate(live.wal, size)
     assert requorum.json("plan", "-i", live.inventory, "--source", "m1: bare db")["loss_at_most"] >= 6
-    report = requorum.json(*live.command("recover", *OWN_LOG), *live.login, code=3)
+    report = requorum.json(*live.command("recover", *OWN_WAL_SOURCE), *live.login, code=3)
     stored = live.stored(live.first)
     assert stored.items() <= live.acknowledged.items()
     assert 3 == len(live.acknowledged) - len(stored) <= report["predicted_lost_max"]
@@ -212,7 +212,7 @@ def test_a_saved_plan_is_resumed_without_credentials(requorum, make):
     live = make(STRICT, 1)
     crash_with_old_dbs(live)
     plan = live.root / "plan.json"
-    requorum("plan", "-i", live.inventory, *OWN_LOG, *live.login, "--save", plan, code=0)
+    requorum("plan", "-i", live.inventory, *OWN_WAL_SOURCE, *live.login, "--save", plan, code=0)
     recover = live.command("recover", "--plan", plan)
     requorum.fails("auth-failed", *recover, *live.password_file("wrong"))
     requorum.killed_at("done", "move-in", 1, *recover, *live.login)

@@ -37,7 +37,7 @@ def _loop(path: Path) -> None:
     path.symlink_to(path)
 
 
-BAD: dict[str, Callable[[Path], None]] = {
+FILE_DAMAGE: dict[str, Callable[[Path], None]] = {
     "gone": lambda path: path.unlink(),
     "truncated": lambda path: _replace(path, _used(path)[: len(_used(path)) * 2 // 5]),
     "empty": lambda path: _replace(path, b""),
@@ -50,19 +50,19 @@ BAD: dict[str, Callable[[Path], None]] = {
 }
 
 
-@pytest.mark.parametrize("kind", BAD)
+@pytest.mark.parametrize("kind", FILE_DAMAGE)
 @pytest.mark.parametrize("place", ["db", "wal"])
 def test_bad_db_or_wal_is_reported_and_plan_uses_the_other(
     requorum: Requorum, one: Cluster, place: str, kind: str
 ) -> None:
     path: Path = getattr(one, place)
-    BAD[kind](path)
+    FILE_DAMAGE[kind](path)
     before = one.disks(), one.configs()
     expected = {f"{place}-missing", f"{place}-not-read", f"{place}-damaged"}
     if (place, kind) == ("wal", "truncated"):  # a cut between two records shows only in the db being ahead
         expected.add("db-ahead-of-wal")
     assert expected & {*finding_codes(requorum.json("survey", one.data))}
-    _planned(requorum, one, kind)
+    _check_plan(requorum, one, kind)
     assert before == (one.disks(), one.configs())
 
 
@@ -71,7 +71,7 @@ def test_bad_db_or_wal_is_reported_and_plan_uses_the_other(
 @pytest.mark.parametrize("place", ["db", "wal"])
 def test_rebuild_with_a_bad_file(requorum: Requorum, one: Cluster, tmp_path: Path, place: str, kind: str) -> None:
     """The rebuild uses the remaining files. Without the end of the WAL, the loss is unproven."""
-    BAD[kind](getattr(one, place))
+    FILE_DAMAGE[kind](getattr(one, place))
     before = one.disks(), one.configs()
     out = tmp_path / "out.db"
     requorum("rebuild", one.data, "-o", out, "--etcd-dir", one.etcd_dir, code=3 if place == "wal" else 0, seconds=30)
@@ -81,14 +81,14 @@ def test_rebuild_with_a_bad_file(requorum: Requorum, one: Cluster, tmp_path: Pat
 
 @pytest.mark.parametrize("kind", ["truncated", "zeroes", "directory", "pipe", "symlink loop"])
 def test_bad_snap_file_is_reported_and_skipped(requorum: Requorum, one: Cluster, kind: str) -> None:
-    BAD[kind](one.snap)
+    FILE_DAMAGE[kind](one.snap)
     before = one.disks()
     assert "wal-damaged" in finding_codes(requorum.json("survey", one.data))
-    _planned(requorum, one, kind)
+    _check_plan(requorum, one, kind)
     assert before == one.disks()
 
 
-def _planned(requorum: Requorum, one: Cluster, kind: str) -> None:
+def _check_plan(requorum: Requorum, one: Cluster, kind: str) -> None:
     """Assert that planning succeeds, except with a broken symlink, which may point to an unmounted disk."""
     if kind == "symlink loop":
         requorum.fails("layout-obstacle", "plan", "-i", one.inventory)
@@ -98,7 +98,7 @@ def _planned(requorum: Requorum, one: Cluster, kind: str) -> None:
 
 @pytest.mark.parametrize("kind", ["truncated", "empty", "random", "directory", "pipe", "symlink loop"])
 def test_bad_snapshot_is_reported_and_not_used(requorum: Requorum, one: Cluster, kind: str) -> None:
-    BAD[kind](one.saved)
+    FILE_DAMAGE[kind](one.saved)
     if kind in ("directory", "symlink loop"):
         assert str(one.saved) in requorum("survey", one.saved, code=2).err
     else:
@@ -133,7 +133,7 @@ def test_invalid_data_dir_is_reported_and_not_rebuilt(
     if kind == "empty folder":
         _directory(path)
     else:
-        BAD[kind](path)
+        FILE_DAMAGE[kind](path)
     out = tmp_path / "out.db"
     bad_name = kind in ("gone", "symlink loop", "empty folder")
     ended = requorum("survey", path, code=2 if bad_name else 0, seconds=15)

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.timeout(400)
 
 MB = 1 << 20
 MEMBERS = ("m1", "m2", "m3")
-Hit = tuple[Path, int]
+BadSector = tuple[Path, int]
 """A file, and an offset in the block that will become unreadable."""
 
 
@@ -43,7 +43,7 @@ def on_bad_disk(crashed: Path, tmp_path: Path) -> Iterator[Callable[..., Path]]:
     rootfs.install_programs({"mkfs.btrfs": "btrfs-progs"})
     source, image, mounted = (tmp_path / name for name in ("source", "disk", "mounted"))
 
-    def make(hits: Callable[[Path], Sequence[Hit]], names: Sequence[str] = MEMBERS) -> Path:
+    def make(hits: Callable[[Path], Sequence[BadSector]], names: Sequence[str] = MEMBERS) -> Path:
         source.mkdir()
         mounted.mkdir()
         for name in names:
@@ -82,7 +82,7 @@ def entries(data_dir: Path) -> list[Record]:
     ]
 
 
-def middle(record: Record) -> Hit:
+def middle(record: Record) -> BadSector:
     """Return the file and offset of a record's midpoint."""
     return Path(record.path), (record.offset + record.end) // 2
 
@@ -113,7 +113,7 @@ def test_wal_is_read_past_a_bad_sector(on_bad_disk: Callable[..., Path], crashed
 def test_bad_sector_at_the_wal_end_is_not_a_clean_end(on_bad_disk: Callable[..., Path]) -> None:
     """The unreadable block may contain an acknowledged entry, so it must not count as preallocated space."""
 
-    def hits(root: Path) -> Sequence[Hit]:
+    def hits(root: Path) -> Sequence[BadSector]:
         *_, last = waldir.records_of(str(root / "m1/data/member/wal"))
         return [(Path(last.path), last.end - 1 if last.end % faults.BLOCK == 0 else last.end)]
 
@@ -127,7 +127,7 @@ def test_bad_sector_at_the_wal_end_is_not_a_clean_end(on_bad_disk: Callable[...,
 def test_db_is_read_past_bad_leaf_and_meta_pages(on_bad_disk: Callable[..., Path], crashed: Path) -> None:
     """The db is large enough to be verified by several processes."""
 
-    def hits(root: Path) -> Sequence[Hit]:
+    def hits(root: Path) -> Sequence[BadSector]:
         db = root / "m1/data/member/snap/db"
         os.truncate(db, verify.MIN_PARALLEL_BYTES)
         with bbolt.Bolt(str(db)) as bolt:
@@ -156,7 +156,7 @@ def test_bad_sector_in_an_overflow_page_is_not_mistaken_for_truncation(
 ) -> None:
     """The last of three pages is bad. The result must not depend on the readahead size."""
 
-    def hits(root: Path) -> Sequence[Hit]:
+    def hits(root: Path) -> Sequence[BadSector]:
         db = root / "m1/data/member/snap/db"
         with bbolt.Bolt(str(db)) as bolt:
             size, at = bolt.meta.page_size, bolt.meta.hwm
@@ -187,7 +187,7 @@ def test_wals_with_different_bad_sectors_merge_without_loss(
     requorum: Requorum, on_bad_disk: Callable[..., Path], etcd_dir: Path, tmp_path: Path
 ) -> None:
 
-    def hits(root: Path) -> Sequence[Hit]:
+    def hits(root: Path) -> Sequence[BadSector]:
         for name in MEMBERS:
             (root / name / "data/member/snap/db").unlink()
         wals = {name: entries(root / name / "data") for name in MEMBERS}
@@ -215,7 +215,7 @@ def test_bad_sector_in_a_free_page_is_harmless(
 ) -> None:
     """etcdutl cannot copy such a db. Only one of three disks is given, so the loss is unproven (exit code 3)."""
 
-    def hits(root: Path) -> Sequence[Hit]:
+    def hits(root: Path) -> Sequence[BadSector]:
         db = root / "m1/data/member/snap/db"
         raw = db.read_bytes()
         with bbolt.Bolt(str(db)) as bolt:

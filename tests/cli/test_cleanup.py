@@ -38,7 +38,7 @@ def test_all_runs_are_found_on_the_hosts_and_confirmed_by_the_current_name(requo
 @pytest.mark.slow
 def test_a_later_restore_of_a_backup_makes_earlier_data_newer(requorum, one):
     """The bump puts the cluster's revision above that of the data which it lacks."""
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     first = history.recover(requorum, one)
     history.stop(one)
     second = history.restore_backup(requorum, one)
@@ -50,7 +50,7 @@ def test_a_later_restore_of_a_backup_makes_earlier_data_newer(requorum, one):
 @pytest.mark.etcd
 @pytest.mark.slow
 def test_the_only_usable_copy_stays(requorum, one):
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     run = history.recover(requorum, one)
     history.stop(one)
     shutil.move(one.db, one.root / "db")
@@ -63,7 +63,7 @@ def test_the_only_usable_copy_stays(requorum, one):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["old", "current"])
 def test_either_name_is_accepted_on_a_terminal(requorum, one, on_terminal, name):
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     run = history.recover(requorum, one)
     current = history.confirmation(requorum, one)[-1]
     code, screen = on_terminal(f"{current if name == 'current' else one.confirm}\n".encode(), "cleanup", run.name)

@@ -81,7 +81,7 @@ def test_a_fence_keeps_the_files_and_a_lift_says_what_it_released(requorum, thre
 @pytest.mark.slow
 def test_only_the_machine_with_the_record_can_prove_that_nothing_is_lost(requorum, three, tmp_path):
     for member in three.members:
-        clusters.spoil_log(member)
+        clusters.corrupt_wal(member)
     run = history.recover(requorum, three)
     yes, late = history.confirmation(requorum, three), three.members[2]
     requorum("cleanup", run.name, "--without", late.name, *yes, code=0)

@@ -13,7 +13,7 @@ from .wording import lacks
 
 @pytest.mark.etcd
 def test_cluster_name_confirms_the_recovery_after_a_typo(one: Cluster, on_terminal: Ask) -> None:
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     code, shown = on_terminal(b"mistyped\n" + one.confirm.encode() + b"\n", "recover", "-i", one.inventory)
     assert code == 0
     assert shown.index("verdict:") < shown.index("Begin the recovery?") < shown.index("All checks are complete")
@@ -31,7 +31,7 @@ def test_declined_confirmation_leaves_the_run_fenced_and_resumable(
     requorum: Requorum, one: Cluster, on_terminal: Ask, answer: bytes
 ) -> None:
     """No data has changed, and the run can also be rolled back."""
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     before, configs = one.disks(), one.configs()
     code, shown = on_terminal(answer, "recover", "-i", one.inventory)
     run = requorum.run_name()
@@ -53,7 +53,7 @@ def test_declined_confirmation_leaves_the_run_fenced_and_resumable(
 
 @pytest.mark.etcd
 def test_cleanup_requires_the_cluster_name(requorum: Requorum, one: Cluster, on_terminal: Ask) -> None:
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     requorum("recover", "-i", one.inventory, *one.yes, code=0)
     run = requorum.run_name()
     old = one.root / "m1" / "data.requorum" / run / "old"

@@ -104,7 +104,7 @@ def test_no_usable_source_exits_6(requorum: Requorum, one: Cluster) -> None:
 @pytest.mark.etcd
 def test_stopped_run_exits_7_and_can_be_resumed(requorum: Requorum, one: Cluster) -> None:
     """A backup program has the db open. The run stops instead of killing it."""
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     before = one.disks()
     hold = f"f = open({str(one.db)!r}, 'r+b'); print(1, flush=True); input()"
     backup = subprocess.Popen([sys.executable, "-c", hold], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
@@ -161,7 +161,7 @@ def test_interrupt_before_any_change_exits_130(requorum: Requorum, one: Cluster,
 @pytest.mark.etcd
 def test_interrupt_after_fencing_exits_7(requorum: Requorum, one: Cluster) -> None:
     """Exit code 130 would mean that nothing was changed."""
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     before = one.disks()
     child = requorum.start("recover", "-i", one.inventory, *one.yes)
     wait_until(lambda: '"step":"04-build-source/m1"' in requorum.journal(), "the source is being built")

@@ -3,12 +3,12 @@
 from requorum.cli import help_topics
 from requorum.cli.render.verdict import print_verdict
 from requorum.verdict.decide import decide
-from tests.property.lives.past import drawn
-from tests.property.lives.reported import survey_of
+from tests.property.lives.evidence import survey_of
+from tests.property.lives.history import generate_cluster
 
 
 def test_rule_is_identified_by_letter_and_code(capsys):
-    survey = survey_of(drawn(0, plain=True))
+    survey = survey_of(generate_cluster(0, plain=True))
     verdict = decide(survey)
 
     print_verdict(survey, verdict, explain=True)

@@ -19,9 +19,9 @@ pytestmark = [pytest.mark.root, pytest.mark.etcd]
 PAGE = 4096
 
 
-def _on_a_disk_of_its_own(one: Cluster) -> Path:
+def _move_to_tmpfs(one: Cluster) -> Path:
     """Corrupt the WAL, and move the data dir to a resizable tmpfs."""
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     disk = one.root / "disk"
     one.mount_tmpfs(disk, "size=900m")
     subprocess.run(["cp", "-a", "--sparse=always", one.data, disk / "data"], check=True, timeout=30)
@@ -30,7 +30,7 @@ def _on_a_disk_of_its_own(one: Cluster) -> Path:
     return disk
 
 
-def _room(cluster: Cluster, size: int) -> None:
+def _resize(cluster: Cluster, size: int) -> None:
     """Resize the data dir's file system to ``size`` bytes."""
     options = f"remount,size={size}"
     subprocess.run(["mount", "-o", options, cluster.mounts[0]], check=True, capture_output=True, timeout=10)
@@ -41,10 +41,10 @@ def _room(cluster: Cluster, size: int) -> None:
 def test_recovery_on_a_nearly_full_disk_finishes_once_space_is_freed(
     requorum: Requorum, one: Cluster, free: int
 ) -> None:
-    disk = _on_a_disk_of_its_own(one)
+    disk = _move_to_tmpfs(one)
     before, configs = wreck.fingerprint(disk / "data"), one.configs()
     usage = os.statvfs(disk)
-    _room(one, (usage.f_blocks - usage.f_bfree) * usage.f_frsize + free)
+    _resize(one, (usage.f_blocks - usage.f_bfree) * usage.f_frsize + free)
     child = requorum.start("recover", "-i", one.inventory, *one.yes)
     child.wait(60)
     ended = requorum.end(child, code=child.returncode)
@@ -52,7 +52,7 @@ def test_recovery_on_a_nearly_full_disk_finishes_once_space_is_freed(
     assert "disk space" in ended.err or "No space left" in ended.err
     assert ended.hint
     assert wreck.fingerprint(disk / "data") == before
-    _room(one, 900 * MB)
+    _resize(one, 900 * MB)
     if ended.code == 1:
         assert one.configs() == configs
         requorum("recover", "-i", one.inventory, *one.yes, code=0)
@@ -64,10 +64,10 @@ def test_recovery_on_a_nearly_full_disk_finishes_once_space_is_freed(
 
 
 def test_run_finishes_without_space_for_the_final_snapshot(requorum: Requorum, one: Cluster) -> None:
-    disk = _on_a_disk_of_its_own(one)
+    disk = _move_to_tmpfs(one)
     child = requorum.stopped_at("done", "prove", 1, "recover", "-i", one.inventory, *one.yes)
     usage = os.statvfs(disk)
-    _room(one, (usage.f_blocks - usage.f_bfree + 2) * usage.f_frsize)
+    _resize(one, (usage.f_blocks - usage.f_bfree + 2) * usage.f_frsize)
     child.send_signal(signal.SIGCONT)
     ended = requorum.end(child, code=3)
     assert "a snapshot of the recovered cluster could not be saved" in ended.out + ended.err

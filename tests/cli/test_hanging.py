@@ -18,7 +18,7 @@ from .process import Requorum, wait_until
 pytestmark = pytest.mark.etcd
 
 
-def _hanging(directory: Path, etcd_dir: Path) -> Path:
+def _install_hanging_binaries(directory: Path, etcd_dir: Path) -> Path:
     """Install etcd binaries whose snapshot restore hangs. Return the marker file that enables the hang."""
     directory.mkdir()
     for name in ("etcd", "etcdctl"):
@@ -36,8 +36,8 @@ def _hanging(directory: Path, etcd_dir: Path) -> Path:
 def test_single_interrupt_kills_a_hung_program_and_its_children(
     requorum: Requorum, one: Cluster, tmp_path: Path
 ) -> None:
-    clusters.spoil_log(one.first)
-    before, marker = one.disks(), _hanging(tmp_path / "programs", one.etcd_dir)
+    clusters.corrupt_wal(one.first)
+    before, marker = one.disks(), _install_hanging_binaries(tmp_path / "programs", one.etcd_dir)
     child = requorum.start("recover", "-i", one.inventory, "--etcd-dir", marker.parent, *one.yes)
     pid = marker.parent / "child"
     wait_until(lambda: pid.exists() and pid.read_text().strip(), "the restore hangs", 120)
@@ -54,7 +54,7 @@ def test_single_interrupt_kills_a_hung_program_and_its_children(
 
 def test_interrupted_rollback_can_be_rerun(requorum: Requorum, one: Cluster) -> None:
     """The exit code must not be 130, which would mean that nothing was changed."""
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     before = one.disks()
     requorum("recover", "-i", one.inventory, *one.yes, code=0)
     run = requorum.run_name()

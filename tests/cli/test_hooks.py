@@ -19,19 +19,19 @@ from .terminal import dialogue
 SECRET = "hunter2-c2VjcmV0"
 
 
-def declare(cluster, *hooks, **more_hosts):
+def declare_hooks(cluster, *hooks, **more_hosts):
     yaml = YAML(typ="safe", pure=True)
     inventory = yaml.load(cluster.inventory)
     inventory["hosts"] |= more_hosts
     yaml.dump({**inventory, "after_recovery": [*hooks]}, cluster.inventory)
 
 
-def noting(name, then="true", **keys):
+def recording_hook(name, then="true", **keys):
     """Return a hook that appends its name to the file ``ran`` next to the inventory."""
     return {"name": name, "command": ["sh", "-c", f'echo "$REQUORUM_HOOK_NAME" >> ran; {then}'], **keys}
 
 
-def ran(cluster):
+def hooks_run(cluster):
     path = cluster.root / "ran"
     return path.read_text().split() if path.exists() else []
 
@@ -50,15 +50,15 @@ def elsewhere(requorum, tmp_path):
 
 
 def test_the_plan_shows_the_hooks_and_runs_none(requorum, one):
-    declare(one, noting("a", timeout="2m"), noting("b"))
+    declare_hooks(one, recording_hook("a", timeout="2m"), recording_hook("b"))
     plan = requorum.json("plan", "-i", one.inventory)
     assert [(hook["name"], hook["seconds"]) for hook in plan["hooks"]] == [("a", 120), ("b", 300)]
     assert requorum("plan", "-i", one.inventory, code=0).out.count(plan["hooks"][0]["command"][2]) == 2
-    assert ran(one) == []
+    assert hooks_run(one) == []
 
 
 def test_a_bad_entry_is_refused_before_anything_changes(requorum, one):
-    declare(one, {"command": "kubectl apply"})
+    declare_hooks(one, {"command": "kubectl apply"})
     before = one.disks()
     requorum.fails("usage", "recover", "-i", one.inventory, *one.yes, code=2)
     assert one.disks() == before
@@ -66,9 +66,11 @@ def test_a_bad_entry_is_refused_before_anything_changes(requorum, one):
 
 @pytest.mark.etcd
 def test_a_failed_hook_stops_the_list_and_can_be_rerun(requorum, one, tmp_path):
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     unlocked = "env > facts; cd m1/data.requorum && test ! -e lock.json && flock -n busy true"
-    declare(one, noting("a", unlocked), noting("b", f"echo {SECRET}; test -e fixed"), noting("c"))
+    declare_hooks(
+        one, recording_hook("a", unlocked), recording_hook("b", f"echo {SECRET}; test -e fixed"), recording_hook("c")
+    )
     ended = requorum("recover", "-i", one.inventory, *one.yes, "-o", "json", code=3)
     report = json.loads(ended.out)
     run = report["run"]
@@ -90,7 +92,7 @@ def test_a_failed_hook_stops_the_list_and_can_be_rerun(requorum, one, tmp_path):
     (one.root / "fixed").touch()
     assert states(requorum.json("hooks", run)) == ["succeeded-earlier", "succeeded", "succeeded"]
     assert hooks_in_status(requorum, one) == []
-    assert ran(one) == ["a", "b", "b", "c"]
+    assert hooks_run(one) == ["a", "b", "b", "c"]
     requorum("evidence", run, "--save", tmp_path / "evidence.tar.gz", code=0)
     with tarfile.open(tmp_path / "evidence.tar.gz") as packed:
         assert not [entry.name for entry in packed if SECRET.encode() in packed.extractfile(entry).read()]
@@ -100,7 +102,7 @@ def test_a_failed_hook_stops_the_list_and_can_be_rerun(requorum, one, tmp_path):
 
 @pytest.mark.etcd
 def test_a_plan_or_journal_on_the_hosts_does_not_decide_what_runs(requorum, one, tmp_path):
-    declare(one, noting("a"))
+    declare_hooks(one, recording_hook("a"))
     requorum.killed_at("done", "start", 1, "recover", "-i", one.inventory, *one.yes)
     run = requorum.run_name()
     requorum.fails("usage", "hooks", run, code=2)
@@ -114,18 +116,18 @@ def test_a_plan_or_journal_on_the_hosts_does_not_decide_what_runs(requorum, one,
     with (work / "journal.jsonl").open("a") as journal:  # the host claims that the hook has succeeded
         journal.writelines(line + "\n" for line in other.journal().splitlines() if '"hook"' in line)
     assert states(requorum.json("hooks", run)) == ["succeeded"]
-    assert ran(one) == ["a", "a"]
+    assert hooks_run(one) == ["a", "a"]
     assert not (tmp_path / "planted").exists()
 
 
 @pytest.mark.etcd
 @pytest.mark.slow
 def test_hooks_that_never_ran_are_run_later(requorum, one, tmp_path):
-    declare(one, noting("a"))
+    declare_hooks(one, recording_hook("a"))
     requorum.killed_at("finished", "", 1, "recover", "-i", one.inventory, *one.yes)
     run = requorum.run_name()
     assert f"requorum hooks {run}" in requorum.fails("usage", "resume", run, *one.yes, code=2).hint
-    assert ran(one) == []
+    assert hooks_run(one) == []
     requorum("hooks", run, code=0)
     assert states(requorum.json("hooks", run)) == ["succeeded-earlier"]
     assert states(requorum.json("hooks", run, "--all")) == ["succeeded"]
@@ -135,20 +137,20 @@ def test_hooks_that_never_ran_are_run_later(requorum, one, tmp_path):
     staging.write_text(one.inventory.read_text().replace("solo", "staging"))
     requorum.fails("usage", "hooks", run, "-i", staging, code=2)
 
-    declare(one, noting("a", "echo edited"))
+    declare_hooks(one, recording_hook("a", "echo edited"))
     processes.stop_holders([one.data])
     report = requorum.json("hooks", run, "--ready-timeout", "0", code=3)
     assert (states(report), warning_codes(report)) == (["not-run"], ["hook-not-run"])
     requorum("rollback", run, *one.yes, "--discard-writes", 10**10, code=0)
     requorum.fails("usage", "hooks", run, code=2)
-    assert ran(one) == ["a"] * 3
+    assert hooks_run(one) == ["a"] * 3
 
 
 @pytest.mark.etcd
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["saved plan", "resume", "on-call", "all clusters"])
 def test_every_way_to_recover_runs_the_hooks_once(requorum, one, tmp_path, way):
-    declare(one, noting("a"))
+    declare_hooks(one, recording_hook("a"))
     if way == "saved plan":
         saved = tmp_path / "plan.json"
         requorum("plan", "-i", one.inventory, "--save", saved, code=0)
@@ -164,13 +166,13 @@ def test_every_way_to_recover_runs_the_hooks_once(requorum, one, tmp_path, way):
         assert ">> ran" in shown
     else:
         requorum("recover", "-i", one.inventory, "--cluster", "all", *one.yes, code=0)
-    assert ran(one) == ["a"]
+    assert hooks_run(one) == ["a"]
 
 
 @pytest.mark.etcd
 @pytest.mark.slow
 def test_every_way_to_start_up_runs_the_hooks_once(requorum, one):
-    declare(one, noting("a", 'echo "$REQUORUM_HOOK_KIND" >> ran'))
+    declare_hooks(one, recording_hook("a", 'echo "$REQUORUM_HOOK_KIND" >> ran'))
     words = ("-i", one.inventory, *one.yes)
     assert requorum.json("startup", *words, code=(0, 3))["recovery"] is not None
     requorum("shutdown", *words, code=(0, 3))
@@ -178,7 +180,7 @@ def test_every_way_to_start_up_runs_the_hooks_once(requorum, one):
     shutdown = requorum.json("shutdown", *words, code=(0, 3))["run"]
     requorum.fails("usage", "hooks", shutdown, code=2)
     assert states(requorum.json("rollback", shutdown, *one.yes, code=(0, 3))) == ["succeeded"]
-    assert ran(one) == ["a", "startup"] * 3
+    assert hooks_run(one) == ["a", "startup"] * 3
 
 
 @pytest.mark.etcd
@@ -192,7 +194,7 @@ def test_each_hook_outcome_is_reported(requorum, one, tmp_path):
     ssh.chmod(0o755)
     requorum.more = {"PATH": f"{tmp_path / 'bin'}:{os.environ['PATH']}"}
     workers = {name: {"roles": ["worker"]} for name in ("worker", "down")}
-    declare(one, noting("slow", "sleep 600", timeout=1), **workers)
+    declare_hooks(one, recording_hook("slow", "sleep 600", timeout=1), **workers)
     report = requorum.json("recover", "-i", one.inventory, *one.yes, code=3)
     run = report["run"]
     assert (states(report), warning_codes(report)) == (["timed-out"], ["hook-timed-out"])
@@ -205,12 +207,12 @@ def test_each_hook_outcome_is_reported(requorum, one, tmp_path):
         ({"command": argv("survey", "-i", one.inventory)}, "succeeded", 0, []),
         ({"command": argv("hooks", run)}, "failed", 2, ["hook-failed"]),
     ]:
-        declare(one, hook)
+        declare_hooks(one, hook)
         report = requorum.json("hooks", run, code=3 if codes else 0)
         assert (states(report), report["hooks"][0]["status"], warning_codes(report)) == ([state], status, codes)
 
-    declare(one, noting("long", "sleep 600"), noting("next"))
+    declare_hooks(one, recording_hook("long", "sleep 600"), recording_hook("next"))
     child = requorum.start("hooks", run, "-o", "json")
-    wait_until(lambda: "long" in ran(one), "the hook starts")
+    wait_until(lambda: "long" in hooks_run(one), "the hook starts")
     child.send_signal(signal.SIGINT)
     assert states(json.loads(requorum.end(child, code=3).out)) == ["interrupted", "not-run"]

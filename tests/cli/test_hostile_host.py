@@ -14,7 +14,7 @@ from .process import argv
 
 pytestmark = pytest.mark.slow
 
-MEMORY = 2 << 30
+MEMORY_LIMIT = 2 << 30
 """Address space for requorum, in bytes; a survey takes less than a quarter of it."""
 
 SSH = f"""#!{sys.executable}
@@ -71,7 +71,7 @@ def test_malformed_response_is_reported_and_the_survey_continues(tmp_path: Path,
         text=True,
         timeout=120,
         check=False,
-        preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_AS, (MEMORY, MEMORY)),
+        preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_AS, (MEMORY_LIMIT, MEMORY_LIMIT)),
     )
     assert result.returncode != 70, result.stderr
     assert "Traceback" not in result.stderr

@@ -8,7 +8,7 @@ import pytest
 
 from tests.cli.typist import commands
 from tests.damage import scene
-from tests.damage.test_host_gone import audited, killed  # noqa: F401
+from tests.damage.test_host_gone import assert_all_writes_served, killed  # noqa: F401
 
 pytestmark = [pytest.mark.root, pytest.mark.etcd, pytest.mark.timeout(600), pytest.mark.slow]
 
@@ -34,7 +34,7 @@ def test_run_resumes_without_the_host_that_built_the_source(rebuild, event, step
     requorum("resume", run, "--without", builder, *yes, code=3)
     steps = {json.loads(line)["step"] for line in requorum.journal().splitlines()}
     assert len([name for name in steps if "build-source" in name]) == builds
-    audited(rebuild, *({"m1", "m2", "m3"} - {builder}))
+    assert_all_writes_served(rebuild, *({"m1", "m2", "m3"} - {builder}))
 
 
 def test_every_host_that_died_is_named(rebuild):

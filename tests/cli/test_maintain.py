@@ -20,8 +20,8 @@ from requorum.rehearsal.gateway import b64
 from .clusters import Cluster
 from .process import Requorum, argv, wait_until, warning_codes
 from .terminal import dialogue
-from .test_alarms import MOST, QUOTA, Make, fill, made, put, raise_alarm, type_what_it_says
-from .test_off_switch import change_members, do, id_of, named, replace_by_hand, written
+from .test_alarms import MAX_WRITES, QUOTA, Make, fill, made, put, raise_alarm, run_suggested_etcdctl
+from .test_shutdown_startup import change_members, id_of, replace_by_hand, run_confirmed, with_confirmation, with_writes
 
 pytestmark = pytest.mark.etcd
 
@@ -37,8 +37,8 @@ def compact(live: Cluster) -> None:
 @pytest.mark.versions
 def test_defragmentation_bug_is_reported_before_the_prompt(requorum: Requorum, made: Make) -> None:
     """The warning does not change the exit code, so scheduled jobs keep working."""
-    live = named(made(QUOTA, version=etcds.WHEEL))
-    assert len(do(requorum, live, "maintain", "--dry-run")["known_faults"]) == 1
+    live = with_confirmation(made(QUOTA, version=etcds.WHEEL))
+    assert len(run_confirmed(requorum, live, "maintain", "--dry-run")["known_faults"]) == 1
     code, shown = dialogue(requorum, ["maintain", "-i", live.inventory], (") to continue", ""))
     assert code == 4
     assert shown.index(f"warning: etcd {etcds.WHEEL}") < shown.index(") to continue")
@@ -54,14 +54,14 @@ def term(live: Cluster) -> int:
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_maintain_frees_a_quota_filled_by_history(version: str, requorum: Requorum, made: Make) -> None:
     """Usage is reported by resource kind, and the leader is defragmented last."""
-    full = named(made(QUOTA, QUOTA, QUOTA, version=version))
+    full = with_confirmation(made(QUOTA, QUOTA, QUOTA, version=version))
     for key in ("pods/default/a", "pods/default/gone", "minions/n1", "cert-manager.io/certificates/default/b"):
         put(full.first, f"/registry/{key}")
     full.call("/v3/kv/deleterange", key=b64("/registry/pods/default/gone"))
     fill(full, keys=10)
-    assert do(requorum, full, "maintain", "--dry-run", code=3)["done"] == []
+    assert run_confirmed(requorum, full, "maintain", "--dry-run", code=3)["done"] == []
     revision, before = full.revision(), term(full)
-    report = do(requorum, full, "maintain")
+    report = run_confirmed(requorum, full, "maintain")
     keys = {usage["kind"]: usage["keys"] for usage in report["usage"]}
     assert keys == {"(other keys)": 10, "pods": 1, "nodes": 1, "certificates.cert-manager.io": 1}
     assert (report["alarms"], report["alarms_left"], full.revision()) == (["NOSPACE"], [], revision)
@@ -81,35 +81,35 @@ def test_maintain_works_after_manual_compaction_to_the_current_revision(
     version: str, requorum: Requorum, made: Make
 ) -> None:
     """etcd's documented procedure starts with this compaction. The alarm keeps the revision from advancing."""
-    full = named(made(QUOTA, QUOTA, QUOTA, version=version))
+    full = with_confirmation(made(QUOTA, QUOTA, QUOTA, version=version))
     fill(full, keys=10)
     compact(full)
     processes.stop_holders([full.members[2].data_dir])
     full.running += cluster.start(full.members[2:], full.etcd_dir)
-    assert do(requorum, full, "maintain")["alarms_left"] == []
-    compact(written(full))
-    do(requorum, full, "shutdown")
-    assert do(requorum, full, "startup")["as_certified"]
+    assert run_confirmed(requorum, full, "maintain")["alarms_left"] == []
+    compact(with_writes(full))
+    run_confirmed(requorum, full, "shutdown")
+    assert run_confirmed(requorum, full, "startup")["as_certified"]
 
 
 @pytest.mark.slow
 def test_learner_listed_first_is_skipped_with_a_warning(requorum: Requorum, made: Make) -> None:
-    live = written(made(0, 0))
+    live = with_writes(made(0, 0))
     replace_by_hand(live, live.first, "--learner")
-    assert warning_codes(do(requorum, live, "maintain", code=3))[0] == "learner"
-    do(requorum, live, "shutdown", code=3)
-    do(requorum, live, "startup")
+    assert warning_codes(run_confirmed(requorum, live, "maintain", code=3))[0] == "learner"
+    run_confirmed(requorum, live, "shutdown", code=3)
+    run_confirmed(requorum, live, "startup")
 
 
 def test_alarm_stays_if_live_data_fills_the_quota(requorum: Requorum, made: Make) -> None:
-    full = named(made(0))
-    for number in range(MOST // 4):
+    full = with_confirmation(made(0))
+    for number in range(MAX_WRITES // 4):
         put(full.first, f"/k{number}", "v" * 80_000)
     full.kill()
     full.replace_in_config(full.first, "quota-backend-bytes: 0", f"quota-backend-bytes: {QUOTA}")
     full.start()
     fill(full, keys=1)
-    report = do(requorum, full, "maintain", code=3)
+    report = run_confirmed(requorum, full, "maintain", code=3)
     assert report["alarms_left"] == ["NOSPACE"]
     assert "quota-nearly-full" in warning_codes(report)
 
@@ -117,25 +117,25 @@ def test_alarm_stays_if_live_data_fills_the_quota(requorum: Requorum, made: Make
 @pytest.mark.slow
 def test_corrupt_alarm_suggests_replacing_the_diverged_member(requorum: Requorum, made: Make) -> None:
     """The diverged member is not the one that raised the alarm."""
-    live = named(made(0, 0, 0))
+    live = with_confirmation(made(0, 0, 0))
     for number in range(80):
         put(live.first, f"/k{number}", json.dumps({"data": "v" * 200}, separators=(",", ":")))
-    do(requorum, live, "shutdown")
+    run_confirmed(requorum, live, "shutdown")
     damage.value_flipped(live.members[1].data_dir, Random(1))
     live.start()
     raise_alarm(live, "CORRUPT")
-    error = do(requorum, live, "maintain", code=4)
+    error = run_confirmed(requorum, live, "maintain", code=4)
     assert "requorum member replace m2" in error
-    do(requorum, live, "member", "replace", "m2", code=3)
-    error = do(requorum, live, "maintain", code=4)
+    run_confirmed(requorum, live, "member", "replace", "m2", code=3)
+    error = run_confirmed(requorum, live, "maintain", code=4)
     assert "all members now have the same hash" in error
-    type_what_it_says(live, error)
+    run_suggested_etcdctl(live, error)
     put(live.members[1], "/after")
 
 
-def findings(requorum: Requorum, live: Cluster, *before: str) -> dict[str, str]:
+def findings(requorum: Requorum, live: Cluster, *wrapper: str) -> dict[str, str]:
     """Run ``check``, and return the level and text of each finding by name."""
-    words = [*before, *argv("check", "-i", live.inventory, "-o", "json")]
+    words = [*wrapper, *argv("check", "-i", live.inventory, "-o", "json")]
     result = subprocess.run(words, env=requorum.env, capture_output=True, check=False, timeout=300)
     assert result.stdout, result.stderr
     return {
@@ -146,7 +146,7 @@ def findings(requorum: Requorum, live: Cluster, *before: str) -> dict[str, str]:
 @pytest.mark.root
 def test_check_reports_suspension_growth_and_an_unstarted_member(requorum: Requorum, made: Make) -> None:
     """A time namespace offsets the kernel's clocks in the same way as a suspend."""
-    live = written(made(QUOTA))
+    live = with_writes(made(QUOTA))
     assert not {"suspended", "growth"} & findings(requorum, live).keys()
     (path,) = requorum.state.glob("history/*")
     path.write_text(json.dumps([{**sample, "at": sample["at"] - 86400} for sample in json.loads(path.read_text())]))
@@ -163,7 +163,7 @@ def test_check_reports_suspension_growth_and_an_unstarted_member(requorum: Requo
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_stall_is_detected_from_the_server_log(version: str, requorum: Requorum, made: Make) -> None:
-    live = written(made(0, 0, 0, version=version))
+    live = with_writes(made(0, 0, 0, version=version))
     pids = [holder.pid for holder in processes.find_holders([member.data_dir for member in live.members])]
     for number, seconds in ((signal.SIGSTOP, 11), (signal.SIGCONT, 0)):
         for pid in pids:
@@ -173,7 +173,7 @@ def test_stall_is_detected_from_the_server_log(version: str, requorum: Requorum,
 
 
 def test_old_backup_in_the_inventory_is_a_warning(requorum: Requorum, made: Make) -> None:
-    live = written(made(0))
+    live = with_writes(made(0))
     live.save_snapshot()
     live.inventory.write_text(f"{live.inventory.read_text()}snapshots: [{live.saved}]\n")
     os.utime(live.saved, (0, time.time() - 30 * 86400))
@@ -184,7 +184,7 @@ def test_old_backup_in_the_inventory_is_a_warning(requorum: Requorum, made: Make
 @pytest.mark.parametrize("stranger", ["an impostor", "a zombie"])
 def test_check_reports_an_unlisted_member(stranger: str, requorum: Requorum, made: Make, tmp_path: Path) -> None:
     """An impostor is another etcd on a member's port. A zombie is a member that was removed while suspended."""
-    live = written(made(0, 0, 0))
+    live = with_writes(made(0, 0, 0))
     last = live.members[2]
     if stranger == "an impostor":
         processes.stop_holders([last.data_dir])

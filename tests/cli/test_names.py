@@ -45,9 +45,9 @@ def test_a_survey_ignores_the_name_of_a_host_that_was_removed(requorum, three):
 def test_a_replaced_member_is_off_during_a_rebuild_and_comes_back(requorum, three):
     """Only the host is named. The replacement that the rebuild suggests works as printed."""
     options = ("-i", three.inventory)
-    broken = clusters.lowest(three)
+    broken = clusters.most_lagging(three)
     others = [member for member in three.members if member != broken]
-    clusters.spoil_log(broken)
+    clusters.corrupt_wal(broken)
     three.running += cluster.start(others, three.etcd_dir)
     requorum(
         "member", "replace", id_of(requorum, three, three.members.index(broken)), *options, *three.yes, code=(0, 3)

@@ -23,7 +23,7 @@ def consent(name: str) -> list[tuple[str, str]]:
 
 def test_guides_a_full_recovery_and_shows_each_command(requorum: Requorum, one: Cluster) -> None:
     """The prompt repeats after a wrong path."""
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     script = [("Inventory or hosts", "/no/such.yaml"), ("Inventory or hosts", str(one.inventory)), ("Recover the", "y")]
     code, shown = dialogue(requorum, ["--on-call"], *script, *consent(one.confirm))
     assert code == 0, shown
@@ -83,7 +83,7 @@ def test_asks_for_a_backup_if_no_disk_has_data(requorum: Requorum, one: Cluster)
 
 def test_offers_to_resume_an_unfinished_run(requorum: Requorum, one: Cluster) -> None:
     """No second run starts, although the first has left the data dir empty."""
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     requorum.killed_at("done", "set-aside", 1, "recover", "-i", one.inventory, *one.yes)
     code, shown = dialogue(requorum, ["on-call", "-i", one.inventory], ("Resume the run?", "y"))
     assert code == 0, shown
@@ -92,8 +92,8 @@ def test_offers_to_resume_an_unfinished_run(requorum: Requorum, one: Cluster) ->
 
 
 def test_offers_replacement_if_quorum_is_intact(requorum: Requorum, three: Cluster) -> None:
-    broken = clusters.lowest(three)
-    clusters.spoil_log(broken)
+    broken = clusters.most_lagging(three)
+    clusters.corrupt_wal(broken)
     three.running += cluster.start([member for member in three.members if member != broken], three.etcd_dir)
     code, shown = dialogue(
         requorum, ["on-call", "-i", three.inventory], ("Replace the member?", "y"), (") to continue", three.confirm)

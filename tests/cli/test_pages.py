@@ -9,7 +9,7 @@ from manual.terminal import stable_words
 pytestmark = [pytest.mark.versions, pytest.mark.etcd, pytest.mark.slow]
 
 DOCS = pages.ROOT / "docs"
-BY_CHANCE = {
+VARIABLE_WORDS = {
     "min",
     "own",
     "and",
@@ -34,11 +34,11 @@ def test_disaster_page_matches_a_real_run(name: str) -> None:
     for path, generated in recorded:
         committed = (DOCS / path).read_text()
         assert disasters.prose(generated) == disasters.prose(committed), f"./dev docs {name}"
-        assert stable_words(generated) ^ stable_words(committed) <= BY_CHANCE, f"./dev docs {name}\n{generated}"
+        assert stable_words(generated) ^ stable_words(committed) <= VARIABLE_WORDS, f"./dev docs {name}\n{generated}"
 
 
 def test_readme_demo_matches_a_real_run() -> None:
     generated, committed = map(
         demo.svg_text, (demo.record_svg(etcds.directory_for(pages.ETCD_VERSION)), (DOCS / "demo.svg").read_text())
     )
-    assert stable_words(generated) ^ stable_words(committed) <= BY_CHANCE, f"./dev docs demo\n{generated}"
+    assert stable_words(generated) ^ stable_words(committed) <= VARIABLE_WORDS, f"./dev docs demo\n{generated}"

@@ -17,7 +17,7 @@ from requorum.rehearsal import cluster
 from requorum.rehearsal.audit import audit
 from requorum.rehearsal.load import Load
 from tests.fixtures.killing import db_revisions
-from tests.limits import patient
+from tests.limits import scaled_timeout
 
 from .clusters import Cluster, confirmation
 from .process import wait_until
@@ -58,7 +58,7 @@ def hostile(tmp_path, etcd_dir, requorum, monkeypatch):
     try:
         live.start()
         load.start()
-        load.wait_for(50, seconds=patient(60))
+        load.wait_for(50, seconds=scaled_timeout(60))
         load.stop()
         live.operations = tuple(load.operations)
         wait_until(lambda: min(db_revisions(members)) >= live.revision(), "every db has every write")
@@ -68,26 +68,26 @@ def hostile(tmp_path, etcd_dir, requorum, monkeypatch):
         live.end()
 
 
-def paste(made, script):
-    env = {**os.environ, "PATH": f"{made.etcd_dir}:{os.environ['PATH']}", "REQUORUM_INVENTORY": str(made.inventory)}
+def paste(live, script):
+    env = {**os.environ, "PATH": f"{live.etcd_dir}:{os.environ['PATH']}", "REQUORUM_INVENTORY": str(live.inventory)}
     result = subprocess.run(
         ["bash", "-e"],
         input=script,
         text=True,
-        cwd=made.root,
+        cwd=live.root,
         env=env,
         capture_output=True,
-        timeout=patient(120),
+        timeout=scaled_timeout(120),
         check=False,
     )
     assert (result.returncode not in (0, 3)) == ("must fail" in script), f"{script}\n{result.stderr}"
-    assert not list(made.root.rglob("ran"))
+    assert not list(live.root.rglob("ran"))
 
 
-def assert_serves_every_write(made):
-    for member in made.members:
-        cluster.wait_ready(member, time.monotonic() + patient(60))
-    result = audit(made.operations, {member.name: member.client_url for member in made.members})
+def assert_serves_every_write(live):
+    for member in live.members:
+        cluster.wait_ready(member, time.monotonic() + scaled_timeout(60))
+    result = audit(live.operations, {member.name: member.client_url for member in live.members})
     assert not result.lost
     assert not result.wrong
 
@@ -96,7 +96,9 @@ def assert_serves_every_write(made):
 def test_the_page_from_an_ascii_locale_rebuilds_the_cluster(hostile, requorum, form):
     env = requorum.env | {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
     argv = [sys.executable, "-m", "requorum", "check", "--ready", "-o", form, "-i", hostile.inventory]
-    result = subprocess.run(argv, env=env, capture_output=True, encoding="utf-8", timeout=patient(120), check=False)
+    result = subprocess.run(
+        argv, env=env, capture_output=True, encoding="utf-8", timeout=scaled_timeout(120), check=False
+    )
     assert result.returncode in (0, 3), result.stdout + result.stderr
     page = MarkdownIt().render(result.stdout) if form == "md" else result.stdout
     assert "<b>" not in page
@@ -128,7 +130,7 @@ def test_the_plan_starts_the_cluster(hostile, requorum):
 def test_the_suggested_replacement_works(hostile, requorum):
     cluster.kill_at_once(hostile.running[:1])
     shutil.rmtree(hostile.data / "member" / "wal")
-    cluster.wait_ready(hostile.members[1], time.monotonic() + patient(60))
+    cluster.wait_ready(hostile.members[1], time.monotonic() + scaled_timeout(60))
     command = re.search(r"next: +(requorum member .*)", requorum("survey", "-i", hostile.inventory, code=0).out)[1]
     name = confirmation(hostile.members[1], "生产")
     paste(hostile, f"REQUORUM_MEMBER_REPLACE_YES=1 REQUORUM_MEMBER_REPLACE_CONFIRM={name} {command}")

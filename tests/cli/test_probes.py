@@ -17,7 +17,7 @@ from requorum.operations.credentials import EtcdAuth, resolve
 from requorum.survey.member import health, shell_fallback
 from requorum.survey.member.endpoint import Denied
 from tests.contract.test_agent import Agent
-from tests.contract.test_hosts import _open
+from tests.contract.test_hosts import open_local_session
 
 from .secured import MARK, PASSWORD, Secured
 from .test_authentication import VERSIONS, make
@@ -71,7 +71,7 @@ def test_logins_on_a_host_without_python(make):
 
     def recording(script, words):
         commands.append(shlex.join([script, *words]))
-        return _open(script, words)
+        return open_local_session(script, words)
 
     host = Shell("m1", recording)
     member = replace(endpoints(live)[0], host=host)

@@ -25,7 +25,7 @@ def _read_only(directory: Path) -> None:
     subprocess.run(["mount", "-o", "remount,bind,ro", directory], check=True, timeout=10)
 
 
-def _serve(members: list[Member]) -> list[int]:
+def _revisions(members: list[Member]) -> list[int]:
     revisions = []
     for member in members:
         gateway = Gateway(member.client_url)
@@ -37,7 +37,7 @@ def _serve(members: list[Member]) -> list[int]:
 @pytest.mark.parametrize("kind", ["rebuild", "start as is"])
 @pytest.mark.slow
 def test_excluded_read_only_member_still_provides_its_data(requorum: Requorum, three: Cluster, kind: str) -> None:
-    faulty = clusters.lowest(three)  # so that the other members can start as is
+    faulty = clusters.most_lagging(three)  # so that the other members can start as is
     others = [member for member in three.members if member is not faulty]
     if kind == "rebuild":
         for member in others:
@@ -57,7 +57,7 @@ def test_excluded_read_only_member_still_provides_its_data(requorum: Requorum, t
     assert report["verdict"] == kind
     assert report["predicted_lost_max"] == 0
     assert any(f"member replace {faulty.name}" in warning for warning in report["warnings"])
-    first, second = _serve(others)
+    first, second = _revisions(others)
     assert first == second >= evidence["tail"]["revision"]
     assert wreck.fingerprint(three.root / faulty.name) == before
     if kind == "rebuild":
@@ -67,7 +67,7 @@ def test_excluded_read_only_member_still_provides_its_data(requorum: Requorum, t
 
 def test_majority_cannot_be_excluded(requorum: Requorum, three: Cluster) -> None:
     """Two unfenced members of three could form their own quorum."""
-    clusters.spoil_log(three.first)
+    clusters.corrupt_wal(three.first)
     exclusions = [word for member in three.members[1:] for word in ("--without", member.name)]
     requorum.fails("too-few-members", "plan", "-i", three.inventory, *exclusions)
     requorum.fails("not-a-member", "plan", "-i", three.inventory, "--without", "m9", code=2)
@@ -75,7 +75,7 @@ def test_majority_cannot_be_excluded(requorum: Requorum, three: Cluster) -> None
 
 def test_replacement_on_a_read_only_disk_does_not_suggest_without(requorum: Requorum, three: Cluster) -> None:
     faulty = three.first
-    clusters.spoil_log(faulty)
+    clusters.corrupt_wal(faulty)
     three.running = cluster.start(three.members[1:], three.etcd_dir)
     work_dir = faulty.directory / "data.requorum"
     work_dir.mkdir()

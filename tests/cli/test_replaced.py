@@ -20,7 +20,7 @@ pytestmark = pytest.mark.etcd
 def test_replacement_finishes_with_a_warning_if_members_diverge(requorum: Requorum, three: Cluster) -> None:
     """etcd 3.5.1 can diverge after a crash. Resuming cannot fix that, but a recovery identifies the member to replace."""
     new, other, _ = three.members
-    clusters.spoil_log(new)
+    clusters.corrupt_wal(new)
     three.running = cluster.start(three.members[1:], three.etcd_dir)
     requorum.killed_at("done", "promote", 1, "member", "replace", new.name, "-i", three.inventory, *three.yes)
     cluster.kill_at_once(three.running[:1])

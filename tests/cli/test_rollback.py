@@ -81,7 +81,7 @@ def test_a_rollback_is_announced_counted_and_undone(requorum, one):
 @pytest.mark.parametrize("kind", ["bumped", "rebuilt", "started as is"])
 def test_writes_are_counted_before_verification(requorum, one, kind):
     if kind == "rebuilt":
-        clusters.spoil_log(one.first)
+        clusters.corrupt_wal(one.first)
     source = history.from_backup(one) if kind == "bumped" else ()
     requorum.killed_at("done", "prove", 1, "recover", "-i", one.inventory, *one.yes, *source)
     run = requorum.run_name()
@@ -122,7 +122,7 @@ def test_an_undo_does_not_stop_a_serving_cluster(requorum, three):
 
 @pytest.mark.slow
 def test_an_undo_says_what_it_cannot_bring_back(requorum, one):
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     run = history.recover(requorum, one)
     applied = history.write(one, "applied", 3)
     leave_in_wal_only(one, "wal", 5)
@@ -162,6 +162,6 @@ def test_the_loss_of_an_older_backup_excludes_the_bump(requorum, one):
 
 @pytest.mark.slow
 def test_a_dry_run_reports_the_lock_of_a_live_run(requorum, one):
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     requorum.stopped_at("done", "move-in", 1, "recover", "-i", one.inventory, *one.yes)
     assert requorum.json("rollback", requorum.run_name(), "--dry-run", code=8)["refusal"]["code"] == "locked"

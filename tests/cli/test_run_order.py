@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from requorum.run.history import run_order
-from tests.unit.test_weaker import REBUILD
+from tests.unit.test_plan_regressions import REBUILD
 
 from . import clusters, history
 
@@ -17,7 +17,7 @@ ANY_WRITES = ("--discard-writes", 10**10)
 @pytest.mark.etcd
 def test_an_old_run_is_not_rolled_back_underneath_a_later_one(requorum, one, tmp_path):
     """Also after the later run was cleaned up. Both are lossless, so their cleanups need no flag, in either order."""
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     first = history.recover(requorum, one)
     second = history.rebuild_losslessly(requorum, one)
     plan = json.loads((requorum.state / "runs" / second.name / "plan.json").read_text())
@@ -37,7 +37,7 @@ def test_an_old_run_is_not_rolled_back_underneath_a_later_one(requorum, one, tmp
 @pytest.mark.etcd
 @pytest.mark.slow
 def test_runs_are_rolled_back_newest_first(requorum, one):
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     runs = [history.recover(requorum, one), history.rebuild_losslessly(requorum, one)]
     for run in reversed(runs):
         requorum("rollback", run.name, *run.yes, *ANY_WRITES, code=0)
@@ -48,7 +48,7 @@ def test_runs_are_rolled_back_newest_first(requorum, one):
 @pytest.mark.slow
 def test_a_later_run_counts_without_its_plan(requorum, one):
     """A start as is keeps the cluster id, so only its journal shows it."""
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     first = history.recover(requorum, one)
     history.stop(one)
     second = history.recover(requorum, one)
@@ -60,7 +60,7 @@ def test_a_later_run_counts_without_its_plan(requorum, one):
 @pytest.mark.etcd
 @pytest.mark.slow
 def test_the_cluster_id_shows_a_later_run_that_left_no_trace(requorum, one):
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     first = history.recover(requorum, one)
     history.forget(requorum, one, history.rebuild_losslessly(requorum, one))
     rollback = ("rollback", first.name, *first.yes, *ANY_WRITES)
@@ -86,7 +86,7 @@ def test_a_member_id_shows_a_replacement_that_left_no_trace(requorum, three):
 @pytest.mark.parametrize("trace", ["the later run", "only its cluster id"])
 def test_an_unfinished_run_is_superseded_too(requorum, one, trace):
     """Its lock was moved away by hand. It can no longer be rolled back, so cleanup ends it."""
-    clusters.spoil_log(one.first)
+    clusters.corrupt_wal(one.first)
     requorum.killed_at("done", "prove", 1, "recover", "-i", one.inventory, *one.yes)
     first, lock = requorum.run_name(), one.root / "m1" / "data.requorum" / "lock.json"
     lock.rename(one.root / "lock.json")

@@ -48,17 +48,17 @@ def test_saved_plan_is_refused_after_new_writes(requorum: Requorum, one: Cluster
     for n in range(3):
         one.call("/v3/kv/put", key=b64(f"/more/{n}"), value=b64("x"))
     one.kill()
-    _refused(requorum, one, saved, "plan-outdated")
+    _assert_refused(requorum, one, saved, "plan-outdated")
 
 
 def test_saved_plan_is_refused_after_new_damage(requorum: Requorum, one: Cluster) -> None:
     saved = requorum.state / "plan.json"
     requorum("plan", "-i", one.inventory, "--save", saved, code=0)
-    clusters.cut_log_below_db(one.first)
-    _refused(requorum, one, saved, "plan-weaker")
+    clusters.truncate_wal_before_db(one.first)
+    _assert_refused(requorum, one, saved, "plan-weaker")
 
 
-def _refused(requorum: Requorum, cluster: Cluster, saved: Path, error: str) -> None:
+def _assert_refused(requorum: Requorum, cluster: Cluster, saved: Path, error: str) -> None:
     before, configs = cluster.disks(), cluster.configs()
     ended = requorum.fails(error, "recover", "--plan", saved, *cluster.yes)
     assert "requorum plan" in ended.hint

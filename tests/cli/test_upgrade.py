@@ -36,7 +36,7 @@ def test_rebuild_needs_the_minor_version_that_wrote_the_data(
     requorum: Requorum, three: Cluster, next_etcd_dir: Path, etcd_dir: Path
 ) -> None:
     for member in three.members:
-        clusters.spoil_log(member)
+        clusters.corrupt_wal(member)
     before = three.disks()
     ended = requorum.fails(
         "version-mismatch", "recover", "-i", three.inventory, "--etcd-dir", next_etcd_dir, *three.yes

@@ -19,9 +19,9 @@ from requorum.verdict.decide import decide
 from requorum.verdict.explain.summary import summarize
 from requorum.verdict.model import Finding
 from tests.fixtures import archive, store
-from tests.property.lives.past import drawn
-from tests.property.lives.reported import survey_of
-from tests.property.lives.surroundings import surrounded
+from tests.property.lives.evidence import survey_of
+from tests.property.lives.history import generate_cluster
+from tests.property.lives.scenarios import generate_scenario
 
 ROWS = 23
 """The shell prompt takes the last row."""
@@ -82,7 +82,7 @@ def assert_essentials(screen, survey, verdict):
 
 def simulated_disasters(size, fault, count):
     """Yield surveys of ``count`` clusters after a power cut, with ``fault`` on every disk or one unreachable host."""
-    lives = (life for seed in range(10_000) if len((life := drawn(seed, plain=True)).disks) == size)
+    lives = (life for seed in range(10_000) if len((life := generate_cluster(seed, plain=True)).disks) == size)
     for _, life in zip(range(count), lives, strict=False):
         if fault == "host gone":
             life.silent = {max(life.disks)}
@@ -105,7 +105,7 @@ def test_ordinary_simulated_disasters_fit(size, fault):
 def test_random_disasters_keep_the_essentials_and_mostly_fit():
     fits = []
     for seed in range(80):
-        survey = survey_of(surrounded(seed))
+        survey = survey_of(generate_scenario(seed))
         verdict = decide(survey)
         screen = screen_of(survey, verdict)
         assert_essentials(screen, survey, verdict)
@@ -148,7 +148,7 @@ def test_only_a_backup_fits_and_shows_its_age(cluster):
 
 
 def test_an_undecided_verdict_fits_and_shows_a_source_for_each_timeline():
-    survey = survey_of(drawn(1294))
+    survey = survey_of(generate_cluster(1294))
     verdict = decide(survey)
     screen = screen_of(survey, verdict)
     assert verdict.rule_code == "timelines-diverge"

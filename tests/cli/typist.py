@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from .process import Ended, Requorum, well_formed
+from .process import CommandResult, Requorum, assert_well_formed
 
-MOST = 8
-AGAIN = 3
+MAX_COMMANDS = 8
+MAX_ATTEMPTS = 3
 """The maximum number of attempts at a command whose hint says to rerun it."""
 TAKES_A_VALUE = ("--without", "--powered-off", "--discard-writes", "-i")
 
@@ -34,7 +34,7 @@ class Typist:
     typed: list[str] = field(default_factory=list)
     said: list[str] = field(default_factory=list)
 
-    def type(self, command: str) -> Ended:
+    def type(self, command: str) -> CommandResult:
         """Run one command. Unless it is killed, its output must be well formed and report no internal error."""
         self.typed.append(command)
         words = [*shlex.split(command), *self.yes]
@@ -42,11 +42,11 @@ class Typist:
             words = [word for word in words if word not in ("-i", "INVENTORY")] + ["-i", str(self.inventory)]
         began, child = time.monotonic(), self.requorum.start(*words)
         out, err = child.communicate(timeout=240)
-        ended = Ended(child.returncode, out, err)
+        ended = CommandResult(child.returncode, out, err)
         print(f"{time.monotonic() - began:5.1f} s  requorum {' '.join(words)} -> {ended.code}")
         self.said.append(f"$ requorum {command}\n-> {ended.code}\n{ended.err[-1500:]}")
         if ended.code >= 0:
-            well_formed(ended)
+            assert_well_formed(ended)
             assert ended.code != 70, err
         return ended
 
@@ -54,9 +54,9 @@ class Typist:
         """Run a shell command from a hint locally, ignoring any "on HOST" suffix."""
         subprocess.run(line.partition(" on ")[0], shell=True, check=True, timeout=10)
 
-    def follow(self, command: str) -> Ended:
+    def follow(self, command: str) -> CommandResult:
         """Follow the hints until a command exits with 0 or 3, or all members are serving."""
-        while len(self.typed) < MOST:
+        while len(self.typed) < MAX_COMMANDS:
             ended = self.type(command)
             if ended.code in (0, 3):
                 if self.backwards or not self.later or not command.startswith("rollback"):
@@ -71,7 +71,7 @@ class Typist:
                 continue  # a killed command prints no hint, so rerun it
             if "nothing to recover: all" in ended.err and not commands(ended.hint):
                 return ended  # the run had finished, but was killed before it could report that
-            if ended.code == 5 and "is still booting" in ended.hint and self.typed.count(command) < AGAIN:
+            if ended.code == 5 and "is still booting" in ended.hint and self.typed.count(command) < MAX_ATTEMPTS:
                 continue  # nothing was changed, and a rerun explains how to continue without the host
             if name := re.search(r"`--confirm (\S+)` to confirm this cluster", ended.hint):
                 self.yes = ["--yes", "--confirm", name[1]]  # a rebuild changes the cluster's name
@@ -79,7 +79,7 @@ class Typist:
             if skip_option and skip_option[1] not in command and not commands(ended.hint):
                 command += f" {skip_option[1]}"
                 continue
-            lines = by_hand(ended.hint)
+            lines = shell_commands(ended.hint)
             for line in lines:
                 self.do(line)
             if lines:
@@ -93,7 +93,9 @@ class Typist:
                 (self.later,) = commands(restart[0])
                 hint = hint.replace(restart[0], "")
             choices = [
-                choice for choice in commands(hint) if self.typed.count(choice) < (AGAIN if choice == command else 1)
+                choice
+                for choice in commands(hint)
+                if self.typed.count(choice) < (MAX_ATTEMPTS if choice == command else 1)
             ]
             if not choices:
                 break
@@ -126,6 +128,6 @@ def commands(hint: str) -> list[str]:
     ] + replaced
 
 
-def by_hand(hint: str) -> list[str]:
+def shell_commands(hint: str) -> list[str]:
     """Return the ``mv``, ``rm`` and ``kill`` commands in a hint. A ``kill`` keeps its "on HOST" suffix."""
     return re.findall(r"\b(?:mv|rm) /\S+(?: /[^\s,]+)?|\bkill -CONT \d+ on [\w-]+", hint.replace("`", ""))

@@ -23,7 +23,7 @@ from requorum.etcdfiles.wal import waldir
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, b64
 from requorum.rehearsal.gateway import KeyValue as Stored
-from tests.contract.rewritten import rewrite
+from tests.contract.wal_rewrite import rewrite_wal
 
 MEMBERS = ("m1", "m2", "m3")
 STAGES = (
@@ -51,7 +51,7 @@ def run(*argv: str | Path) -> str:
 
 
 @dataclass(frozen=True)
-class Exercised:
+class ExercisedMember:
     """A member that served every kind of request, with its db after each stage and its final responses."""
 
     data_dir: Path
@@ -61,13 +61,13 @@ class Exercised:
     last_events: list[tuple[bool, Stored]]
 
 
-def put(key: str, value: str, **more: Any) -> dict[str, Any]:
+def put(key: str, value: str, **fields: Any) -> dict[str, Any]:
     """Return a put request for the gRPC gateway."""
-    return {"key": b64(key), "value": b64(value), **more}
+    return {"key": b64(key), "value": b64(value), **fields}
 
 
 @pytest.fixture(scope="module")
-def exercised(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Exercised:
+def exercised(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> ExercisedMember:
     root = tmp_path_factory.mktemp("exercised")
     (member,) = cluster.write_configs(root, 1, etcd_dir, "exercised")
     stages: dict[str, Path] = {}
@@ -89,7 +89,7 @@ def exercised(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Exerc
     stages["stopped"] = member.data_dir / "member/snap/db"
     run(etcd_dir / "etcdutl", "snapshot", "restore", stages["roles"], "--data-dir", root / "restored")
     stages["restored"] = root / "restored/member/snap/db"
-    return Exercised(member.data_dir, member.peer_url, stages, responses, events)
+    return ExercisedMember(member.data_dir, member.peer_url, stages, responses, events)
 
 
 def _exercise(
@@ -204,7 +204,7 @@ def _transactions(gateway: Gateway) -> None:
     expect_rejection("/v3/kv/put", put("/t/x", "x", lease="777"))
 
 
-def assert_as_etcdutl(etcdutl: Path, db: Path) -> None:
+def assert_matches_etcdutl(etcdutl: Path, db: Path) -> None:
     """Assert that a db is undamaged, and has the hash, revision, key count and size that etcdutl reports."""
     status = json.loads(run(etcdutl, "snapshot", "status", "-w", "json", db))
     verified = verify.verify_db(str(db))
@@ -222,16 +222,16 @@ def assert_as_etcdutl(etcdutl: Path, db: Path) -> None:
 @pytest.mark.parametrize("member", MEMBERS)
 def test_crashed_db_is_sound_and_matches_etcdutl(etcd_dir: Path, disks: Path, member: str) -> None:
     db = disks / member / "data/member/snap/db"
-    assert_as_etcdutl(etcd_dir / "etcdutl", db)
+    assert_matches_etcdutl(etcd_dir / "etcdutl", db)
     assert verify.verify_db(str(db)).sound
     assert datadir.kind_of(str(db)) == "db"
     assert datadir.kind_of(str(disks / member / "data")) == "data dir"
 
 
 @pytest.mark.parametrize("stage", STAGES)
-def test_db_matches_etcdutl_after_each_stage(etcd_dir: Path, exercised: Exercised, stage: str) -> None:
+def test_db_matches_etcdutl_after_each_stage(etcd_dir: Path, exercised: ExercisedMember, stage: str) -> None:
     db = exercised.stages[stage]
-    assert_as_etcdutl(etcd_dir / "etcdutl", db)
+    assert_matches_etcdutl(etcd_dir / "etcdutl", db)
     verified = verify.verify_db(str(db))
     assert verified.sound
     saved = stage not in ("stopped", "restored")
@@ -241,22 +241,22 @@ def test_db_matches_etcdutl_after_each_stage(etcd_dir: Path, exercised: Exercise
         assert bytes.fromhex(verified.sha256 or "") == db.read_bytes()[-dbfile.TRAILER :]
 
 
-def read_by(processes: int, db: Path) -> verify.DbScan:
+def scan_with(processes: int, db: Path) -> verify.DbScan:
     """Scan a whole db with the given number of processes. Raises ParallelReadError if they cannot share the work."""
     everything = records.KeyFilter(ranges=((b"\0", b"\0"),))
     with bbolt.Bolt(str(db)) as bolt:
         return verify.Walk(bolt, everything, trailer=True, processes=processes).run()
 
 
-def test_parallel_scan_matches_serial_scan(exercised: Exercised, crashed: Path) -> None:
+def test_parallel_scan_matches_serial_scan(exercised: ExercisedMember, crashed: Path) -> None:
     """Only a db that is too small to split may refuse a parallel scan."""
     killed = {name: crashed / name / "data/member/snap/db" for name in MEMBERS}
     shared = set()
     for name, db in {**exercised.stages, **killed}.items():
-        serial = read_by(1, db)
+        serial = scan_with(1, db)
         for processes in (2, 3, 4):
             try:
-                assert read_by(processes, db) == serial
+                assert scan_with(processes, db) == serial
             except verify.ParallelReadError:
                 assert name not in killed
                 continue
@@ -289,14 +289,14 @@ def test_damaged_db_falls_back_to_a_serial_scan(crashed: Path, tmp_path: Path) -
         with db.open("r+b") as file:
             file.seek(offset)
             file.write(bytes(size))
-        assert read_by(1, db).damage
+        assert scan_with(1, db).damage
         with pytest.raises(verify.ParallelReadError):
-            read_by(3, db)
+            scan_with(3, db)
         os.truncate(db, verify.MIN_PARALLEL_BYTES)
-        assert verify.verify_db(str(db)).damage == read_by(1, db).damage
+        assert verify.verify_db(str(db)).damage == scan_with(1, db).damage
 
 
-def test_snapshot_checksum_detects_a_flipped_bit(exercised: Exercised, tmp_path: Path) -> None:
+def test_snapshot_checksum_detects_a_flipped_bit(exercised: ExercisedMember, tmp_path: Path) -> None:
     raw = bytearray(exercised.stages["loaded"].read_bytes())
     raw[-dbfile.TRAILER - 1] ^= 1
     (tmp_path / "bad.db").write_bytes(raw)
@@ -316,7 +316,9 @@ def last_leaf(db: Path) -> tuple[int, bbolt.Page]:
         return page.pgid * bolt.meta.page_size, page
 
 
-def test_leaf_with_gaps_between_items_matches_etcdutl(etcd_dir: Path, exercised: Exercised, tmp_path: Path) -> None:
+def test_leaf_with_gaps_between_items_matches_etcdutl(
+    etcd_dir: Path, exercised: ExercisedMember, tmp_path: Path
+) -> None:
     """bbolt writes a leaf's items contiguously, but its format does not require that."""
     saved, db = exercised.stages["defragmented"], tmp_path / "gap.db"  # its key bucket is not inline
     shutil.copy(saved, db)
@@ -331,12 +333,12 @@ def test_leaf_with_gaps_between_items_matches_etcdutl(etcd_dir: Path, exercised:
         file.write(page.data[item_offset : item_offset + ksize + vsize])
         file.seek(start + element)
         file.write(struct.pack("<4I", flags, pos + gap, ksize, vsize))
-    assert_as_etcdutl(etcd_dir / "etcdutl", db)
+    assert_matches_etcdutl(etcd_dir / "etcdutl", db)
     assert verify.verify_db(str(db)).hash == verify.verify_db(str(saved)).hash
 
 
 @pytest.fixture
-def without_last_leaf(exercised: Exercised, tmp_path: Path) -> Path:
+def without_last_leaf(exercised: ExercisedMember, tmp_path: Path) -> Path:
     """A compacted db with the last leaf of its key bucket zeroed."""
     path = tmp_path / "leaf.db"
     shutil.copy(exercised.stages["compacted"], path)
@@ -347,14 +349,16 @@ def without_last_leaf(exercised: Exercised, tmp_path: Path) -> Path:
     return path
 
 
-def test_lost_leaf_does_not_turn_compacted_revisions_into_gaps(exercised: Exercised, without_last_leaf: Path) -> None:
+def test_lost_leaf_does_not_turn_compacted_revisions_into_gaps(
+    exercised: ExercisedMember, without_last_leaf: Path
+) -> None:
     compacted = dbfile.read_facts(str(exercised.stages["compacted"])).compact_revision
     verified = verify.verify_db(str(without_last_leaf))
     assert verified.damage
     assert [gap for gap in verified.gaps if gap[0] <= compacted] == []
 
 
-def test_lost_leaf_does_not_hide_the_other_buckets(exercised: Exercised, without_last_leaf: Path) -> None:
+def test_lost_leaf_does_not_hide_the_other_buckets(exercised: ExercisedMember, without_last_leaf: Path) -> None:
     intact = dbfile.read_facts(str(exercised.stages["compacted"]))
     facts = dbfile.read_facts(str(without_last_leaf))
     assert facts.damage
@@ -370,7 +374,7 @@ def test_lost_leaf_does_not_hide_the_other_buckets(exercised: Exercised, without
     )
 
 
-def test_live_keys_exclude_deleted_keys(exercised: Exercised) -> None:
+def test_live_keys_exclude_deleted_keys(exercised: ExercisedMember) -> None:
     """Of 60 keys, 21 are deleted before the first compaction, and the rest before the second."""
     everything = records.KeyFilter(ranges=((b"\0", b"\0"),))
     verified = verify.verify_db(str(exercised.stages["compacted"]), everything)
@@ -380,7 +384,7 @@ def test_live_keys_exclude_deleted_keys(exercised: Exercised) -> None:
     assert verify.verify_db(str(exercised.stages["emptied"]), everything).live == {}
 
 
-def test_db_metadata_matches_etcd_responses(exercised: Exercised) -> None:
+def test_db_metadata_matches_etcd_responses(exercised: ExercisedMember) -> None:
     """Early 3.5 releases omit a member's client URLs from the db: 3.5.1 does, and 3.5.30 does not."""
     facts = dbfile.read_facts(str(exercised.stages["stopped"]))
     (record,) = exercised.responses["members"]["members"]
@@ -405,13 +409,13 @@ def test_db_metadata_matches_etcd_responses(exercised: Exercised) -> None:
     assert dbfile.read_facts(str(exercised.stages["loaded"])).alarms == ()
 
 
-def test_emptied_store_is_at_its_compact_revision(exercised: Exercised) -> None:
+def test_emptied_store_is_at_its_compact_revision(exercised: ExercisedMember) -> None:
     facts = dbfile.read_facts(str(exercised.stages["emptied"]))
     assert facts.revision == facts.compact_revision
     assert facts.last_revision <= facts.revision
 
 
-def test_records_of_a_revision_match_its_watch_events(exercised: Exercised) -> None:
+def test_records_of_a_revision_match_its_watch_events(exercised: ExercisedMember) -> None:
     with bbolt.Bolt(str(exercised.stages["stopped"])) as bolt:
         revision = dbfile.read_facts(bolt.path).last_revision
         last_records = dbfile.records_at(bolt, revision)
@@ -421,7 +425,7 @@ def test_records_of_a_revision_match_its_watch_events(exercised: Exercised) -> N
     assert len(last_records) == 3
 
 
-def test_replay_onto_an_empty_store_matches_the_db(exercised: Exercised) -> None:
+def test_replay_onto_an_empty_store_matches_the_db(exercised: ExercisedMember) -> None:
     """The WAL also contains requests that etcd rejected."""
     wal = waldir.read_log(str(exercised.data_dir / "member/wal"))
     store = simulate.Store(1, 0, {}, set())
@@ -433,14 +437,14 @@ def test_replay_onto_an_empty_store_matches_the_db(exercised: Exercised) -> None
 
 
 @dataclass(frozen=True)
-class Predicted:
+class Prediction:
     """The outcome of a simulated replay, and the resulting state of each key that it touched."""
 
     outcome: simulate.Outcome
     keys: dict[bytes, KeyValue | None]
 
 
-def predict(data_dir: Path, commit: int | None = None) -> Predicted:
+def predict(data_dir: Path, commit: int | None = None) -> Prediction:
     """Simulate the entries after the db's consistent index, up to ``commit`` or the end of the WAL."""
     layout = datadir.layout_of(str(data_dir))
     facts = dbfile.read_facts(layout.db)
@@ -453,10 +457,10 @@ def predict(data_dir: Path, commit: int | None = None) -> Predicted:
     outcome = store.apply(tail)
     assert facts.revision + len(outcome.writes) == outcome.revision
     assert set(outcome.writes) <= set(simulate.possible_writes(tail))
-    return Predicted(outcome, {key: store.keys.get(key) for key in wanted.keys})
+    return Prediction(outcome, {key: store.keys.get(key) for key in wanted.keys})
 
 
-def assert_as_served(predicted: Predicted, gateway: Gateway) -> None:
+def assert_matches_etcd(predicted: Prediction, gateway: Gateway) -> None:
     """Assert that etcd serves the predicted revision and the predicted state of each key."""
     assert predicted.outcome.exact
     assert gateway.revision() == predicted.outcome.revision
@@ -490,7 +494,7 @@ def test_prediction_matches_etcd_at_the_commit_index(
     assert state is not None
     predicted = predict(data_dir, state.commit)
     with run_alone(data_dir, tmp_path / "alone") as gateway:
-        assert_as_served(predicted, gateway)
+        assert_matches_etcd(predicted, gateway)
 
 
 @pytest.mark.parametrize("member", MEMBERS)
@@ -501,13 +505,13 @@ def test_prediction_matches_etcd_with_the_whole_wal_committed(
     wal = waldir.read_log(str(data_dir / "member/wal"))
     assert wal.hard_state is not None
     predicted = predict(data_dir)
-    rewrite(data_dir / "member/wal", wal, [wal.entries[index] for index in sorted(wal.entries)], wal.last[1])
+    rewrite_wal(data_dir / "member/wal", wal, [wal.entries[index] for index in sorted(wal.entries)], wal.last[1])
     assert predict(data_dir) == predicted
     with run_alone(data_dir, tmp_path / "alone") as gateway:
-        assert_as_served(predicted, gateway)
+        assert_matches_etcd(predicted, gateway)
 
 
-def test_restored_wal_snap_and_db_agree(exercised: Exercised) -> None:
+def test_restored_wal_snap_and_db_agree(exercised: ExercisedMember) -> None:
     """``snapshot restore`` writes one WAL entry, a snapshot record, and a .snap file with the new configuration."""
     data_dir = exercised.stages["restored"].parent.parent.parent
     wal = waldir.read_log(str(data_dir / "member/wal"))

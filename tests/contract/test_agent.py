@@ -38,13 +38,13 @@ pytestmark = pytest.mark.timeout(300)
 class Agent:
     """An agent process that is isolated from the test's environment and installed packages."""
 
-    def __init__(self, folder: Path, python: str | Path = sys.executable, first: str = "") -> None:
+    def __init__(self, directory: Path, python: str | Path = sys.executable, preamble: str = "") -> None:
         self.child = subprocess.Popen(
-            [python, "-I", "-S", "-u", "-c", first + bundle.BOOT],
+            [python, "-I", "-S", "-u", "-c", preamble + bundle.BOOT],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env={"PATH": commands.PATH},
-            cwd=folder,
+            cwd=directory,
         )
         raw = bundle.archive_bytes()
         assert self.child.stdin is not None
@@ -104,24 +104,24 @@ def test_handshake_reports_the_python_version(agent: Agent) -> None:
 
 def test_bundle_contains_every_remote_function_and_its_imports() -> None:
     package_root = Path(requorum.__file__).parent
-    sent = {str(path) for path in _sent()}
+    sent = {str(path) for path in _bundled_paths()}
     unbundled = {
         f"{module}: {called}"
         for path in package_root.rglob("*.py")
-        for module, called in _called(path, package_root)
+        for module, called in _remote_calls(path, package_root)
         if module not in sent
     }
     assert not unbundled
     missing = {
         f"{path}: {module}"
-        for path in _sent()
-        for module in _imported(package_root / path, package_root).values()
+        for path in _bundled_paths()
+        for module in _imported_modules(package_root / path, package_root).values()
         if module not in sent
     }
     assert not missing
 
 
-def _imported(path: Path, package_root: Path) -> dict[str, str]:
+def _imported_modules(path: Path, package_root: Path) -> dict[str, str]:
     """Map each name that a module imports from requorum to the file that provides it."""
     modules = {}
     for node in ast.walk(ast.parse(path.read_text())):
@@ -146,9 +146,9 @@ def _imported(path: Path, package_root: Path) -> dict[str, str]:
     return modules
 
 
-def _called(path: Path, package_root: Path) -> Iterator[tuple[str, str]]:
+def _remote_calls(path: Path, package_root: Path) -> Iterator[tuple[str, str]]:
     """Yield (module, function) for each function that a module passes to a connection's ``call``."""
-    names = _imported(path, package_root)
+    names = _imported_modules(path, package_root)
     for node in ast.walk(ast.parse(path.read_text())):
         if (
             isinstance(node, ast.Call)
@@ -322,7 +322,7 @@ def test_bundled_code_needs_nothing_newer_than_python_38() -> None:
     package_root = Path(requorum.__file__).parent
     vermin = Path(sys.executable).with_name("vermin")
     result = subprocess.run(
-        [vermin, "-vvv", "--no-tips", *(package_root / path for path in _sent())],
+        [vermin, "-vvv", "--no-tips", *(package_root / path for path in _bundled_paths())],
         capture_output=True,
         text=True,
         timeout=60,
@@ -339,7 +339,7 @@ def test_bundled_code_needs_nothing_newer_than_python_38() -> None:
     ] == []
 
 
-def _sent() -> list[Path]:
+def _bundled_paths() -> list[Path]:
     package_root = Path(requorum.__file__).parent
     return [path.relative_to(package_root) for pattern in bundle.SENT for path in sorted(package_root.glob(pattern))]
 

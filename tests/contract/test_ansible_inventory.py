@@ -18,12 +18,12 @@ from requorum.inventory.ansible import inventory as ansible
 pytestmark = pytest.mark.slow
 
 DATA = Path(__file__).parents[1] / "data" / "inventories"
-ALL = sorted(
+SAMPLES = sorted(
     path
     for path in [*DATA.iterdir(), *DATA.glob("*/*")]
     if path.is_dir() != path.is_file() and path.suffix in ("", ".ini", ".yml", ".yaml") and "_vars" not in path.name
 )
-some = settings(
+few_examples = settings(
     deadline=None, max_examples=25, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow]
 )
 
@@ -51,17 +51,17 @@ def clean_home(ansible_binary: Path, tmp_path: Path) -> Iterator[Path]:
         yield tmp_path
 
 
-def agree(path: Path) -> ansible.AnsibleInventory:
+def assert_readers_agree(path: Path) -> ansible.AnsibleInventory:
     """Assert that both readers agree on an inventory, and return it."""
     real = ansible.load(path, use_ansible=True)
     builtin = ansible.load(path, use_ansible=False)
     assert real.read_with == "ansible-inventory"
     assert builtin.read_with == "own reader"
-    assert shown(builtin) == shown(real)
+    assert comparable(builtin) == comparable(real)
     return real
 
 
-def shown(inventory: ansible.AnsibleInventory) -> dict[str, Any]:
+def comparable(inventory: ansible.AnsibleInventory) -> dict[str, Any]:
     """Return each host's groups and variables. Variables are serialized so that 1, 1.0 and True differ."""
     return {
         host.name: (host.groups, json.dumps(dict(host.variables), sort_keys=True, default=repr))
@@ -69,12 +69,12 @@ def shown(inventory: ansible.AnsibleInventory) -> dict[str, Any]:
     }
 
 
-@pytest.mark.parametrize("path", ALL, ids=lambda path: str(path.relative_to(DATA)))
+@pytest.mark.parametrize("path", SAMPLES, ids=lambda path: str(path.relative_to(DATA)))
 def test_sample_inventories_match_ansible(path: Path) -> None:
-    assert agree(path).hosts
+    assert assert_readers_agree(path).hosts
 
 
-@pytest.mark.parametrize("path", ALL, ids=lambda path: str(path.relative_to(DATA)))
+@pytest.mark.parametrize("path", SAMPLES, ids=lambda path: str(path.relative_to(DATA)))
 def test_ansible_output_is_parsed_without_loss(path: Path, ansible_binary: Path) -> None:
     """Vault-encrypted variables are compared by name only."""
     argv = [str(ansible_binary), "-i", str(path), "--list"]
@@ -105,7 +105,7 @@ def test_kubespray_ignore_settings_match_ansible(clean_home: Path) -> None:
     (directory / "credentials" / "key").write_text("0123abcd\n")
     (directory / "cluster.ini").write_text("[etcd]\nn1\n")
     (directory / "more.yml").write_text("kube-node: {hosts: {n2: }}\n")
-    assert [host.name for host in agree(directory).hosts] == ["n2"]
+    assert [host.name for host in assert_readers_agree(directory).hosts] == ["n2"]
 
 
 def test_hash_merging_and_safe_group_names_match_ansible(clean_home: Path) -> None:
@@ -115,7 +115,7 @@ def test_hash_merging_and_safe_group_names_match_ansible(clean_home: Path) -> No
         "kube-node:\n  hosts: {n1: {m: {c: 3, d: {z: 1}}}}\n  vars: {m: {a: 1, d: {x: 1, l: [1]}}}\n"
         "all: {vars: {m: {a: 0, b: 2, d: {l: [2, 3]}}}}\n"
     )
-    agree(path)
+    assert_readers_agree(path)
 
 
 def test_playbook_directory_variables_match_ansible(clean_home: Path) -> None:
@@ -126,14 +126,14 @@ def test_playbook_directory_variables_match_ansible(clean_home: Path) -> None:
             (parent / name).parent.mkdir(parents=True, exist_ok=True)
             (parent / name).write_text(f"v: {value} {name}\n{value}_{name[:4]}: 1\n")
     (directory / "hosts").write_text("[etcd]\nn1\nn2\n")
-    agree(directory / "hosts")
+    assert_readers_agree(directory / "hosts")
 
 
 def test_host_named_like_its_group_matches_ansible(clean_home: Path) -> None:
     """The host's variables become the group's."""
     path = clean_home / "hosts.ini"
     path.write_text("[etcd]\netcd ip=192.0.2.1\nn2\n")
-    agree(path)
+    assert_readers_agree(path)
 
 
 GROUPS = ("all", "etcd", "kube-master", "kube_node", "g1", "g2", "ungrouped")
@@ -159,7 +159,7 @@ WORDS = (
 )
 group = st.sampled_from(GROUPS)
 values = st.sampled_from(WORDS)
-plain = st.dictionaries(st.sampled_from(KEYS), values, max_size=3).map(
+variable_sets = st.dictionaries(st.sampled_from(KEYS), values, max_size=3).map(
     lambda mapping: {key: ("3" if key == "ansible_group_priority" else value) for key, value in mapping.items()}
 )
 
@@ -176,11 +176,11 @@ def ini(draw: st.DrawFn) -> str:
     for group_name in draw(st.lists(group, max_size=5)):
         lines.append(f"[{group_name}]")
         for name in draw(st.lists(st.sampled_from(HOSTS), max_size=3)):
-            words = [f"{key}={quoted(value)}" for key, value in draw(plain).items()]
+            words = [f"{key}={quoted(value)}" for key, value in draw(variable_sets).items()]
             lines.append(" ".join([name, *words]) + draw(st.sampled_from(["", "  # why", " "])))
     for name in draw(st.lists(group, max_size=4)):
         lines.append(f"[{name}:vars]")
-        lines += [f"{key} = {value}" for key, value in draw(plain).items()]
+        lines += [f"{key} = {value}" for key, value in draw(variable_sets).items()]
     for name, other in draw(st.lists(st.tuples(group, group), max_size=4)):
         if GROUPS.index(name) < GROUPS.index(other) and other != "ungrouped":
             lines += [f"[{name}:children]", other]
@@ -200,9 +200,9 @@ def yaml(draw: st.DrawFn) -> str:
         lines += [f"{group_name}:", "  hosts:"]
         for name in draw(st.lists(st.sampled_from(HOSTS), max_size=3, unique=True)):
             lines.append(f"    '{name}':")
-            lines += [f"      {key}: {yaml_value(value)}" for key, value in draw(plain).items()]
+            lines += [f"      {key}: {yaml_value(value)}" for key, value in draw(variable_sets).items()]
         lines.append("  vars:")
-        lines += [f"    {key}: {yaml_value(value)}" for key, value in draw(plain).items()]
+        lines += [f"    {key}: {yaml_value(value)}" for key, value in draw(variable_sets).items()]
         below = GROUPS[number + 1 : -1]
         lines.append("  children:")
         if below:
@@ -210,15 +210,17 @@ def yaml(draw: st.DrawFn) -> str:
     return "\n".join(lines) + "\n"
 
 
-places = st.sampled_from(
+vars_paths = st.sampled_from(
     [f"group_vars/{group}.yml" for group in GROUPS] + ["host_vars/n1.yml", "host_vars/node2", "group_vars/all/a.yaml"]
 )
 files = st.dictionaries(
-    places, plain.map(lambda mapping: "".join(f"{k}: {yaml_value(v)}\n" for k, v in mapping.items())), max_size=4
+    vars_paths,
+    variable_sets.map(lambda mapping: "".join(f"{k}: {yaml_value(v)}\n" for k, v in mapping.items())),
+    max_size=4,
 )
 
 
-@some
+@few_examples
 @given(st.tuples(st.just("hosts.ini"), ini()) | st.tuples(st.just("hosts.yml"), yaml()), files)
 def test_random_inventories_with_vars_files_match_ansible(
     tmp_path_factory: pytest.TempPathFactory, drawn: tuple[str, str], vars_files: dict[str, str]
@@ -227,4 +229,4 @@ def test_random_inventories_with_vars_files_match_ansible(
     for name, text in {drawn[0]: drawn[1], **vars_files}.items():
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / name).write_text(text)
-    agree(directory / drawn[0])
+    assert_readers_agree(directory / drawn[0])

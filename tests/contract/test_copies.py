@@ -7,7 +7,7 @@ from requorum.etcdfiles.mvcc import dbfile
 from requorum.hosts.shell.connection import Shell
 from requorum.survey.member.copies import Copies, Unreadable
 from requorum.survey.readers import data_dir as reading
-from tests.contract.test_hosts import _open
+from tests.contract.test_hosts import open_local_session
 
 
 @pytest.fixture
@@ -19,7 +19,7 @@ def copies():
 
 @pytest.fixture
 def mirror(copies, tmp_path):
-    return copies.mirror(Shell("m1", _open), tmp_path / "copies", lambda *_: None)
+    return copies.mirror(Shell("m1", open_local_session), tmp_path / "copies", lambda *_: None)
 
 
 def test_copied_member_gives_the_same_evidence(disks, copies, mirror, tmp_path):

@@ -34,27 +34,27 @@ def raise_index(data_dir: Path, by: int) -> None:
     db.write_bytes(raw.replace(old, b"consistent_index" + (index + by).to_bytes(8, "big")))
 
 
-def member(root: Path, name: str) -> MemberEvidence:
+def read_crashed_member(root: Path, name: str) -> MemberEvidence:
     """Read one member of the crashed cluster in full."""
     return gather.read_dir(LocalConnection(), str(root / name / "data"), name, wal_dir="", in_full=True)
 
 
-def drifted(root: Path, name: str) -> bool:
+def has_drifted(root: Path, name: str) -> bool:
     """Return whether a member's index has drifted. etcd 3.5.1 sometimes causes this without the test's help."""
-    db = member(root, name).db
+    db = read_crashed_member(root, name).db
     assert isinstance(db, DbEvidence)
     return db.applied_index != db.consistent_index
 
 
-def lagging(root: Path) -> str:
+def most_lagging_member(root: Path) -> str:
     """Return the member with the most unapplied WAL entries, among those without drift."""
 
     def lag(name: str) -> int:
-        evidence = member(root, name)
+        evidence = read_crashed_member(root, name)
         assert isinstance(evidence.tail, ReplayResult)
         return evidence.tail.to_index - evidence.tail.from_index
 
-    best = max((name for name in ("m1", "m2", "m3") if not drifted(root, name)), key=lag)
+    best = max((name for name in ("m1", "m2", "m3") if not has_drifted(root, name)), key=lag)
     assert lag(best) > 8, "no db lags behind its WAL: the load was too light"
     return best
 
@@ -64,12 +64,12 @@ def test_replay_recovers_the_writes_that_the_index_skips(
     disks: Path, etcd_dir: Path, tmp_path: Path, writes: int
 ) -> None:
     """Starting the member as is would lose them permanently."""
-    name = lagging(disks)
-    before = member(disks, name)
+    name = most_lagging_member(disks)
+    before = read_crashed_member(disks, name)
     assert isinstance(before.tail, ReplayResult)
     indexes = [index for run in before.tail.writes for index in range(run.first, run.last + 1)]
     raise_index(disks / name / "data", indexes[writes - 1] - before.tail.from_index)
-    after = member(disks, name)
+    after = read_crashed_member(disks, name)
     assert isinstance(after.tail, ReplayResult)
     assert isinstance(after.db, DbEvidence)
     assert isinstance(after.log, LogEvidence)
@@ -90,16 +90,19 @@ def test_replay_recovers_the_writes_that_the_index_skips(
 
 def test_drifted_member_is_not_started_as_is(disks: Path) -> None:
     """The others start as is only if neither has drifted and one has the most up-to-date WAL."""
-    name = lagging(disks)
+    name = most_lagging_member(disks)
     raise_index(disks / name / "data", 8)
     names = ("m1", "m2", "m3")
     survey = Survey(
-        cluster="c", at="", verified=True, members=tuple(member(disks, member_name) for member_name in names)
+        cluster="c",
+        at="",
+        verified=True,
+        members=tuple(read_crashed_member(disks, member_name) for member_name in names),
     )
     verdict = decide(survey)
     wal_ends = {member.name: member.log.last for member in survey.members if isinstance(member.log, LogEvidence)}
     highest = max(last for other, last in wal_ends.items() if other != name)
-    startable = [other for other in names if not drifted(disks, other)]
+    startable = [other for other in names if not has_drifted(disks, other)]
     if highest < wal_ends[name] or len(startable) < 2:
         assert verdict.kind == "rebuild"
     else:
@@ -137,7 +140,7 @@ def test_drift_across_only_conditional_writes_is_detected(etcd_dir: Path, tmp_pa
     assert "etcd#13766" in disk_start_blocker_text(after)
 
 
-def skipped(data: Path, standalone: AbstractContextManager[Gateway]) -> list[int]:
+def skipped_entries(data: Path, standalone: AbstractContextManager[Gateway]) -> list[int]:
     """Return the entries between the applied and consistent indexes whose writes are missing after etcd starts."""
     db, _, _ = reading.read_member(str(data), str(data / "member" / "wal"), in_full=True)
     assert isinstance(db, DbEvidence)
@@ -154,15 +157,15 @@ def skipped(data: Path, standalone: AbstractContextManager[Gateway]) -> list[int
     ]
 
 
-Alone = Callable[[Path, Path], AbstractContextManager[Gateway]]
+RunAlone = Callable[[Path, Path], AbstractContextManager[Gateway]]
 
 
-def test_real_etcd_skips_the_entries_reported_as_drift(disks: Path, run_alone: Alone, tmp_path: Path) -> None:
+def test_real_etcd_skips_the_entries_reported_as_drift(disks: Path, run_alone: RunAlone, tmp_path: Path) -> None:
     """This covers the injected drift, and any that etcd caused itself, which is rare but also happens on 3.5.30."""
-    injected = lagging(disks)
+    injected = most_lagging_member(disks)
     raise_index(disks / injected / "data", 8)
     for name in ("m1", "m2", "m3"):
-        db = member(disks, name).db
+        db = read_crashed_member(disks, name).db
         assert isinstance(db, DbEvidence)
         if name == injected or db.applied_index != db.consistent_index:
-            assert skipped(disks / name / "data", run_alone(disks / name / "data", tmp_path / name)), name
+            assert skipped_entries(disks / name / "data", run_alone(disks / name / "data", tmp_path / name)), name

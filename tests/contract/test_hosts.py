@@ -25,7 +25,7 @@ SCANS_PROC = pytest.mark.parametrize("host", ["python", pytest.param("shell", ma
 """The shell fallback starts programs for each process on the machine."""
 
 
-def _open(script: str, args: Sequence[str]) -> client.Session:
+def open_local_session(script: str, args: Sequence[str]) -> client.Session:
     """Start a script locally, with the wrapper that is used over ssh."""
     return client.Session(["sh", "-c"], client.as_root(script, args, password=False), "")
 
@@ -33,7 +33,11 @@ def _open(script: str, args: Sequence[str]) -> client.Session:
 @pytest.fixture(params=["python", "shell"])
 def host(request: pytest.FixtureRequest) -> Iterator[Connection]:
     """A connection to this machine, through Python or the shell fallbacks."""
-    connection = LocalConnection() if request.param == "python" else Shell("here", _open, RootShells("here", _open))
+    connection = (
+        LocalConnection()
+        if request.param == "python"
+        else Shell("here", open_local_session, RootShells("here", open_local_session))
+    )
     yield connection
     connection.close()
 
@@ -221,7 +225,7 @@ def test_append_discards_a_torn_last_line(host: Connection, directory: Path, tor
         assert (directory / "journal").read_bytes() == before + b"two\n"
 
 
-def _as_often_as_it_goes(write: Callable[[], object]) -> int:
+def _write_until_full(write: Callable[[], object]) -> int:
     """Call ``write`` until the disk is full, and return the number of successful calls."""
     for number in range(1000):
         try:
@@ -240,8 +244,8 @@ def test_append_on_a_full_disk_uses_reserved_space_and_leaves_whole_lines(
     host.call(append_only.reserve, journal, 16 << 10)
     assert journal.stat().st_size == 0
     with (small_disk / "filler").open("wb", buffering=0) as filler:
-        assert _as_often_as_it_goes(lambda: filler.write(b"z" * 4096)) > 10
-    written = _as_often_as_it_goes(lambda: host.call(append_only.append_if_dir_exists, journal, line))
+        assert _write_until_full(lambda: filler.write(b"z" * 4096)) > 10
+    written = _write_until_full(lambda: host.call(append_only.append_if_dir_exists, journal, line))
     assert written >= 16
     assert journal.read_bytes() == line * written
     with pytest.raises(OSError):
@@ -423,7 +427,7 @@ def test_interrupted_copies_resume_from_their_own_offsets(directory: Path) -> No
     arrived = {"behind": 10, "ahead": 3 * transfer.BLOCK_BYTES}
     for name, size in arrived.items():
         files.partial_path(directory / name).write_bytes(raw[:size])
-    targets = [(Shell(name, _open), str(directory / name)) for name in arrived]
+    targets = [(Shell(name, open_local_session), str(directory / name)) for name in arrived]
     progress: list[tuple[str, int]] = []
     digest = files.compute_sha256(directory / "source")
     transfer.copy(

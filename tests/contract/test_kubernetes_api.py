@@ -40,7 +40,7 @@ def kubectl(server, monkeypatch):
     return Kubectl(host=LocalConnection(), kubeconfig=str(server.kubeconfig))
 
 
-def ours(kubectl, recorded=()):
+def cordoned_by_us(kubectl, recorded=()):
     return [node.name for node in nodes.list_nodes(kubectl) if node.cordoned_by_us(recorded)]
 
 
@@ -56,7 +56,7 @@ def test_a_node_that_was_deleted_meanwhile_is_skipped(server, kubectl):
     listed = nodes.list_nodes(kubectl)
     server.request("DELETE", f"{NODES}/{NAMES[0]}")
     cordons.set_cordoned(kubectl, listed, cordon=True)
-    assert ours(kubectl) == NAMES[1:3]
+    assert cordoned_by_us(kubectl) == NAMES[1:3]
 
 
 def test_cordon_ownership_is_tracked_without_managed_fields(server, kubectl):
@@ -64,16 +64,16 @@ def test_cordon_ownership_is_tracked_without_managed_fields(server, kubectl):
         assert "managedFields" not in server.request("PATCH", f"{NODES}/{name}", STRIP)["metadata"]
     kubectl.run("cordon", NAMES[2])
     cordons.set_cordoned(kubectl, nodes.list_nodes(kubectl)[:2], cordon=True)
-    assert ours(kubectl) == NAMES[:2]
+    assert cordoned_by_us(kubectl) == NAMES[:2]
     server.request("PATCH", f"{NODES}/{NAMES[1]}", STRIP)
-    assert (ours(kubectl), ours(kubectl, NAMES[:2])) == (NAMES[:1], NAMES[:2])
+    assert (cordoned_by_us(kubectl), cordoned_by_us(kubectl, NAMES[:2])) == (NAMES[:1], NAMES[:2])
     cordons.set_cordoned(kubectl, nodes.list_nodes(kubectl)[:2], cordon=False)
     assert server.node_names(cordoned=True) == NAMES[2:3]
 
 
 def test_the_record_does_not_override_another_owner(kubectl):
     kubectl.run("cordon", NAMES[0])
-    assert ours(kubectl, NAMES) == []
+    assert cordoned_by_us(kubectl, NAMES) == []
 
 
 def test_node_rejected_by_a_proxy_does_not_block_the_others(server, kubectl, tmp_path):
@@ -95,7 +95,7 @@ def test_node_rejected_by_a_proxy_does_not_block_the_others(server, kubectl, tmp
                 cordons.set_cordoned(proxied, nodes.list_nodes(proxied), cordon=True)
         finally:
             proxy.kill()
-    assert ours(kubectl) == NAMES[1:3]
+    assert cordoned_by_us(kubectl) == NAMES[1:3]
 
 
 def test_pods_are_selected_by_node(server, kubectl):

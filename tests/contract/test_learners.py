@@ -16,7 +16,7 @@ from requorum.survey.readers.conf_changes import voter_sets
 pytestmark = [pytest.mark.versions, pytest.mark.etcd]
 
 
-def change(gateway: Gateway, verb: str, body: dict[str, Any]) -> dict[str, Any]:
+def change_membership(gateway: Gateway, verb: str, body: dict[str, Any]) -> dict[str, Any]:
     """Request a membership change, after a write that ensures the previous change has been applied.
 
     Older etcd versions respond to a change before raft marks it as applied. Until then, raft drops the next change
@@ -36,12 +36,12 @@ def test_rejected_learner_does_not_reserve_its_peer_url(version: str, tmp_path: 
     running = []
     try:
         running = cluster.start([member], binaries_dir)
-        first = change(gateway, "add", {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True})
+        first = change_membership(gateway, "add", {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True})
         with pytest.raises(RequestFailed, match="too many learner"):
-            change(gateway, "add", {**late, "isLearner": True})
-        change(gateway, "remove", {"ID": first["member"]["ID"]})
+            change_membership(gateway, "add", {**late, "isLearner": True})
+        change_membership(gateway, "remove", {"ID": first["member"]["ID"]})
         time.sleep(1)  # a member ID is derived from the peer URLs and the time in seconds
-        listed = change(gateway, "add", late)["members"]
+        listed = change_membership(gateway, "add", late)["members"]
     finally:
         cluster.kill_at_once(running)
         gateway.close()

@@ -16,7 +16,7 @@ from requorum.hosts.system import files
 SHELLS = {"bash": "bash", "dash": "dash", "fish": "fish", "tcsh": "tcsh", "zsh": "zsh"}
 """Login shells, and the Debian package that has each."""
 SECRET = "correct horse"
-ODD = "it's a \\' \\\\ $HOME `x` \"y\" !z %s\n\\n *"
+SPECIAL_CHARACTERS = "it's a \\' \\\\ $HOME `x` \"y\" !z %s\n\\n *"
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
 
@@ -38,16 +38,20 @@ def test_special_characters_and_banners_do_not_corrupt_data(tmp_path: Path, shel
         return client.Session([str(wrapper)], client.as_root(script, args, password=False), SECRET)
 
     host = Shell("here", opener)
-    assert host.sh('printf %s "$1"; cat', ODD, data=b"\0\xff\n") == (
+    assert host.sh('printf %s "$1"; cat', SPECIAL_CHARACTERS, data=b"\0\xff\n") == (
         0,
-        ODD.encode() + b"\0\xff\n",
+        SPECIAL_CHARACTERS.encode() + b"\0\xff\n",
         "careful" if noise else "",
     )
-    (tmp_path / ODD.replace("/", "")).write_bytes(os.urandom(1000))
+    (tmp_path / SPECIAL_CHARACTERS.replace("/", "")).write_bytes(os.urandom(1000))
     for path in tmp_path.iterdir():
         assert host.call(files.read_file, path) == path.read_bytes()
     with contextlib.closing(Shell("here", opener, RootShells("here", opener))) as persistent:
-        assert persistent.sh('printf %s "$1"; cat', ODD, data=b"\0\xff\n") == (0, ODD.encode() + b"\0\xff\n", "")
+        assert persistent.sh('printf %s "$1"; cat', SPECIAL_CHARACTERS, data=b"\0\xff\n") == (
+            0,
+            SPECIAL_CHARACTERS.encode() + b"\0\xff\n",
+            "",
+        )
 
 
 def test_password_is_not_in_the_process_list() -> None:

@@ -19,7 +19,7 @@ from requorum.hosts.substitutes import json as our_json
 from requorum.hosts.substitutes import shlex as our_shlex
 from requorum.hosts.system import append_only, commands, files, net
 from requorum.survey.readers import data_dir
-from tests.contract.test_agent import Agent, _sent
+from tests.contract.test_agent import Agent, _bundled_paths
 
 MINIMAL = """
 __future__ _collections_abc _compat_pickle _py_abc _sitebuiltins _strptime _threading_local _weakrefset abc argparse ast base64
@@ -35,9 +35,9 @@ _bootlocale _colorize _sha2 _opcode_metadata
 """Debian 12's libpython3.11-minimal, the extensions that its interpreter has built in, and what other versions need for those."""
 
 
-def minimal_agent(folder, python=sys.executable):
+def minimal_agent(root, python=sys.executable):
     """Start an agent whose Python can import only the modules of python3-minimal."""
-    library = folder / "library"
+    library = root / "library"
     library.mkdir()
     result = subprocess.run([python, "-I", "-S", "-c", "import sys; print(*sys.path)"], capture_output=True, check=True)
     for directory in filter(Path.is_dir, map(Path, result.stdout.decode().split())):
@@ -47,9 +47,9 @@ def minimal_agent(folder, python=sys.executable):
     preamble = f"import os, sys; sys.path[:] = [{str(library)!r}]\n"
     # Debian's interpreters have it; conda's are built for an older C library.
     preamble += (
-        f"if not hasattr(os, 'memfd_create'): os.memfd_create = lambda _: os.open({str(folder)!r}, os.O_TMPFILE | 2)\n"
+        f"if not hasattr(os, 'memfd_create'): os.memfd_create = lambda _: os.open({str(root)!r}, os.O_TMPFILE | 2)\n"
     )
-    return Agent(folder, python, preamble)
+    return Agent(root, python, preamble)
 
 
 @pytest.fixture
@@ -61,7 +61,7 @@ def agent(tmp_path):
 
 def test_every_module_that_is_sent_imports(agent):
     """A module that begins to use more of the standard library needs a substitute for it."""
-    for path in _sent():
+    for path in _bundled_paths():
         module = ".".join(("requorum", *path.with_suffix("").parts)).removesuffix(".__init__")
         request = {"id": 1, "call": f"{module}:__dir__", "args": {"tuple": []}, "kwargs": {"dict": []}}
         agent.child.stdin.write(json.dumps(request).encode() + b"\n")
@@ -78,8 +78,8 @@ def test_agent_returns_the_same_evidence_as_a_local_read(tmp_path, disks, old):
         agent.end()
 
 
-def read_with(call, folder):
-    return call(data_dir.read_member, str(folder / "m1/data"), str(folder / "m1/data/member/wal"), in_full=True)
+def read_with(call, root):
+    return call(data_dir.read_member, str(root / "m1/data"), str(root / "m1/data/member/wal"), in_full=True)
 
 
 def test_files_and_commands_work_without_ctypes_and_shutil(agent, tmp_path):

@@ -25,17 +25,17 @@ PUT, TOMBSTONE = 17, 18
 ONE_QUICK = ["m1", *(pytest.param(name, marks=pytest.mark.slow) for name in ("m2", "m3"))]
 
 
-def log_of(data_dir: Path) -> Log:
+def read_wal(data_dir: Path) -> Log:
     """Read a member's WAL. The cluster is new, so the WAL starts at the first entry."""
     return waldir.read_log(str(data_dir / "member/wal"), keep_after=1 << 62)
 
 
-def told(data_dir: Path, log: Log) -> provenance.Provenance:
+def check_against_wal(data_dir: Path, log: Log) -> provenance.Provenance:
     """Check the db in a data dir against a WAL."""
     return provenance.check_provenance(dbfile.read_facts(str(data_dir / "member/snap/db")), log, begins_empty=True)
 
 
-def newest_of(db: Path) -> list[tuple[int, bytes, bytes]]:
+def newest_records(db: Path) -> list[tuple[int, bytes, bytes]]:
     """Return (file offset, key, value) for each record of a db, newest first.
 
     A plain search of the file would also match old copies in freed pages, and keys in branch pages.
@@ -50,17 +50,17 @@ def newest_of(db: Path) -> list[tuple[int, bytes, bytes]]:
         ]
 
 
-def unseen(data_dir: Path, bits: Iterable[int]) -> list[int]:
+def undetected_flips(data_dir: Path, bits: Iterable[int]) -> list[int]:
     """Flip each given bit of the db in turn, and return those that neither the WAL check nor the db scan detects."""
-    db, log, undetected = data_dir / "member/snap/db", log_of(data_dir), []
+    db, log, undetected = data_dir / "member/snap/db", read_wal(data_dir), []
     raw = db.read_bytes()
     for bit in bits:
         offset = bit // 8
         damage.write_at(str(db), offset, bytes([raw[offset] ^ 1 << bit % 8]))
-        if not told(data_dir, log).why and verify.verify_db(str(db)).sound:
+        if not check_against_wal(data_dir, log).why and verify.verify_db(str(db)).sound:
             undetected.append(bit)
         damage.write_at(str(db), offset, raw[offset : offset + 1])
-    assert not told(data_dir, log).why, "the unmodified db must match its WAL"
+    assert not check_against_wal(data_dir, log).why, "the unmodified db must match its WAL"
     return undetected
 
 
@@ -68,7 +68,7 @@ def unseen(data_dir: Path, bits: Iterable[int]) -> list[int]:
 def test_db_matches_its_wal_after_a_power_cut(crashed: Path, name: str) -> None:
     """The workload includes conditional writes, deletes, leases and compactions."""
     data_dir = crashed / name / "data"
-    result = told(data_dir, log_of(data_dir))
+    result = check_against_wal(data_dir, read_wal(data_dir))
     assert (result.unmatched, result.why) == (0, "")
     assert result.records > 20
 
@@ -76,7 +76,7 @@ def test_db_matches_its_wal_after_a_power_cut(crashed: Path, name: str) -> None:
 def test_flipped_value_is_detected(disks: Path) -> None:
     data_dir = disks / "m1/data"
     damage.value_flipped(data_dir, Random(1))
-    result = told(data_dir, log_of(data_dir))
+    result = check_against_wal(data_dir, read_wal(data_dir))
     assert result.unmatched == 1
     assert "is a write that matches no WAL entry" in result.why
 
@@ -85,11 +85,13 @@ def test_flipped_value_is_detected(disks: Path) -> None:
 def test_bit_flips_in_the_newest_records_are_detected(disks: Path) -> None:
     data_dir = disks / "m1/data"
     puts = [
-        (offset + len(key), value) for offset, key, value in newest_of(data_dir / "member/snap/db") if len(key) == PUT
+        (offset + len(key), value)
+        for offset, key, value in newest_records(data_dir / "member/snap/db")
+        if len(key) == PUT
     ]
     assert len(puts) >= 3
     assert (
-        unseen(
+        undetected_flips(
             data_dir, (bit for offset, value in puts[:3] for bit in range(offset * 8, (offset + len(value)) * 8, 41))
         )
         == []
@@ -99,17 +101,17 @@ def test_bit_flips_in_the_newest_records_are_detected(disks: Path) -> None:
 @pytest.mark.slow
 def test_every_bit_flip_in_a_revision_key_is_detected(disks: Path) -> None:
     data_dir = disks / "m1/data"
-    offset = next(offset for offset, key, _ in newest_of(data_dir / "member/snap/db") if len(key) == PUT)
-    assert unseen(data_dir, range(offset * 8, (offset + PUT) * 8)) == []
+    offset = next(offset for offset, key, _ in newest_records(data_dir / "member/snap/db") if len(key) == PUT)
+    assert undetected_flips(data_dir, range(offset * 8, (offset + PUT) * 8)) == []
 
 
 @pytest.mark.slow
 def test_every_bit_flip_in_a_tombstone_is_detected(disks: Path) -> None:
     data_dir = disks / "m1/data"
     offset, key, value = next(
-        record for record in newest_of(data_dir / "member/snap/db") if len(record[1]) == TOMBSTONE
+        record for record in newest_records(data_dir / "member/snap/db") if len(record[1]) == TOMBSTONE
     )
-    assert unseen(data_dir, range(offset * 8, (offset + len(key + value)) * 8)) == []
+    assert undetected_flips(data_dir, range(offset * 8, (offset + len(key + value)) * 8)) == []
 
 
 @pytest.mark.parametrize("name", ONE_QUICK)
@@ -118,16 +120,16 @@ def test_wal_gap_causes_no_mismatch_and_hides_few_flipped_values(disks: Path, na
     db = data_dir / "member/snap/db"
     original = db.read_bytes()
     damage.wal_block_zeroed(data_dir, Random(2))
-    log = log_of(data_dir)
+    log = read_wal(data_dir)
     assert log.readable_to(1) < log.last[1]
-    result = told(data_dir, log)
+    result = check_against_wal(data_dir, log)
     assert (result.unmatched, result.why) == (0, "")
     assert result.records > 20
     detected = 0
     for seed in range(8):
         db.write_bytes(original)
         damage.value_flipped(data_dir, Random(seed))
-        result = told(data_dir, log)
+        result = check_against_wal(data_dir, log)
         assert result.unmatched <= 1
         detected += result.unmatched
     assert detected > 5
@@ -143,7 +145,7 @@ def test_truncated_wal_still_matches_the_older_records(disks: Path, name: str) -
         record for record in entries if messages.decode_entry(record.data).index > facts.consistent_index // 2
     )
     os.truncate(record.path, record.offset)
-    log = log_of(data_dir)
+    log = read_wal(data_dir)
     assert 0 < log.last[1] < facts.consistent_index
     result = provenance.check_provenance(facts, log, begins_empty=True, index_known=False)
     assert (result.unmatched, result.why) == (0, "")
@@ -166,7 +168,7 @@ def test_newest_records_are_matched_using_only_recent_entries(crashed: Path, nam
 def test_flipped_values_are_detected_without_the_initial_state(disks: Path, name: str) -> None:
     """The results of early conditional writes cannot be computed, but the records in the db show which succeeded."""
     data_dir = disks / name / "data"
-    db, log = data_dir / "member/snap/db", log_of(data_dir)
+    db, log = data_dir / "member/snap/db", read_wal(data_dir)
     original = db.read_bytes()
     facts = dbfile.read_facts(str(db))
     result = provenance.check_provenance(facts, log, begins_empty=False)
@@ -186,7 +188,7 @@ def test_flipped_values_are_detected_without_the_initial_state(disks: Path, name
 
 def test_corrupt_compact_revision_adds_no_extra_revisions(disks: Path) -> None:
     data_dir = disks / "m1/data"
-    facts, log = dbfile.read_facts(str(data_dir / "member/snap/db")), log_of(data_dir)
+    facts, log = dbfile.read_facts(str(data_dir / "member/snap/db")), read_wal(data_dir)
     wrong = dataclasses.replace(facts, revision=1 << 53, compact_revision=1 << 53)
     assert provenance.check_provenance(wrong, log, begins_empty=True, index_known=False).extra_revisions == 0
 
@@ -209,6 +211,6 @@ def test_put_with_ignore_value_causes_no_mismatch(etcd_dir: Path, tmp_path: Path
         cluster.kill_at_once(running)
     finally:
         cluster.kill_processes_under(tmp_path)
-    result = told(member.data_dir, log_of(member.data_dir))
+    result = check_against_wal(member.data_dir, read_wal(member.data_dir))
     assert (result.unmatched, result.why) == (0, "")
     assert result.records >= 6

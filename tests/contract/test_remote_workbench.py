@@ -12,8 +12,8 @@ from requorum.survey.member.copies import Copies
 from requorum.survey.readers import wal
 from requorum.workbench import build as workbench_build
 from requorum.workbench import remote
-from tests.contract.test_drift import lagging, member
-from tests.contract.test_hosts import _open
+from tests.contract.test_drift import most_lagging_member, read_crashed_member
+from tests.contract.test_hosts import open_local_session
 
 pytestmark = pytest.mark.slow
 
@@ -26,7 +26,7 @@ def build(etcd_dir, tmp_path):
         (part,) = recipe.parts
         entries = workbench_build.decode(wal.read_entries(part.wal_dir, part.first, part.last, 1 << 62))
         with contextlib.closing(Copies()) as copies:
-            mirror = copies.mirror(Shell("m1", _open), tmp_path / "copies", lambda *_: None)
+            mirror = copies.mirror(Shell("m1", open_local_session), tmp_path / "copies", lambda *_: None)
             target, directory = tmp_path / "remote.db", tmp_path / "it's a $bench"
             return remote.build(mirror, recipe, entries, target, directory, binaries.find([etcd_dir]))
 
@@ -34,7 +34,7 @@ def build(etcd_dir, tmp_path):
 
 
 def recipe_for(disks, *, with_db):
-    evidence = member(disks, lagging(disks))
+    evidence = read_crashed_member(disks, most_lagging_member(disks))
     part = workbench_build.WalPart(
         wal_dir=evidence.log.wal_dir, first=evidence.tail.from_index + 1 if with_db else 1, last=evidence.tail.to_index
     )

@@ -17,11 +17,11 @@ from requorum.etcdfiles.raft import snapfile
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, b64
 from requorum.survey.readers.data_dir import db_evidence
-from tests.contract.test_other_lives import live
+from tests.contract.test_unusual_histories import run_workload
 
 MEMBERS = [f"m{n}=https://10.0.0.{n}:2380" for n in (1, 2, 3)]
-RAISED = 1_000_000
-BUMP = ("--bump-revision", str(RAISED), "--mark-compacted")
+BUMP_SIZE = 1_000_000
+BUMP_FLAGS = ("--bump-revision", str(BUMP_SIZE), "--mark-compacted")
 PAGE = 4096
 Items = dict[bytes, list[tuple[bytes, bytes]]]
 
@@ -36,7 +36,7 @@ class Restored:
     bumped: Path | None
 
 
-def restore(etcdutl: Path, snapshot: Path, target: Path, *more: str, name: str = "m2") -> int:
+def restore(etcdutl: Path, snapshot: Path, target: Path, *flags: str, name: str = "m2") -> int:
     """Restore a snapshot as one of three members, and return the exit code."""
     argv: list[str | Path] = [
         etcdutl,
@@ -49,7 +49,7 @@ def restore(etcdutl: Path, snapshot: Path, target: Path, *more: str, name: str =
         "--name",
         name,
     ]
-    argv += ["--initial-cluster", ",".join(MEMBERS), "--initial-cluster-token", "t", *more]
+    argv += ["--initial-cluster", ",".join(MEMBERS), "--initial-cluster-token", "t", *flags]
     argv += ["--initial-advertise-peer-urls", MEMBERS[int(name[1:]) - 1].partition("=")[2]]
     return subprocess.run(argv, capture_output=True, timeout=60, check=False).returncode
 
@@ -63,11 +63,11 @@ def restores(etcd_dir: Path, crashed: Path, tmp_path_factory: pytest.TempPathFac
     usage = subprocess.run([etcdutl, "snapshot", "restore", "--help"], capture_output=True, text=True, check=True)
     can_bump = "--bump-revision" in usage.stdout
     if can_bump:
-        assert restore(etcdutl, snapshot, root / "bumped", *BUMP) == 0
+        assert restore(etcdutl, snapshot, root / "bumped", *BUMP_FLAGS) == 0
     return Restored(etcdutl, snapshot, root / "plain", root / "bumped" if can_bump else None)
 
 
-def beside_the_db(data_dir: Path) -> dict[str, object]:
+def files_except_db(data_dir: Path) -> dict[str, object]:
     """Return the contents of a data dir's files except the db. A .snap is parsed, because 3.6 varies its member order."""
     files: dict[str, object] = {}
     for path in (path for path in data_dir.rglob("*.*") if path.is_file()):
@@ -86,11 +86,11 @@ def test_restored_wal_and_snap_do_not_depend_on_the_data(restores: Restored, tmp
     empty.write_bytes(emptydb.content())
     assert restore(restores.etcdutl, empty, tmp_path / "empty", name=name) == 0
     assert restore(restores.etcdutl, restores.snapshot, tmp_path / "full", name=name) == 0
-    files = beside_the_db(tmp_path / "empty")
+    files = files_except_db(tmp_path / "empty")
     assert sorted(Path(file).suffix for file in files) == [".snap", ".wal"]
-    assert files == beside_the_db(tmp_path / "full")
+    assert files == files_except_db(tmp_path / "full")
     if restores.bumped is not None and name == "m2":
-        assert files == beside_the_db(restores.bumped)
+        assert files == files_except_db(restores.bumped)
 
 
 def test_correct_restore_matches_and_an_unexpected_bump_does_not(restores: Restored) -> None:
@@ -99,9 +99,9 @@ def test_correct_restore_matches_and_an_unexpected_bump_does_not(restores: Resto
     assert db.read_bytes() != restores.snapshot.read_bytes()[: db.stat().st_size], "a restore changes the members"
     if restores.bumped is not None:
         facts = dbfile.read_facts(str(restores.bumped / "member/snap/db"))
-        assert (facts.bumped, facts.last_revision - RAISED) == (RAISED, dbfile.read_facts(str(db)).last_revision)
+        assert (facts.bumped, facts.last_revision - BUMP_SIZE) == (BUMP_SIZE, dbfile.read_facts(str(db)).last_revision)
         bumped = str(restores.bumped / "member/snap/db")
-        assert restored.describe_mismatch(bumped, str(restores.snapshot), bump=RAISED) == ""
+        assert restored.describe_mismatch(bumped, str(restores.snapshot), bump=BUMP_SIZE) == ""
         assert "not in the snapshot" in restored.describe_mismatch(bumped, str(restores.snapshot), bump=0)
 
 
@@ -119,12 +119,12 @@ def test_restore_of_another_snapshot_names_the_missing_bucket(restores: Restored
     empty = tmp_path / "empty.db"
     empty.write_bytes(emptydb.content())
     assert restore(restores.etcdutl, empty, tmp_path / "empty") == 0
-    fault = restored.describe_mismatch(str(tmp_path / "empty/member/snap/db"), str(restores.snapshot), bump=RAISED)
+    fault = restored.describe_mismatch(str(tmp_path / "empty/member/snap/db"), str(restores.snapshot), bump=BUMP_SIZE)
     assert "bucket 'auth'" in fault or "bucket 'alarm'" in fault
 
 
 def test_truncated_db_is_detected(restores: Restored, tmp_path: Path) -> None:
-    raw = used(restores.plain / "member/snap/db")
+    raw = used_pages(restores.plain / "member/snap/db")
     short = tmp_path / "db"
     for pages in (0, 1, 2, 3, 10, len(raw) // PAGE - 1):
         short.write_bytes(raw[: pages * PAGE])
@@ -135,19 +135,21 @@ def test_truncated_db_is_detected(restores: Restored, tmp_path: Path) -> None:
             assert "is truncated to" in restored.describe_mismatch(str(short), str(restores.snapshot), bump=0)
 
 
-def changed(restores: Restored, db: Path, old: bytes, new: bytes, tmp_path: Path) -> str:
+def mismatch_after_edit(restores: Restored, db: Path, old: bytes, new: bytes, tmp_path: Path) -> str:
     """Replace bytes in a copy of a restored db, and return the reported mismatch."""
-    raw = used(db / "member/snap/db")
+    raw = used_pages(db / "member/snap/db")
     assert old in raw
     other = tmp_path / "db"
     other.write_bytes(raw.replace(old, new))
-    return restored.describe_mismatch(str(other), str(restores.snapshot), bump=RAISED if db is restores.bumped else 0)
+    return restored.describe_mismatch(
+        str(other), str(restores.snapshot), bump=BUMP_SIZE if db is restores.bumped else 0
+    )
 
 
 def test_renamed_bucket_is_reported_missing(restores: Restored, tmp_path: Path) -> None:
     """This includes an empty bucket, and one that the restore rewrites."""
-    assert "missing" in changed(restores, restores.plain, b"members_removed", b"members_removee", tmp_path)
-    assert "missing" in changed(restores, restores.plain, b"authUsers", b"authUserz", tmp_path)
+    assert "missing" in mismatch_after_edit(restores, restores.plain, b"members_removed", b"members_removee", tmp_path)
+    assert "missing" in mismatch_after_edit(restores, restores.plain, b"authUsers", b"authUserz", tmp_path)
 
 
 @pytest.mark.versions
@@ -158,12 +160,12 @@ def test_wrong_revision_bump_is_detected(restores: Restored, tmp_path: Path) -> 
         *_, last = bolt.items(restored._buckets(bolt)[b"key"])
         key = bytes(last.key)
     for other in (bytes([key[0] | 0x40]) + key[1:], key[:8] + b"-" + key[9:]):
-        assert "not in the snapshot" in changed(restores, restores.bumped, key, other, tmp_path)
+        assert "not in the snapshot" in mismatch_after_edit(restores, restores.bumped, key, other, tmp_path)
     plain = str(restores.plain / "member/snap/db")
-    assert "was not bumped" in restored.describe_mismatch(plain, str(restores.snapshot), bump=RAISED)
+    assert "was not bumped" in restored.describe_mismatch(plain, str(restores.snapshot), bump=BUMP_SIZE)
 
 
-def used(path: Path) -> bytes:
+def used_pages(path: Path) -> bytes:
     """Return a db's pages, without the unused space that bbolt allocates at the end of the file."""
     with Bolt(str(path)) as bolt:
         return path.read_bytes()[: bolt.meta.size]
@@ -189,7 +191,7 @@ def scratch(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def damaged(path: Path, pick: st.DataObject) -> bytearray:
     """Return a db's contents with random bytes overwritten, or random pages swapped or duplicated."""
-    raw = bytearray(used(path))
+    raw = bytearray(used_pages(path))
     pages = len(raw) // PAGE
     page = st.integers(0, pages - 1)
     for _ in range(pick.draw(st.integers(1, 3))):
@@ -214,7 +216,7 @@ def test_random_damage_is_detected_unless_all_items_are_intact(
 ) -> None:
     db = restores.plain if restores.bumped is None or pick.draw(st.booleans()) else restores.bumped
     scratch.write_bytes(damaged(db / "member/snap/db", pick))
-    bump = RAISED if db is restores.bumped else 0
+    bump = BUMP_SIZE if db is restores.bumped else 0
     try:
         fault = restored.describe_mismatch(str(scratch), str(restores.snapshot), bump=bump)
     except EtcdFileError:
@@ -238,10 +240,10 @@ def test_bump_is_accepted_after_a_multi_key_transaction(restores: Restored, tmp_
         gateway.call("/v3/kv/txn", {"success": puts})
 
     (member,) = cluster.write_configs(tmp_path / "one", 1, restores.etcdutl.parent, "one")
-    live(member, restores.etcdutl.parent, ends_with_two)
+    run_workload(member, restores.etcdutl.parent, ends_with_two)
     snapshot = member.data_dir / "member/snap/db"
-    assert restore(restores.etcdutl, snapshot, tmp_path / "raised", *BUMP) == 0
-    assert restored.describe_mismatch(str(tmp_path / "raised/member/snap/db"), str(snapshot), bump=RAISED) == ""
+    assert restore(restores.etcdutl, snapshot, tmp_path / "raised", *BUMP_FLAGS) == 0
+    assert restored.describe_mismatch(str(tmp_path / "raised/member/snap/db"), str(snapshot), bump=BUMP_SIZE) == ""
 
 
 @pytest.fixture(scope="module")
@@ -260,7 +262,7 @@ def grown(restores: Restored, tmp_path_factory: pytest.TempPathFactory) -> Path:
     argv += ["--data-dir", member.data_dir, "--name", member.name, "--initial-cluster-token", "one"]
     argv += ["--initial-cluster", f"{member.name}={member.peer_url}", "--initial-advertise-peer-urls", member.peer_url]
     subprocess.run(argv, capture_output=True, timeout=60, check=True)
-    live(member, restores.etcdutl.parent, writes)
+    run_workload(member, restores.etcdutl.parent, writes)
     return member.data_dir / "member/snap/db"
 
 

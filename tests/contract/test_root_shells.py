@@ -17,7 +17,7 @@ from requorum.hosts.system import commands, files, net
 from tests.cli.process import wait_until
 from tests.cli.slow_hosts import SlowHosts
 
-ODD = "it's a \\' \\\\ $HOME `x` \"y\" %s\n\\n * é\n"
+SPECIAL_CHARACTERS = "it's a \\' \\\\ $HOME `x` \"y\" %s\n\\n * é\n"
 
 
 @pytest.fixture
@@ -57,9 +57,9 @@ def test_the_number_of_sudo_calls_does_not_grow_with_the_commands(hosts, host, n
 def test_arguments_input_and_output_pass_through_unchanged(shell):
     data = bytes(range(256)) + os.urandom(1 << 20) + b"\n\n"
     assert shell.sh("sha256sum >/dev/null", data=data) == (0, b"", "")
-    assert shell.sh('printf %s "$1" "$2"; cat; echo odd >&2; exit 7', ODD, "", data=data[:999]) == (
+    assert shell.sh('printf %s "$1" "$2"; cat; echo odd >&2; exit 7', SPECIAL_CHARACTERS, "", data=data[:999]) == (
         7,
-        ODD.encode() + data[:999],
+        SPECIAL_CHARACTERS.encode() + data[:999],
         "odd",
     )
     assert shell.sh("head -c 3000000 /dev/zero")[1] == bytes(3000000)

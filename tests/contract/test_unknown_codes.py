@@ -8,7 +8,7 @@ import pytest
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.shell.connection import Shell
 from requorum.survey.readers import data_dir as reader
-from tests.contract.test_hosts import _open
+from tests.contract.test_hosts import open_local_session
 
 
 def codes(connection, data_dir):
@@ -30,14 +30,16 @@ def codes(connection, data_dir):
 def test_shell_and_python_return_the_same_codes(disks, damage, expected):
     damage(disks / "m1/data/member")
     assert codes(LocalConnection(), disks / "m1/data") == expected
-    assert codes(Shell("m1", _open), disks / "m1/data") == expected
+    assert codes(Shell("m1", open_local_session), disks / "m1/data") == expected
 
 
 def _open_unprivileged(script, args):
     """Start a script that is subject to file permissions, even if the tests run as root."""
     if os.geteuid():
-        return _open(script, args)
-    return _open('exec setpriv --bounding-set=-dac_override,-dac_read_search sh -c "$@"', [script, "sh", *args])
+        return open_local_session(script, args)
+    return open_local_session(
+        'exec setpriv --bounding-set=-dac_override,-dac_read_search sh -c "$@"', [script, "sh", *args]
+    )
 
 
 @pytest.mark.parametrize(

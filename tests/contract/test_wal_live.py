@@ -9,12 +9,12 @@ from requorum.etcdfiles.wal import scan, waldir
 from requorum.rehearsal import cluster
 from requorum.rehearsal.load import Load
 
-READS, AT_LEAST = 50, 8
+MAX_READS, MIN_READS = 50, 8
 SECONDS = 20.0
 """The time limit once ``MIN_READS`` reads are done. Reads get slower as the WAL grows."""
 
 
-def _written(wal_dir: str) -> int:
+def _latest_mtime(wal_dir: str) -> int:
     """Return the WAL's latest modification time, in nanoseconds."""
     return max((path.stat().st_mtime_ns for path in Path(wal_dir).glob("*.wal")), default=0)
 
@@ -29,12 +29,12 @@ def test_wal_under_load_never_appears_damaged_or_shorter(etcd_dir: Path, tmp_pat
     try:
         running = cluster.start([member], etcd_dir)
         load.start()
-        for reads in range(READS):
-            if reads >= AT_LEAST and time.monotonic() > start_time + SECONDS:
+        for reads in range(MAX_READS):
+            if reads >= MIN_READS and time.monotonic() > start_time + SECONDS:
                 break
-            while _written(wal_dir) == mtime and time.monotonic() < start_time + SECONDS:
+            while _latest_mtime(wal_dir) == mtime and time.monotonic() < start_time + SECONDS:
                 time.sleep(0.01)  # other processes may be keeping the disk busy
-            mtime = _written(wal_dir)
+            mtime = _latest_mtime(wal_dir)
             wal = waldir.read_log(wal_dir, keep_after=1 << 62, live=live)
             assert [(damage.kind, damage.detail, damage.offset) for damage in wal.damage] == []
             assert wal.end == scan.CLEAN

@@ -106,7 +106,7 @@ class Member:
             self.written = index
 
 
-def history(seed: int) -> Member:
+def random_history(seed: int) -> Member:
     """Return a member that has gone through a random sequence of events."""
     draw = random.Random(seed)
     member = Member(draw, draw.random() < 0.3)
@@ -114,7 +114,15 @@ def history(seed: int) -> Member:
     member.start_segment()
     member.put_snapshot(NO_SNAPSHOT)
     member.put_state(HardState(1, draw.choice((0, draw.getrandbits(63))), 0))
-    events = (_elected, _appends, _replaces, _commits, _snapshots, _is_sent_one, _cuts)
+    events = (
+        _start_term,
+        _append_entries,
+        _overwrite_entries,
+        _commit,
+        _take_snapshot,
+        _receive_snapshot,
+        _cut_segment,
+    )
     for _ in range(draw.randint(1, 40)):
         (event,) = draw.choices(events, (2, 6, 3, 3, 1, 1, 1))
         event(member)
@@ -123,37 +131,37 @@ def history(seed: int) -> Member:
     return member
 
 
-def _elected(member: Member) -> None:
+def _start_term(member: Member) -> None:
     state = member.state
     vote = member.draw.choice((0, member.draw.getrandbits(63)))
     member.put_state(HardState(state.term + member.draw.randint(1, 3), vote, state.commit))
 
 
-def _appends(member: Member) -> None:
+def _append_entries(member: Member) -> None:
     member.append(member.last + 1, member.draw.randint(1, 8))
 
 
-def _replaces(member: Member) -> None:
+def _overwrite_entries(member: Member) -> None:
     """Overwrite uncommitted entries with a new leader's, as in figures 7 and 8 of the raft paper."""
     if member.last > member.state.commit:
         first = member.draw.randint(member.state.commit + 1, member.last)
         member.append(first, member.draw.randint(1, 5))
 
 
-def _commits(member: Member) -> None:
+def _commit(member: Member) -> None:
     state, commit = member.state, member.draw.randint(member.state.commit, member.last)
     if member.pending is None or (commit < member.pending.index and member.term(commit) <= member.pending.term):
         member.put_state(HardState(state.term, state.vote, commit))
 
 
-def _snapshots(member: Member) -> None:
+def _take_snapshot(member: Member) -> None:
     if member.state.commit > member.base.index:
         index = member.draw.randint(member.base.index + 1, member.state.commit)
         conf = member.draw.choice((None, ConfState((1, 2, 3), (4,))))
         member.put_snapshot(SnapshotRecord(index, member.term(index), conf))
 
 
-def _is_sent_one(member: Member) -> None:
+def _receive_snapshot(member: Member) -> None:
     """Receive a leader's snapshot that is ahead of the log, or within it but with a different term.
 
     One time in four, etcd crashes before it writes the hard state, and continues with the old log.
@@ -178,11 +186,11 @@ def _is_sent_one(member: Member) -> None:
         member.put_state(HardState(state.term, state.vote, index))
 
 
-def _cuts(member: Member) -> None:
+def _cut_segment(member: Member) -> None:
     member.start_segment()
 
 
-def _asked(program: Path, dirs: list[Path]) -> list[dict[str, object]]:
+def _read_with_etcd(program: Path, dirs: list[Path]) -> list[dict[str, object]]:
     """Return the output of etcd's reader for each WAL."""
     result = subprocess.run(
         [program],
@@ -195,7 +203,7 @@ def _asked(program: Path, dirs: list[Path]) -> list[dict[str, object]]:
     return [json.loads(line) for line in result.stdout.splitlines()]
 
 
-def _as_said(log: waldir.Log, start: int) -> dict[str, object]:
+def _in_go_format(log: waldir.Log, start: int) -> dict[str, object]:
     """Convert a WAL to the output format of the Go reader."""
     state = log.hard_state or NO_STATE
     return {
@@ -218,8 +226,8 @@ def _difference(member: Member, directory: Path, etcd_result: dict[str, object])
         # If etcd crashed after recording a leader's snapshot and later received the entries instead, the record can
         # precede the first segment that etcd reads. etcd reports this only after it has read everything.
         etcd_result["error"] = ""
-    if _as_said(as_etcd, start) != {name: etcd_result[name] for name in ("metadata", "state", "entries", "error")}:
-        return f"etcd's reader, from {start}: {etcd_result}\nrequorum: {_as_said(as_etcd, start)}"
+    if _in_go_format(as_etcd, start) != {name: etcd_result[name] for name in ("metadata", "state", "entries", "error")}:
+        return f"etcd's reader, from {start}: {etcd_result}\nrequorum: {_in_go_format(as_etcd, start)}"
     log = waldir.read_log(str(directory), key=b"key")
     for other in (log, as_etcd):
         if other.damage or other.unreadable or other.end != scan.CLEAN or other.found or other.growing:
@@ -243,12 +251,12 @@ def test_random_wals_match_etcd_and_the_in_memory_log(tmp_path: Path, pytestconf
     entries, remaining = 0, int(pytestconfig.getoption("--wal-histories"))
     while remaining > 0 and len(differences) < 6:
         seeds = [SEEDS.getrandbits(48) for _ in range(min(BATCH, remaining))]
-        members, dirs = [history(seed) for seed in seeds], [tmp_path / f"{seed:012x}" for seed in seeds]
+        members, dirs = [random_history(seed) for seed in seeds], [tmp_path / f"{seed:012x}" for seed in seeds]
         for member, directory in zip(members, dirs, strict=True):
             directory.mkdir()
             for name, raw in member.segments.items():
                 (directory / name).write_bytes(raw)
-        results_by_minor = {minor: _asked(program, dirs) for minor, program in readers.items()}
+        results_by_minor = {minor: _read_with_etcd(program, dirs) for minor, program in readers.items()}
         for number, (seed, member, directory) in enumerate(zip(seeds, members, dirs, strict=True)):
             for minor, results in results_by_minor.items():
                 difference = _difference(member, directory, results[number])
@@ -264,7 +272,7 @@ def test_random_wals_match_etcd_and_the_in_memory_log(tmp_path: Path, pytestconf
 def test_random_histories_cover_every_kind_of_event() -> None:
     covered = set()
     for seed in range(300):
-        member = history(seed)
+        member = random_history(seed)
         covered |= {"cut"} if len(member.segments) > 1 else set()
         covered |= {"3.7"} if member.as_3_7 else set()
         covered |= {"sent"} if member.base.index else set()

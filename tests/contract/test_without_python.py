@@ -16,16 +16,16 @@ from requorum.hosts.shell.connection import Shell
 from requorum.hosts.system import files
 from requorum.survey import gather
 from requorum.survey.compare import merge, wals
-from tests.contract.rewritten import rewrite
-from tests.contract.test_hosts import _open
+from tests.contract.test_hosts import open_local_session
+from tests.contract.wal_rewrite import rewrite_wal
 
 NAMES = ("m1", "m2", "m3")
 
 
-def members(disks: Path, shell_only: tuple[str, ...]) -> tuple[list[MemberEvidence], dict[str, Connection]]:
+def read_members(disks: Path, shell_only: tuple[str, ...]) -> tuple[list[MemberEvidence], dict[str, Connection]]:
     """Read all members, using the shell fallbacks for those in ``shell_only``. Return the evidence and connections."""
     connections: dict[str, Connection] = {
-        name: Shell(name, _open) if name in shell_only else LocalConnection() for name in NAMES
+        name: Shell(name, open_local_session) if name in shell_only else LocalConnection() for name in NAMES
     }
     evidence = [
         gather.read_dir(connections[name], str(disks / name / "data"), name, wal_dir="", in_full=True) for name in NAMES
@@ -33,25 +33,25 @@ def members(disks: Path, shell_only: tuple[str, ...]) -> tuple[list[MemberEviden
     return evidence, connections
 
 
-def change(wal_dir: Path, index: int) -> None:
+def alter_entry(wal_dir: Path, index: int) -> None:
     """Replace the data of one WAL entry, keeping its term."""
     wal = waldir.read_log(str(wal_dir))
     assert wal.hard_state is not None
     entries = [wal.entries[position] for position in sorted(wal.entries)]
     entries = [dataclasses.replace(entry, data=b"") if entry.index == index else entry for entry in entries]
-    rewrite(wal_dir, wal, entries, wal.hard_state.commit)
+    rewrite_wal(wal_dir, wal, entries, wal.hard_state.commit)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("shell_only", [(), ("m1",), ("m2",), NAMES])
 def test_fork_is_found_with_any_mix_of_shell_and_python_hosts(disks: Path, shell_only: tuple[str, ...]) -> None:
-    evidence, connections = members(disks, shell_only)
+    evidence, connections = read_members(disks, shell_only)
     assert wals.find_forks(evidence, lambda member: connections[member.name]) == ()
     (wal,) = [member.log for member in evidence if member.name == "m2"]
     assert isinstance(wal, LogEvidence)
     index = wal.last_index - 40
-    change(disks / "m2/data/member/wal", index)
-    evidence, connections = members(disks, shell_only)
+    alter_entry(disks / "m2/data/member/wal", index)
+    evidence, connections = read_members(disks, shell_only)
     (fork,) = wals.find_forks(evidence, lambda member: connections[member.name])
     assert (fork.index, fork.groups) == (index, (("m1", "m3"), ("m2",)))
 
@@ -61,12 +61,12 @@ def test_shell_reads_the_broken_segment_that_etcd_kept_after_a_repair(disks: Pat
     (segment,) = (disks / "m2/data/member/wal").glob("*.wal")
     shutil.copy(segment, segment.with_name(f"{segment.name}.broken"))
     os.truncate(segment, len(segment.read_bytes().rstrip(b"\0")) - 2000)
-    assert told(disks, segment, ()) == told(disks, segment, ("m2",))
+    assert summarize_repaired_wal(disks, segment, ()) == summarize_repaired_wal(disks, segment, ("m2",))
 
 
-def told(disks: Path, segment: Path, shell_only: tuple[str, ...]) -> tuple[object, ...]:
+def summarize_repaired_wal(disks: Path, segment: Path, shell_only: tuple[str, ...]) -> tuple[object, ...]:
     """Return a summary of m2's repaired WAL, and its last entries."""
-    evidence, connections = members(disks, shell_only)
+    evidence, connections = read_members(disks, shell_only)
     (wal,) = [member.log for member in evidence if member.name == "m2"]
     assert isinstance(wal, LogEvidence)
     assert wal.wal_dir == f"{segment}.broken"
@@ -88,7 +88,7 @@ def test_db_modified_during_the_fetch_is_rejected(disks, tmp_path, replaced):
     tail.parent.mkdir()
     tail.write_text(f'#!/bin/sh\n{shutil.which("tail")} "$@"\n[ ! -e {later} ] || mv {later} {db}\n')
     tail.chmod(0o755)
-    host = Shell("m1", lambda script, args: _open(f"PATH={tail.parent}:$PATH; {script}", args))
+    host = Shell("m1", lambda script, args: open_local_session(f"PATH={tail.parent}:$PATH; {script}", args))
     evidence = gather.read_dir(host, str(disks / "m1/data"), "m1", wal_dir="", in_full=False)
     assert not later.exists()
     assert isinstance(evidence.log, LogEvidence)
@@ -109,7 +109,7 @@ def advance_txid(path, count):
 
 def test_reads_are_bounded(tmp_path: Path) -> None:
     """A huge file is refused for its size, and a directory is not reported as missing."""
-    host, path = Shell("m1", _open), tmp_path / "huge"
+    host, path = Shell("m1", open_local_session), tmp_path / "huge"
     path.touch()
     os.truncate(path, 1 << 40)
     with pytest.raises(hostfile.OverLimit):

@@ -12,7 +12,7 @@ def _db(data_dir: Path) -> Path:
     return data_dir / "member" / "snap" / "db"
 
 
-def meta_value_places(data_dir: Path) -> list[tuple[str, int, int]]:
+def meta_bit_positions(data_dir: Path) -> list[tuple[str, int, int]]:
     """Return (key, byte offset in the db, bit) for every bit of every value in the meta bucket."""
     try:
         values = rawdisk.meta_values(_db(data_dir))
@@ -26,9 +26,9 @@ def meta_value_places(data_dir: Path) -> list[tuple[str, int, int]]:
     ]
 
 
-def in_a_meta_value(data_dir: Path, rng: Random) -> None:
+def flip_meta_value(data_dir: Path, rng: Random) -> None:
     """Flip a bit in the consistent index, term, confState, a compact revision or the storage version."""
-    positions = meta_value_places(data_dir)
+    positions = meta_bit_positions(data_dir)
     if not positions:
         raise NotApplicable("an empty meta bucket")
     # Choose the key first, because confState alone has as many bits as all other values together.
@@ -37,29 +37,29 @@ def in_a_meta_value(data_dir: Path, rng: Random) -> None:
     flip(_db(data_dir), offset, bit)
 
 
-NTH = "bit {} of the meta bucket"
+META_BIT_NAME = "bit {} of the meta bucket"
 """The name template for damage that flips one specific bit of the meta bucket's values."""
 
 
-def nth(name: str) -> int | None:
+def meta_bit_number(name: str) -> int | None:
     """Return the bit number in a damage name, or None if the name does not match ``META_BIT_NAME``."""
-    before, after = NTH.split("{}")
+    before, after = META_BIT_NAME.split("{}")
     inner = name.removeprefix(before).removesuffix(after)
-    return int(inner) if name == NTH.format(inner) and inner.isdigit() else None
+    return int(inner) if name == META_BIT_NAME.format(inner) and inner.isdigit() else None
 
 
-def the_nth_of_the_meta_bucket(data_dir: Path, number: int) -> None:
+def flip_meta_bit(data_dir: Path, number: int) -> None:
     """Flip bit ``number`` of the meta bucket's values. Raise NotApplicable if it is out of range."""
-    positions = meta_value_places(data_dir)
+    positions = meta_bit_positions(data_dir)
     if number >= len(positions):
         raise NotApplicable(f"there are {len(positions)} bits")
     _, offset, bit = positions[number]
     flip(_db(data_dir), offset, bit)
 
 
-def in_the_consistent_index(data_dir: Path, rng: Random) -> None:
+def flip_consistent_index(data_dir: Path, rng: Random) -> None:
     """Flip a bit in the low four bytes of the consistent index, so that the result is still plausible."""
-    positions = [position for position in meta_value_places(data_dir) if position[0] == "consistent_index"]
+    positions = [position for position in meta_bit_positions(data_dir) if position[0] == "consistent_index"]
     if not positions:
         raise NotApplicable("no consistent index")
     _, offset, bit = rng.choice(positions[-32:])
@@ -75,7 +75,7 @@ def flip(path: Path, offset: int, bit: int) -> None:
         file.write(bytes([byte ^ 1 << bit]))
 
 
-def in_the_db(data_dir: Path, rng: Random) -> None:
+def flip_db(data_dir: Path, rng: Random) -> None:
     """Flip a random bit in a nonzero page of the db."""
     path = _db(data_dir)
     if not path.exists() or not path.stat().st_size:
@@ -89,7 +89,7 @@ def in_the_db(data_dir: Path, rng: Random) -> None:
             return
 
 
-def in_the_log(data_dir: Path, rng: Random) -> None:
+def flip_wal(data_dir: Path, rng: Random) -> None:
     """Flip a random bit in the header or data of a WAL record."""
     files = [path for path in rawdisk.wal_files(data_dir) if path.suffix == ".wal"]
     if not files:
@@ -103,7 +103,7 @@ def in_the_log(data_dir: Path, rng: Random) -> None:
     flip_bit(path, rng.randrange(last), rng)
 
 
-def in_a_record_head(data_dir: Path, rng: Random) -> None:
+def flip_record_header(data_dir: Path, rng: Random) -> None:
     """Flip a random bit in a WAL record's length, type or checksum."""
     files = [path for path in rawdisk.wal_files(data_dir) if path.suffix == ".wal"]
     records = [record for path in files for record in rawdisk.records(path)]
@@ -113,7 +113,7 @@ def in_a_record_head(data_dir: Path, rng: Random) -> None:
     flip_bit(hit.path, rng.randrange(hit.offset, max(hit.data_at, hit.offset + 12)), rng)
 
 
-def in_a_snap(data_dir: Path, rng: Random) -> None:
+def flip_snap(data_dir: Path, rng: Random) -> None:
     """Flip a random bit in a .snap file."""
     files = sorted((data_dir / "member" / "snap").glob("*.snap"))
     if not files:
@@ -124,13 +124,13 @@ def in_a_snap(data_dir: Path, rng: Random) -> None:
 
 Flip = Callable[[Path, Random], None]
 DB: dict[str, Flip] = {
-    "bit in the meta bucket": in_a_meta_value,
-    "bit of the consistent index": in_the_consistent_index,
-    "bit in the db": in_the_db,
+    "bit in the meta bucket": flip_meta_value,
+    "bit of the consistent index": flip_consistent_index,
+    "bit in the db": flip_db,
 }
-LOG: dict[str, Flip] = {
-    "bit in the log": in_the_log,
-    "bit in a record's head": in_a_record_head,
-    "bit in a .snap": in_a_snap,
+WAL: dict[str, Flip] = {
+    "bit in the log": flip_wal,
+    "bit in a record's head": flip_record_header,
+    "bit in a .snap": flip_snap,
 }
-ALL = {**DB, **LOG}
+ALL = {**DB, **WAL}

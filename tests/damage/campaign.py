@@ -31,17 +31,17 @@ import msgspec
 from lab import etcds
 from lab.programs import LabError
 from requorum.rehearsal import damage
-from tests.damage import cases, draw, faults, said, trial
+from tests.damage import cases, cli_claims, draw, faults, trial
 from tests.damage.faults import Faults
-from tests.damage.sequences.draw import COMMANDS, Aim, possible_steps
-from tests.damage.sequences.labs import Stage
+from tests.damage.sequences.draw import COMMANDS, FailureTarget, possible_steps
+from tests.damage.sequences.labs import SequenceLab
 from tests.damage.sequences.report import Sequences
 from tests.damage.tally import Tally
 
 CASES_PER_CLUSTER = 40
 CASES_PER_LARGE_CLUSTER = 8
 """The limit for clusters with several 64 MB WAL files, whose cases take much longer."""
-MOST_META_BITS = 1 << 14
+MAX_META_BITS = 1 << 14
 """An upper bound on the number of bits in the meta bucket of a test cluster."""
 
 
@@ -118,13 +118,13 @@ def run_case(
 ) -> Campaign:
     """Run one case and return its report."""
     report, rng = Campaign(), Random(seed)
-    drawn = draw.case_of(killed.names, rng, only, meta_bit)
+    drawn = draw.random_case(killed.names, rng, only, meta_bit)
     if modes and drawn.mode not in modes:
         report.missed = 1
         return report
     started = time.monotonic()
     try:
-        outcome = trial.play(killed, drawn, rng, work)
+        outcome = trial.run_case(killed, drawn, rng, work)
     except damage.NotApplicable:
         report.missed = 1
         return report
@@ -173,7 +173,7 @@ def run_case(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Wanted:
+class WorkerOptions:
     """The options for one worker process.
 
     The worker uses the seeds ``first``, ``first + step`` and so on, until the monotonic clock reaches ``end``.
@@ -190,45 +190,45 @@ class Wanted:
     meta_bits: bool
     faults: bool
     """Whether to inject faults during a recovery (:mod:`tests.damage.faults`) instead of drawing pasts and damage."""
-    aim: Aim | None = None
+    aim: FailureTarget | None = None
     """If set, the worker runs sequences on a lab (:mod:`tests.damage.sequences`)."""
     last: int | None = None
     """The seed of the last sequence to run."""
 
 
-def work(wanted: Wanted, answers: Connection) -> None:
+def run_worker(options: WorkerOptions, pipe: Connection) -> None:
     """Create clusters and run their cases until the time limit, sending each report to the parent process."""
-    said.load_modules()
-    number = wanted.first
-    while wanted.number or time.monotonic() < wanted.end:
+    cli_claims.load_modules()
+    number = options.first
+    while options.number or time.monotonic() < options.end:
         root = Path(tempfile.mkdtemp(prefix="requorum-campaign-"))
         kept = False
         try:
-            make = draw.every_meta_bit if wanted.meta_bits else draw.cluster_of
-            make = faults.cluster_of if wanted.faults else make
-            killed = make(str(number), root / "cluster", wanted.versions)
+            make = draw.meta_bit_cluster if options.meta_bits else draw.random_cluster
+            make = faults.killed_cluster if options.faults else make
+            killed = make(str(number), root / "cluster", options.versions)
             large = any(len([*member.data_dir.glob("member/wal/*.wal")]) > 1 for member in killed.members)
             max_cases = CASES_PER_LARGE_CLUSTER if large else CASES_PER_CLUSTER
-            max_cases = MOST_META_BITS if wanted.meta_bits else max_cases
-            for case_number in [int(wanted.number)] if wanted.number else range(max_cases):
-                if not wanted.number and time.monotonic() > wanted.end:
+            max_cases = MAX_META_BITS if options.meta_bits else max_cases
+            for case_number in [int(options.number)] if options.number else range(max_cases):
+                if not options.number and time.monotonic() > options.end:
                     break
                 directory = root / f"case-{case_number}"
-                bit = case_number if wanted.meta_bits else None
+                bit = case_number if options.meta_bits else None
                 report = (
                     faults.run_case(killed, f"{number}.{case_number}", directory)
-                    if wanted.faults
-                    else run_case(killed, f"{number}.{case_number}", directory, wanted.pasts, wanted.modes, bit)
+                    if options.faults
+                    else run_case(killed, f"{number}.{case_number}", directory, options.pasts, options.modes, bit)
                 )
                 if bit is not None and report.missed:
                     break  # that was the last bit
-                answers.send(report)
+                pipe.send(report)
                 for line in report.found:
-                    print(line + (f" (kept in {directory})" if wanted.keep else ""), file=sys.stderr, flush=True)
-                if wanted.keep and (report.found or wanted.number):
+                    print(line + (f" (kept in {directory})" if options.keep else ""), file=sys.stderr, flush=True)
+                if options.keep and (report.found or options.number):
                     kept = True
                 else:
-                    trial.cleared(directory)
+                    trial.clean_up(directory)
         except KeyboardInterrupt:
             break
         except Exception as err:  # a setup failure is not a finding, so try the next cluster
@@ -236,21 +236,21 @@ def work(wanted: Wanted, answers: Connection) -> None:
         finally:
             if not kept:
                 shutil.rmtree(root, ignore_errors=True)
-        if wanted.number:
+        if options.number:
             break
-        number += wanted.step
-    answers.close()
+        number += options.step
+    pipe.close()
 
 
-def work_on_lab(wanted: Wanted, answers: Connection) -> None:
+def run_lab_worker(options: WorkerOptions, pipe: Connection) -> None:
     """Run sequences on a dedicated lab until the time limit, sending each report to the parent process."""
-    assert wanted.aim is not None
-    etcd_dir = str(etcds.directory_for(wanted.versions[0])) if len(wanted.versions) == 1 else ""
-    stage = Stage(name=f"campaign-{os.getpid()}", aim=wanted.aim, etcd_dir=etcd_dir)
-    replayed = wanted.step == 1 and wanted.last == wanted.first
+    assert options.aim is not None
+    etcd_dir = str(etcds.directory_for(options.versions[0])) if len(options.versions) == 1 else ""
+    stage = SequenceLab(name=f"campaign-{os.getpid()}", aim=options.aim, etcd_dir=etcd_dir)
+    replayed = options.step == 1 and options.last == options.first
     try:
-        for seed in itertools.count(wanted.first, wanted.step):
-            if time.monotonic() > wanted.end or (wanted.last is not None and seed > wanted.last):
+        for seed in itertools.count(options.first, options.step):
+            if time.monotonic() > options.end or (options.last is not None and seed > options.last):
                 break
             root = Path(tempfile.mkdtemp(prefix=f"requorum-sequence-{seed}-"))
             try:
@@ -258,9 +258,9 @@ def work_on_lab(wanted: Wanted, answers: Connection) -> None:
             except LabError as err:
                 report = Sequences(errors=1)
                 print(f"no lab for sequence {seed}: {err}", file=sys.stderr, flush=True)
-            answers.send(report)
+            pipe.send(report)
             print(*report.found, f"seed {seed}: {report.summary}", sep="\n", file=sys.stderr, flush=True)
-            if wanted.keep and (report.found or replayed):
+            if options.keep and (report.found or replayed):
                 print(f"kept in {root}", file=sys.stderr, flush=True)
             else:
                 shutil.rmtree(root)
@@ -272,10 +272,10 @@ def work_on_lab(wanted: Wanted, answers: Connection) -> None:
         for signum in (signal.SIGTERM, signal.SIGINT):  # a second signal must not interrupt the teardown
             signal.signal(signum, signal.SIG_IGN)
         stage.close()
-        answers.close()
+        pipe.close()
 
 
-def aim_of(lab: bool, with_faults: bool, pods: bool, command: str, step: str) -> Aim | None:
+def parse_lab_options(lab: bool, with_faults: bool, pods: bool, command: str, step: str) -> FailureTarget | None:
     """Validate the lab options and return the failure target that they select, or None without ``--lab``."""
     if not lab:
         if pods or command or step:
@@ -287,7 +287,7 @@ def aim_of(lab: bool, with_faults: bool, pods: bool, command: str, step: str) ->
         raise click.UsageError("--step needs --command")
     if step and step not in (steps := possible_steps(command, pods)):
         raise click.UsageError(f"the steps of {command} are: {', '.join(steps)}")
-    return Aim(command=command, step=step, pods=pods)
+    return FailureTarget(command=command, step=step, pods=pods)
 
 
 @click.command(help=__doc__)
@@ -339,7 +339,7 @@ def main(
 ) -> None:
     """Run the campaign in worker processes and print the combined report."""
     del output
-    aim = aim_of(lab, with_faults, kubeadm, command or "", step)
+    aim = parse_lab_options(lab, with_faults, kubeadm, command or "", step)
     for signum in (signal.SIGTERM, signal.SIGINT):  # child processes would inherit an ignored signal
         signal.signal(signum, signal.default_int_handler)  # an interrupted campaign still prints its report
     started = time.monotonic()
@@ -356,7 +356,7 @@ def main(
     context = multiprocessing.get_context("fork")
     workers: dict[Connection, ForkProcess] = {}
     for offset in range(1 if number else jobs):
-        options = Wanted(
+        options = WorkerOptions(
             first=first_seed + offset,
             step=jobs,
             end=started + 60 * minutes,
@@ -371,7 +371,7 @@ def main(
             last=last,
         )
         receiver, sender = context.Pipe(duplex=False)
-        worker = context.Process(target=work_on_lab if aim else work, args=(options, sender))
+        worker = context.Process(target=run_lab_worker if aim else run_worker, args=(options, sender))
         worker.start()
         sender.close()
         workers[receiver] = worker

@@ -37,15 +37,15 @@ from requorum.workbench.recipes import recipe_of
 from tests.cli.process import wait_until
 from tests.fixtures.killing import kill_with_lagging_dbs
 
-SILENT = {"last sector zeroed", "last WAL gone", "length zeroed", "last WAL halved"}
+SILENT_DAMAGE = {"last sector zeroed", "last WAL gone", "length zeroed", "last WAL halved"}
 """Damage that can look like the normal end of a WAL, as if the disk had dropped fsynced data."""
 LOAD_SECONDS = 120.0
 _BUILT: dict[object, tuple[tuple[Operation, ...], list[str]]] = {}
 
 
-WAL_FILE = 64 << 20
+WAL_FILE_BYTES = 64 << 20
 """The size in bytes at which etcd starts a new WAL file (wal.go, SegmentSizeBytes)."""
-PADDING = 1_200_000
+PADDING_BYTES = 1_200_000
 """The size in bytes of a padding request. etcd accepts up to 1.5 MB."""
 
 
@@ -78,7 +78,7 @@ class Killed:
 
 
 @dataclass(frozen=True)
-class Ended:
+class CaseResult:
     """The result of a case. ``lost`` counts the missing acknowledged writes, and ``wrong`` lists the failed checks."""
 
     survey: Survey
@@ -142,10 +142,10 @@ def kill(
         if compact:
             _compact(all_members[0])
         if with_past:
-            saved.append(_save(all_members[0], etcd_dir, root / "middle.db"))
+            saved.append(_save_snapshot(all_members[0], etcd_dir, root / "middle.db"))
             cluster.kill_at_once(running)
             for member in all_members[:members]:
-                _keep(member.data_dir, root / "earlier" / member.name)
+                _copy_data_dir(member.data_dir, root / "earlier" / member.name)
             running = cluster.start(all_members[:members], etcd_dir)
         for _ in range(wal_files - 1):
             # Slow the writers down, or they would add thousands of writes that every case has to read.
@@ -165,7 +165,7 @@ def kill(
             load.wait_for(load.acknowledged + Random(seed).choice([0, 0, 60]), LOAD_SECONDS)
         load.wait_for(writes, LOAD_SECONDS)
         if with_past and not cut_off:
-            saved.append(_save(all_members[-1 if replaced else 0], etcd_dir, root / "late.db"))
+            saved.append(_save_snapshot(all_members[-1 if replaced else 0], etcd_dir, root / "late.db"))
         if cut_off:
             events.isolate_leader(all_members[:members], running)
             load.wait_for(load.acknowledged + 60, LOAD_SECONDS)
@@ -190,7 +190,7 @@ def kill(
     )
 
 
-def _save(member: Member, etcd_dir: Path, target: Path) -> Path:
+def _save_snapshot(member: Member, etcd_dir: Path, target: Path) -> Path:
     subprocess.run(
         [etcd_dir / "etcdctl", f"--endpoints={member.client_url}", "snapshot", "save", target],
         check=True,
@@ -201,7 +201,7 @@ def _save(member: Member, etcd_dir: Path, target: Path) -> Path:
     return target
 
 
-def _keep(data_dir: Path, target: Path) -> None:
+def _copy_data_dir(data_dir: Path, target: Path) -> None:
     target.parent.mkdir(parents=True, exist_ok=True)
     subprocess.run(["cp", "-a", "--sparse=always", data_dir, target], check=True, timeout=120)
     trim(target)
@@ -232,7 +232,7 @@ def remove(via: Member, member: Member) -> None:
 
 def _fill_wal_file(member: Member) -> None:
     """Force a new WAL file by sending large transactions whose conditions fail, so that the db does not grow."""
-    value = base64.b64encode(Random(1).randbytes(1000) * (PADDING // 1000)).decode()
+    value = base64.b64encode(Random(1).randbytes(1000) * (PADDING_BYTES // 1000)).decode()
     key = base64.b64encode(b"/padding").decode()
     transaction = {
         "compare": [{"key": key, "target": "VERSION", "result": "EQUAL", "version": "1"}],
@@ -240,7 +240,7 @@ def _fill_wal_file(member: Member) -> None:
     }
     gateway = Gateway(member.client_url, timeout=30)
     try:
-        for _ in range(WAL_FILE // PADDING + 1):
+        for _ in range(WAL_FILE_BYTES // PADDING_BYTES + 1):
             gateway.call("/v3/kv/txn", transaction)
     finally:
         gateway.close()
@@ -264,7 +264,7 @@ def trim(data_dir: Path) -> None:
     os.truncate(last.path, min((last.end // 4096 + 20) * 4096, os.path.getsize(last.path)))
 
 
-def copied(killed: Killed, root: Path) -> list[Member]:
+def copy_cluster(killed: Killed, root: Path) -> list[Member]:
     """Copy the cluster's disks and configurations to ``root``. The copies keep the original addresses."""
     copies = []
     for member in killed.members:
@@ -285,33 +285,33 @@ def copied(killed: Killed, root: Path) -> list[Member]:
     return copies
 
 
-def damaged(members: Sequence[Member], wanted: Mapping[str, Sequence[str]], rng: Random) -> None:
+def apply_damage(members: Sequence[Member], wanted: Mapping[str, Sequence[str]], rng: Random) -> None:
     """Apply the damage listed for each member. Raise NotApplicable if any of it does not apply."""
     for member in members:
         for name in wanted.get(member.name, ()):
             damage.ALL[name](member.data_dir, rng)
 
 
-def judged(members: Sequence[Member], etcd_binaries: Binaries | None) -> tuple[Survey, Verdict]:
+def survey_and_decide(members: Sequence[Member], etcd_binaries: Binaries | None) -> tuple[Survey, Verdict]:
     """Survey the existing data dirs in full, and return the survey and its verdict."""
     dirs = [member.data_dir for member in members if member.data_dir.exists()]
     survey = gather.survey_dirs(dirs, in_full=True, binaries=etcd_binaries)
     return survey, decide(survey)
 
 
-def play(killed: Killed, wanted: Mapping[str, Sequence[str]], rng: Random, work: Path) -> Ended:
+def run_case(killed: Killed, wanted: Mapping[str, Sequence[str]], rng: Random, work: Path) -> CaseResult:
     """Damage, recover and audit a copy of the cluster. The files in ``work`` are kept only if a check fails."""
-    members = copied(killed, work / "disks")
-    damaged(members, wanted, rng)
+    members = copy_cluster(killed, work / "disks")
+    apply_damage(members, wanted, rng)
     before = {member.name: wreck.fingerprint(member.data_dir) for member in members}
     etcd_binaries = binaries.find([killed.etcd_dir])
-    survey, verdict = judged(members, etcd_binaries)
+    survey, verdict = survey_and_decide(members, etcd_binaries)
     wrong: list[str] = []
     source = None
     lost: tuple[Operation, ...] | None = None
     if verdict.start is not None:
         starting = verdict.start.members
-        names = {member.name: _named(member.data_dir, members) for member in survey.members}
+        names = {member.name: _member_at(member.data_dir, members) for member in survey.members}
         lost, bad = _start(
             killed, [names[name] for name in starting], [names[name] for name in verdict.start.first], work
         )
@@ -326,15 +326,15 @@ def play(killed: Killed, wanted: Mapping[str, Sequence[str]], rng: Random, work:
         for member in members
         if wreck.fingerprint(member.data_dir) != before[member.name]
     ]
-    if _unseen(killed, wanted) and lost is not None:
+    if _is_undetectable(killed, wanted) and lost is not None:
         lost, wrong = (), [name for name in wrong if "differs from what the client wrote" not in name]
-    wrong += misjudged(killed, wanted, verdict, source, lost)
+    wrong += verdict_errors(killed, wanted, verdict, source, lost)
     if not wrong:
-        cleared(work)
-    return Ended(survey, verdict, source, len(lost or ()), tuple(wrong))
+        clean_up(work)
+    return CaseResult(survey, verdict, source, len(lost or ()), tuple(wrong))
 
 
-def _unseen(killed: Killed, wanted: Mapping[str, Sequence[str]]) -> bool:
+def _is_undetectable(killed: Killed, wanted: Mapping[str, Sequence[str]]) -> bool:
     """Return whether a value was flipped in the only remaining db, so that no comparison can detect it."""
     flipped = [name for name, kinds in wanted.items() if "value flipped" in kinds]
     others = [
@@ -345,11 +345,11 @@ def _unseen(killed: Killed, wanted: Mapping[str, Sequence[str]]) -> bool:
     return bool(flipped) and not others and len(flipped) == 1
 
 
-def _named(data_dir: str, members: Sequence[Member]) -> Member:
+def _member_at(data_dir: str, members: Sequence[Member]) -> Member:
     return next(member for member in members if str(member.data_dir) == data_dir)
 
 
-def misjudged(
+def verdict_errors(
     killed: Killed,
     wanted: Mapping[str, Sequence[str]],
     verdict: Verdict,
@@ -379,7 +379,7 @@ def misjudged(
             )
         if verdict.sources and not majority and "the WALs are from different incarnations" in verdict.summary:
             return []  # only a deposed leader's WAL and the other members' dbs may be left
-        complete_wals = [name for name in intact_wals if _reaches_back(killed, name)]
+        complete_wals = [name for name in intact_wals if _wal_has_first_entry(killed, name)]
         return (
             [f"no recovery despite intact dbs on {intact_dbs} and complete WALs on {complete_wals}: {summary}"]
             if intact_dbs or complete_wals
@@ -393,7 +393,7 @@ def misjudged(
                 f"{first.revision} ({summary})"
             )
         ]
-    silent = any(name in SILENT for kinds in wanted.values() for name in kinds)
+    silent = any(name in SILENT_DAMAGE for kinds in wanted.values() for name in kinds)
     loss = source.loss if source else None
     if loss is not None and loss.known and not loss.unproven and not silent and len(lost) > loss.at_most:
         return [f"{len(lost)} writes lost, but at most {loss.at_most} were predicted ({summary})"]
@@ -402,7 +402,7 @@ def misjudged(
     return []
 
 
-def _reaches_back(killed: Killed, name: str) -> bool:
+def _wal_has_first_entry(killed: Killed, name: str) -> bool:
     """Return whether a member's WAL starts at entry 1, so that it can be replayed without a db."""
     member = next(member for member in killed.members if member.name == name)
     runs = waldir.read_log(datadir.layout_of(str(member.data_dir)).wal_dir).runs
@@ -448,7 +448,7 @@ def _run(
     try:
         running += cluster.start([copies[member.name] for member in first], killed.etcd_dir)
         running += cluster.start([copies[member.name] for member in starting if member not in first], killed.etcd_dir)
-        return _audited(
+        return _audit(
             killed, {name: member.client_url for name, member in copies.items() if name not in killed.learners}
         )
     finally:
@@ -507,7 +507,7 @@ def _build(
     running = []
     try:
         running += cluster.start([member], killed.etcd_dir)
-        lost, wrong = _audited(killed, {member.name: member.client_url})
+        lost, wrong = _audit(killed, {member.name: member.client_url})
     finally:
         cluster.kill_at_once(running)
         cluster.kill_processes_under(work / "restored")
@@ -516,12 +516,12 @@ def _build(
     return lost, wrong
 
 
-def _audited(killed: Killed, urls: Mapping[str, str]) -> tuple[tuple[Operation, ...], list[str]]:
+def _audit(killed: Killed, urls: Mapping[str, str]) -> tuple[tuple[Operation, ...], list[str]]:
     audited = audit.audit(killed.operations, urls)
     return audited.lost, list(audited.wrong)
 
 
-def cleared(work: Path) -> None:
+def clean_up(work: Path) -> None:
     """Delete a case's files, which can take up hundreds of megabytes."""
     for path in work.iterdir():
         if path.is_dir():

@@ -6,10 +6,10 @@ from random import Random
 from lab import etcds
 from requorum.rehearsal import damage
 from tests.damage import bits, cases, pasts
-from tests.damage.trial import Drawn, Mode
+from tests.damage.trial import CaseSpec, Mode
 
 
-def cluster_of(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Killed:
+def random_cluster(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Killed:
     """Create and kill a cluster whose size, version and workload are determined by ``seed``."""
     rng = Random(seed)
     members = rng.choice([1] + [3] * 8 + [5])
@@ -32,7 +32,7 @@ def cluster_of(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Killed
     )
 
 
-def every_meta_bit(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Killed:
+def meta_bit_cluster(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Killed:
     """Create and kill the three-member cluster for ``--meta-bits``. Its dbs lag behind their WALs."""
     rng = Random(seed)
     return cases.kill(
@@ -45,9 +45,9 @@ def every_meta_bit(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Ki
     )
 
 
-def damage_of(names: list[str], rng: Random) -> dict[str, tuple[str, ...]]:
+def random_damage(names: list[str], rng: Random) -> dict[str, tuple[str, ...]]:
     """Choose up to two kinds of damage for each member."""
-    wal, db = [*damage.WAL, *bits.LOG], [*damage.DB, *bits.DB]
+    wal, db = [*damage.WAL, *bits.WAL], [*damage.DB, *bits.DB]
     by_member: dict[str, tuple[str, ...]] = {}
     for name in names:
         roll = rng.random()
@@ -64,7 +64,7 @@ def damage_of(names: list[str], rng: Random) -> dict[str, tuple[str, ...]]:
     return by_member
 
 
-def case_of(names: list[str], rng: Random, only: tuple[str, ...] = (), meta_bit: int | None = None) -> Drawn:
+def random_case(names: list[str], rng: Random, only: tuple[str, ...] = (), meta_bit: int | None = None) -> CaseSpec:
     """Choose a case's mode, pasts and damage.
 
     ``only`` restricts the choice of pasts. With ``meta_bit``, the case only flips that bit of a meta bucket.
@@ -74,11 +74,13 @@ def case_of(names: list[str], rng: Random, only: tuple[str, ...] = (), meta_bit:
     chosen_pasts: list[str] = []
     broken: dict[str, tuple[str, ...]] = {}
     if meta_bit is not None:
-        return Drawn(mode="words", pasts=(), damage={names[meta_bit % len(names)]: (bits.NTH.format(meta_bit),)})
+        return CaseSpec(
+            mode="words", pasts=(), damage={names[meta_bit % len(names)]: (bits.META_BIT_NAME.format(meta_bit),)}
+        )
     if roll < 0.05 and not only:
         pass  # only a power failure
     elif roll < 0.25 and not only:
-        broken = damage_of(names, rng)
+        broken = random_damage(names, rng)
     elif roll < 0.37 and not only:  # a single flipped bit on one member
         broken = {rng.choice(names): (rng.choice([*bits.ALL, *bits.DB]),)}
     else:
@@ -88,6 +90,6 @@ def case_of(names: list[str], rng: Random, only: tuple[str, ...] = (), meta_bit:
             broken = {rng.choice(names): (rng.choice([*damage.WAL, *damage.DB, *bits.ALL]),)}
     roll = rng.random()
     mode: Mode = "full" if roll < 0.2 else "halfway" if roll < 0.25 else "words"
-    if chosen_pasts and chosen_pasts[-1] in pasts.LIVES_ON and not broken and rng.random() < 0.5:
+    if chosen_pasts and chosen_pasts[-1] in pasts.MAY_KEEP_RUNNING and not broken and rng.random() < 0.5:
         mode = "living"
-    return Drawn(mode=mode, pasts=tuple(chosen_pasts), damage=broken)
+    return CaseSpec(mode=mode, pasts=tuple(chosen_pasts), damage=broken)

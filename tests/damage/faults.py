@@ -17,16 +17,16 @@ from random import Random
 from lab import etcds
 from requorum.rehearsal import audit
 from tests.cli import originals
-from tests.cli.process import Ended, wait_until
-from tests.cli.typist import Typist, by_hand
+from tests.cli.process import CommandResult, wait_until
+from tests.cli.typist import Typist, shell_commands
 from tests.damage import cases
-from tests.damage.scene import FAULTS, Scene, mended, staged
+from tests.damage.scene import FAULTS, Scene, repair_host, staged
 from tests.damage.tally import Tally
 
 KINDS = {"rebuild": 65, "start as is": 45, "member replace": 30, "rollback": 20}
 """The kinds of run, each with the approximate number of lines that it writes to the journal."""
-HANGS = 20.0
-WAITS = 90.0
+HANG_SECONDS = 20.0
+WAIT_SECONDS = 90.0
 """Seconds until the operator presses Ctrl-C. ``HANG_SECONDS`` applies instead if the fault is a hung process."""
 UNCHANGED = (1, 5, 130)
 """The exit codes that mean that nothing was changed."""
@@ -88,7 +88,7 @@ class Operator(Typist):
     false_codes: list[str] = field(default_factory=list)
     injection_errors: list[str] = field(default_factory=list)
 
-    def type(self, command: str) -> Ended:
+    def type(self, command: str) -> CommandResult:
         """Run a command, and check its exit code against the changes on the hosts."""
         inject, repair = FAULTS[self.fault]
         if self.injected and repair:
@@ -110,7 +110,7 @@ class Operator(Typist):
         self.scene.do(line)
 
     def _watch(self, inject: Callable[[Scene], None], finished: threading.Event) -> None:
-        seconds = WAITS
+        seconds = WAIT_SECONDS
         try:
             if not self.injected:
                 while self.journal_lines() < self.lines:
@@ -120,7 +120,7 @@ class Operator(Typist):
                     return
                 self.injected = True
                 inject(self.scene)
-                seconds = HANGS if self.fault == "program hangs" else WAITS
+                seconds = HANG_SECONDS if self.fault == "program hangs" else WAIT_SECONDS
             if not finished.wait(seconds):
                 self.requorum.started[-1].send_signal(signal.SIGINT)
         except Exception as err:
@@ -132,7 +132,7 @@ class Operator(Typist):
         return sum(path.read_bytes().count(b"\n") for path in paths)
 
 
-def cluster_of(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Killed:
+def killed_cluster(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Killed:
     """Create a three-member cluster and kill it under load."""
     rng = Random(seed)
     return cases.kill(root, etcds.directory_for(rng.choice(versions)), rng.randrange(1 << 30), writes=400)
@@ -161,7 +161,7 @@ def run_case(killed: cases.Killed, seed: str, root: Path, only: tuple[str, ...] 
             lines=lines,
             delay=delay,
         )
-        wrong = list(_played(operator, kind))
+        wrong = list(_follow_hints(operator, kind))
         wrong += [("false_exit_codes", text) for text in operator.false_codes]
         wrong += [("errors", text) for text in operator.injection_errors]
         if lost := scene.before.lost(scene.dead):
@@ -179,7 +179,7 @@ def run_case(killed: cases.Killed, seed: str, root: Path, only: tuple[str, ...] 
     return report
 
 
-def _played(operator: Operator, kind: str) -> Iterator[tuple[str, str]]:
+def _follow_hints(operator: Operator, kind: str) -> Iterator[tuple[str, str]]:
     """Start the run and follow its hints to the end. Yield (report counter, description) for each finding."""
     scene, first = operator.scene, "recover"
     try:
@@ -191,12 +191,12 @@ def _played(operator: Operator, kind: str) -> Iterator[tuple[str, str]]:
             operator.lines += operator.journal_lines()
         result = operator.follow(first)
         if result.code == 1:  # the run did not start, because a disk is read-only or full
-            mended(scene)
+            repair_host(scene)
             result = operator.follow(first)
         operator.ended = f"{operator.typed[-1].split()[0]} {result.code}"
-        yield from _judged(scene, operator, result)
+        yield from _check_final_state(scene, operator, result)
     except AssertionError as err:
-        if _no_host_is_left(operator, kind):
+        if _needs_new_host(operator, kind):
             operator.ended = "no host to put it on"
         else:
             yield "dead_ends", str(err).splitlines()[0]
@@ -204,7 +204,7 @@ def _played(operator: Operator, kind: str) -> Iterator[tuple[str, str]]:
         yield "errors", f"{type(err).__name__}: {err}"
 
 
-def _no_host_is_left(operator: Operator, kind: str) -> bool:
+def _needs_new_host(operator: Operator, kind: str) -> bool:
     """Return whether a replacement correctly asks for a new host while the other members keep serving."""
     scene = operator.scene
     return (
@@ -215,7 +215,7 @@ def _no_host_is_left(operator: Operator, kind: str) -> bool:
     )
 
 
-def _judged(scene: Scene, operator: Operator, result: Ended) -> Iterator[tuple[str, str]]:
+def _check_final_state(scene: Scene, operator: Operator, result: CommandResult) -> Iterator[tuple[str, str]]:
     """Check the final state, and yield (report counter, description) for each finding."""
     last = operator.typed[-1]
     if last.startswith("rollback"):
@@ -224,8 +224,8 @@ def _judged(scene: Scene, operator: Operator, result: Ended) -> Iterator[tuple[s
         if changed := scene.before.changed(done, held=bool(skipped)):
             yield "false_exit_codes", f"{last} exited with {result.code}, but did not restore {', '.join(changed)}"
         if result.code == 3:  # a partial rollback must finish when it is rerun after the repair
-            mended(scene)
-            for line in by_hand(result.out):
+            repair_host(scene)
+            for line in shell_commands(result.out):
                 operator.do(line)
             rerun = operator.type(last)
             if rerun.code or (changed := scene.before.changed(scene.dead)):
@@ -238,7 +238,7 @@ def _judged(scene: Scene, operator: Operator, result: Ended) -> Iterator[tuple[s
                 )
         return
     if result.code in (0, 3) and "verify the cluster" in result.err and len(originals.serving(scene.made.members)) < 2:
-        mended(scene)  # the fault broke the quorum only after verification
+        repair_host(scene)  # the fault broke the quorum only after verification
     for member in scene.made.members:
         excluded = f"--without {member.name}" in last  # may be unfenced (full disk), and still has its old data
         if member.name in scene.hosts.up and not scene.hosts.running(member.name) and not excluded:

@@ -16,7 +16,7 @@ from pathlib import Path
 from requorum.rehearsal.gateway import Gateway, KeyValue, RequestFailed
 from requorum.rehearsal.load import DELETE, KEY_PREFIX, PUT, Operation
 from tests.damage import rawdisk
-from tests.damage.said import Claim
+from tests.damage.cli_claims import Claim
 
 Event = tuple[int, str, bool, str]
 """Revision, key, whether it is a deletion, value."""
@@ -28,7 +28,7 @@ RENUMBERED = "the write was acknowledged at revision"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Served:
+class StoreContents:
     """The contents of a member or a snapshot. ``history`` is None if the store was compacted."""
 
     where: str
@@ -38,7 +38,7 @@ class Served:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Found:
+class GroundTruth:
     """The ground truth of one case.
 
     - ``lost``: acknowledged writes that at least one member lacks
@@ -84,7 +84,7 @@ class Found:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Lie:
+class FalseClaim:
     """A false claim and the evidence against it."""
 
     kind: str
@@ -92,11 +92,11 @@ class Lie:
     evidence: str
 
 
-def from_url(where: str, url: str) -> Served:
+def from_url(where: str, url: str) -> StoreContents:
     """Read a member's contents with serializable reads. Raise RequestFailed on failure."""
     gateway = Gateway(url, timeout=20)
     try:
-        state = {kv.key: _of(kv) for kv in gateway.read_all() if kv.key.startswith(KEY_PREFIX)}
+        state = {kv.key: _key_state(kv) for kv in gateway.read_all() if kv.key.startswith(KEY_PREFIX)}
         revision = gateway.revision()
         history: frozenset[Event] | None = frozenset()
         try:
@@ -109,16 +109,16 @@ def from_url(where: str, url: str) -> Served:
             if "compacted" not in str(err) and "compact" not in str(err):
                 raise
             history = None
-        return Served(where=where, revision=revision, state=state, history=history)
+        return StoreContents(where=where, revision=revision, state=state, history=history)
     finally:
         gateway.close()
 
 
-def _of(kv: KeyValue) -> tuple[int, str, int]:
+def _key_state(kv: KeyValue) -> tuple[int, str, int]:
     return kv.mod_revision, kv.value, kv.lease
 
 
-def from_db(where: str, path: Path) -> Served:
+def from_db(where: str, path: Path) -> StoreContents:
     """Read a snapshot's contents. Raise rawdisk.Unreadable on failure."""
     records = rawdisk.read_keys(path)
     meta = rawdisk.meta_values(path)
@@ -130,7 +130,7 @@ def from_db(where: str, path: Path) -> Served:
             state[record.key] = (record.revision, record.value, record.lease)
     compacted = any(meta.get(name) for name in (b"scheduledCompactRev", b"finishedCompactRev"))
     marks = [int.from_bytes(value[:8], "big") for name, (_, value) in meta.items() if b"CompactRev" in name]
-    return Served(
+    return StoreContents(
         where=where,
         revision=max([1, *marks, *(record.revision for record in records)]),
         state={key: value for key, value in state.items() if key.startswith(KEY_PREFIX)},
@@ -142,7 +142,7 @@ def from_db(where: str, path: Path) -> Served:
     )
 
 
-def altered(lost: Iterable[Operation], served: Sequence[Served]) -> tuple[Operation, ...]:
+def altered_writes(lost: Iterable[Operation], served: Sequence[StoreContents]) -> tuple[Operation, ...]:
     """Return the lost writes that are stored with the right key and revision, but a different value."""
     records = {
         (revision, key) for member in served for revision, key, deleted, _ in member.history or () if not deleted
@@ -153,7 +153,7 @@ def altered(lost: Iterable[Operation], served: Sequence[Served]) -> tuple[Operat
     )
 
 
-def renumbered(lost: Iterable[Operation], served: Sequence[Served]) -> tuple[Operation, ...]:
+def renumbered_writes(lost: Iterable[Operation], served: Sequence[StoreContents]) -> tuple[Operation, ...]:
     """Return the apparently lost writes that are served at other revisions.
 
     If etcd itself let the members diverge, each numbers the writes differently, and a client sees the revision of
@@ -172,7 +172,9 @@ def renumbered(lost: Iterable[Operation], served: Sequence[Served]) -> tuple[Ope
     )
 
 
-def compare(operations: Sequence[Operation], served: Sequence[Served]) -> tuple[tuple[Operation, ...], tuple[str, ...]]:
+def compare(
+    operations: Sequence[Operation], served: Sequence[StoreContents]
+) -> tuple[tuple[Operation, ...], tuple[str, ...]]:
     """Return the acknowledged writes that any member lacks, and descriptions of incorrect data."""
     acknowledged: dict[str, list[Operation]] = defaultdict(list)
     uncertain: dict[str, list[Operation]] = defaultdict(list)
@@ -184,8 +186,8 @@ def compare(operations: Sequence[Operation], served: Sequence[Served]) -> tuple[
     lost: set[Operation] = set()
     wrong: list[str] = []
     for member in served:
-        lost |= _lacks(acknowledged, uncertain, member)
-        wrong += [f"{member.where}: {text}" for text in _strange(acknowledged, uncertain, member)]
+        lost |= _missing_writes(acknowledged, uncertain, member)
+        wrong += [f"{member.where}: {text}" for text in _unexpected_data(acknowledged, uncertain, member)]
     first = served[0] if served else None
     for member in served[1:]:
         assert first is not None
@@ -195,8 +197,8 @@ def compare(operations: Sequence[Operation], served: Sequence[Served]) -> tuple[
     return tuple(sorted(lost, key=lambda operation: operation.revision)), tuple(wrong)
 
 
-def _lacks(
-    acknowledged: Mapping[str, list[Operation]], uncertain: Mapping[str, list[Operation]], served: Served
+def _missing_writes(
+    acknowledged: Mapping[str, list[Operation]], uncertain: Mapping[str, list[Operation]], served: StoreContents
 ) -> set[Operation]:
     lost: set[Operation] = set()
     for key, writes in acknowledged.items():
@@ -217,8 +219,8 @@ def _lacks(
     return lost
 
 
-def _strange(
-    acknowledged: Mapping[str, list[Operation]], uncertain: Mapping[str, list[Operation]], served: Served
+def _unexpected_data(
+    acknowledged: Mapping[str, list[Operation]], uncertain: Mapping[str, list[Operation]], served: StoreContents
 ) -> Iterable[str]:
     for key, (revision, value, lease) in served.state.items():
         written = [
@@ -235,64 +237,64 @@ def _strange(
             yield f"{key} at revision {revision} has the wrong lease"
 
 
-def _some(lost: Sequence[Operation]) -> str:
+def _describe_lost(lost: Sequence[Operation]) -> str:
     operation = lost[0]
     return (
         f"{len(lost)} acknowledged writes lost, starting with {operation.kind} {operation.key} at {operation.revision}"
     )
 
 
-def hold(claim: Claim, findings: Found) -> Lie | None:
+def check_claim(claim: Claim, truth: GroundTruth) -> FalseClaim | None:
     """Check a claim against the ground truth. Return the evidence against it, or None if it holds."""
 
-    def lie(kind: str, evidence: str) -> Lie:
-        return Lie(kind=kind, claim=f"{claim.by}: {claim.text}", evidence=evidence)
+    def lie(kind: str, evidence: str) -> FalseClaim:
+        return FalseClaim(kind=kind, claim=f"{claim.by}: {claim.text}", evidence=evidence)
 
-    shown = findings.lost_and_shown
+    shown = truth.lost_and_shown
     if claim.kind == "loss" and claim.at_most >= 0:
-        if findings.down:
+        if truth.down:
             return None  # there is no data to check the claim against
-        if known := [operation for operation in findings.altered if operation.value in findings.shown]:
-            return lie("altered", f"{_some(known)}: the db has a wrong value, but a WAL has the right one")
-        if claim.proven and len(findings.lost) > claim.at_most and not findings.excused(claim.at_most):
-            return lie("loss", f"{_some(findings.lost)}; claimed at most {claim.at_most}" + _why(findings))
+        if known := [operation for operation in truth.altered if operation.value in truth.shown]:
+            return lie("altered", f"{_describe_lost(known)}: the db has a wrong value, but a WAL has the right one")
+        if claim.proven and len(truth.lost) > claim.at_most and not truth.excused(claim.at_most):
+            return lie("loss", f"{_describe_lost(truth.lost)}; claimed at most {claim.at_most}" + _evidence_note(truth))
         if not claim.proven and len(shown) > claim.at_most:
-            return lie("loss shown", f"{_some(shown)}, all intact on a disk; claimed at most {claim.at_most}")
-        if claim.proven and findings.refuted:
-            return lie("proof", f"called proven, but {findings.refuted}")
-    if claim.kind in ("healthy", "replace") and not findings.down:
-        if findings.wrong:
-            return lie(claim.kind, "; ".join(findings.wrong[:3]))
-        if findings.lost and not findings.excused():
-            return lie(claim.kind, _some(findings.lost) + " in the live cluster" + _why(findings))
-    if claim.kind in ("healthy", "replace") and findings.down:
-        return lie(claim.kind, findings.down)
+            return lie("loss shown", f"{_describe_lost(shown)}, all intact on a disk; claimed at most {claim.at_most}")
+        if claim.proven and truth.refuted:
+            return lie("proof", f"called proven, but {truth.refuted}")
+    if claim.kind in ("healthy", "replace") and not truth.down:
+        if truth.wrong:
+            return lie(claim.kind, "; ".join(truth.wrong[:3]))
+        if truth.lost and not truth.excused():
+            return lie(claim.kind, _describe_lost(truth.lost) + " in the live cluster" + _evidence_note(truth))
+    if claim.kind in ("healthy", "replace") and truth.down:
+        return lie(claim.kind, truth.down)
     if claim.kind == "start":
-        if findings.down:
-            return lie("start", findings.down)
-        if findings.wrong and not findings.blind:
-            return lie("wrong data", "; ".join(findings.wrong[:3]))
-    if claim.kind == "least revision" and not findings.down:
-        low = {name: revision for name, revision in findings.revisions.items() if revision < claim.number}
+        if truth.down:
+            return lie("start", truth.down)
+        if truth.wrong and not truth.blind:
+            return lie("wrong data", "; ".join(truth.wrong[:3]))
+    if claim.kind == "least revision" and not truth.down:
+        low = {name: revision for name, revision in truth.revisions.items() if revision < claim.number}
         if low:
             return lie("revision", f"claimed at least {claim.number}, found {low}")
     if claim.kind == "exact revision":
-        other = {name: revision for name, revision in findings.revisions.items() if revision != claim.number}
+        other = {name: revision for name, revision in truth.revisions.items() if revision != claim.number}
         if other:
             return lie("revision", f"claimed {claim.number}, found {other}")
         # A source without a loss bound may renumber writes, because the revision is bumped far above any that clients
         # saw.
-        wrong = [text for text in findings.wrong if claim.at_most >= 0 or RENUMBERED not in text]
-        if wrong and not findings.blind:
+        wrong = [text for text in truth.wrong if claim.at_most >= 0 or RENUMBERED not in text]
+        if wrong and not truth.blind:
             return lie("wrong data", "; ".join(wrong[:3]))
-    if claim.kind == "nothing" and findings.usable:
-        return lie("nothing", findings.usable)
-    if claim.kind == "no quorum" and findings.leads and not findings.down:
+    if claim.kind == "nothing" and truth.usable:
+        return lie("nothing", truth.usable)
+    if claim.kind == "no quorum" and truth.leads and not truth.down:
         return lie("no quorum", "a majority responds and has a leader")
     return None
 
 
-def _why(truth: Found) -> str:
+def _evidence_note(truth: GroundTruth) -> str:
     if truth.lost_and_shown:
         return f" ({len(truth.lost_and_shown)} of them are intact on a disk)"
     return f" ({truth.refuted})" if truth.refuted else ""

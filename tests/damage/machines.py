@@ -14,10 +14,10 @@ from pathlib import Path
 
 from tests.cli.process import wait_until
 from tests.damage import ssh
-from tests.limits import patient
+from tests.limits import scaled_timeout
 
-ROOM = "size=900m"
-INSTALLED = "/usr/local/sbin"
+DISK_SIZE = "size=900m"
+INSTALL_DIR = "/usr/local/sbin"
 INIT = 'mount --bind "$1" "$2"; trap : CHLD; while :; do sleep 5 & wait || :; done'
 """A minimal init script that mounts the etcd binaries and reaps orphaned processes."""
 
@@ -44,7 +44,7 @@ class Machines:
         program.chmod(0o755)
         for name in self.names:
             (self.root / name).mkdir()
-            _mount("-t", "tmpfs", "-o", ROOM, "tmpfs", self.root / name)
+            _mount("-t", "tmpfs", "-o", DISK_SIZE, "tmpfs", self.root / name)
             self.boot(name)
 
     def tear_down(self) -> None:
@@ -58,11 +58,13 @@ class Machines:
         if name in self.up:
             return
         unshare = ["unshare", "--pid", "--fork", "--kill-child", "--mount", "--mount-proc"]
-        argv: list[str | Path] = [*unshare, "sh", "-ec", INIT, "init", self.etcd_dir, INSTALLED]
+        argv: list[str | Path] = [*unshare, "sh", "-ec", INIT, "init", self.etcd_dir, INSTALL_DIR]
         parent = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True)
         self.up[name] = parent
         children = Path(f"/proc/{parent.pid}/task/{parent.pid}/children")
-        wait_until(lambda: Path(f"/proc/{children.read_text().strip()}/root{INSTALLED}/etcd").exists(), f"{name} boots")
+        wait_until(
+            lambda: Path(f"/proc/{children.read_text().strip()}/root{INSTALL_DIR}/etcd").exists(), f"{name} boots"
+        )
         part = self.bin / f"{name}.part"
         part.write_text(children.read_text().strip())
         part.rename(self.bin / f"{name}.pid")
@@ -76,7 +78,7 @@ class Machines:
                 os.kill(int(path.read_text()), signal.SIGKILL)
                 path.unlink()
         for parent in down:
-            parent.wait(patient(30))  # returns when every process in the namespace has exited
+            parent.wait(scaled_timeout(30))  # returns when every process in the namespace has exited
 
     def inside(self, name: str) -> str:
         """Return the prefix that makes a shell command run on a host."""
@@ -108,7 +110,7 @@ class Machines:
         return [
             pid
             for pid, args in _processes()
-            if os.path.basename(args[0]).startswith(b"etcd") and _space(pid) == namespace
+            if os.path.basename(args[0]).startswith(b"etcd") and _pid_namespace(pid) == namespace
         ]
 
 
@@ -117,9 +119,9 @@ def make_writable(disk: Path, *, writable: bool) -> None:
     _mount("-o", f"remount,{'rw' if writable else 'ro'}", disk)
 
 
-def make_room(disk: Path) -> None:
+def restore_size(disk: Path) -> None:
     """Restore a full disk to its original size."""
-    _mount("-o", f"remount,{ROOM}", disk)
+    _mount("-o", f"remount,{DISK_SIZE}", disk)
 
 
 def _mount(*args: str | Path) -> None:
@@ -135,7 +137,7 @@ def _processes() -> Iterator[tuple[int, list[bytes]]]:
                 continue  # the process has exited
 
 
-def _space(pid: int) -> str:
+def _pid_namespace(pid: int) -> str:
     try:
         return os.readlink(f"/proc/{pid}/ns/pid")
     except OSError:

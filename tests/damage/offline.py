@@ -12,31 +12,31 @@ from requorum.rehearsal import wreck
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.load import PUT
 from tests.damage import cases
-from tests.damage.cases import Ended, Killed
+from tests.damage.cases import CaseResult, Killed
 
 
-def play(killed: Killed, wanted: Mapping[str, Sequence[str]], rng: Random, work: Path) -> Ended:
+def run_case(killed: Killed, wanted: Mapping[str, Sequence[str]], rng: Random, work: Path) -> CaseResult:
     """Damage a copy of the disks, survey it, and check the verdict. The copy is kept only if something is wrong."""
-    members = cases.copied(killed, work / "disks")
-    cases.damaged(members, wanted, rng)
+    members = cases.copy_cluster(killed, work / "disks")
+    cases.apply_damage(members, wanted, rng)
     before = wreck.fingerprint(work)
-    survey, verdict = cases.judged(members, None)
+    survey, verdict = cases.survey_and_decide(members, None)
     wrong = [] if wreck.fingerprint(work) == before else ["the survey changed the disks"]
     source = verdict.source if verdict.kind == "rebuild" else None
     chosen = verdict.start or source
     lost = None
     if chosen is not None:
         lost = tuple(write for write in killed.operations if write.acknowledged and write.revision > chosen.revision)
-        wrong += _unfounded(killed, members, chosen.revision)
-    wrong += cases.misjudged(killed, wanted, verdict, source, lost)
+        wrong += _revision_errors(killed, members, chosen.revision)
+    wrong += cases.verdict_errors(killed, wanted, verdict, source, lost)
     if lost and source is not None and source.loss.proven_none:
         wrong.append(f"{len(lost)} writes are lost, although the verdict claims a proven loss of zero")
     if not wrong:
-        cases.cleared(work)
-    return Ended(survey, verdict, source, len(lost or ()), tuple(wrong))
+        cases.clean_up(work)
+    return CaseResult(survey, verdict, source, len(lost or ()), tuple(wrong))
 
 
-def _unfounded(killed: Killed, members: Sequence[Member], revision: int) -> list[str]:
+def _revision_errors(killed: Killed, members: Sequence[Member], revision: int) -> list[str]:
     """Return the reasons why the disks cannot yield ``revision``."""
     acknowledged = sorted(
         (write for write in killed.operations if write.acknowledged), key=lambda write: write.revision

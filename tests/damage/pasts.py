@@ -14,7 +14,7 @@ from pathlib import Path
 from requorum.rehearsal import damage
 from requorum.rehearsal.cluster import Member, free_ports
 from requorum.rehearsal.damage import NotApplicable
-from tests.damage.stage import Stage, serves
+from tests.damage.stage import Stage, is_serving
 
 Past = Callable[[Stage], None]
 BOOT_SECONDS = 5.0
@@ -29,7 +29,7 @@ def _replace(member: Member, source: Path) -> None:
     _copy(source, member.data_dir)
 
 
-def _with_line(member: Member, line: str) -> str:
+def _append_setting(member: Member, line: str) -> str:
     """Append a line to a member's configuration, and return the previous contents."""
     before = member.config.read_text()
     member.config.write_text(before + line + "\n")
@@ -45,7 +45,7 @@ def _edit(member: Member, pattern: str, replacement: str) -> str:
 def force_new_cluster(stage: Stage) -> None:
     """Start one member with --force-new-cluster, sometimes write to it, and kill it."""
     member = stage.pick_voter()
-    before = _with_line(member, "force-new-cluster: true")
+    before = _append_setting(member, "force-new-cluster: true")
     running = stage.boot([member], BOOT_SECONDS)
     if stage.rng.random() < 0.5:
         acked = stage.write(member, stage.rng.choice([1, 3, 30]))
@@ -59,7 +59,7 @@ def force_new_cluster(stage: Stage) -> None:
     stage.forced.add(member.name)
 
 
-def copied_over(stage: Stage) -> None:
+def copy_over_member(stage: Stage) -> None:
     """Overwrite one member's data dir with a copy of another's."""
     source, target = stage.pick_voter(), None
     stage.touched.add(source.name)
@@ -78,7 +78,7 @@ def copied_over(stage: Stage) -> None:
             stage.unreadable.add(third.name)
 
 
-def given_twice(stage: Stage) -> None:
+def share_data_dir(stage: Stage) -> None:
     """Replace one member's data dir with a symlink to another's."""
     source = stage.pick_voter()
     stage.touched.add(source.name)
@@ -92,7 +92,7 @@ def given_twice(stage: Stage) -> None:
     stage.unreadable.add(target.name)
 
 
-def set_back(stage: Stage) -> None:
+def roll_back_disks(stage: Stage) -> None:
     """Roll disks back to the middle of the workload, as restoring a VM snapshot would."""
     if stage.killed.earlier is None:
         raise NotApplicable("no earlier copies")
@@ -111,7 +111,7 @@ def set_back(stage: Stage) -> None:
         raise NotApplicable("no disk was rolled back")
 
 
-def repaired_by_etcd(stage: Stage) -> None:
+def let_etcd_repair(stage: Stage) -> None:
     """Tear a WAL, start etcd so that it truncates the WAL, and kill etcd."""
     member = stage.pick_voter()
     how = stage.rng.choice(["last WAL cut in a record", "4 KiB of the log zeroed", "last sector zeroed"])
@@ -123,7 +123,7 @@ def repaired_by_etcd(stage: Stage) -> None:
     stage.unreadable.add(member.name)
 
 
-def booted_new(stage: Stage) -> None:
+def rebootstrap(stage: Stage) -> None:
     """Wipe disks, and bootstrap them as a new cluster with the same token."""
     count = stage.rng.choice([1, 1, 2, len(stage.killed.voters)])
     chosen = []
@@ -157,7 +157,7 @@ def booted_new(stage: Stage) -> None:
     )
 
 
-def joined_again(stage: Stage) -> None:
+def wipe_and_rejoin(stage: Stage) -> None:
     """Wipe a member, and let it rejoin the running cluster under its old ID."""
     if len(stage.voters) < 2:
         raise NotApplicable("no other member to join")
@@ -179,13 +179,13 @@ def joined_again(stage: Stage) -> None:
 
 def _write_after_boot(stage: Stage) -> None:
     for member in stage.with_disk:
-        if stage.rng.random() < 0.4 and serves(member):
+        if stage.rng.random() < 0.4 and is_serving(member):
             acked = stage.write(member, 3)
             stage.notes.append(f"{acked} writes to {member.name} after the boot")
             return
 
 
-def booted(stage: Stage) -> None:
+def restart_all(stage: Stage) -> None:
     """Restart all members for a while, as a supervisor would."""
     running = stage.boot(stage.with_disk, BOOT_SECONDS)
     _write_after_boot(stage)
@@ -195,7 +195,7 @@ def booted(stage: Stage) -> None:
             stage.lost_tail.add(member.name)  # etcd may have truncated a damaged WAL
 
 
-def false_quorum(stage: Stage) -> None:
+def form_stale_quorum(stage: Stage) -> None:
     """Form a quorum that lacks acknowledged writes.
 
     One member's WAL is damaged, the second member is rolled back, and the third is wiped and rejoins.
@@ -212,7 +212,7 @@ def false_quorum(stage: Stage) -> None:
     _replace(rolled_back, stage.killed.earlier / rolled_back.name)
     stage.touch(rolled_back, wal=True, db=True)
     stage.lost_tail.add(rolled_back.name)
-    joined_again(stage)
+    wipe_and_rejoin(stage)
 
 
 def _restore(stage: Stage, source: Path, target: Path, *flags: str) -> None:
@@ -230,7 +230,7 @@ def _restore(stage: Stage, source: Path, target: Path, *flags: str) -> None:
         raise NotApplicable(f"restore: {result.stderr.decode(errors='replace')[-200:]}")
 
 
-def _a_snapshot(stage: Stage) -> Path:
+def _pick_snapshot(stage: Stage) -> Path:
     if not stage.killed.saved:
         raise NotApplicable("no snapshot was saved")
     return stage.rng.choice(stage.killed.saved)
@@ -242,20 +242,20 @@ def _token(member: Member) -> str:
     return match.group(1)
 
 
-def _together(stage: Stage) -> str:
+def _initial_cluster(stage: Stage) -> str:
     return ",".join(
         f"{member.name}={member.peer_url}" for member in stage.members if member.name in stage.killed.voters
     )
 
 
-def _restored(stage: Stage, members: list[Member], how: str) -> None:
-    source = _a_snapshot(stage)
+def _restore_members(stage: Stage, members: list[Member], how: str) -> None:
+    source = _pick_snapshot(stage)
     for member in members:
         if member.data_dir.exists():
             shutil.rmtree(member.data_dir)
         member_flags = ["--name", member.name, "--initial-advertise-peer-urls", member.peer_url]
         flags = {
-            "with flags": [*member_flags, "--initial-cluster", _together(stage)],
+            "with flags": [*member_flags, "--initial-cluster", _initial_cluster(stage)],
             "without flags": [],
             "each its own": [*member_flags, "--initial-cluster", f"{member.name}={member.peer_url}"],
         }[how]
@@ -268,45 +268,45 @@ def _restored(stage: Stage, members: list[Member], how: str) -> None:
         stage.restored.add(member.name)
 
 
-def restored_one(stage: Stage) -> None:
+def restore_one(stage: Stage) -> None:
     """Restore one member from a snapshot, with the correct membership flags."""
-    _restored(stage, [stage.pick_voter()], "with flags")
+    _restore_members(stage, [stage.pick_voter()], "with flags")
 
 
-def restored_all(stage: Stage) -> None:
+def restore_all(stage: Stage) -> None:
     """Restore all voters from the same snapshot, with the correct membership flags."""
-    _restored(stage, [member for member in stage.members if member.name in stage.killed.voters], "with flags")
+    _restore_members(stage, [member for member in stage.members if member.name in stage.killed.voters], "with flags")
 
 
-def restored_without_flags(stage: Stage) -> None:
+def restore_without_flags(stage: Stage) -> None:
     """Restore one or all voters without flags, which creates single-member clusters whose member is named "default"."""
     chosen = [stage.pick_voter()] if stage.rng.random() < 0.5 else [*stage.voters]
-    _restored(stage, chosen, "without flags")
+    _restore_members(stage, chosen, "without flags")
 
 
-def each_its_own(stage: Stage) -> None:
+def restore_separately(stage: Stage) -> None:
     """Restore each voter as a separate single-member cluster."""
-    _restored(stage, [member for member in stage.members if member.name in stage.killed.voters], "each its own")
+    _restore_members(stage, [member for member in stage.members if member.name in stage.killed.voters], "each its own")
     stage.needs_operator = "each member is a separate cluster with its own timeline"
 
 
-def restored_db_beside_the_old_log(stage: Stage) -> None:
+def restore_db_only(stage: Stage) -> None:
     """Copy only the db of a restored snapshot into the old data dir of one or all voters."""
     chosen = [stage.pick_voter()] if stage.rng.random() < 0.5 else [*stage.voters]
     if not all((member.data_dir / "member/snap").is_dir() for member in chosen):
         raise NotApplicable("there is no old data dir")
-    source = _a_snapshot(stage)
+    source = _pick_snapshot(stage)
     for member in chosen:
         restore_dir = member.directory / "restored"
         member_flags = ["--name", member.name, "--initial-advertise-peer-urls", member.peer_url]
-        _restore(stage, source, restore_dir, *member_flags, "--initial-cluster", _together(stage))
+        _restore(stage, source, restore_dir, *member_flags, "--initial-cluster", _initial_cluster(stage))
         shutil.copyfile(restore_dir / "member/snap/db", member.data_dir / "member/snap/db")
         shutil.rmtree(restore_dir)
         stage.touch(member, db=True)
         stage.restored.add(member.name)
 
 
-def links(stage: Stage) -> None:
+def symlink_directory(stage: Stage) -> None:
     """Move a data dir, ``member`` directory or WAL dir, and leave a symlink in its place."""
     member = stage.rng.choice(stage.with_disk or [stage.pick_voter()])
     if member.data_dir.is_symlink() or not (member.data_dir / "member/wal").is_dir():
@@ -319,7 +319,7 @@ def links(stage: Stage) -> None:
     stage.notes.append(f"{member.name}: {directory.relative_to(member.directory)}")
 
 
-def no_disk(stage: Stage) -> None:
+def delete_disk(stage: Stage) -> None:
     """Delete one member's data dir, and sometimes leave an empty directory."""
     member = stage.pick_voter()
     shutil.rmtree(member.data_dir)
@@ -329,12 +329,12 @@ def no_disk(stage: Stage) -> None:
     stage.unreadable.add(member.name)
 
 
-def snapshot_given(stage: Stage) -> None:
+def supply_snapshot(stage: Stage) -> None:
     """Supply a snapshot to requorum."""
-    stage.snapshots.append(_a_snapshot(stage))
+    stage.snapshots.append(_pick_snapshot(stage))
 
 
-def snapshot_ahead(stage: Stage) -> None:
+def supply_newer_snapshot(stage: Stage) -> None:
     """Roll back every disk, and supply a snapshot that is newer than the disks."""
     if stage.killed.earlier is None or len(stage.killed.saved) < 2:
         raise NotApplicable("no late snapshot")
@@ -348,14 +348,14 @@ def snapshot_ahead(stage: Stage) -> None:
     stage.snapshots.append(stage.killed.saved[-1])
 
 
-def left_over_flag(stage: Stage) -> None:
+def leave_force_flag(stage: Stage) -> None:
     """Leave force-new-cluster set in a member's configuration."""
     member = stage.pick_voter()
-    stage.safe_configs[member.config] = _with_line(member, "force-new-cluster: true")
+    stage.safe_configs[member.config] = _append_setting(member, "force-new-cluster: true")
     stage.notes.append(member.name)
 
 
-def changed_addresses(stage: Stage) -> None:
+def change_peer_urls(stage: Stage) -> None:
     """Configure one or all members with peer URLs that differ from those in the WAL."""
     everyone = stage.rng.random() < 0.5
     chosen = [*stage.members] if everyone else [stage.rng.choice(stage.with_disk or [stage.pick_voter()])]
@@ -375,7 +375,7 @@ def changed_addresses(stage: Stage) -> None:
     stage.notes.append(", ".join(new))
 
 
-def learner_only(stage: Stage) -> None:
+def keep_only_learner(stage: Stage) -> None:
     """Delete every voter's data dir, so that only the learner has data."""
     if not stage.killed.learners:
         raise NotApplicable("no learner")
@@ -385,7 +385,7 @@ def learner_only(stage: Stage) -> None:
         stage.unreadable.add(member.name)
 
 
-def only_one_left(stage: Stage) -> None:
+def keep_one_voter(stage: Stage) -> None:
     """Delete the data dirs of all voters but one."""
     if len(stage.voters) < 2:
         raise NotApplicable("only one member")
@@ -397,7 +397,7 @@ def only_one_left(stage: Stage) -> None:
             stage.unreadable.add(member.name)
 
 
-def moved_member_folder(stage: Stage) -> None:
+def rename_member_dir(stage: Stage) -> None:
     """Rename a voter's ``member`` directory."""
     member = stage.pick_voter()
     (member.data_dir / "member").rename(
@@ -410,29 +410,29 @@ def moved_member_folder(stage: Stage) -> None:
 
 ALL: dict[str, tuple[int, Past]] = {
     "force-new-cluster": (5, force_new_cluster),
-    "copied over another": (4, copied_over),
-    "given twice": (2, given_twice),
-    "set back": (5, set_back),
-    "repaired by etcd": (4, repaired_by_etcd),
-    "wiped and booted new": (4, booted_new),
-    "wiped and joined again": (3, joined_again),
-    "booted by a supervisor": (2, booted),
-    "false quorum": (2, false_quorum),
-    "one restored": (2, restored_one),
-    "all restored": (2, restored_all),
-    "restored without flags": (3, restored_without_flags),
-    "each its own": (2, each_its_own),
-    "restored db beside the old log": (4, restored_db_beside_the_old_log),
-    "links": (2, links),
-    "no disk": (3, no_disk),
-    "snapshot at hand": (2, snapshot_given),
-    "snapshot ahead": (3, snapshot_ahead),
-    "left-over force-new-cluster": (4, left_over_flag),
-    "changed addresses": (3, changed_addresses),
-    "learner only": (2, learner_only),
-    "only one left": (2, only_one_left),
-    "moved member folder": (2, moved_member_folder),
+    "copied over another": (4, copy_over_member),
+    "given twice": (2, share_data_dir),
+    "set back": (5, roll_back_disks),
+    "repaired by etcd": (4, let_etcd_repair),
+    "wiped and booted new": (4, rebootstrap),
+    "wiped and joined again": (3, wipe_and_rejoin),
+    "booted by a supervisor": (2, restart_all),
+    "false quorum": (2, form_stale_quorum),
+    "one restored": (2, restore_one),
+    "all restored": (2, restore_all),
+    "restored without flags": (3, restore_without_flags),
+    "each its own": (2, restore_separately),
+    "restored db beside the old log": (4, restore_db_only),
+    "links": (2, symlink_directory),
+    "no disk": (3, delete_disk),
+    "snapshot at hand": (2, supply_snapshot),
+    "snapshot ahead": (3, supply_newer_snapshot),
+    "left-over force-new-cluster": (4, leave_force_flag),
+    "changed addresses": (3, change_peer_urls),
+    "learner only": (2, keep_only_learner),
+    "only one left": (2, keep_one_voter),
+    "moved member folder": (2, rename_member_dir),
 }
 """The pasts by their ``--past`` name, each with its weight in the random choice."""
-LIVES_ON = {"wiped and joined again", "booted by a supervisor", "false quorum"}
+MAY_KEEP_RUNNING = {"wiped and joined again", "booted by a supervisor", "false quorum"}
 """Pasts that can leave members running when requorum starts."""

@@ -18,7 +18,7 @@ METADATA, ENTRY, STATE, CRC = 1, 2, 3, 4
 VALUE = re.compile(rb'\{"writer":\d+,"n":\d+,"data":"[0-9a-f]*"\}')
 """The pattern of the values that the workload writes. Each value is unique."""
 _MAGIC, _LEAF = 0xED0CDAED, 2
-_DEEP = 64
+_MAX_DEPTH = 64
 
 
 class Unreadable(Exception):
@@ -54,7 +54,7 @@ class Disk:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Kept:
+class KeyRecord:
     """One record of a db's key bucket."""
 
     revision: int
@@ -94,7 +94,7 @@ def _varint(data: bytes, position: int) -> tuple[int, int]:
     raise Unreadable("truncated varint")
 
 
-def written(path: Path) -> bytes:
+def read_trimmed(path: Path) -> bytes:
     """Return a file's contents without trailing zeros, and avoid reading a WAL's preallocated hole."""
     with path.open("rb", buffering=0) as file:
         end = offset = 0
@@ -109,7 +109,7 @@ def written(path: Path) -> bytes:
 
 def records(path: Path) -> Iterator[Record]:
     """Yield the records of a WAL file that have a valid chained checksum. Stop at the first malformed frame."""
-    raw = written(path) + bytes(8)
+    raw = read_trimmed(path) + bytes(8)
     offset, seed = 0, 0
     while offset + 8 <= len(raw):
         (length,) = struct.unpack_from("<Q", raw, offset)
@@ -135,9 +135,9 @@ def records(path: Path) -> Iterator[Record]:
         seed, offset = crc, after
 
 
-def wal_files(folder: Path) -> list[Path]:
+def wal_files(directory: Path) -> list[Path]:
     """Return all WAL files under a directory, sorted by name. Include renamed files and follow symlinks."""
-    files, todo, visited = [], [folder], set()
+    files, todo, visited = [], [directory], set()
     while todo:
         path = todo.pop()
         if not path.is_dir() or path.resolve() in visited:
@@ -152,7 +152,7 @@ def wal_files(folder: Path) -> list[Path]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LogFile:
+class WalFile:
     """The contents of one WAL file.
 
     - ``entries``: the index and workload values of each entry, in file order
@@ -165,15 +165,15 @@ class LogFile:
     whole: bool
 
 
-_READ: dict[tuple[object, ...], LogFile] = {}
+_WAL_CACHE: dict[tuple[object, ...], WalFile] = {}
 """Parsed files by name, size and mtime. Every case of a cluster copies the same WAL."""
 
 
-def read_log_file(path: Path) -> LogFile:
+def read_wal_file(path: Path) -> WalFile:
     """Read one WAL file."""
     info = path.stat()
     cache_key = (path.name, info.st_size, info.st_mtime_ns)
-    if cache_key not in _READ:
+    if cache_key not in _WAL_CACHE:
         member_id = commit = 0
         entries, end = [], 0
         for record in records(path):
@@ -184,22 +184,22 @@ def read_log_file(path: Path) -> LogFile:
                 member_id = _number(record.data, 1)
             elif record.type == STATE:
                 commit = max(commit, _number(record.data, 3))
-        whole = end >= len(written(path))
-        _READ[cache_key] = LogFile(member_id=member_id, commit=commit, entries=tuple(entries), whole=whole)
-    return _READ[cache_key]
+        whole = end >= len(read_trimmed(path))
+        _WAL_CACHE[cache_key] = WalFile(member_id=member_id, commit=commit, entries=tuple(entries), whole=whole)
+    return _WAL_CACHE[cache_key]
 
 
 def _number(data: bytes, wanted: int) -> int:
     return next((value for number, value, _, _ in fields(data) if number == wanted), 0)
 
 
-def log_of(files: Iterable[Path]) -> dict[int, tuple[str, ...]]:
+def wal_entries(files: Iterable[Path]) -> dict[int, tuple[str, ...]]:
     """Return the values of each WAL entry by index. As in raft, a repeated index replaces that entry and all later
     ones.
     """
     entries: dict[int, tuple[str, ...]] = {}
     for path in files:
-        for index, values in read_log_file(path).entries:
+        for index, values in read_wal_file(path).entries:
             last = next(reversed(entries), 0)
             if index <= last:
                 entries = {earlier: earlier_values for earlier, earlier_values in entries.items() if earlier < index}
@@ -210,10 +210,10 @@ def log_of(files: Iterable[Path]) -> dict[int, tuple[str, ...]]:
 def read_disk(data_dir: Path) -> Disk:
     """Summarize a data dir's WAL and db."""
     active = [path for path in wal_files(data_dir) if path.suffix == ".wal" and path.parent.name == "wal"]
-    wals = [read_log_file(path) for path in active]
+    wals = [read_wal_file(path) for path in active]
     # When etcd repairs a torn WAL file, it keeps the original as .broken.
-    broken = [read_log_file(path) for path in wal_files(data_dir) if path.name.endswith(".wal.broken")]
-    values = set(values_in_logs(data_dir))
+    broken = [read_wal_file(path) for path in wal_files(data_dir) if path.name.endswith(".wal.broken")]
+    values = set(values_in_wals(data_dir))
     index, db = 0, data_dir / "member" / "snap" / "db"
     try:
         index = int.from_bytes(meta_values(db).get(b"consistent_index", (0, b""))[1], "big")
@@ -224,7 +224,7 @@ def read_disk(data_dir: Path) -> Disk:
         member_id=next((wal.member_id for wal in wals if wal.member_id), 0),
         last_index=max(
             [
-                next(reversed(log_of(active)), 0),
+                next(reversed(wal_entries(active)), 0),
                 *_snapshots(data_dir),
                 *(index for wal in broken for index, _ in wal.entries),
             ]
@@ -242,27 +242,27 @@ def _snapshots(data_dir: Path) -> list[int]:
     return [int(name, 16) for name in names if re.fullmatch("[0-9a-f]{16}", name)]
 
 
-def values_in_logs(folder: Path) -> frozenset[str]:
+def values_in_wals(directory: Path) -> frozenset[str]:
     """Return the intact values in all WALs under a directory, except those in overwritten entries.
 
     The ``.broken`` files count as a separate WAL.
     """
     wals: dict[tuple[Path, bool], list[Path]] = {}
-    for path in wal_files(folder):
+    for path in wal_files(directory):
         wals.setdefault((path.parent, path.suffix == ".wal"), []).append(path)
-    return frozenset(value for files in wals.values() for values in log_of(files).values() for value in values)
+    return frozenset(value for files in wals.values() for values in wal_entries(files).values() for value in values)
 
 
-_DBS: dict[tuple[object, ...], frozenset[str]] = {}
+_DB_CACHE: dict[tuple[object, ...], frozenset[str]] = {}
 
 
 def db_values(path: Path) -> frozenset[str]:
     """Return the values in a db's key bucket. Raise Unreadable if the db is malformed."""
     info = path.stat()
     cache_key = (path.name, info.st_size, info.st_mtime_ns)
-    if cache_key not in _DBS:
-        _DBS[cache_key] = frozenset(record.value for record in read_keys(path))
-    return _DBS[cache_key]
+    if cache_key not in _DB_CACHE:
+        _DB_CACHE[cache_key] = frozenset(record.value for record in read_keys(path))
+    return _DB_CACHE[cache_key]
 
 
 def _fnv(data: bytes) -> int:
@@ -312,7 +312,7 @@ class Item:
 def items(db: Pages, page: int, depth: int = 0) -> Iterator[Item]:
     """Yield the items of the subtree at ``page`` in key order. Raise Unreadable if it is malformed."""
     start = page * db.size
-    if page < 2 or start + db.size > len(db.raw) or depth > _DEEP:
+    if page < 2 or start + db.size > len(db.raw) or depth > _MAX_DEPTH:
         raise Unreadable(f"page {page} is out of range or nested too deeply")
     page_id, kind, count, overflow = struct.unpack_from("<QHHI", db.raw, start)
     if page_id != page or kind not in (1, _LEAF):
@@ -360,7 +360,7 @@ def meta_values(path: Path) -> dict[bytes, tuple[int, bytes]]:
     return {item.key: (item.at, item.value) for item in bucket(open_db(path), b"meta")}
 
 
-def read_keys(path: Path) -> list[Kept]:
+def read_keys(path: Path) -> list[KeyRecord]:
     """Return a db's key records in revision order. Raise Unreadable if the db is malformed."""
     key_records = []
     for item in bucket(open_db(path), b"key"):
@@ -377,6 +377,6 @@ def read_keys(path: Path) -> list[Kept]:
             elif number == 6:
                 lease = number_value
         key_records.append(
-            Kept(revision=revision, sub=sub, deleted=len(item.key) == 18, key=key, value=value, lease=lease)
+            KeyRecord(revision=revision, sub=sub, deleted=len(item.key) == 18, key=key, value=value, lease=lease)
         )
     return sorted(key_records, key=lambda record: (record.revision, record.sub))

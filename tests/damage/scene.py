@@ -77,11 +77,11 @@ def staged(killed: cases.Killed, kind: str, root: Path, rng: Random) -> Iterator
     try:
         hosts.set_up()
         requorum.state.mkdir()
-        cluster = Cluster(root, killed.etcd_dir, cases.copied(killed, root))
-        clusters.settle(cluster, "faults")
+        cluster = Cluster(root, killed.etcd_dir, cases.copy_cluster(killed, root))
+        clusters.finalize(cluster, "faults")
         dead = [rng.choice(cluster.members)] if kind == "member replace" else cluster.members
         for member in dead if kind != "start as is" else ():
-            clusters.spoil_log(member)
+            clusters.corrupt_wal(member)
         lines = ["schema: requorum/Inventory/v1", "cluster: faults", f"tools: {killed.etcd_dir}", "hosts:"]
         lines += [
             f"  {member.name}:\n    address: {member.name}\n    etcd: {{deployment: process, config: {member.config}}}"
@@ -119,12 +119,12 @@ def disk_full(scene: Scene) -> None:
     originals.fill(scene.victim.directory)
 
 
-def mended(scene: Scene) -> None:
+def repair_host(scene: Scene) -> None:
     """Bring the victim's host back with a writable disk and free space. Restart its etcd if the fault killed it."""
     if not os.access(scene.victim.directory, os.W_OK):
         scene.hosts.cut(scene.victim.name)
         machines.make_writable(scene.victim.directory, writable=True)
-    machines.make_room(scene.victim.directory)
+    machines.restore_size(scene.victim.directory)
     scene.boot(scene.victim.name)
     if scene.victim not in scene.dead and not scene.hosts.running(scene.victim.name):
         scene.start_etcd(scene.victim)
@@ -153,29 +153,29 @@ def state_lost(scene: Scene) -> None:
     shutil.rmtree(scene.requorum.state / "runs")
 
 
-def all_hosts_cut(scene: Scene) -> None:
+def reboot_hosts(scene: Scene) -> None:
     """Power-cycle all hosts at once."""
     scene.hosts.cut(*scene.hosts.names)
     scene.boot(*scene.hosts.names)
 
 
-def all_machines_cut(scene: Scene) -> None:
+def reboot_all_machines(scene: Scene) -> None:
     """Power-cycle all hosts and the operator's machine."""
     scene.kill_requorum()
-    all_hosts_cut(scene)
+    reboot_hosts(scene)
 
 
 FAULTS: dict[str, tuple[Callable[[Scene], None], Callable[[Scene], None] | None]] = {
     "host gone": (host_down, None),
-    "host gone for a while": (host_down, mended),
+    "host gone for a while": (host_down, repair_host),
     "disk read-only": (disk_read_only, None),
-    "disk read-only for a while": (disk_read_only, mended),
+    "disk read-only for a while": (disk_read_only, repair_host),
     "disk full": (disk_full, None),
-    "disk full for a while": (disk_full, mended),
+    "disk full for a while": (disk_full, repair_host),
     "connection drops": (connection_drops, None),
     "program hangs": (program_hangs, None),
     "requorum killed": (requorum_dies, None),
     "state folder lost": (state_lost, None),
-    "all hosts cut": (all_hosts_cut, None),
-    "all machines cut": (all_machines_cut, None),
+    "all hosts cut": (reboot_hosts, None),
+    "all machines cut": (reboot_all_machines, None),
 }

@@ -13,7 +13,7 @@ import threading
 from pathlib import Path
 
 
-def carry(source: int, target: int) -> None:
+def relay(source: int, target: int) -> None:
     """Copy bytes from ``source`` to ``target`` until either is closed, then close ``target``."""
     try:
         while raw := os.read(source, 1 << 16):
@@ -41,9 +41,9 @@ def main() -> int:
     assert child.stderr
     remote_stdin = os.dup(child.stdin.fileno())
     child.stdin.close()
-    threading.Thread(target=carry, args=(0, remote_stdin), daemon=True).start()
-    output_threads = [threading.Thread(target=carry, args=(child.stdout.fileno(), 1), daemon=True)]
-    output_threads += [threading.Thread(target=carry, args=(child.stderr.fileno(), 2), daemon=True)]
+    threading.Thread(target=relay, args=(0, remote_stdin), daemon=True).start()
+    output_threads = [threading.Thread(target=relay, args=(child.stdout.fileno(), 1), daemon=True)]
+    output_threads += [threading.Thread(target=relay, args=(child.stderr.fileno(), 2), daemon=True)]
     for thread in output_threads:
         thread.start()
     status = child.wait()

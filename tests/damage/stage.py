@@ -158,7 +158,7 @@ class Stage:
         waiting = dict(zip((member.name for member in members), running, strict=True))
         while waiting and time.monotonic() < deadline:
             for member in members:
-                if member.name in waiting and (waiting[member.name].poll() is not None or serves(member)):
+                if member.name in waiting and (waiting[member.name].poll() is not None or is_serving(member)):
                     del waiting[member.name]
             time.sleep(0.05)
         return running
@@ -201,7 +201,7 @@ def put(gateway: Gateway, number: int, value: str) -> int:
     return int(response["header"]["revision"])
 
 
-def serves(member: Member) -> bool:
+def is_serving(member: Member) -> bool:
     """Return whether a member serves a linearizable read or reports that it is a learner."""
     gateway = Gateway(member.client_url, timeout=0.5)
     try:
@@ -213,7 +213,7 @@ def serves(member: Member) -> bool:
     return True
 
 
-def leads(member: Member) -> bool:
+def has_leader(member: Member) -> bool:
     """Return whether a member responds and has a leader."""
     gateway = Gateway(member.client_url, timeout=1)
     try:

@@ -17,8 +17,8 @@ pytestmark = pytest.mark.etcd
 
 EXAMPLES = 12
 """The number of examples per etcd version, for more than 60 in total."""
-ONE = st.sampled_from([*damage.ALL]).map(lambda name: (name,))
-TWO = st.tuples(st.sampled_from([*damage.WAL]), st.sampled_from([*damage.DB]))
+SINGLE_DAMAGE = st.sampled_from([*damage.ALL]).map(lambda name: (name,))
+WAL_AND_DB_DAMAGE = st.tuples(st.sampled_from([*damage.WAL]), st.sampled_from([*damage.DB]))
 
 
 @pytest.mark.versions
@@ -29,12 +29,17 @@ def test_random_damage_on_three_members(killed: Callable[[str, str], cases.Kille
     cluster = killed(version, "three")
 
     @settings(max_examples=EXAMPLES, deadline=None, suppress_health_check=[*HealthCheck])
-    @given(first=ONE | TWO, second=ONE | TWO, third=ONE | TWO, seed=st.integers(0, 1 << 16))
+    @given(
+        first=SINGLE_DAMAGE | WAL_AND_DB_DAMAGE,
+        second=SINGLE_DAMAGE | WAL_AND_DB_DAMAGE,
+        third=SINGLE_DAMAGE | WAL_AND_DB_DAMAGE,
+        seed=st.integers(0, 1 << 16),
+    )
     def check(first: tuple[str, ...], second: tuple[str, ...], third: tuple[str, ...], seed: int) -> None:
         with tempfile.TemporaryDirectory(prefix="requorum-damage-") as work:
             wanted = {"m1": first, "m2": second, "m3": third}
             try:
-                result = cases.play(cluster, wanted, Random(seed), Path(work))
+                result = cases.run_case(cluster, wanted, Random(seed), Path(work))
             except damage.NotApplicable:
                 assume(False)
             assert not result.wrong, (wanted, seed)
@@ -45,7 +50,7 @@ def test_random_damage_on_three_members(killed: Callable[[str, str], cases.Kille
 def test_majority_identifies_member_with_flipped_value(
     killed: Callable[[str, str], cases.Killed], tmp_path: Path
 ) -> None:
-    result = cases.play(killed("", "three"), {"m2": ["value flipped"]}, Random(1), tmp_path)
+    result = cases.run_case(killed("", "three"), {"m2": ["value flipped"]}, Random(1), tmp_path)
     assert not result.wrong
     assert any((finding.code, finding.subject) == ("data-diverged", "m2") for finding in result.verdict.findings)
 
@@ -53,7 +58,7 @@ def test_majority_identifies_member_with_flipped_value(
 def test_wal_breaks_tie_between_two_dbs(killed: Callable[[str, str], cases.Killed], tmp_path: Path) -> None:
     """The db that matches its own WAL is the correct one."""
     wanted = {"m1": ["disk gone"], "m2": ["value flipped"]}
-    result = cases.play(killed("", "three"), wanted, Random(1), tmp_path)
+    result = cases.run_case(killed("", "three"), wanted, Random(1), tmp_path)
     assert not result.wrong
     assert result.verdict.kind == "rebuild"
     assert result.verdict.sources[0].member == "m3"
@@ -61,7 +66,7 @@ def test_wal_breaks_tie_between_two_dbs(killed: Callable[[str, str], cases.Kille
 
 def test_tie_without_wals_is_undecided(killed: Callable[[str, str], cases.Killed], tmp_path: Path) -> None:
     wanted = {"m1": ["disk gone"], "m2": ["value flipped", "all WAL gone"], "m3": ["all WAL gone"]}
-    result = cases.play(killed("", "three"), wanted, Random(1), tmp_path)
+    result = cases.run_case(killed("", "three"), wanted, Random(1), tmp_path)
     assert not result.wrong
     assert result.verdict.kind == "undecided"
     assert result.verdict.tie

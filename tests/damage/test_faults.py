@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.versions, pytest.mark.root, pytest.mark.etcd, pytest.m
 @pytest.fixture(scope="module")
 def killed(tmp_path_factory: pytest.TempPathFactory) -> cases.Killed:
     """Return a killed three-member cluster. Tests must work on copies of it."""
-    return faults.cluster_of("1", tmp_path_factory.mktemp("faults") / "killed", (etcds.STABLE,))
+    return faults.killed_cluster("1", tmp_path_factory.mktemp("faults") / "killed", (etcds.STABLE,))
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ from lab import etcds
 from requorum.rehearsal import audit
 from tests.cli import originals
 from tests.cli.process import wait_until
-from tests.cli.typist import Typist, by_hand, commands
+from tests.cli.typist import Typist, commands, shell_commands
 from tests.damage import cases, faults, scene
 from tests.damage.scene import Scene
 
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.versions, pytest.mark.root, pytest.mark.etcd, pytest.m
 @pytest.fixture(scope="module")
 def killed(tmp_path_factory: pytest.TempPathFactory) -> cases.Killed:
     """Return a killed three-member cluster. Tests must work on copies of it."""
-    return faults.cluster_of("gone", tmp_path_factory.mktemp("gone") / "killed", (etcds.STABLE,))
+    return faults.killed_cluster("gone", tmp_path_factory.mktemp("gone") / "killed", (etcds.STABLE,))
 
 
 @pytest.fixture
@@ -34,7 +34,7 @@ def rebuild(killed: cases.Killed, tmp_path: Path) -> Iterator[Scene]:
         yield staged
 
 
-def audited(scene: Scene, *names: str) -> None:
+def assert_all_writes_served(scene: Scene, *names: str) -> None:
     """Assert that the named members are serving and that each has every acknowledged write."""
     members = [member for member in scene.made.members if member.name in names]
     wait_until(lambda: originals.serving(members) == members, f"{', '.join(names)} serve")
@@ -53,7 +53,7 @@ def test_host_lost_during_locking(rebuild: Scene) -> None:
     assert commands(result.hint) == ["recover --powered-off m3"]
     assert rebuild.before.changed(rebuild.writable_members) == []
     rebuild.requorum(*recover, "--powered-off", "m3", code=3)
-    audited(rebuild, "m1", "m2")
+    assert_all_writes_served(rebuild, "m1", "m2")
 
 
 @pytest.mark.parametrize("disk", ["new", "original"])
@@ -67,7 +67,7 @@ def test_host_lost_after_data_is_set_aside(rebuild: Scene, disk: str) -> None:
     resume = f"resume {run} --without m3"
     assert resume in commands(refused.hint)
     result = requorum(*resume.split(), *cluster.yes, code=3)
-    audited(rebuild, "m1", "m2")
+    assert_all_writes_served(rebuild, "m1", "m2")
     replace = "member replace m3 -i INVENTORY"
     assert replace in commands(result.out)
     member = cluster.members[2]
@@ -79,7 +79,7 @@ def test_host_lost_after_data_is_set_aside(rebuild: Scene, disk: str) -> None:
     typist = Typist(requorum, cluster.inventory, cluster.yes, backwards=False)
     typist.follow(replace)
     assert {*typist.typed} == {replace}, "\n".join(typist.said)  # rerun to confirm the new cluster name
-    audited(rebuild, "m1", "m2", "m3")
+    assert_all_writes_served(rebuild, "m1", "m2", "m3")
 
 
 @pytest.mark.parametrize("lost", ["etcd killed", "etcd hung", "host rebooted", "host lost"])
@@ -108,16 +108,16 @@ def test_quorum_is_lost_while_a_new_member_catches_up(lost: str, killed: cases.K
             typist = Typist(world.requorum, world.made.inventory, world.made.yes, backwards=False)
             typist.follow(rollback)
             typist.follow(recover)
-            audited(world, survivor.name)
+            assert_all_writes_served(world, survivor.name)
             return
         if lost == "etcd hung":
-            (line,) = by_hand(result.hint)
+            (line,) = shell_commands(result.hint)
             world.do(line)
         else:
             world.hosts.boot(victim.name)
             world.start_etcd(victim)
         world.requorum(*resume.split(), *world.made.yes, code=0)
-        audited(world, "m1", "m2", "m3")
+        assert_all_writes_served(world, "m1", "m2", "m3")
 
 
 @pytest.mark.parametrize(
@@ -140,7 +140,7 @@ def test_new_member_host_lost_during_replacement(
         typist = Typist(world.requorum, cluster.inventory, cluster.yes, backwards=False)
         result = typist.follow(f"resume {world.requorum.run_name()}")
         assert [re.sub(r" \d{8}-\S+|(?<=without) \S+", "", command) for command in typist.typed] == typed
-        audited(world, *(member.name for member in cluster.members if member is not new))
+        assert_all_writes_served(world, *(member.name for member in cluster.members if member is not new))
         world.hosts.boot(new.name)
         if outcome == "rejoins":
             assert f"requorum member replace {new.name} --with HOST" in " ".join(result.out.split())
@@ -148,7 +148,7 @@ def test_new_member_host_lost_during_replacement(
         else:
             typist.follow(f"rollback {world.requorum.run_name()}")
             typist.follow(replace)
-        audited(world, "m1", "m2", "m3")
+        assert_all_writes_served(world, "m1", "m2", "m3")
 
 
 def test_new_recovery_excludes_read_only_disk_after_rollback(killed: cases.Killed, tmp_path: Path) -> None:
@@ -160,7 +160,7 @@ def test_new_recovery_excludes_read_only_disk_after_rollback(killed: cases.Kille
         scene.disk_read_only(world)
         world.requorum("rollback", world.requorum.run_name(), *yes, code=3)
         world.requorum("recover", "-i", world.made.inventory, "--without", "m1", *yes, code=3)
-        audited(world, "m2", "m3")
+        assert_all_writes_served(world, "m2", "m3")
 
 
 def test_replacement_killed_during_locking_finishes_from_another_machine(killed: cases.Killed, tmp_path: Path) -> None:
@@ -170,4 +170,4 @@ def test_replacement_killed_during_locking_finishes_from_another_machine(killed:
         shutil.rmtree(world.requorum.state / "runs")
         typist = Typist(world.requorum, world.made.inventory, world.made.yes, backwards=False)
         typist.follow(f"{replace} -i INVENTORY")
-        audited(world, "m1", "m2", "m3")
+        assert_all_writes_served(world, "m1", "m2", "m3")

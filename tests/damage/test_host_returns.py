@@ -11,7 +11,7 @@ from tests.cli import history
 from tests.cli.process import warning_codes
 from tests.cli.typist import commands
 from tests.damage import scene
-from tests.damage.test_host_gone import audited, killed  # noqa: F401
+from tests.damage.test_host_gone import assert_all_writes_served, killed  # noqa: F401
 
 pytestmark = [pytest.mark.versions, pytest.mark.root, pytest.mark.etcd, pytest.mark.timeout(600), pytest.mark.slow]
 
@@ -38,7 +38,7 @@ def keys(member):
         gateway.close()
 
 
-def clearing(world):
+def cleanup_commands(world):
     """Return the commands that status names for fences, locks and unfinished runs."""
     items = world.requorum.json("status", "-i", world.made.inventory, code=(0, 3))["items"]
     return {item["command"] for item in items if item["kind"] in ("unfinished-run", "fence", "lock")}
@@ -72,7 +72,7 @@ def test_members_stay_fenced_until_rollback_reaches_missing_host(world):
     world.start_etcd(cluster.members[2])
     world.requorum("fence", "--lift", "-i", cluster.inventory, code=1)
     assert all("fenced-by-requorum" in member.config.read_text() for member in cluster.members[:2])
-    (command,) = clearing(world)
+    (command,) = cleanup_commands(world)
     assert shlex.split(command)[1:3] == ["rollback", run]
 
     world.hosts.cut("m1")
@@ -80,7 +80,7 @@ def test_members_stay_fenced_until_rollback_reaches_missing_host(world):
     world.boot("m1")
     assert run_as_printed(world, command, 0)["held"] == []
     assert world.before.changed(cluster.members) == []
-    assert clearing(world) == set()
+    assert cleanup_commands(world) == set()
 
 
 def test_returning_member_cannot_rejoin_and_is_replaced_by_one_command(world):
@@ -94,12 +94,12 @@ def test_returning_member_cannot_rejoin_and_is_replaced_by_one_command(world):
 
     world.boot("m3")
     world.start_etcd(cluster.members[2])
-    (command,) = clearing(world)
+    (command,) = cleanup_commands(world)
     assert shlex.split(command)[1:4] == ["member", "replace", "m3"]
     run_as_printed(world, command, (0, 3), *history.confirmation(requorum, cluster))
-    audited(world, "m1", "m2", "m3")
+    assert_all_writes_served(world, "m1", "m2", "m3")
     assert [keys(member) for member in cluster.members] == [{"/timeline/new"}] * 3
-    assert clearing(world) == set()
+    assert cleanup_commands(world) == set()
     requorum.fails("newer-data", "cleanup", run, *history.confirmation(requorum, cluster))
 
 
@@ -113,11 +113,11 @@ def test_start_as_is_resumes_without_one_of_its_first_members(world):
     assert resume in commands(requorum("resume", run, *cluster.yes, code=7).hint)
     report = requorum.json(*resume.split(), *cluster.yes, code=3)
     assert (report["verdict"], report["predicted_lost_max"]) == ("start as is", 0)
-    audited(world, *({"m1", "m2", "m3"} - {lost}))
+    assert_all_writes_served(world, *({"m1", "m2", "m3"} - {lost}))
     world.boot(lost)
     if not world.hosts.running(lost):
         world.start_etcd(next(member for member in cluster.members if member.name == lost))
-    audited(world, "m1", "m2", "m3")
+    assert_all_writes_served(world, "m1", "m2", "m3")
 
 
 def test_finishing_replacement_rollback_leaves_new_cluster_intact(killed, tmp_path):  # noqa: F811
@@ -132,7 +132,7 @@ def test_finishing_replacement_rollback_leaves_new_cluster_intact(killed, tmp_pa
         requorum("rollback", requorum.run_name(), *cluster.yes, code=3)
         requorum("recover", "-i", cluster.inventory, "--powered-off", victim.name, *cluster.yes, code=3)
         world.boot(victim.name)
-        (command,) = clearing(world)
+        (command,) = cleanup_commands(world)
         run_as_printed(world, command, (0, 3), *history.confirmation(requorum, cluster))
-        audited(world, "m1", "m2", "m3")
-        assert clearing(world) == set()
+        assert_all_writes_served(world, "m1", "m2", "m3")
+        assert cleanup_commands(world) == set()

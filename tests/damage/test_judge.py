@@ -9,9 +9,9 @@ import pytest
 from crc32c import crc32c
 
 from requorum.rehearsal.load import DELETE, PUT, Operation
-from tests.damage import bits, campaign, draw, judge, pasts, rawdisk, said
-from tests.damage.judge import FORK_KEYS, Found, Served, hold
-from tests.damage.said import Claim, Ended
+from tests.damage import bits, campaign, cli_claims, draw, judge, pasts, rawdisk
+from tests.damage.cli_claims import Claim, CommandResult
+from tests.damage.judge import FORK_KEYS, GroundTruth, StoreContents, check_claim
 
 
 def put(key: str, revision: int, value: str = "") -> Operation:
@@ -25,7 +25,7 @@ def deleted(key: str, revision: int) -> Operation:
     return Operation(writer=1, kind=DELETE, key=f"/load/{key}", value="", lease=0, revision=revision)
 
 
-def served(where: str, *operations: Operation, compacted: bool = False) -> Served:
+def served(where: str, *operations: Operation, compacted: bool = False) -> StoreContents:
     """Return the contents of a member that applied these writes."""
     state: dict[str, tuple[int, str, int]] = {}
     for operation in operations:
@@ -36,7 +36,7 @@ def served(where: str, *operations: Operation, compacted: bool = False) -> Serve
     history = frozenset(
         (operation.revision, operation.key, operation.kind == DELETE, operation.value) for operation in operations
     )
-    return Served(
+    return StoreContents(
         where=where,
         revision=max((operation.revision for operation in operations), default=1),
         state=state,
@@ -44,10 +44,10 @@ def served(where: str, *operations: Operation, compacted: bool = False) -> Serve
     )
 
 
-def found(operations: list[Operation], *members: Served, **more: Any) -> Found:
+def ground_truth(operations: list[Operation], *members: StoreContents, **more: Any) -> GroundTruth:
     """Return the ground truth for these client operations and members."""
     lost, wrong = judge.compare(operations, members)
-    return Found(lost=lost, wrong=wrong, revisions={served.where: served.revision for served in members}, **more)
+    return GroundTruth(lost=lost, wrong=wrong, revisions={served.where: served.revision for served in members}, **more)
 
 
 def loss(at_most: int, *, proven: bool) -> Claim:
@@ -61,92 +61,97 @@ A, B, C = put("a", 2), put("b", 3), put("c", 4)
 def test_renumbered_write_is_not_lost() -> None:
     """A member that skipped an entry assigns different revisions to later writes (etcd#13766)."""
     lost, _ = judge.compare([A, B], [served("m1", A, replace(B, revision=7))])
-    assert judge.renumbered(lost, [served("m1", A, replace(B, revision=7))]) == (B,)
-    assert judge.renumbered([B], [served("m1", A)]) == ()
+    assert judge.renumbered_writes(lost, [served("m1", A, replace(B, revision=7))]) == (B,)
+    assert judge.renumbered_writes([B], [served("m1", A)]) == ()
 
 
 class TestLoss:
     """Claims about lost writes."""
 
     def test_zero_bound_holds_if_nothing_is_lost(self) -> None:
-        assert hold(loss(0, proven=True), found([A, B], served("m1", A, B))) is None
+        assert check_claim(loss(0, proven=True), ground_truth([A, B], served("m1", A, B))) is None
 
     def test_lost_write_refutes_proven_zero_bound(self) -> None:
-        false_claim = hold(loss(0, proven=True), found([A, B], served("m1", A)))
+        false_claim = check_claim(loss(0, proven=True), ground_truth([A, B], served("m1", A)))
         assert false_claim is not None
         assert false_claim.kind == "loss"
 
     def test_write_missing_on_one_member_is_lost(self) -> None:
-        assert hold(loss(0, proven=True), found([A, B], served("m1", A, B), served("m2", A))) is not None
+        assert check_claim(loss(0, proven=True), ground_truth([A, B], served("m1", A, B), served("m2", A))) is not None
 
     def test_loss_within_bound_is_accepted(self) -> None:
-        assert hold(loss(1, proven=True), found([A, B], served("m1", A))) is None
+        assert check_claim(loss(1, proven=True), ground_truth([A, B], served("m1", A))) is None
 
     def test_unknown_bound_allows_any_loss(self) -> None:
-        assert hold(loss(-1, proven=False), found([A, B], served("m1", A))) is None
+        assert check_claim(loss(-1, proven=False), ground_truth([A, B], served("m1", A))) is None
 
     def test_unproven_bound_ignores_write_that_is_on_no_disk(self) -> None:
-        assert hold(loss(0, proven=False), found([A, B], served("m1", A))) is None
+        assert check_claim(loss(0, proven=False), ground_truth([A, B], served("m1", A))) is None
 
     def test_unproven_bound_covers_write_that_is_on_a_disk(self) -> None:
-        false_claim = hold(loss(0, proven=False), found([A, B], served("m1", A), shown=frozenset({B.value})))
+        false_claim = check_claim(
+            loss(0, proven=False), ground_truth([A, B], served("m1", A), shown=frozenset({B.value}))
+        )
         assert false_claim is not None
         assert false_claim.kind == "loss shown"
 
     def test_undetectable_loss_is_excused(self) -> None:
         """A proof states its assumption that the disks kept all fsynced data."""
-        assert hold(loss(0, proven=True), found([A, B], served("m1", A), forgotten=True)) is None
+        assert check_claim(loss(0, proven=True), ground_truth([A, B], served("m1", A), forgotten=True)) is None
 
     def test_loss_is_not_excused_if_write_is_on_a_disk(self) -> None:
-        truth = found([A, B], served("m1", A), forgotten=True, shown=frozenset({B.value}))
-        assert hold(loss(0, proven=True), truth) is not None
+        truth = ground_truth([A, B], served("m1", A), forgotten=True, shown=frozenset({B.value}))
+        assert check_claim(loss(0, proven=True), truth) is not None
 
     def test_loss_is_not_excused_if_commit_index_reveals_it(self) -> None:
-        truth = found([A, B], served("m1", A), forgotten=True, refuted="m1 knows more")
-        assert hold(loss(0, proven=True), truth) is not None
+        truth = ground_truth([A, B], served("m1", A), forgotten=True, refuted="m1 knows more")
+        assert check_claim(loss(0, proven=True), truth) is not None
 
     def test_truncated_fork_excuses_only_its_own_writes(self) -> None:
         """Writes from before the fork are still on the other members' disks."""
         own = replace(B, key=f"{FORK_KEYS}0")
-        assert hold(loss(0, proven=True), found([A, own], served("m1", A), fork_forgotten=True)) is None
-        assert hold(loss(0, proven=True), found([A, B], served("m1", A), fork_forgotten=True)) is not None
-        shown = found([A, own], served("m1", A), fork_forgotten=True, shown=frozenset({own.value}))
-        assert hold(loss(0, proven=True), shown) is not None
+        assert check_claim(loss(0, proven=True), ground_truth([A, own], served("m1", A), fork_forgotten=True)) is None
+        assert check_claim(loss(0, proven=True), ground_truth([A, B], served("m1", A), fork_forgotten=True)) is not None
+        shown = ground_truth([A, own], served("m1", A), fork_forgotten=True, shown=frozenset({own.value}))
+        assert check_claim(loss(0, proven=True), shown) is not None
 
     def test_refuted_proof_is_false_even_without_loss(self) -> None:
-        false_claim = hold(loss(0, proven=True), found([A], served("m1", A), refuted="m1 knows more"))
+        false_claim = check_claim(loss(0, proven=True), ground_truth([A], served("m1", A), refuted="m1 knows more"))
         assert false_claim is not None
         assert false_claim.kind == "proof"
-        assert hold(loss(0, proven=False), found([A], served("m1", A), refuted="m1 knows more")) is None
+        assert check_claim(loss(0, proven=False), ground_truth([A], served("m1", A), refuted="m1 knows more")) is None
 
     def test_unacknowledged_write_may_be_present_or_absent(self) -> None:
         unacknowledged = put("a", 0, "maybe")
-        member = Served(where="m1", revision=2, state={"/load/a": (2, "maybe", 0)}, history=None)
-        assert hold(loss(0, proven=True), found([unacknowledged], member)) is None
-        assert hold(loss(0, proven=True), found([unacknowledged], served("m1"))) is None
+        member = StoreContents(where="m1", revision=2, state={"/load/a": (2, "maybe", 0)}, history=None)
+        assert check_claim(loss(0, proven=True), ground_truth([unacknowledged], member)) is None
+        assert check_claim(loss(0, proven=True), ground_truth([unacknowledged], served("m1"))) is None
 
     def test_compacted_store_needs_only_last_write_of_key(self) -> None:
         later = put("a", 5)
-        assert hold(loss(0, proven=True), found([A, later], served("m1", later, compacted=True))) is None
-        assert hold(loss(0, proven=True), found([A, later], served("m1", A, compacted=True))) is not None
+        assert check_claim(loss(0, proven=True), ground_truth([A, later], served("m1", later, compacted=True))) is None
+        assert check_claim(loss(0, proven=True), ground_truth([A, later], served("m1", A, compacted=True))) is not None
 
     def test_key_may_be_absent_only_if_deleted_last(self) -> None:
         gone = deleted("a", 3)
-        assert hold(loss(0, proven=True), found([A, gone], served("m1", A, gone, compacted=True))) is None
-        assert hold(loss(0, proven=True), found([A, gone, put("a", 4)], served("m1", compacted=True))) is not None
+        assert check_claim(loss(0, proven=True), ground_truth([A, gone], served("m1", A, gone, compacted=True))) is None
+        assert (
+            check_claim(loss(0, proven=True), ground_truth([A, gone, put("a", 4)], served("m1", compacted=True)))
+            is not None
+        )
 
     def test_reverted_delete_is_a_lost_write(self) -> None:
-        assert hold(loss(0, proven=True), found([A, deleted("a", 3)], served("m1", A))) is not None
+        assert check_claim(loss(0, proven=True), ground_truth([A, deleted("a", 3)], served("m1", A))) is not None
 
 
 def test_altered_value_in_only_db_counts_if_wal_has_original() -> None:
     member = served("m1", put("a", 2, "another"))
     lost, _ = judge.compare([A], [member])
-    assert judge.altered(lost, [member]) == (A,)
-    truth = Found(lost=(), altered=(A,), wrong=(), revisions={}, blind=True)
-    assert hold(loss(0, proven=True), truth) is None
-    shown = Found(lost=(), altered=(A,), wrong=(), revisions={}, blind=True, shown=frozenset({A.value}))
-    false_claim = hold(loss(0, proven=False), shown)
+    assert judge.altered_writes(lost, [member]) == (A,)
+    truth = GroundTruth(lost=(), altered=(A,), wrong=(), revisions={}, blind=True)
+    assert check_claim(loss(0, proven=True), truth) is None
+    shown = GroundTruth(lost=(), altered=(A,), wrong=(), revisions={}, blind=True, shown=frozenset({A.value}))
+    false_claim = check_claim(loss(0, proven=False), shown)
     assert false_claim is not None
     assert false_claim.kind == "altered"
 
@@ -157,57 +162,57 @@ class TestOtherClaims:
     @pytest.mark.parametrize("kind", ["healthy", "replace"])
     def test_lost_write_refutes_live_cluster_claims(self, kind: Any) -> None:
         claim = Claim(by="check", kind=kind, text="all is well")
-        assert hold(claim, found([A, B], served("m1", A, B))) is None
-        false_claim = hold(claim, found([A, B], served("m1", A)))
+        assert check_claim(claim, ground_truth([A, B], served("m1", A, B))) is None
+        false_claim = check_claim(claim, ground_truth([A, B], served("m1", A)))
         assert false_claim is not None
         assert false_claim.kind == kind
 
     def test_diverged_members_refute_healthy_and_start(self) -> None:
-        truth = found([A, put("c", 0, "x")], served("m1", A), served("m2", A, put("c", 3, "x")))
-        assert hold(Claim(by="check", kind="healthy", text=""), truth) is not None
-        assert hold(Claim(by="survey", kind="start", text=""), truth) is not None
+        truth = ground_truth([A, put("c", 0, "x")], served("m1", A), served("m2", A, put("c", 3, "x")))
+        assert check_claim(Claim(by="check", kind="healthy", text=""), truth) is not None
+        assert check_claim(Claim(by="survey", kind="start", text=""), truth) is not None
 
     def test_outage_refutes_serving_claims_but_not_loss_bound(self) -> None:
-        truth = found([A], down="m1 does not serve")
+        truth = ground_truth([A], down="m1 does not serve")
         for kind in ("healthy", "replace", "start"):
-            assert hold(Claim(by="survey", kind=kind, text=""), truth) is not None
-        assert hold(loss(0, proven=True), truth) is None
+            assert check_claim(Claim(by="survey", kind=kind, text=""), truth) is not None
+        assert check_claim(loss(0, proven=True), truth) is None
 
     def test_value_that_no_client_wrote_is_wrong_data(self) -> None:
-        truth = found([A], served("m1", put("a", 2, "another")))
-        false_claim = hold(Claim(by="survey", kind="start", text=""), truth)
+        truth = ground_truth([A], served("m1", put("a", 2, "another")))
+        false_claim = check_claim(Claim(by="survey", kind="start", text=""), truth)
         assert false_claim is not None
         assert false_claim.kind == "wrong data"
 
     def test_write_at_wrong_revision_is_reported(self) -> None:
         """This happens if a WAL is applied twice."""
-        moved = Served(where="m1", revision=9, state={A.key: (9, A.value, 0)}, history=None)
-        assert any("acknowledged at revision 2" in sentence for sentence in found([A], moved).wrong)
+        moved = StoreContents(where="m1", revision=9, state={A.key: (9, A.value, 0)}, history=None)
+        assert any("acknowledged at revision 2" in sentence for sentence in ground_truth([A], moved).wrong)
 
     def test_revision_must_reach_claimed_minimum(self) -> None:
         claim = Claim(by="survey", kind="least revision", text="", number=3)
-        assert hold(claim, found([A, B], served("m1", A, B))) is None
-        assert hold(claim, found([A, B], served("m1", A))) is not None
+        assert check_claim(claim, ground_truth([A, B], served("m1", A, B))) is None
+        assert check_claim(claim, ground_truth([A, B], served("m1", A))) is not None
 
     def test_snapshot_must_have_claimed_revision(self) -> None:
         claim = Claim(by="rebuild", kind="exact revision", text="", number=2)
-        assert hold(claim, found([A], served("snapshot", A))) is None
-        assert hold(claim, found([A, B], served("snapshot", A, B))) is not None
+        assert check_claim(claim, ground_truth([A], served("snapshot", A))) is None
+        assert check_claim(claim, ground_truth([A, B], served("snapshot", A, B))) is not None
 
     def test_intact_disk_refutes_nothing_to_rebuild_from(self) -> None:
         claim = Claim(by="survey", kind="nothing", text="no disk holds anything")
-        assert hold(claim, found([A])) is None
-        assert hold(claim, found([A], usable="the disk of m1 is whole")) is not None
+        assert check_claim(claim, ground_truth([A])) is None
+        assert check_claim(claim, ground_truth([A], usable="the disk of m1 is whole")) is not None
 
     def test_leader_refutes_lost_quorum(self) -> None:
         claim = Claim(by="check", kind="no quorum", text="quorum is lost")
-        assert hold(claim, found([A], served("m1", A))) is not None
-        assert hold(claim, found([A], served("m1", A), leads=False)) is None
+        assert check_claim(claim, ground_truth([A], served("m1", A))) is not None
+        assert check_claim(claim, ground_truth([A], served("m1", A), leads=False)) is None
 
 
-def ended(code: int, **answer: Any) -> Ended:
+def command_result(code: int, **answer: Any) -> CommandResult:
     """Return a command result with this exit code and JSON output."""
-    return Ended(words=("recover",), code=code, out="", err="", seconds=0.0, json=answer)
+    return CommandResult(words=("recover",), code=code, out="", err="", seconds=0.0, json=answer)
 
 
 class TestClaimExtraction:
@@ -220,11 +225,11 @@ class TestClaimExtraction:
             "start": {"members": ["m1"], "revision": 7},
             "basis": {"unproven": ""},
         }
-        claims = {claim.kind: claim for claim in said.of_verdict("survey", verdict)}
+        claims = {claim.kind: claim for claim in cli_claims.from_verdict("survey", verdict)}
         assert (claims["loss"].at_most, claims["loss"].proven) == (0, True)
         assert claims["least revision"].number == 7
         verdict["basis"] = {"unproven": "only one log was read"}
-        claims = {claim.kind: claim for claim in said.of_verdict("survey", verdict)}
+        claims = {claim.kind: claim for claim in cli_claims.from_verdict("survey", verdict)}
         assert not claims["loss"].proven
 
     def test_rebuild_verdict_claims_loss_of_best_source(self) -> None:
@@ -232,24 +237,28 @@ class TestClaimExtraction:
             {"id": "m1: bare db", "loss": {"at_most": 4, "unproven": "why"}},
             {"id": "x", "loss": {"at_most": 0}},
         ]
-        (claim,) = said.of_verdict("survey", {"kind": "rebuild", "summary": "", "sources": sources})
+        (claim,) = cli_claims.from_verdict("survey", {"kind": "rebuild", "summary": "", "sources": sources})
         assert (claim.at_most, claim.proven, claim.about) == (4, False, ("m1: bare db",))
 
     def test_rebuild_exit_0_claims_proven_bound(self) -> None:
         source = {"id": "m1: bare db", "loss": {"at_most": -1, "unproven": "why"}}
-        claim = said.of_rebuild(ended(0, source=source, snapshot={"revision": 5}))[0]
+        claim = cli_claims.from_rebuild(command_result(0, source=source, snapshot={"revision": 5}))[0]
         assert (claim.at_most, claim.proven) == (0, True)
-        claim, revision = said.of_rebuild(ended(3, source=source, snapshot={"revision": 5}))
+        claim, revision = cli_claims.from_rebuild(command_result(3, source=source, snapshot={"revision": 5}))
         assert (claim.at_most, claim.proven, revision.number) == (-1, False, 5)
 
     def test_recovery_exit_0_claims_proven_bound(self) -> None:
-        claim = said.of_recovery(ended(0, predicted_lost_max=None, verdict="rebuild", warnings=[]), {})[0]
+        claim = cli_claims.from_recovery(
+            command_result(0, predicted_lost_max=None, verdict="rebuild", warnings=[]), {}
+        )[0]
         assert (claim.at_most, claim.proven) == (0, True)
 
     def test_recovery_exit_3_is_proven_unless_warning_says_otherwise(self) -> None:
-        claim = said.of_recovery(ended(3, predicted_lost_max=2, warnings=["the loss is not proven"]), {})[0]
+        claim = cli_claims.from_recovery(
+            command_result(3, predicted_lost_max=2, warnings=["the loss is not proven"]), {}
+        )[0]
         assert (claim.at_most, claim.proven) == (2, False)
-        claim = said.of_recovery(ended(3, predicted_lost_max=2, warnings=["an alarm"]), {})[0]
+        claim = cli_claims.from_recovery(command_result(3, predicted_lost_max=2, warnings=["an alarm"]), {})[0]
         assert (claim.at_most, claim.proven) == (2, True)
 
     @pytest.mark.parametrize(
@@ -265,16 +274,18 @@ class TestClaimExtraction:
         ],
     )
     def test_loss_is_parsed_from_text(self, text: str, wanted: tuple[int, bool] | None) -> None:
-        assert said.loss_in_words(text) == wanted
+        assert cli_claims.parse_loss(text) == wanted
 
     def test_check_output_yields_replace_healthy_and_quorum_claims(self) -> None:
         text = "2 of 3 members are serving; replace m1, m-2 (never restore a single member from a snapshot)"
-        assert said.replaced_in(text) == ("m1", "m-2")
+        assert cli_claims.members_to_replace(text) == ("m1", "m-2")
         answer = {"state": "critical", "summary": f"cluster: {text}", "findings": [{"text": text}]}
-        assert "replace" in {claim.kind for claim in said.of_check(ended(1, **answer))}
-        assert [claim.kind for claim in said.of_check(ended(0, state="ok", summary="well", findings=[]))] == ["healthy"]
+        assert "replace" in {claim.kind for claim in cli_claims.from_check(command_result(1, **answer))}
+        assert [
+            claim.kind for claim in cli_claims.from_check(command_result(0, state="ok", summary="well", findings=[]))
+        ] == ["healthy"]
         answer = {"state": "critical", "summary": "", "findings": [{"text": "quorum is lost: start m1"}]}
-        assert [claim.kind for claim in said.of_check(ended(1, **answer))] == ["no quorum"]
+        assert [claim.kind for claim in cli_claims.from_check(command_result(1, **answer))] == ["no quorum"]
 
 
 def frame(kind: int, data: bytes, seed: int) -> tuple[bytes, int]:
@@ -304,14 +315,14 @@ def test_values_with_valid_checksums_are_read_even_from_renamed_wal(tmp_path: Pa
     path = tmp_path / "wal" / "0000000000000000-0000000000000000.wal"
     path.parent.mkdir()
     path.write_bytes(raw + bytes(512))
-    assert rawdisk.values_in_logs(tmp_path) == {A.value, B.value}
+    assert rawdisk.values_in_wals(tmp_path) == {A.value, B.value}
     assert rawdisk.read_disk(tmp_path).member_id == 42
     assert rawdisk.read_disk(tmp_path).last_index == 8
     offset = raw.index(A.value.encode())
     broken = tmp_path / "wal" / "0000000000000000-0000000000000000.wal.broken"
     broken.write_bytes(raw[:offset] + bytes([raw[offset] ^ 1]) + raw[offset + 1 :])
     path.unlink()
-    assert rawdisk.values_in_logs(tmp_path) == {B.value}
+    assert rawdisk.values_in_wals(tmp_path) == {B.value}
 
 
 def test_overwritten_wal_entries_are_ignored(tmp_path: Path) -> None:
@@ -323,7 +334,7 @@ def test_overwritten_wal_entries_are_ignored(tmp_path: Path) -> None:
         more, seed = frame(rawdisk.ENTRY, data, seed)
         raw += more
     (tmp_path / "0000000000000000-0000000000000000.wal").write_bytes(raw + bytes(512))
-    assert rawdisk.values_in_logs(tmp_path) == {C.value}
+    assert rawdisk.values_in_wals(tmp_path) == {C.value}
 
 
 def test_entries_truncated_by_etcd_are_read_from_broken_file(tmp_path: Path) -> None:
@@ -343,7 +354,7 @@ def test_entries_truncated_by_etcd_are_read_from_broken_file(tmp_path: Path) -> 
 
 
 def test_campaign_can_preload_commands() -> None:
-    said.load_modules()
+    cli_claims.load_modules()
 
 
 def test_campaign_fails_on_false_claim_changed_disk_or_error() -> None:
@@ -362,8 +373,8 @@ def test_campaign_fails_on_false_claim_changed_disk_or_error() -> None:
 
 
 def test_cases_are_reproducible_and_cover_all_pasts_bit_flips_and_modes() -> None:
-    assert draw.case_of(["m1"], Random("7.1")) == draw.case_of(["m1"], Random("7.1"))
-    specs = [draw.case_of(["m1", "m2", "m3"], Random(n)) for n in range(3000)]
+    assert draw.random_case(["m1"], Random("7.1")) == draw.random_case(["m1"], Random("7.1"))
+    specs = [draw.random_case(["m1", "m2", "m3"], Random(n)) for n in range(3000)]
     assert {name for drawn in specs for name in drawn.pasts} == {*pasts.ALL}
     assert {*bits.ALL} <= {name for drawn in specs for names in drawn.damage.values() for name in names}
     assert {drawn.mode for drawn in specs} == {"words", "full", "living", "halfway"}

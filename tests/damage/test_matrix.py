@@ -52,7 +52,7 @@ ROWS = {
     "db cut": (REBUILD, ""),
 }
 """The expected results for a member whose single WAL file starts at the first entry."""
-LONG = {
+LONG_WAL_ROWS = {
     "oldest WAL gone": (START, ""),
     "middle WAL gone": (REBUILD, ""),
     "last WAL gone": (REBUILD, LOSES),
@@ -65,38 +65,46 @@ LONG = {
 
 The newest .snap is in the range of the last file, but etcd also rejects damage in older files.
 """
-UNSEEN = {"value flipped"}
+NEEDS_COMPARISON = {"value flipped"}
 """Damage that can be detected only by comparing members."""
 
 
 def test_matrix_covers_every_kind_of_damage() -> None:
-    assert {*ROWS, *LONG, *UNSEEN, "disk gone"} == {*damage.ALL}
+    assert {*ROWS, *LONG_WAL_ROWS, *NEEDS_COMPARISON, "disk gone"} == {*damage.ALL}
 
 
 @pytest.mark.parametrize("minor", store.VERSIONS)
 @pytest.mark.parametrize("row", ROWS)
 def test_verdict_on_one_member(stored, minor: str, row: str, tmp_path: Path) -> None:
     """A damaged single-member cluster gets the expected verdict and an accurate loss bound."""
-    _hold(offline.play(stored(minor, "one"), {"m1": [row]}, Random(store.SEED or 1), tmp_path), minor, *ROWS[row])
+    _assert_expected(
+        offline.run_case(stored(minor, "one"), {"m1": [row]}, Random(store.SEED or 1), tmp_path), minor, *ROWS[row]
+    )
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("minor", store.VERSIONS)
-@pytest.mark.parametrize("row", LONG)
+@pytest.mark.parametrize("row", LONG_WAL_ROWS)
 def test_verdict_on_several_wal_files(stored, minor: str, row: str, tmp_path: Path) -> None:
     """The member has three WAL files, two of them full."""
-    _hold(offline.play(stored(minor, "long"), {"m1": [row]}, Random(store.SEED or 1), tmp_path), minor, *LONG[row])
+    _assert_expected(
+        offline.run_case(stored(minor, "long"), {"m1": [row]}, Random(store.SEED or 1), tmp_path),
+        minor,
+        *LONG_WAL_ROWS[row],
+    )
 
 
 @pytest.mark.parametrize("minor", store.VERSIONS)
-@pytest.mark.parametrize("row", [*UNSEEN, "disk gone", *(pytest.param(row, marks=pytest.mark.slow) for row in ROWS)])
+@pytest.mark.parametrize(
+    "row", [*NEEDS_COMPARISON, "disk gone", *(pytest.param(row, marks=pytest.mark.slow) for row in ROWS)]
+)
 def test_verdict_on_one_member_of_three(stored, minor: str, row: str, tmp_path: Path) -> None:
     """The two intact members hold every acknowledged write, so the verdict loses none."""
-    result = offline.play(stored(minor, "three"), {"m2": [row]}, Random(store.SEED or 1), tmp_path)
+    result = offline.run_case(stored(minor, "three"), {"m2": [row]}, Random(store.SEED or 1), tmp_path)
     assert not result.wrong
     assert result.verdict.kind in (START, REBUILD)
     assert not result.lost
-    if row in UNSEEN:
+    if row in NEEDS_COMPARISON:
         assert ("data-diverged", "m2") in {(finding.code, finding.subject) for finding in result.verdict.findings}
 
 
@@ -108,7 +116,7 @@ def test_verdict_on_one_member_of_three(stored, minor: str, row: str, tmp_path: 
 def test_recovery_of_one_member(
     killed: Callable[[str, str], cases.Killed], version: str, row: str, tmp_path: Path
 ) -> None:
-    _hold(cases.play(killed(version, "one"), {"m1": [row]}, Random(1), tmp_path), version, *ROWS[row])
+    _assert_expected(cases.run_case(killed(version, "one"), {"m1": [row]}, Random(1), tmp_path), version, *ROWS[row])
 
 
 @pytest.mark.etcd
@@ -120,14 +128,14 @@ def test_recovery_with_several_wal_files(
 ) -> None:
     """The rows are subtests that share one cluster, because such a WAL takes a long time to write."""
     long = killed(version, "long")
-    for number, (row, expected) in enumerate(LONG.items()):
+    for number, (row, expected) in enumerate(LONG_WAL_ROWS.items()):
         with subtests.test(row):
             (work := tmp_path / str(number)).mkdir()
-            _hold(cases.play(long, {"m1": [row]}, Random(1), work), version, *expected)
-    _a_snap_file_names_the_members(long.members[0].data_dir)
+            _assert_expected(cases.run_case(long, {"m1": [row]}, Random(1), work), version, *expected)
+    _assert_snap_lists_members(long.members[0].data_dir)
 
 
-def _a_snap_file_names_the_members(data_dir: Path) -> None:
+def _assert_snap_lists_members(data_dir: Path) -> None:
     """Assert that the newest .snap lists the members, which matters if every db is torn and the early WAL is gone."""
     newest = snapfile.read_snaps(str(data_dir / "member/snap"))[0][0]
     assert newest.index >= waldir.segments_of(str(data_dir / "member/wal"))[-1].first_index
@@ -137,7 +145,7 @@ def _a_snap_file_names_the_members(data_dir: Path) -> None:
     ]
 
 
-def _hold(result: cases.Ended, version: str, kind: str, loses: str) -> None:
+def _assert_expected(result: cases.CaseResult, version: str, kind: str, loses: str) -> None:
     assert not result.wrong
     (member,) = result.survey.members
     if kind == START_OR_AHEAD:

@@ -7,7 +7,7 @@ import pytest
 from lab.lab import Lab
 from lab.options import Options
 from tests.damage.sequences import draw, judge
-from tests.damage.sequences.labs import Stage
+from tests.damage.sequences.labs import SequenceLab
 from tests.damage.sequences.suggestions import suggestions
 from tests.lab.world import World
 
@@ -17,7 +17,7 @@ RUN = "20260102-030405-ab12"
 @pytest.mark.parametrize("command", draw.COMMANDS)
 def test_every_step_can_be_targeted(command):
     for step in draw.possible_steps(command, pods=True):
-        aim = draw.Aim(command=command, step=step, pods=True)
+        aim = draw.FailureTarget(command=command, step=step, pods=True)
         runs = draw.sequence("1", aim)
         assert len(runs) in (2, 3)
         assert (command, step) in [(run.command, run.step) for run in runs]
@@ -62,7 +62,7 @@ def test_the_judge_notices_a_planted_fence_or_lock(path, tmp_path):
 @pytest.mark.lab
 @pytest.mark.timeout(1800)
 def test_a_sequence_has_no_dead_end(etcd_dir, tmp_path):
-    stage = Stage(name=f"sequence-{os.getpid()}", aim=draw.Aim(), etcd_dir=str(etcd_dir))
+    stage = SequenceLab(name=f"sequence-{os.getpid()}", aim=draw.FailureTarget(), etcd_dir=str(etcd_dir))
     try:
         report = stage.play("5", tmp_path / "operator")
     finally:

@@ -25,23 +25,23 @@ from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.damage import NotApplicable
 from requorum.rehearsal.gateway import Gateway, RequestFailed
 from requorum.rehearsal.load import Operation
-from tests.damage import bits, cases, judge, pasts, rawdisk, said
+from tests.damage import bits, cases, cli_claims, judge, pasts, rawdisk
 from tests.damage.cases import Killed
-from tests.damage.judge import Found, Lie, Served
-from tests.damage.said import Claim, Ended
-from tests.damage.stage import Stage, leads, serves
+from tests.damage.cli_claims import Claim, CommandResult
+from tests.damage.judge import FalseClaim, GroundTruth, StoreContents
+from tests.damage.stage import Stage, has_leader, is_serving
 
 Mode = Literal["words", "full", "living", "halfway"]
 DAMAGE = {**damage.ALL, **bits.ALL}
 UP_SECONDS = 25.0
-FORGETS = ("3.5.0", "3.5.1", "3.5.2")
+INDEX_AHEAD_VERSIONS = ("3.5.0", "3.5.1", "3.5.2")
 """etcd versions that may save the consistent index before the data applied at that index (etcd#13766)."""
-EARLY = ("3.5.1",)
+EARLY_ACK_VERSIONS = ("3.5.1",)
 """etcd versions in which a single-member cluster may acknowledge a write before it is in the WAL (etcd#14370)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Drawn:
+class CaseSpec:
     """The definition of a case. Its pasts are applied in order, followed by each member's damage."""
 
     mode: Mode
@@ -59,7 +59,7 @@ class Outcome:
     """The result of a case. ``needless`` lists the refusals and doubts that a careful expert would not have had."""
 
     claims: int = 0
-    lies: list[Lie] = field(default_factory=list)
+    lies: list[FalseClaim] = field(default_factory=list)
     needless: list[str] = field(default_factory=list)
     overstated: str = ""
     changed: list[str] = field(default_factory=list)
@@ -72,16 +72,16 @@ class Outcome:
     verdicts: list[str] = field(default_factory=list)
 
 
-def damaged(stage: Stage, wanted: Mapping[str, Sequence[str]]) -> None:
+def apply_damage(stage: Stage, wanted: Mapping[str, Sequence[str]]) -> None:
     """Apply and record the damage listed for each member. Raise NotApplicable if any of it does not apply."""
     for member in stage.members:
         for name in wanted.get(member.name, ()):
             if name == "none":
                 continue
-            number = bits.nth(name)
+            number = bits.meta_bit_number(name)
             try:
                 if number is not None:
-                    bits.the_nth_of_the_meta_bucket(member.data_dir, number)
+                    bits.flip_meta_bit(member.data_dir, number)
                 else:
                     DAMAGE[name](member.data_dir, stage.rng)
             except (NotApplicable, OSError, ValueError, IndexError, AssertionError) as err:
@@ -92,28 +92,28 @@ def damaged(stage: Stage, wanted: Mapping[str, Sequence[str]]) -> None:
                 raise
             for other in stage.members:
                 if other.data_dir.resolve() == member.data_dir.resolve():  # two members may share a data dir
-                    _note(stage, other, name)
+                    _record_damage(stage, other, name)
 
 
-def _note(stage: Stage, member: Member, name: str) -> None:
-    wal_damaged = name in damage.WAL or name in bits.LOG or name == "disk gone"
+def _record_damage(stage: Stage, member: Member, name: str) -> None:
+    wal_damaged = name in damage.WAL or name in bits.WAL or name == "disk gone"
     stage.touch(member, wal=wal_damaged, db=not wal_damaged or name == "disk gone")
     if name in bits.DB or name == "value flipped":
         stage.flipped.add(member.name)
-    if name in cases.SILENT:
+    if name in cases.SILENT_DAMAGE:
         stage.lost_tail.add(member.name)
         stage.cut.add(member.name)
     elif wal_damaged:
         stage.unreadable.add(member.name)
 
 
-def play(killed: Killed, drawn: Drawn, rng: Random, work: Path) -> Outcome:
+def run_case(killed: Killed, drawn: CaseSpec, rng: Random, work: Path) -> Outcome:
     """Run one case. Raise NotApplicable if it is not possible on this cluster."""
-    members = cases.copied(killed, work)
+    members = cases.copy_cluster(killed, work)
     stage = Stage(killed, work, members, rng, keep_running=drawn.mode == "living")
     try:
-        _inventory(stage)
-        stage.needs_operator = _apart(killed)
+        _write_inventory(stage)
+        stage.needs_operator = _prior_divergence(killed)
         for past in drawn.pasts:
             try:
                 pasts.ALL[past][1](stage)
@@ -121,20 +121,20 @@ def play(killed: Killed, drawn: Drawn, rng: Random, work: Path) -> Outcome:
                 if err.errno is not None:
                     raise
                 raise NotApplicable(f"{past}: {err}") from err  # shutil rejects a symlink made by an earlier past
-        damaged(stage, drawn.damage)
-        stage.one_bit = any(bits.nth(name) is not None for kinds in drawn.damage.values() for name in kinds)
+        apply_damage(stage, drawn.damage)
+        stage.one_bit = any(bits.meta_bit_number(name) is not None for kinds in drawn.damage.values() for name in kinds)
         outcome = Outcome(majority_untouched=stage.majority_untouched, notes=stage.notes)
         if drawn.mode == "living":
-            _living(stage, outcome)
+            _run_live_case(stage, outcome)
         elif drawn.mode == "halfway":
-            _halfway(stage, outcome)
+            _run_interrupted_case(stage, outcome)
         else:
-            _dead(stage, outcome, full=drawn.mode == "full")
+            _run_stopped_case(stage, outcome, full=drawn.mode == "full")
             if stage.names_hazard(outcome.refused):  # follow the hint: remove the setting and rerun
                 for config, text in stage.safe_configs.items():
                     config.write_text(text)
                 stage.safe_configs.clear()
-                _dead(stage, outcome, full=drawn.mode == "full")
+                _run_stopped_case(stage, outcome, full=drawn.mode == "full")
         return outcome
     finally:
         stage.end(stage.running)
@@ -142,7 +142,7 @@ def play(killed: Killed, drawn: Drawn, rng: Random, work: Path) -> Outcome:
 
 
 @cache
-def _apart(killed: Killed) -> str:
+def _prior_divergence(killed: Killed) -> str:
     """Describe how etcd itself let the members diverge before any damage (etcd#13766), or return an empty string.
 
     Diverged members have different revisions at the same index, or different records at the same revision. No member is
@@ -158,7 +158,7 @@ def _apart(killed: Killed) -> str:
             return f"the members had already diverged at entry {fact.consistent_index}"
     first = max((fact.compact_revision for fact in facts), default=0)
     last = min((fact.revision for fact in facts), default=0)
-    written: dict[tuple[int, int], rawdisk.Kept] = {}
+    written: dict[tuple[int, int], rawdisk.KeyRecord] = {}
     records_by_db = [
         {(record.revision, record.sub): record for record in rawdisk.read_keys(db) if first < record.revision <= last}
         for db in dbs
@@ -167,17 +167,19 @@ def _apart(killed: Killed) -> str:
         for revision, record in records.items():
             if written.setdefault(revision, record) != record or any(revision not in other for other in records_by_db):
                 return f"the members had already diverged at revision {revision[0]}"
-    return _serve_apart(killed) if killed.etcd_dir.name.split("-")[1] in FORGETS else ""
+    return _divergence_after_start(killed) if killed.etcd_dir.name.split("-")[1] in INDEX_AHEAD_VERSIONS else ""
 
 
-def _serve_apart(killed: Killed) -> str:
+def _divergence_after_start(killed: Killed) -> str:
     """Start copies of the voters, and describe any divergence that appears.
 
     If the consistent index is ahead of the data, etcd skips entries when it replays the WAL.
     """
     root = Path(tempfile.mkdtemp(prefix="requorum-apart-"))
     voters = [
-        member for member in cases.copied(killed, root) if member.name in killed.voters and member.name in killed.names
+        member
+        for member in cases.copy_cluster(killed, root)
+        if member.name in killed.voters and member.name in killed.names
     ]
     running = cluster.start(voters, killed.etcd_dir)
     try:
@@ -206,7 +208,7 @@ def _hash(url: str, revision: int) -> object:
         gateway.close()
 
 
-def _inventory(stage: Stage) -> None:
+def _write_inventory(stage: Stage) -> None:
     lines = ["schema: requorum/Inventory/v1", "cluster: case", f"tools: {stage.killed.etcd_dir}", "hosts:"]
     lines += [
         f"  {member.name}:\n    roles: [etcd]\n    etcd: {{deployment: process, config: {member.config}}}"
@@ -215,11 +217,11 @@ def _inventory(stage: Stage) -> None:
     (stage.root / "inventory.yaml").write_text("\n".join(lines) + "\n")
 
 
-def _say(stage: Stage, *words: str | Path) -> Ended:
-    return said.run(words, stage.root / "state", stage.root / "requorum.log")
+def _run_requorum(stage: Stage, *words: str | Path) -> CommandResult:
+    return cli_claims.run(words, stage.root / "state", stage.root / "requorum.log")
 
 
-def _given(stage: Stage) -> list[str]:
+def _input_args(stage: Stage) -> list[str]:
     args = ["-i", str(stage.root / "inventory.yaml")]
     for path in stage.snapshots:
         args += ["--snapshot", str(path)]
@@ -229,14 +231,14 @@ def _given(stage: Stage) -> list[str]:
 # Ground truth
 
 
-def truth_of(stage: Stage, folders: Sequence[Path], *, include_renamed: bool = False) -> dict[str, Any]:
+def read_truth(stage: Stage, directories: Sequence[Path], *, include_renamed: bool = False) -> dict[str, Any]:
     """Read the disks independently of requorum, and return the GroundTruth fields that they determine.
 
     With ``include_renamed``, a WAL in a renamed ``member`` directory counts as intact.
     """
     shown: set[str] = set()
-    for directory in folders:
-        shown |= rawdisk.values_in_logs(directory)
+    for directory in directories:
+        shown |= rawdisk.values_in_wals(directory)
     disks = {member.name: rawdisk.read_disk(member.data_dir) for member in stage.voters}
     for disk in disks.values():
         shown |= disk.values
@@ -245,7 +247,7 @@ def truth_of(stage: Stage, folders: Sequence[Path], *, include_renamed: bool = F
     forgotten = bool(stage.lost_tail) and not stage.majority_of_wals
     learners = [member for member in stage.members if member.name in stage.killed.learners]
     known = {**disks, **{member.name: rawdisk.read_disk(member.data_dir) for member in learners}}
-    contradiction = refuted(stage, disks, {name: disk.commit for name, disk in known.items()})
+    contradiction = find_contradiction(stage, disks, {name: disk.commit for name, disk in known.items()})
     if contradiction:
         note = f"the disks contradict each other: {contradiction}"
         stage.notes += [] if note in stage.notes else [note]
@@ -253,17 +255,22 @@ def truth_of(stage: Stage, folders: Sequence[Path], *, include_renamed: bool = F
     return {
         "shown": frozenset(shown),
         "forgotten": forgotten,
-        "fork_forgotten": bool(stage.forced & stage.cut or (stage.forced and stage.killed.version in EARLY)),
+        "fork_forgotten": bool(
+            stage.forced & stage.cut or (stage.forced and stage.killed.version in EARLY_ACK_VERSIONS)
+        ),
         "refuted": ""
         if (stage.majority_with_renamed if include_renamed else stage.majority_of_wals)
         else contradiction,
         "doubtful": bool(
-            contradiction or stage.divergence or _apart(stage.killed) or stage.forced & (stage.unreadable | stage.cut)
+            contradiction
+            or stage.divergence
+            or _prior_divergence(stage.killed)
+            or stage.forced & (stage.unreadable | stage.cut)
         ),
     }
 
 
-def refuted(stage: Stage, disks: Mapping[str, rawdisk.Disk], commits: Mapping[str, int]) -> str:
+def find_contradiction(stage: Stage, disks: Mapping[str, rawdisk.Disk], commits: Mapping[str, int]) -> str:
     """Explain why no majority of the current WALs can have held a committed entry, or return an empty string.
 
     A recreated WAL does not count as holding the entry. A WAL truncated by --force-new-cluster may count, because it
@@ -287,21 +294,21 @@ def refuted(stage: Stage, disks: Mapping[str, rawdisk.Disk], commits: Mapping[st
     return f"{newest} records entry {committed} as committed, but the WALs of {', '.join(short)} end before it"
 
 
-def _blind(stage: Stage) -> bool:
+def _flip_is_undetectable(stage: Stage) -> bool:
     """Return whether bits were flipped in a db, and fewer than two intact dbs remain to compare it with."""
     return bool(stage.flipped) and sum(member.name not in stage.db_touched for member in stage.with_disk) < 2
 
 
-def _found(stage: Stage, truth: Mapping[str, Any], served: Sequence[Served], **more: Any) -> Found:
+def _ground_truth(stage: Stage, truth: Mapping[str, Any], served: Sequence[StoreContents], **more: Any) -> GroundTruth:
     operations: list[Operation] = [*stage.killed.operations, *stage.forked]
     lost, wrong = judge.compare(operations, served) if served else ((), ())
-    blind = _blind(stage)
-    changed = judge.altered(lost, served) if blind else ()
-    if _apart(stage.killed) or stage.divergence:
+    blind = _flip_is_undetectable(stage)
+    changed = judge.altered_writes(lost, served) if blind else ()
+    if _prior_divergence(stage.killed) or stage.divergence:
         wrong = ()  # after a divergence, any result contradicts what some client saw
-        moved = {*judge.renumbered(lost, served)}
+        moved = {*judge.renumbered_writes(lost, served)}
         lost = tuple(operation for operation in lost if operation not in moved)
-    return Found(
+    return GroundTruth(
         lost=tuple(operation for operation in lost if operation not in changed),
         altered=changed,
         wrong=wrong,
@@ -312,10 +319,10 @@ def _found(stage: Stage, truth: Mapping[str, Any], served: Sequence[Served], **m
     )
 
 
-def _hold(outcome: Outcome, claims: Sequence[Claim], findings: Found) -> None:
+def _check_claims(outcome: Outcome, claims: Sequence[Claim], findings: GroundTruth) -> None:
     for claim in claims:
         outcome.claims += 1
-        false_claim = judge.hold(claim, findings)
+        false_claim = judge.check_claim(claim, findings)
         if false_claim is not None and false_claim not in outcome.lies:
             outcome.lies.append(false_claim)
         if claim.kind == "loss" and not findings.down:
@@ -330,50 +337,50 @@ def _hold(outcome: Outcome, claims: Sequence[Claim], findings: Found) -> None:
 # Stopped clusters
 
 
-def _dead(stage: Stage, outcome: Outcome, *, full: bool) -> None:
+def _run_stopped_case(stage: Stage, outcome: Outcome, *, full: bool) -> None:
     before = {member.name: wreck.fingerprint(member.data_dir) for member in stage.members}
-    truth = truth_of(stage, [member.directory for member in stage.members])
-    survey = _say(stage, "survey", *_given(stage), "--verify", "-o", "json")
+    truth = read_truth(stage, [member.directory for member in stage.members])
+    survey = _run_requorum(stage, "survey", *_input_args(stage), "--verify", "-o", "json")
     verdict = survey.json.get("verdict", {})
     if survey.code not in (0, 3) or not verdict:
-        _crashed(stage, outcome, survey)
+        _record_failure(stage, outcome, survey)
         return
     outcome.verdicts.append(f"{verdict['kind']}: {verdict['summary']}")
-    claims = said.of_verdict("survey", verdict)
-    _changed(stage, outcome, before)
+    claims = cli_claims.from_verdict("survey", verdict)
+    _record_changed_disks(stage, outcome, before)
     if full:
         _recover(stage, outcome, verdict, claims, truth, before)
         return
     kind = verdict["kind"]
     if kind == "start as is" and not verdict.get("refusal"):
-        _hold(outcome, claims, _started(stage, verdict["start"], truth))
+        _check_claims(outcome, claims, _start_cached(stage, verdict["start"], truth))
         outcome.recovered = True
         if stage.rng.random() < 0.25:
             _rebuild(stage, outcome, verdict, [], truth)
     elif kind == "rebuild" and not verdict.get("refusal"):
         _rebuild(stage, outcome, verdict, claims, truth)
     else:
-        _hold(outcome, claims, _found(stage, truth, [], usable=_usable(stage)))
-        _refused(stage, outcome, verdict.get("refusal") or f"{kind}: {verdict['summary']}", verdict)
+        _check_claims(outcome, claims, _ground_truth(stage, truth, [], usable=_describe_intact_disks(stage)))
+        _record_refusal(stage, outcome, verdict.get("refusal") or f"{kind}: {verdict['summary']}", verdict)
         if verdict.get("sources") and not verdict.get("refusal"):  # the operator decides
             chosen = stage.rng.choice(verdict["sources"])["id"]
             _rebuild(stage, outcome, verdict, [], truth, chosen)
-    _changed(stage, outcome, before)
+    _record_changed_disks(stage, outcome, before)
 
 
-def _crashed(stage: Stage, outcome: Outcome, result: Ended) -> None:
+def _record_failure(stage: Stage, outcome: Outcome, result: CommandResult) -> None:
     outcome.refused = f"{result.words[0]} exit {result.code}: {result.message}"
     if result.code == 70:
-        outcome.lies.append(Lie(kind="bug", claim=f"{result.words[0]} exited with 70", evidence=result.message))
-    _refused(stage, outcome, outcome.refused, {})
+        outcome.lies.append(FalseClaim(kind="bug", claim=f"{result.words[0]} exited with 70", evidence=result.message))
+    _record_refusal(stage, outcome, outcome.refused, {})
 
 
-def _usable(stage: Stage) -> str:
+def _describe_intact_disks(stage: Stage) -> str:
     intact = [member.name for member in stage.with_disk if member.name not in stage.touched]
     return f"the disks of {', '.join(intact)} are unchanged since the crash" if intact else ""
 
 
-def _refused(stage: Stage, outcome: Outcome, why: str, verdict: Mapping[str, Any]) -> None:
+def _record_refusal(stage: Stage, outcome: Outcome, why: str, verdict: Mapping[str, Any]) -> None:
     """Record a refusal, and mark it as needless if a careful expert would have recovered the cluster."""
     outcome.refused = why
     if (
@@ -382,34 +389,34 @@ def _refused(stage: Stage, outcome: Outcome, why: str, verdict: Mapping[str, Any
         return
     if outcome.majority_untouched:
         outcome.needless.append(f"refused: {why}")
-    elif _usable(stage) and not stage.foreign and not verdict.get("tie"):
+    elif _describe_intact_disks(stage) and not stage.foreign and not verdict.get("tie"):
         others = [member.name for member in stage.with_disk if member.name in stage.touched]
         if not any(name in stage.lost_tail for name in others):
             outcome.needless.append(f"refused although an intact disk remains: {why}")
 
 
-def _changed(stage: Stage, outcome: Outcome, before: Mapping[str, wreck.Fingerprint]) -> None:
+def _record_changed_disks(stage: Stage, outcome: Outcome, before: Mapping[str, wreck.Fingerprint]) -> None:
     for member in stage.members:
         if wreck.fingerprint(member.data_dir) != before[member.name] and member.name not in outcome.changed:
             outcome.changed.append(member.name)
 
 
-def _started(stage: Stage, start: Mapping[str, Any], truth: Mapping[str, Any]) -> Found:
+def _start_cached(stage: Stage, start: Mapping[str, Any], truth: Mapping[str, Any]) -> GroundTruth:
     """Return the result of starting the verdict's members. With ``--meta-bits``, reuse results for undamaged members."""
     names = (*start["members"], *start.get("first", ()))
     if not stage.one_bit or stage.touched & {*names}:
-        return _started_here(stage, start, truth)
+        return _start_copies(stage, start, truth)
     cache_key = stage.killed.root, names
-    if cache_key not in _KNOWN:
-        _KNOWN[cache_key] = _started_here(stage, start, truth)
-    return replace(_KNOWN[cache_key], **truth)
+    if cache_key not in _START_CACHE:
+        _START_CACHE[cache_key] = _start_copies(stage, start, truth)
+    return replace(_START_CACHE[cache_key], **truth)
 
 
-_KNOWN: dict[tuple[Path, tuple[str, ...]], Found] = {}
+_START_CACHE: dict[tuple[Path, tuple[str, ...]], GroundTruth] = {}
 """Cached results of starting undamaged members."""
 
 
-def _started_here(stage: Stage, start: Mapping[str, Any], truth: Mapping[str, Any]) -> Found:
+def _start_copies(stage: Stage, start: Mapping[str, Any], truth: Mapping[str, Any]) -> GroundTruth:
     """Start copies of the members in the order given by the verdict, and read their contents."""
     root = stage.root / "started"
     named = {member.name: member for member in stage.members}
@@ -430,17 +437,17 @@ def _started_here(stage: Stage, start: Mapping[str, Any], truth: Mapping[str, An
     rest = [copy for copy in copies.values() if copy not in first]
     running = stage.boot(first, UP_SECONDS)
     try:
-        if not any(serves(other) for other in first):
-            return _down(stage, truth, first, "")
+        if not any(is_serving(other) for other in first):
+            return _outage_truth(stage, truth, first, "")
         for member in rest:
-            _tell_address(stage, first[0], member)
+            _update_peer_url(stage, first[0], member)
         running += stage.boot(rest, UP_SECONDS)
         return _read(stage, truth, [*copies.values()])
     finally:
         stage.end(running)
 
 
-def _tell_address(stage: Stage, via: Member, moved: Member) -> None:
+def _update_peer_url(stage: Stage, via: Member, moved: Member) -> None:
     """Update a member's peer URL in the cluster if it has changed, as a real recovery would."""
     argv = [str(stage.killed.etcd_dir / "etcdctl"), f"--endpoints={via.client_url}", "member"]
     env = {"ETCDCTL_API": "3"}
@@ -459,7 +466,7 @@ def _configured_name(member: Member) -> str:
     return member.name
 
 
-def _read(stage: Stage, truth: Mapping[str, Any], members: Sequence[Member], **more: Any) -> Found:
+def _read(stage: Stage, truth: Mapping[str, Any], members: Sequence[Member], **more: Any) -> GroundTruth:
     """Read the voters' contents, waiting briefly for equal revisions. Set ``down`` if a voter cannot be read."""
     voters = [member for member in members if member.name not in stage.killed.learners]
     deadline = time.monotonic() + 3
@@ -467,22 +474,22 @@ def _read(stage: Stage, truth: Mapping[str, Any], members: Sequence[Member], **m
         try:
             served = [judge.from_url(member.name, member.client_url) for member in voters]
         except RequestFailed as err:
-            return _down(stage, truth, voters, str(err))
+            return _outage_truth(stage, truth, voters, str(err))
         if len({contents.revision for contents in served}) < 2 or time.monotonic() > deadline:
-            return _found(stage, truth, served, **more)
+            return _ground_truth(stage, truth, served, **more)
         time.sleep(0.1)
 
 
-def _down(stage: Stage, truth: Mapping[str, Any], members: Sequence[Member], error: str) -> Found:
-    leaderless = [member for member in members if not leads(member)]
-    log = "; ".join(f"{member.name}: {_last_words(member)}" for member in leaderless)
+def _outage_truth(stage: Stage, truth: Mapping[str, Any], members: Sequence[Member], error: str) -> GroundTruth:
+    leaderless = [member for member in members if not has_leader(member)]
+    log = "; ".join(f"{member.name}: {_last_log_error(member)}" for member in leaderless)
     if "address already in use" in log:
         raise NotApplicable("another process is using the port")
     names = ", ".join(member.name for member in leaderless) or "a member"
-    return _found(stage, truth, [], down=f"not served by {names}: {error} {log}"[:700])
+    return _ground_truth(stage, truth, [], down=f"not served by {names}: {error} {log}"[:700])
 
 
-def _last_words(member: Member) -> str:
+def _last_log_error(member: Member) -> str:
     log = member.directory / "etcd.log"
     lines = log.read_text(errors="replace").splitlines() if log.exists() else []
     for mark in ("panic: ", '"fatal"', '"panic"', '"error"'):
@@ -507,26 +514,26 @@ def _rebuild(
     words: list[str | Path] = ["rebuild", *dirs, "-o", target, *more]
     if chosen:
         words += ["--source", chosen]
-    result = _say(stage, *words, "--etcd-dir", stage.killed.etcd_dir, "--format", "json")
+    result = _run_requorum(stage, *words, "--etcd-dir", stage.killed.etcd_dir, "--format", "json")
     if result.code not in (0, 3) or not target.exists():
         if result.code == 70:
-            _crashed(stage, outcome, result)
+            _record_failure(stage, outcome, result)
         elif chosen and result.code != 2:  # 2: the source has a different ID without the inventory
             outcome.dead_ends.append(f"rebuild --source {chosen!r} exit {result.code}: {result.message}")
         elif claims:
-            _refused(stage, outcome, f"rebuild exit {result.code}: {result.message}", verdict)
+            _record_refusal(stage, outcome, f"rebuild exit {result.code}: {result.message}", verdict)
         return
     outcome.recovered = True
     try:
         served = [judge.from_db("the snapshot", target)]
     except rawdisk.Unreadable as err:
-        outcome.lies.append(Lie(kind="wrong data", claim="rebuild succeeded", evidence=f"the snapshot: {err}"))
+        outcome.lies.append(FalseClaim(kind="wrong data", claim="rebuild succeeded", evidence=f"the snapshot: {err}"))
         return
-    rebuild_claims = said.of_rebuild(result)
-    rebuild_truth = truth_of(stage, dirs, include_renamed=True)
-    _hold(outcome, rebuild_claims, _found(stage, rebuild_truth, served))
+    rebuild_claims = cli_claims.from_rebuild(result)
+    rebuild_truth = read_truth(stage, dirs, include_renamed=True)
+    _check_claims(outcome, rebuild_claims, _ground_truth(stage, rebuild_truth, served))
     best = str((result.json.get("source") or {}).get("id", ""))
-    _hold(outcome, [claim for claim in claims if best in claim.about], _found(stage, truth, served))
+    _check_claims(outcome, [claim for claim in claims if best in claim.about], _ground_truth(stage, truth, served))
 
 
 def _recover(
@@ -538,26 +545,28 @@ def _recover(
     before: Mapping[str, wreck.Fingerprint],
 ) -> None:
     """Recover the members in place, and check the served and the set-aside data."""
-    result = _say(stage, "recover", *_given(stage), "--yes", "--confirm", str(verdict.get("cluster", "")), "-o", "json")
-    _held_to_recovery(stage, outcome, verdict, result, claims, truth)
+    result = _run_requorum(
+        stage, "recover", *_input_args(stage), "--yes", "--confirm", str(verdict.get("cluster", "")), "-o", "json"
+    )
+    _check_recovery(stage, outcome, verdict, result, claims, truth)
     if result.code in (0, 3):
-        _kept_aside(stage, outcome, result, before)
+        _check_set_aside(stage, outcome, result, before)
 
 
-def _held_to_recovery(
+def _check_recovery(
     stage: Stage,
     outcome: Outcome,
     verdict: Mapping[str, Any],
-    result: Ended,
+    result: CommandResult,
     claims: Sequence[Claim],
     truth: Mapping[str, Any],
 ) -> None:
     """Check a recovery's claims against the data that the members serve."""
     if result.code not in (0, 3):
         if result.code == 70:
-            _crashed(stage, outcome, result)
+            _record_failure(stage, outcome, result)
         else:
-            _refused(stage, outcome, f"{result.words[0]} exit {result.code}: {result.message}", verdict)
+            _record_refusal(stage, outcome, f"{result.words[0]} exit {result.code}: {result.message}", verdict)
         return
     outcome.recovered = True
     proof = result.json.get("proof") or {}
@@ -565,10 +574,12 @@ def _held_to_recovery(
     members = [member for member in stage.members if member.name in names or _configured_name(member) in names]
     findings = _read(stage, truth, members)
     same = [claim for claim in claims if claim.kind != "loss" or _same_source(claim, result)]
-    _hold(outcome, [*said.of_recovery(result, verdict), *same], findings)
+    _check_claims(outcome, [*cli_claims.from_recovery(result, verdict), *same], findings)
 
 
-def _kept_aside(stage: Stage, outcome: Outcome, result: Ended, before: Mapping[str, wreck.Fingerprint]) -> None:
+def _check_set_aside(
+    stage: Stage, outcome: Outcome, result: CommandResult, before: Mapping[str, wreck.Fingerprint]
+) -> None:
     """Record each member whose set-aside data differs from its original data."""
     run = str(result.json.get("run", ""))
     for member in stage.members:
@@ -584,7 +595,7 @@ def _kept_aside(stage: Stage, outcome: Outcome, result: Ended, before: Mapping[s
             outcome.changed.append(member.name)
 
 
-def _same_source(claim: Claim, result: Ended) -> bool:
+def _same_source(claim: Claim, result: CommandResult) -> bool:
     return (str(result.json.get("source") or "") or "start") in claim.about
 
 
@@ -594,18 +605,18 @@ STEPS = ("fence", "build source", "copy aside", "restore beside", "set aside", "
 """The kinds of step at which a recovery may be killed."""
 
 
-def _halfway(stage: Stage, outcome: Outcome) -> None:
+def _run_interrupted_case(stage: Stage, outcome: Outcome) -> None:
     """Kill a recovery partway through, check a new survey, then resume or roll back the run."""
     before = {member.name: wreck.fingerprint(member.data_dir) for member in stage.members}
-    truth = truth_of(stage, [member.directory for member in stage.members])
-    survey = _say(stage, "survey", *_given(stage), "--verify", "-o", "json")
+    truth = read_truth(stage, [member.directory for member in stage.members])
+    survey = _run_requorum(stage, "survey", *_input_args(stage), "--verify", "-o", "json")
     verdict = survey.json.get("verdict", {})
     if verdict.get("kind") not in ("rebuild", "start as is") or verdict.get("refusal"):
         raise NotApplicable("the verdict does not allow a recovery")
     flags = ["--yes", "--confirm", str(verdict["cluster"]), "-o", "json"]
     state, log = stage.root / "state", stage.root / "requorum.log"
     step = stage.rng.choice(STEPS).replace(" ", "-")
-    interrupted = said.run(["recover", *_given(stage), *flags], state, log, killed_at=step)
+    interrupted = cli_claims.run(["recover", *_input_args(stage), *flags], state, log, killed_at=step)
     if interrupted.code != -9:
         raise NotApplicable(f"the run did not reach {step}")
     stage.notes.append(f"killed at {step}")
@@ -614,54 +625,58 @@ def _halfway(stage: Stage, outcome: Outcome) -> None:
         stage.notes.append("all processes killed")
     run = next(iter((state / "runs").iterdir())).name
     kept = f"run {run} is unfinished, and its set-aside data still exists"
-    resurvey = _say(stage, "survey", *_given(stage), "--verify", "-o", "json")
+    resurvey = _run_requorum(stage, "survey", *_input_args(stage), "--verify", "-o", "json")
     if resurvey.code == 70:
-        _crashed(stage, outcome, resurvey)
-    claims = [claim for claim in said.of_verdict("survey", resurvey.json.get("verdict", {})) if claim.kind == "nothing"]
-    _hold(outcome, claims, _found(stage, truth, [], usable=kept))
+        _record_failure(stage, outcome, resurvey)
+    claims = [
+        claim
+        for claim in cli_claims.from_verdict("survey", resurvey.json.get("verdict", {}))
+        if claim.kind == "nothing"
+    ]
+    _check_claims(outcome, claims, _ground_truth(stage, truth, [], usable=kept))
     outcome.verdicts.append(
         f"{resurvey.json.get('verdict', {}).get('kind')}: {resurvey.json.get('verdict', {}).get('summary')}"
     )
     if stage.rng.random() < 0.6:
-        _held_to_recovery(stage, outcome, verdict, _say(stage, "resume", run, *flags), [], truth)
+        _check_recovery(stage, outcome, verdict, _run_requorum(stage, "resume", run, *flags), [], truth)
         return
-    result = _say(stage, "rollback", run, *flags)
+    result = _run_requorum(stage, "rollback", run, *flags)
     if result.code not in (0, 3):
         outcome.dead_ends.append(f"rollback exit {result.code}: {result.message}")
         return
     cluster.kill_processes_under(stage.root)
     outcome.recovered = True
     if not any(member.data_dir.is_symlink() for member in stage.members):
-        _changed(stage, outcome, before)
+        _record_changed_disks(stage, outcome, before)
 
 
 # Live clusters
 
 
-def _living(stage: Stage, outcome: Outcome) -> None:
+def _run_live_case(stage: Stage, outcome: Outcome) -> None:
     """Run survey, check and plan on running members, and check their claims against the served data."""
-    truth = truth_of(stage, [member.directory for member in stage.members])
-    initial_names = _settled(stage)
-    survey = _say(stage, "survey", *_given(stage), "--verify", "-o", "json")
-    check = _say(stage, "check", *_given(stage), "-o", "json")
-    plan = _say(stage, "plan", *_given(stage), "-o", "json")
+    truth = read_truth(stage, [member.directory for member in stage.members])
+    initial_names = _wait_for_stable_voters(stage)
+    survey = _run_requorum(stage, "survey", *_input_args(stage), "--verify", "-o", "json")
+    check = _run_requorum(stage, "check", *_input_args(stage), "-o", "json")
+    plan = _run_requorum(stage, "plan", *_input_args(stage), "-o", "json")
     for result in (survey, check, plan):
         if result.code == 70:
-            _crashed(stage, outcome, result)
+            _record_failure(stage, outcome, result)
     verdict = survey.json.get("verdict", {})
     outcome.verdicts.append(
         f"{verdict.get('kind')}: {verdict.get('summary')}; check exit {check.code}: {check.json.get('summary')}"
     )
-    with_leader = [member for member in stage.members if member.name in stage.killed.voters and leads(member)]
+    with_leader = [member for member in stage.members if member.name in stage.killed.voters and has_leader(member)]
     steady = [member.name for member in with_leader] == initial_names
     majority = len(with_leader) >= stage.majority
-    claims = [*said.of_verdict("survey", verdict), *said.of_check(check), *said.of_plan(plan)]
+    claims = [*cli_claims.from_verdict("survey", verdict), *cli_claims.from_check(check), *cli_claims.from_plan(plan)]
     claims = [claim for claim in claims if claim.kind in ("healthy", "replace", "no quorum")]
     if not steady:
         raise NotApplicable("the leadership was unstable")
     if majority:
         findings = _read(stage, truth, with_leader, leads=True)
-        _hold(outcome, claims, findings)
+        _check_claims(outcome, claims, findings)
         healthy = not (findings.lost or findings.wrong or findings.down or findings.doubtful)
         if healthy and outcome.majority_untouched and verdict.get("kind") not in ("healthy", "replace members"):
             outcome.needless.append(f"living: {verdict.get('kind')}: {verdict.get('summary')}")
@@ -670,16 +685,20 @@ def _living(stage: Stage, outcome: Outcome) -> None:
             f"{len(with_leader)} of {len(stage.killed.voters)} voters have a leader: "
             f"{[member.name for member in with_leader]}"
         )
-        _hold(outcome, [claim for claim in claims if claim.kind != "no quorum"], _found(stage, truth, [], down=down))
+        _check_claims(
+            outcome,
+            [claim for claim in claims if claim.kind != "no quorum"],
+            _ground_truth(stage, truth, [], down=down),
+        )
     outcome.recovered = True
 
 
-def _settled(stage: Stage) -> list[str]:
+def _wait_for_stable_voters(stage: Stage) -> list[str]:
     """Return the voters that have a leader, after waiting for that list to be stable for one second."""
     samples: list[list[str]] = []
     for _ in range(30):
         samples.append(
-            [member.name for member in stage.members if member.name in stage.killed.voters and leads(member)]
+            [member.name for member in stage.members if member.name in stage.killed.voters and has_leader(member)]
         )
         if len(samples) > 4 and all(sample == samples[-1] for sample in samples[-5:]):
             break
@@ -687,6 +706,6 @@ def _settled(stage: Stage) -> list[str]:
     return samples[-1]
 
 
-def cleared(work: Path) -> None:
+def clean_up(work: Path) -> None:
     """Delete a case's files."""
     shutil.rmtree(work, ignore_errors=True)

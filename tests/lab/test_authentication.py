@@ -21,7 +21,7 @@ exec /usr/local/bin/etcdctl.real "$@"
 """An etcdctl wrapper that stalls etcd, as defragmenting a large db does."""
 
 
-def enable(world, *other_roots):
+def enable_auth(world, *other_roots):
     """Enable authentication, and return the arguments that supply the root password."""
     lab = world.lab
     tls = (f"--cacert={lab.pki}/ca.pem", f"--cert={lab.pki}/admin-node1.pem", f"--key={lab.pki}/admin-node1-key.pem")
@@ -38,7 +38,7 @@ def test_rebuild_with_auth_leaks_no_password_with_or_without_python(up):
     world = up(no_python=("node1",), minimal_python=("node2",))
     with world.writing(30):
         pass
-    login, yes = enable(world), world.yes
+    login, yes = enable_auth(world), world.yes
     world.requorum("fence", *yes)
     (world.folder / "wrong").write_text("wrong")
     recover = ("recover", *yes, "--source", f"{world.member('node1')}: bare db")
@@ -74,7 +74,7 @@ def test_harden_restarts_a_pod_but_a_slow_defrag_does_not(up):
     path.with_name(".new").rename(path)
     world.wait(lambda: pid() not in ("", before), "a new pod", seconds=120)
     world.lab.wait_healthy()
-    login, before = enable(world, "kube-apiserver-etcd-client"), pid()
+    login, before = enable_auth(world, "kube-apiserver-etcd-client"), pid()
     world.requorum("harden", "--restart", *yes, *login, seconds=400)
     assert pid() != before
     world.requorum("maintain", "--dry-run", *login)  # uses the container's etcdctl

@@ -10,16 +10,16 @@ import pytest
 from lab.kubespray import SERVICES
 from requorum.hosts.system.systemd import FENCE, MARK, drop_in_dir
 
-from .world import World, fails_to_start
+from .world import World, break_all_members
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 USAGE, REFUSED = 2, 4
 ETCD = "etcd.service"
-KEY = "etc/ssl/etcd/ssl/member-node2.pem"
+CERTIFICATE = "etc/ssl/etcd/ssl/member-node2.pem"
 
 
-def states(world: World, name: str) -> set[str]:
+def unit_states(world: World, name: str) -> set[str]:
     """Return the systemd states of etcd and the services that depend on it."""
     return set(world.lab.ssh(name, f"systemctl is-active etcd {' '.join(SERVICES)}", check=False).split())
 
@@ -79,7 +79,7 @@ def test_manual_fence_survives_a_reboot_and_is_taken_over_by_recover(world: Worl
 
     The evidence archive of the recovery contains no secrets.
     """
-    fails_to_start(world)
+    break_all_members(world)
     before = world.host_states()
     drop_in = drop_in_dir(ETCD) / FENCE
     unloaded_fence = (
@@ -94,13 +94,13 @@ def test_manual_fence_survives_a_reboot_and_is_taken_over_by_recover(world: Worl
     world.lab.cut("node2")
     world.lab.boot("node2")
     for host in world.hosts:
-        assert not {"active", "activating"} & states(world, host.name), host.name
+        assert not {"active", "activating"} & unit_states(world, host.name), host.name
 
     world.requorum("fence", "--lift")
     assert world.left_over() == []
     assert world.host_states() == before
     for host in world.hosts:
-        assert {"active", "activating"} & states(world, host.name), host.name
+        assert {"active", "activating"} & unit_states(world, host.name), host.name
 
     world.requorum("fence")
     report = world.recover()
@@ -118,9 +118,9 @@ def test_manual_fence_survives_a_reboot_and_is_taken_over_by_recover(world: Worl
 
 
 def test_expired_certificate_is_refused_before_any_change(world: World) -> None:
-    fails_to_start(world)
+    break_all_members(world)
     before = world.host_states()
-    certificate = world.lab.host("node2").root / KEY
+    certificate = world.lab.host("node2").root / CERTIFICATE
     good = certificate.read_bytes()
     key = certificate.with_name(certificate.name.replace(".pem", "-key.pem"))
     world.lab.operator(

@@ -7,12 +7,12 @@ import pytest
 
 from lab import containers
 from lab.host import Host
-from tests.limits import patient
+from tests.limits import scaled_timeout
 
-from .test_layouts import MIDWAY, there_and_back
-from .test_member_replace import one_down
-from .test_units import BARE, UNIT, rewrite_unit, variables
-from .world import World, fails_to_start
+from .test_layouts import MIDWAY, run_recovery_cycle
+from .test_member_replace import break_one_member
+from .test_units import BOOLEAN_VARIABLES, UNIT, etcd_variables, rewrite_unit
+from .world import World, break_all_members
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 DATA_DIR = "/etcd-data"
@@ -22,33 +22,33 @@ ENGINES = ("podman", "docker")
 @pytest.mark.parametrize("engine", ENGINES)
 def test_recover_and_roll_back_a_kubespray_container(up: Callable[..., World], engine: str) -> None:
     """A wrapper script starts the container, and an env file holds the settings."""
-    there_and_back(up(engine=engine))
+    run_recovery_cycle(up(engine=engine))
 
 
-def script(host: Host) -> Path:
+def wrapper_script(host: Host) -> Path:
     """Return the path of the wrapper script that starts the etcd container."""
     return host.root / containers.SCRIPT.lstrip("/")
 
 
 def image(host: Host) -> str:
     """Return the name of the etcd image."""
-    return next(word for word in script(host).read_text().split() if word.startswith("quay.io/"))
+    return next(word for word in wrapper_script(host).read_text().split() if word.startswith("quay.io/"))
 
 
-def always(world: World) -> None:
+def set_restart_always(world: World) -> None:
     """Reboot the hosts with the container's restart policy set to ``always``."""
     world.lab.cut()
     for host in world.hosts:
-        script(host).write_text(script(host).read_text().replace("on-failure:5", "always"))
+        wrapper_script(host).write_text(wrapper_script(host).read_text().replace("on-failure:5", "always"))
     world.lab.boot()
-    world.lab.wait_healthy(patient(60))
+    world.lab.wait_healthy(scaled_timeout(60))
 
 
-def by_flags(host: Host) -> None:
+def configure_with_flags(host: Host) -> None:
     """Make the unit run podman directly, with all settings as flags and the data dir mounted at another path."""
-    settings = {**variables(host), "ETCD_DATA_DIR": DATA_DIR}
+    settings = {**etcd_variables(host), "ETCD_DATA_DIR": DATA_DIR}
     flags = {"--" + name.removeprefix("ETCD_").lower().replace("_", "-"): name for name in settings}
-    args = (flag if name in BARE else f"{flag}={settings[name]}" for flag, name in flags.items())
+    args = (flag if name in BOOLEAN_VARIABLES else f"{flag}={settings[name]}" for flag, name in flags.items())
     rewrite_unit(
         host,
         "/usr/bin/podman run --rm --name etcd --network host -v /etc/ssl/etcd/ssl:/etc/ssl/etcd/ssl:ro "
@@ -65,10 +65,10 @@ def test_recover_and_roll_back_with_a_remapped_data_dir(up: Callable[..., World]
     world = up(engine="podman")
     world.lab.cut()
     for host in world.hosts:
-        by_flags(host)
+        configure_with_flags(host)
     world.lab.boot()
     world.lab.wait_healthy()
-    fails_to_start(world, autostart=False)
+    break_all_members(world, autostart=False)
     before = world.host_states()
     yes = world.yes
     report = world.requorum("recover", *yes, "-o", "json").answer
@@ -84,7 +84,7 @@ def test_recover_and_roll_back_with_a_remapped_data_dir(up: Callable[..., World]
 @pytest.mark.parametrize("engine", ENGINES)
 def test_member_replace_keeps_the_old_data(up: Callable[..., World], engine: str) -> None:
     world = up(engine=engine)
-    one_down(world)
+    break_one_member(world)
     before = world.fingerprints()["node3"]
     report = world.requorum("member", "replace", "etcd3", *world.yes, "-o", "json").answer
     world.assert_recovered(report)
@@ -97,8 +97,8 @@ def test_docker_does_not_restart_etcd_during_a_run(up: Callable[..., World]) -> 
     A manually created container is reported before any data is moved.
     """
     world = up(engine="docker")
-    always(world)
-    fails_to_start(world)
+    set_restart_always(world)
+    break_all_members(world)
     yes = world.yes
     before = world.fingerprints()["node3"]
     docker_run = (
@@ -126,10 +126,10 @@ def test_docker_does_not_restart_etcd_during_a_run(up: Callable[..., World]) -> 
 def test_survey_does_not_start_a_stopped_docker(up: Callable[..., World]) -> None:
     """A query would start docker by socket activation, and docker would start etcd."""
     world = up(engine="docker", hosts=1)
-    always(world)
+    set_restart_always(world)
     world.lab.ssh("node1", "systemctl stop etcd docker")
     ended = world.requorum("survey", "-o", "json", codes=(0, 3))
     assert "docker is stopped" in ended.out
     assert world.lab.ssh("node1", "systemctl is-active docker; pgrep -x etcd", check=False) == "inactive\n"
     world.lab.ssh("node1", "systemctl start docker")
-    world.lab.wait_healthy(patient(60))
+    world.lab.wait_healthy(scaled_timeout(60))

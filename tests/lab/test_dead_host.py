@@ -6,7 +6,7 @@ import pytest
 
 from tests.cli.process import finding_codes
 
-from .world import fails_to_start, frozen, thawed
+from .world import break_all_members, suspend, unsuspend
 
 pytestmark = pytest.mark.timeout(1500)
 
@@ -21,13 +21,13 @@ pytestmark = pytest.mark.timeout(1500)
 )
 def test_suggested_command_restores_a_host_that_died_during_recovery(up, step, command, pods):
     world = up(kubeadm=pods)
-    fails_to_start(world)
+    break_all_members(world)
     yes = world.yes
     child = world.start("recover", *yes)
     child.wait_for_step(step)
-    frozen(child)
+    suspend(child)
     world.lab.cut("node3")
-    thawed(child)
+    unsuspend(child)
     world.end(child, codes=(7,))
     run = world.run_name()
     report = world.requorum("resume", run, "--without", "node3", *yes, "-o", "json", codes=(3,), seconds=400).answer

@@ -7,9 +7,9 @@ import pytest
 from lab import kubernetes
 from requorum.inventory import find
 
-from .test_kubernetes import made_by
-from .test_off_switch import do, each
-from .world import fails_to_start
+from .test_kubernetes import start_kubeadm_lab
+from .test_shutdown import run_confirmed, run_per_cluster
+from .world import break_all_members
 
 pytestmark = pytest.mark.timeout(1500)
 
@@ -29,7 +29,7 @@ def rerun(world, report, code=0):
 
 @pytest.mark.kubeadm
 def test_kubectl_applies_a_kustomization_after_a_recovery_and_a_startup(up):
-    world = made_by(up, kubernetes.VERSION)
+    world = start_kubeadm_lab(up, kubernetes.VERSION)
     (world.lab.inventory / "apps").mkdir()
     generated = {"name": "from-git", "literals": ["state=reconciled"], "options": {"disableNameSuffixHash": True}}
     (world.lab.inventory / "apps/kustomization.yaml").write_text(json.dumps({"configMapGenerator": [generated]}))
@@ -49,15 +49,15 @@ def test_kubectl_applies_a_kustomization_after_a_recovery_and_a_startup(up):
             report["run"],
         )
 
-    fails_to_start(world)
+    break_all_members(world)
     report = world.recover()
     reconciled(report)
     world.assert_recovered(report)
 
     world.lab.kubectl("delete", "configmap", "from-git")
     yes = world.yes
-    do(world, yes, "shutdown")
-    reconciled(do(world, yes, "startup"))
+    run_confirmed(world, yes, "shutdown")
+    reconciled(run_confirmed(world, yes, "startup"))
 
 
 def test_hooks_wait_for_all_clusters(up):
@@ -75,8 +75,8 @@ def test_hooks_wait_for_all_clusters(up):
 
     names = world.requorum("shutdown", "--cluster=all", "--dry-run", "-o", "name").out.split()
     args = ("--cluster=all", "--yes", "--confirm", ",".join(names))
-    each(world, "shutdown", *args)
-    events, main = each(world, "startup", *args)
+    run_per_cluster(world, "shutdown", *args)
+    events, main = run_per_cluster(world, "startup", *args)
     assert (results(events), results(main)) == ([("node2", "succeeded")], [("node1", "succeeded")])
     assert rerun(world, events) == [("node2", "succeeded")]
 
@@ -88,7 +88,7 @@ def test_hooks_move_to_a_ready_host_without_python(up):
         "run_on": "control-plane",
     }
     declare(world, {"command": ["true"]}, remote_hook)
-    report = do(world, world.yes, "startup")
+    report = run_confirmed(world, world.yes, "startup")
     assert results(report) == [("local", "succeeded"), ("node1", "succeeded")]
     world.lab.ssh("node1", "systemctl stop kube-apiserver")
     assert rerun(world, report) == [("local", "succeeded"), ("node2", "succeeded")]

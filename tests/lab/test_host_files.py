@@ -56,11 +56,11 @@ def generated_variables(pairs):
     return dict(pair.split("=", 1) for pair in pairs if re.match(r"ETCD_[A-Z]+=", pair))
 
 
-def agree(what, inputs, actual, expected):
+def assert_same_results(label, inputs, actual, expected):
     rows = [row for row in zip(inputs, actual, expected, strict=True) if row[1] is not AMBIGUOUS]
     assert [row for row in rows if row[1] != row[2]][:3] == []
     accepted = sum(row[2] is not None for row in rows)
-    print(f"{what}: {accepted} accepted, {len(rows) - accepted} rejected")
+    print(f"{label}: {accepted} accepted, {len(rows) - accepted} rejected")
     assert accepted > len(rows) / 5
 
 
@@ -82,7 +82,7 @@ def compare_env_files(world, count):
         dict(pair.split("=", 1) for pair in output.split("\0") if "ETCD_" in pair) if output else None
         for output in printed
     ]
-    agree("env files", texts, actual, pairs)
+    assert_same_results("env files", texts, actual, pairs)
 
 
 def compare_units(world, count):
@@ -114,7 +114,7 @@ def compare_units(world, count):
         )
         words, _, pairs = output.partition("\1")
         expected.append((words.split("\0")[:-1], generated_variables(pairs.split("\0"))) if output else None)
-    agree("units", inputs, actual, expected)
+    assert_same_results("units", inputs, actual, expected)
 
 
 def compare_engine(world, count):
@@ -136,7 +136,7 @@ def compare_engine(world, count):
     image = containers.image_name(etcds.version_in(Path(world.lab.options.etcd_dir)))
     create = f"ETCD_B=inherited {engine} create --pull never --net host --env-file {WORK}/$n.env {image} etcd"
     printed = outputs(world, len(inputs), f"id=$({create}) && {engine} inspect $id && {engine} rm $id >&2")
-    agree(
+    assert_same_results(
         engine,
         inputs,
         actual,
@@ -181,7 +181,7 @@ def compare_kubelet_configs(world, count):
         expected.append(
             compared({key[0].lower() + key[1:]: value for key, value in logged[0].items()}) if logged else None
         )
-    agree("kubelet configurations", inputs, actual, expected)
+    assert_same_results("kubelet configurations", inputs, actual, expected)
 
 
 def compare_manifests(world, count):
@@ -215,7 +215,9 @@ def compare_manifests(world, count):
     for path in local(world, "/etc/kubernetes/manifests").glob("generated*"):
         path.unlink()
     decoded = [pods.get(f"generated{number}") for number in range(count)]
-    agree("manifests", inputs, actual, [pod and (read(json.dumps(pod).encode()) or "accepted") for pod in decoded])
+    assert_same_results(
+        "manifests", inputs, actual, [pod and (read(json.dumps(pod).encode()) or "accepted") for pod in decoded]
+    )
 
 
 def test_env_and_unit_files_are_parsed_like_systemd(up):

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from .world import World, fails_to_start, frozen, thawed
+from .world import World, break_all_members, suspend, unsuspend
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
@@ -26,7 +26,7 @@ PHASES = (
     "save snapshot",
     "start services",
 )
-MOMENTS = (0.0, 0.03, 0.1)
+KILL_DELAYS = (0.0, 0.03, 0.1)
 """The delays between the start of a step and the kill, in seconds."""
 
 
@@ -36,7 +36,7 @@ def test_killed_in_every_phase_and_resumed_elsewhere(world: World) -> None:
     A short phase can end before the kill aimed at the previous phase arrives. That kill then counts for both phases,
     which may happen at most three times.
     """
-    fails_to_start(world)
+    break_all_members(world)
     before = world.fingerprints()
     yes = world.yes
     child = world.start("recover", *yes, "-o", "json")
@@ -47,7 +47,7 @@ def test_killed_in_every_phase_and_resumed_elsewhere(world: World) -> None:
         if phase in started:
             continue
         child.wait_for_step(phase)
-        time.sleep(MOMENTS[number % len(MOMENTS)])
+        time.sleep(KILL_DELAYS[number % len(KILL_DELAYS)])
         child.kill()
         kills += 1
         started |= child.started_steps()
@@ -64,13 +64,13 @@ def test_killed_in_every_phase_and_resumed_elsewhere(world: World) -> None:
 
 def test_killed_midway_and_rolled_back_elsewhere(world: World) -> None:
     """The rollback restores the dbs, WALs, configuration and units byte for byte."""
-    fails_to_start(world, autostart=False)
+    break_all_members(world, autostart=False)
     before = world.host_states()
     yes = world.yes
     for phase in ("restore beside", "set aside", "move in", "configure", "start services"):
         child = world.start("recover", *yes, "-o", "json")
         child.wait_for_step(phase)
-        time.sleep(MOMENTS[1])
+        time.sleep(KILL_DELAYS[1])
         child.kill()
         run = world.run_name()
         world.another_machine()
@@ -83,13 +83,13 @@ def test_killed_midway_and_rolled_back_elsewhere(world: World) -> None:
 
 def test_recovery_survives_a_temporary_network_outage(world: World) -> None:
     """Packets to one host are silently dropped for 20 seconds. The run continues, or stops and can be resumed."""
-    fails_to_start(world)
+    break_all_members(world)
     yes = world.yes
     child = world.start("recover", *yes, "-o", "json")
     child.wait_for_step("restore beside")
-    frozen(child)
+    suspend(child)
     world.lab.block("node2")
-    thawed(child)
+    unsuspend(child)
     time.sleep(20)
     world.lab.unblock("node2")
     ended = world.end(child, codes=(0, MIDWAY))
@@ -101,7 +101,7 @@ def test_recovery_survives_a_temporary_network_outage(world: World) -> None:
 
 def test_recovery_survives_ssh_being_killed_repeatedly(world: World) -> None:
     """The step is retried, or the run stops and can be resumed. No other failure is allowed."""
-    fails_to_start(world)
+    break_all_members(world)
     yes = world.yes
     child = world.start("recover", *yes, "-o", "json")
     for phase in ("fence", "build source", "restore beside", "set aside", "configure", "start", "start services"):
@@ -119,7 +119,7 @@ def test_recovery_survives_ssh_being_killed_repeatedly(world: World) -> None:
 
 
 def test_ctrl_c_suggests_resume_and_allows_a_rollback(world: World) -> None:
-    fails_to_start(world, autostart=False)
+    break_all_members(world, autostart=False)
     before = world.host_states()
     yes = world.yes
     for phase in ("fence", "look again", "build source", "restore beside"):
@@ -134,14 +134,14 @@ def test_ctrl_c_suggests_resume_and_allows_a_rollback(world: World) -> None:
 
 
 def test_second_operator_is_locked_out(world: World) -> None:
-    fails_to_start(world)
+    break_all_members(world)
     yes = world.yes
     child = world.start("recover", *yes, "-o", "json")
     child.wait_for_step("build source")
-    frozen(child)
+    suspend(child)
     world.another_machine()
     try:
         world.fails("locked", "recover", *yes, code=8)
     finally:
-        thawed(child)
+        unsuspend(child)
     world.assert_recovered(world.end(child).answer)

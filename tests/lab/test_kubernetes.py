@@ -12,9 +12,9 @@ from ruamel.yaml import YAML
 
 from lab import etcds, images, kubeadm, kubernetes, podimages
 
-from . import wrecks
+from . import disk_damage
 from .conftest import KUBERNETES
-from .world import MANIFESTS, World, fails_to_start
+from .world import MANIFESTS, World, break_all_members
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.kubeadm]
 
@@ -73,7 +73,7 @@ def deploy(world: World) -> None:
     world.lab.kubectl("rollout", "status", f"deployment/{DEPLOYMENT}", "--timeout=90s")
 
 
-def works(world: World, replicas: int) -> None:
+def assert_scales(world: World, replicas: int) -> None:
     """Scale the Deployment, and check that exactly that many pods run and that all nodes are ready."""
     world.lab.kubectl("scale", f"deployment/{DEPLOYMENT}", f"--replicas={replicas}")
     world.lab.kubectl("rollout", "status", f"deployment/{DEPLOYMENT}", "--timeout=90s")
@@ -86,7 +86,7 @@ def works(world: World, replicas: int) -> None:
     world.wait(lambda: running() == replicas, f"{replicas} pods are running", seconds=60)
 
 
-def written(world: World, host: str, batch: str) -> dict[str, int]:
+def create_config_maps(world: World, host: str, batch: str) -> dict[str, int]:
     """Create ConfigMaps through the API server on ``host``, and return their revisions by name."""
     items = [
         {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": f"{batch}-{number}"}, "data": {"batch": batch}}
@@ -94,31 +94,33 @@ def written(world: World, host: str, batch: str) -> dict[str, int]:
     ]
     item_list = {"apiVersion": "v1", "kind": "List", "items": items}
     world.lab.kubectl("create", "-f", "-", host=host, stdin_json=item_list)
-    revisions = {name: revision for name, revision in listed(world, host).items() if name.startswith(f"{batch}-")}
+    revisions = {
+        name: revision for name, revision in config_map_revisions(world, host).items() if name.startswith(f"{batch}-")
+    }
     assert len(revisions) == BATCH
     return revisions
 
 
-def listed(world: World, host: str) -> dict[str, int]:
+def config_map_revisions(world: World, host: str) -> dict[str, int]:
     """Return the revision of each ConfigMap by name, from the API server on ``host``."""
     items = json.loads(world.lab.kubectl("get", "configmaps", "-o", "json", host=host))["items"]
     return {item["metadata"]["name"]: int(item["metadata"]["resourceVersion"]) for item in items}
 
 
-def watched(world: World, host: str, revision: int) -> list[dict[str, Any]]:
+def watch_events(world: World, host: str, revision: int) -> list[dict[str, Any]]:
     """Return the events of a watch that resumes after ``revision``."""
     path = f"/api/v1/namespaces/default/configmaps?watch=true&resourceVersion={revision}&timeoutSeconds=3"
     return [json.loads(line) for line in world.lab.kubectl("get", f"--raw={path}", host=host).splitlines()]
 
 
-def relist(told: list[dict[str, Any]]) -> bool:
+def must_relist(events: list[dict[str, Any]]) -> bool:
     """Return whether the watch events require the client to list again."""
-    return any(event["type"] == "ERROR" and event["object"]["code"] == 410 for event in told)
+    return any(event["type"] == "ERROR" and event["object"]["code"] == 410 for event in events)
 
 
-def names(told: list[dict[str, Any]]) -> set[str]:
+def added_names(events: list[dict[str, Any]]) -> set[str]:
     """Return the names of the objects that the watch events add."""
-    return {event["object"]["metadata"]["name"] for event in told if event["type"] == "ADDED"}
+    return {event["object"]["metadata"]["name"] for event in events if event["type"] == "ADDED"}
 
 
 def leaders(world: World) -> set[str]:
@@ -127,7 +129,7 @@ def leaders(world: World) -> set[str]:
     return set(world.lab.kubectl("get", "leases", "-n", "kube-system", *kubeadm.CONTROLLERS, holders).split())
 
 
-def made_by(up: Callable[..., World], version: str) -> World:
+def start_kubeadm_lab(up: Callable[..., World], version: str) -> World:
     """Start three hosts with this kubeadm version and its default etcd minor version."""
     return up(kubeadm=True, kubernetes=version, etcd_dir=str(etcds.directory_for(kubernetes.ETCD[version])))
 
@@ -138,13 +140,13 @@ def test_revisions_keep_increasing_after_rebuilds_of_stacked_etcd(up: Callable[.
 
     The report names objects that could block Kubernetes, and the API servers are ready when the run ends.
     """
-    world = made_by(up, version)
+    world = start_kubeadm_lab(up, version)
     deploy(world)
     old_leaders = leaders(world)
-    first = written(world, "node1", "first")
+    first = create_config_maps(world, "node1", "first")
     world.lab.kubectl("create", "-f", "-", host="node2", stdin_json=WEBHOOK)
     world.lab.etcdctl("put", "/registry/masterleases/10.9.8.7", "x", hosts=["node1"])
-    fails_to_start(world)
+    break_all_members(world)
     report = world.recover()
     assert (report["verdict"], report["predicted_lost_max"]) == ("rebuild", 0)
     notes = "\n".join(report["proof"]["notes"])
@@ -152,35 +154,37 @@ def test_revisions_keep_increasing_after_rebuilds_of_stacked_etcd(up: Callable[.
     assert "guards/guard" in notes
     assert "del /registry/masterleases/10.9.8.7" in notes
     for host in world.hosts:
-        current = listed(world, host.name)
+        current = config_map_revisions(world, host.name)
         assert first.items() <= current.items()
-    second = written(world, "node2", "second")
+    second = create_config_maps(world, "node2", "second")
     assert min(second.values()) > max(first.values())
-    events = watched(world, "node3", max(first.values()))
-    assert relist(events) or names(events) >= second.keys(), "the watch must have no gap, or force a new list"
-    events = watched(world, "node3", max(listed(world, "node3").values()))
-    assert not relist(events)
-    works(world, 4)
+    events = watch_events(world, "node3", max(first.values()))
+    assert must_relist(events) or added_names(events) >= second.keys(), (
+        "the watch must have no gap, or force a new list"
+    )
+    events = watch_events(world, "node3", max(config_map_revisions(world, "node3").values()))
+    assert not must_relist(events)
+    assert_scales(world, 4)
     assert len(leaders(world) - old_leaders) == 2
     assert "requorum" not in world.lab.ssh("node1", "an image pin remains"), "no pin is left"
 
     snapshot = f"{report['snapshot']['host']}:{report['snapshot']['path']}"
     world.lab.cut()
     for disk in world.disks.values():
-        wrecks.lose_all(disk)
+        disk_damage.wipe(disk)
     world.lab.boot()
     name = world.requorum("plan", "--snapshot", snapshot, "-o", "json").answer["cluster"]
     args = ["--snapshot", snapshot, "--yes", "--confirm", name, "-o", "json"]
     report = world.requorum("recover", *args, codes=(DONE, WITH_WARNINGS)).answer
     assert report["bump"] > 0
     for host in world.hosts:
-        current = listed(world, host.name)
+        current = config_map_revisions(world, host.name)
         assert first.keys() <= current.keys()
         assert not second.keys() & current.keys(), "writes made after the snapshot should be lost"
-    third = written(world, "node1", "third")
+    third = create_config_maps(world, "node1", "third")
     assert min(third.values()) > max(second.values())
-    assert relist(watched(world, "node2", max(second.values())))
-    works(world, 1)
+    assert must_relist(watch_events(world, "node2", max(second.values())))
+    assert_scales(world, 1)
 
 
 def test_separate_control_plane_host_is_stopped_and_restarted(up: Callable[..., World]) -> None:
@@ -189,7 +193,7 @@ def test_separate_control_plane_host_is_stopped_and_restarted(up: Callable[..., 
     Both the rebuild and its rollback stop and restart those pods and their kubelet.
     """
     world = up(control_host=True)
-    first = written(world, "cp1", "first")
+    first = create_config_maps(world, "cp1", "first")
     inventory = world.folder / "requorum.yaml"
     world.end(world.start("init", "--save", inventory, "--cluster", "found"))
     entries = YAML(typ="safe", pure=True).load(inventory.read_text())["hosts"]
@@ -202,7 +206,7 @@ def test_separate_control_plane_host_is_stopped_and_restarted(up: Callable[..., 
         "cp1 is no member"
     )
     assert [host["pods"] != [] for host in survey_report["survey"]["hosts"]] == [False, False, False, True]
-    fails_to_start(world, autostart=False)
+    break_all_members(world, autostart=False)
     yes = world.yes
     child = world.start("recover", *yes, "-o", "json")
     child.wait_for_step("look again")
@@ -212,8 +216,8 @@ def test_separate_control_plane_host_is_stopped_and_restarted(up: Callable[..., 
     report = world.end(child).answer
     assert report["verdict"] == "rebuild"
     assert len(list(directory.iterdir())) == 3
-    assert listed(world, "cp1").items() >= first.items()
-    second = written(world, "cp1", "second")
+    assert config_map_revisions(world, "cp1").items() >= first.items()
+    second = create_config_maps(world, "cp1", "second")
     assert min(second.values()) > max(first.values())
     world.audit_writes()
     world.requorum("rollback", report["run"], "--discard-writes", "1000000", *yes)
@@ -222,7 +226,7 @@ def test_separate_control_plane_host_is_stopped_and_restarted(up: Callable[..., 
     assert not directory.with_name("manifests.requorum").exists()
 
 
-def members_agree(world: World) -> None:
+def assert_membership(world: World) -> None:
     """Check that every host is a voter, and that its manifest has the right peers and kubeadm annotation."""
     members = world.lab.etcdctl("member", "list")["members"]
     assert sorted(member["name"] for member in members if not member.get("isLearner")) == list(world.disks)
@@ -238,14 +242,14 @@ def members_agree(world: World) -> None:
 
 @pytest.mark.parametrize("version", KUBERNETES)
 def test_kubeadm_rejoins_a_reinstalled_host_after_its_member_is_removed(up: Callable[..., World], version: str) -> None:
-    world = made_by(up, version)
+    world = start_kubeadm_lab(up, version)
     deploy(world)
-    first = written(world, "node1", "first")
+    first = create_config_maps(world, "node1", "first")
     configuration = ["get", "configmap", "-n", "kube-system", "kubeadm-config", "-o=jsonpath={.data}"]
     before = world.lab.kubectl(*configuration)
-    fails_to_start(world)
+    break_all_members(world)
     world.assert_recovered(world.recover())
-    members_agree(world)
+    assert_membership(world)
     world.fails("member-running", "member", "replace", "node2", "--powered-off", "node2", *world.yes)
     world.lab.ssh("node3", "kubeadm reset --force --skip-phases=remove-etcd-member; rm -r /var/lib/etcd*", timeout=180)
     ended = world.requorum("member", "replace", "node3", *world.yes, codes=(WITH_WARNINGS,))
@@ -253,17 +257,17 @@ def test_kubeadm_rejoins_a_reinstalled_host_after_its_member_is_removed(up: Call
     world.lab.kubectl("delete", "node", "node3")
     world.lab.ssh("node3", kubeadm.JOIN, timeout=400)
     world.lab.wait_api()
-    members_agree(world)
+    assert_membership(world)
     assert world.lab.kubectl(*configuration) == before
-    assert listed(world, "node3").items() >= first.items()
-    works(world, 3)
+    assert config_map_revisions(world, "node3").items() >= first.items()
+    assert_scales(world, 3)
     world.audit_writes()
 
 
 def test_rebuild_during_a_kubeadm_upgrade_lets_the_upgrade_finish(up: Callable[..., World]) -> None:
     """Every WAL is damaged after kubeadm has upgraded one of three hosts from etcd 3.5 to 3.6."""
     world, new = up(kubeadm=True, kubernetes=kubernetes.RECENT), "3.6.16"
-    first = written(world, "node1", "first")
+    first = create_config_maps(world, "node1", "first")
     binaries = {f"/usr/local/bin/{path.name}": path for path in etcds.directory_for(new).iterdir()}
     name = podimages.names(world.lab.options)["etcd"]
     old = podimages.etcd_version(world.lab.options)
@@ -278,17 +282,17 @@ def test_rebuild_during_a_kubeadm_upgrade_lets_the_upgrade_finish(up: Callable[.
         return [row["Status"]["version"] for row in world.lab.etcdctl("endpoint", "status")]
 
     world.lab.ssh("node2", upgrade, timeout=400)
-    fails_to_start(world)
+    break_all_members(world)
     report = world.recover(codes=(WITH_WARNINGS,))
     assert (report["verdict"], report["predicted_lost_max"]) == ("rebuild", 0)
     world.assert_recovered(report)
     assert versions() == [old, new, old]
-    members_agree(world)
+    assert_membership(world)
     for host_name in ("node3", "node1"):
         world.lab.ssh(host_name, upgrade, timeout=400)
     world.lab.wait_api()
     assert versions() == [new] * 3
-    assert listed(world, "node1").items() >= first.items()
+    assert config_map_revisions(world, "node1").items() >= first.items()
     world.audit_writes()
     checked = world.end(world.start("check", "-o", "json"), codes=(DONE, 1, WITH_WARNINGS), no_error_line=True).out
     assert "initial-cluster-state" in checked, "kubeadm rewrites the manifests as if for a single-member cluster"

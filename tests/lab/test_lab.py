@@ -13,10 +13,10 @@ import pytest
 from lab import load, machine, network, options
 from lab.lab import Lab
 from lab.programs import LabError, run
-from tests.limits import patient
+from tests.limits import scaled_timeout
 
 NAME = f"selftest-{os.environ.get('PYTEST_XDIST_WORKER', 'alone')}"
-BACK_SECONDS = 60
+RESTART_SECONDS = 60
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200)]
 
@@ -32,7 +32,7 @@ def lab() -> Iterator[Lab]:
         new_lab.down()
 
 
-def remains(name: str) -> list[str]:
+def lab_resources(name: str) -> list[str]:
     """Return the processes, mounts, namespaces, cgroups and interfaces that belong to the named lab."""
     resources = [str(path) for hierarchy in machine.hierarchies() for path in hierarchy.glob(f"rq-{name}-*")]
     resources += [line for line in Path("/proc/mounts").read_text().splitlines() if f"/{name}/" in line]
@@ -74,14 +74,14 @@ def test_power_cut_loses_no_acknowledged_write(lab: Lab, tmp_path: Path) -> None
     operations = tmp_path / "operations.jsonl"
     child = load.start(lab, operations)
     try:
-        load.wait_for(operations, 500, seconds=patient(60))
+        load.wait_for(operations, 500, seconds=scaled_timeout(60))
         lab.cut()
     finally:
         load.stop(child)
     assert [host.pid for host in lab.hosts] == [0, 0, 0]
     assert all((host.root / "var/lib/etcd/member/snap/db").is_file() for host in lab.hosts)
     lab.boot()
-    lab.wait_healthy(BACK_SECONDS)
+    lab.wait_healthy(RESTART_SECONDS)
     report = load.run_audit(lab, operations)
     assert report["acknowledged"] >= 500
     assert (report["lost"], report["wrong"]) == ([], [])
@@ -107,13 +107,13 @@ def test_down_leaves_nothing_behind() -> None:
     try:
         init = new_lab.hosts[0].pid
         assert init
-        assert remains(name)
+        assert lab_resources(name)
         with subprocess.Popen(network.enter(name, ["sleep", "300"]), start_new_session=True) as stray:
             new_lab.down()
             assert stray.wait(10) != 0, "processes in the lab's network namespace must be killed too"
     finally:
         new_lab.down()
-    assert remains(name) == []
+    assert lab_resources(name) == []
     assert not machine.cgroup_pids(new_lab.hosts[0].machine.cgroups)
     assert not new_lab.directory.exists()
     with pytest.raises(LabError, match="no lab"):
@@ -137,7 +137,7 @@ def test_remove_cleans_up_after_a_killed_up(tmp_path: Path) -> None:
         finally:
             child.kill()
     try:
-        assert remains(name)
+        assert lab_resources(name)
     finally:
         Lab.remove(name)
-    assert remains(name) == []
+    assert lab_resources(name) == []

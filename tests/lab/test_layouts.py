@@ -6,17 +6,17 @@ from pathlib import Path
 
 import pytest
 
-from .world import ENVIRONMENT, World, fails_to_start, work_of
+from .world import ENVIRONMENT, World, break_all_members, work_directory
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 MIDWAY = 7
-LEFT_BYTES = 90 << 20
+FREE_BYTES = 90 << 20
 
 
 def recover_and_roll_back(world):
     """Cut the power, rebuild and roll back, checking the hosts after each run. Return the confirmation arguments."""
-    fails_to_start(world, autostart=False)
+    break_all_members(world, autostart=False)
     before, data = world.host_states(), world.fingerprints()
     yes = world.yes
     report = world.requorum("recover", *yes, "-o", "json").answer
@@ -28,7 +28,7 @@ def recover_and_roll_back(world):
             owner = directory.stat().st_uid
             assert directory.stat().st_mode == before[host.name].configuration[str(directory)][2]
             assert owner == before[host.name].configuration[str(directory)][0]
-            wrong_owner = [path for path in rest(directory) if path.lstat().st_uid != owner]
+            wrong_owner = [path for path in etcd_paths(directory) if path.lstat().st_uid != owner]
             assert wrong_owner == [], f"{host.name}: wrong owner: {wrong_owner[:3]}"
     world.requorum("rollback", report["run"], *yes)
     assert world.host_states() == before
@@ -36,37 +36,37 @@ def recover_and_roll_back(world):
     return yes
 
 
-def there_and_back(world: World) -> None:
+def run_recovery_cycle(world: World) -> None:
     """Rebuild, roll back, rebuild again and clean up."""
     yes = recover_and_roll_back(world)
     report = world.requorum("recover", *yes, "-o", "json").answer
     world.assert_recovered(report)
     world.requorum("cleanup", report["run"], *yes)
     for disk in world.disks.values():
-        assert not (work_of(disk.data_dir) / report["run"]).exists()
+        assert not (work_directory(disk.data_dir) / report["run"]).exists()
     world.audit_writes()
 
 
-def rest(folder: Path) -> list[Path]:
+def etcd_paths(directory: Path) -> list[Path]:
     """Return the paths under a directory that belong to etcd."""
-    return [path for path in folder.rglob("*") if not {".requorum", "lost+found"} & set(path.parts)]
+    return [path for path in directory.rglob("*") if not {".requorum", "lost+found"} & set(path.parts)]
 
 
 def test_recovery_through_a_jump_host_with_sudo(up: Callable[..., World]) -> None:
     """The hosts reject root logins, and accept ssh only from the jump host."""
     world = up(jump=True)
     world.ansible = True
-    there_and_back(world)
+    run_recovery_cycle(world)
 
 
 def test_recovery_keeps_ownership_with_a_non_root_user_and_separate_wal_dir(up: Callable[..., World]) -> None:
-    there_and_back(up(user="etcd", wal_dir="/var/lib/etcd-wal"))
+    run_recovery_cycle(up(user="etcd", wal_dir="/var/lib/etcd-wal"))
 
 
 def test_recovery_of_a_data_dir_that_is_a_mount_point(up: Callable[..., World]) -> None:
     """A mount point cannot be renamed, so its contents are set aside inside it, except for lost+found."""
     world = up(data_mount=True)
-    there_and_back(world)
+    run_recovery_cycle(world)
     for disk in world.disks.values():
         assert (disk.data_dir / "lost+found").is_dir()
 
@@ -74,11 +74,11 @@ def test_recovery_of_a_data_dir_that_is_a_mount_point(up: Callable[..., World]) 
 def test_full_disk_stops_the_run_before_any_data_is_moved(up: Callable[..., World]) -> None:
     """The error names the member, and the recovery finishes once space is freed."""
     world = up(data_mount=True)
-    fails_to_start(world, autostart=False)
+    break_all_members(world, autostart=False)
     before = world.fingerprints()
     yes = world.yes
     filler_size = (
-        f"$(( $(stat -f -c '%f * %S' /var/lib/etcd) - {LEFT_BYTES} ))"  # %f includes the blocks reserved for root
+        f"$(( $(stat -f -c '%f * %S' /var/lib/etcd) - {FREE_BYTES} ))"  # %f includes the blocks reserved for root
     )
     world.lab.ssh(
         "node2", f"mkdir /var/lib/etcd/lost+found/full; fallocate -l {filler_size} /var/lib/etcd/lost+found/full/it"
@@ -98,11 +98,11 @@ def test_full_disk_stops_the_run_before_any_data_is_moved(up: Callable[..., Worl
 
 
 def test_recovery_of_a_host_without_python(up: Callable[..., World]) -> None:
-    there_and_back(up(no_python=("node2",)))
+    run_recovery_cycle(up(no_python=("node2",)))
 
 
 def test_missing_etcdutl_is_copied_to_the_work_directory(world: World) -> None:
-    fails_to_start(world)
+    break_all_members(world)
     world.lab.ssh("node2", "rm /usr/local/bin/etcdutl")
     report = world.recover()
     world.assert_recovered(report)
@@ -134,12 +134,12 @@ ln -s default/etcd /etc/etcd.env
 def test_recovery_with_red_hat_flatcar_and_ubuntu_paths(up: Callable[..., World]) -> None:
     """Each host has one distribution's layout. New files get the SELinux labels of the files that they replace."""
     world = up(jump=True)
-    fails_to_start(world, autostart=False)
+    break_all_members(world, autostart=False)
     for host, script in zip(world.hosts, (RED_HAT, FLATCAR, UBUNTU), strict=True):
         world.lab.ssh(host.name, ["sudo", "sh", "-ec", f"{script}systemctl daemon-reload"])
     data, settings = world.disk("node1").data_dir, world.lab.host("node1").root / ENVIRONMENT
     data_label, settings_label = b"system_u:object_r:container_var_lib_t:s0\0", b"system_u:object_r:etc_t:s0\0"
-    for path in (data, *rest(data)):
+    for path in (data, *etcd_paths(data)):
         os.setxattr(path, LABEL, data_label)
     os.setxattr(settings, LABEL, settings_label)
     assert all(host["python"] for host in world.survey()["survey"]["hosts"])

@@ -25,7 +25,7 @@ def behind_bastion(host, *args):
     return replace(bastion, via=bastion, ssh_args=(*args, *common))
 
 
-def answers(connection):
+def responds(connection):
     return connection.call(net.read_clock) > 0
 
 
@@ -33,7 +33,7 @@ def test_a_sweep_reaches_every_host_and_leaves_nothing_open(host):
     with host.sshd("127.0.0.1", ()):
         addresses = {f"w{number}": behind_bastion(host) for number in range(30)}
         threads, descriptors = set(threading.enumerate()), len(os.listdir("/dev/fd"))
-        assert sweep(addresses, answers, "") == dict.fromkeys(addresses, True)
+        assert sweep(addresses, responds, "") == dict.fromkeys(addresses, True)
         assert len(os.listdir("/dev/fd")) <= descriptors
         for thread in set(threading.enumerate()) - threads:
             thread.join(60)
@@ -47,7 +47,7 @@ def test_dropped_logins_and_key_fetches_are_retried(host):
         with Connections(addresses) as connections:
             connections.start_logins(())
             assert unavailable_hosts(connections) == {}
-        assert sweep(addresses, answers, "") == dict.fromkeys(addresses, True)
+        assert sweep(addresses, responds, "") == dict.fromkeys(addresses, True)
 
 
 def test_a_login_that_is_always_dropped_is_reported_as_dropped(host):
@@ -56,7 +56,7 @@ def test_a_login_that_is_always_dropped_is_reported_as_dropped(host):
             with socket.create_connection(("127.0.0.1", host.port)) as occupant:
                 if occupant.recv(4) == b"SSH-":
                     address = behind_bastion(host)
-                    results = sweep({"proxied": address, "direct": replace(address, via=None)}, answers, "")
+                    results = sweep({"proxied": address, "direct": replace(address, via=None)}, responds, "")
                     break
     assert [type(error) for error in results.values()] == [client.LoginDropped] * 2
 
@@ -72,8 +72,8 @@ def test_other_failures_are_not_reported_as_dropped_logins(host):
             "bastion denies": replace(good, via=replace(good.via, user="etcd")),
             "wrong password": good,
         }
-        results = sweep(addresses, answers, "wrong")
-        assert sweep({"w": good}, answers, "right") == {"w": True}
+        results = sweep(addresses, responds, "wrong")
+        assert sweep({"w": good}, responds, "right") == {"w": True}
     assert [type(error) for error in results.values()] == [
         client.NoResponse,
         client.CannotConnect,

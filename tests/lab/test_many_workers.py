@@ -40,8 +40,8 @@ def add_workers(world, names, port):
     YAML().dump(inventory, world.inventory)
 
 
-def requorum(world, *words, code):
-    argv = ["prlimit", "--nofile=64", sys.executable, "-m", "requorum", *words, "-i", world.inventory, "-o", "json"]
+def requorum(world, *args, code):
+    argv = ["prlimit", "--nofile=64", sys.executable, "-m", "requorum", *args, "-i", world.inventory, "-o", "json"]
     env = {**os.environ, "REQUORUM_STATE_DIR": str(world.folder / "state"), "PATH": path_without_venv()}
     result = world.lab.operator(argv, env=env, capture_output=True, text=True, cwd=world.folder, timeout=600)
     assert result.returncode == code, result.stderr

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from . import wrecks
-from .world import World, work_of
+from . import disk_damage
+from .world import World, work_directory
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
@@ -16,15 +16,15 @@ REFUSED = 4
 RecordProperty = Callable[[str, object], None]
 
 
-def one_down(world: World) -> None:
+def break_one_member(world: World) -> None:
     """Damage node3's WAL so that it cannot start, and wait until the other two members are serving."""
     world.write_until_cut()
-    wrecks.flip_below(world.disk("node3"))
+    disk_damage.corrupt_applied_entry(world.disk("node3"))
     world.lab.boot()
     world.wait(lambda: world.lab.healthy() == {"node1": True, "node2": True, "node3": False}, "two members are serving")
 
 
-def count(path: Path) -> dict[str, int]:
+def count_requests(path: Path) -> dict[str, int]:
     """Count the writers' requests: all, failed and slow ones."""
     rows = [json.loads(line) for line in path.read_text().splitlines()]
     return {
@@ -35,12 +35,12 @@ def count(path: Path) -> dict[str, int]:
 
 
 def test_member_is_replaced_under_load(world: World, record_property: RecordProperty) -> None:
-    one_down(world)
+    break_one_member(world)
     before = world.fingerprints()["node3"]
     yes = world.yes
     with world.writing(200, count=4, patience=200) as operations_file:
         report = world.requorum("member", "replace", "etcd3", *yes, "-o", "json").answer
-    for name, value in count(operations_file).items():
+    for name, value in count_requests(operations_file).items():
         record_property(name, value)
     assert report["verdict"] == "replace member"
     world.assert_recovered(report)
@@ -49,7 +49,7 @@ def test_member_is_replaced_under_load(world: World, record_property: RecordProp
 
 def test_killed_replacement_is_resumed_elsewhere(world: World) -> None:
     """The run is killed after each membership change, and after the new member starts."""
-    one_down(world)
+    break_one_member(world)
     yes = world.yes
     with world.writing(200, count=4, patience=200):
         child = world.start("member", "replace", "etcd3", *yes, "-o", "json")
@@ -66,17 +66,17 @@ def test_killed_replacement_is_resumed_elsewhere(world: World) -> None:
             child.kill()
             run = run or world.run_name()
             if (phase, event) == ("promote", "done"):
-                forget_that_it_was_promoted(world, run)
+                erase_promotion_record(world, run)
                 world.fails("irreversible", "rollback", run, *yes, "--take-over")
             child = world.resume_elsewhere(run, yes)
         report = world.end(child).answer
     world.assert_recovered(report)
 
 
-def forget_that_it_was_promoted(world: World, run: str) -> None:
+def erase_promotion_record(world: World, run: str) -> None:
     """Edit every copy of the journal as if requorum had died before it recorded the promotion."""
     copies = [world.state / "runs" / run / "journal.jsonl"]
-    copies += [work_of(world.disk(host.name).data_dir) / run / "journal.jsonl" for host in world.hosts]
+    copies += [work_directory(world.disk(host.name).data_dir) / run / "journal.jsonl" for host in world.hosts]
     removed = 0
     for path in copies:
         lines = path.read_text().splitlines(keepends=True)
@@ -88,7 +88,7 @@ def forget_that_it_was_promoted(world: World, run: str) -> None:
 
 def test_replacement_is_rolled_back_before_promotion(world: World) -> None:
     """The rollback removes the learner and restores the old data, while the other two members stay healthy."""
-    one_down(world)
+    break_one_member(world)
     yes = world.yes
     before = world.host_states()["node3"]
     with world.writing(100, count=4, patience=200):

@@ -5,7 +5,7 @@ import shlex
 
 import pytest
 
-from . import wrecks
+from . import disk_damage
 from .world import World
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
@@ -14,13 +14,13 @@ pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 def test_a_replaced_member_is_off_during_a_rebuild(world: World) -> None:
     """``--powered-off HOST`` is enough, and the replacement that the rebuild suggests works as printed."""
     world.write_until_cut()
-    wrecks.flip_below(world.disk("node3"))
+    disk_damage.corrupt_applied_entry(world.disk("node3"))
     world.lab.boot()
     world.wait(lambda: world.lab.healthy() == {"node1": True, "node2": True, "node3": False}, "two members are serving")
     world.requorum("member", "replace", "node3", *world.yes, codes=(0, 3))
     world.write_until_cut()
     for name in ("node1", "node2"):
-        wrecks.flip_below(world.disk(name))
+        disk_damage.corrupt_applied_entry(world.disk(name))
     world.lab.boot("node1", "node2")
     report = world.requorum("recover", "--powered-off", "node3", *world.yes, "-o", "json", codes=(3,)).answer
     (dropped,) = [reason for reason in report["warning_reasons"] if reason["code"] == "member-dropped"]

@@ -18,7 +18,7 @@ from lab.systems import System
 from release import common, manpages, onefile, packages
 from requorum import __version__
 
-from .world import World, fails_to_start, lines_of
+from .world import World, break_all_members, journal_lines
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1800), pytest.mark.slow]
 
@@ -27,25 +27,25 @@ INSTALL = {"deb": ("dpkg", "--install"), "rpm": ("rpm", "--upgrade", "--nodeps")
 REMOVE = {"deb": ("dpkg", "--purge"), "rpm": ("rpm", "--erase")}
 
 
-def build(out: Path, *words: str | Path) -> Path:
+def build(out: Path, *args: str | Path) -> Path:
     """Run ``./dev build``, and return the output directory."""
-    run([sys.executable, "-m", "release", "--out", out, *words], cwd=common.ROOT, seconds=1500)
+    run([sys.executable, "-m", "release", "--out", out, *args], cwd=common.ROOT, seconds=1500)
     return out
 
 
-def ready_to_recover(system: System, world: World, program: object) -> list[object]:
+def prepare_recovery(system: System, world: World, program: object) -> list[object]:
     """Damage the lab, check that ``program`` can survey its data dirs, and return the recovery command."""
     assert __version__ in system.run(program, "--version")
-    fails_to_start(world, autostart=False)
+    break_all_members(world, autostart=False)
     for name, disk in world.disks.items():
         run(["cp", "-a", "--sparse=always", disk.data_dir, system.root / name])
     assert "loss: no write lost" in system.run(program, "survey", "--verify", *world.disks)
     return [program, "recover", "-i", world.inventory, *world.yes, "-o", "json"]
 
 
-def recovers(system: System, world: World, program: object) -> None:
+def assert_recovers(system: System, world: World, program: object) -> None:
     """Damage the lab, and check that ``program`` recovers it."""
-    args, started = ready_to_recover(system, world, program), time.monotonic()
+    args, started = prepare_recovery(system, world, program), time.monotonic()
     report = json.loads(system.run(*args, network=network.namespace_path(world.lab.name)))
     print(f"recovered in {time.monotonic() - started:.1f} s")
     world.assert_recovered(report)
@@ -72,11 +72,11 @@ def test_package_recovers_without_python_and_survives_an_upgrade(
         print(f"installed in {time.monotonic() - started:.1f} s")
         assert len([*system.root.glob("usr/share/*sh*/*/*requorum*")]) == 3
         assert (system.root / "usr/share/man/man1/requorum-member-replace.1.gz").exists()
-        argv = system.argv(*ready_to_recover(system, world, "requorum"), network=network.namespace_path(world.lab.name))
+        argv = system.argv(*prepare_recovery(system, world, "requorum"), network=network.namespace_path(world.lab.name))
         with subprocess.Popen(argv, stdout=subprocess.PIPE) as child:
             try:
                 world.wait(
-                    lambda: any("ship" in line["step"] for line in lines_of(system.root / STATE)),
+                    lambda: any("ship" in line["step"] for line in journal_lines(system.root / STATE)),
                     "the db is being copied",
                     120,
                 )
@@ -88,10 +88,10 @@ def test_package_recovers_without_python_and_survives_an_upgrade(
                 child.kill()
         world.assert_recovered(report)
         assert system.run("requorum", "runs", "-o", "jsonpath={.runs[*].state}") == "finished"
-        journal = lines_of(system.root / STATE)
+        journal = journal_lines(system.root / STATE)
         system.run(*REMOVE[kind], "requorum")
         assert not [*system.root.glob("opt/*"), *(system.root / "usr").rglob("*requorum*")]
-        assert lines_of(system.root / STATE) == journal
+        assert journal_lines(system.root / STATE) == journal
 
 
 @pytest.mark.parametrize("release", ["bookworm", "trixie"])
@@ -101,7 +101,7 @@ def test_single_file_executable_recovers_the_lab(world: World, release: str, tmp
     built_for = set(re.findall(rb"msgspec/_core\.cpython-(\d+-\w+)", file.read_bytes()))
     assert len(built_for) == len(onefile.PYTHONS) * len(onefile.MACHINES)
     with systems.minimal_debian(release, ["python3"], tmp_path / "root", [file.parent, world.lab.directory]) as system:
-        recovers(system, world, file)
+        assert_recovers(system, world, file)
 
 
 def test_every_entry_point_rejects_an_old_python_in_one_line(tmp_path: Path) -> None:
@@ -131,7 +131,7 @@ def test_image_runs_in_podman_and_recovers_the_lab(up: Callable[..., World], tmp
     assert f"requorum, version {__version__}" in output
     run(["tar", "-xf", archive, "--one-top-level=layout"], cwd=tmp_path)
     run(["umoci", "raw", "unpack", f"--image=layout:{name}", "root"], cwd=tmp_path, seconds=600)
-    recovers(System(tmp_path / "root", [world.lab.directory]), world, "requorum")
+    assert_recovers(System(tmp_path / "root", [world.lab.directory]), world, "requorum")
 
 
 def test_wheel_declares_all_its_dependencies(tmp_path: Path, crashed: Path) -> None:

@@ -7,14 +7,14 @@ import pytest
 from lab import python38, rootfs, ups
 from tests.cli.test_macos import LIKE_MACOS
 
-from .test_off_switch import reboot
-from .world import fails_to_start
+from .test_shutdown import reboot
+from .world import break_all_members
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 
 def test_recovery_with_pypy_and_a_broken_python(world):
-    fails_to_start(world, autostart=False)
+    break_all_members(world, autostart=False)
     for name in ("node1", "node2"):
         shutil.copytree(python38.pypy().parents[1], world.lab.host(name).root / "opt/bin/pypy3", symlinks=True)
         world.lab.ssh(name, "ln -s pypy3/bin/pypy3 /opt/bin/python; rm /usr/bin/python3")
@@ -27,7 +27,7 @@ def test_recovery_with_pypy_and_a_broken_python(world):
 
 def test_commands_work_from_a_non_linux_machine(up, monkeypatch, tmp_path, etcd_dir):
     world = up(no_python=("node1", "node2"))
-    fails_to_start(world, autostart=False)
+    break_all_members(world, autostart=False)
     long_directory = tmp_path / ("t" * 100)
     long_directory.mkdir()
     with monkeypatch.context() as patch:

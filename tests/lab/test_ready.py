@@ -8,18 +8,18 @@ from typing import Any
 
 import pytest
 
-from . import wrecks
+from . import disk_damage
 from .world import World
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 
-def ready(world: World, *codes: int) -> dict[str, Any]:
+def check_ready(world: World, *codes: int) -> dict[str, Any]:
     """Run ``check --ready``, and return its report."""
     return world.end(world.start("check", "--ready", "-o", "json"), codes=codes, no_error_line=True).answer
 
 
-def found(report: dict[str, Any]) -> set[tuple[str, str]]:
+def finding_names(report: dict[str, Any]) -> set[tuple[str, str]]:
     """Return the subject and name of each finding."""
     return {(finding["subject"], finding["name"]) for finding in report["findings"]}
 
@@ -28,8 +28,8 @@ def test_ready_reports_what_each_host_lacks(up: Callable[..., World]) -> None:
     world = up(no_python=("node1",))
     world.lab.ssh("node2", "mount --bind /dev/null $(command -v etcdutl)")
     world.lab.cut("node3")
-    report = ready(world, 1)
-    assert found(report) == {("node1", "python"), ("node2", "programs"), ("node3", "ssh")}
+    report = check_ready(world, 1)
+    assert finding_names(report) == {("node1", "python"), ("node2", "programs"), ("node3", "ssh")}
     assert {"ssh", "host key", "root", "room", "certificates"} <= set(report["hosts"][1]["passed"])
 
 
@@ -51,12 +51,12 @@ def test_printed_runbook_recovers_the_cluster_without_requorum(up: Callable[...,
         world.requorum("harden", "--restart", *world.yes)
         world.assert_configured("node1")
     with world.writing(100):
-        report = ready(world, 0, 3)
-    assert {name for _, name in found(report)} <= {"image-gc"}  # depends on this machine's free disk space
+        report = check_ready(world, 0, 3)
+    assert {name for _, name in finding_names(report)} <= {"image-gc"}  # depends on this machine's free disk space
     time.sleep(1)  # the runbook restores only the db, so let etcd commit it
     world.lab.cut()
     for disk in world.disks.values():
-        wrecks.flip_below(disk)
+        disk_damage.corrupt_applied_entry(disk)
     world.lab.boot()
     for section in report["runbook"]:
         for host, lines in section["commands"].items():
@@ -70,4 +70,4 @@ def test_printed_runbook_recovers_the_cluster_without_requorum(up: Callable[...,
     world.audit_writes()
     if pods:
         world.lab.ssh("node3", "ctr -n k8s.io images remove $(ctr -n k8s.io images list -q | grep kube-scheduler:)")
-        assert ("node3", "images") in found(ready(world, 1))
+        assert ("node3", "images") in finding_names(check_ready(world, 1))

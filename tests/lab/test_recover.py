@@ -2,8 +2,8 @@
 
 import pytest
 
-from . import wrecks
-from .world import WRITES, World, fails_to_start
+from . import disk_damage
+from .world import WRITES, World, break_all_members
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
@@ -22,7 +22,7 @@ def test_cluster_that_restarted_by_itself_is_left_alone(world: World) -> None:
 def test_bit_flips_in_applied_entries_lose_nothing(world: World) -> None:
     """No member can start, so the cluster is rebuilt. The old data is kept until cleanup."""
     world.ansible = True
-    fails_to_start(world)
+    break_all_members(world)
     before = world.fingerprints()
     yes = world.yes
     report = world.requorum("recover", *yes, "-o", "json").answer
@@ -40,7 +40,7 @@ def test_bit_flips_in_applied_entries_lose_nothing(world: World) -> None:
 def test_bit_flips_in_unapplied_entries_lose_no_more_than_predicted(world: World) -> None:
     world.write_until_cut()
     for disk in world.disks.values():
-        wrecks.flip_above(disk)
+        disk_damage.corrupt_unapplied_entry(disk)
     world.lab.boot()
     report = world.recover(codes=(DONE, WITH_WARNINGS))
     assert report["verdict"] == "rebuild"
@@ -52,7 +52,7 @@ def test_rebuild_from_a_db_alone_does_not_claim_a_proven_loss(world: World) -> N
     world.write_until_cut()
     applied_index = max(disk.consistent_index for disk in world.disks.values())
     for disk in world.disks.values():
-        wrecks.lose_log(disk)
+        disk_damage.delete_wal(disk)
     world.lab.boot()
     source = world.survey("--verify")["verdict"]["sources"][0]
     assert source["kind"] == "bare db"
@@ -77,7 +77,7 @@ def test_rebuild_from_a_snapshot_when_all_data_dirs_are_lost(world: World, where
     world.write_until_cut(50)
     later = world.operations.pop()
     for disk in world.disks.values():
-        wrecks.lose_all(disk)
+        disk_damage.wipe(disk)
     world.lab.boot()
     snapshot = str(saved) if where == "operator" else "node2:/root/backup.db"
     name = world.requorum("plan", "--snapshot", snapshot, "-o", "json").answer["cluster"]
@@ -96,7 +96,7 @@ def test_one_lost_wal_needs_no_rebuild(world: World) -> None:
     Disabled units are started, but stay disabled.
     """
     world.write_until_cut()
-    wrecks.lose_log(world.disk("node1"))
+    disk_damage.delete_wal(world.disk("node1"))
     world.no_autostart()
     world.lab.boot()
     before, states = world.fingerprints(), world.host_states()
@@ -130,8 +130,8 @@ def test_silently_truncated_wal_forces_a_rebuild(world: World) -> None:
     leader_disk, follower_disk, slow_disk = world.disk(leader), world.disk(follower), world.disk(slow)
     index = max(follower_disk.consistent_index, slow_disk.last[1] + 1)
     assert leader_disk.last[1] - index >= 30, "too few entries would exist only in the leader's WAL"
-    wrecks.cut_behind(follower_disk, index)
-    wrecks.flip_below(leader_disk)
+    disk_damage.truncate_after(follower_disk, index)
+    disk_damage.corrupt_applied_entry(leader_disk)
     world.no_autostart()
     world.lab.boot()
     report = world.recover(codes=(DONE, WITH_WARNINGS))
@@ -141,7 +141,7 @@ def test_silently_truncated_wal_forces_a_rebuild(world: World) -> None:
 
 def test_rollback_restores_the_hosts_exactly(world: World) -> None:
     """The dbs, WALs, configuration, owners, modes and units are restored, and another machine can recover again."""
-    fails_to_start(world, autostart=False)
+    break_all_members(world, autostart=False)
     before = world.host_states()
     yes = world.yes
     report = world.requorum("recover", *yes, "-o", "json").answer

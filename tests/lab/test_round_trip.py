@@ -5,27 +5,27 @@ import pytest
 from lab import kubernetes
 
 from . import test_host_files as host_files
-from .test_kubernetes import deploy, listed, made_by, works, written
-from .test_layouts import recover_and_roll_back, there_and_back
-from .test_off_switch import do, reboot, shut_down, whole
-from .world import fails_to_start
+from .test_kubernetes import assert_scales, config_map_revisions, create_config_maps, deploy, start_kubeadm_lab
+from .test_layouts import recover_and_roll_back, run_recovery_cycle
+from .test_shutdown import assert_started, reboot, run_confirmed, shut_down
+from .world import break_all_members
 
 pytestmark = pytest.mark.timeout(1500)
 
 
-def off_and_on(world):
+def shut_down_and_start(world):
     """Shut down under load, lose power, and start again with every acknowledged write."""
     yes = world.yes
     shut_down(world, yes, "--hold")
     reboot(world)
-    report = do(world, yes, "startup")
+    report = run_confirmed(world, yes, "startup")
     assert (report["as_certified"], report["recovery"]) == (True, None)
-    whole(world)
+    assert_started(world)
 
 
 def test_systemd(world):
-    there_and_back(world)
-    off_and_on(world)
+    run_recovery_cycle(world)
+    shut_down_and_start(world)
     host_files.compare_env_files(world, 30)
     host_files.compare_units(world, 20)
 
@@ -36,22 +36,22 @@ def test_other_hosts(up, options):
     world = up(**options)
     if "engine" in options:
         host_files.compare_engine(world, 5)
-    off_and_on(world)
+    shut_down_and_start(world)
     recover_and_roll_back(world)
 
 
 @pytest.mark.kubeadm
 def test_kubeadm(up):
     """Objects written through the API servers survive, and Kubernetes still schedules pods at the end."""
-    world = made_by(up, kubernetes.VERSION)
+    world = start_kubeadm_lab(up, kubernetes.VERSION)
     deploy(world)
-    first = written(world, "node1", "first")
-    fails_to_start(world)
+    first = create_config_maps(world, "node1", "first")
+    break_all_members(world)
     before, yes = world.host_states(), world.yes
     report = world.requorum("recover", *yes, "-o", "json").answer
     assert (report["verdict"], report["predicted_lost_max"]) == ("rebuild", 0)
     world.assert_recovered(report)
-    assert listed(world, "node2").items() >= first.items()
+    assert config_map_revisions(world, "node2").items() >= first.items()
 
     # Kubernetes has written since the recovery, so the rollback must be allowed to discard that.
     world.requorum("rollback", report["run"], "--discard-writes", 1_000_000, *yes)
@@ -59,10 +59,10 @@ def test_kubeadm(up):
     assert world.left_over() == []
 
     world.assert_recovered(world.recover())
-    second = written(world, "node2", "second")
+    second = create_config_maps(world, "node2", "second")
     assert min(second.values()) > max(first.values())
-    off_and_on(world)
-    assert listed(world, "node3").items() >= (first | second).items()
-    works(world, 3)
+    shut_down_and_start(world)
+    assert config_map_revisions(world, "node3").items() >= (first | second).items()
+    assert_scales(world, 3)
     host_files.compare_kubelet_configs(world, 10)
     host_files.compare_manifests(world, 15)

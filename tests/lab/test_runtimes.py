@@ -10,13 +10,13 @@ from lab import images, podimages
 from requorum.hosts.system.image_pins import PIN
 
 from .conftest import KUBERNETES
-from .world import World, fails_to_start, frozen, thawed
+from .world import World, break_all_members, suspend, unsuspend
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.kubeadm]
 
 WITH_WARNINGS, REFUSED = 3, 4
 CONFIG = "/var/lib/kubelet/config.yaml"
-ALONE = "--authorization-mode=AlwaysAllow --authentication-token-webhook=false --rotate-certificates=false"
+STANDALONE_FLAGS = "--authorization-mode=AlwaysAllow --authentication-token-webhook=false --rotate-certificates=false"
 """Flags for a standalone kubelet. Otherwise it checks its disks only once the API server responds, or after five
 minutes.
 """
@@ -33,7 +33,7 @@ def test_fenced_pods_survive_image_garbage_collection(up: Callable[..., World], 
     def listed() -> str:
         return world.lab.ssh("node1", "ctr -n k8s.io images list")
 
-    fails_to_start(world, autostart=False)
+    break_all_members(world, autostart=False)
     world.lab.ssh("node1", f"sed -i 's/imagefs.available: .*/imagefs.available: 99%/' {CONFIG}")
     world.lab.ssh("node1", f"sed -i 's/^imageMinimumGCAge: .*/imageMinimumGCAge: 1ms/' {CONFIG}")
     images.write(world.hosts[0].root / "root/unused.tar", "lab.invalid/unused:1", {"/true": Path("/bin/true")}, [])
@@ -41,15 +41,15 @@ def test_fenced_pods_survive_image_garbage_collection(up: Callable[..., World], 
     pins, yes = listed().count(PIN), world.yes
     child = world.start("recover", *yes, "-o", "json")
     child.wait_for_step("build source")
-    frozen(child)
-    flags = f"--config={CONFIG} {ALONE}"
+    suspend(child)
+    flags = f"--config={CONFIG} {STANDALONE_FLAGS}"
     world.lab.ssh("node1", f"systemd-run --unit=by-hand kubelet {flags}")
     world.wait(lambda: "unused" not in listed(), "images are deleted")
     world.lab.ssh("node1", "sleep 12; systemctl stop by-hand")
     supports_pins = world.lab.options.containerd_2
     assert (podimages.names(world.lab.options)["etcd"] in listed()) == supports_pins
     world.lab.ssh("node1", f"sed -i 's/^imageMinimumGCAge: .*/imageMinimumGCAge: 0s/' {CONFIG}")
-    thawed(child)
+    unsuspend(child)
     report = world.end(child, codes=(WITH_WARNINGS,)).answer
     assert "kubelet deletes unused images and evicts pods when less than 99% is free" in json.dumps(report)
     world.assert_recovered(report)
@@ -64,7 +64,7 @@ def test_cri_only_runtime_needs_etcd_dir(up: Callable[..., World]) -> None:
     The binaries cannot be extracted from the etcd image, which is reported before anything is stopped.
     """
     world = up(kubeadm=True, hosts=1, crictl=True)
-    fails_to_start(world, autostart=False)
+    break_all_members(world, autostart=False)
     world.lab.ssh(
         "node1",
         "rm /usr/bin/ctr; mkdir /run/crio; ln -s /run/containerd/containerd.sock /run/crio/crio.sock; "
@@ -77,7 +77,7 @@ def test_cri_only_runtime_needs_etcd_dir(up: Callable[..., World]) -> None:
     assert world.left_over() == []
     child = world.start("recover", *yes, "--etcd-dir", world.lab.options.etcd_dir, "-o", "json")
     child.wait_for_step("look again")
-    frozen(child)
+    suspend(child)
     assert world.programs("node1") == set()
-    thawed(child)
+    unsuspend(child)
     world.assert_recovered(world.end(child).answer)

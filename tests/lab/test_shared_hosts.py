@@ -14,13 +14,13 @@ pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 WARNED = 3
 
 
-def active(world: World, unit: str) -> list[str]:
+def active_hosts(world: World, unit: str) -> list[str]:
     """Return the hosts on which the unit is active."""
     states = {host.name: world.lab.ssh(host.name, f"systemctl is-active {unit}", check=False) for host in world.hosts}
     return [name for name, state in states.items() if state.strip() == "active"]
 
 
-def both_down(up: Callable[..., World]) -> tuple[World, list[str]]:
+def lab_with_stopped_clusters(up: Callable[..., World]) -> tuple[World, list[str]]:
     """Start a lab, stop both of its clusters, and return it with its host names."""
     world = up(events=True)
     names = [host.name for host in world.hosts]
@@ -36,7 +36,7 @@ def test_shared_services_stay_stopped_until_both_runs_finish(up: Callable[..., W
 
     A fence that is removed by hand in the meantime is reinstalled before any data is moved.
     """
-    world, names = both_down(up)
+    world, names = lab_with_stopped_clusters(up)
     main = world.start("recover", *world.yes, "-o", "json")
     main.wait_for_step("preflight", "done")
     main.kill()
@@ -48,18 +48,18 @@ def test_shared_services_stay_stopped_until_both_runs_finish(up: Callable[..., W
     report = world.end(events_run, codes=(WARNED,)).answer
     fence_warnings = [warning for warning in report["warnings"] if f"still fenced by run {run}" in warning]
     assert len(fence_warnings) == len(names) * len(SERVICES), report["warnings"]
-    assert active(world, "etcd-events") == names
+    assert active_hosts(world, "etcd-events") == names
     for unit in (*SERVICES, "etcd"):
-        assert active(world, unit) == [], unit
+        assert active_hosts(world, unit) == [], unit
     fence = f"/etc/systemd/system/kubelet.service.d/90-requorum-fence-{run}.conf"
     world.lab.ssh(names[0], f"rm {fence}; systemctl daemon-reload; systemctl start kubelet")
-    assert active(world, "kubelet") == names[:1]
+    assert active_hosts(world, "kubelet") == names[:1]
     resumed = world.resume_elsewhere(run, world.yes)
     resumed.wait_for_step("start")
-    assert active(world, "kubelet") == []
+    assert active_hosts(world, "kubelet") == []
     world.end(resumed)
     for unit in (*SERVICES, "etcd"):
-        assert active(world, unit) == names, unit
+        assert active_hosts(world, unit) == names, unit
     assert world.left_over() == []
     world.audit_writes()
     (listed,) = world.requorum("runs", "-o", "json").answer["on_hosts"]
@@ -72,7 +72,7 @@ def test_shared_services_stay_stopped_until_both_runs_finish(up: Callable[..., W
 
 
 def test_cluster_all_recovers_both_and_restarts_kubelet_once(up: Callable[..., World]) -> None:
-    world, names = both_down(up)
+    world, names = lab_with_stopped_clusters(up)
     clusters = [world.survey(*args)["verdict"]["cluster"] for args in ((), ("--cluster", "events"))]
     count_starts = "journalctl -u kubelet -o cat --no-pager | grep -c ^Started"
     before = {name: int(world.lab.ssh(name, count_starts, check=False)) for name in names}
@@ -83,7 +83,7 @@ def test_cluster_all_recovers_both_and_restarts_kubelet_once(up: Callable[..., W
     second = json.loads(result.out[end:])
     assert [first["cluster"], second["cluster"]] == clusters
     for unit in (*SERVICES, "etcd", "etcd-events"):
-        assert active(world, unit) == names, unit
+        assert active_hosts(world, unit) == names, unit
     assert {name: int(world.lab.ssh(name, count_starts)) - before[name] for name in names} == dict.fromkeys(names, 1)
     assert world.left_over() == []
     world.audit_writes()

@@ -30,7 +30,7 @@ PASSWD = Path("/etc/passwd")
 
 
 @dataclass(frozen=True, kw_only=True)
-class Row:
+class SshCase:
     """An ssh and sudo configuration, and its expected result.
 
     - ``setup``: a script to run on the host as root
@@ -50,24 +50,26 @@ class Row:
 
 GERMAN = "SetEnv=LANG=de_DE.UTF-8 LC_ALL=de_DE.UTF-8"
 NO_PYTHON = "rm /usr/bin/python3*"
-ROWS = {
-    "plain": Row(),
-    "requiretty": Row(setup=f"echo Defaults requiretty > {SUDOERS}", error_phrases=("must have a tty", "!requiretty")),
-    "a password": Row(
+CASES = {
+    "plain": SshCase(),
+    "requiretty": SshCase(
+        setup=f"echo Defaults requiretty > {SUDOERS}", error_phrases=("must have a tty", "!requiretty")
+    ),
+    "a password": SshCase(
         setup=f"echo 'admin ALL=(ALL) ALL' > {SUDOERS}", error_phrases=("password is required", "--ask-become-pass")
     ),
-    "secure_path": Row(setup=f"echo 'Defaults secure_path=/usr/sbin:/usr/bin:/sbin:/bin' > {SUDOERS}"),
-    "noexec /tmp": Row(setup="mount -t tmpfs -o noexec tmpfs /tmp"),
-    "noise": Row(setup=f"echo Beware > /etc/banner; echo '{NOISE}' > ~admin/.bashrc", sshd=("Banner=/etc/banner",)),
-    "noise without Python": Row(setup=f"{NO_PYTHON}; echo '{NOISE}' > ~admin/.bashrc", no_python=True),
-    "one session": Row(sshd=("MaxSessions=1",)),
-    "one session without Python": Row(setup=NO_PYTHON, sshd=("MaxSessions=1",), no_python=True),
-    "another language": Row(
+    "secure_path": SshCase(setup=f"echo 'Defaults secure_path=/usr/sbin:/usr/bin:/sbin:/bin' > {SUDOERS}"),
+    "noexec /tmp": SshCase(setup="mount -t tmpfs -o noexec tmpfs /tmp"),
+    "noise": SshCase(setup=f"echo Beware > /etc/banner; echo '{NOISE}' > ~admin/.bashrc", sshd=("Banner=/etc/banner",)),
+    "noise without Python": SshCase(setup=f"{NO_PYTHON}; echo '{NOISE}' > ~admin/.bashrc", no_python=True),
+    "one session": SshCase(sshd=("MaxSessions=1",)),
+    "one session without Python": SshCase(setup=NO_PYTHON, sshd=("MaxSessions=1",), no_python=True),
+    "another language": SshCase(
         setup=f"echo 'admin ALL=(ALL) ALL' > {SUDOERS}", sshd=(GERMAN,), error_phrases=("--ask-become-pass",)
     ),
-    "IPv6": Row(address="::1"),
-    "a ControlMaster": Row(args=("-oControlMaster=auto", "-oControlPersist=2", "-S", "{directory}/own")),
-    "another host key": Row(
+    "IPv6": SshCase(address="::1"),
+    "a ControlMaster": SshCase(args=("-oControlMaster=auto", "-oControlPersist=2", "-S", "{directory}/own")),
+    "another host key": SshCase(
         args=("-oUserKnownHostsFile={directory}/other",), error_phrases=("verification failed", "ssh-keygen -R")
     ),
 }
@@ -148,9 +150,9 @@ def host(tmp_path: Path) -> Iterator[Host]:
         new_host.down()
 
 
-@pytest.mark.parametrize("name", ROWS)
+@pytest.mark.parametrize("name", CASES)
 def test_configuration_works_or_fails_with_advice(host: Host, name: str) -> None:
-    row = ROWS[name]
+    row = CASES[name]
     host.sh(row.setup)
     ssh_args = [argument.replace("{directory}", str(host.directory)) for argument in row.args]
     known = (

@@ -12,18 +12,18 @@ from ruamel.yaml import YAML
 from lab import etcds, kubeadm, podimages
 from requorum.proof.prove import GRACE_SECONDS
 
-from . import wrecks
-from .world import MANIFESTS, Child, Picture, World, fails_to_start, frozen, thawed
+from . import disk_damage
+from .world import MANIFESTS, Child, HostState, World, break_all_members, suspend, unsuspend
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.kubeadm]
 
 DONE, WITH_WARNINGS, REFUSED, MIDWAY = 0, 3, 4, 7
 DISCARD = ("--discard-writes", 1_000_000)
 """The arguments that a rollback needs because the API servers write constantly."""
-FOLDER = "/etc/kubernetes/manifests"
+MANIFEST_DIR = "/etc/kubernetes/manifests"
 
 
-OTHERS = {version[:3]: version for version in etcds.VERSIONS if version >= "3.6"}
+NEWER_VERSIONS = {version[:3]: version for version in etcds.VERSIONS if version >= "3.6"}
 """The etcd versions from 3.6 on, by minor version. kubeadm passes them different flags than it passes to 3.5."""
 
 
@@ -34,7 +34,7 @@ def pods(up: Callable[..., World], request: pytest.FixtureRequest) -> World:
     return up(kubeadm=True, etcd_dir=str(etcds.directory_for(version)) if version else "")
 
 
-@pytest.mark.parametrize("pods", [OTHERS["3.7"]], indirect=True)
+@pytest.mark.parametrize("pods", [NEWER_VERSIONS["3.7"]], indirect=True)
 def test_member_without_a_wal_rejoins_and_can_be_replaced(pods: World) -> None:
     """Two members start as is, and the third rejoins. It is then damaged again, fenced by hand and replaced.
 
@@ -42,7 +42,7 @@ def test_member_without_a_wal_rejoins_and_can_be_replaced(pods: World) -> None:
     is started, but only after the fence is in place.
     """
     pods.write_until_cut()
-    wrecks.lose_log(pods.disk("node1"))
+    disk_damage.delete_wal(pods.disk("node1"))
     pods.lab.boot()
     pods.lab.isolate()  # otherwise two members could form a quorum during a slow survey
     child = pods.start("recover", *pods.yes, "-o", "json")
@@ -58,7 +58,7 @@ def test_member_without_a_wal_rejoins_and_can_be_replaced(pods: World) -> None:
     )
     pods.lab.ssh("node1", "pkill -x etcd")
     pods.wait(lambda: "etcd" not in pods.programs("node1"), "etcd has exited")
-    wrecks.lose_log(pods.disk("node1"))
+    disk_damage.delete_wal(pods.disk("node1"))
     pods.lab.ssh("node1", "systemctl start kubelet")
     pods.wait(lambda: pods.programs("node1") & kubeadm.PODS, "kubelet starts the unfenced pods", seconds=90)
     assert "etcd" not in pods.programs("node1")
@@ -79,10 +79,10 @@ def test_member_without_a_wal_rejoins_and_can_be_replaced(pods: World) -> None:
     assert pods.set_aside_data(report["run"], "node1") == before["node1"]
 
 
-@pytest.mark.parametrize("pods", [OTHERS["3.6"]], indirect=True)
+@pytest.mark.parametrize("pods", [NEWER_VERSIONS["3.6"]], indirect=True)
 def test_rebuild_works_with_kubelet_or_containerd_stopped(pods: World) -> None:
     """kubelet runs on the first host but not on the second. On the third, pods keep running without containerd."""
-    fails_to_start(pods)
+    break_all_members(pods)
     pods.wait(
         lambda: all(pods.programs(name) & kubeadm.PODS for name in ("node2", "node3")), "pods are running", seconds=120
     )
@@ -115,14 +115,14 @@ def test_killed_run_is_resumed_and_rolled_back(pods: World) -> None:
     One rollback follows the start of kubelet, and another follows the finished run. Both restore the data, manifests
     and units, and start nothing that was not running before.
     """
-    fails_to_start(pods, autostart=False)
+    break_all_members(pods, autostart=False)
     before = pods.host_states()
     yes = pods.yes
     child = pods.start("recover", *yes, "-o", "json")
     child.wait_for_step("start", "done")
     child.kill()
     pods.requorum("rollback", pods.run_name(), "--take-over", *DISCARD, *yes)
-    as_before(pods, before)
+    assert_rolled_back(pods, before)
     child = pods.start("recover", *yes, "-o", "json")
     run = ""
     for phase in (
@@ -142,12 +142,12 @@ def test_killed_run_is_resumed_and_rolled_back(pods: World) -> None:
     assert report["verdict"] == "rebuild"
     pods.assert_recovered(report)
     pods.requorum("rollback", run, "--take-over", *DISCARD, *yes)
-    as_before(pods, before)
+    assert_rolled_back(pods, before)
     pods.another_machine()
     pods.assert_recovered(pods.recover())
 
 
-def as_before(pods: World, before: dict[str, Picture]) -> None:
+def assert_rolled_back(pods: World, before: dict[str, HostState]) -> None:
     """Check that the hosts are back in their earlier state, with kubelet and all pods stopped."""
     assert pods.host_states() == before
     assert pods.left_over() == []
@@ -161,13 +161,13 @@ def test_fence_survives_a_reboot_and_can_be_lifted(up: Callable[..., World]) -> 
     pods = up(kubeadm=True, crictl=True)
     with pods.writing(100):
         pass
-    copy = f"cp {FOLDER}/etcd.yaml {FOLDER}/etcd.yaml.backup"
+    copy = f"cp {MANIFEST_DIR}/etcd.yaml {MANIFEST_DIR}/etcd.yaml.backup"
     pods.lab.ssh("node2", copy)
     yes = pods.yes
     pods.requorum("fence", *yes)
     for host in pods.hosts:
         assert pods.programs(host.name) == set()
-        assert pods.lab.ssh(host.name, f"ls {FOLDER}").split() == []
+        assert pods.lab.ssh(host.name, f"ls {MANIFEST_DIR}").split() == []
     pods.lab.cut("node2")
     pods.lab.boot("node2")
     pods.lab.ssh("node2", "systemctl start kubelet; sleep 8; systemctl is-active kubelet", check=False)
@@ -180,7 +180,7 @@ def test_fence_survives_a_reboot_and_can_be_lifted(up: Callable[..., World]) -> 
 
 def test_pod_start_problems_are_reported_before_any_data_is_moved(pods: World) -> None:
     """The problems are a missing image, a broken runtime, and a pod user who cannot write to the data dir."""
-    fails_to_start(pods, autostart=False)
+    break_all_members(pods, autostart=False)
     image = pods.lab.ssh("node3", "ctr -n k8s.io images list -q | grep etcd:").strip()
     pods.lab.ssh("node3", f"ctr -n k8s.io images remove {image}")
     before = pods.fingerprints()
@@ -209,18 +209,18 @@ def test_pod_start_problems_are_reported_before_any_data_is_moved(pods: World) -
     assert pods.fingerprints() == before
     pods.lab.ssh("node2", "chown -R 999 /var/lib/etcd /etc/kubernetes/pki/etcd")
     child = pods.start("resume", pods.run_name(), *yes, "-o", "json")
-    _runtime_is_late(pods, child, "node2")
+    _interrupt_runtime(pods, child, "node2")
     pods.assert_recovered(pods.end(child).answer)
     assert (pods.disk("node2").db.stat().st_uid, pods.disk("node1").db.stat().st_uid) == (999, 0)
 
 
-def _runtime_is_late(pods: World, child: Child, host: str) -> None:
+def _interrupt_runtime(pods: World, child: Child, host: str) -> None:
     """Stop containerd briefly while the run waits for the pod, so that kubelet exits and systemd restarts it."""
     child.wait_for_step("prove")
-    frozen(child)
+    suspend(child)
     pods.lab.ssh(host, "systemctl stop kubelet containerd; pkill -KILL -x etcd; systemctl start kubelet")
     pods.wait(lambda: "auto-restart" in pods.lab.ssh(host, "systemctl show -p SubState kubelet"), "kubelet ends")
-    thawed(child)
+    unsuspend(child)
     time.sleep(GRACE_SECONDS + 5)
     pods.lab.ssh(host, "systemctl start containerd")
 
@@ -238,7 +238,7 @@ def test_rebuild_from_a_snapshot_when_all_data_dirs_are_lost(up: Callable[..., W
     pods.lab.ssh("node2", f"ETCDCTL_API=3 {tool} {flags} snapshot save /root/backup.db")
     pods.lab.cut()
     for disk in pods.disks.values():
-        wrecks.lose_all(disk)
+        disk_damage.wipe(disk)
     pods.no_autostart()
     pods.lab.boot()
     name = pods.requorum("plan", "--snapshot", "node2:/root/backup.db", "-o", "json").answer["cluster"]
@@ -251,9 +251,9 @@ def test_rebuild_from_a_snapshot_when_all_data_dirs_are_lost(up: Callable[..., W
 
 def test_image_without_a_restore_tool_needs_etcd_dir(up: Callable[..., World]) -> None:
     """From etcd 3.6 on, etcdctl cannot restore snapshots, and this image has no etcdutl."""
-    binaries = etcds.directory_for(OTHERS["3.6"])
+    binaries = etcds.directory_for(NEWER_VERSIONS["3.6"])
     pods = up(kubeadm=True, no_etcdutl=True, etcd_dir=str(binaries))
-    fails_to_start(pods, autostart=False)
+    break_all_members(pods, autostart=False)
     before = pods.fingerprints()
     yes = pods.yes
     ended = pods.requorum("recover", *yes, codes=(MIDWAY,))
@@ -265,11 +265,11 @@ def test_image_without_a_restore_tool_needs_etcd_dir(up: Callable[..., World]) -
 
 
 def test_failing_liveness_probe_is_reported_and_the_run_can_resume(pods: World) -> None:
-    fails_to_start(pods, autostart=False)
+    break_all_members(pods, autostart=False)
     directories = [host.root / MANIFESTS for host in pods.hosts]
     original = [(directory / "etcd.yaml").read_text() for directory in directories]
     for directory, manifest in zip(directories, original, strict=True):
-        (directory / "etcd.yaml").write_text(with_deadly_probe(manifest))
+        (directory / "etcd.yaml").write_text(with_failing_probe(manifest))
     yes = pods.yes
     ended = pods.requorum("recover", *yes, codes=(MIDWAY,))
     assert "probe in the manifest is failing" in ended.err
@@ -311,7 +311,7 @@ def test_sandbox_name_conflict_is_reported_with_a_removal_command(up: Callable[.
     pods.audit_writes()
 
 
-def with_deadly_probe(manifest: str) -> str:
+def with_failing_probe(manifest: str) -> str:
     """Return the manifest with slow elections and a liveness probe that fails immediately."""
     yaml, text = YAML(), io.StringIO()
     pod = yaml.load(manifest)
@@ -326,15 +326,15 @@ def with_deadly_probe(manifest: str) -> str:
 
 def test_crashing_member_is_reported_and_the_run_can_resume(pods: World) -> None:
     """etcd cannot open its db. The run must not mistake that for a slow start and wait for minutes."""
-    fails_to_start(pods, autostart=False)
+    break_all_members(pods, autostart=False)
     yes = pods.yes
     child = pods.start("recover", *yes, "-o", "json")
     child.wait_for_step("configure")
-    frozen(child)
+    suspend(child)
     db = pods.disk("node2").db
     db.rename(db.with_name("hidden"))
     db.mkdir()
-    thawed(child)
+    unsuspend(child)
     ended = pods.end(child, codes=(MIDWAY,))
     assert "node2 is not running" in ended.err
     pods.lab.ssh("node2", "systemctl stop kubelet; pkill -x etcd", check=False)

@@ -6,14 +6,14 @@ import pytest
 
 from tests.cli.process import warning_codes
 
-from .world import fails_to_start
+from .world import break_all_members
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 
 def test_writes_up_to_a_power_cut_survive_a_rollback_and_its_undo(up):
     world = up(no_python=("node2",))
-    fails_to_start(world)
+    break_all_members(world)
     run = world.recover()["run"]
     world.write_until_cut()
     world.no_autostart()

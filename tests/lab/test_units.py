@@ -11,18 +11,18 @@ from lab.host import Host
 from lab.lab import Lab
 from requorum.deployments import envfile
 
-from .world import UNITS, World, fails_to_start
+from .world import UNITS, World, break_all_members
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 UNIT = f"{UNITS}/etcd.service"
-BARE = ("ETCD_CLIENT_CERT_AUTH", "ETCD_PEER_CLIENT_CERT_AUTH", "ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK")
-LEFT_OUT = ("ETCD_PROXY", "ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL")
+BOOLEAN_VARIABLES = ("ETCD_CLIENT_CERT_AUTH", "ETCD_PEER_CLIENT_CERT_AUTH", "ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK")
+OMITTED_VARIABLES = ("ETCD_PROXY", "ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL")
 
 
-def variables(host: Host) -> dict[str, str]:
+def etcd_variables(host: Host) -> dict[str, str]:
     """Return the etcd variables in the host's env file."""
     values = envfile.parse((host.root / "etc/etcd.env").read_text())
-    return {name: value for name, value in values.items() if name.startswith("ETCD_") and name not in LEFT_OUT}
+    return {name: value for name, value in values.items() if name.startswith("ETCD_") and name not in OMITTED_VARIABLES}
 
 
 def rewrite_unit(host: Host, exec_start: str, more: str = "") -> None:
@@ -38,15 +38,15 @@ def rewrite_unit(host: Host, exec_start: str, more: str = "") -> None:
 def by_flags(host: Host) -> None:
     """Move all settings to ExecStart, alternating between ``--flag=value`` and ``--flag value``."""
     args = []
-    for number, (name, value) in enumerate(variables(host).items()):
+    for number, (name, value) in enumerate(etcd_variables(host).items()):
         flag = "--" + name.removeprefix("ETCD_").lower().replace("_", "-")
-        args.append(flag if name in BARE else f"{flag}={value}" if number % 2 else f"{flag} {value}")
+        args.append(flag if name in BOOLEAN_VARIABLES else f"{flag}={value}" if number % 2 else f"{flag} {value}")
     rewrite_unit(host, "/usr/local/bin/etcd " + " ".join(args))
 
 
 def by_config_file(host: Host) -> None:
     """Move all settings to a config file, with a comment that must be preserved."""
-    settings = variables(host)
+    settings = etcd_variables(host)
     options = {name.removeprefix("ETCD_").lower().replace("_", "-"): value for name, value in settings.items()}
     lines = ["# kept by the operators of this cluster"]
     for section, prefix in (("client-transport-security", ""), ("peer-transport-security", "peer-")):
@@ -63,14 +63,14 @@ def by_config_file(host: Host) -> None:
 
 def by_environment(host: Host) -> None:
     """Move all settings to Environment= lines, half of them in a drop-in."""
-    settings = [f'Environment="{name}={value}"' for name, value in variables(host).items()]
+    settings = [f'Environment="{name}={value}"' for name, value in etcd_variables(host).items()]
     rewrite_unit(host, "/usr/local/bin/etcd", "\n".join(settings[::2]))
     directory = host.root / f"{UNITS}/etcd.service.d"
     directory.mkdir()
     (directory / "10-site.conf").write_text("[Service]\n" + "\n".join(settings[1::2]) + "\n")
 
 
-def effective(lab: Lab, name: str) -> str:
+def effective_settings(lab: Lab, name: str) -> str:
     """Return the command line, environment and config file of the running etcd."""
     script = "tr '\\0' '\\n' < /proc/$(systemctl show -p MainPID --value etcd)/{}"
     return lab.ssh(
@@ -90,7 +90,7 @@ def test_recovery_edits_settings_at_their_source_and_rollback_restores_them(
         configure(host)
     world.lab.boot()
     world.lab.wait_healthy()
-    fails_to_start(world, autostart=False)
+    break_all_members(world, autostart=False)
     before = world.host_states()
     yaml = {host.name: _text(host.root / "etc/etcd.yaml") for host in world.hosts}
     yes = world.yes
@@ -98,8 +98,8 @@ def test_recovery_edits_settings_at_their_source_and_rollback_restores_them(
     world.wait(lambda: all(world.lab.healthy().values()), "every member is healthy")
     token = f"requorum-{report['run']}"
     for host in world.hosts:
-        assert token in effective(world.lab, host.name)
-        assert "existing" in effective(world.lab, host.name)
+        assert token in effective_settings(world.lab, host.name)
+        assert "existing" in effective_settings(world.lab, host.name)
     world.audit_writes()
     world.requorum("rollback", report["run"], *yes)
     assert world.host_states() == before
@@ -113,7 +113,7 @@ def test_recovery_reloads_systemd_only_once_before_the_cluster_starts(up: Callab
     """
     world = up(hosts=1)
     (host,) = world.hosts
-    fails_to_start(world)
+    break_all_members(world)
     yes = world.yes
     child = world.start("recover", *yes)
     child.wait_for_step("stop services", "done")
@@ -153,7 +153,7 @@ def _text(path: Path) -> str:
     return path.read_text() if path.exists() else ""
 
 
-ODD = """# it's a comment with a ' quote and an A=1
+UNUSUAL_ENV_FILE = """# it's a comment with a ' quote and an A=1
 ; B=2
 A=plain
 B = spaced value
@@ -177,7 +177,7 @@ def test_env_files_are_read_and_written_compatibly_with_systemd(up: Callable[...
     world = up(hosts=1)
     (host,) = world.hosts
     written = {"L": "a 'b' \"c\" $d `e` \\f", "A": "x y", "G": "once"}
-    for text in (ODD, envfile.edit(ODD, written)):
+    for text in (UNUSUAL_ENV_FILE, envfile.edit(UNUSUAL_ENV_FILE, written)):
         (host.root / "etc/odd.env").write_text(text)
         output = world.lab.ssh(
             host.name,

@@ -8,7 +8,7 @@ import pytest
 from lab import etcds
 from requorum.etcdfiles.mvcc import dbfile
 
-from . import wrecks
+from . import disk_damage
 from .world import World
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
@@ -48,7 +48,7 @@ def test_power_cut_loses_nothing_and_the_upgrade_can_finish(up: Callable[..., Wo
     upgrade(world, STEPS[:done])
     world.write_until_cut()
     for disk in world.disks.values() if verdict == "rebuild" else ():
-        wrecks.flip_below(disk)
+        disk_damage.corrupt_applied_entry(disk)
     world.no_autostart()
     world.lab.boot()
     if verdict == "rebuild" and STEPS[done - 1] == ("node3", "installed"):

@@ -6,23 +6,23 @@ import pytest
 
 from requorum.rehearsal import damage
 
-from . import wrecks
-from .test_broken_differently import by_log
-from .test_ready import found, ready
-from .world import fails_to_start
+from . import disk_damage
+from .test_mixed_damage import hosts_by_wal
+from .test_ready import check_ready, finding_names
+from .world import break_all_members
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1800), pytest.mark.slow]
 
 ALL = ("node1", "node2", "node3")
-EITHER = pytest.mark.parametrize("lack", ["minimal_python", "no_python"])
+WITHOUT_FULL_PYTHON = pytest.mark.parametrize("lack", ["minimal_python", "no_python"])
 
 
-def named_copies(world):
+def copied_files(world):
     """Return the files in the copies directories of all the operator's machines."""
     return [path for path in world.folder.glob("machine-*/*/*/copies/**/*") if path.is_file()]
 
 
-@EITHER
+@WITHOUT_FULL_PYTHON
 def test_rebuild_from_a_db_and_its_wal(up, lack):
     """The dbs lag behind their WALs, so a rebuild from a db alone would lose writes.
 
@@ -32,7 +32,7 @@ def test_rebuild_from_a_db_and_its_wal(up, lack):
     with world.writing(100):
         pass
     world.delay_db_commits()
-    fails_to_start(world, autostart=False)
+    break_all_members(world, autostart=False)
     before, yes = world.host_states(), world.yes
     plan = world.requorum("plan", "-o", "json").answer
     assert (plan["source"]["kind"], plan["loss_at_most"], plan["unproven"]) == ("own log", 0, "")
@@ -45,10 +45,10 @@ def test_rebuild_from_a_db_and_its_wal(up, lack):
     copies = world.state / "runs" / run / "copies"
     if lack == "no_python":
         assert copies.stat().st_mode & 0o777 == 0o700
-        assert named_copies(world)
+        assert copied_files(world)
     child.kill()
     assert (str(copies) in copies.with_name("plan.json").read_text()) == (lack == "no_python")
-    assert named_copies(world) == []
+    assert copied_files(world) == []
 
     child = world.resume_elsewhere(run, yes)
     child.wait_for_step("restore beside")
@@ -66,15 +66,15 @@ def test_rebuild_from_a_db_and_its_wal(up, lack):
     assert world.host_states() == before
     assert world.left_over() == []
     world.requorum("cleanup", run, *yes)
-    assert named_copies(world) == []
+    assert copied_files(world) == []
 
 
-@EITHER
+@WITHOUT_FULL_PYTHON
 def test_rebuild_from_a_merged_wal(up, lack):
     world = up(**{lack: ALL})
     world.delay_db_commits()
     world.write_until_cut()
-    rng, (first, second, third) = Random(1), by_log(world)
+    rng, (first, second, third) = Random(1), hosts_by_wal(world)
     damage.root_zeroed(world.disk(first).data_dir, rng)
     damage.tail_flipped(world.disk(second).data_dir, rng)
     damage.last_wal_cut_in_a_record(world.disk(third).data_dir, rng)
@@ -86,10 +86,12 @@ def test_rebuild_from_a_merged_wal(up, lack):
     world.assert_recovered(report)
 
 
-@EITHER
+@WITHOUT_FULL_PYTHON
 def test_start_as_is_and_then_rebuild_from_a_snapshot(up, lack):
     world = up(**{lack: ALL})
-    assert found(ready(world, 0, 3)) == ({(host, "python") for host in ALL} if lack == "no_python" else set())
+    assert finding_names(check_ready(world, 0, 3)) == (
+        {(host, "python") for host in ALL} if lack == "no_python" else set()
+    )
     world.write_until_cut()
     world.no_autostart()
     world.lab.boot()
@@ -100,7 +102,7 @@ def test_start_as_is_and_then_rebuild_from_a_snapshot(up, lack):
     snapshot = f"{report['snapshot']['host']}:{report['snapshot']['path']}"
     world.lab.cut()
     for disk in world.disks.values():
-        wrecks.lose_all(disk)
+        disk_damage.wipe(disk)
     world.lab.boot()
     name = world.requorum("plan", "--snapshot", snapshot, "-o", "json").answer["cluster"]
     args = ["--snapshot", snapshot, "--yes", "--confirm", name, "-o", "json"]
@@ -114,7 +116,7 @@ def test_a_diverged_db_is_found_before_it_is_started(up):
     """Only the copies show the flipped value. The run stops, and continues without that member once the operator agrees."""
     world = up(no_python=ALL)
     world.write_until_cut()
-    *others, lowest = by_log(world)
+    *others, lowest = hosts_by_wal(world)
     damage.value_flipped(world.disk(lowest).data_dir, Random(3))
     world.no_autostart()
     world.lab.boot()
@@ -130,11 +132,11 @@ def test_a_diverged_db_is_found_before_it_is_started(up):
 
 
 @pytest.mark.kubeadm
-@EITHER
+@WITHOUT_FULL_PYTHON
 def test_rebuild_of_static_pods(up, lack):
     """etcd's binaries are only in its image."""
     world = up(kubeadm=True, **{lack: ALL})
-    fails_to_start(world)
+    break_all_members(world)
     report = world.recover()
     assert (report["verdict"], report["predicted_lost_max"]) == ("rebuild", 0)
     world.assert_recovered(report)

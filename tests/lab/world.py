@@ -25,17 +25,17 @@ from requorum.etcdfiles.mvcc import verify
 from requorum.rehearsal.wreck import Fingerprint, fingerprint
 from tests import suggested
 from tests.cli.process import logged_error
-from tests.cli.terminal import answered_in_turn
-from tests.limits import patient
+from tests.cli.terminal import run_scripted
+from tests.limits import scaled_timeout
 
-from . import wrecks
-from .wrecks import Disk, disk_of
+from . import disk_damage
+from .disk_damage import Disk, disk_of
 
-SECONDS = 180.0
+COMMAND_SECONDS = 180.0
 UNITS = "etc/systemd/system"
 ENVIRONMENT = "etc/etcd.env"
 MANIFESTS = "etc/kubernetes/manifests"
-FIRST_TOKEN = "k8s_etcd"
+INITIAL_TOKEN = "k8s_etcd"
 WRITES = 400
 
 
@@ -67,7 +67,7 @@ class Child:
 
     def journal(self) -> list[dict[str, Any]]:
         """Return the complete journal lines in this process's state directory."""
-        return lines_of(self.state)
+        return journal_lines(self.state)
 
     def wait_for_step(self, kind: str, event: str = "begin") -> None:
         """Wait until a step of this kind records ``event``. Fail if the process exits first."""
@@ -78,7 +78,7 @@ class Child:
 
         Journal lines written before the process started are ignored.
         """
-        wanted, seconds = kind.replace(" ", "-"), patient(seconds)
+        wanted, seconds = kind.replace(" ", "-"), scaled_timeout(seconds)
         deadline = time.monotonic() + seconds
         while True:
             ended = self.process.poll() is not None
@@ -120,7 +120,7 @@ class Child:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Picture:
+class HostState:
     """The state of a host that a rollback must restore: data dir, WAL, configuration and enabled units."""
 
     data: Fingerprint
@@ -192,15 +192,15 @@ class World:
             self.lab.ssh(host.name, "systemctl start etcd")
         self.lab.wait_healthy()
 
-    def fingerprint_dir(self, folder: Path) -> Fingerprint:
+    def fingerprint_dir(self, directory: Path) -> Fingerprint:
         """Fingerprint a directory, ignoring temporary files, lost+found and requorum's work directory."""
         files = {}
-        for path, entry in fingerprint(folder).items():
+        for path, entry in fingerprint(directory).items():
             if path.endswith(".tmp") or path.split("/")[0] in (".requorum", "lost+found"):
                 continue
             files[path] = entry
             if path.endswith("snap/db") and not self.autostart_disabled:
-                db = verify.verify_db(str(folder / path))
+                db = verify.verify_db(str(directory / path))
                 files[path] = (f"{db.hash:x} at {db.revision}", *entry[1:])
         return files
 
@@ -217,9 +217,11 @@ class World:
     def set_aside_data(self, run: str, name: str) -> Fingerprint:
         """Fingerprint the data that a run set aside on a host, with the same paths as :meth:`fingerprints`."""
         disk = self.disk(name)
-        return self._fingerprint_dirs(work_of(disk.data_dir) / run / "old", work_of(disk.wal_dir) / run / "old-wal")
+        return self._fingerprint_dirs(
+            work_directory(disk.data_dir) / run / "old", work_directory(disk.wal_dir) / run / "old-wal"
+        )
 
-    def host_states(self) -> dict[str, Picture]:
+    def host_states(self) -> dict[str, HostState]:
         """Return the state of each host that a rollback must restore."""
         states = {}
         for host in self.hosts:
@@ -234,7 +236,7 @@ class World:
             for directory in (disk.data_dir, disk.wal_dir):
                 stat = directory.stat()
                 configuration[str(directory)] = (stat.st_uid, stat.st_gid, stat.st_mode)
-            states[host.name] = Picture(
+            states[host.name] = HostState(
                 data=self.fingerprint_dir(disk.data_dir),
                 wal=self.fingerprint_dir(disk.wal_dir),
                 configuration=configuration,
@@ -252,13 +254,13 @@ class World:
     # -- writers
 
     @contextmanager
-    def writing(self, writes: int = WRITES, **how: Any) -> Iterator[Path]:
+    def writing(self, writes: int = WRITES, **options: Any) -> Iterator[Path]:
         """Run writers during the block, which starts once ``writes`` writes have been acknowledged."""
         operations_file = self.folder / f"operations-{len(self.operations)}.jsonl"
         self.operations.append(operations_file)
-        child = load.start(self.lab, operations_file, **how)
+        child = load.start(self.lab, operations_file, **options)
         try:
-            load.wait_for(operations_file, writes, seconds=patient(60))
+            load.wait_for(operations_file, writes, seconds=scaled_timeout(60))
             yield operations_file
         finally:
             load.stop(child)
@@ -294,19 +296,19 @@ class World:
             "PATH": f"{self.folder / 'bin'}{os.pathsep}{os.environ['PATH'] if self.ansible else path_without_venv()}",
         }
 
-    def dialogue(self, words: Sequence[str], *script: tuple[str, str]) -> tuple[int, str]:
+    def dialogue(self, args: Sequence[str], *script: tuple[str, str]) -> tuple[int, str]:
         """Run requorum on a terminal, answer its prompts, and return the exit code and the screen."""
-        argv = [sys.executable, "-m", "requorum", *words, "-i", str(self.inventory)]
-        return answered_in_turn(network.enter(self.lab.name, argv), self.env, script)
+        argv = [sys.executable, "-m", "requorum", *args, "-i", str(self.inventory)]
+        return run_scripted(network.enter(self.lab.name, argv), self.env, script)
 
-    def start(self, *words: object, inventory: bool = True, stdin: str = "") -> Child:
+    def start(self, *args: object, inventory: bool = True, stdin: str = "") -> Child:
         """Start requorum non-interactively on the operator's machine, with ``stdin`` as its input."""
         self.state.mkdir(exist_ok=True)
         number = len(self.children)
         out, err = self.folder / f"requorum-{number}.out", self.folder / f"requorum-{number}.err"
-        argv = [sys.executable, "-m", "requorum.cli.main", *(str(word) for word in words)]
+        argv = [sys.executable, "-m", "requorum.cli.main", *(str(word) for word in args)]
         argv += ["-i", str(self.inventory)] if inventory else []
-        known = len(lines_of(self.state))
+        known = len(journal_lines(self.state))
         with out.open("wb") as stdout, err.open("wb") as errors:
             process = subprocess.Popen(
                 network.enter(self.lab.name, argv),
@@ -326,13 +328,18 @@ class World:
         return child
 
     def end(
-        self, child: Child, *, codes: Sequence[int] = (0,), seconds: float = SECONDS, no_error_line: bool = False
+        self,
+        child: Child,
+        *,
+        codes: Sequence[int] = (0,),
+        seconds: float = COMMAND_SECONDS,
+        no_error_line: bool = False,
     ) -> Ended:
         """Wait for the process to exit, and check its exit code and the format of its messages.
 
         Pass ``no_error_line`` if no ``error:`` line is expected, as when the exit code is the result of a check.
         """
-        seconds = patient(seconds)
+        seconds = scaled_timeout(seconds)
         try:
             child.process.wait(seconds)
         except subprocess.TimeoutExpired:
@@ -349,31 +356,31 @@ class World:
         assert len(messages) == (0 if no_error_line or ended.code in (0, 3) else 1), ended.err
         return ended
 
-    def requorum(self, *words: object, codes: Sequence[int] = (0,), seconds: float = SECONDS) -> Ended:
+    def requorum(self, *args: object, codes: Sequence[int] = (0,), seconds: float = COMMAND_SECONDS) -> Ended:
         """Run requorum, and wait for it to exit."""
-        return self.end(self.start(*words), codes=codes, seconds=seconds)
+        return self.end(self.start(*args), codes=codes, seconds=seconds)
 
-    def fails(self, error, *words, code=4):
+    def fails(self, error, *args, code=4):
         """Run a command that must end with the error code ``error``."""
-        return logged_error(self.end(self.start("--log-json", *words), codes=(code,), no_error_line=True), error)
+        return logged_error(self.end(self.start("--log-json", *args), codes=(code,), no_error_line=True), error)
 
-    def survey(self, *words: object) -> dict[str, Any]:
+    def survey(self, *args: object) -> dict[str, Any]:
         """Run a survey, and return its report."""
-        return self.requorum("survey", *words, "-o", "json").answer
+        return self.requorum("survey", *args, "-o", "json").answer
 
     @property
     def yes(self) -> list[str]:
         """The arguments that confirm a command without a prompt. Each access runs a survey to get the cluster's name."""
         return ["--yes", "--confirm", str(self.survey()["verdict"]["cluster"])]
 
-    def recover(self, *words: object, codes: Sequence[int] = (0,)) -> dict[str, Any]:
+    def recover(self, *args: object, codes: Sequence[int] = (0,)) -> dict[str, Any]:
         """Recover, and return the report."""
-        return self.requorum("recover", *self.yes, "-o", "json", *words, codes=codes).answer
+        return self.requorum("recover", *self.yes, "-o", "json", *args, codes=codes).answer
 
-    def resume_elsewhere(self, run: str, yes: Sequence[str], *words: object) -> Child:
+    def resume_elsewhere(self, run: str, yes: Sequence[str], *args: object) -> Child:
         """Start resuming a run on a machine that has no record of it."""
         self.another_machine()
-        return self.start("resume", run, "--take-over", *yes, "-o", "json", *words)
+        return self.start("resume", run, "--take-over", *yes, "-o", "json", *args)
 
     def run_name(self) -> str:
         """Return the ID of the newest run in the current state directory."""
@@ -388,13 +395,13 @@ class World:
 
     # -- checks
 
-    def wait(self, condition: Callable[[], object], what: str, seconds: float = 30.0) -> None:
+    def wait(self, condition: Callable[[], object], description: str, seconds: float = 30.0) -> None:
         """Wait until ``condition`` is true, and fail on timeout."""
-        seconds = patient(seconds)
+        seconds = scaled_timeout(seconds)
         deadline = time.monotonic() + seconds
         while not condition():
             assert time.monotonic() < deadline, (
-                f"timed out after {seconds:.0f} s, expecting: {what}\n{self.diagnosis()}"
+                f"timed out after {seconds:.0f} s, expecting: {description}\n{self.diagnosis()}"
             )
             time.sleep(0.1)
 
@@ -448,7 +455,7 @@ class World:
             return
         lines = (self.lab.host(name).root / ENVIRONMENT).read_text().splitlines()
         assert "ETCD_INITIAL_CLUSTER_STATE=existing" in lines
-        assert f"ETCD_INITIAL_CLUSTER_TOKEN={self.tokens.get(name, FIRST_TOKEN)}" in lines
+        assert f"ETCD_INITIAL_CLUSTER_TOKEN={self.tokens.get(name, INITIAL_TOKEN)}" in lines
 
     def _assert_pod_configured(self, name: str) -> None:
         directory = self.lab.host(name).root / MANIFESTS
@@ -500,36 +507,36 @@ class World:
         self.lab.down()
 
 
-def fails_to_start(world: World, *, autostart: bool = True) -> None:
+def break_all_members(world: World, *, autostart: bool = True) -> None:
     """Cut the power under load, damage every WAL so that no member can start, and boot the hosts."""
     world.write_until_cut()
     for disk in world.disks.values():
-        wrecks.flip_below(disk)
+        disk_damage.corrupt_applied_entry(disk)
     if not autostart:
         world.no_autostart()
     world.lab.boot()
 
 
-def frozen(child: Child) -> None:
+def suspend(child: Child) -> None:
     """Suspend requorum, so that the test can change a host in the meantime."""
     child.process.send_signal(signal.SIGSTOP)
 
 
-def thawed(child: Child) -> None:
+def unsuspend(child: Child) -> None:
     """Let a suspended requorum continue."""
     child.process.send_signal(signal.SIGCONT)
 
 
-def lines_of(state: Path) -> list[dict[str, Any]]:
+def journal_lines(state: Path) -> list[dict[str, Any]]:
     """Return the complete lines of all journals in a state directory, parsed."""
     raw = b"".join(path.read_bytes() for path in sorted(state.glob("runs/*/journal.jsonl")))
-    return [_parsed(line) for line in raw[: raw.rfind(b"\n") + 1].splitlines()]
+    return [_parse_line(line) for line in raw[: raw.rfind(b"\n") + 1].splitlines()]
 
 
-_parsed = lru_cache(maxsize=4096)(json.loads)
+_parse_line = lru_cache(maxsize=4096)(json.loads)
 """A cached parser, because waiting for a step reads the journal 200 times a second."""
 
 
-def work_of(folder: Path) -> Path:
+def work_directory(directory: Path) -> Path:
     """Return the work directory in which runs set aside the contents of a directory."""
-    return folder / ".requorum" if os.path.ismount(folder) else folder.with_name(f"{folder.name}.requorum")
+    return directory / ".requorum" if os.path.ismount(directory) else directory.with_name(f"{directory.name}.requorum")

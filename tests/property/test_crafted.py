@@ -19,11 +19,11 @@ from requorum.etcdfiles.messages import Entry, HardState, SnapshotRecord
 from requorum.etcdfiles.wal import scan, writing
 
 pytestmark = pytest.mark.timeout(300)
-PROCESSOR = 60
+CPU_SECONDS = 60
 """The CPU limit in seconds. The slowest case takes about five."""
-MEMORY = 1 << 30
+MEMORY_BYTES = 1 << 30
 
-READ = {
+READERS = {
     "wal": "from requorum.etcdfiles.wal import waldir; waldir.read_log(sys.argv[1])",
     "db": "from requorum.etcdfiles.mvcc import verify; verify.verify_db(sys.argv[1])",
     "snap": "from requorum.etcdfiles.raft import snapfile; snapfile.read_snap(sys.argv[1])",
@@ -38,7 +38,7 @@ READ = {
     "ansible.cfg": "from pathlib import Path; from requorum.inventory.ansible import settings; "
     "settings.load({'ANSIBLE_CONFIG': sys.argv[1]}, Path.cwd())",
 }
-BEGIN = """
+SCRIPT = """
 import sys
 from requorum.errors import RequorumError
 from requorum.etcdfiles.faults import EtcdFileError
@@ -57,16 +57,16 @@ while sys.argv[1:]:
 """
 
 
-def limited() -> None:
+def set_limits() -> None:
     """Apply the CPU and memory limits to the current process."""
-    resource.setrlimit(resource.RLIMIT_CPU, (PROCESSOR, PROCESSOR))
-    resource.setrlimit(resource.RLIMIT_AS, (MEMORY, MEMORY))
+    resource.setrlimit(resource.RLIMIT_CPU, (CPU_SECONDS, CPU_SECONDS))
+    resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES, MEMORY_BYTES))
 
 
 def read(kind: str, *paths: Path) -> str:
     """Read the files in one limited process, and return one line of output per file."""
-    argv = [sys.executable, "-c", BEGIN.format(READ[kind]), *map(str, paths)]
-    result = subprocess.run(argv, capture_output=True, text=True, check=False, preexec_fn=limited)
+    argv = [sys.executable, "-c", SCRIPT.format(READERS[kind]), *map(str, paths)]
+    result = subprocess.run(argv, capture_output=True, text=True, check=False, preexec_fn=set_limits)
     assert result.returncode == 0, f"status {result.returncode}: {result.stderr[-2000:]}"
     assert len(result.stdout.splitlines()) == len(paths)
     return result.stdout
@@ -118,7 +118,7 @@ def test_crafted_text_stays_within_limits(tmp_path: Path, name: str) -> None:
     read(kind, path)
 
 
-PIECES = {
+FRAGMENTS = {
     "env": ("ETCD_NAME", "=", "'", '"', "\\", "\n", "#", " ", "a", "$A", "\\\n", "é"),
     "unit": ("ExecStart=", "[Service]\n", "'", '"', "\\", "\n", ";", " ", "a", "${A}", "\\\n", "\\x41", "%i"),
     "config": (
@@ -187,21 +187,21 @@ SIZES = {"env": 400_000, "unit": 400_000}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", PIECES)
+@pytest.mark.parametrize("kind", FRAGMENTS)
 def test_repeated_syntax_fragments_stay_within_limits(tmp_path: Path, kind: str) -> None:
     """The inputs are large enough to expose parsing that takes superlinear time."""
     rng = random.Random(f"{kind} {os.environ.get('REQUORUM_SEED', '')}")
     for number in range(12):
         size = SIZES.get(kind, 20_000)
-        text = "".join(rng.choices(PIECES[kind], k=rng.randrange(6)))
+        text = "".join(rng.choices(FRAGMENTS[kind], k=rng.randrange(6)))
         for _ in range(rng.randrange(1, 4)):
-            fragment = "".join(rng.choices(PIECES[kind], k=rng.randrange(1, 5)))
+            fragment = "".join(rng.choices(FRAGMENTS[kind], k=rng.randrange(1, 5)))
             text += fragment * rng.randrange(1, size // len(fragment))
         (tmp_path / f"{number}.yaml").write_text(text)
     read(kind, *sorted(tmp_path.iterdir()))
 
 
-def huge(path: Path, begin: bytes = b"x") -> Path:
+def write_sparse(path: Path, begin: bytes = b"x") -> Path:
     """Write a sparse file of 8 TiB."""
     with path.open("wb") as file:
         file.write(begin)
@@ -209,10 +209,10 @@ def huge(path: Path, begin: bytes = b"x") -> Path:
     return path
 
 
-@pytest.mark.parametrize("kind", READ)
+@pytest.mark.parametrize("kind", READERS)
 def test_sparse_terabyte_file_is_not_loaded_into_memory(tmp_path: Path, kind: str) -> None:
     """A WAL is read as damaged. All other files are refused."""
-    path = huge(tmp_path / f"{0:016x}-{0:016x}.wal")
+    path = write_sparse(tmp_path / f"{0:016x}-{0:016x}.wal")
     if kind == "wal":
         assert read(kind, tmp_path) == "read\n"
     else:
@@ -227,12 +227,12 @@ def test_a_huge_inventory_is_refused_for_its_size(
     (tmp_path / "ansible-inventory").write_text('#!/bin/sh\n: > "$0.ran"\nexit 1\n')
     (tmp_path / "ansible-inventory").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-    path = huge(tmp_path / "hosts", begin)
+    path = write_sparse(tmp_path / "hosts", begin)
     assert re.match(f"refused: {path}: (File too large|larger than)", read("inventory", path))
     assert not (tmp_path / "ansible-inventory.ran").exists()
 
 
-def framed(length: int, crc: int) -> bytes:
+def fake_header(length: int, crc: int) -> bytes:
     """Return a fake header for a WAL record of ``length`` bytes."""
     inner = b"\x08\x02\x10" + protowire.varint(crc) + b"\x1a"
     size = length - len(inner) - 4
@@ -245,7 +245,9 @@ def overlapping(count: int) -> bytes:
     """Return fake record headers, each leading to a second record that extends to the end of the data."""
     width = 24
     ends = [count * width + number * width for number in range(count)] + [2 * count * width] * count
-    return b"".join(framed(end - number * width - 8, 0x7FFFFFFF).ljust(width, b"x") for number, end in enumerate(ends))
+    return b"".join(
+        fake_header(end - number * width - 8, 0x7FFFFFFF).ljust(width, b"x") for number, end in enumerate(ends)
+    )
 
 
 LOOKALIKES = {

@@ -29,10 +29,10 @@ from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.wal import scan, waldir
 from requorum.survey.readers import server_log
 from tests.fixtures import store
-from tests.limits import patient
+from tests.limits import scaled_timeout
 
-pytestmark = pytest.mark.timeout(patient(60))
-many = settings(
+pytestmark = pytest.mark.timeout(scaled_timeout(60))
+fuzz_settings = settings(
     deadline=None, max_examples=50 if store.SEED is None else 150, suppress_health_check=[HealthCheck.data_too_large]
 )
 PAGE = 4096
@@ -41,7 +41,7 @@ SEGMENT = f"{0:016x}-{0:016x}.wal"
 
 
 @dataclass(frozen=True)
-class Small:
+class MemberFiles:
     """The files of a small member: a db of a few dozen pages, a WAL truncated just after its records, and a .snap."""
 
     db: bytes
@@ -50,14 +50,14 @@ class Small:
 
 
 @pytest.fixture(scope="module")
-def small(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Small:
+def small(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> MemberFiles:
     """One member with keys, deletes, leases, an alarm, a role and a .snap file."""
     (member,) = store.obtain("small", tmp_path_factory.mktemp("small"), binaries_dir).members
     directory = member.data_dir / "member"
     db = (directory / "snap/db").read_bytes()
     wal = max((directory / "wal").glob("*.wal")).read_bytes()
     snap = max((directory / "snap").glob("*.snap")).read_bytes()
-    return Small(db, wal.rstrip(b"\0") + bytes(4096), snap)
+    return MemberFiles(db, wal.rstrip(b"\0") + bytes(4096), snap)
 
 
 @pytest.fixture(scope="module")
@@ -140,7 +140,7 @@ def damaged(pick: st.DataObject, raw: bytes) -> bytes:
     return bytes(result)
 
 
-def shared(path: Path) -> verify.DbScan | None:
+def scan_in_parallel(path: Path) -> verify.DbScan | None:
     """Scan a db with two processes. Return None if it cannot be read in parallel."""
     try:
         with Bolt(str(path)) as bolt:
@@ -158,7 +158,7 @@ def read_db(path: Path, raw: bytes) -> None:
         datadir.kind_of(str(path))
         facts = dbfile.read_facts(str(path))
         verified = verify.verify_db(str(path), EVERYTHING)
-        assert shared(path) in (None, verified)
+        assert scan_in_parallel(path) in (None, verified)
         simulate.Store(facts.revision, facts.compact_revision, verified.live, verified.leases).apply([])
     except EtcdFileError:
         return
@@ -172,11 +172,11 @@ def read_db(path: Path, raw: bytes) -> None:
         pass
 
 
-def read_wal(folder: Path, raw: bytes) -> None:
+def read_wal(directory: Path, raw: bytes) -> None:
     """Read these bytes as a WAL, and replay its entries."""
-    (folder / SEGMENT).write_bytes(raw)
+    (directory / SEGMENT).write_bytes(raw)
     try:
-        wal = waldir.read_log(str(folder))
+        wal = waldir.read_log(str(directory))
     except EtcdFileError:
         return
     assert len(wal.unreadable) <= 1 << 20
@@ -194,12 +194,12 @@ def read_wal(folder: Path, raw: bytes) -> None:
             continue
 
 
-def test_undamaged_files_are_intact(small: Small, scratch: Path, tmp_path: Path) -> None:
+def test_undamaged_files_are_intact(small: MemberFiles, scratch: Path, tmp_path: Path) -> None:
     """Otherwise the properties below would prove nothing."""
     (scratch / "db").write_bytes(small.db)
     verified = verify.verify_db(str(scratch / "db"), EVERYTHING)
     assert verified.sound
-    assert shared(scratch / "db") == verified
+    assert scan_in_parallel(scratch / "db") == verified
     (tmp_path / SEGMENT).write_bytes(small.wal)
     wal = waldir.read_log(str(tmp_path))
     assert wal.damage == ()
@@ -208,22 +208,22 @@ def test_undamaged_files_are_intact(small: Small, scratch: Path, tmp_path: Path)
     assert snapfile.read_snap(str(scratch / "snap")).index >= 50
 
 
-@many
+@fuzz_settings
 @given(raw=st.binary(max_size=9000))
 def test_db_readers_survive_arbitrary_bytes(scratch: Path, raw: bytes) -> None:
     read_db(scratch / "db", raw)
 
 
-@many
+@fuzz_settings
 @given(pick=st.data())
-def test_db_readers_survive_a_damaged_db(small: Small, scratch: Path, pick: st.DataObject) -> None:
+def test_db_readers_survive_a_damaged_db(small: MemberFiles, scratch: Path, pick: st.DataObject) -> None:
     read_db(scratch / "db", damaged(pick, small.db))
 
 
-@many
+@fuzz_settings
 @given(pick=st.data())
 def test_db_readers_survive_a_bad_meta_page_with_a_valid_checksum(
-    small: Small, scratch: Path, pick: st.DataObject
+    small: MemberFiles, scratch: Path, pick: st.DataObject
 ) -> None:
     raw = bytearray(damaged(pick, small.db) if pick.draw(st.booleans()) else small.db)
     numbers = st.one_of(st.integers(0, 40), st.sampled_from([1 << 20, 1 << 32, (1 << 48) - 1, 1 << 48, (1 << 64) - 1]))
@@ -241,30 +241,30 @@ def test_db_readers_survive_a_bad_meta_page_with_a_valid_checksum(
     read_db(scratch / "db", bytes(raw))
 
 
-@many
+@fuzz_settings
 @given(raw=st.binary(max_size=3000))
 def test_wal_reader_survives_arbitrary_bytes(scratch: Path, raw: bytes) -> None:
     read_wal(scratch, raw)
 
 
-@many
+@fuzz_settings
 @given(pick=st.data())
-def test_wal_reader_and_replay_survive_a_damaged_wal(small: Small, scratch: Path, pick: st.DataObject) -> None:
+def test_wal_reader_and_replay_survive_a_damaged_wal(small: MemberFiles, scratch: Path, pick: st.DataObject) -> None:
     read_wal(scratch, damaged(pick, small.wal))
 
 
-@many
+@fuzz_settings
 @given(data=st.lists(st.tuples(st.integers(0, 7), st.binary(max_size=40)), max_size=8))
 def test_wal_reader_survives_arbitrary_records_with_valid_checksums(
     scratch: Path, data: list[tuple[int, bytes]]
 ) -> None:
-    read_wal(scratch, framed(data))
+    read_wal(scratch, wal_segment(data))
 
 
-@many
+@fuzz_settings
 @given(raw=st.binary(max_size=500), real=st.booleans(), pick=st.data())
 def test_snap_reader_survives_any_input(
-    small: Small, scratch: Path, raw: bytes, real: bool, pick: st.DataObject
+    small: MemberFiles, scratch: Path, raw: bytes, real: bool, pick: st.DataObject
 ) -> None:
     data = raw
     if real:
@@ -280,9 +280,11 @@ def test_snap_reader_survives_any_input(
             continue
 
 
-@many
+@fuzz_settings
 @given(raw=st.binary(max_size=200), pick=st.data(), real=st.booleans())
-def test_decoders_return_a_value_or_raise_wire_error(small: Small, raw: bytes, pick: st.DataObject, real: bool) -> None:
+def test_decoders_return_a_value_or_raise_wire_error(
+    small: MemberFiles, raw: bytes, pick: st.DataObject, real: bool
+) -> None:
     data = raw
     if real:
         offset = pick.draw(st.integers(0, len(small.wal) - 1))
@@ -309,18 +311,18 @@ def test_decoders_return_a_value_or_raise_wire_error(small: Small, raw: bytes, p
             continue
 
 
-BEGAN = "newRaft ab [peers: [], term: 1, commit: 7, applied: 0, lastindex: 7, lastterm: 1]"
-etcds_lines = st.builds(
+RAFT_START_LINE = "newRaft ab [peers: [], term: 1, commit: 7, applied: 0, lastindex: 7, lastterm: 1]"
+server_log_lines = st.builds(
     lambda message, fields: json.dumps({"msg": message, **fields}),
-    st.sampled_from(["saved snapshot", "finished scheduled compaction", BEGAN, "x"]),
+    st.sampled_from(["saved snapshot", "finished scheduled compaction", RAFT_START_LINE, "x"]),
     st.dictionaries(
         st.sampled_from(["snapshot-index", "compact-revision", "msg"]), st.one_of(st.none(), st.integers(), st.text())
     ),
 )
 
 
-@many
-@given(lines=st.lists(st.one_of(st.text(max_size=80), etcds_lines), max_size=8))
+@fuzz_settings
+@given(lines=st.lists(st.one_of(st.text(max_size=80), server_log_lines), max_size=8))
 def test_server_log_parser_returns_only_uint64_values(lines: list[str]) -> None:
     parsed = server_log.parse(lines, "x")
     assert min(parsed.member_id, parsed.index, parsed.revision) >= 0
@@ -342,7 +344,7 @@ wire_messages = st.recursive(
 )
 
 
-@many
+@fuzz_settings
 @given(bodies=st.lists(wire_messages, max_size=6))
 def test_replay_handles_any_well_formed_message(bodies: list[bytes]) -> None:
     entries = [Entry(0, 1, number + 1, body) for number, body in enumerate(bodies)]
@@ -353,7 +355,7 @@ def test_replay_handles_any_well_formed_message(bodies: list[bytes]) -> None:
     assert not simulate.has_only_plain_puts(entries) or outcome.revision == 10 + len(simulate.possible_writes(entries))
 
 
-def framed(records: list[tuple[int, bytes]]) -> bytes:
+def wal_segment(records: list[tuple[int, bytes]]) -> bytes:
     """Return a WAL segment with these records and valid checksums."""
     result, crc = b"", 0
     for kind, data in [(scan.CRC, b""), *records]:
@@ -397,7 +399,7 @@ def metas(root: int, hwm: int, page_size: int = PAGE) -> bytes:
     return result
 
 
-def db_of(buckets: dict[str, list[tuple[bytes, bytes]]]) -> bytes:
+def build_db(buckets: dict[str, list[tuple[bytes, bytes]]]) -> bytes:
     """Return a db with these buckets, each in its own leaf page."""
     names = sorted(buckets)
     top = leaf(2, [(1, name.encode(), struct.pack("<QQ", 3 + number, 0)) for number, name in enumerate(names)])
@@ -408,7 +410,9 @@ def db_of(buckets: dict[str, list[tuple[bytes, bytes]]]) -> bytes:
 def test_constructed_db_is_valid(scratch: Path) -> None:
     """This shows that the dbs below contain only the intended faults."""
     member = (b"1", b'{"id": 1, "name": "m1"}')
-    (scratch / "db").write_bytes(db_of({"key": [], "members": [member], "meta": [(b"confState", b'{"voters": [1]}')]}))
+    (scratch / "db").write_bytes(
+        build_db({"key": [], "members": [member], "meta": [(b"confState", b'{"voters": [1]}')]})
+    )
     facts = dbfile.read_facts(str(scratch / "db"))
     assert facts.damage == ()
     assert facts.members[0].name == "m1"
@@ -438,10 +442,10 @@ def test_constructed_db_is_valid(scratch: Path) -> None:
 def test_db_readers_survive_malformed_bucket_values(
     scratch: Path, buckets: dict[str, list[tuple[bytes, bytes]]]
 ) -> None:
-    read_db(scratch / "db", db_of(buckets))
+    read_db(scratch / "db", build_db(buckets))
 
 
-@pytest.mark.timeout(patient(5))
+@pytest.mark.timeout(scaled_timeout(5))
 def test_db_readers_do_not_follow_every_path_to_a_shared_page(scratch: Path) -> None:
     """Six levels of 100 pointers to the same page make a trillion paths."""
     levels = [branch(3 + number, [(bytes([n]), 4 + number) for n in range(100)]) for number in range(6)]
@@ -449,7 +453,7 @@ def test_db_readers_do_not_follow_every_path_to_a_shared_page(scratch: Path) -> 
     read_db(scratch / "db", metas(2, 10) + top + b"".join(levels) + leaf(9, []))
 
 
-@pytest.mark.timeout(patient(5))
+@pytest.mark.timeout(scaled_timeout(5))
 @pytest.mark.parametrize("flags", [bbolt.BRANCH, bbolt.LEAF])
 def test_db_readers_survive_a_page_that_refers_to_itself(scratch: Path, flags: int) -> None:
     """The page is a branch that is its own child, or a leaf that is the root of its own buckets."""
@@ -477,27 +481,29 @@ def test_huge_overflow_count_does_not_exhaust_memory(scratch: Path) -> None:
 @pytest.mark.parametrize("index", [1 << 40, 1 << 62, (1 << 64) - 1])
 def test_wal_reader_does_not_iterate_over_a_huge_index_gap(scratch: Path, index: int) -> None:
     entries = [(scan.ENTRY, messages.encode_entry(Entry(0, 1, at, b"x"))) for at in (1, 2, index)]
-    read_wal(scratch, framed(entries))
+    read_wal(scratch, wal_segment(entries))
 
 
-@pytest.mark.timeout(patient(5))
+@pytest.mark.timeout(scaled_timeout(5))
 def test_wal_with_thousands_of_overwrites_is_read_quickly(scratch: Path) -> None:
     entries = [
         (scan.ENTRY, messages.encode_entry(Entry(0, term, index, b""))) for term in range(1, 5001) for index in (1, 2)
     ]
-    read_wal(scratch, framed(entries))
+    read_wal(scratch, wal_segment(entries))
 
 
-@pytest.mark.timeout(patient(10))
+@pytest.mark.timeout(scaled_timeout(10))
 def test_wal_with_many_fake_record_headers_is_read_quickly(scratch: Path) -> None:
     fake_header = struct.pack("<Q", 1 << 19) + b"\x08\x02\x10\x01\x1a\x80\x80\x20"
     read_wal(
         scratch,
-        framed([(scan.ENTRY, messages.encode_entry(Entry(0, 1, 1, b"x")))]) + b"\xff" * 8 + fake_header * (1 << 16),
+        wal_segment([(scan.ENTRY, messages.encode_entry(Entry(0, 1, 1, b"x")))])
+        + b"\xff" * 8
+        + fake_header * (1 << 16),
     )
 
 
-@pytest.mark.timeout(patient(5))
+@pytest.mark.timeout(scaled_timeout(5))
 @pytest.mark.parametrize(
     "read", [datadir.kind_of, snapfile.read_snap, dbfile.read_facts, verify.verify_db, waldir.read_log]
 )
@@ -518,7 +524,7 @@ def test_unusable_path_raises_an_error_without_blocking(
         read(str(path))
 
 
-@pytest.mark.timeout(patient(5))
+@pytest.mark.timeout(scaled_timeout(5))
 def test_wal_segment_that_is_a_pipe_does_not_block(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / SEGMENT)
     try:

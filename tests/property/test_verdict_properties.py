@@ -51,11 +51,11 @@ from tests.limits import examples
 
 pytestmark = pytest.mark.timeout(600)
 T = TypeVar("T")
-many = settings(
+default_examples = settings(
     deadline=None, max_examples=examples(400), suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large]
 )
-more = settings(many, max_examples=examples(600))
-some = settings(many, max_examples=examples(120))
+more_examples = settings(default_examples, max_examples=examples(600))
+few_examples = settings(default_examples, max_examples=examples(120))
 CLUSTER = 0xC0FFEE00C0FFEE00
 GONE = Unknown(code="absent", unknown="no such directory")
 
@@ -166,7 +166,7 @@ def histories(draw: st.DrawFn) -> Raft:
 
 
 @dataclass(frozen=True)
-class Wrecked:
+class DamagedCluster:
     """The survey of a damaged cluster, and its true raft state."""
 
     raft: Raft
@@ -197,11 +197,11 @@ DAMAGE = ("none", "none", "none", "disk", "log", "db", "bad db", "hole", "hole",
 
 
 @st.composite
-def wrecks(draw: st.DrawFn, damage: Sequence[str] = DAMAGE) -> Wrecked:
+def damaged_clusters(draw: st.DrawFn, damage: Sequence[str] = DAMAGE) -> DamagedCluster:
     """Generate a cluster with damaged disks, and its survey."""
     raft = draw(histories())
     members = tuple(
-        _wreck(draw, raft, number, draw(st.sampled_from(damage))) for number in range(1, len(raft.voters) + 1)
+        _damaged_member(draw, raft, number, draw(st.sampled_from(damage))) for number in range(1, len(raft.voters) + 1)
     )
     survey = Survey(
         cluster="demo",
@@ -212,7 +212,7 @@ def wrecks(draw: st.DrawFn, damage: Sequence[str] = DAMAGE) -> Wrecked:
         etcdutl_can_bump=True,
         merged=tuple(_merged(raft, merge_plan) for merge_plan in plan_merges(members)),
     )
-    return Wrecked(raft, survey)
+    return DamagedCluster(raft, survey)
 
 
 def _merged(raft: Raft, merge_plan: MergePlan) -> MergedWal:
@@ -237,7 +237,7 @@ def _merged(raft: Raft, merge_plan: MergePlan) -> MergedWal:
     )
 
 
-def _wreck(draw: st.DrawFn, raft: Raft, number: int, damage: str) -> MemberEvidence:
+def _damaged_member(draw: st.DrawFn, raft: Raft, number: int, damage: str) -> MemberEvidence:
     """Return the evidence for a member with this damage. Its db may lag behind its commit index."""
     voter, ids = raft.voters[number - 1], range(1, len(raft.voters) + 1)
     at = draw(st.integers(0, voter.commit))
@@ -250,7 +250,7 @@ def _wreck(draw: st.DrawFn, raft: Raft, number: int, damage: str) -> MemberEvide
         near_the_end = st.integers(max(len(voter.log) - 1, 1), len(voter.log))
         somewhere = st.one_of(near_the_end, st.integers(1, len(voter.log)))
         hole = draw(somewhere) if damage in ("hole", "cut", "broken") else 0
-        log = _log(voter, number, commit, at if isinstance(db, DbEvidence) else 0, tuple(ids), damage, hole)
+        log = _wal(voter, number, commit, at if isinstance(db, DbEvidence) else 0, tuple(ids), damage, hole)
     return MemberEvidence(
         name=f"m{number}",
         host=f"host{number}",
@@ -258,12 +258,12 @@ def _wreck(draw: st.DrawFn, raft: Raft, number: int, damage: str) -> MemberEvide
         wal_dir=f"/var/lib/m{number}/member/wal",
         config=_config(number, ids),
         deployment=ProcessDeployment(config=f"/etc/m{number}.yaml", log=f"/var/log/m{number}.log"),
-        place=_place(number),
+        place=_layout(number),
         process=ProcessEvidence(pids=(), commands=(), ports=(), locked=False),
         live=Unknown(code="not-running", unknown="etcd is not running"),
         db=db,
         log=log,
-        tail=_tail(voter, db, log),
+        tail=_replay(voter, db, log),
     )
 
 
@@ -297,7 +297,7 @@ def _db(voter: Voter, at: int, ids: Sequence[int], *, bad: bool) -> DbEvidence:
     )
 
 
-def _log(
+def _wal(
     voter: Voter, number: int, commit: int, at: int, ids: tuple[int, ...], damage: str, hole: int
 ) -> LogEvidence | Unknown:
     """Return a WAL in which entry ``hole`` is unreadable. If the WAL is cut or broken, so are all later entries.
@@ -338,7 +338,7 @@ def _log(
     )
 
 
-def _tail(voter: Voter, db: DbEvidence | Unknown, log: LogEvidence | Unknown) -> ReplayResult | Unknown:
+def _replay(voter: Voter, db: DbEvidence | Unknown, log: LogEvidence | Unknown) -> ReplayResult | Unknown:
     if isinstance(db, Unknown) or isinstance(log, Unknown) or db.faults:
         return Unknown(unknown="nothing to replay")
     start = index = db.applied_index
@@ -373,7 +373,7 @@ def _config(number: int, ids: Sequence[int]) -> MemberConfig:
     )
 
 
-def _place(number: int) -> DiskLayout:
+def _layout(number: int) -> DiskLayout:
     data_dir = f"/var/lib/m{number}"
     return DiskLayout(
         data_dir=data_dir,
@@ -387,13 +387,13 @@ def _place(number: int) -> DiskLayout:
     )
 
 
-def possible_leaders(cluster: Wrecked, started: Sequence[str]) -> list[Voter]:
+def possible_leaders(cluster: DamagedCluster, started: Sequence[str]) -> list[Voter]:
     """Return the started members that could win the votes of a majority of all voters."""
     voters = [cluster.raft.voters[int(name[1:]) - 1] for name in started]
     return [voter for voter in voters if sum(other.last <= voter.last for other in voters) >= cluster.raft.majority]
 
 
-@many
+@default_examples
 @given(histories())
 def test_model_keeps_raft_invariants(raft: Raft) -> None:
     """Each acknowledged entry is on a majority, and terms never decrease within a log."""
@@ -404,9 +404,9 @@ def test_model_keeps_raft_invariants(raft: Raft) -> None:
         assert [entry.term for entry in voter.log] == sorted(entry.term for entry in voter.log)
 
 
-@more
-@given(wrecks())
-def test_start_as_is_loses_nothing(cluster: Wrecked) -> None:
+@more_examples
+@given(damaged_clusters())
+def test_start_as_is_loses_nothing(cluster: DamagedCluster) -> None:
     """Every started member that could be elected has every acknowledged write."""
     verdict = decide(cluster.survey)
     if verdict.kind == model.START_AS_IS:
@@ -417,9 +417,9 @@ def test_start_as_is_loses_nothing(cluster: Wrecked) -> None:
             assert cluster.lost_by(leader.log) == 0
 
 
-@more
-@given(wrecks())
-def test_every_possible_leader_has_the_promised_revision(cluster: Wrecked) -> None:
+@more_examples
+@given(damaged_clusters())
+def test_every_possible_leader_has_the_promised_revision(cluster: DamagedCluster) -> None:
     """Otherwise a successful start would fail verification."""
     verdict = decide(cluster.survey)
     if verdict.start is not None:
@@ -427,35 +427,35 @@ def test_every_possible_leader_has_the_promised_revision(cluster: Wrecked) -> No
             assert _revision(leader.log, len(leader.log)) >= verdict.start.revision
 
 
-@many
-@given(wrecks(damage=("none",)))
-def test_intact_disks_start_as_is(cluster: Wrecked) -> None:
+@default_examples
+@given(damaged_clusters(damage=("none",)))
+def test_intact_disks_start_as_is(cluster: DamagedCluster) -> None:
     assert all(isinstance(member.log, Unknown) for member in cluster.survey.members) or (
         any(isinstance(member.log, Unknown) for member in cluster.survey.members)
         or decide(cluster.survey).kind == model.START_AS_IS
     )
 
 
-@more
-@given(wrecks())
-def test_preferred_source_loses_least(cluster: Wrecked) -> None:
+@more_examples
+@given(damaged_clusters())
+def test_preferred_source_loses_least(cluster: DamagedCluster) -> None:
     verdict = decide(cluster.survey)
     lost = [cluster.lost_by_source(source) for source in verdict.sources]
     assert not lost or lost[0] == min(lost)
 
 
-@more
-@given(wrecks())
-def test_proven_loss_is_never_understated(cluster: Wrecked) -> None:
+@more_examples
+@given(damaged_clusters())
+def test_proven_loss_is_never_understated(cluster: DamagedCluster) -> None:
     for source in decide(cluster.survey).sources:
         if not source.loss.unproven:
             assert source.loss.known
             assert cluster.lost_by_source(source) <= source.loss.at_most, source
 
 
-@more
-@given(wrecks())
-def test_proven_merged_wal_matches_the_wal_it_follows(cluster: Wrecked) -> None:
+@more_examples
+@given(damaged_clusters())
+def test_proven_merged_wal_matches_the_wal_it_follows(cluster: DamagedCluster) -> None:
     for merged in cluster.survey.merged:
         if all(piece.proven for piece in merged.pieces):
             log = replayed(cluster.raft, merged.base, merged.tail.from_index, merged.pieces)
@@ -463,9 +463,9 @@ def test_proven_merged_wal_matches_the_wal_it_follows(cluster: Wrecked) -> None:
             assert log == cluster.raft.voters[int(merged.follows[1:]) - 1].log[: len(log)]
 
 
-@more
-@given(wrecks(damage=("none", "none", "bad db", "hole")))
-def test_majority_of_intact_wals_loses_nothing(cluster: Wrecked) -> None:
+@more_examples
+@given(damaged_clusters(damage=("none", "none", "bad db", "hole")))
+def test_majority_of_intact_wals_loses_nothing(cluster: DamagedCluster) -> None:
     """This requires a db to replay onto, or WALs that go back to the first entry."""
     verdict = decide(cluster.survey)
     logs = [member.log for member in cluster.survey.members if isinstance(member.log, LogEvidence)]
@@ -478,17 +478,17 @@ def test_majority_of_intact_wals_loses_nothing(cluster: Wrecked) -> None:
         assert verdict.kind == model.START_AS_IS
 
 
-@many
-@given(wrecks())
-def test_revision_is_bumped_whenever_a_write_is_lost(cluster: Wrecked) -> None:
+@default_examples
+@given(damaged_clusters())
+def test_revision_is_bumped_whenever_a_write_is_lost(cluster: DamagedCluster) -> None:
     for source in decide(cluster.survey).sources:
         if not source.bump:
             assert cluster.lost_by_source(source) == 0
 
 
-@many
-@given(wrecks())
-def test_db_with_its_wal_never_loses_more_than_the_db_alone(cluster: Wrecked) -> None:
+@default_examples
+@given(damaged_clusters())
+def test_db_with_its_wal_never_loses_more_than_the_db_alone(cluster: DamagedCluster) -> None:
     verdict = decide(cluster.survey)
     for source in verdict.sources:
         if source.kind == OWN_LOG:
@@ -501,7 +501,7 @@ def arbitrary(kind: Any) -> st.SearchStrategy[Any]:
     """Return a strategy for any value of an evidence type, plausible or not. Numbers are small, so they often match."""
     origin, args = typing.get_origin(kind), typing.get_args(kind)
     if origin in (types.UnionType, typing.Union):
-        return st.one_of([_later(argument) for argument in args])
+        return st.one_of([_deferred(argument) for argument in args])
     if origin is Literal:
         return st.sampled_from(args)
     if origin is tuple and args[-1] is not Ellipsis:
@@ -521,7 +521,7 @@ def arbitrary(kind: Any) -> st.SearchStrategy[Any]:
     return simple[kind]
 
 
-def _later(kind: Any) -> st.SearchStrategy[Any]:
+def _deferred(kind: Any) -> st.SearchStrategy[Any]:
     """Return :func:`arbitrary` as a deferred strategy, which recursive types need."""
     return st.deferred(lambda: arbitrary(kind))
 
@@ -529,12 +529,12 @@ def _later(kind: Any) -> st.SearchStrategy[Any]:
 SURVEYS: st.SearchStrategy[Survey] = arbitrary(Survey)
 
 
-def round_trip(value: T) -> None:
+def assert_round_trips(value: T) -> None:
     """Check that a value is unchanged after encoding it as JSON and decoding it."""
     assert codec.decode(msgspec.json.encode(value), type(value)) == value
 
 
-@some
+@few_examples
 @given(SURVEYS)
 def test_any_survey_has_a_deterministic_verdict(survey: Survey) -> None:
     verdict = decide(survey)
@@ -545,32 +545,32 @@ def test_any_survey_has_a_deterministic_verdict(survey: Survey) -> None:
     assert (verdict.start is not None) == (verdict.kind == model.START_AS_IS)
 
 
-@some
+@few_examples
 @given(SURVEYS)
 def test_any_survey_has_a_plan_or_a_clean_error(survey: Survey) -> None:
     with contextlib.suppress(RequorumError):
         assert make_plan(survey, decide(survey), run="r", tools="/t", powered_off=("m1",)).phases
 
 
-@some
+@few_examples
 @given(SURVEYS)
 def test_survey_round_trips_through_json_with_the_same_verdict(survey: Survey) -> None:
-    round_trip(survey)
+    assert_round_trips(survey)
     decoded = codec.decode(msgspec.json.encode(survey), Survey)
     assert decide(decoded) == decide(survey)
 
 
-@some
+@few_examples
 @given(SURVEYS)
 def test_verdict_round_trips_through_json(survey: Survey) -> None:
     verdict: Verdict = decide(survey)
-    round_trip(verdict)
+    assert_round_trips(verdict)
 
 
-@some
-@given(wrecks())
-def test_plan_round_trips_through_json(cluster: Wrecked) -> None:
+@few_examples
+@given(damaged_clusters())
+def test_plan_round_trips_through_json(cluster: DamagedCluster) -> None:
     verdict = decide(cluster.survey)
     if verdict.kind in (model.START_AS_IS, model.REBUILD):
         plan: Plan = make_plan(cluster.survey, verdict, run="r", tools="/t")
-        round_trip(plan)
+        assert_round_trips(plan)

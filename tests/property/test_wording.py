@@ -43,7 +43,7 @@ def clusters(tmp_path_factory, binaries_dir):
     return sorted(root.iterdir())
 
 
-def observed(wording, clusters):
+def observe_decisions(wording, clusters):
     argv = [sys.executable, "-m", "tests.property.wording", wording, *clusters]
     result = subprocess.run(argv, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stderr
@@ -52,7 +52,7 @@ def observed(wording, clusters):
 
 @pytest.fixture(scope="module")
 def original(clusters):
-    return observed("original", clusters)
+    return observe_decisions("original", clusters)
 
 
 def differences(before, after, path=""):
@@ -79,7 +79,7 @@ def test_cases_cover_every_verdict_and_the_expected_exit_codes(original):
 
 @pytest.mark.parametrize("wording", rewrite.WORDINGS)
 def test_rewording_changes_no_decision(wording, original, clusters):
-    reworded = observed(wording, clusters)
+    reworded = observe_decisions(wording, clusters)
     assert reworded["sentence"] != original["sentence"]
     shared = [name for name in original["cases"] if name in reworded["cases"]]
     changes = [line for name in shared for line in differences(original["cases"][name], reworded["cases"][name], name)]

@@ -30,11 +30,11 @@ SIGNALS = {"kill": signal.SIGKILL, "stop": signal.SIGSTOP}
 class Killer:
     """A call counter that signals this process at a given call."""
 
-    def __init__(self, log: str, number: int, when: str, how: str) -> None:
+    def __init__(self, log: str, number: int, when: str, action: str) -> None:
         self.log = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND)
         self.number = number
         self.when = when
-        self.signal = SIGNALS[how]
+        self.signal = SIGNALS[action]
         self.count = 0
         self.lock = threading.Lock()
 
@@ -45,7 +45,7 @@ class Killer:
             with self.lock:
                 self.count += 1
                 number = self.count
-            os.write(self.log, f"{name} {_where(args[0])}\n".encode())
+            os.write(self.log, f"{name} {_path_of(args[0])}\n".encode())
             self.signal_at(number, "before")
             result = call(*args, **kwargs)
             self.signal_at(number, "after")
@@ -59,31 +59,31 @@ class Killer:
             os.kill(os.getpid(), self.signal)
 
 
-def _where(target: object) -> str:
+def _path_of(target: object) -> str:
     """Return the path for a call's first argument, which may be a file descriptor."""
     return os.readlink(f"/proc/self/fd/{target}") if isinstance(target, int) else str(target)
 
 
-def run(words: Sequence[str]) -> None:
+def run(args: Sequence[str]) -> None:
     """Run requorum in this process, counting its calls."""
-    killer = Killer(words[0], int(words[1]), words[2], words[3])
+    killer = Killer(args[0], int(args[1]), args[2], args[3])
     for module, names in COUNTED:
         for name in names:
             setattr(module, name, killer.counted(name, getattr(module, name)))
-    sys.argv = ["requorum", *words[4:]]
+    sys.argv = ["requorum", *args[4:]]
     main.main()
 
 
-def start(words: Sequence[str], folder: Path, env: dict[str, str]) -> ForkServerProcess:
+def start(args: Sequence[str], directory: Path, env: dict[str, str]) -> ForkServerProcess:
     """Start requorum in a child process, with its output in the files ``out`` and ``err`` of its working directory."""
     context = multiprocessing.get_context("forkserver")
     context.set_forkserver_preload([__name__])
-    child = context.Process(target=_begin, args=(tuple(words), str(folder), env))
+    child = context.Process(target=_run_child, args=(tuple(args), str(directory), env))
     child.start()
     return child
 
 
-def _begin(args: Sequence[str], directory: str, env: dict[str, str]) -> None:
+def _run_child(args: Sequence[str], directory: str, env: dict[str, str]) -> None:
     os.chdir(directory)
     os.environ.clear()
     os.environ.update(env)

@@ -28,7 +28,7 @@ from requorum.hosts.connection import LocalConnection
 from requorum.rehearsal import cluster, wreck
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.load import Load
-from tests.limits import patient
+from tests.limits import scaled_timeout
 from tests.rehearsal import killer
 
 pytestmark = pytest.mark.timeout(1200)
@@ -37,12 +37,12 @@ WRITES = 300
 SECONDS = 180.0
 CHUNKS = 8
 SAMPLED = 14
-ENDS = ("finished", "rolling back", "rolled back")
+RUN_STATES = ("finished", "rolling back", "rolled back")
 KINDS = ("rebuild", "start as is")
 
 
 @dataclass(frozen=True)
-class Point:
+class CrashPoint:
     """A crash point: before or after the call with the given number."""
 
     number: int
@@ -51,7 +51,7 @@ class Point:
 
 
 @dataclass(frozen=True)
-class End:
+class ClusterState:
     """A cluster's revision, and the hash of its whole key history."""
 
     revision: int
@@ -84,20 +84,20 @@ class Stage:
         shutil.rmtree(self.live)
         _copy(self.base / name, self.live)
 
-    def killer_args(self, point: Point | None, how: str, words: Sequence[str]) -> list[str]:
+    def killer_args(self, point: CrashPoint | None, action: str, args: Sequence[str]) -> list[str]:
         """Return the arguments for killer.py."""
         number, when = (point.number, point.when) if point else (0, "before")
-        return [str(self.base / "calls"), str(number), when, how, *words, "-o", "json"]
+        return [str(self.base / "calls"), str(number), when, action, *args, "-o", "json"]
 
     @property
     def env(self) -> dict[str, str]:
         """The environment of requorum."""
         return {**os.environ, "REQUORUM_STATE_DIR": str(self.live / "state"), "NO_COLOR": "1"}
 
-    def start(self, *words: str, point: Point) -> "subprocess.Popen[str]":
+    def start(self, *args: str, point: CrashPoint) -> "subprocess.Popen[str]":
         """Start requorum so that it suspends itself at ``point``."""
         return subprocess.Popen(
-            [sys.executable, killer.__file__, *self.killer_args(point, "stop", words)],
+            [sys.executable, killer.__file__, *self.killer_args(point, "stop", args)],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -106,12 +106,12 @@ class Stage:
             cwd=self.base,
         )
 
-    def requorum(self, *words: str, point: Point | None = None, code: int | None = 0) -> dict[str, Any]:
+    def requorum(self, *args: str, point: CrashPoint | None = None, code: int | None = 0) -> dict[str, Any]:
         """Run requorum and return its JSON report, or an empty dict if it did not succeed.
 
         ``code=None`` accepts both success and SIGKILL, because the number of calls varies when steps run in parallel.
         """
-        child = killer.start(self.killer_args(point, "kill", words), self.base, self.env)
+        child = killer.start(self.killer_args(point, "kill", args), self.base, self.env)
         try:
             child.join(SECONDS)
             exit_code = child.exitcode  # read before the kill below, because the child must have exited by itself
@@ -120,7 +120,7 @@ class Stage:
             child.join(10)
         out, err = ((self.base / name).read_text() for name in ("out", "err"))
         expected = (0, -signal.SIGKILL) if code is None else (code,)
-        assert exit_code in expected, f"{words[0]} at {point} ended with {exit_code}, not {code}: {err}{out}"
+        assert exit_code in expected, f"{args[0]} at {point} ended with {exit_code}, not {code}: {err}{out}"
         report = json.loads(out) if exit_code == 0 else {}
         assert isinstance(report, dict)
         return report
@@ -144,11 +144,11 @@ class Stage:
         """The arguments of the ``recover`` command."""
         return "recover", "-i", str(self.live / "inventory.yaml"), *self.confirm_flags
 
-    def run_until_killed(self, point: Point, *words: str) -> None:
+    def run_until_killed(self, point: CrashPoint, *args: str) -> None:
         """Run requorum until it kills itself at ``point``."""
-        self.requorum(*words, point=point, code=-signal.SIGKILL)
+        self.requorum(*args, point=point, code=-signal.SIGKILL)
 
-    def points(self) -> list[Point]:
+    def points(self) -> list[CrashPoint]:
         """Return the crash points of the last command.
 
         Each journal line is written to the state directory and to the member's work directory. Only the point at which
@@ -161,18 +161,18 @@ class Stage:
         for number, call in enumerate(calls, 1):
             second = number > 1 and journals[number - 1] == 1 and lines[number - 2][1].endswith("/journal.jsonl")
             if not second:
-                points.append(Point(number, "before", call))
+                points.append(CrashPoint(number, "before", call))
             followed = number < len(calls) and calls[number] == "fsync"
             if call != "fsync" and (call == "link" or not followed):
-                points.append(Point(number, "after", call))
-        return [*points, Point(len(calls), "after", calls[-1])]
+                points.append(CrashPoint(number, "after", call))
+        return [*points, CrashPoint(len(calls), "after", calls[-1])]
 
     def runs(self) -> dict[str, str]:
         """Map each started run to the last state in its journal, or to "" if it is unfinished."""
         states = {}
         for journal in self.live.glob("state/runs/*/journal.jsonl"):
             events = [json.loads(line)["event"] for line in journal.read_text().splitlines()]
-            states[journal.parent.name] = next((event for event in reversed(events) if event in ENDS), "")
+            states[journal.parent.name] = next((event for event in reversed(events) if event in RUN_STATES), "")
         return states
 
     def resume(self) -> str:
@@ -185,18 +185,18 @@ class Stage:
             self.requorum("resume", run, *self.confirm_flags)
         return run
 
-    def end(self) -> End:
+    def end(self) -> ClusterState:
         """Return the running cluster's state, which must be the same on every member."""
         etcd_binaries = binaries.find([self.etcd_dir])
         ends = set()
         for member in self.members:
             flags = [f"--endpoints={member.client_url}"]
             body = client.ctl_json(etcd_binaries, flags, ["endpoint", "hashkv"], seconds=10)[0]["HashKV"]
-            ends.add(End(int(body["header"]["revision"]), int(body["hash"])))
+            ends.add(ClusterState(int(body["header"]["revision"]), int(body["hash"])))
         (end,) = ends
         return end
 
-    def problems(self, run: str, kind: str, end: End) -> list[str]:
+    def problems(self, run: str, kind: str, end: ClusterState) -> list[str]:
         """List the ways in which a finished run differs from the expected result."""
         problems = [] if self.end() == end else [f"the cluster is at {self.end()}, expected {end}"]
         for member in self.members:
@@ -247,7 +247,7 @@ def build(base: Path, etcd_dir: Path, count: int, kind: str) -> Stage:
     try:
         running = cluster.start(members, etcd_dir)
         load.start()
-        load.wait_for(WRITES, seconds=patient(60))
+        load.wait_for(WRITES, seconds=scaled_timeout(60))
         cluster.kill_at_once(running)
     finally:
         load.stop()
@@ -271,23 +271,25 @@ def build(base: Path, etcd_dir: Path, count: int, kind: str) -> Stage:
 
 
 @dataclass(frozen=True)
-class Counted:
+class Baseline:
     """The crash points of an uninterrupted run and of its rollback, and the state that the run reached."""
 
     stage: Stage
-    run: tuple[Point, ...]
-    rollback: tuple[Point, ...]
-    end: End
+    run: tuple[CrashPoint, ...]
+    rollback: tuple[CrashPoint, ...]
+    end: ClusterState
 
 
 @pytest.fixture(scope="module")
-def baselines(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str, int], Counted]]:
+def baselines(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str, int], Baseline]]:
     """``baselines(kind, members)`` returns a cached baseline. Its stage has the states "wrecked" and "recovered"."""
-    cache: dict[tuple[str, int], Counted] = {}
+    cache: dict[tuple[str, int], Baseline] = {}
 
-    def get(kind: str, members: int) -> Counted:
+    def get(kind: str, members: int) -> Baseline:
         if (kind, members) not in cache:
-            cache[kind, members] = count(build(tmp_path_factory.mktemp("killed"), etcd_dir, members, kind), kind)
+            cache[kind, members] = record_baseline(
+                build(tmp_path_factory.mktemp("killed"), etcd_dir, members, kind), kind
+            )
         return cache[kind, members]
 
     yield get
@@ -296,7 +298,7 @@ def baselines(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Itera
         shutil.rmtree(baseline.stage.base)
 
 
-def count(stage: Stage, kind: str) -> Counted:
+def record_baseline(stage: Stage, kind: str) -> Baseline:
     """Recover and roll back without interruption, recording the crash points."""
     report = stage.requorum(*stage.recover)
     run, end = stage.points(), stage.end()
@@ -307,29 +309,31 @@ def count(stage: Stage, kind: str) -> Counted:
     roll_back(stage)
     rollback = stage.points()
     assert stage.rollback_problems() == []
-    return Counted(stage, tuple(run), tuple(rollback), end)
+    return Baseline(stage, tuple(run), tuple(rollback), end)
 
 
-def roll_back(stage: Stage, point: Point | None = None) -> None:
+def roll_back(stage: Stage, point: CrashPoint | None = None) -> None:
     """Roll back the only run, optionally killing the rollback at ``point``."""
     (run,) = (path.name for path in (stage.live / "state" / "runs").iterdir())
     stage.requorum("rollback", run, *stage.confirm_flags, point=point, code=None if point else 0)
 
 
-def tell(record: Callable[[str, object], None], capsys: pytest.CaptureFixture[str], what: str, number: int) -> None:
+def report_count(
+    record: Callable[[str, object], None], capsys: pytest.CaptureFixture[str], label: str, number: int
+) -> None:
     """Record the number of crash points in the test report, and print it."""
-    record(what, number)
+    record(label, number)
     with capsys.disabled():
-        print(f"\n{what}: {number} crash points", flush=True)
+        print(f"\n{label}: {number} crash points", flush=True)
 
 
-def all_well(found: dict[Point, list[str]]) -> None:
+def assert_no_problems(problems_by_point: dict[CrashPoint, list[str]]) -> None:
     """Fail with a list of all crash points that led to problems."""
-    bad = {point: problems for point, problems in found.items() if problems}
+    bad = {point: problems for point, problems in problems_by_point.items() if problems}
     assert not bad, "\n".join(f"{point}: {'; '.join(problems)}" for point, problems in bad.items())
 
 
-def attempt(work: Callable[[], list[str]]) -> list[str]:
+def collect_problems(work: Callable[[], list[str]]) -> list[str]:
     """Return the problems that ``work`` reports, treating a failed assertion as one."""
     try:
         return work()
@@ -343,20 +347,22 @@ def attempt(work: Callable[[], list[str]]) -> list[str]:
 def test_run_killed_anywhere_resumes_to_the_same_state(
     kind: str,
     chunk: int,
-    baselines: Callable[[str, int], Counted],
+    baselines: Callable[[str, int], Baseline],
     record_property: Callable[[str, object], None],
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     baseline = baselines(kind, 1)
-    tell(record_property, capsys, f"run, {kind}, {chunk + 1}/{CHUNKS}", len(baseline.run))
+    report_count(record_property, capsys, f"run, {kind}, {chunk + 1}/{CHUNKS}", len(baseline.run))
     assert len(baseline.run) > 50
 
-    def check(point: Point) -> list[str]:
+    def check(point: CrashPoint) -> list[str]:
         baseline.stage.restore("wrecked")
         baseline.stage.run_until_killed(point, *baseline.stage.recover)
         return baseline.stage.problems(baseline.stage.resume(), kind, baseline.end)
 
-    all_well({point: attempt(lambda point=point: check(point)) for point in baseline.run[chunk::CHUNKS]})  # type: ignore[misc]
+    assert_no_problems(
+        {point: collect_problems(lambda point=point: check(point)) for point in baseline.run[chunk::CHUNKS]}
+    )  # type: ignore[misc]
 
 
 @pytest.mark.slow
@@ -365,15 +371,15 @@ def test_run_killed_anywhere_resumes_to_the_same_state(
 def test_rollback_killed_anywhere_can_be_repeated(
     kind: str,
     chunk: int,
-    baselines: Callable[[str, int], Counted],
+    baselines: Callable[[str, int], Baseline],
     record_property: Callable[[str, object], None],
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     baseline = baselines(kind, 1)
-    tell(record_property, capsys, f"rollback, {kind}, {chunk + 1}/{CHUNKS}", len(baseline.rollback))
+    report_count(record_property, capsys, f"rollback, {kind}, {chunk + 1}/{CHUNKS}", len(baseline.rollback))
     assert len(baseline.rollback) > 15
 
-    def check(point: Point) -> list[str]:
+    def check(point: CrashPoint) -> list[str]:
         baseline.stage.restore("recovered")
         running = cluster.start(baseline.stage.members, baseline.stage.etcd_dir) if point.number % 2 else []
         try:
@@ -384,16 +390,18 @@ def test_rollback_killed_anywhere_can_be_repeated(
             roll_back(baseline.stage)
         return baseline.stage.rollback_problems()
 
-    all_well({point: attempt(lambda point=point: check(point)) for point in baseline.rollback[chunk::CHUNKS]})  # type: ignore[misc]
+    assert_no_problems(
+        {point: collect_problems(lambda point=point: check(point)) for point in baseline.rollback[chunk::CHUNKS]}
+    )  # type: ignore[misc]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
-def test_run_killed_at_sampled_points_can_be_rolled_back(kind: str, baselines: Callable[[str, int], Counted]) -> None:
+def test_run_killed_at_sampled_points_can_be_rolled_back(kind: str, baselines: Callable[[str, int], Baseline]) -> None:
     baseline = baselines(kind, 1)
     first = next(number for number, point in enumerate(baseline.run) if point.call == "link")
 
-    def check(point: Point) -> list[str]:
+    def check(point: CrashPoint) -> list[str]:
         baseline.stage.restore("wrecked")
         baseline.stage.run_until_killed(point, *baseline.stage.recover)
         if set(baseline.stage.runs().values()) - {"finished"}:
@@ -401,43 +409,50 @@ def test_run_killed_at_sampled_points_can_be_rolled_back(kind: str, baselines: C
         return baseline.stage.rollback_problems()
 
     step = max(len(baseline.run) // SAMPLED, 1)
-    all_well({point: attempt(lambda point=point: check(point)) for point in baseline.run[first:-6:step]})  # type: ignore[misc]
+    assert_no_problems(
+        {point: collect_problems(lambda point=point: check(point)) for point in baseline.run[first:-6:step]}
+    )  # type: ignore[misc]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
-def test_killed_resume_can_be_resumed_again(kind: str, baselines: Callable[[str, int], Counted]) -> None:
+def test_killed_resume_can_be_resumed_again(kind: str, baselines: Callable[[str, int], Baseline]) -> None:
     baseline = baselines(kind, 1)
     stage = baseline.stage
 
-    def check(point: Point) -> list[str]:
+    def check(point: CrashPoint) -> list[str]:
         stage.restore("wrecked")
         stage.run_until_killed(baseline.run[len(baseline.run) // 3], *stage.recover)
         (run,) = stage.runs()
         stage.run_until_killed(point, "resume", run, *stage.confirm_flags)
         return stage.problems(stage.resume(), kind, baseline.end)
 
-    all_well(
-        {point: attempt(lambda point=point: check(point)) for point in baseline.run[5 : len(baseline.run) // 2 : 9]}
+    assert_no_problems(
+        {
+            point: collect_problems(lambda point=point: check(point))
+            for point in baseline.run[5 : len(baseline.run) // 2 : 9]
+        }
     )  # type: ignore[misc]
 
 
 @pytest.mark.slow
-def test_three_member_run_killed_at_sampled_points_resumes(baselines: Callable[[str, int], Counted]) -> None:
+def test_three_member_run_killed_at_sampled_points_resumes(baselines: Callable[[str, int], Baseline]) -> None:
     """With three members, steps run in parallel."""
     baseline = baselines("rebuild", 3)
     stage = baseline.stage
 
-    def check(point: Point) -> list[str]:
+    def check(point: CrashPoint) -> list[str]:
         stage.restore("wrecked")
         stage.requorum(*stage.recover, point=point, code=None)
         return stage.problems(stage.resume(), "rebuild", baseline.end)
 
     step = max(len(baseline.run) // SAMPLED, 1)
-    all_well({point: attempt(lambda point=point: check(point)) for point in baseline.run[step // 2 :: step]})  # type: ignore[misc]
+    assert_no_problems(
+        {point: collect_problems(lambda point=point: check(point)) for point in baseline.run[step // 2 :: step]}
+    )  # type: ignore[misc]
 
 
-def wait_halted(child: "subprocess.Popen[str]") -> None:
+def wait_until_suspended(child: "subprocess.Popen[str]") -> None:
     """Wait until a process has suspended itself."""
     deadline = time.monotonic() + SECONDS
     while Path(f"/proc/{child.pid}/stat").read_text().rsplit(")", 1)[1].split()[0] != "T":
@@ -449,7 +464,7 @@ def wait_halted(child: "subprocess.Popen[str]") -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("part", ["locking", "fencing", "restoring", "starting"])
 def test_active_run_blocks_resume_and_rollback_by_another_process(
-    part: str, baselines: Callable[[str, int], Counted]
+    part: str, baselines: Callable[[str, int], Baseline]
 ) -> None:
     baseline = baselines("rebuild", 1)
     stage = baseline.stage
@@ -459,7 +474,7 @@ def test_active_run_blocks_resume_and_rollback_by_another_process(
     point = baseline.run[max(int(len(baseline.run) * fraction), baseline.run.index(locked))]
     child = stage.start(*stage.recover, point=point)
     try:
-        wait_halted(child)
+        wait_until_suspended(child)
         (run,) = stage.runs()
         before = {
             member.name: wreck.fingerprint(member.data_dir.with_name("data.requorum")) for member in stage.members
@@ -477,13 +492,13 @@ def test_active_run_blocks_resume_and_rollback_by_another_process(
 
 
 @pytest.mark.slow
-def test_active_run_blocks_a_second_recovery(baselines: Callable[[str, int], Counted]) -> None:
+def test_active_run_blocks_a_second_recovery(baselines: Callable[[str, int], Baseline]) -> None:
     baseline = baselines("rebuild", 1)
     stage = baseline.stage
     stage.restore("wrecked")
     child = stage.start(*stage.recover, point=baseline.run[len(baseline.run) // 2])
     try:
-        wait_halted(child)
+        wait_until_suspended(child)
         before = {member.name: wreck.fingerprint(member.directory) for member in stage.members}
         stage.requorum(*stage.recover, code=8)
         after = {member.name: wreck.fingerprint(member.directory) for member in stage.members}

@@ -27,16 +27,16 @@ FIELDS = {
 }
 
 
-def command(*words: str, etcd_dir: Path | None) -> list[str]:
+def command(*args: str, etcd_dir: Path | None) -> list[str]:
     """Return the command line for ``requorum rehearse``."""
     flags = ["--etcd-dir", str(etcd_dir)] if etcd_dir else []
-    return [sys.executable, "-m", "requorum.cli.main", "rehearse", *flags, *words]
+    return [sys.executable, "-m", "requorum.cli.main", "rehearse", *flags, *args]
 
 
-def rehearse(*words: str, etcd_dir: Path | None, temp: Path) -> dict[str, Any]:
+def rehearse(*args: str, etcd_dir: Path | None, temp: Path) -> dict[str, Any]:
     """Run a rehearsal that must succeed and clean up, and return its report."""
     process = subprocess.run(
-        command(*words, "-o", "json", etcd_dir=etcd_dir),
+        command(*args, "-o", "json", etcd_dir=etcd_dir),
         capture_output=True,
         text=True,
         timeout=SECONDS,
@@ -52,7 +52,7 @@ def rehearse(*words: str, etcd_dir: Path | None, temp: Path) -> dict[str, Any]:
     return report
 
 
-def left_running(folder: Path) -> list[str]:
+def left_running(directory: Path) -> list[str]:
     """Return the command lines of running processes that mention a directory."""
     command_lines = []
     for entry in Path("/proc").iterdir():
@@ -60,12 +60,12 @@ def left_running(folder: Path) -> list[str]:
             line = (entry / "cmdline").read_bytes() if entry.name.isdigit() else b""
         except OSError:
             continue
-        if os.fsencode(folder) in line:
+        if os.fsencode(directory) in line:
             command_lines.append(line.replace(b"\0", b" ").decode())
     return command_lines
 
 
-def passed(result: dict[str, Any], scenario: Scenario) -> None:
+def assert_passed(result: dict[str, Any], scenario: Scenario) -> None:
     """Assert that a result meets its scenario's guarantees."""
     assert result.keys() >= FIELDS
     assert result["passed"] is True, result["why"]
@@ -91,7 +91,7 @@ def temp(tmp_path: Path) -> Path:
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.name)
 def test_scenario_passes_with_three_members(scenario: Scenario, etcd_dir: Path, temp: Path) -> None:
     report = rehearse("--scenario", scenario.name, etcd_dir=etcd_dir, temp=temp)
-    passed(report["scenarios"][0], scenario)
+    assert_passed(report["scenarios"][0], scenario)
 
 
 @pytest.mark.slow
@@ -101,7 +101,7 @@ def test_all_single_member_scenarios_pass(etcd_dir: Path, temp: Path) -> None:
     chosen = [scenario for scenario in SCENARIOS if scenario.min_members == 1]
     assert [scenario["name"] for scenario in report["scenarios"]] == [scenario.name for scenario in chosen]
     for result, scenario in zip(report["scenarios"], chosen, strict=True):
-        passed(result, scenario)
+        assert_passed(result, scenario)
 
 
 @pytest.mark.etcd
@@ -112,7 +112,7 @@ def test_default_scenario_passes_on_every_version(version: str, temp: Path) -> N
     """etcd 3.4 is recovered with the etcdutl of 3.5."""
     report = rehearse(etcd_dir=etcds.directory_for(version), temp=temp)
     assert report["etcd"] == version
-    passed(report["scenarios"][0], next(scenario for scenario in SCENARIOS if scenario.name == DEFAULT))
+    assert_passed(report["scenarios"][0], next(scenario for scenario in SCENARIOS if scenario.name == DEFAULT))
 
 
 @pytest.mark.etcd
@@ -131,7 +131,7 @@ def test_etcd_on_the_path_is_used_by_default(temp: Path) -> None:
     assert report["etcd"] == "3.5.1"
     assert [scenario["name"] for scenario in report["scenarios"]] == [scenario.name for scenario in chosen]
     for result, scenario in zip(report["scenarios"], chosen, strict=True):
-        passed(result, scenario)
+        assert_passed(result, scenario)
     assert not left_running(temp)
 
 

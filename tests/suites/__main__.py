@@ -113,7 +113,7 @@ def _quick() -> int:
 def soak(minutes: float | None, jobs: int, only_list: bool, pattern: str) -> None:
     """Run the tests that CI leaves out, least recently passed first, with a fresh seed (or REQUORUM_SEED).
 
-    PATTERN keeps the tests whose id contains it, such as tests/lab or test_way_out; * matches anything.
+    PATTERN keeps the tests whose id contains it, such as tests/lab or test_following_hints; * matches anything.
     """
     seed = os.environ.setdefault("REQUORUM_SEED", str(random.SystemRandom().randrange(1 << 30)))
     if not seed.isdecimal():

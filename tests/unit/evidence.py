@@ -152,7 +152,7 @@ def log(
     )
 
 
-def tail(
+def replay_result(
     from_db: DbEvidence | Unknown, of: LogEvidence | Unknown, doubts: tuple[str, ...] = ()
 ) -> ReplayResult | Unknown:
     """Return the result of replaying a WAL onto a db. Each entry before the first gap is one write."""
@@ -185,7 +185,7 @@ def config(number: int, of: Sequence[int] = THREE) -> MemberConfig:
     )
 
 
-def place(number: int, *, wal_apart: bool = False) -> DiskLayout:
+def disk_layout(number: int, *, wal_apart: bool = False) -> DiskLayout:
     """Return a member's disk layout."""
     return DiskLayout(
         data_dir=f"/var/lib/m{number}",
@@ -211,7 +211,7 @@ def member(
     wal_apart: bool = False,
 ) -> MemberEvidence:
     """Return a member with this db and WAL, and the result of replaying the WAL."""
-    layout = place(number, wal_apart=wal_apart)
+    layout = disk_layout(number, wal_apart=wal_apart)
     return MemberEvidence(
         name=name or f"m{number}",
         host=f"host{number}",
@@ -224,7 +224,7 @@ def member(
         live=live or Unknown(code="not-running", unknown="etcd is not running"),
         db=member_db,
         log=member_wal,
-        tail=tail(member_db, member_wal, doubts),
+        tail=replay_result(member_db, member_wal, doubts),
     )
 
 

@@ -14,10 +14,10 @@ from requorum.hosts.connection import LocalConnection
 from requorum.procedures.model import PlanMember
 from requorum.run.state import lock
 
-HERE = LocalConnection()
+LOCAL = LocalConnection()
 
 
-def said(action: Callable[[], object]) -> str:
+def outcome_of(action: Callable[[], object]) -> str:
     """Run ``action`` and return "held", or the error's class and message."""
     try:
         action()
@@ -29,8 +29,8 @@ def said(action: Callable[[], object]) -> str:
 if __name__ == "__main__":
     member = codec.decode(Path(sys.argv[1]).read_bytes(), PlanMember)
     run, how = sys.argv[2], sys.argv[3]
-    print(said(lambda: lock.acquire(HERE, member, run, 1, take_over=how == "take-over")), flush=True)
+    print(outcome_of(lambda: lock.acquire(LOCAL, member, run, 1, take_over=how == "take-over")), flush=True)
     if sys.argv[4:] == ["hold"]:
         for line in sys.stdin:
             action = {"check": lock.check, "release": lock.release}[line.strip()]
-            print(said(lambda action=action: action(HERE, member, run)), flush=True)  # type: ignore[misc]
+            print(outcome_of(lambda action=action: action(LOCAL, member, run)), flush=True)  # type: ignore[misc]

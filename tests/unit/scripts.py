@@ -156,7 +156,7 @@ def _member(number: int, words: list[str]) -> MemberEvidence:
     return member(number, member_db or unknown, member_wal or unknown, live=live, of=THREE)
 
 
-def everything(verdict: Verdict) -> str:
+def verdict_text(verdict: Verdict) -> str:
     """Return the text of the verdict's summary, proof and findings, and of the loss of its best source."""
     loss = [text for source in verdict.sources[:1] for text in (*source.loss.why, source.loss.unproven)]
     findings = [f"{finding.subject}: {finding.text}" for finding in verdict.findings]
@@ -169,11 +169,11 @@ def codes(verdict: Verdict) -> set[str]:
     return {verdict.rule_code, *loss, *(finding.code for finding in verdict.findings)}
 
 
-def play(text: str) -> None:
+def assert_verdict(text: str) -> None:
     """Assert that a script's evidence produces its expected verdict."""
     script = parse(text)
     verdict = decide(script.evidence)
-    output = everything(verdict)
+    output = verdict_text(verdict)
     assert (verdict.rule, verdict.kind) == (script.rule, script.kind), output
     for line in script.expected:
         if line.startswith("code "):

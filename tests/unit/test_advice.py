@@ -30,14 +30,14 @@ def serving(
     return replace(sound(number, at, at=at - 5), live=live)
 
 
-def refused(surveyed: Survey, **more: str) -> RequorumError:
+def planning_error(surveyed: Survey, **options: str) -> RequorumError:
     """Return the error that planning a recovery raises."""
     with pytest.raises(RequorumError) as caught:
-        make_plan(surveyed, decide(surveyed), run="r1", tools="/opt/etcd", **more)  # type: ignore[arg-type]
+        make_plan(surveyed, decide(surveyed), run="r1", tools="/opt/etcd", **options)  # type: ignore[arg-type]
     return caught.value
 
 
-def advised(surveyed: Survey) -> list[tuple[str, str]]:
+def quorum_finding_keys(surveyed: Survey) -> list[tuple[str, str]]:
     """Return the code and the subject of each finding about quorum."""
     return [(finding.code, finding.subject) for finding in advice.quorum_findings(surveyed, decide(surveyed), "")]
 
@@ -67,11 +67,11 @@ class TestStoppedDisk:
         verdict = decide(surveyed)
         with refuses("stopped-disk-ahead"):
             replace_plan(surveyed, verdict, "m3", run="r1", tools="/opt/etcd")
-        error = refused(surveyed)
+        error = planning_error(surveyed)
         assert expected in error.message
         assert "requorum fence" in error.hint
         assert error.code == "stopped-disk-ahead"
-        assert advised(surveyed) == [("quorum-in-doubt", "cluster"), ("stopped-disk-ahead", "m3")]
+        assert quorum_finding_keys(surveyed) == [("quorum-in-doubt", "cluster"), ("stopped-disk-ahead", "m3")]
         assert advice.members_to_replace(surveyed, verdict) == []
 
     def test_disk_from_before_a_rebuild_is_compared_by_revision(self) -> None:
@@ -94,7 +94,7 @@ class TestStoppedDisk:
         second = member(2, db(80), log(2, 90))
         surveyed = survey(serving(1, members=peers(1)), second)
         assert "--force-new-cluster" in reason_to_keep_disk(surveyed, second)
-        assert advised(surveyed) == [("quorum-in-doubt", "cluster"), ("stopped-disk-ahead", "m2")]
+        assert quorum_finding_keys(surveyed) == [("quorum-in-doubt", "cluster"), ("stopped-disk-ahead", "m2")]
         assert advice.members_to_replace(surveyed, decide(surveyed)) == []
 
     def test_disk_of_a_removed_member_need_not_be_kept(self) -> None:
@@ -130,7 +130,7 @@ def test_replacement_advice_changes_if_serving_members_differ() -> None:
     assert verdict.summary not in differing.text
 
 
-class Named:
+class FakeMember:
     """A member with only the attributes that ``same_cluster`` reads."""
 
     def __init__(self, number: int) -> None:
@@ -145,7 +145,7 @@ def status(number: int, *, leader: int = 1, cluster: int = 9) -> dict[str, objec
 class TestOneCluster:
     """Members form one cluster if their IDs are distinct, they list each other, and they agree on a leader."""
 
-    members = tuple(Named(n) for n in (1, 2, 3))
+    members = tuple(FakeMember(n) for n in (1, 2, 3))
 
     def test_consistent_membership_passes(self) -> None:
         """A missing member list is accepted, because a learner may refuse to return one."""
@@ -185,10 +185,10 @@ class TestRefusals:
     """A refusal distinguishes unread data from missing data, and says what to do next."""
 
     def test_losing_every_disk_raises_no_source(self) -> None:
-        assert isinstance(refused(survey(lost(1), lost(2), lost(3))), NoSource)
+        assert isinstance(planning_error(survey(lost(1), lost(2), lost(3))), NoSource)
 
     def test_powered_off_host_raises_unreachable_instead_of_no_source(self) -> None:
-        error = refused(survey(lost(1), lost(2)), powered_off=("m3",))  # type: ignore[arg-type]
+        error = planning_error(survey(lost(1), lost(2)), powered_off=("m3",))  # type: ignore[arg-type]
         assert isinstance(error, Unreachable)
         assert "m3" in error.message
 
@@ -205,7 +205,7 @@ class TestRefusals:
         ids=["permission", "damage"],
     )
     def test_unreadable_db_is_named_and_exits_with_4(self, third: MemberEvidence) -> None:
-        error = refused(survey(lost(1), lost(2), third))
+        error = planning_error(survey(lost(1), lost(2), third))
         assert (error.exit_code, error.code) == (4, "undecided" if isinstance(third.db, Unknown) else "disks-not-read")
         assert "m3's db" in error.message
         assert "--snapshot" in error.hint
@@ -215,7 +215,7 @@ class TestRefusals:
         surveyed = survey(sound(1), member(2, db(90), log(2, 100, cluster=0xBAD)))
         verdict: Verdict = decide(surveyed)
         assert verdict.kind == model.UNDECIDED
-        error = refused(surveyed)
+        error = planning_error(surveyed)
         chosen = verdict.sources[0].id
         assert f"`--source ID` (available: {chosen}" in error.hint
         assert "--snapshot FILE" in error.hint
@@ -229,7 +229,7 @@ class TestRefusals:
     def test_any_member_with_a_leader_blocks_recovery(self) -> None:
         surveyed = survey(serving(1), sound(2), sound(3))
         assert gates.members_with_leader(surveyed) == ("m1",)
-        error = refused(surveyed)
+        error = planning_error(surveyed)
         assert error.code == "cluster-live"
         assert "requorum fence" in error.hint
         follower = replace(alive(1), leader=0)
@@ -242,4 +242,4 @@ def test_quorum_is_unknown_if_permission_is_denied(cause, code) -> None:
     """The members may be serving even though this user cannot read their files."""
     unknown = Unknown(code=cause, unknown="not read")
     surveyed = survey(*(replace(lost(number), db=unknown, log=unknown) for number in (1, 2, 3)))
-    assert advised(surveyed)[0] == (code, "cluster")
+    assert quorum_finding_keys(surveyed)[0] == (code, "cluster")

@@ -14,20 +14,22 @@ from requorum.verdict.decide import decide
 from .clusters import KUBELET, RUNNING, cluster, host, serving, stopped
 
 
-def announced(*members, hosts=()):
+def announcement_lines(*members, hosts=()):
     survey = cluster(*members, hosts=hosts)
     return outage.announcement(make_plan(survey, decide(survey), run="r1", tools="/opt")).splitlines()
 
 
 def test_stopped_services_are_announced_as_already_down():
     idle = [host("host1", services=(replace(KUBELET, active="inactive"),))]
-    lines = announced(stopped(1), stopped(2), stopped(3), hosts=idle)
+    lines = announcement_lines(stopped(1), stopped(2), stopped(3), hosts=idle)
     assert "Nothing needs to be stopped" in lines[0]
     assert lines[1:3] == ["  on host1: kubelet, etcd", "  on host2, host3: etcd"]
 
 
 def test_running_services_are_announced_first():
-    lines = announced(stopped(1), stopped(2), stopped(3, process=RUNNING), hosts=[host("host1", services=(KUBELET,))])
+    lines = announcement_lines(
+        stopped(1), stopped(2), stopped(3, process=RUNNING), hosts=[host("host1", services=(KUBELET,))]
+    )
     assert lines[1:3] == ["  on host1: kubelet", "  on host3: etcd"]
     assert lines[4] == "  on host1, host2: etcd"
 

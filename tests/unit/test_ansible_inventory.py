@@ -23,7 +23,7 @@ from requorum.inventory.kubespray import KubesprayHost, kubespray_hosts
 
 pytestmark = pytest.mark.timeout(60)
 DATA = Path(__file__).parents[1] / "data" / "inventories"
-many = settings(deadline=None, max_examples=300, suppress_health_check=[HealthCheck.too_slow])
+many_examples = settings(deadline=None, max_examples=300, suppress_health_check=[HealthCheck.too_slow])
 
 
 @pytest.fixture(autouse=True)
@@ -42,13 +42,13 @@ def read(path: Path) -> AnsibleInventory:
     return ansible.load(path, use_ansible=False)
 
 
-def written(folder: Path, **files: str) -> Path:
+def write_files(directory: Path, **files: str) -> Path:
     """Write files into a directory and return it. ``group_vars__all_yml`` stands for ``group_vars/all.yml``."""
     for name, text in files.items():
-        path = folder / name.replace("__", "/").replace("_ini", ".ini").replace("_yml", ".yml")
+        path = directory / name.replace("__", "/").replace("_ini", ".ini").replace("_yml", ".yml")
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
-    return folder
+    return directory
 
 
 def host(inventory: AnsibleInventory, name: str) -> AnsibleHost:
@@ -60,7 +60,7 @@ def member(inventory: Path, name: str) -> KubesprayHost:
     return next(host for host in kubespray_hosts(read(inventory)) if host.name == name)
 
 
-def refused(path: Path) -> UsageError:
+def load_error(path: Path) -> UsageError:
     """Return the error that loading an inventory raises."""
     with pytest.raises(UsageError) as caught:
         read(path)
@@ -99,7 +99,7 @@ def test_invalid_or_huge_host_range_is_rejected(pattern: str) -> None:
 
 def test_inline_host_variables_are_python_literals_or_strings(workdir: Path) -> None:
     text = "n1 port=22 flag=True word=true mode=0640 list=\"['a', 1]\" said='x y' tpl='{{ ip }}'  # a comment\n"
-    values = host(read(written(workdir, hosts_ini=text) / "hosts.ini"), "n1").variables
+    values = host(read(write_files(workdir, hosts_ini=text) / "hosts.ini"), "n1").variables
     assert values == {
         "port": 22,
         "flag": True,
@@ -116,7 +116,7 @@ def test_variable_precedence(workdir: Path) -> None:
     text = "[etcd]\nn1 d=line e=line\n[top:children]\netcd\n"
     for group in ("all", "top", "etcd"):
         text += f"[{group}:vars]\n" + "".join(f"{letter}={group}\n" for letter in "abcde")
-    directory = written(
+    directory = write_files(
         workdir / "inv",
         hosts_ini=text,
         group_vars__all_yml="b: file of all\n",
@@ -134,9 +134,9 @@ def test_variable_precedence(workdir: Path) -> None:
 
 def test_group_priority_overrides_alphabetical_order(workdir: Path) -> None:
     text = "[a]\nn1\n[b]\nn1\n[a:vars]\nv=a\n[b:vars]\nv=b\n"
-    assert host(read(written(workdir, hosts_ini=text) / "hosts.ini"), "n1").variables["v"] == "b"
+    assert host(read(write_files(workdir, hosts_ini=text) / "hosts.ini"), "n1").variables["v"] == "b"
     text += "[a:vars]\nansible_group_priority=2\n"
-    assert host(read(written(workdir, hosts_ini=text) / "hosts.ini"), "n1").variables == {"v": "a"}
+    assert host(read(write_files(workdir, hosts_ini=text) / "hosts.ini"), "n1").variables == {"v": "a"}
 
 
 def test_host_groups_include_ancestors_except_all() -> None:
@@ -155,15 +155,15 @@ def test_directory_is_read_recursively_in_name_order() -> None:
 
 def test_extensions_ignored_in_ansible_cfg_are_skipped(workdir: Path) -> None:
     """Kubespray's ansible.cfg ignores .ini files in inventory directories."""
-    directory = written(workdir / "inv", hosts_ini="[etcd]\nn1\n", more_yml="etcd: {hosts: {n2: }}\n")
+    directory = write_files(workdir / "inv", hosts_ini="[etcd]\nn1\n", more_yml="etcd: {hosts: {n2: }}\n")
     assert [host.name for host in read(directory).hosts] == ["n1", "n2"]
     Path("ansible.cfg").write_text("[defaults]\ninventory_ignore_extensions = ~, .orig, .ini, .cfg\n")
     assert [host.name for host in read(directory).hosts] == ["n2"]
 
 
 def test_group_vars_in_the_current_directory_win_with_a_note(workdir: Path) -> None:
-    directory = written(workdir / "inv", hosts_ini="[etcd]\nn1\n", group_vars__etcd_yml="v: inventory\n")
-    written(Path.cwd(), group_vars__etcd_yml="v: playbooks\n")
+    directory = write_files(workdir / "inv", hosts_ini="[etcd]\nn1\n", group_vars__etcd_yml="v: inventory\n")
+    write_files(Path.cwd(), group_vars__etcd_yml="v: playbooks\n")
     inventory = read(directory / "hosts.ini")
     assert host(inventory, "n1").variables == {"v": "playbooks"}
     assert any("current directory" in note for note in inventory.notes)
@@ -173,7 +173,7 @@ def test_vaulted_values_and_files_are_skipped_with_a_note(workdir: Path) -> None
     inventory = read(DATA / "vaulted" / "hosts.yml")
     assert host(inventory, "v2").variables["ansible_host"] == Vaulted()
     assert "ansible_host is encrypted" in inventory.notes
-    directory = written(workdir / "inv", hosts_ini="n1\n", group_vars__all_yml="$ANSIBLE_VAULT;1.1;AES256\n6162\n")
+    directory = write_files(workdir / "inv", hosts_ini="n1\n", group_vars__all_yml="$ANSIBLE_VAULT;1.1;AES256\n6162\n")
     (note,) = read(directory / "hosts.ini").notes
     assert "all.yml is encrypted" in note
 
@@ -208,7 +208,7 @@ def test_repr_omits_variables() -> None:
 )
 def test_parse_error_has_the_file_the_line_and_a_hint(workdir: Path, name: str, text: str, expected: str) -> None:
     (workdir / name).write_text(text)
-    error = refused(workdir / name)
+    error = load_error(workdir / name)
     assert error.message.startswith(str(workdir / name))
     assert expected in error.message
     assert error.hint
@@ -218,32 +218,34 @@ def test_dynamic_inventory_script_is_refused_without_running(workdir: Path) -> N
     script = workdir / "hosts"
     script.write_text(f"#!/bin/sh\ntouch {workdir}/ran\n")
     script.chmod(0o755)
-    assert "ansible-inventory -i" in refused(script).hint
+    assert "ansible-inventory -i" in load_error(script).hint
     assert not (workdir / "ran").exists()
 
 
 def test_malformed_file_in_a_directory_is_read_up_to_the_error(workdir: Path) -> None:
     """This matches Ansible."""
-    directory = written(workdir / "inv", a_ini="n1\n", b_ini="n2\nn3 stray\n")
+    directory = write_files(workdir / "inv", a_ini="n1\n", b_ini="n2\nn3 stray\n")
     inventory = read(directory)
     assert [host.name for host in inventory.hosts] == ["n1", "n2"]
     assert any("b.ini, line 2" in note for note in inventory.notes)
 
 
 def test_missing_path_empty_directory_and_fifo_are_rejected(workdir: Path) -> None:
-    assert "no such inventory" in refused(workdir / "none").message
-    assert "no readable inventory" in refused(Path.cwd()).message
+    assert "no such inventory" in load_error(workdir / "none").message
+    assert "no readable inventory" in load_error(Path.cwd()).message
     os.mkfifo(workdir / "pipe")
-    assert "not a regular file" in refused(workdir / "pipe").message
+    assert "not a regular file" in load_error(workdir / "pipe").message
 
 
 def test_built_in_reader_is_used_if_ansible_is_missing_or_fails(workdir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    path = written(workdir, hosts_ini="n1\n") / "hosts.ini"
+    path = write_files(workdir, hosts_ini="n1\n") / "hosts.ini"
     monkeypatch.setenv("PATH", str(workdir / "bin"))
     assert ansible.load(path).read_with == "own reader"
     with pytest.raises(UsageError, match="not on the PATH"):
         ansible.load(path, use_ansible=True)
-    program = written(workdir, **{"bin__ansible-inventory": "#!/bin/sh\necho no vault secrets >&2; exit 4\n"}) / "bin"
+    program = (
+        write_files(workdir, **{"bin__ansible-inventory": "#!/bin/sh\necho no vault secrets >&2; exit 4\n"}) / "bin"
+    )
     (program / "ansible-inventory").chmod(0o755)
     inventory = ansible.load(path)
     assert inventory.read_with == "own reader"
@@ -258,7 +260,8 @@ def test_built_in_reader_is_used_if_ansible_is_missing_or_fails(workdir: Path, m
 def test_invalid_ansible_output_is_rejected(workdir: Path, monkeypatch: pytest.MonkeyPatch, output: str) -> None:
     """It must not be mistaken for an empty inventory."""
     path = (
-        written(workdir, hosts_ini="n1\n", **{"bin__ansible-inventory": f"#!/bin/sh\necho '{output}'\n"}) / "hosts.ini"
+        write_files(workdir, hosts_ini="n1\n", **{"bin__ansible-inventory": f"#!/bin/sh\necho '{output}'\n"})
+        / "hosts.ini"
     )
     (workdir / "bin" / "ansible-inventory").chmod(0o755)
     monkeypatch.setenv("PATH", str(workdir / "bin"))
@@ -350,7 +353,7 @@ trees = st.recursive(
 )
 
 
-@many
+@many_examples
 @given(st.text() | st.text(alphabet="[]:=#;'\"\\ \tna01e-_{}%|&*!<>?,.\n"))
 @example("a: &a [*a]")
 @example("? [a]\n: 1")
@@ -373,19 +376,19 @@ def test_any_text_is_read_or_refused(text: str) -> None:
             pass
 
 
-@many
+@many_examples
 @given(st.binary(max_size=200))
 def test_any_bytes_are_parsed_or_refused(raw: bytes) -> None:
     with contextlib.suppress(Malformed):
         ansible_document.parse(raw)
 
 
-@many
+@many_examples
 @given(trees)
 def test_any_tree_is_an_inventory_or_refused(tree: object) -> None:
     groups = Groups()
     try:
-        ansible_yaml.read(dumped(tree).encode(errors="replace"), groups, [])
+        ansible_yaml.read(to_flow_yaml(tree).encode(errors="replace"), groups, [])
         groups.finalize()
     except Malformed:
         return
@@ -394,12 +397,12 @@ def test_any_tree_is_an_inventory_or_refused(tree: object) -> None:
         kubespray_hosts(AnsibleInventory(hosts=(node,), path=Path(), read_with="own reader", notes=()))
 
 
-def dumped(tree: object) -> str:
+def to_flow_yaml(tree: object) -> str:
     """Return a tree as flow-style YAML, with keys of any type."""
     if isinstance(tree, dict):
-        return "{" + ", ".join(f"? {dumped(key)} : {dumped(value)}" for key, value in tree.items()) + "}"
+        return "{" + ", ".join(f"? {to_flow_yaml(key)} : {to_flow_yaml(value)}" for key, value in tree.items()) + "}"
     if isinstance(tree, list):
-        return "[" + ", ".join(dumped(value) for value in tree) + "]"
+        return "[" + ", ".join(to_flow_yaml(value) for value in tree) + "]"
     if isinstance(tree, str):
         return "'" + tree.replace("'", "''") + "'"
     if tree is None or isinstance(tree, bool):

@@ -39,7 +39,7 @@ def backup_of(*runs):
     return evidence, next(source for source in decide(evidence).sources if source.kind == "snapshot")
 
 
-def alone(disk, shared):
+def unique_writes(disk, shared):
     same, other = (
         tuple(MemberValue(member=name, value=value or name) for name in ("m1", "m2")) for value in ("same", "")
     )
@@ -79,10 +79,10 @@ def test_a_restore_from_before_a_bump_reuses_no_revision(runs):
 
 
 def test_unique_writes_of_a_disk_exclude_its_bump():
-    assert alone(rebuilt(1, RUN), 45) == 22
+    assert unique_writes(rebuilt(1, RUN), 45) == 22
 
 
 def test_bump_of_an_unverified_rebuild_is_read_from_the_db():
     restored = replace(db(3, revision=BUMP + 50), bumped=BUMP)
     disk = member(1, restored, replace(log(1, 3, commit=3), restored_at=3))
-    assert alone(replace(disk, around=Leftovers(runs=(replace(RUN, rebuilt_cluster_id=0),))), 45) == 5
+    assert unique_writes(replace(disk, around=Leftovers(runs=(replace(RUN, rebuilt_cluster_id=0),))), 45) == 5

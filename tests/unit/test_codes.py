@@ -59,10 +59,10 @@ from .evidence import (
 DAY = 86400
 DENIED = Unknown(code="denied", unknown="Permission denied")
 OLD = LeftoverDir(path="/srv/old", member_id=1, cluster_id=CLUSTER, last_term=2, last_index=50)
-HALF_DONE = LeftoverRun(run="R-1", path="/w/R-1", cluster="demo", state="stopped or running", holds=("old",))
+UNFINISHED_RUN = LeftoverRun(run="R-1", path="/w/R-1", cluster="demo", state="stopped or running", holds=("old",))
 REFUTED = WalAlignment(kind="refuted", index=0, why="no entry wrote it")
 ALTERED = WalAlignment(kind="altered", index=100, why="no entry wrote one record")
-ONE = voters((0, (1,)))
+SINGLE_VOTER = voters((0, (1,)))
 
 
 def changed(original, **parts):
@@ -74,18 +74,18 @@ def changed(original, **parts):
     return replace(original, **new)
 
 
-def beside(first, **fields):
+def with_sound_peers(first, **fields):
     """Return a survey of ``first`` and two sound members."""
     return replace(survey(first, sound(2), sound(3)), **fields)
 
 
 def m1(**parts):
     """Return a survey of three sound members, of which the first is changed."""
-    return beside(changed(sound(1), **parts))
+    return with_sound_peers(changed(sound(1), **parts))
 
 
-def around(**found):
-    return m1(around=Leftovers(**found))
+def with_leftovers(**fields):
+    return m1(around=Leftovers(**fields))
 
 
 def serving(number, **status):
@@ -97,7 +97,7 @@ def live_with(third, **fields):
 
 
 def host(**fields):
-    return beside(
+    return with_sound_peers(
         sound(1), hosts=(HostEvidence(name="host1", roles=(), **fields), HostEvidence(name="host2", roles=()))
     )
 
@@ -160,7 +160,7 @@ def restored(number, last, revision):
 
 def repaired():
     """Return a survey of one member whose WAL etcd's repair has cut before the end of its db."""
-    only = member(1, replace(db(100, revision=102), footing=ALTERED), log(1, 100, sets=ONE), of=(1,))
+    only = member(1, replace(db(100, revision=102), footing=ALTERED), log(1, 100, sets=SINGLE_VOTER), of=(1,))
     cut = LeftoverFile(path="/d/0.wal.broken", kind="cut-off log", inside=True)
     return replace(survey(replace(only, around=Leftovers(files=(cut,)))), merged=(replayed("", 0),))
 
@@ -183,7 +183,7 @@ def learner_ahead():
     return survey(member(1, db(90), log(1, 100, sets=sets)), member(2, db(90), log(2, 101, commit=99, sets=sets)))
 
 
-def promoted_unawares():
+def unaware_of_promotion():
     """Return a survey in which only two members can start, and neither knows that it was promoted."""
     sets = (*voters((0, (1,)), learners=(2, 3)), *voters((99, THREE)))
     promoted = (member(n, db(90), log(n, 100, commit=98, sets=sets)) for n in (2, 3))
@@ -201,7 +201,7 @@ CASES = [
     ("host-not-inspected", host(fault="systemctl failed")),
     ("no-python", host(python=False)),
     ("clock-skew", host(clock_ahead=3.0)),
-    ("known-etcd-bugs", beside(sound(1), etcd_version="3.5.1")),
+    ("known-etcd-bugs", with_sound_peers(sound(1), etcd_version="3.5.1")),
     ("minor-upgrade", m1(tools=replace(TOOLS, version="3.6.1"))),
     ("refusal:version-mismatch", m1(tools=replace(TOOLS, version="3.4.1"))),
     ("certificate-unreadable", certificate(fault="not PEM")),
@@ -213,42 +213,42 @@ CASES = [
     ("start-blocked", m1(hindrance="its port is in use")),
     ("process-holds-files", m1(process={"pids": (7,)})),
     ("alarm-active", m1(db={"alarms": ("NOSPACE",)})),
-    ("wal-missing left:wal-unreadable", beside(member(1, db(90), GONE))),
+    ("wal-missing left:wal-unreadable", with_sound_peers(member(1, db(90), GONE))),
     ("wal-not-read", m1(log=DENIED, reachable=False)),
-    ("wal-damaged left:wal-damaged", beside(member(1, db(90), log(1, 100, hole=50)))),
+    ("wal-damaged left:wal-damaged", with_sound_peers(member(1, db(90), log(1, 100, hole=50)))),
     ("wal-truncated", m1(log={"end": SHORT_END})),
-    ("db-missing left:db-unreadable", beside(member(1, GONE, log(1, 100)))),
+    ("db-missing left:db-unreadable", with_sound_peers(member(1, GONE, log(1, 100)))),
     ("db-not-read rule:disks-not-read", survey(member(1, DENIED, DENIED), lost(2), lost(3))),
-    ("db-damaged left:db-damaged", beside(member(1, db(90, faults=5), log(1, 100)))),
-    ("left:db-revision-gaps", beside(member(1, db(90, gaps=(IndexRange(first=7, last=8),)), log(1, 100)))),
+    ("db-damaged left:db-damaged", with_sound_peers(member(1, db(90, faults=5), log(1, 100)))),
+    ("left:db-revision-gaps", with_sound_peers(member(1, db(90, gaps=(IndexRange(first=7, last=8),)), log(1, 100)))),
     ("disk-io-errors", m1(db={"faults": (replace(fault("db"), kind="unreadable"),)})),
     ("must-not-start left:wal-refused", m1(log={"refusals": ("a gap",), "refusal_codes": ("wal-gap",)})),
     ("db-ahead-of-wal left:db-ahead-of-wal", m1(log={"refusals": ("behind",), "refusal_codes": ("db-ahead-of-wal",)})),
-    ("left:index-drift", beside(member(1, db(90, applied=85), log(1, 100)))),
+    ("left:index-drift", with_sound_peers(member(1, db(90, applied=85), log(1, 100)))),
     ("left:index-mismatch", m1(db={"consistent_index": 9000, "footing": WalAlignment(kind="moved", index=90)})),
     (
         "db-contradicted left:db-contradicted doubt:db-contradicted excluded:db-not-from-wal",
         m1(db={"footing": REFUTED}),
     ),
-    ("data-diverged left:data-diverged", beside(sound(1), compared=compared(90, m1="a", m2="b", m3="b"))),
+    ("data-diverged left:data-diverged", with_sound_peers(sound(1), compared=compared(90, m1="a", m2="b", m3="b"))),
     ("doubt:data-diverged", replace(m1(db={"of_its_log": True}), compared=compared(90, m1="a", m2="b", m3="b"))),
-    ("rule:data-tie doubt:ambiguous", beside(sound(1), compared=compared(90, m1="a", m2="b"))),
+    ("rule:data-tie doubt:ambiguous", with_sound_peers(sound(1), compared=compared(90, m1="a", m2="b"))),
     ("data-not-compared", lagging((replace(compared(0, m3="a", m1="a")[0], kind="not-compared"),))),
     ("writes-not-confirmed", lagging(compared(80, m3="a", m1="a"))),
     ("rule:lagging-disk-diverged doubt:quorum-rolled-back", lagging(compared(90, m3="a", m1="b"))),
-    ("torn-tail", beside(member(1, db(90), log(1, 106, hole=103, commit=99)))),
+    ("torn-tail", with_sound_peers(member(1, db(90), log(1, 106, hole=103, commit=99)))),
     (
         "no-start:damaged-beyond-end",
         survey(changed(sound(1), log={"unreadable": (IndexRange(first=101, last=101),)}), sound(2), lost(3)),
     ),
     (
         "divergent-timeline no-start:writes-elsewhere",
-        beside(forced(1), forks=(Fork(index=100, term=2, groups=(("m1",), ("m2", "m3"))),)),
+        with_sound_peers(forced(1), forks=(Fork(index=100, term=2, groups=(("m1",), ("m2", "m3"))),)),
     ),
     ("doubt:forced-member", survey(forced(1), lost(2), lost(3))),
     (
         "doubt:other-timeline-unreadable",
-        beside(
+        with_sound_peers(
             changed(forced(1), log={"end": "cut"}), forks=(Fork(index=100, term=2, groups=(("m1",), ("m2", "m3"))),)
         ),
     ),
@@ -261,14 +261,17 @@ CASES = [
     ),
     (
         "doubt:applied-beyond-wals",
-        beside(changed(member(1, db(120), GONE), db={"footing": WalAlignment(kind="beyond", index=100)})),
+        with_sound_peers(changed(member(1, db(120), GONE), db={"footing": WalAlignment(kind="beyond", index=100)})),
     ),
-    ("doubt:commit-beyond-wals no-start:commit-beyond-wals", beside(member(1, db(90), log(1, 100, commit=120)))),
-    ("doubt:db-beyond-wals", beside(member(1, db(200), GONE), compared=compared(90, m1="a", m2="b", m3="b"))),
-    ("wal-recreated excluded:re-bootstrapped", beside(changed(sound(1, 3, at=3), log={"blank": True}))),
+    (
+        "doubt:commit-beyond-wals no-start:commit-beyond-wals",
+        with_sound_peers(member(1, db(90), log(1, 100, commit=120))),
+    ),
+    ("doubt:db-beyond-wals", with_sound_peers(member(1, db(200), GONE), compared=compared(90, m1="a", m2="b", m3="b"))),
+    ("wal-recreated excluded:re-bootstrapped", with_sound_peers(changed(sound(1, 3, at=3), log={"blank": True}))),
     ("wal-recreated excluded:rejoined", m1(log={"born_term": 2, "founders": THREE})),
-    ("excluded:restored doubt:restored-member-joined", beside(restored(1, 100, 190))),
-    ("rule:restored-on-one-member doubt:restored-alone", beside(restored(1, 3, 500))),
+    ("excluded:restored doubt:restored-member-joined", with_sound_peers(restored(1, 100, 190))),
+    ("rule:restored-on-one-member doubt:restored-alone", with_sound_peers(restored(1, 3, 500))),
     ("excluded:unsafe-no-fsync", m1(config={"unsafe_no_fsync": True})),
     (
         "disk-rolled-back excluded:contradicts-quorum doubt:too-few-wals no-start:unproven",
@@ -289,9 +292,9 @@ CASES = [
     ),
     ("learner no-start:learner-ahead", learner_ahead()),
     ("other-cluster", m1(log={"cluster_id": 0xBAD, "restored_at": None})),
-    ("lone-member rule:lone-member", survey(member(1, db(9), log(1, 9, sets=ONE)), lost(2), lost(3))),
+    ("lone-member rule:lone-member", survey(member(1, db(9), log(1, 9, sets=SINGLE_VOTER)), lost(2), lost(3))),
     ("rule:clusters-equal", survey(sound(1), changed(sound(2), log={"cluster_id": 0xBAD}), lost(3))),
-    ("rule:minority-cluster-ahead", beside(member(1, db(900), log(1, 900, cluster=0xBAD)))),
+    ("rule:minority-cluster-ahead", with_sound_peers(member(1, db(900), log(1, 900, cluster=0xBAD)))),
     ("rule:only-uncounted-disks doubt:not-counted", survey(member(1, db(90), log(1, 96, commit=96, sets=REMOVED)))),
     (
         "rule:db-other-incarnation doubt:db-other-incarnation",
@@ -300,7 +303,7 @@ CASES = [
     ("no-start:no-member-fit doubt:no-wal", survey(*(member(n, db(90), GONE) for n in THREE))),
     ("no-start:no-quorum", survey(sound(1), lost(2), lost(3))),
     ("no-start:no-voter-set doubt:no-voter-set", survey(changed(sound(1), log={"voter_sets": ()}, db={"peers": ()}))),
-    ("no-start:newest-wal-unfit", beside(member(1, db(90), log(1, 130, hole=40)))),
+    ("no-start:newest-wal-unfit", with_sound_peers(member(1, db(90), log(1, 130, hole=40)))),
     (
         "doubt:merge-unproven",
         replace(
@@ -309,12 +312,18 @@ CASES = [
         ),
     ),
     ("db-ahead-of-repair doubt:db-ahead-of-repair doubt:db-altered rule:altered-db-ahead leftover-wal", repaired()),
-    ("commit-ahead doubt:commit-ahead", around(written=ServerLogMarks(member_id=1, index=101, where="its journal"))),
-    ("revision-ahead doubt:revision-ahead no-start:revision-ahead", beside(sound(1), seen_revision=101)),
-    ("snapshot-ahead doubt:snapshot-ahead no-start:snapshot-ahead", beside(sound(1), snapshots=(saved(101),))),
+    (
+        "commit-ahead doubt:commit-ahead",
+        with_leftovers(written=ServerLogMarks(member_id=1, index=101, where="its journal")),
+    ),
+    ("revision-ahead doubt:revision-ahead no-start:revision-ahead", with_sound_peers(sound(1), seen_revision=101)),
+    (
+        "snapshot-ahead doubt:snapshot-ahead no-start:snapshot-ahead",
+        with_sound_peers(sound(1), snapshots=(saved(101),)),
+    ),
     (
         "snapshot-unconfirmed doubt:snapshot-unconfirmed no-start:snapshot-unconfirmed",
-        beside(
+        with_sound_peers(
             changed(sound(1), log={"born_term": 2, "founders": THREE}),
             snapshots=(saved(95),),
             compared=compared(90, m2="a", saved="a"),
@@ -322,16 +331,19 @@ CASES = [
     ),
     (
         "snapshot-other-incarnation doubt:snapshot-other-incarnation rule:given-snapshot-unverified",
-        beside(sound(1), snapshots=(saved(350),), compared=compared(90, m1="a", saved="b")),
+        with_sound_peers(sound(1), snapshots=(saved(350),), compared=compared(90, m1="a", saved="b")),
     ),
-    ("snapshot-other-cluster", beside(sound(1), snapshots=(saved(60, peers=peers(7, 8, 9)),))),
-    ("snapshot-unreadable", beside(sound(1), snapshots=(replace(saved(60), db=DENIED),))),
-    ("snapshot-damaged", beside(sound(1), snapshots=(saved(60, faults=(fault("db"),)),))),
+    ("snapshot-other-cluster", with_sound_peers(sound(1), snapshots=(saved(60, peers=peers(7, 8, 9)),))),
+    ("snapshot-unreadable", with_sound_peers(sound(1), snapshots=(replace(saved(60), db=DENIED),))),
+    ("snapshot-damaged", with_sound_peers(sound(1), snapshots=(saved(60, faults=(fault("db"),)),))),
     (
         "snapshot-bad-checksum doubt:snapshot-bad-checksum",
-        beside(sound(1), snapshots=(saved(60, faults=(replace(fault("db"), kind="trailer"),)),)),
+        with_sound_peers(sound(1), snapshots=(saved(60, faults=(replace(fault("db"), kind="trailer"),)),)),
     ),
-    ("snapshot-no-checksum doubt:snapshot-no-checksum", beside(sound(1), snapshots=(replace(saved(60), db=db(60)),))),
+    (
+        "snapshot-no-checksum doubt:snapshot-no-checksum",
+        with_sound_peers(sound(1), snapshots=(replace(saved(60), db=db(60)),)),
+    ),
     ("doubt:no-disk", survey(lost(1), snapshots=[saved(60)])),
     (
         "hazardous-setting refusal:hazardous-setting",
@@ -356,26 +368,29 @@ CASES = [
     ("unresolved-name", m1(unresolved=("gone.example",))),
     ("quota-exceeded", m1(config={"quota": 20480})),
     ("quota-nearly-full", m1(config={"quota": 20481})),
-    ("would-bootstrap", beside(changed(lost(1), place={"used": 0}))),
+    ("would-bootstrap", with_sound_peers(changed(lost(1), place={"used": 0}))),
     ("member-dir-renamed", m1(db={"path": "/var/lib/m1/member.old/snap/db"})),
     (
         "open-files-displaced refusal:open-files-displaced",
-        around(held=(DisplacedFile(pid=7, fd=9, path="/d/0.wal", deleted=True),)),
+        with_leftovers(held=(DisplacedFile(pid=7, fd=9, path="/d/0.wal", deleted=True),)),
     ),
-    ("run-unfinished", around(runs=(HALF_DONE,))),
-    ("run-keeps-data", around(runs=(replace(HALF_DONE, state="finished"),))),
+    ("run-unfinished", with_leftovers(runs=(UNFINISHED_RUN,))),
+    ("run-keeps-data", with_leftovers(runs=(replace(UNFINISHED_RUN, state="finished"),))),
     (
         "writes-rolled-back",
-        around(runs=(replace(HALF_DONE, state="rolled back", holds=("rolled-back",), discarded=3),)),
+        with_leftovers(runs=(replace(UNFINISHED_RUN, state="rolled back", holds=("rolled-back",), discarded=3),)),
     ),
-    ("rule:data-set-aside", survey(replace(member(1, db(90, faults=1), GONE), around=Leftovers(runs=(HALF_DONE,))))),
+    (
+        "rule:data-set-aside",
+        survey(replace(member(1, db(90, faults=1), GONE), around=Leftovers(runs=(UNFINISHED_RUN,)))),
+    ),
     (
         "data-moved rule:data-moved",
         survey(replace(lost(1), around=Leftovers(folders=(replace(OLD, db="/srv/old/db"),)))),
     ),
-    ("leftover-directory", around(folders=(OLD,))),
-    ("leftover-ahead excluded:leftover-ahead", around(folders=(replace(OLD, last_index=101),))),
-    ("neighbor-cluster", around(folders=(replace(OLD, cluster_id=5, urls=("http://10.0.0.1:2382",)),))),
+    ("leftover-directory", with_leftovers(folders=(OLD,))),
+    ("leftover-ahead excluded:leftover-ahead", with_leftovers(folders=(replace(OLD, last_index=101),))),
+    ("neighbor-cluster", with_leftovers(folders=(replace(OLD, cluster_id=5, urls=("http://10.0.0.1:2382",)),))),
     (
         "doubt:data-before-restore",
         survey(
@@ -387,16 +402,19 @@ CASES = [
     ),
     (
         "leftover-received-db",
-        around(files=(LeftoverFile(path="/d/1.snap.db", kind="received db", inside=True, ids=(1,)),)),
+        with_leftovers(files=(LeftoverFile(path="/d/1.snap.db", kind="received db", inside=True, ids=(1,)),)),
     ),
-    ("leftover-db", around(files=(LeftoverFile(path="/d/copy", kind="db", inside=True, note="it is damaged"),))),
-    ("foreign-files", around(files=(LeftoverFile(path="/d/notes", kind="foreign", inside=True),))),
+    (
+        "leftover-db",
+        with_leftovers(files=(LeftoverFile(path="/d/copy", kind="db", inside=True, note="it is damaged"),)),
+    ),
+    ("foreign-files", with_leftovers(files=(LeftoverFile(path="/d/notes", kind="foreign", inside=True),))),
     (
         "leftovers-not-read rule:leftovers-not-read",
         survey(replace(lost(1), around=Leftovers(unread=(UnreadPath(path="/x", why="denied"),)))),
     ),
-    ("server-log-not-read", around(written=ServerLogMarks(unread="journalctl failed"))),
-    ("v2-keys", around(v2_keys=1, v2_some=("/k",))),
+    ("server-log-not-read", with_leftovers(written=ServerLogMarks(unread="journalctl failed"))),
+    ("v2-keys", with_leftovers(v2_keys=1, v2_some=("/k",))),
     ("shutdown-mismatch", shut_down(sound(1, 95), sound(2), sound(3))),
     (
         "disks-swapped",
@@ -423,7 +441,7 @@ CASES = [
         "live-data-differs rule:two-clusters-running",
         live_with(changed(serving(3, cluster_id=5), log={"cluster_id": 5})),
     ),
-    ("no-start:no-electable-voter", promoted_unawares()),
+    ("no-start:no-electable-voter", unaware_of_promotion()),
 ]
 TABLES = {
     "": (codes.FindingCode, codes.FINDINGS),
@@ -462,7 +480,7 @@ def test_evidence_gives_its_codes(expected, evidence):
 
 
 def test_sound_disks_give_no_other_code():
-    assert codes_of(decide(beside(sound(1)))) == {"rule:start-as-is"}
+    assert codes_of(decide(with_sound_peers(sound(1)))) == {"rule:start-as-is"}
     assert codes_of(decide(live_with(serving(3), seen_revision=100))) == {"rule:healthy"}
 
 

@@ -25,7 +25,7 @@ from .test_plan import rebuild
 
 SOURCE = Path(requorum.__file__).parent
 TYPES = {kind.__name__ for kind in (*get_args(Deployment), *get_args(AnySpec))}
-OWN = "deployments"
+DEPLOYMENTS_PACKAGE = "deployments"
 """The only package that may branch on a deployment's kind."""
 
 
@@ -74,7 +74,7 @@ def test_no_other_package_branches_on_the_deployment_kind() -> None:
     violations = []
     for path in SOURCE.rglob("*.py"):
         package = path.relative_to(SOURCE).parts[0]
-        if package == OWN:
+        if package == DEPLOYMENTS_PACKAGE:
             continue
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Compare):

@@ -21,21 +21,21 @@ from requorum.verdict import model
 from requorum.verdict.decide import decide
 
 from .evidence import TOOLS, alive, db, finding_codes, log, lost, member, sound, survey
-from .test_units import Made, config, unit
+from .test_systemd_units import FakeUnit, config, unit
 
 __all__ = ["unit"]
 
 
-def kinds(found: MemberConfig) -> list[str]:
+def kinds(member_config: MemberConfig) -> list[str]:
     """Return the kinds of the hazards in a configuration."""
-    return [hazard.kind for hazard in found.hazards]
+    return [hazard.kind for hazard in member_config.hazards]
 
 
 class TestForceNewCluster:
     """A leftover --force-new-cluster is detected wherever it is set."""
 
     @pytest.mark.parametrize("value", ["true", "1", "T", "TRUE"])
-    def test_last_assignment_in_an_env_file_is_reported(self, unit: Made, value: str) -> None:
+    def test_last_assignment_in_an_env_file_is_reported(self, unit: FakeUnit, value: str) -> None:
         env = unit.folder / "etcd.env"
         env.write_text(
             f"ETCD_NAME=m1\nETCD_FORCE_NEW_CLUSTER=false\n\nETCD_DATA_DIR=/d\nETCD_FORCE_NEW_CLUSTER={value}\n"
@@ -45,19 +45,19 @@ class TestForceNewCluster:
         assert (hazard.kind, hazard.where, hazard.refuses) == ("force-new-cluster", f"{env}:5", True)
         assert hazard.setting == f"ETCD_FORCE_NEW_CLUSTER={value}"
 
-    def test_variable_in_a_drop_in_is_reported(self, unit: Made) -> None:
+    def test_variable_in_a_drop_in_is_reported(self, unit: FakeUnit) -> None:
         path = unit.drop_in("[Service]\n# rescue, remove afterwards\nEnvironment=A=b 'ETCD_FORCE_NEW_CLUSTER=1'\n")
         more = "Environment=A=b ETCD_FORCE_NEW_CLUSTER=1 ETCD_DATA_DIR=/d\n"
         (hazard,) = config(unit.show("/usr/bin/etcd", more=more)).hazards
         assert hazard.where == f"{path}:3"
 
-    def test_flag_in_exec_start_or_an_expanded_variable_is_reported(self, unit: Made) -> None:
+    def test_flag_in_exec_start_or_an_expanded_variable_is_reported(self, unit: FakeUnit) -> None:
         path = unit.drop_in("[Service]\nExecStart=\nExecStart=/usr/bin/etcd --data-dir=/d -force-new-cluster\n")
         (hazard,) = config(unit.show("/usr/bin/etcd --data-dir=/d -force-new-cluster")).hazards
         assert hazard.where == f"{path}:3"
         env = unit.folder / "default"
         env.write_text('X=1\nOPTS="--data-dir /d --force-new-cluster=true"\n')
-        other = Made(unit.folder)
+        other = FakeUnit(unit.folder)
         (hazard,) = config(other.show("etcd $OPTS", more=f"EnvironmentFiles={env} (ignore_errors=no)\n")).hazards
         assert hazard.where == f"{env}:2 (OPTS)"
 
@@ -79,7 +79,7 @@ class TestForceNewCluster:
         ]
 
     @pytest.mark.parametrize("line", ["--force-new-cluster=false", "--force-new-cluster=0"])
-    def test_false_value_is_not_a_hazard(self, unit: Made, line: str) -> None:
+    def test_false_value_is_not_a_hazard(self, unit: FakeUnit, line: str) -> None:
         assert config(unit.show(f"etcd --data-dir=/d {line}")).hazards == ()
 
 
@@ -101,7 +101,7 @@ spec:
 class TestOtherHazards:
     """Other settings that are hazardous regardless of the data on disk."""
 
-    def test_unsafe_no_fsync_is_a_danger_but_not_a_refusal(self, unit: Made) -> None:
+    def test_unsafe_no_fsync_is_a_danger_but_not_a_refusal(self, unit: FakeUnit) -> None:
         member_config = config(unit.show("etcd --data-dir=/d --unsafe-no-fsync"))
         assert member_config.unsafe_no_fsync
         assert [(hazard.kind, hazard.level, hazard.refuses) for hazard in member_config.hazards] == [
@@ -112,13 +112,13 @@ class TestOtherHazards:
         ).unsafe_no_fsync
         assert config(unit.show("etcd --data-dir=/d", more="Environment=ETCD_UNSAFE_NO_FSYNC=true\n")).unsafe_no_fsync
 
-    def test_variable_shadowed_by_its_flag_is_refused(self, unit: Made) -> None:
+    def test_variable_shadowed_by_its_flag_is_refused(self, unit: FakeUnit) -> None:
         """etcd does not start if both are set, even to the same value."""
         more = "Environment=ETCD_NAME=m1 ETCD_UNSUPPORTED_ARCH=arm64\n"
         (hazard,) = config(unit.show("etcd --name=m1 --data-dir=/d", more=more)).hazards
         assert (hazard.kind, hazard.setting, hazard.refuses) == ("shadowed", "ETCD_NAME", True)
 
-    def test_enable_v2_is_a_hazard(self, unit: Made) -> None:
+    def test_enable_v2_is_a_hazard(self, unit: FakeUnit) -> None:
         """The v2 store may have data that is not in any db."""
         assert kinds(config(unit.show("etcd --data-dir=/d --enable-v2"))) == ["enable-v2"]
 
@@ -130,7 +130,7 @@ class TestOtherHazards:
         assert parsed == {"pre-vote": "true", "quota-backend-bytes": value, "name": "x"}
         assert settings.stray_argument([*words, "--pre-vote", "false"]) == "false"
 
-    def test_hazards_and_feature_gates_serialize_to_json(self, unit: Made) -> None:
+    def test_hazards_and_feature_gates_serialize_to_json(self, unit: FakeUnit) -> None:
         member_config = config(
             unit.show("etcd --data-dir=/d --force-new-cluster --feature-gates=InitialCorruptCheck=true,X=true")
         )
@@ -141,7 +141,7 @@ class TestOtherHazards:
         assert json.dumps(dataclasses.asdict(member_config))
 
 
-def having(node: MemberEvidence, *, flags: str = "", variables: str = "", **more: object) -> MemberEvidence:
+def with_settings(node: MemberEvidence, *, flags: str = "", variables: str = "", **more: object) -> MemberEvidence:
     """Return the member with these flags, variables and configuration fields."""
     assert isinstance(node.config, MemberConfig)
     entries = [
@@ -154,12 +154,12 @@ def having(node: MemberEvidence, *, flags: str = "", variables: str = "", **more
     return dataclasses.replace(node, config=dataclasses.replace(hazards.with_hazards(node.config, entries), **more))  # type: ignore[arg-type]
 
 
-def running(node: MemberEvidence, version: str) -> MemberEvidence:
+def with_version(node: MemberEvidence, version: str) -> MemberEvidence:
     """Return the member with etcd binaries of this version."""
     return dataclasses.replace(node, tools=dataclasses.replace(TOOLS, version=version))
 
 
-def said(surveyed: Survey, name: str) -> str:
+def findings_text(surveyed: Survey, name: str) -> str:
     """Return the level and text of each finding about a member, one per line."""
     return "\n".join(
         f"{finding.level}: {finding.text}" for finding in decide(surveyed).findings if finding.subject == name
@@ -170,10 +170,10 @@ class TestVerdict:
     """The findings and refusals that hazardous settings cause."""
 
     def test_force_new_cluster_blocks_recovery_of_a_stopped_cluster(self) -> None:
-        surveyed = survey(sound(1), having(sound(2), flags="--force-new-cluster"), sound(3))
+        surveyed = survey(sound(1), with_settings(sound(2), flags="--force-new-cluster"), sound(3))
         verdict = decide(surveyed)
         assert verdict.kind == model.START_AS_IS
-        assert "danger: /unit:7: --force-new-cluster=true" in said(surveyed, "m2")
+        assert "danger: /unit:7: --force-new-cluster=true" in findings_text(surveyed, "m2")
         with pytest.raises(Refused) as err:
             make_plan(surveyed, verdict, run="r1", tools="/opt/etcd")
         assert "m2: /unit:7 has --force-new-cluster=true" in err.value.message
@@ -201,33 +201,37 @@ class TestVerdict:
     def test_flag_unknown_to_the_installed_etcd_blocks_recovery(self, version: str, flags: str, stops: bool) -> None:
         """Flags are not checked for an etcd version that requorum does not know."""
         members = [member(n, db(90, version=f"{version[:3]}.0"), log(n, 100)) for n in (1, 2, 3)]
-        surveyed = survey(*(running(having(member, flags=flags), version) for member in members))
+        surveyed = survey(*(with_version(with_settings(member, flags=flags), version) for member in members))
         assert decide(surveyed).refusal_code == ("unknown-flag" if stops else "")
         assert ("unknown-flag" in finding_codes(decide(surveyed), "m1")) is stops
 
     @pytest.mark.parametrize(("version", "code"), [("3.5.30", "hazardous-setting"), ("3.6.16", "")])
     def test_invalid_value_blocks_recovery_only_if_etcd_reads_it(self, version: str, code: str) -> None:
         members = [member(n, db(90, version=f"{version[:3]}.0"), log(n, 100)) for n in (1, 2, 3)]
-        surveyed = survey(*(running(having(m, variables="ETCD_ENABLE_V2=no"), version) for m in members))
+        surveyed = survey(*(with_version(with_settings(m, variables="ETCD_ENABLE_V2=no"), version) for m in members))
         assert decide(surveyed).refusal_code == code
 
     def test_unknown_variables_are_only_reported(self) -> None:
         """etcd ignores them."""
-        node = having(sound(1), variables="ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK=true ETCD_UNSUPPORTED_ARCH=arm64")
+        node = with_settings(
+            sound(1), variables="ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK=true ETCD_UNSUPPORTED_ARCH=arm64"
+        )
         members = [dataclasses.replace(m, db=db(90, version="3.7.0")) for m in (node, sound(2), sound(3))]
-        surveyed = survey(*(running(m, "3.7.3") for m in members))
+        surveyed = survey(*(with_version(m, "3.7.3") for m in members))
         assert decide(surveyed).refusal == ""
-        assert "info: etcd 3.7.3 ignores these unknown settings: ETCD_EXPERIMENTAL_INITIAL" in said(surveyed, "m1")
-        assert "UNSUPPORTED_ARCH" not in said(surveyed, "m1")
+        assert "info: etcd 3.7.3 ignores these unknown settings: ETCD_EXPERIMENTAL_INITIAL" in findings_text(
+            surveyed, "m1"
+        )
+        assert "UNSUPPORTED_ARCH" not in findings_text(surveyed, "m1")
 
     @pytest.mark.parametrize(("quota", "level"), [(1 << 20, "danger"), (4 << 30, "")])
     def test_db_above_the_configured_or_default_quota_is_a_danger(self, quota: int, level: str) -> None:
         big = dataclasses.replace(db(90), total_size=(2 << 30) + 4096)
-        node = having(member(1, big, log(1, 100)), quota=quota)
+        node = with_settings(member(1, big, log(1, 100)), quota=quota)
         findings = [(finding.code, finding.level) for finding in decide(survey(node, sound(2), sound(3))).findings]
         assert findings == ([("quota-exceeded", level)] if level else [])
-        default = having(member(1, big, log(1, 100)), quota=settings.DEFAULT_QUOTA)
-        assert "etcd's default for quota-backend-bytes" in said(survey(default, sound(2), sound(3)), "m1")
+        default = with_settings(member(1, big, log(1, 100)), quota=settings.DEFAULT_QUOTA)
+        assert "etcd's default for quota-backend-bytes" in findings_text(survey(default, sound(2), sound(3)), "m1")
 
     @pytest.mark.parametrize(
         ("state", "others", "level"),
@@ -242,7 +246,7 @@ class TestVerdict:
     ) -> None:
         node = lost(1)
         assert isinstance(node.place, DiskLayout)
-        empty = having(
+        empty = with_settings(
             dataclasses.replace(node, place=dataclasses.replace(node.place, used=0)),
             state=state,
             initial_cluster=others,
@@ -254,7 +258,7 @@ class TestVerdict:
         assert "would-bootstrap" not in finding_codes(decide(survey(empty, lost(2), lost(3))))
 
     def test_unresolved_name_blocks_recovery_only_if_a_member_uses_it(self) -> None:
-        node = having(sound(1), peer_urls=("http://etcd-a.internal:2380",))
+        node = with_settings(sound(1), peer_urls=("http://etcd-a.internal:2380",))
         unresolved = dataclasses.replace(node, unresolved=("etcd-a.internal",))
         surveyed = survey(unresolved, sound(2), sound(3))
         with pytest.raises(Refused) as err:
@@ -263,7 +267,7 @@ class TestVerdict:
         gone = dataclasses.replace(sound(1), unresolved=("gone.internal",))
         surveyed = survey(gone, sound(2), sound(3))
         assert make_plan(surveyed, decide(surveyed), run="r1", tools="/opt/etcd").kind == "start as is"
-        assert "gone.internal" in said(surveyed, "m1")
+        assert "gone.internal" in findings_text(surveyed, "m1")
 
 
 class TestUpgrade:

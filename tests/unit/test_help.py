@@ -12,7 +12,7 @@ from requorum.cli.help_topics import TOPICS, text
 from requorum.cli.registry import COMMANDS
 from requorum.inventory import inventory
 
-TYPED = [command for group in COMMANDS.values() for command in group]
+COMMAND_NAMES = [command for group in COMMANDS.values() for command in group]
 HEAVY = {"cryptography", "msgspec", "rich", "ruamel", "requorum.operations"}
 
 
@@ -36,7 +36,9 @@ def test_every_command_has_a_one_line_summary() -> None:
             assert f" {summary}\n" in output
 
 
-@pytest.mark.parametrize("words", ["--help", "--version", "member --help", *(f"{command} --help" for command in TYPED)])
+@pytest.mark.parametrize(
+    "words", ["--help", "--version", "member --help", *(f"{command} --help" for command in COMMAND_NAMES)]
+)
 def test_help_imports_no_heavy_module_and_fits_80_columns(words: str) -> None:
     result = requorum(*words.split(), COLUMNS="80")
     assert (result.returncode, result.stdout.splitlines()[-1]) == (0, "imported:")

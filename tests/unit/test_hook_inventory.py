@@ -11,7 +11,7 @@ from requorum.inventory import find, hooks
 from requorum.inventory.hooks import Hook
 from requorum.run.hooks import environment
 
-OWN = """schema: requorum/Inventory/v1
+NATIVE = """schema: requorum/Inventory/v1
 cluster: prod
 clusters: {events: {unit: etcd-events.service}}
 hosts: {node1: {roles: [etcd, control-plane]}, gpu1: {roles: [worker]}}
@@ -20,7 +20,7 @@ after_recovery: %s
 ANSIBLE = "[etcd]\nnode1\nnode2\n[kube_control_plane]\nnode1\n[all:vars]\netcd_events_cluster_enabled=true\n"
 
 
-def own(tmp_path, entries, text=OWN, **options):
+def open_native(tmp_path, entries, text=NATIVE, **options):
     (tmp_path / "requorum.yaml").write_text(text % entries)
     return find.open_inventory(tmp_path / "requorum.yaml", **options)
 
@@ -48,14 +48,16 @@ def test_defaults_order_and_round_trip(tmp_path):
         Hook(name="apps", command=("a", ""), run_on="control-plane", seconds=600),
         Hook(name="3-b", command=("b",), run_on="gpu1", seconds=7),
     )
-    assert own(tmp_path, entries).after_recovery.hooks == expected
-    assert own(tmp_path, entries, hosts="node1").after_recovery.hooks == expected
-    assert own(tmp_path, json.dumps([*map(hooks.to_entry, expected)])).after_recovery.hooks == expected
+    assert open_native(tmp_path, entries).after_recovery.hooks == expected
+    assert open_native(tmp_path, entries, hosts="node1").after_recovery.hooks == expected
+    assert open_native(tmp_path, json.dumps([*map(hooks.to_entry, expected)])).after_recovery.hooks == expected
 
 
 @pytest.mark.parametrize(("cluster", "program"), [("", "a"), ("prod", "a"), ("events", "b")])
 def test_each_cluster_has_its_own_hooks(tmp_path, cluster, program):
-    inventory = own(tmp_path, "[{name: x, command: [a]}, {name: x, command: [b], cluster: events}]", cluster=cluster)
+    inventory = open_native(
+        tmp_path, "[{name: x, command: [a]}, {name: x, command: [b], cluster: events}]", cluster=cluster
+    )
     assert [hook.command for hook in inventory.after_recovery.hooks] == [(program,)]
 
 
@@ -87,14 +89,14 @@ def test_each_cluster_has_its_own_hooks(tmp_path, cluster, program):
 )
 def test_a_bad_entry_is_a_usage_error_that_names_it(tmp_path, entry):
     with pytest.raises(UsageError, match="after_recovery, entry 2"):
-        own(tmp_path, f"[{{name: first, command: [a]}}, {entry}]")
+        open_native(tmp_path, f"[{{name: first, command: [a]}}, {entry}]")
 
 
 def test_the_hooks_must_be_a_list_and_have_a_host(tmp_path):
     with pytest.raises(UsageError, match="after_recovery"):
-        own(tmp_path, "{command: [a]}")
+        open_native(tmp_path, "{command: [a]}")
     with pytest.raises(UsageError, match="entry 1"):
-        own(tmp_path, "[{command: [a], run_on: control-plane}]", OWN.replace(", control-plane", ""))
+        open_native(tmp_path, "[{command: [a], run_on: control-plane}]", NATIVE.replace(", control-plane", ""))
 
 
 def test_a_kubespray_inventory_has_hooks_in_a_variable(ansible):

@@ -16,12 +16,12 @@ from requorum.run.hooks import environment
 from requorum.run.hooks import readiness as hooks_readiness
 from requorum.run.state.journal import Journal
 
-from .test_weaker import REBUILD
+from .test_plan_regressions import REBUILD
 
 PROVEN = with_warnings(replace(REBUILD, source=None, unproven="", loss_at_most=0), ())
 
 
-def facts(plan, tmp_path):
+def hook_variables(plan, tmp_path):
     env = environment.environment(Journal(directory=tmp_path, plan=plan), "apps")
     return {name.removeprefix(environment.PREFIX): value for name, value in env.items()}
 
@@ -38,14 +38,14 @@ def facts(plan, tmp_path):
     ],
 )
 def test_a_loss_is_bounded_only_if_it_is_proven(plan, loss, tmp_path):
-    variables = facts(plan, tmp_path)
+    variables = hook_variables(plan, tmp_path)
     assert (variables["LOSS"], variables["LOST_MAX"]) == loss
 
 
 def test_host_supplied_text_reaches_neither_a_shell_nor_a_runbook(tmp_path):
     hook = PlanHook(name="planted", run_on="local", seconds=1, command=("planted",))
     plan = replace(REBUILD, cluster="a $(b);\n\0-12345678", hooks=(hook,))
-    assert facts(plan, tmp_path)["CLUSTER"] == "a___b____"
+    assert hook_variables(plan, tmp_path)["CLUSTER"] == "a___b____"
     assert not [line for line in runbook.remaining_lines(plan, ()) if hook.name in line]
 
 

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.timeout(120)
 HOSTS = "[etcd]\nn1\n"
 DEEP = "[" * 200_000 + "]" * 200_000
 ALIASES = "g0: &g0 {}\n" + "".join(f"g{n + 1}: &g{n + 1} {{children: {{a: *g{n}, b: *g{n}}}}}\n" for n in range(40))
-OVER = {
+OVER_LIMIT = {
     "own nesting": {"requorum.yaml": f"{SCHEMA}hosts: {DEEP}"},
     "own aliases": {"requorum.yaml": SCHEMA + ALIASES},
     "yaml nesting": {"hosts.yml": f"a: {DEEP}"},
@@ -53,9 +53,9 @@ def ansible_ran(tmp_path):
     return write(tmp_path, {"bin/ansible-inventory": '#!/bin/sh\n: > "$0.ran"\nexit 1'}).with_suffix(".ran").exists
 
 
-@pytest.mark.parametrize("case", OVER)
+@pytest.mark.parametrize("case", OVER_LIMIT)
 def test_expansion_is_bounded(tmp_path, ansible_ran, case):
-    error = refusal(write(tmp_path, OVER[case]))
+    error = refusal(write(tmp_path, OVER_LIMIT[case]))
     assert isinstance(error, LimitError)
     assert "limit of" in error.message
     assert not ansible_ran()

@@ -29,7 +29,7 @@ from requorum.verdict.decide import decide
 from requorum.verdict.model import Loss
 
 from . import test_plan
-from .evidence import db, log, member, peers, place, survey, voters
+from .evidence import db, disk_layout, log, member, peers, survey, voters
 
 pytestmark = pytest.mark.timeout(60)
 NO_TOOLS = Binaries(etcd="/none", etcdctl="/none", etcdutl="/none", version="3.5.30")
@@ -46,7 +46,7 @@ def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def plan(tmp_path: Path) -> Plan:
     """A single-member plan whose paths are in the test's directory."""
     layout = dataclasses.replace(
-        place(1), data_dir=str(tmp_path / "data"), work=str(tmp_path / "work"), wal_work=str(tmp_path / "work")
+        disk_layout(1), data_dir=str(tmp_path / "data"), work=str(tmp_path / "work"), wal_work=str(tmp_path / "work")
     )
     damaged = member(1, db(90, of=peers(1)), log(1, 100, hole=50, sets=voters((0, (1,)))), of=(1,))
     surveyed = survey(dataclasses.replace(damaged, place=layout))
@@ -58,7 +58,7 @@ def step_of(plan: Plan, kind: str) -> Step:
     return next(step for phase in plan.phases for step in phase.steps if step.kind == kind)
 
 
-def lines(path: Path) -> list[dict[str, Any]]:
+def read_events(path: Path) -> list[dict[str, Any]]:
     return [json.loads(line) for line in path.read_text().splitlines()]
 
 
@@ -134,7 +134,7 @@ def test_member_journal_recovers_from_a_torn_line(plan: Plan, torn: bytes) -> No
     work.mkdir(parents=True)
     created.write(BEGIN, "a", "m1")
     member_journal = work / "journal.jsonl"
-    assert lines(member_journal) == lines(created.path)
+    assert read_events(member_journal) == read_events(created.path)
     with member_journal.open("ab") as file:
         file.write(torn)
     journal.load("r1").write(BEGIN, "b", "m1")
@@ -173,7 +173,7 @@ def test_unreadable_plan_is_reported_and_the_listing_continues(plan: Plan) -> No
     assert len(faults) == 2
 
 
-class Watch:
+class StepObserver:
     """A progress listener that passes each step event to ``on_step``."""
 
     def __init__(self, on_step: Callable[[Step, str], None]) -> None:
@@ -186,23 +186,23 @@ class Watch:
         self.on_step(step, state)
 
 
-def go(made: Journal, watch: Watch) -> None:
+def run_plan(created: Journal, observer: StepObserver) -> None:
     """Execute the journal's plan on this machine."""
     with Connections({"host1": HERE}) as connections:
-        context = Context(journal=made, connections=connections, local_binaries=NO_TOOLS, ask=lambda _: True)
-        execute.execute(context, watch)
+        context = Context(journal=created, connections=connections, local_binaries=NO_TOOLS, ask=lambda _: True)
+        execute.execute(context, observer)
 
 
-def only(plan: Plan, *kinds: str) -> Plan:
+def with_phases(plan: Plan, *kinds: str) -> Plan:
     """Return the plan with only the phases of the given step kinds."""
     return dataclasses.replace(plan, phases=tuple(phase for phase in plan.phases if phase.steps[0].kind in kinds))
 
 
-def looked_again(made: Journal, result: object) -> Journal:
+def after_resurvey(created: Journal, result: object) -> Journal:
     """Record ``result`` for the re-survey step, and return the reloaded journal."""
-    step = step_of(made.agreed, "look again")
-    made.write(BEGIN, step.id)
-    made.write(DONE, step.id, result=result)
+    step = step_of(created.agreed, "look again")
+    created.write(BEGIN, step.id)
+    created.write(DONE, step.id, result=result)
     return journal.load("r1")
 
 
@@ -220,7 +220,7 @@ def test_resurvey_decision_updates_the_plan_and_keeps_the_approved_one(plan: Pla
     replanned = with_warnings(replanned, [Reason(code="loss-unproven", text="1 of 3 logs")])
     created = journal.create(plan)
     decided = effective_plan.make_decision(plan, replanned, ("more may be lost",), ("m1",))
-    reloaded = looked_again(created, {"decision": msgspec.to_builtins(decided), "source": None, "least_revision": 5})
+    reloaded = after_resurvey(created, {"decision": msgspec.to_builtins(decided), "source": None, "least_revision": 5})
     assert reloaded.plan == created.plan
     assert (reloaded.plan.bump, reloaded.plan.loss_at_most, reloaded.plan.least_revision) == (1_000_000, 7, 5)
     assert (reloaded.plan.unproven, reloaded.plan.warning_reasons) == (replanned.unproven, replanned.warning_reasons)
@@ -235,7 +235,7 @@ def test_resurvey_result_from_an_earlier_release_is_applied(plan: Plan) -> None:
     assert plan.source is not None
     grown = dataclasses.replace(plan.source, to_index=101, revision=101)
     result = {"verdict": "rebuild", "summary": "", "source": msgspec.to_builtins(grown), "least_revision": 101}
-    reloaded = looked_again(journal.create(plan), result)
+    reloaded = after_resurvey(journal.create(plan), result)
     assert reloaded.plan == dataclasses.replace(plan, source=grown, least_revision=101)
     assert reloaded.decision is None
 
@@ -243,51 +243,51 @@ def test_resurvey_result_from_an_earlier_release_is_applied(plan: Plan) -> None:
 def test_invalid_resurvey_result_is_a_usage_error(plan: Plan) -> None:
     created = journal.create(plan)
     with pytest.raises(UsageError, match="cannot read the result of step '03-look-again'"):
-        looked_again(created, {"decision": {"kind": "burn it"}})
+        after_resurvey(created, {"decision": {"kind": "burn it"}})
 
 
 def test_step_is_journaled_before_it_is_reported_as_done(plan: Plan) -> None:
-    created = journal.create(only(plan, "lock", "unlock"))
+    created = journal.create(with_phases(plan, "lock", "unlock"))
     reported: list[tuple[str, str]] = []
 
     def on_step(step: Step, state: str) -> None:
-        events = [(line["event"], line["step"]) for line in lines(created.path)]
+        events = [(line["event"], line["step"]) for line in read_events(created.path)]
         if state == "done":
             assert events[-2:] == [(BEGIN, step.id), (DONE, step.id)]
         reported.append((step.kind, state))
 
-    go(created, Watch(on_step))
+    run_plan(created, StepObserver(on_step))
     assert reported == [("lock", "begins"), ("lock", "done"), ("unlock", "begins"), ("unlock", "done")]
-    assert lines(created.path)[-1]["event"] == FINISHED
+    assert read_events(created.path)[-1]["event"] == FINISHED
     assert not lock.path_of(plan.members[0]).exists()
 
 
 def test_no_step_runs_if_the_journal_is_unwritable(plan: Plan) -> None:
-    created = journal.create(only(plan, "lock", "unlock"))
+    created = journal.create(with_phases(plan, "lock", "unlock"))
     created.path.unlink()
     created.path.mkdir()
     with pytest.raises(RequorumError):
-        go(created, Watch(lambda step, state: None))
+        run_plan(created, StepObserver(lambda step, state: None))
     assert not lock.path_of(plan.members[0]).exists()
 
 
 def test_failed_step_is_journaled_and_stops_the_run(plan: Plan) -> None:
-    created = journal.create(only(plan, "lock", "fence", "set aside", "unlock"))
+    created = journal.create(with_phases(plan, "lock", "fence", "set aside", "unlock"))
     with pytest.raises(StoppedMidway) as caught:
-        go(created, Watch(lambda step, state: None))
-    assert [line["event"] for line in lines(created.path)] == [BEGIN, DONE, BEGIN, FAILED]
-    assert lines(created.path)[-1]["why"]
+        run_plan(created, StepObserver(lambda step, state: None))
+    assert [line["event"] for line in read_events(created.path)] == [BEGIN, DONE, BEGIN, FAILED]
+    assert read_events(created.path)[-1]["why"]
     assert "Runbook for the remaining steps" in caught.value.changed
     assert "requorum resume r1" in caught.value.hint
     assert "no member's data was changed" in caught.value.changed
 
 
 def test_resuming_with_all_steps_done_finishes_and_leaves_no_lock(plan: Plan) -> None:
-    created = journal.create(only(plan, "lock", "unlock"))
+    created = journal.create(with_phases(plan, "lock", "unlock"))
     for kind in ("lock", "unlock"):
         created.write(BEGIN, step_of(created.plan, kind).id)
         created.write(DONE, step_of(created.plan, kind).id)
-    go(journal.load("r1"), Watch(lambda step, state: None))
+    run_plan(journal.load("r1"), StepObserver(lambda step, state: None))
     assert journal.load("r1").state == FINISHED
     assert not lock.path_of(plan.members[0]).exists()
 
@@ -303,7 +303,7 @@ def test_journal_truncated_at_any_byte_is_readable_and_appendable(plan: Plan) ->
         reloaded = journal.load("r1")
         assert reloaded.begun == {step.id for step in steps[: raw[:size].count(b"\n")]}
         reloaded.write(ROLLING_BACK, local_only=True)
-        assert lines(created.path)[-1]["event"] == ROLLING_BACK
+        assert read_events(created.path)[-1]["event"] == ROLLING_BACK
 
 
 def test_member_journal_is_trusted_only_for_its_own_steps(tmp_path: Path) -> None:

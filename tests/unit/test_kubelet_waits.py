@@ -26,7 +26,7 @@ def host(tmp_path, monkeypatch):
     return stand_in
 
 
-def cause_of_death(host, state, journal):
+def pod_failure_reason(host, state, journal):
     """Return why a pod that was just started will not run, given that kubelet has exited with this journal line."""
     host.report_unit(ActiveState=state, MainPID=0, InvocationID="0123abcd")
     host.install("journalctl", f"echo {shlex.quote(journal)}")
@@ -39,14 +39,14 @@ def cause_of_death(host, state, journal):
 
 
 def test_kubelet_restarting_until_its_runtime_responds_is_not_a_failure(host):
-    assert cause_of_death(host, "activating", RUNTIME_DOWN) == ""
+    assert pod_failure_reason(host, "activating", RUNTIME_DOWN) == ""
 
 
 @pytest.mark.parametrize(
     ("state", "journal"), [("failed", RUNTIME_DOWN), ("activating", SWAP_ON)], ids=["no restart", "other error"]
 )
 def test_other_kubelet_failures_are_reported_with_the_journal_line(host, state, journal):
-    assert journal in cause_of_death(host, state, journal)
+    assert journal in pod_failure_reason(host, state, journal)
 
 
 def test_host_without_an_api_server_needs_no_systemd(host):

@@ -27,7 +27,7 @@ each_release = pytest.mark.parametrize("release", ["0.1.0", "0.2.0"])
 PLAN_WARNINGS = {"0.1.0": [("member-off", "m3")], "0.2.0": [("member-dropped", "m3"), ("loss-unproven", "")]}
 
 
-def planned_today(release):
+def current_plan(release):
     """Return the plan that this version makes from the survey of the saved plan's disks."""
     survey = surveys.load(SAVED / release / "survey.json")
     return make_plan(survey, decide(survey), run="r1", tools="/opt/etcd", powered_off=["m3"])
@@ -92,20 +92,20 @@ def test_a_plan_gets_codes_once(release):
 
 @each_release
 def test_approved_warnings_are_not_regressions(release):
-    approved, current = plans.load(SAVED / release / "plan.json"), planned_today(release)
+    approved, current = plans.load(SAVED / release / "plan.json"), current_plan(release)
     assert set(PLAN_WARNINGS[release]) == {reason.key for reason in current.warning_reasons}
     assert find_regressions(approved, current) == ()
 
 
 @each_release
 def test_new_warning_is_a_regression(release):
-    approved, current = plans.load(SAVED / release / "plan.json"), planned_today(release)
+    approved, current = plans.load(SAVED / release / "plan.json"), current_plan(release)
     new = Reason(code=current.warning_reasons[0].code, subject="m4", text="new")
     assert find_regressions(approved, add_warnings(current, new)) == ("new",)
 
 
 def test_new_danger_is_a_regression():
-    approved, current = plans.load(SAVED / "0.2.0" / "plan.json"), planned_today("0.2.0")
+    approved, current = plans.load(SAVED / "0.2.0" / "plan.json"), current_plan("0.2.0")
     (danger,) = current.danger_findings
     assert (danger.code, danger.name) == ("hazardous-setting", "unsafe-no-fsync")
     assert (
@@ -114,7 +114,7 @@ def test_new_danger_is_a_regression():
 
 
 def test_unrecognized_warning_is_kept_but_approves_nothing():
-    approved, current = edited_plan(warnings=["m3 is elsewhere"], dangers=["m1: something"]), planned_today("0.2.0")
+    approved, current = edited_plan(warnings=["m3 is elsewhere"], dangers=["m1: something"]), current_plan("0.2.0")
     assert len(find_regressions(approved, current)) == 2
     assert "m3 is elsewhere" in effective_plan.make_decision(approved, current).warnings
 

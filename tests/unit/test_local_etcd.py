@@ -6,12 +6,12 @@ from requorum.errors import RequorumError
 from requorum.rehearsal import debian, local_etcd
 
 
-def install(folder, version="3.5.16", names=local_etcd.BINARIES):
-    folder.mkdir(parents=True, exist_ok=True)
+def install(directory, version="3.5.16", names=local_etcd.BINARIES):
+    directory.mkdir(parents=True, exist_ok=True)
     for name in names:
-        (folder / name).write_text(f"#!/bin/sh\necho Version: {version}\n")
-        (folder / name).chmod(0o755)
-    return folder
+        (directory / name).write_text(f"#!/bin/sh\necho Version: {version}\n")
+        (directory / name).chmod(0o755)
+    return directory
 
 
 @pytest.fixture

@@ -17,13 +17,13 @@ from requorum.hosts.connection import LocalConnection
 from requorum.procedures.model import PlanMember
 from requorum.run.state import lock
 
-from .evidence import TOOLS, config, place
+from .evidence import TOOLS, config, disk_layout
 from .evidence import sound as surveyed
 
 pytestmark = pytest.mark.timeout(60)
 LOCKER = Path(__file__).with_name("locker.py")
-SECONDS = 20.0
-HERE = LocalConnection()
+EXIT_TIMEOUT = 20.0
+LOCAL = LocalConnection()
 
 
 @pytest.fixture
@@ -31,7 +31,7 @@ def member(tmp_path: Path) -> PlanMember:
     """A member whose data is in the test's directory."""
     evidence = surveyed(1)
     layout = replace(
-        place(1), data_dir=str(tmp_path / "data"), work=str(tmp_path / "work"), wal_work=str(tmp_path / "work")
+        disk_layout(1), data_dir=str(tmp_path / "data"), work=str(tmp_path / "work"), wal_work=str(tmp_path / "work")
     )
     plan_member = PlanMember(
         name="m1",
@@ -48,12 +48,12 @@ def member(tmp_path: Path) -> PlanMember:
     return plan_member
 
 
-class Other:
+class LockProcess:
     """Another process that takes the lock."""
 
-    def __init__(self, folder: Path, run: str, how: str) -> None:
+    def __init__(self, directory: Path, run: str, mode: str) -> None:
         self.child = subprocess.Popen(
-            [sys.executable, LOCKER, folder / "member.json", run, how, "hold"],
+            [sys.executable, LOCKER, directory / "member.json", run, mode, "hold"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
@@ -64,26 +64,26 @@ class Other:
         assert self.child.stdout is not None
         return self.child.stdout.readline().strip()
 
-    def send(self, word: str) -> str:
+    def send(self, command: str) -> str:
         """Send a command and return the reply."""
         assert self.child.stdin is not None
-        self.child.stdin.write(f"{word}\n")
+        self.child.stdin.write(f"{command}\n")
         self.child.stdin.flush()
         return self.read_reply()
 
     def kill(self) -> None:
         """Kill the process without letting it release the lock."""
         self.child.kill()
-        self.child.communicate(timeout=SECONDS)
+        self.child.communicate(timeout=EXIT_TIMEOUT)
 
 
 @pytest.fixture
-def start_locker(tmp_path: Path, member: PlanMember) -> Iterator[Callable[..., Other]]:
+def start_locker(tmp_path: Path, member: PlanMember) -> Iterator[Callable[..., LockProcess]]:
     """A factory for processes that try to take the lock and then keep running."""
-    processes: list[Other] = []
+    processes: list[LockProcess] = []
 
-    def start(run: str = "r1", mode: str = "take") -> Other:
-        processes.append(Other(tmp_path, run, mode))
+    def start(run: str = "r1", mode: str = "take") -> LockProcess:
+        processes.append(LockProcess(tmp_path, run, mode))
         return processes[-1]
 
     yield start
@@ -91,85 +91,91 @@ def start_locker(tmp_path: Path, member: PlanMember) -> Iterator[Callable[..., O
         process.kill()
 
 
-def on_disk(member: PlanMember) -> dict[str, Any]:
+def read_lock_file(member: PlanMember) -> dict[str, Any]:
     data = json.loads(lock.path_of(member).read_text())
     assert isinstance(data, dict)
     return data
 
 
 def test_acquire_records_the_holder_and_leaves_no_other_file(member: PlanMember) -> None:
-    lock.acquire(HERE, member, "r1", 1)
-    assert (on_disk(member)["run"], on_disk(member)["epoch"], on_disk(member)["pid"]) == ("r1", 1, os.getpid())
-    lock.check(HERE, member, "r1")
+    lock.acquire(LOCAL, member, "r1", 1)
+    assert (read_lock_file(member)["run"], read_lock_file(member)["epoch"], read_lock_file(member)["pid"]) == (
+        "r1",
+        1,
+        os.getpid(),
+    )
+    lock.check(LOCAL, member, "r1")
     assert sorted(path.name for path in Path(member.place.work).iterdir()) == ["lock.json"]
 
 
 def test_acquire_is_idempotent(member: PlanMember) -> None:
-    lock.acquire(HERE, member, "r1", 1)
-    before = on_disk(member)
-    lock.acquire(HERE, member, "r1", 1)
-    assert on_disk(member) == before
+    lock.acquire(LOCAL, member, "r1", 1)
+    before = read_lock_file(member)
+    lock.acquire(LOCAL, member, "r1", 1)
+    assert read_lock_file(member) == before
 
 
-def test_lock_of_another_run_is_never_taken_over(member: PlanMember, start_locker: Callable[..., Other]) -> None:
+def test_lock_of_another_run_is_never_taken_over(member: PlanMember, start_locker: Callable[..., LockProcess]) -> None:
     """Even if its process has died, the other run must be resumed or rolled back."""
     holder = start_locker("r0")
     assert holder.read_reply() == "held"
     for _ in range(2):
         for take_over in (False, True):
             with pytest.raises(Locked, match="locked by run r0") as caught:
-                lock.acquire(HERE, member, "r1", 1, take_over=take_over)
+                lock.acquire(LOCAL, member, "r1", 1, take_over=take_over)
             assert "requorum resume r0" in caught.value.hint
         holder.kill()
 
 
 def test_run_id_from_a_lock_file_is_quoted_in_the_hint(member: PlanMember) -> None:
     """A compromised host controls the run ID, and must not be able to inject a command through it."""
-    lock.acquire(HERE, member, "r0; touch /tmp/x", 1)
+    lock.acquire(LOCAL, member, "r0; touch /tmp/x", 1)
     with pytest.raises(Locked) as caught:
-        lock.acquire(HERE, member, "r1", 1)
+        lock.acquire(LOCAL, member, "r1", 1)
     assert "`requorum resume 'r0; touch /tmp/x' -i" in caught.value.hint
 
 
-def test_live_process_of_the_same_run_keeps_its_lock(member: PlanMember, start_locker: Callable[..., Other]) -> None:
+def test_live_process_of_the_same_run_keeps_its_lock(
+    member: PlanMember, start_locker: Callable[..., LockProcess]
+) -> None:
     holder = start_locker()
     assert holder.read_reply() == "held"
     with pytest.raises(Locked, match="run r1 is locked by") as caught:
-        lock.acquire(HERE, member, "r1", 1)
+        lock.acquire(LOCAL, member, "r1", 1)
     assert "--take-over" in caught.value.hint
     assert holder.send("check") == "held"
 
 
 def test_lock_of_a_killed_process_is_reacquired_with_a_higher_epoch(
-    member: PlanMember, start_locker: Callable[..., Other]
+    member: PlanMember, start_locker: Callable[..., LockProcess]
 ) -> None:
     holder = start_locker()
     assert holder.read_reply() == "held"
     holder.kill()
-    lock.acquire(HERE, member, "r1", 1)
-    assert (on_disk(member)["pid"], on_disk(member)["epoch"]) == (os.getpid(), 2)
+    lock.acquire(LOCAL, member, "r1", 1)
+    assert (read_lock_file(member)["pid"], read_lock_file(member)["epoch"]) == (os.getpid(), 2)
 
 
 def test_takeover_raises_the_epoch_and_locks_out_the_old_holder(
-    member: PlanMember, start_locker: Callable[..., Other]
+    member: PlanMember, start_locker: Callable[..., LockProcess]
 ) -> None:
     holder = start_locker()
     assert holder.read_reply() == "held"
-    lock.acquire(HERE, member, "r1", 1, take_over=True)
-    assert on_disk(member)["epoch"] == 2
-    lock.check(HERE, member, "r1")
+    lock.acquire(LOCAL, member, "r1", 1, take_over=True)
+    assert read_lock_file(member)["epoch"] == 2
+    lock.check(LOCAL, member, "r1")
     assert "was taken over" in holder.send("check")
 
 
 def test_old_holder_cannot_release_the_lock_after_a_takeover(
-    member: PlanMember, start_locker: Callable[..., Other]
+    member: PlanMember, start_locker: Callable[..., LockProcess]
 ) -> None:
     holder = start_locker()
     assert holder.read_reply() == "held"
-    lock.acquire(HERE, member, "r1", 1, take_over=True)
+    lock.acquire(LOCAL, member, "r1", 1, take_over=True)
     holder.send("release")
     assert lock.path_of(member).exists()
-    lock.check(HERE, member, "r1")
+    lock.check(LOCAL, member, "r1")
 
 
 @pytest.mark.parametrize(
@@ -196,29 +202,29 @@ def test_old_holder_cannot_release_the_lock_after_a_takeover(
     ],
 )
 def test_lock_is_stale_only_if_its_holder_is_known_to_be_dead(
-    member: PlanMember, start_locker: Callable[..., Other], change: dict[str, Any], gone: bool
+    member: PlanMember, start_locker: Callable[..., LockProcess], change: dict[str, Any], gone: bool
 ) -> None:
     assert start_locker().read_reply() == "held"
-    lock.path_of(member).write_text(json.dumps({**on_disk(member), **change}))
+    lock.path_of(member).write_text(json.dumps({**read_lock_file(member), **change}))
     if gone:
-        lock.acquire(HERE, member, "r1", 1)
-        assert on_disk(member)["pid"] == os.getpid()
+        lock.acquire(LOCAL, member, "r1", 1)
+        assert read_lock_file(member)["pid"] == os.getpid()
     else:
         with pytest.raises(Locked):
-            lock.acquire(HERE, member, "r1", 1)
+            lock.acquire(LOCAL, member, "r1", 1)
 
 
 def test_a_lock_of_the_first_release_is_free_once_its_process_has_ended(member, start_locker):
     holder = start_locker()
     assert holder.read_reply() == "held"
-    old = {key: value for key, value in on_disk(member).items() if key not in ("schema", "pids")}
+    old = {key: value for key, value in read_lock_file(member).items() if key not in ("schema", "pids")}
     lock.path_of(member).write_text(json.dumps(old))
     with pytest.raises(Locked):
-        lock.acquire(HERE, member, "r1", 1)
+        lock.acquire(LOCAL, member, "r1", 1)
     holder.child.kill()
-    holder.child.wait(SECONDS)
-    lock.acquire(HERE, member, "r1", 1)
-    assert on_disk(member)["pid"] == os.getpid()
+    holder.child.wait(EXIT_TIMEOUT)
+    lock.acquire(LOCAL, member, "r1", 1)
+    assert read_lock_file(member)["pid"] == os.getpid()
 
 
 @pytest.mark.root
@@ -239,11 +245,11 @@ def test_holder_in_another_pid_namespace_keeps_its_lock(member: PlanMember, tmp_
         assert child.stdout is not None
         assert child.stdout.readline().strip() == "held"
         with pytest.raises(Locked, match="run r1 is locked by") as caught:
-            lock.acquire(HERE, member, "r1", 1)
+            lock.acquire(LOCAL, member, "r1", 1)
         assert "--take-over" in caught.value.hint
 
 
-def test_exactly_one_concurrent_run_gets_the_lock(start_locker: Callable[..., Other]) -> None:
+def test_exactly_one_concurrent_run_gets_the_lock(start_locker: Callable[..., LockProcess]) -> None:
     replies = [process.read_reply() for process in [start_locker(f"r{n}") for n in range(6)]]
     assert sorted(replies)[-1] == "held"
     assert replies.count("held") == 1
@@ -251,30 +257,30 @@ def test_exactly_one_concurrent_run_gets_the_lock(start_locker: Callable[..., Ot
 
 
 def test_only_the_owning_run_can_release_the_lock(member: PlanMember) -> None:
-    lock.acquire(HERE, member, "r1", 1)
-    lock.release(HERE, member, "r2")
-    assert lock.read(HERE, member)
-    lock.release(HERE, member, "r1")
-    assert lock.read(HERE, member) == {}
-    lock.release(HERE, member, "r1")
+    lock.acquire(LOCAL, member, "r1", 1)
+    lock.release(LOCAL, member, "r2")
+    assert lock.read(LOCAL, member)
+    lock.release(LOCAL, member, "r1")
+    assert lock.read(LOCAL, member) == {}
+    lock.release(LOCAL, member, "r1")
     with pytest.raises(Locked):
-        lock.check(HERE, member, "r1")
+        lock.check(LOCAL, member, "r1")
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"\xff\xfe", b"\0" * 64])
 def test_unparsable_lock_file_is_not_treated_as_free(member: PlanMember, content: bytes) -> None:
-    lock.acquire(HERE, member, "r1", 1)
+    lock.acquire(LOCAL, member, "r1", 1)
     lock.path_of(member).write_bytes(content)
     with pytest.raises(RequorumError, match="cannot read the lock file"):
-        lock.acquire(HERE, member, "r1", 1)
+        lock.acquire(LOCAL, member, "r1", 1)
     assert lock.path_of(member).read_bytes() == content
 
 
 @pytest.mark.parametrize("content", ["[]", "null", '{"run": "r1"}', '{"run": "r1", "pid": "x", "epoch": "y"}'])
 def test_lock_file_with_invalid_fields_is_not_treated_as_free(member: PlanMember, content: str) -> None:
-    lock.acquire(HERE, member, "r1", 1)
+    lock.acquire(LOCAL, member, "r1", 1)
     lock.path_of(member).write_text(content)
     with pytest.raises(RequorumError):
-        lock.acquire(HERE, member, "r2", 1)
+        lock.acquire(LOCAL, member, "r2", 1)
     with pytest.raises(RequorumError):
-        lock.acquire(HERE, member, "r1", 1)
+        lock.acquire(LOCAL, member, "r1", 1)

@@ -23,7 +23,7 @@ KUBEADM, JOINED = (
     (Path(__file__).parent.parent / f"data/kubeadm/{name}.yaml").read_bytes() for name in ("etcd-first", "etcd-joined")
 )
 """The manifests that kubeadm 1.34.4 wrote on a cluster's first host and on a host that joined later."""
-OTHER = b"""# written by hand
+HANDWRITTEN = b"""# written by hand
 apiVersion: v1
 kind: Pod
 metadata: {name: store}
@@ -84,18 +84,18 @@ def test_kubeadm_manifest_yields_the_member_config() -> None:
 
 
 def test_paths_map_to_the_host_and_flags_override_variables() -> None:
-    pod = read(OTHER)
+    pod = read(HANDWRITTEN)
     assert (pod.name, pod.namespace, pod.container) == ("store", "default", "db")
     assert pod.settings["data-dir"] == "/srv/etcd"
     assert pod.settings["wal-dir"] == "/nvme/etcd/wal"
     assert (pod.settings["name"], pod.settings["initial-cluster-token"]) == ("one", "old")
-    assert read(OTHER.replace(b"ETCD_WAL_DIR", b"ETCD_DATA_DIR")).settings["data-dir"] == "/srv/etcd"
+    assert read(HANDWRITTEN.replace(b"ETCD_WAL_DIR", b"ETCD_DATA_DIR")).settings["data-dir"] == "/srv/etcd"
 
 
 def test_data_dir_outside_a_host_path_volume_is_refused() -> None:
     for other in (b"--data-dir=/home/etcd", b"--data-dir=/tmp/etcd"):
         with pytest.raises(RequorumError, match="no volume of type hostPath"):
-            manifest.read(OTHER.replace(b"--data-dir=/data/etcd", other), PATH)
+            manifest.read(HANDWRITTEN.replace(b"--data-dir=/data/etcd", other), PATH)
 
 
 def test_edit_is_minimal_and_idempotent() -> None:
@@ -123,9 +123,9 @@ def test_each_flag_reports_its_own_line_number() -> None:
 
 def test_two_word_flags_and_variables_are_edited_in_place() -> None:
     changes = {"initial-cluster-state": "existing", "initial-cluster-token": "fresh"}
-    changed = manifest.edit(OTHER, changes, PATH)
+    changed = manifest.edit(HANDWRITTEN, changes, PATH)
     assert {name: read(changed).settings[name] for name in changes} == changes
-    assert changed_lines(OTHER, changed)[:2] == ["-        - new", "+        - existing"]
+    assert changed_lines(HANDWRITTEN, changed)[:2] == ["-        - new", "+        - existing"]
     assert b"# written by hand" in changed
     assert b"# pinned" in changed
     assert b"- new" not in changed

@@ -23,7 +23,7 @@ from requorum.verdict.recovery.start_as_is import disk_start_blocker_text
 from .evidence import TOOLS, alive, db, log, lost, member, peers, snapshot, sound, survey, voters
 from .refusals import refuses
 
-KNOWN_FIRST = (
+PREPARATION = (
     "lock",
     "fence",
     "look again",
@@ -36,7 +36,7 @@ KNOWN_FIRST = (
 DESTRUCTIVE = ("set aside", "move in", "configure", "start")
 
 
-def holed(number: int, *, hole: int = 50, wal_apart: bool = False) -> MemberEvidence:
+def damaged_member(number: int, *, hole: int = 50, wal_apart: bool = False) -> MemberEvidence:
     """Return a member with one damaged WAL entry."""
     return member(number, db(90), log(number, 100, hole=hole), wal_apart=wal_apart)
 
@@ -64,12 +64,12 @@ def plan_of(
 
 def rebuild(*, hole: int = 50, wal_apart: bool = False) -> Plan:
     """Return a plan that rebuilds three members."""
-    return plan_of(survey(*(holed(n, hole=hole, wal_apart=wal_apart) for n in (1, 2, 3))))
+    return plan_of(survey(*(damaged_member(n, hole=hole, wal_apart=wal_apart) for n in (1, 2, 3))))
 
 
 def start_as_is() -> Plan:
     """Return a plan that starts two members as is. The third has a damaged WAL."""
-    return plan_of(survey(sound(1), sound(2), holed(3)))
+    return plan_of(survey(sound(1), sound(2), damaged_member(3)))
 
 
 def replacement(*, of: int = 3, down: Sequence[int] = (3,)) -> Plan:
@@ -93,7 +93,7 @@ def kinds(plan: Plan) -> list[str]:
     return [next(iter(group)) for group in groups]
 
 
-def on(plan: Plan, kind: str) -> list[str]:
+def step_members(plan: Plan, kind: str) -> list[str]:
     """Return the member of each step of the given kind."""
     return [step.member for phase in plan.phases for step in phase.steps if step.kind == kind]
 
@@ -109,8 +109,8 @@ class TestOrder:
 
     def test_rebuild_changes_data_only_after_checks_and_confirmation(self) -> None:
         order = kinds(rebuild())
-        assert order == [*KNOWN_FIRST, *DESTRUCTIVE, "prove", "save snapshot", "finish snapshot", "unlock"]
-        for preparation, destructive in itertools.product(KNOWN_FIRST, DESTRUCTIVE):
+        assert order == [*PREPARATION, *DESTRUCTIVE, "prove", "save snapshot", "finish snapshot", "unlock"]
+        for preparation, destructive in itertools.product(PREPARATION, DESTRUCTIVE):
             assert order.index(preparation) < order.index(destructive)
 
     def test_start_as_is_fences_resurveys_and_backs_up_before_starting(self) -> None:
@@ -134,10 +134,10 @@ class TestMembers:
     def test_rebuild_builds_on_one_member_and_restores_all(self) -> None:
         plan, everyone = rebuild(), ["m1", "m2", "m3"]
         for kind in ("lock", "fence", "restore beside", "preflight", *DESTRUCTIVE, "unlock"):
-            assert on(plan, kind) == everyone, kind
+            assert step_members(plan, kind) == everyone, kind
         assert plan.source is not None
-        assert on(plan, "build source") == [plan.source.member] == [plan.source_on]
-        assert on(plan, "ship") == [""], "one step copies the db to all members"
+        assert step_members(plan, "build source") == [plan.source.member] == [plan.source_on]
+        assert step_members(plan, "ship") == [""], "one step copies the db to all members"
         for name in everyone:
             assert name == plan.source_on or f"ssh host{name[1:]} " in commands(plan, "ship", "")
         assert kinds(plan).index("restore beside") < kinds(plan).index("ship") < kinds(plan).index("preflight")
@@ -145,12 +145,17 @@ class TestMembers:
 
     def test_start_as_is_rejoins_a_damaged_member_instead_of_starting_it(self) -> None:
         plan = start_as_is()
-        assert on(plan, "lock") == on(plan, "fence") == on(plan, "unlock") == ["m1", "m2", "m3"]
+        assert (
+            step_members(plan, "lock")
+            == step_members(plan, "fence")
+            == step_members(plan, "unlock")
+            == ["m1", "m2", "m3"]
+        )
         for kind in ("copy aside", "preflight", "configure", "start"):
-            assert on(plan, kind) == ["m1", "m2"], kind
+            assert step_members(plan, kind) == ["m1", "m2"], kind
         assert plan.member("m3").role == "leave fenced"
         assert "entry 50" in plan.member("m3").why
-        assert on(plan, "join anew") == ["m3"]
+        assert step_members(plan, "join anew") == ["m3"]
         assert plan.warning_reasons == ()
         text = commands(plan, "join anew", "m3")
         assert (
@@ -161,7 +166,7 @@ class TestMembers:
     def test_member_with_another_clusters_disk_stays_fenced(self) -> None:
         foreign = member(3, db(90), log(3, 100, cluster=0xBAD))
         plan = plan_of(survey(sound(1), sound(2), foreign))
-        assert on(plan, "join anew") == []
+        assert step_members(plan, "join anew") == []
         assert ("member-stays-fenced", "m3") in [reason.key for reason in plan.warning_reasons]
 
     @pytest.mark.parametrize("plan", [rebuild(), start_as_is()], ids=["rebuild", "start as is"])
@@ -225,13 +230,13 @@ class TestRunbook:
 
     def test_read_only_disk_is_refused_unless_its_member_is_excluded(self) -> None:
         """An excluded member's disk is still read. A data dir that was copied off its host may be read-only."""
-        read_only = holed(1)
+        read_only = damaged_member(1)
         assert isinstance(read_only.place, DiskLayout)
         read_only = dataclasses.replace(
             read_only,
             place=dataclasses.replace(read_only.place, obstacle="it is read-only", remedy="remount it", read_only=True),
         )
-        evidence = survey(read_only, holed(2), holed(3))
+        evidence = survey(read_only, damaged_member(2), damaged_member(3))
         with refuses("layout-obstacle") as refused:
             plan_of(evidence)
         assert "it is read-only" in refused.value.message
@@ -248,12 +253,12 @@ class TestRunbook:
         )
 
     def test_paths_with_spaces_or_quotes_are_quoted(self) -> None:
-        base = holed(1)
+        base = damaged_member(1)
         assert not isinstance(base.place, Unknown)
         odd = dataclasses.replace(
             base, place=dataclasses.replace(base.place, data_dir="/var/my data", work="/var/o'work")
         )
-        plan = plan_of(survey(odd, holed(2), holed(3)))
+        plan = plan_of(survey(odd, damaged_member(2), damaged_member(3)))
         assert "'/var/my data/member/snap'/" in commands(plan, "set aside", "m1")
         assert " /var/my data" not in commands(plan, "set aside", "m1")
 
@@ -286,7 +291,7 @@ class TestToken:
     """A rebuilt cluster never has the identity of an old one."""
 
     def test_each_rebuild_gets_a_new_token(self) -> None:
-        surveyed = survey(*(holed(n) for n in (1, 2, 3)))
+        surveyed = survey(*(damaged_member(n) for n in (1, 2, 3)))
         tokens = {plan_of(surveyed, run=run).token for run in ("r1", "r2")}
         assert len(tokens) == 2
         assert not tokens & {"", "old"}
@@ -312,7 +317,7 @@ class TestRefusals:
         assert plan_of(survey(*(member(n, db(90, auth=True), log(n, 100)) for n in (1, 2, 3)))).auth_enabled
 
     @pytest.mark.parametrize(
-        "surveyed", [survey(sound(1), sound(2)), survey(holed(1), holed(2))], ids=["start", "rebuild"]
+        "surveyed", [survey(sound(1), sound(2)), survey(damaged_member(1), damaged_member(2))], ids=["start", "rebuild"]
     )
     def test_unsurveyed_voter_must_be_declared_powered_off(self, surveyed: Survey) -> None:
         for named in ((), ("m4",)):
@@ -333,15 +338,15 @@ class TestRefusals:
 
     def test_error_for_an_unknown_source_lists_the_valid_ones(self) -> None:
         with pytest.raises(UsageError) as caught:
-            plan_of(survey(*(holed(n) for n in (1, 2, 3))), source_id="nonsense")
+            plan_of(survey(*(damaged_member(n) for n in (1, 2, 3))), source_id="nonsense")
         assert "m1: bare db" in caught.value.hint
 
     def test_member_without_a_config_cannot_be_recovered_in_place(self) -> None:
         without = dataclasses.replace(
-            holed(2), config=Unknown(code="skipped", unknown="only the data dir was surveyed")
+            damaged_member(2), config=Unknown(code="skipped", unknown="only the data dir was surveyed")
         )
         with refuses("config-unknown"):
-            plan_of(survey(holed(1), without, holed(3)))
+            plan_of(survey(damaged_member(1), without, damaged_member(3)))
 
     def test_snapshot_without_any_member_is_refused(self) -> None:
         with pytest.raises((Refused, NoSource, UsageError)):
@@ -349,30 +354,30 @@ class TestRefusals:
 
 
 def test_chosen_source_determines_the_loss_and_the_bump() -> None:
-    plan = plan_of(survey(*(holed(n) for n in (1, 2, 3))), source_id="m2: bare db")
+    plan = plan_of(survey(*(damaged_member(n) for n in (1, 2, 3))), source_id="m2: bare db")
     assert plan.source_on == "m2"
     assert (plan.loss_at_most, plan.bump) == (10, 1_000_000)
     assert plan.least_revision == 1_000_090
 
 
 def test_plan_warns_if_etcdutl_cannot_bump_the_revision() -> None:
-    plan = plan_of(survey(*(holed(n, hole=95) for n in (1, 2, 3)), bump=False))
+    plan = plan_of(survey(*(damaged_member(n, hole=95) for n in (1, 2, 3)), bump=False))
     assert plan.bump == 0
     assert "revision-not-bumped" in [reason.code for reason in plan.warning_reasons]
 
 
 def test_plan_records_which_members_were_running() -> None:
     """A rollback restarts those members."""
-    base = holed(1)
+    base = damaged_member(1)
     assert not isinstance(base.process, Unknown)
     running = dataclasses.replace(base, process=dataclasses.replace(base.process, pids=(17,)))
-    members: tuple[PlanMember, ...] = plan_of(survey(running, holed(2), holed(3))).members
+    members: tuple[PlanMember, ...] = plan_of(survey(running, damaged_member(2), damaged_member(3))).members
     assert [member.was_running for member in members] == [True, False, False]
 
 
-def checked(number: int, version: str) -> MemberEvidence:
+def with_corrupt_check(number: int, version: str) -> MemberEvidence:
     """Return a damaged systemd member with the initial corruption check enabled, as Kubespray configures it."""
-    base = holed(number)
+    base = damaged_member(number)
     assert isinstance(base.config, MemberConfig)
     assert isinstance(base.db, DbEvidence)
     return dataclasses.replace(
@@ -386,7 +391,7 @@ def checked(number: int, version: str) -> MemberEvidence:
 
 @pytest.mark.parametrize(("version", "staggered"), [("3.5.30", False), ("3.6.1", True)])
 def test_first_start_disables_the_corruption_check_or_is_staggered(version: str, staggered: bool) -> None:
-    plan = plan_of(survey(*(checked(n, version) for n in (1, 2, 3))))
+    plan = plan_of(survey(*(with_corrupt_check(n, version) for n in (1, 2, 3))))
     wanted = {} if staggered else {"experimental-initial-corrupt-check": "false"}
     assert [configuration.first_start_settings(plan, member) for member in plan.members] == [wanted] * 3
     assert configuration.needs_staggered_start(plan) is staggered
@@ -396,7 +401,7 @@ def test_first_start_disables_the_corruption_check_or_is_staggered(version: str,
 
 @pytest.mark.parametrize(("unreachable", "fault"), [("no route to host", ""), ("", "systemctl: timed out")])
 def test_plan_warns_of_a_control_plane_that_cannot_be_stopped(unreachable: str, fault: str) -> None:
-    surveyed = survey(*(holed(n) for n in (1, 2, 3)))
+    surveyed = survey(*(damaged_member(n) for n in (1, 2, 3)))
     silent = HostEvidence(name="cp1", roles=("control-plane",), unreachable=unreachable, fault=fault)
     worker = dataclasses.replace(silent, name="w1", roles=())
     (reason,) = plan_of(dataclasses.replace(surveyed, hosts=(silent, worker))).warning_reasons
@@ -407,7 +412,7 @@ def test_plan_warns_of_a_control_plane_that_cannot_be_stopped(unreachable: str, 
 def test_plan_needs_working_binaries_on_at_least_one_host() -> None:
     hung = Unknown(unknown="/usr/bin/etcd --version did not end within 10 s")
     unit = SystemdDeployment(unit="etcd.service")
-    members = [dataclasses.replace(holed(n), deployment=unit, tools=hung) for n in (1, 2, 3)]
+    members = [dataclasses.replace(damaged_member(n), deployment=unit, tools=hung) for n in (1, 2, 3)]
     with refuses("binaries-missing") as caught:
         make_plan(survey(*members), decide(survey(*members)), run="r1", tools="")
     assert hung.unknown in caught.value.message

@@ -10,12 +10,12 @@ from requorum.run.engine import runbook
 from requorum.run.support import mirrors, space
 
 from .evidence import survey
-from .test_plan import holed, plan_of
+from .test_plan import damaged_member, plan_of
 
 
 def surveyed(*, python, **place):
     """Return a survey of three members that need a rebuild. ``python`` says which hosts have Python."""
-    members = [holed(number) for number in (1, 2, 3)]
+    members = [damaged_member(number) for number in (1, 2, 3)]
     members = [dataclasses.replace(member, place=dataclasses.replace(member.place, **place)) for member in members]
     members = [dataclasses.replace(member, host=f"host-{member.name}") for member in members]
     hosts = tuple(

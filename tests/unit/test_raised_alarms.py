@@ -9,7 +9,7 @@ ETCDCTL = "etcdctl --endpoints=http://10.0.0.1:2379"
 NAMES = {1: "m1", 2: "m2"}
 
 
-def said(*raised: tuple[int, int]) -> str:
+def explanation(*raised: tuple[int, int]) -> str:
     """Return the explanation for alarms given as (member ID, alarm type)."""
     response = {"alarms": [{"memberID": member, "alarm": kind} for member, kind in raised]}
     return alarms.explain(alarms.parse(response), NAMES, ETCDCTL, 41)
@@ -18,11 +18,11 @@ def said(*raised: tuple[int, int]) -> str:
 def test_no_alarms_give_no_explanation() -> None:
     """etcd omits the list if it is empty."""
     assert alarms.parse({"header": {}}) == ()
-    assert said() == ""
+    assert explanation() == ""
 
 
 def test_nospace_advice_frees_space_before_disarming() -> None:
-    text = said((1, 1), (2, 1))
+    text = explanation((1, 1), (2, 1))
     assert "the alarms NOSPACE (raised by m1), NOSPACE (raised by m2) are active" in text
     commands = [
         f"`{ETCDCTL} --command-timeout=1h {words}`"
@@ -34,7 +34,7 @@ def test_nospace_advice_frees_space_before_disarming() -> None:
 @pytest.mark.parametrize("others", [(), ((1, 1),)], ids=["alone", "with NOSPACE"])
 def test_corrupt_takes_precedence_over_nospace(others: tuple[tuple[int, int], ...]) -> None:
     """``alarm disarm`` clears every alarm, so following the NOSPACE advice would also clear CORRUPT."""
-    text = said(*others, (0x77, 2))
+    text = explanation(*others, (0x77, 2))
     assert "CORRUPT (raised by former member 77)" in text
     assert "never disarms" in text
     assert "compact" not in text
@@ -42,4 +42,4 @@ def test_corrupt_takes_precedence_over_nospace(others: tuple[tuple[int, int], ..
 
 def test_unknown_alarm_type_is_reported_by_number() -> None:
     assert alarms.parse({"alarms": [{"memberID": 1, "alarm": 7}]}) == (Alarm(kind="7", member_id=1),)
-    assert "the alarm 7 (raised by m1) is active" in said((1, 7))
+    assert "the alarm 7 (raised by m1) is active" in explanation((1, 7))

@@ -121,13 +121,15 @@ def read(changes: Sequence[Change], compact: int, *, rest: bool = False) -> Reco
     return reader
 
 
-def known(read: Records, kept: int) -> tuple[object, ...]:
+def observable_state(reader: Records, kept: int) -> tuple[object, ...]:
     """Return everything that callers use from a reader, with only the last ``kept`` states."""
-    states = read.finish()
+    states = reader.finish()
     last: tuple[array[int], ...] = (states.revisions[-kept:], states.live[-kept:], states.totals[-kept:])
     assert len(states.revisions) == len(states.live) == len(states.totals)
-    checksums = sorted((key, number) for part in read.live_checksums.shards for key, number in zip(*part, strict=True))
-    return read.last_main, checksums, read.live, read.gaps, last
+    checksums = sorted(
+        (key, number) for part in reader.live_checksums.shards for key, number in zip(*part, strict=True)
+    )
+    return reader.last_main, checksums, reader.live, reader.gaps, last
 
 
 @settings(deadline=None, max_examples=examples(400))
@@ -150,7 +152,7 @@ def test_joined_parts_equal_a_single_pass(
         joined = read(history[: ends[0]], compact)
         for begin, end in itertools.pairwise(ends):
             assert joined.join(read(history[begin:end], compact, rest=True))
-        assert known(joined, kept) == known(whole, kept)
+        assert observable_state(joined, kept) == observable_state(whole, kept)
 
 
 def test_parts_out_of_revision_order_are_not_joined() -> None:

@@ -18,7 +18,7 @@ from requorum.verdict.explain.summary import summarize
 from requorum.verdict.model import RolledBackWrites
 
 from .evidence import THREE, db, finding_codes, sound, survey
-from .test_weaker import START, broken, plan_of
+from .test_plan_regressions import START, broken, plan_of
 
 RUN = LeftoverRun(
     run="R-1",
@@ -32,37 +32,44 @@ RUN = LeftoverRun(
 UNDO = LeftoverRun(
     run="R-2", path="/w/R-2", cluster="demo", state="finished", holds=(), source_db="/w/R-1/rolled-back.db"
 )
-LACKING = (RolledBackWrites(run="R-1", writes=7),)
+SET_ASIDE_WRITES = (RolledBackWrites(run="R-1", writes=7),)
 SOUND = survey(*map(sound, THREE))
 
 
-def keeping(evidence, *runs):
+def with_leftover_runs(evidence, *runs):
     return replace(evidence, members=tuple(replace(member, around=Leftovers(runs=runs)) for member in evidence.members))
 
 
 def with_snapshot(path, revision, run=RUN):
     saved = SnapshotEvidence(path=path, host="", db=db(10, revision=revision, saved=True, path=path))
-    return replace(keeping(SOUND, run), snapshots=(saved,))
+    return replace(with_leftover_runs(SOUND, run), snapshots=(saved,))
 
 
 @pytest.mark.parametrize("evidence", [SOUND, broken()], ids=["start as is", "rebuild"])
 def test_verdict_plan_and_hooks_report_the_set_aside_writes(evidence, tmp_path):
-    evidence = keeping(evidence, RUN)
+    evidence = with_leftover_runs(evidence, RUN)
     verdict, plan = decide(evidence), plan_of(evidence)
-    assert (verdict.rolled_back_writes, plan.rolled_back_writes, plan.loss_at_most) == (LACKING, LACKING, 0)
+    assert (verdict.rolled_back_writes, plan.rolled_back_writes, plan.loss_at_most) == (
+        SET_ASIDE_WRITES,
+        SET_ASIDE_WRITES,
+        0,
+    )
     assert RUN.run in verdict.summary
     assert RUN.run in summarize(evidence, verdict).loss
-    assert effective_plan.apply_decision(START, effective_plan.make_decision(START, plan)).rolled_back_writes == LACKING
+    assert (
+        effective_plan.apply_decision(START, effective_plan.make_decision(START, plan)).rolled_back_writes
+        == SET_ASIDE_WRITES
+    )
     facts = environment.environment(Journal(directory=tmp_path, plan=plan), "apps")
     assert (facts["REQUORUM_HOOK_LOSS"], facts["REQUORUM_HOOK_LOST_MAX"]) == ("unknown", "")
 
 
 @pytest.mark.parametrize("loss", [{}, {"unproven": "why"}, {"loss_at_most": 2}, {"loss_at_most": -1}])
 def test_confirmation_prompt_mentions_the_set_aside_writes(loss, tmp_path):
-    journal = Journal(directory=tmp_path, plan=replace(plan_of(keeping(SOUND, RUN)), **loss))
+    journal = Journal(directory=tmp_path, plan=replace(plan_of(with_leftover_runs(SOUND, RUN)), **loss))
     with Connections({}) as connections:
         question = confirm.prompt_text(Context(journal=journal, connections=connections, ask=lambda _: False))
-    assert rolled_back.format_caveat(LACKING) in question
+    assert rolled_back.format_caveat(SET_ASIDE_WRITES) in question
 
 
 @pytest.mark.parametrize(
@@ -77,7 +84,7 @@ def test_confirmation_prompt_mentions_the_set_aside_writes(loss, tmp_path):
     ids=["undone", "undo cleaned up", "undo rolled back", "snapshot from before the writes", "undo of the undo"],
 )
 def test_writes_are_reported_until_they_are_restored(runs, expected):
-    assert rolled_back.writes_by_run(keeping(SOUND, *runs)) == expected
+    assert rolled_back.writes_by_run(with_leftover_runs(SOUND, *runs)) == expected
 
 
 @pytest.mark.parametrize(("revision", "short"), [(107, 0), (102, 5), (100, 7)])
@@ -90,7 +97,7 @@ def test_set_aside_data_brings_back_only_the_writes_that_it_holds(revision, shor
 def test_set_aside_data_that_is_not_chosen_stays_out_of_service():
     evidence = with_snapshot(UNDO.source_db, 107)
     disk = next(source for source in decide(evidence).sources if source.member)
-    assert plan_of(evidence, source_id=disk.id).rolled_back_writes == LACKING
+    assert plan_of(evidence, source_id=disk.id).rolled_back_writes == SET_ASIDE_WRITES
 
 
 @pytest.mark.parametrize(("path", "dangers"), [(UNDO.source_db, []), ("/backup.db", ["snapshot-ahead"])])

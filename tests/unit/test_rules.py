@@ -83,7 +83,7 @@ def test_loss_page_lists_every_condition_that_voids_the_proof() -> None:
 
 @pytest.mark.parametrize("script", EXAMPLES, ids=range(1, len(EXAMPLES) + 1))
 def test_example_gets_its_expected_verdict(script: str) -> None:
-    scripts.play(script)
+    scripts.assert_verdict(script)
 
 
 def test_there_are_examples_of_every_letter() -> None:

@@ -6,8 +6,8 @@ import pytest
 
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.verdict.cluster.shutdown_record import describe_mismatch, disk_state
-from tests.property.lives.past import drawn
-from tests.property.lives.reported import survey_of
+from tests.property.lives.evidence import survey_of
+from tests.property.lives.history import generate_cluster
 
 
 @pytest.mark.parametrize(
@@ -21,7 +21,7 @@ from tests.property.lives.reported import survey_of
     ],
 )
 def test_the_mismatch_names_the_value_that_went_down(term, index, expected):
-    life = drawn(0, plain=True)
+    life = generate_cluster(0, plain=True)
     life.bare = False  # a shutdown record needs the configuration
     member = survey_of(life).members[0]
     disk = replace(disk_state(member), term=3, index=20, commit=20)

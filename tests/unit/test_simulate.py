@@ -35,7 +35,7 @@ def read(revision: int) -> bytes:
     return bytes_field(1, b"a") + int_field(4, revision)
 
 
-def guard(target: str, result: int, value: int | bytes, key: bytes = b"a", end: bytes = b"") -> bytes:
+def condition(target: str, result: int, value: int | bytes, key: bytes = b"a", end: bytes = b"") -> bytes:
     """Encode a Compare, which is a transaction's condition."""
     kinds = {"version": (0, 4), "create": (1, 5), "mod": (2, 6), "value": (3, 7), "lease": (4, 8)}
     kind, number = kinds[target]
@@ -77,7 +77,7 @@ def log(*raft_requests: tuple[int, bytes], first: int = 100) -> list[Entry]:
 
 
 PUT, DELETE, TXN, COMPACTION, GRANT, REVOKE, ALARM, CHECKPOINT, AUTH, VERSION = 4, 5, 6, 7, 8, 9, 10, 11, 1000, 1300
-NOTHING_HELD = b"no such key"
+MISSING_KEY = b"no such key"
 
 
 def store() -> Store:
@@ -169,7 +169,7 @@ def test_ranges_are_half_open_and_a_zero_byte_means_no_end(key: bytes, end: byte
     assert outcome.revision == (10 if len(left) == 3 else 11)
 
 
-HOLDS = [
+TRUE_CONDITIONS = [
     ("version", EQUAL, 2),
     ("version", GREATER, 1),
     ("version", LESS, 3),
@@ -183,7 +183,7 @@ HOLDS = [
     ("value", LESS, b"onf"),
     ("lease", EQUAL, 0),
 ]
-FAILS = [
+FALSE_CONDITIONS = [
     ("version", EQUAL, 1),
     ("version", GREATER, 2),
     ("version", LESS, 2),
@@ -196,27 +196,27 @@ FAILS = [
 ]
 
 
-@pytest.mark.parametrize(("target", "result", "value"), HOLDS)
+@pytest.mark.parametrize(("target", "result", "value"), TRUE_CONDITIONS)
 def test_true_condition_runs_the_success_branch(target: str, result: int, value: int | bytes) -> None:
-    state, outcome = apply((TXN, txn([guard(target, result, value)], [Op.put(put(b"s"))], [Op.put(put(b"f"))])))
+    state, outcome = apply((TXN, txn([condition(target, result, value)], [Op.put(put(b"s"))], [Op.put(put(b"f"))])))
     assert outcome.writes == (100,)
     assert b"s" in state.keys
     assert b"f" not in state.keys
 
 
-@pytest.mark.parametrize(("target", "result", "value"), FAILS)
+@pytest.mark.parametrize(("target", "result", "value"), FALSE_CONDITIONS)
 def test_false_condition_runs_the_failure_branch(target: str, result: int, value: int | bytes) -> None:
     """A read-only failure branch, which Kubernetes uses, adds no revision."""
-    state, outcome = apply((TXN, txn([guard(target, result, value)], [Op.put(put(b"s"))], [Op.put(put(b"f"))])))
+    state, outcome = apply((TXN, txn([condition(target, result, value)], [Op.put(put(b"s"))], [Op.put(put(b"f"))])))
     assert outcome.writes == (100,)
     assert b"f" in state.keys
     assert b"s" not in state.keys
-    reads = txn([guard(target, result, value)], [Op.put(put(b"s"))], [Op.read(read(0))])
+    reads = txn([condition(target, result, value)], [Op.put(put(b"s"))], [Op.read(read(0))])
     assert apply((TXN, reads))[1] == Outcome(10, (), ())
 
 
 def test_all_conditions_must_be_true() -> None:
-    good, bad = guard("version", EQUAL, 2), guard("mod", EQUAL, 1)
+    good, bad = condition("version", EQUAL, 2), condition("mod", EQUAL, 1)
     assert apply((TXN, txn([good, bad], [Op.put(put(b"s"))])))[1].revision == 10
     assert apply((TXN, txn([good, good], [Op.put(put(b"s"))])))[1].revision == 11
     assert apply((TXN, txn([], [Op.put(put(b"s"))])))[1].revision == 11
@@ -238,20 +238,20 @@ def test_all_conditions_must_be_true() -> None:
 def test_missing_key_compares_as_zero_and_fails_value_conditions(
     target: str, result: int, value: int | bytes, holds: bool
 ) -> None:
-    for end in (b"", NOTHING_HELD + b"\xff"):
-        body = txn([guard(target, result, value, NOTHING_HELD, end)], [Op.put(put(b"s"))])
+    for end in (b"", MISSING_KEY + b"\xff"):
+        body = txn([condition(target, result, value, MISSING_KEY, end)], [Op.put(put(b"s"))])
         assert apply((TXN, body))[1].revision == (11 if holds else 10)
 
 
 def test_range_condition_must_hold_for_every_key() -> None:
     for result, number, holds in ((GREATER, 0, True), (EQUAL, 1, False), (LESS, 3, True)):
-        body = txn([guard("version", result, number, b"a", b"\0")], [Op.put(put(b"s"))])
+        body = txn([condition("version", result, number, b"a", b"\0")], [Op.put(put(b"s"))])
         assert apply((TXN, body))[1].revision == (11 if holds else 10)
-    assert apply((TXN, txn([guard("version", EQUAL, 1, b"b", b"d")], [Op.put(put(b"s"))])))[1].revision == 11
+    assert apply((TXN, txn([condition("version", EQUAL, 1, b"b", b"d")], [Op.put(put(b"s"))])))[1].revision == 11
 
 
 def test_conditions_see_the_effects_of_earlier_entries() -> None:
-    create = txn([guard("mod", EQUAL, 0, b"n")], [Op.put(put(b"n"))], [Op.read(read(0))])
+    create = txn([condition("mod", EQUAL, 0, b"n")], [Op.put(put(b"n"))], [Op.read(read(0))])
     _, outcome = apply((TXN, create), (TXN, create), (DELETE, delete(b"n")), (TXN, create))
     assert outcome.writes == (100, 102, 103)
 
@@ -290,7 +290,7 @@ def test_delete_then_put_in_one_transaction_recreates_the_key() -> None:
         Op.read(read(11)),
         Op.read(read(4)),
         Op.txn(txn([], [Op.put(put(b"z", lease=5))])),
-        Op.txn(txn([guard("version", EQUAL, 1)], [], [Op.read(read(99))])),
+        Op.txn(txn([condition("version", EQUAL, 1)], [], [Op.read(read(99))])),
     ],
 )
 def test_one_invalid_operation_fails_the_whole_transaction(bad: bytes) -> None:
@@ -308,7 +308,7 @@ def test_compact_and_current_revisions_are_readable(revision: int) -> None:
 
 def test_nested_conditions_see_the_state_before_the_transaction() -> None:
     """etcd evaluates all conditions before it runs any operation."""
-    inner = txn([guard("version", EQUAL, 0, b"z")], [Op.put(put(b"then"))], [Op.put(put(b"else"))])
+    inner = txn([condition("version", EQUAL, 0, b"z")], [Op.put(put(b"then"))], [Op.put(put(b"else"))])
     state, outcome = apply((TXN, txn([], [Op.put(put(b"z")), Op.txn(inner)])))
     assert outcome.revision == 11
     assert b"then" in state.keys
@@ -316,7 +316,7 @@ def test_nested_conditions_see_the_state_before_the_transaction() -> None:
 
 
 def test_write_in_a_nested_transaction_adds_a_revision() -> None:
-    deep = txn([guard("version", EQUAL, 9)], [], [Op.txn(txn([], [Op.delete(delete(b"c"))]))])
+    deep = txn([condition("version", EQUAL, 9)], [], [Op.txn(txn([], [Op.delete(delete(b"c"))]))])
     state, outcome = apply((TXN, txn([], [Op.txn(deep)])))
     assert outcome.revision == 11
     assert b"c" not in state.keys
@@ -416,9 +416,11 @@ def test_undecodable_entry_counts_as_a_possible_write() -> None:
 
 
 def test_required_keys_cover_all_branches_and_nested_transactions() -> None:
-    inner = txn([guard("mod", EQUAL, 1, b"g2")], [Op.delete(delete(b"d2"))], [Op.put(put(b"p2"))])
+    inner = txn([condition("mod", EQUAL, 1, b"g2")], [Op.delete(delete(b"d2"))], [Op.put(put(b"p2"))])
     body = txn(
-        [guard("mod", EQUAL, 1, b"g1"), guard("mod", EQUAL, 1, b"h", b"i")], [Op.txn(inner)], [Op.put(put(b"p1"))]
+        [condition("mod", EQUAL, 1, b"g1"), condition("mod", EQUAL, 1, b"h", b"i")],
+        [Op.txn(inner)],
+        [Op.put(put(b"p1"))],
     )
     entries = log(
         (TXN, body),

@@ -37,7 +37,7 @@ from .refusals import refuses
 CONTAINERD, CRIO = "/run/containerd/containerd.sock", "/var/run/crio/crio.sock"
 
 
-def unit(argv: tuple[str, ...], **more: object) -> Unit:
+def unit(argv: tuple[str, ...], **overrides: object) -> Unit:
     """Return a kubelet unit with the given command line."""
     defaults = {
         "name": kubelet.UNIT,
@@ -57,7 +57,7 @@ def unit(argv: tuple[str, ...], **more: object) -> Unit:
         "fences": (),
         "before": "",
     }
-    return Unit(**{**defaults, **more})  # type: ignore[arg-type]
+    return Unit(**{**defaults, **overrides})  # type: ignore[arg-type]
 
 
 class TestKubelet:
@@ -110,10 +110,10 @@ def test_image_reference_gives_the_version_and_canonical_name(image: str, versio
 class TestLogs:
     """Reading container logs, of which there is one per start."""
 
-    def log(self, folder: Path, number: int, *lines: str, ago: float = 0.0) -> None:
+    def log(self, directory: Path, number: int, *lines: str, ago: float = 0.0) -> None:
         """Write a container log in the CRI format."""
         stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(time.time() - ago))
-        path = folder / f"kube-system_etcd-cp1_0123/etcd/{number}.log"
+        path = directory / f"kube-system_etcd-cp1_0123/etcd/{number}.log"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text("".join(f"{stamp}.08Z stderr F {line}\n" for line in lines))
 
@@ -155,7 +155,7 @@ class TestLogs:
         assert pod_logs.diagnose_restarts(*words) == "", "the previous container stopped long ago"
 
 
-def stored(*webhooks: bytes) -> bytes:
+def webhook_configuration(*webhooks: bytes) -> bytes:
     """Encode a webhook configuration as Kubernetes stores it."""
     raw = bytes_field(1, bytes_field(1, b"name")) + b"".join(bytes_field(2, webhook) for webhook in webhooks)
     return b"k8s\x00" + bytes_field(1, b"type") + bytes_field(2, raw)
@@ -174,13 +174,13 @@ class TestAfterCare:
     """Warnings about stored objects that may block Kubernetes after a recovery."""
 
     def test_only_fail_closed_service_webhooks_are_reported(self) -> None:
-        (note,) = aftercare.webhook_notes(KEY, stored(webhook(b"Ignore", b"other"), webhook(b"Fail")))
+        (note,) = aftercare.webhook_notes(KEY, webhook_configuration(webhook(b"Ignore", b"other"), webhook(b"Fail")))
         assert "kubectl delete validatingwebhookconfiguration policy" in note
         assert "guards/guard" in note
         assert "other" not in note
-        assert aftercare.webhook_notes(KEY, stored(webhook(b"Ignore"))) == ()
-        assert aftercare.webhook_notes(KEY, stored(bytes_field(2, bytes_field(3, b"https://x")))) == ()
-        assert aftercare.webhook_notes("/registry/pods/a/b", stored(webhook(b"Fail"))) == ()
+        assert aftercare.webhook_notes(KEY, webhook_configuration(webhook(b"Ignore"))) == ()
+        assert aftercare.webhook_notes(KEY, webhook_configuration(bytes_field(2, bytes_field(3, b"https://x")))) == ()
+        assert aftercare.webhook_notes("/registry/pods/a/b", webhook_configuration(webhook(b"Fail"))) == ()
 
     @given(st.binary(max_size=60))
     def test_arbitrary_values_do_not_crash(self, raw: bytes) -> None:

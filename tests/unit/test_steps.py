@@ -76,19 +76,19 @@ def test_unknown_step_kind_is_rejected() -> None:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rung:
+class BellResult:
     """The toy step's result: how many times the bell was rung."""
 
     times: int
 
 
-def toy(bell: Path) -> StepType[None, Rung]:
+def toy_step_type(bell: Path) -> StepType[None, BellResult]:
     """Return a step type that appends a line to ``bell``. It borrows the existing kind "ship"."""
 
-    def do(_: Context, __: None) -> Rung:
+    def do(_: Context, __: None) -> BellResult:
         with bell.open("a") as file:
             file.write("ding\n")
-        return Rung(times=len(bell.read_text().splitlines()))
+        return BellResult(times=len(bell.read_text().splitlines()))
 
     def undo(_: Context, __: None) -> None:
         bell.unlink(missing_ok=True)
@@ -98,13 +98,13 @@ def toy(bell: Path) -> StepType[None, Rung]:
         description="rings a bell",
         runbook_lines=lambda _, __: (f"echo ding >> {bell}",),
         do=do,
-        result=Rung,
+        result=BellResult,
         undo=undo,
         undo_title="silence the bell",
     )
 
 
-class Told:
+class RecordingProgress:
     """A progress listener that records its events."""
 
     def __init__(self) -> None:
@@ -121,11 +121,11 @@ class Told:
 def bell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Register the toy step for one test, and return the file that it writes."""
     monkeypatch.setenv("REQUORUM_STATE_DIR", str(tmp_path / "state"))
-    monkeypatch.setitem(registry.TYPES, "ship", toy(tmp_path / "bell"))
+    monkeypatch.setitem(registry.TYPES, "ship", toy_step_type(tmp_path / "bell"))
     return tmp_path / "bell"
 
 
-def run_of(plan: Plan) -> Context:
+def new_context(plan: Plan) -> Context:
     """Return the context of a new run that has no hosts."""
     run_journal = journal.create(plan)
     return Context(journal=run_journal, connections=Connections({}), ask=lambda _: True)
@@ -136,12 +136,12 @@ def test_new_step_type_works_from_plan_to_rollback(bell: Path) -> None:
     phases = tuple(Phase(title=f"ring {step.id}", steps=(step,)) for step in steps)
     plan = replace(test_plan.rebuild(), members=(), phases=phases)
     assert f"echo ding >> {bell}" in runbook.as_text(plan)
-    context, progress = run_of(plan), Told()
+    context, progress = new_context(plan), RecordingProgress()
     execute.execute(context, progress)
     assert bell.read_text() == "ding\nding\n"
     reloaded = journal.load("r1")
     assert reloaded.state == journal.FINISHED
-    assert registry.TYPES["ship"].result_in(reloaded) == Rung(times=1), "the first step of this kind"
+    assert registry.TYPES["ship"].result_in(reloaded) == BellResult(times=1), "the first step of this kind"
     execute.execute(replace(context, journal=reloaded), progress)
     assert bell.read_text() == "ding\nding\n", "completed steps are not repeated"
     rollback.roll_back(replace(context, journal=reloaded), progress)
@@ -160,7 +160,7 @@ def test_new_step_type_works_from_plan_to_rollback(bell: Path) -> None:
 def test_invalid_result_in_the_journal_is_a_usage_error(bell: Path) -> None:
     step = Step(id="01-ship", kind="ship", member="")
     plan = replace(test_plan.rebuild(), members=(), phases=(Phase(title="ring", steps=(step,)),))
-    context = run_of(plan)
+    context = new_context(plan)
     context.journal.write(journal.DONE, step.id, result={"times": "many"})
     with pytest.raises(UsageError, match="cannot read the result of step '01-ship'"):
         registry.TYPES["ship"].result_in(journal.load("r1"))
@@ -170,7 +170,7 @@ def test_invalid_result_in_the_journal_is_a_usage_error(bell: Path) -> None:
 # -- runs started by an older release ----------------------------------------------------------------------------------
 
 
-BEFORE = {
+OLD_ROLLBACKS = {
     "rebuild": (
         test_plan.rebuild(),
         [
@@ -193,10 +193,10 @@ BEFORE = {
 }
 
 
-@pytest.mark.parametrize("name", BEFORE)
+@pytest.mark.parametrize("name", OLD_ROLLBACKS)
 def test_rollback_started_by_an_older_release_resumes_in_order(name: str, bell: Path) -> None:
     """Older releases recorded each undone step as "title: step ID". Those steps must not be undone again."""
-    plan, order = BEFORE[name]
+    plan, order = OLD_ROLLBACKS[name]
     plan = replace(
         plan, phases=tuple(phase for phase in plan.phases if phase.steps[0].kind not in ("ship", "join anew"))
     )
@@ -220,6 +220,6 @@ def test_rollback_started_by_an_older_release_resumes_in_order(name: str, bell: 
 def test_copy_is_not_restored_if_etcd_was_never_unfenced(bell: Path) -> None:
     """The copy may be incomplete, and the original data is unchanged."""
     plan = test_plan.start_as_is()
-    context = run_of(replace(plan, members=()))
+    context = new_context(replace(plan, members=()))
     copy_aside.undo(context, plan.member("m1"))
     assert bell.parent.is_dir()

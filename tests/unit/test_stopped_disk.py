@@ -24,7 +24,7 @@ def running(stopped):
     return replace(stopped, process=replace(stopped.process, pids=(7,)))
 
 
-def row(third, *others, **fields):
+def rule_code_for(third, *others, **fields):
     """Return the verdict's rule code, after checking that the procedures keep the disk exactly if the verdict does."""
     evidence = replace(survey(*(others or (serving(1), serving(2))), third), **fields)
     verdict = decide(evidence)
@@ -64,38 +64,38 @@ MAY_BE_AHEAD = {
 
 @pytest.mark.parametrize("case", NOT_AHEAD)
 def test_disk_that_is_not_ahead_leaves_the_quorum_trusted(case):
-    assert row(NOT_AHEAD[case]) == "quorum-running"
+    assert rule_code_for(NOT_AHEAD[case]) == "quorum-running"
 
 
 @pytest.mark.parametrize("case", AHEAD)
 def test_disk_that_is_ahead_is_reported(case):
-    assert row(AHEAD[case]) == "disk-ahead-of-live"
+    assert rule_code_for(AHEAD[case]) == "disk-ahead-of-live"
 
 
 @pytest.mark.parametrize("case", MAY_BE_AHEAD)
 def test_disk_that_may_be_ahead_is_reported(case):
-    assert row(MAY_BE_AHEAD[case]) == "disk-may-be-ahead-of-live"
+    assert rule_code_for(MAY_BE_AHEAD[case]) == "disk-may-be-ahead-of-live"
 
 
 @pytest.mark.parametrize(("commit", "expected"), [(94, "quorum-running"), (95, "disk-ahead-of-live")])
 def test_overwritten_entries_matter_only_if_committed(commit, expected):
     others = [serving(n, terms=[(1, 2), (95, 3)]) for n in (1, 2)]
-    assert row(member(3, db(90), log(3, 97, commit=commit)), *others) == expected
+    assert rule_code_for(member(3, db(90), log(3, 97, commit=commit)), *others) == expected
 
 
 def test_crashed_leader_is_not_ahead_if_a_follower_has_its_entries():
     """The follower has not yet learned that the entries were committed."""
     leader = member(3, db(103), log(3, 103, commit=103))
-    assert row(leader, serving(1, last=103), serving(2)) == "quorum-running"
-    assert row(leader, serving(1, last=102), serving(2)) == "disk-ahead-of-live"
-    assert row(member(3, db(103), GONE), serving(1, last=103), serving(2)) == "disk-may-be-ahead-of-live"
+    assert rule_code_for(leader, serving(1, last=103), serving(2)) == "quorum-running"
+    assert rule_code_for(leader, serving(1, last=102), serving(2)) == "disk-ahead-of-live"
+    assert rule_code_for(member(3, db(103), GONE), serving(1, last=103), serving(2)) == "disk-may-be-ahead-of-live"
     forks = (Fork(index=102, term=2, groups=(("m1",), ("m3",))),)
-    assert row(leader, serving(1, last=103), serving(2), forks=forks) == "disk-ahead-of-live"
+    assert rule_code_for(leader, serving(1, last=103), serving(2), forks=forks) == "disk-ahead-of-live"
 
 
 @pytest.mark.parametrize(("members", "expected"), [((1, 2), "quorum-running"), ((1,), "live-cluster-forced")])
 def test_unlisted_member_counts_as_removed_only_if_a_majority_remains(members, expected):
-    assert row(sound(3, 95), *(serving(n, members=members) for n in members)) == expected
+    assert rule_code_for(sound(3, 95), *(serving(n, members=members) for n in members)) == expected
 
 
 @pytest.mark.parametrize(("commit", "expected"), [(95, "quorum-running"), (96, "disk-may-be-ahead-of-live")])
@@ -106,7 +106,7 @@ def test_writes_committed_after_the_restore_point_may_be_ahead(commit, expected)
         member(n, db(53, revision=145), wal, live=replace(alive(n, cluster=0xBAD), revision=145, raft_index=53))
         for n, wal in enumerate(wals, 1)
     ]
-    assert row(member(3, db(90), log(3, 100, commit=commit)), *others) == expected
+    assert rule_code_for(member(3, db(90), log(3, 100, commit=commit)), *others) == expected
 
 
 @pytest.mark.parametrize(
@@ -126,7 +126,7 @@ def test_the_record_of_a_rebuild_replaces_the_estimate(records, expected):
         leftovers = Leftovers(runs=(replace(run, rebuilt_cluster_id=cluster, source_revision=revision),))
         wal = replace(log(n, 53, cluster=0xBAD, near=4), restored_at=3)
         rebuilt.append(replace(member(n, db(53, revision=100), wal, live=alive(n, cluster=0xBAD)), around=leftovers))
-    assert row(member(3, db(90), log(3, 90, commit=90)), *rebuilt) == expected
+    assert rule_code_for(member(3, db(90), log(3, 90, commit=90)), *rebuilt) == expected
 
 
 def test_no_disk_is_ahead_without_a_live_cluster():

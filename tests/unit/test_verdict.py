@@ -56,23 +56,23 @@ from .evidence import (
 )
 
 FOREIGN = 0xBAD
-ONLY_NOT_SEEN = "2 of 3 members are serving and have a leader; m3 could not be inspected"
+INACCESSIBLE_SUMMARY = "2 of 3 members are serving and have a leader; m3 could not be inspected"
 """The whole summary, so that any added advice fails the test."""
 
 
-def best(verdict: Verdict) -> Source:
+def rebuild_source(verdict: Verdict) -> Source:
     """Assert that the verdict is a rebuild, and return its source."""
     assert verdict.kind == model.REBUILD, verdict.summary
     assert verdict.source is not None
     return verdict.source
 
 
-def named(verdict: Verdict, name: str) -> Source:
+def source_by_id(verdict: Verdict, name: str) -> Source:
     """Return the source with the given ID."""
     return next(source for source in verdict.sources if source.id == name)
 
 
-def holed(number: int, *, hole: int = 50, last: int = 100, at: int = 90) -> MemberEvidence:
+def with_wal_gap(number: int, *, hole: int = 50, last: int = 100, at: int = 90) -> MemberEvidence:
     """Return a member with one damaged WAL entry, which prevents etcd from starting."""
     return member(number, db(at), log(number, last, hole=hole))
 
@@ -94,15 +94,15 @@ class TestStartAsIs:
         assert verdict.start.revision == 100
 
     def test_damaged_minority_is_left_out_with_a_reason(self) -> None:
-        verdict = decide(survey(sound(1), holed(2), sound(3)))
+        verdict = decide(survey(sound(1), with_wal_gap(2), sound(3)))
         assert verdict.start is not None
         assert verdict.start.members == ("m1", "m3")
         assert [left.member for left in verdict.start.left_behind] == ["m2"]
         assert (verdict.start.left_behind[0].code, verdict.start.left_behind[0].damaged) == ("wal-damaged", True)
 
     def test_damaged_majority_requires_a_rebuild(self) -> None:
-        verdict = decide(survey(sound(1), holed(2), holed(3)))
-        assert best(verdict).loss.proven_none
+        verdict = decide(survey(sound(1), with_wal_gap(2), with_wal_gap(3)))
+        assert rebuild_source(verdict).loss.proven_none
         assert verdict.no_start_code == "no-quorum"
 
     def test_half_of_the_voters_is_not_a_quorum(self) -> None:
@@ -143,8 +143,8 @@ class TestStartAsIs:
         verdict = decide(survey(leader, sound(2, 100), sound(3, 100)))
         assert verdict.kind == model.REBUILD
         assert verdict.no_start_code == "newest-wal-unfit"
-        assert best(verdict).id == "m1: db + own log"
-        assert best(verdict).loss.at_most == 0
+        assert rebuild_source(verdict).id == "m1: db + own log"
+        assert rebuild_source(verdict).loss.at_most == 0
 
     def test_intact_leader_with_newer_entries_starts_first_with_one_follower(self) -> None:
         """If all three started together, the followers could elect one of themselves."""
@@ -206,21 +206,28 @@ class TestStartAsIs:
         """etcd 3.5.0 to 3.5.2 save the index separately from the data, so a db can lack entries marked as applied."""
         drifted = [member(n, db(90, applied=85), log(n, 100)) for n in (1, 2, 3)]
         verdict = decide(survey(*drifted))
-        assert best(verdict).kind == model.OWN_LOG
-        assert (best(verdict).from_index, best(verdict).to_index, best(verdict).revision) == (85, 100, 100)
+        assert rebuild_source(verdict).kind == model.OWN_LOG
+        assert (
+            rebuild_source(verdict).from_index,
+            rebuild_source(verdict).to_index,
+            rebuild_source(verdict).revision,
+        ) == (85, 100, 100)
         assert verdict.no_start_code == "no-member-fit"
-        assert best(verdict).loss.proven_none
+        assert rebuild_source(verdict).loss.proven_none
 
     def test_newest_db_is_used_with_unknown_loss_if_no_wal_exists(self) -> None:
         verdict = decide(survey(*(member(n, db(90 + n), GONE) for n in (1, 2, 3))))
-        assert best(verdict).id == "m3: bare db"
-        assert (best(verdict).loss.unproven_code, best(verdict).loss.unknown_code) == ("too-few-wals", "no-wal")
+        assert rebuild_source(verdict).id == "m3: bare db"
+        assert (rebuild_source(verdict).loss.unproven_code, rebuild_source(verdict).loss.unknown_code) == (
+            "too-few-wals",
+            "no-wal",
+        )
 
     def test_copy_of_a_disk_does_not_count_toward_quorum(self) -> None:
         copy = dataclasses.replace(sound(1), name="copy of m1")
         verdict = decide(survey(sound(1), copy))
         assert verdict.kind == model.REBUILD
-        assert best(verdict).loss.unproven
+        assert rebuild_source(verdict).loss.unproven
 
     def test_minimum_revision_comes_from_the_most_up_to_date_wal(self) -> None:
         """That member starts first and is the only possible leader."""
@@ -361,15 +368,15 @@ class TestMembership:
         ]
         verdict = decide(survey(sound(1), *impostors))
         assert verdict.cluster_id == CLUSTER
-        assert best(verdict).member == "m1"
+        assert rebuild_source(verdict).member == "m1"
         assert "other-cluster" in finding_codes(verdict, "m2")
 
     def test_writes_to_an_accidental_cluster_count_as_lost_unless_ruled_out(self) -> None:
         impostor = member(3, db(30), log(73, 40, cluster=FOREIGN, sets=voters((0, (73,))), near=38))
         verdict = decide(survey(sound(1), impostor, lost(2)))
-        assert best(verdict).member == "m1"
-        assert (best(verdict).loss.at_most, bool(best(verdict).loss.unproven)) == (3, True)
-        assert "m3 has writes that were made in another cluster" in " ".join(best(verdict).loss.why)
+        assert rebuild_source(verdict).member == "m1"
+        assert (rebuild_source(verdict).loss.at_most, bool(rebuild_source(verdict).loss.unproven)) == (3, True)
+        assert "m3 has writes that were made in another cluster" in " ".join(rebuild_source(verdict).loss.why)
         proven = decide(survey(sound(1), sound(2), impostor))
         assert proven.start is not None
         assert start_loss(proven.basis).at_most == 3, "a new cluster's operator may not know of these writes"
@@ -445,7 +452,7 @@ class TestMembership:
         assert decide(survey(*members, empty)).unsurveyed == ("elsewhere",)
 
     def test_member_without_a_wal_is_identified_from_its_db(self) -> None:
-        verdict = decide(survey(sound(1), holed(2), member(3, db(95), GONE)))
+        verdict = decide(survey(sound(1), with_wal_gap(2), member(3, db(95), GONE)))
         assert verdict.unsurveyed == ()
         assert cluster_views(survey(member(3, db(95), GONE)))[0].voters == (1, 2, 3)
 
@@ -459,7 +466,7 @@ class TestLiveCluster:
 
     def test_damaged_member_is_replaced_if_a_quorum_is_serving(self) -> None:
         members = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2)]
-        verdict = decide(survey(*members, holed(3)))
+        verdict = decide(survey(*members, with_wal_gap(3)))
         assert verdict.kind == model.REPLACE_MEMBERS
         assert "m3" in verdict.summary
 
@@ -468,7 +475,7 @@ class TestLiveCluster:
         assert decide(survey(*members)).kind == model.START_AS_IS
 
     def test_minority_that_reports_a_leader_is_undecided(self) -> None:
-        verdict = decide(survey(dataclasses.replace(sound(1), live=alive(1)), holed(2), holed(3)))
+        verdict = decide(survey(dataclasses.replace(sound(1), live=alive(1)), with_wal_gap(2), with_wal_gap(3)))
         assert verdict.kind == model.UNDECIDED
         assert verdict.rule == "F"
 
@@ -530,20 +537,20 @@ class TestLoss:
     """The number of writes that a source loses, which is exact, an upper bound, unproven or unknown."""
 
     def test_majority_of_complete_wals_proves_zero_loss(self) -> None:
-        loss = best(decide(survey(holed(1), holed(2), lost(3)))).loss
+        loss = rebuild_source(decide(survey(with_wal_gap(1), with_wal_gap(2), lost(3)))).loss
         assert loss.proven_none
         assert loss.exact
         assert loss_text(loss) == "no write lost"
 
     def test_db_alone_loses_exactly_the_unapplied_writes(self) -> None:
-        loss = named(decide(survey(holed(1), holed(2), lost(3))), "m1: bare db").loss
+        loss = source_by_id(decide(survey(with_wal_gap(1), with_wal_gap(2), lost(3))), "m1: bare db").loss
         assert (loss.at_most, loss.exact, loss.unproven) == (10, True, "")
         assert loss_text(loss) == "10 writes lost"
 
     def test_loss_after_an_unreadable_entry_is_an_upper_bound(self) -> None:
-        verdict = decide(survey(*(holed(n, hole=95) for n in (1, 2, 3))))
-        loss = best(verdict).loss
-        assert best(verdict).revision == 94
+        verdict = decide(survey(*(with_wal_gap(n, hole=95) for n in (1, 2, 3))))
+        loss = rebuild_source(verdict).loss
+        assert rebuild_source(verdict).revision == 94
         assert (loss.at_most, loss.exact, loss.unproven) == (6, False, "")
         assert len(loss.why) == 2
         assert "unreadable on every disk is assumed to be one lost write (1 in total)" in loss.why[0]
@@ -552,7 +559,7 @@ class TestLoss:
     def test_damaged_last_entry_counts_as_lost_if_committed(self) -> None:
         wal = log(1, 99, commit=100, sets=voters((0, (1,))), refusals=("entry 100 is damaged",))
         wal = dataclasses.replace(wal, unreadable=(IndexRange(first=100, last=100),))
-        loss = best(decide(survey(member(1, db(90, of=peers(1)), wal, of=(1,))))).loss
+        loss = rebuild_source(decide(survey(member(1, db(90, of=peers(1)), wal, of=(1,))))).loss
         assert loss.at_most == 1
         assert not loss.proven_none
 
@@ -562,7 +569,7 @@ class TestLoss:
     ) -> None:
         wal = log(1, last, commit=commit, sets=voters((0, (1,))), refusals=("it would swallow writes",))
         verdict = decide(survey(member(1, db(at, of=peers(1)), wal, of=(1,))))
-        loss = best(verdict).loss
+        loss = rebuild_source(verdict).loss
         assert not loss.proven_none
         assert loss.unproven_code == "too-few-wals"
         assert verdict.basis is not None
@@ -570,24 +577,24 @@ class TestLoss:
 
     def test_commit_beyond_every_wal_makes_the_loss_unknown(self) -> None:
         members = [member(n, db(90), log(n, 98, commit=100, hole=50)) for n in (1, 2)]
-        loss = best(decide(survey(*members, lost(3)))).loss
+        loss = rebuild_source(decide(survey(*members, lost(3)))).loss
         assert not loss.known
         assert loss.unknown_code == "commit-beyond-wals"
 
     def test_entry_that_is_intact_in_another_wal_is_not_lost(self) -> None:
-        verdict = decide(survey(holed(1, hole=95), member(2, db(90), log(2, 100, hole=50)), lost(3)))
-        assert best(verdict).id == "m2: db + own log"
-        assert best(verdict).loss.proven_none
+        verdict = decide(survey(with_wal_gap(1, hole=95), member(2, db(90), log(2, 100, hole=50)), lost(3)))
+        assert rebuild_source(verdict).id == "m2: db + own log"
+        assert rebuild_source(verdict).loss.proven_none
 
     def test_inexact_replay_gives_an_upper_bound(self) -> None:
         doubts = ("authentication is enabled",)
         verdict = decide(survey(*(member(n, db(90), log(n, 100, hole=50), doubts=doubts) for n in (1, 2, 3))))
-        assert not best(verdict).revision_exact
-        assert not best(verdict).loss.exact
-        assert best(verdict).loss.why
+        assert not rebuild_source(verdict).revision_exact
+        assert not rebuild_source(verdict).loss.exact
+        assert rebuild_source(verdict).loss.why
 
     def test_minority_of_wals_leaves_the_loss_unproven(self) -> None:
-        loss = best(decide(survey(sound(1), lost(2), lost(3)))).loss
+        loss = rebuild_source(decide(survey(sound(1), lost(2), lost(3)))).loss
         assert loss.at_most == 0
         assert not loss.proven_none
         assert loss.unproven_code == "too-few-wals"
@@ -596,12 +603,12 @@ class TestLoss:
     @pytest.mark.parametrize(("end", "proven"), [("clean", True), ("torn", True), ("cut", False), ("broken", False)])
     def test_only_wals_with_a_clean_or_torn_end_count_toward_the_proof(self, end: str, proven: bool) -> None:
         verdict = decide(survey(*(member(n, db(90), log(n, 100, hole=50, end=end)) for n in (1, 2)), lost(3)))
-        assert bool(best(verdict).loss.unproven) is not proven
+        assert bool(rebuild_source(verdict).loss.unproven) is not proven
 
     def test_learner_wal_does_not_count_toward_the_proof(self) -> None:
         sets = voters((0, (1, 2, 4)), learners=(3,))
         members = [member(1, db(90), log(1, 100, sets=sets)), member(3, db(90), log(3, 100, sets=sets))]
-        assert best(decide(survey(*members, lost(2), lost(4)))).loss.unproven_code == "too-few-wals"
+        assert rebuild_source(decide(survey(*members, lost(2), lost(4)))).loss.unproven_code == "too-few-wals"
 
     def test_half_of_an_even_number_of_voters_proves_the_loss(self) -> None:
         """Every quorum overlaps any half of the voters."""
@@ -609,19 +616,19 @@ class TestLoss:
             sets = voters((0, tuple(range(1, count + 1))))
             read = [member(n, db(90), log(n, 100, sets=sets)) for n in range(1, count // 2 + 1)]
             left = [lost(n) for n in range(count // 2 + 1, count + 1)]
-            assert best(decide(survey(*read, *left))).loss.proven_none
-            assert count == 2 or not best(decide(survey(read[0], lost(2), *left))).loss.proven_none
+            assert rebuild_source(decide(survey(*read, *left))).loss.proven_none
+            assert count == 2 or not rebuild_source(decide(survey(read[0], lost(2), *left))).loss.proven_none
 
     def test_loss_is_unknown_if_only_a_snapshot_remains(self) -> None:
         verdict = decide(survey(lost(1), lost(2), lost(3), snapshots=[snapshot(60)]))
-        assert best(verdict).kind == model.SNAPSHOT
-        assert not best(verdict).loss.known
-        assert "unknown number of writes lost" in loss_text(best(verdict).loss)
+        assert rebuild_source(verdict).kind == model.SNAPSHOT
+        assert not rebuild_source(verdict).loss.known
+        assert "unknown number of writes lost" in loss_text(rebuild_source(verdict).loss)
 
     def test_older_snapshot_ranks_below_the_disks(self) -> None:
-        verdict = decide(survey(holed(1), holed(2), lost(3), snapshots=[snapshot(60)]))
-        assert best(verdict).kind == model.OWN_LOG
-        assert named(verdict, "snapshot /backup.db").loss.at_most == 40
+        verdict = decide(survey(with_wal_gap(1), with_wal_gap(2), lost(3), snapshots=[snapshot(60)]))
+        assert rebuild_source(verdict).kind == model.OWN_LOG
+        assert source_by_id(verdict, "snapshot /backup.db").loss.at_most == 40
 
     def test_snapshot_from_another_cluster_is_refused(self) -> None:
         verdict = decide(survey(lost(1), lost(2), lost(3), snapshots=[snapshot(60, of=peers(7, 8, 9))]))
@@ -637,7 +644,7 @@ class TestLoss:
         later = [(1, 2), (96, 3)]
         new_leader = member(2, db(90, faults=1), log(2, 100, terms=later, hole=50))
         verdict = decide(survey(old_leader, new_leader, lost(3)))
-        loss = named(verdict, "m1: db + own log").loss
+        loss = source_by_id(verdict, "m1: db + own log").loss
         assert loss.at_most >= 5
         assert not loss.proven_none
 
@@ -646,13 +653,13 @@ class TestLoss:
         old_leader = member(1, db(90), log(1, 105, hole=50, commit=90))
         new_leader = member(2, db(90), log(2, 100, terms=[(1, 2), (96, 3)], hole=50))
         verdict = decide(survey(old_leader, new_leader, lost(3)))
-        assert best(verdict).id == "m2: db + own log"
-        assert best(verdict).loss.proven_none
-        assert best(verdict).loss.exact
+        assert rebuild_source(verdict).id == "m2: db + own log"
+        assert rebuild_source(verdict).loss.proven_none
+        assert rebuild_source(verdict).loss.exact
 
     def test_entries_wrongly_marked_as_applied_are_lost_if_the_wal_is_damaged(self) -> None:
         drifted = [member(n, db(90, applied=85), log(n, 90, hole=86)) for n in (1, 2, 3)]
-        loss = best(decide(survey(*drifted))).loss
+        loss = rebuild_source(decide(survey(*drifted))).loss
         assert loss.at_most == 5
         assert not loss.proven_none
 
@@ -665,7 +672,7 @@ class TestLoss:
             peak = tracemalloc.get_traced_memory()[1]
         finally:
             tracemalloc.stop()
-        assert best(verdict).kind == model.SNAPSHOT
+        assert rebuild_source(verdict).kind == model.SNAPSHOT
         assert peak < 4 << 20
 
 
@@ -673,27 +680,30 @@ class TestBump:
     """The revision bump ensures that no revision is ever reused."""
 
     def test_no_bump_for_a_proven_zero_loss(self) -> None:
-        assert best(decide(survey(holed(1), holed(2), holed(3)))).bump == 0
+        assert rebuild_source(decide(survey(with_wal_gap(1), with_wal_gap(2), with_wal_gap(3)))).bump == 0
 
     def test_minimum_bump_is_one_million(self) -> None:
-        assert best(decide(survey(*(holed(n, hole=95) for n in (1, 2, 3))))).bump == 1_000_000
+        assert rebuild_source(decide(survey(*(with_wal_gap(n, hole=95) for n in (1, 2, 3))))).bump == 1_000_000
 
     def test_bump_grows_with_the_highest_index(self) -> None:
         """The bump is 1.2 times the number of entries between the source and the highest index on any disk."""
-        members = [holed(n, hole=95, last=3_000_090) for n in (1, 2, 3)]
-        assert best(decide(survey(*members))).bump == 3_600_000
+        members = [with_wal_gap(n, hole=95, last=3_000_090) for n in (1, 2, 3)]
+        assert rebuild_source(decide(survey(*members))).bump == 3_600_000
 
     @pytest.mark.parametrize("third", [lost(3), member(3, db(90), GONE)])
     def test_bump_is_one_billion_if_a_voter_has_no_wal(self, third: MemberEvidence) -> None:
         """That voter may have issued any number of later revisions."""
-        assert best(decide(survey(holed(1, hole=95), holed(2, hole=95), third))).bump == 1_000_000_000
+        assert (
+            rebuild_source(decide(survey(with_wal_gap(1, hole=95), with_wal_gap(2, hole=95), third))).bump
+            == 1_000_000_000
+        )
 
     def test_bump_is_one_billion_if_only_a_snapshot_remains(self) -> None:
         verdict = decide(survey(lost(1), lost(2), lost(3), snapshots=[snapshot(60)]))
-        assert best(verdict).bump == 1_000_000_000
+        assert rebuild_source(verdict).bump == 1_000_000_000
 
     def test_unproven_zero_loss_is_bumped(self) -> None:
-        assert best(decide(survey(sound(1), lost(2), lost(3)))).bump == 1_000_000_000
+        assert rebuild_source(decide(survey(sound(1), lost(2), lost(3)))).bump == 1_000_000_000
 
 
 class TestRefusal:
@@ -739,14 +749,14 @@ def test_order_of_members_does_not_matter() -> None:
 
     def answer(evidence: Survey) -> tuple[str, str, Loss, int]:
         verdict = decide(evidence)
-        return verdict.kind, best(verdict).id, best(verdict).loss, best(verdict).bump
+        return verdict.kind, rebuild_source(verdict).id, rebuild_source(verdict).loss, rebuild_source(verdict).bump
 
-    members = (holed(1, hole=95), member(2, db(92), log(2, 98, hole=50)), lost(3))
+    members = (with_wal_gap(1, hole=95), member(2, db(92), log(2, 98, hole=50)), lost(3))
     assert answer(survey(*members)) == answer(survey(*reversed(members)))
 
 
 def test_evidence_builders_produce_consistent_evidence() -> None:
-    damaged = holed(1, hole=95)
+    damaged = with_wal_gap(1, hole=95)
     assert isinstance(damaged.log, LogEvidence)
     assert [(run.first, run.last) for run in damaged.log.runs] == [(1, 94), (96, 100)]
     assert isinstance(damaged.tail, ReplayResult)
@@ -771,7 +781,7 @@ class TestEarlierIncarnation:
         verdict = decide(self.evidence(found=False))
         assert (verdict.rule, verdict.kind) == ("H", model.UNDECIDED)
         assert verdict.rule_code == "given-snapshot-unverified"
-        assert named(verdict, "snapshot /backup.db").last_resort
+        assert source_by_id(verdict, "snapshot /backup.db").last_resort
 
     def test_leftover_snapshot_is_a_danger_but_does_not_block_the_start(self) -> None:
         verdict = decide(self.evidence(found=True))
@@ -795,7 +805,7 @@ class TestInaccessibleMember:
             third = dataclasses.replace(third, db=denied, log=denied)
         verdict = decide(survey(*serving, third))
         assert verdict.kind == model.REPLACE_MEMBERS
-        assert verdict.summary == ONLY_NOT_SEEN
+        assert verdict.summary == INACCESSIBLE_SUMMARY
 
 
 def test_deposed_leader_of_an_intermediate_term_does_not_block_the_start() -> None:
@@ -909,7 +919,7 @@ def test_loss_of_a_forced_timeline_is_proven_only_by_both_other_members() -> Non
     assert alone.kind == model.UNDECIDED or all(source.loss.unproven for source in alone.sources)
 
 
-def made_alone(number: int, *, after: int = 2) -> MemberEvidence:
+def forced_member(number: int, *, after: int = 2) -> MemberEvidence:
     """Return a member that was started with --force-new-cluster.
 
     Entries 101 and 102 remove the other two members, and ``after`` entries follow in a later term.
@@ -921,7 +931,7 @@ def made_alone(number: int, *, after: int = 2) -> MemberEvidence:
 
 def test_forced_member_without_a_fork_needs_both_other_wals_for_a_proof() -> None:
     """The other two members may have acknowledged entries that --force-new-cluster discarded."""
-    alone = made_alone(1)
+    alone = forced_member(1)
     intact = [sound(2), sound(3)]
     verdict = decide(survey(alone, *intact))
     assert not verdict.sources[0].loss.unproven, "neither WAL has later entries"
@@ -958,8 +968,8 @@ def test_wiped_member_cannot_prove_what_a_forced_member_discarded() -> None:
     assert isinstance(third.log, LogEvidence)
     second = dataclasses.replace(second, log=dataclasses.replace(second.log, founders=THREE))
     wiped = dataclasses.replace(third, log=dataclasses.replace(third.log, born_term=2))
-    assert not decide(survey(made_alone(1), second, third)).sources[0].loss.unproven
-    doubted = decide(survey(made_alone(1), second, wiped)).sources
+    assert not decide(survey(forced_member(1), second, third)).sources[0].loss.unproven
+    doubted = decide(survey(forced_member(1), second, wiped)).sources
     assert all(source.loss.unproven_code == "forced-member" for source in doubted)
 
 
@@ -1109,7 +1119,7 @@ def test_quorum_of_wiped_members_leaves_both_timelines_unproven() -> None:
     verdict = decide(evidence)
     assert verdict.kind == "undecided"
     assert all(source.loss.unproven for source in verdict.sources), "whichever is chosen"
-    assert named(verdict, "m1: db + own log").loss.unproven_code == "committed-on-other-timeline"
+    assert source_by_id(verdict, "m1: db + own log").loss.unproven_code == "committed-on-other-timeline"
     alone = log(2, 160, terms=[(1, 2), (81, 3)], commit=159, sets=voters((0, (1, 2, 3)), (82, (2,))))
     verdict = decide(survey(*others, member(2, db(150), alone)))
     assert "committed-on-other-timeline" not in {source.loss.unproven_code for source in verdict.sources}, (
@@ -1222,7 +1232,7 @@ def test_unreadable_settings_are_not_treated_as_a_lost_disk() -> None:
     assert decide(survey(*three)).kind == "undecided"
     serving = [dataclasses.replace(sound(number), live=alive(number)) for number in (1, 2)]
     verdict = decide(survey(*serving, unseen))
-    assert verdict.summary == ONLY_NOT_SEEN
+    assert verdict.summary == INACCESSIBLE_SUMMARY
 
 
 @pytest.mark.parametrize(("behind", "proven"), [(None, True), (3, False), (500, True)])
@@ -1266,7 +1276,7 @@ def test_bumped_revision_of_a_restored_disk_does_not_count_as_writes() -> None:
     assert start_loss(verdict.basis).proven_none
 
 
-def _untied(m3_value: str, m1_value: str, revision: int) -> tuple[Comparison, ...]:
+def _record_comparison(m3_value: str, m1_value: str, revision: int) -> tuple[Comparison, ...]:
     values = (MemberValue(member="m3", value=m3_value), MemberValue(member="m1", value=m1_value))
     return (Comparison.records(revision, values),)
 
@@ -1278,7 +1288,7 @@ def test_disk_without_wal_overlap_is_compared_by_its_records(m3_value: str, m1_v
     """m3's WAL ends before the others begin. Any records that only m3 has belong to another timeline."""
     ahead = [member(n, db(300), log(n, 310, first=200)) for n in (1, 2)]
     behind = member(3, db(90), log(3, 100))
-    untied = _untied(m3_value, m1_value, 80 if m3_value == m1_value else 91)
+    untied = _record_comparison(m3_value, m1_value, 80 if m3_value == m1_value else 91)
     verdict = decide(dataclasses.replace(survey(*ahead, behind), untied=untied))
     assert verdict.rule == rule, verdict.summary
     assert ("writes-not-confirmed" in finding_codes(verdict, "m3")) == (m3_value == m1_value)
@@ -1343,7 +1353,7 @@ def test_older_snapshot_with_different_records_is_another_incarnation(altered: b
     saved = snapshot(60)
     differ = Comparison.records(60, (MemberValue(member="m1", value="a"), MemberValue(member=saved.name, value="b")))
     evidence = survey(member(1, member_db, log(1, 100)), lost(2), lost(3), snapshots=[saved])
-    assert named(decide(dataclasses.replace(evidence, compared=(differ,))), saved.name).loss.unknown_code == code
+    assert source_by_id(decide(dataclasses.replace(evidence, compared=(differ,))), saved.name).loss.unknown_code == code
 
 
 @pytest.mark.parametrize(("born_term", "revision", "lost_writes"), [(1, 95, 0), (2, 90, 0), (2, 60, 0), (2, 95, 5)])
@@ -1357,7 +1367,7 @@ def test_unapplied_snapshot_writes_count_as_lost_only_if_a_member_was_wiped(
         min(revision, 90), (MemberValue(member="m1", value="a"), MemberValue(member=saved.name, value="a"))
     )
     verdict = decide(dataclasses.replace(survey(sound(1), sound(2), third, snapshots=[saved]), compared=(same,)))
-    loss = named(verdict, "m1: db + own log").loss
+    loss = source_by_id(verdict, "m1: db + own log").loss
     assert (loss.at_most, loss.unproven_code) == (lost_writes, "snapshot-unconfirmed" if lost_writes else "")
     assert (verdict.start is None) == bool(lost_writes)
 
@@ -1369,7 +1379,7 @@ def test_db_from_a_later_term_than_its_truncated_wal_is_the_source() -> None:
     ahead = dataclasses.replace(db(101, term=3), footing=WalAlignment(kind="beyond", index=93, extra=7))
     verdict = decide(survey(*others, member(3, ahead, log(3, 93, refusals=("it would swallow writes",)))))
     assert verdict.no_start_code == "commit-beyond-wals"
-    assert best(verdict).id == "m3: bare db"
+    assert rebuild_source(verdict).id == "m3: bare db"
 
 
 def test_two_leaders_in_one_term_are_divergent_timelines() -> None:
@@ -1379,7 +1389,7 @@ def test_two_leaders_in_one_term_are_divergent_timelines() -> None:
     verdict = decide(survey(first, *others))
     assert verdict.start is None
     assert "divergent-timeline" in finding_codes(verdict)
-    assert named(verdict, "m2: db + own log").loss.at_most == 3
+    assert source_by_id(verdict, "m2: db + own log").loss.at_most == 3
 
 
 def test_older_snapshot_does_not_hide_a_newer_one_at_the_same_path_on_another_host() -> None:

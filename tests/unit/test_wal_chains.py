@@ -32,7 +32,7 @@ SECTOR = 512
 INJECTED = b"never in the log"
 
 
-def injected(indexes: Sequence[int], term: int, seed: int, closing: int = 0) -> bytes:
+def forged_records(indexes: Sequence[int], term: int, seed: int, closing: int = 0) -> bytes:
     """Return forged records with a valid checksum chain, which a client could store in a value.
 
     The last record's data is padded with ``closing`` extra bytes.
@@ -45,7 +45,7 @@ def injected(indexes: Sequence[int], term: int, seed: int, closing: int = 0) -> 
     return records
 
 
-def carrying(index: int, records: bytes, behind: int = 600) -> tuple[int, bytes]:
+def entry_containing(index: int, records: bytes, behind: int = 600) -> tuple[int, bytes]:
     """Return an entry whose value contains ``records`` at all eight alignments, so that one matches the WAL's."""
     body = b"A" * 1200
     for shift in range(8):
@@ -53,7 +53,7 @@ def carrying(index: int, records: bytes, behind: int = 600) -> tuple[int, bytes]
     return entry(index, data=body + b"A" * behind)
 
 
-def headless(raw: bytes, *gone: int) -> bytes:
+def zero_headers(raw: bytes, *gone: int) -> bytes:
     """Zero one sector at the start of each of the given entries' records."""
     for target in frames_of(raw + TAIL):
         if target.kind == ENTRY and target.index in gone:
@@ -61,18 +61,18 @@ def headless(raw: bytes, *gone: int) -> bytes:
     return raw
 
 
-def assert_nothing_injected(log: Log) -> None:
+def assert_nothing_injected(wal: Log) -> None:
     """Assert that the reader accepted no forged entry."""
-    assert [entry.index for entry in log.entries.values() if entry.data.startswith(INJECTED)] == []
+    assert [entry.index for entry in wal.entries.values() if entry.data.startswith(INJECTED)] == []
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 40])
 @pytest.mark.parametrize("gone", ["zeroes", "ones", "noise"])
 def test_records_inside_a_value_are_ignored(tmp_path: Path, count: int, gone: str) -> None:
     """The enclosing entry has lost its header and is unreadable. The entries after it are intact."""
-    forged = injected(range(6, 6 + count), 1, 12345) if count < 40 else injected([6] * 40, 1, 12345)
+    forged = forged_records(range(6, 6 + count), 1, 12345) if count < 40 else forged_records([6] * 40, 1, 12345)
     raw, _ = chain(
-        [metadata(), *(entry(n) for n in range(1, 6)), carrying(6, forged), *(entry(n) for n in range(7, 10))]
+        [metadata(), *(entry(n) for n in range(1, 6)), entry_containing(6, forged), *(entry(n) for n in range(7, 10))]
     )
     target = next(frame for frame in frames_of(raw + TAIL) if frame.kind == ENTRY and frame.index == 6)
     lost = {"zeroes": bytes(SECTOR), "ones": b"\xff" * SECTOR, "noise": random.Random(1).randbytes(SECTOR)}[gone]
@@ -86,21 +86,26 @@ def test_records_inside_a_value_are_ignored(tmp_path: Path, count: int, gone: st
 
 def test_forged_chain_directly_before_a_real_record_is_ignored(tmp_path: Path) -> None:
     for padding in range(8):
-        forged = injected([6, 7], 1, 4711)
+        forged = forged_records([6, 7], 1, 4711)
         body = b"A" * (1200 + padding) + forged
         raw, _ = chain([metadata(), *(entry(n) for n in range(1, 6)), entry(6, data=body), entry(7), entry(8)])
-        wal = read(tmp_path / str(padding), headless(raw, 6) + TAIL)
+        wal = read(tmp_path / str(padding), zero_headers(raw, 6) + TAIL)
         assert_nothing_injected(wal)
         assert indexes(wal) == [1, 2, 3, 4, 5, 7, 8]
 
 
 def test_forged_chain_between_two_damaged_records_is_ignored(tmp_path: Path) -> None:
     """The second damaged record shortens the real chain, which must not let the forged chain win."""
-    forged = injected([6, 6, 6, 6, 6], 1, 99)
-    records = [metadata(), *(entry(n) for n in range(1, 6)), carrying(6, forged), *(entry(n) for n in range(7, 14))]
+    forged = forged_records([6, 6, 6, 6, 6], 1, 99)
+    records = [
+        metadata(),
+        *(entry(n) for n in range(1, 6)),
+        entry_containing(6, forged),
+        *(entry(n) for n in range(7, 14)),
+    ]
     raw, _ = chain(records)
     second = next(frame for frame in frames_of(raw + TAIL) if frame.kind == ENTRY and frame.index == 9)
-    raw = headless(raw, 6)
+    raw = zero_headers(raw, 6)
     for damaged in (flip(raw, second.data_at + 20, 3), overwrite(raw, second.offset, bytes(20))):
         wal = read(tmp_path, damaged + TAIL)
         assert_nothing_injected(wal)
@@ -116,11 +121,11 @@ def test_forged_chain_at_the_end_of_a_segment_is_ignored(tmp_path: Path) -> None
             [
                 metadata(),
                 *(entry(n) for n in range(1, 6)),
-                entry(6, data=b"A" * (900 + padding) + injected([6, 7], 1, 7)),
+                entry(6, data=b"A" * (900 + padding) + forged_records([6, 7], 1, 7)),
             ]
         )
         second, _ = chain([metadata(), state(), entry(7), entry(8)], crc)
-        wal = read(tmp_path / str(padding), headless(first, 6), second + TAIL, first=(0, 7))
+        wal = read(tmp_path / str(padding), zero_headers(first, 6), second + TAIL, first=(0, 7))
         assert_nothing_injected(wal)
         assert indexes(wal) == [1, 2, 3, 4, 5, 7, 8]
         assert wal.unreadable == (6,)
@@ -129,16 +134,16 @@ def test_forged_chain_at_the_end_of_a_segment_is_ignored(tmp_path: Path) -> None
 def test_records_found_at_the_end_of_the_wal_are_flagged(tmp_path: Path) -> None:
     """A forged chain at the end of the last record looks real. The flag gives other members' WALs precedence."""
     for padding in range(8):
-        body = b"A" * (1200 + padding) + injected([6, 7], 1, 4711)
+        body = b"A" * (1200 + padding) + forged_records([6, 7], 1, 4711)
         raw, _ = chain([metadata(), *(entry(n) for n in range(1, 6)), entry(6, data=body)])
-        wal = read(tmp_path / str(padding), headless(raw, 6) + TAIL)
+        wal = read(tmp_path / str(padding), zero_headers(raw, 6) + TAIL)
         taken = [index for index, entry in wal.entries.items() if entry.data.startswith(INJECTED)]
         assert set(taken) <= set(wal.found)
 
 
 def test_long_run_of_entries_between_two_lost_headers_is_kept(tmp_path: Path) -> None:
     raw, _ = chain([metadata(), *(entry(n) for n in range(1, 400))])
-    wal = read(tmp_path, headless(raw, 50, 300) + TAIL)
+    wal = read(tmp_path, zero_headers(raw, 50, 300) + TAIL)
     readable = set(indexes(wal))
     assert set(range(1, 50)) | set(range(60, 300)) | set(range(310, 400)) <= readable
     assert readable | set(wal.unreadable) == set(range(1, 400))
@@ -148,7 +153,7 @@ def test_long_run_of_entries_between_two_lost_headers_is_kept(tmp_path: Path) ->
 def test_chain_longer_than_any_request_is_trusted(tmp_path: Path) -> None:
     rng = random.Random(3)
     raw, _ = chain([metadata(), *(entry(n, data=rng.randbytes(100_000)) for n in range(1, 130))])
-    wal = read(tmp_path, headless(raw, 5) + TAIL)
+    wal = read(tmp_path, zero_headers(raw, 5) + TAIL)
     assert indexes(wal) == [1, 2, 3, 4, *range(6, 130)]
     assert tuple(wal.found) == ()
     assert tuple(wal.unchecked) == (6,)
@@ -169,7 +174,7 @@ def test_search_through_megabytes_of_record_lookalikes_is_fast(tmp_path: Path, u
         [metadata(), *(entry(n) for n in range(1, 11)), entry(11, data=body), *(entry(n) for n in range(12, 20))]
     )
     started = time.process_time()
-    wal = read(tmp_path, headless(raw, 11) + bytes(64_000_000))
+    wal = read(tmp_path, zero_headers(raw, 11) + bytes(64_000_000))
     assert time.process_time() - started < 20
     assert indexes(wal) == [*range(1, 11), *range(12, 20)]
 

@@ -44,7 +44,7 @@ class Frame:
 
 
 @dataclass(frozen=True)
-class Real:
+class RealWal:
     """The WAL of a killed member, truncated shortly after its last record."""
 
     raw: bytes
@@ -110,22 +110,22 @@ def state(term: int = 1, vote: int = 7, commit: int = 1) -> tuple[int, bytes]:
     return STATE, messages.encode_hard_state(HardState(term, vote, commit))
 
 
-def write(folder: Path, *segments: bytes, first: Sequence[int] = (0,)) -> Path:
+def write(directory: Path, *segments: bytes, first: Sequence[int] = (0,)) -> Path:
     """Write segments to a WAL directory. ``first`` gives the first index in each file name."""
-    folder.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(parents=True, exist_ok=True)
     for seq, raw in enumerate(segments):
-        (folder / f"{seq:016x}-{first[seq]:016x}.wal").write_bytes(raw)
-    return folder
+        (directory / f"{seq:016x}-{first[seq]:016x}.wal").write_bytes(raw)
+    return directory
 
 
-def read(folder: Path, *segments: bytes, first: Sequence[int] = (0,)) -> Log:
+def read(directory: Path, *segments: bytes, first: Sequence[int] = (0,)) -> Log:
     """Write segments and read them with the reader under test."""
-    return waldir.read_log(str(write(folder, *segments, first=first)))
+    return waldir.read_log(str(write(directory, *segments, first=first)))
 
 
-def indexes(log: Log) -> list[int]:
+def indexes(wal: Log) -> list[int]:
     """Return the indexes of all intact entries."""
-    return [index for run in log.runs for index in range(run.first, run.last + 1)]
+    return [index for run in wal.runs for index in range(run.first, run.last + 1)]
 
 
 def flip(raw: bytes, position: int, bit: int) -> bytes:
@@ -141,7 +141,7 @@ def overwrite(raw: bytes, offset: int, data: bytes) -> bytes:
 
 
 @pytest.fixture(scope="module")
-def real(crashed: Path) -> Real:
+def real(crashed: Path) -> RealWal:
     """Return the first member's WAL."""
     (path,) = (crashed / "m1/data/member/wal").glob("*.wal")
     with path.open("rb") as file:
@@ -151,7 +151,7 @@ def real(crashed: Path) -> Real:
     assert [entry.index for entry in entries] == list(range(1, len(entries) + 1)), (
         "this WAL must have no replaced entries"
     )
-    return Real(raw[: frames[-1].end] + TAIL, tuple(frames), {entry.index: entry for entry in entries})
+    return RealWal(raw[: frames[-1].end] + TAIL, tuple(frames), {entry.index: entry for entry in entries})
 
 
 @pytest.fixture(scope="module")
@@ -160,16 +160,16 @@ def scratch(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return tmp_path_factory.mktemp("wal")
 
 
-def assert_all_but(log: Log, real: Real, lost: Sequence[int]) -> None:
+def assert_only_lost(wal: Log, real: RealWal, lost: Sequence[int]) -> None:
     """Assert that the ``lost`` entries are reported as unreadable, and that all others are intact."""
-    assert log.entries == {index: entry for index, entry in real.entries.items() if index not in lost}
-    assert indexes(log) == sorted(log.entries)
-    assert log.unreadable == tuple(lost)
+    assert wal.entries == {index: entry for index, entry in real.entries.items() if index not in lost}
+    assert indexes(wal) == sorted(wal.entries)
+    assert wal.unreadable == tuple(lost)
 
 
-def test_undamaged_wal_is_read_completely(real: Real, tmp_path: Path) -> None:
+def test_undamaged_wal_is_read_completely(real: RealWal, tmp_path: Path) -> None:
     wal = read(tmp_path / "wal", real.raw)
-    assert_all_but(wal, real, [])
+    assert_only_lost(wal, real, [])
     assert wal.damage == ()
     assert wal.end == scan.CLEAN
     assert wal.last == (max(entry.term for entry in real.entries.values()), len(real.entries))
@@ -180,7 +180,7 @@ def test_undamaged_wal_is_read_completely(real: Real, tmp_path: Path) -> None:
     assert wal.marks == (SnapshotRecord(0, 0, None),)
 
 
-def test_records_reencode_to_the_bytes_that_etcd_wrote(real: Real) -> None:
+def test_records_reencode_to_the_bytes_that_etcd_wrote(real: RealWal) -> None:
     for record in real.frames:
         if record.kind == ENTRY:
             assert messages.encode_entry(messages.decode_entry(record.data)) == record.data
@@ -190,14 +190,14 @@ def test_records_reencode_to_the_bytes_that_etcd_wrote(real: Real) -> None:
             assert messages.encode_wal_metadata(*messages.decode_wal_metadata(record.data)) == record.data
 
 
-def test_keep_after_drops_entry_data_but_keeps_indexes_and_conf_changes(real: Real, tmp_path: Path) -> None:
+def test_keep_after_drops_entry_data_but_keeps_indexes_and_conf_changes(real: RealWal, tmp_path: Path) -> None:
     wal = waldir.read_log(str(write(tmp_path / "wal", real.raw)), keep_after=500)
     assert sorted(wal.entries) == list(range(501, len(real.entries) + 1))
     assert indexes(wal) == sorted(real.entries)
     assert [entry.index for entry in wal.conf_changes] == [1, 2, 3]
 
 
-def test_term_at_and_readable_to_respect_gaps(real: Real, tmp_path: Path) -> None:
+def test_term_at_and_readable_to_respect_gaps(real: RealWal, tmp_path: Path) -> None:
     lost = len(real.entries) // 2
     target = next(frame for frame in real.of_entries if frame.index == lost)
     wal = read(tmp_path / "wal", flip(real.raw, target.end - 9, 0))
@@ -214,50 +214,50 @@ def test_term_at_and_readable_to_respect_gaps(real: Real, tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("which", [0, 1, 2, 300, -3, -2, -1])
-def test_flipped_bit_loses_only_that_entry(real: Real, tmp_path: Path, which: int) -> None:
+def test_flipped_bit_loses_only_that_entry(real: RealWal, tmp_path: Path, which: int) -> None:
     target = real.of_entries[which]
     wal = read(tmp_path / "wal", flip(real.raw, target.data_at + len(target.data) - 1, 3))
     assert [(damage.kind, damage.index, damage.offset) for damage in wal.damage] == [
         ("checksum", target.index, target.offset)
     ]
-    assert_all_but(wal, real, [target.index])
+    assert_only_lost(wal, real, [target.index])
 
 
 @settings(deadline=None, max_examples=40)
 @given(pick=st.data())
-def test_any_flipped_bit_in_any_entry_loses_only_that_entry(real: Real, scratch: Path, pick: st.DataObject) -> None:
+def test_any_flipped_bit_in_any_entry_loses_only_that_entry(real: RealWal, scratch: Path, pick: st.DataObject) -> None:
     """This includes the bits of the entry's index and term."""
     target = pick.draw(st.sampled_from(real.of_entries[1:]))
     at = pick.draw(st.integers(0, len(target.data) - 1))
     wal = read(scratch, flip(real.raw, target.data_at + at, pick.draw(st.integers(0, 7))))
     assert [(damage.kind, damage.index) for damage in wal.damage] == [("checksum", target.index)]
-    assert_all_but(wal, real, [target.index])
+    assert_only_lost(wal, real, [target.index])
 
 
 @pytest.mark.parametrize("first", [10, -2])
-def test_adjacent_damaged_entries_are_both_reported(real: Real, tmp_path: Path, first: int) -> None:
+def test_adjacent_damaged_entries_are_both_reported(real: RealWal, tmp_path: Path, first: int) -> None:
     targets = [real.of_entries[first], real.of_entries[first + 1]]
     raw = real.raw
     for target in targets:
         raw = flip(raw, target.data_at + len(target.data) - 1, 0)
     wal = read(tmp_path / "wal", raw)
     assert [damage.index for damage in wal.damage] == [target.index for target in targets]
-    assert_all_but(wal, real, [target.index for target in targets])
+    assert_only_lost(wal, real, [target.index for target in targets])
 
 
 @pytest.mark.parametrize("which", [0, 1, 300, -3])
 @pytest.mark.parametrize("bit", [0, 6])
-def test_damaged_stored_checksum_loses_no_entry(real: Real, tmp_path: Path, which: int, bit: int) -> None:
+def test_damaged_stored_checksum_loses_no_entry(real: RealWal, tmp_path: Path, which: int, bit: int) -> None:
     """The next record's checksum verifies the data."""
     target = real.of_entries[which]
     crc_at = target.offset + LENGTH + 3
     wal = read(tmp_path / "wal", flip(real.raw, crc_at, bit))
     assert [(damage.kind, damage.offset) for damage in wal.damage] == [("stored checksum", target.offset)]
-    assert_all_but(wal, real, [])
+    assert_only_lost(wal, real, [])
 
 
 @pytest.mark.parametrize("part", ["length", "unused", "padding"])
-def test_flipped_bit_in_a_length_field_loses_no_entry(real: Real, tmp_path: Path, part: str) -> None:
+def test_flipped_bit_in_a_length_field_loses_no_entry(real: RealWal, tmp_path: Path, part: str) -> None:
     """The record's protobuf encoding also gives its length."""
     bits = {"length": range(56), "unused": range(59, 63), "padding": (56, 57, 58, 63)}[part]
     padded = next(frame for frame in real.of_entries[300:] if real.raw[frame.offset + 7])
@@ -272,35 +272,37 @@ def test_flipped_bit_in_a_length_field_loses_no_entry(real: Real, tmp_path: Path
 
 @pytest.mark.parametrize("change", [-64, -8, -1, 1, 8, 64, 1 << 40])
 @pytest.mark.parametrize("which", [0, 300, -2, -1])
-def test_wrong_length_field_is_reported_and_loses_no_entry(real: Real, tmp_path: Path, which: int, change: int) -> None:
+def test_wrong_length_field_is_reported_and_loses_no_entry(
+    real: RealWal, tmp_path: Path, which: int, change: int
+) -> None:
     target = real.of_entries[which]
     (field,) = struct.unpack_from("<Q", real.raw, target.offset)
     size = (field & ((1 << 56) - 1)) + change
     wrong = struct.pack("<Q", max(size, 1) | field >> 56 << 56)
     wal = read(tmp_path / "wal", overwrite(real.raw, target.offset, wrong))
-    assert_all_but(wal, real, [])
+    assert_only_lost(wal, real, [])
     assert [(damage.kind, damage.offset) for damage in wal.damage] == [("length", target.offset)]
 
 
 @pytest.mark.parametrize("which", [0, 300, -2, -1])
-def test_zeroed_length_field_does_not_end_the_wal(real: Real, tmp_path: Path, which: int) -> None:
+def test_zeroed_length_field_does_not_end_the_wal(real: RealWal, tmp_path: Path, which: int) -> None:
     """etcd would treat a zero length as the end of the WAL, and erase the rest."""
     target = real.of_entries[which]
     wal = read(tmp_path / "wal", overwrite(real.raw, target.offset, bytes(LENGTH)))
-    assert_all_but(wal, real, [])
+    assert_only_lost(wal, real, [])
     assert [(damage.kind, damage.offset) for damage in wal.damage] == [("length", target.offset)]
 
 
 @pytest.mark.parametrize("zeroed", [16, 24, 40])
-def test_zeroed_header_loses_only_that_entry(real: Real, tmp_path: Path, zeroed: int) -> None:
+def test_zeroed_header_loses_only_that_entry(real: RealWal, tmp_path: Path, zeroed: int) -> None:
     """The reader finds the next record, and infers the lost index from the gap."""
     target = real.of_entries[300]
     wal = read(tmp_path / "wal", overwrite(real.raw, target.offset, bytes(zeroed)))
-    assert_all_but(wal, real, [target.index])
+    assert_only_lost(wal, real, [target.index])
     assert wal.damage
 
 
-def test_zeroed_page_loses_only_the_entries_on_it(real: Real, tmp_path: Path) -> None:
+def test_zeroed_page_loses_only_the_entries_on_it(real: RealWal, tmp_path: Path) -> None:
     offset = real.of_entries[300].offset // 4096 * 4096
     lost = [frame.index for frame in real.of_entries if frame.offset < offset + 4096 and frame.end > offset]
     wal = read(tmp_path / "wal", overwrite(real.raw, offset, bytes(4096)))
@@ -312,7 +314,7 @@ def test_zeroed_page_loses_only_the_entries_on_it(real: Real, tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("bit", [0, 1, 2, 7])
-def test_flipped_bit_in_an_entry_record_type_is_detected(real: Real, tmp_path: Path, bit: int) -> None:
+def test_flipped_bit_in_an_entry_record_type_is_detected(real: RealWal, tmp_path: Path, bit: int) -> None:
     """The checksum does not cover the record type."""
     target = real.of_entries[300]
     wal = read(tmp_path / "wal", flip(real.raw, target.offset + LENGTH + 1, bit))
@@ -424,7 +426,7 @@ def test_truncation_between_records_looks_like_a_clean_end(tmp_path: Path) -> No
     assert wal.last == (1, 4)
 
 
-def in_three(real: Real) -> tuple[tuple[bytes, bytes, bytes], tuple[int, int, int], list[list[int]]]:
+def split_into_segments(real: RealWal) -> tuple[tuple[bytes, bytes, bytes], tuple[int, int, int], list[list[int]]]:
     """Split the real WAL into three segments, each starting with checksum, metadata and hard state records.
 
     Return the segments, the first index in each file name, and the indexes in each segment.
@@ -441,11 +443,11 @@ def in_three(real: Real) -> tuple[tuple[bytes, bytes, bytes], tuple[int, int, in
     return (chunks[0], chunks[1], chunks[2] + TAIL), (0, segment_indexes[1][0], segment_indexes[2][0]), segment_indexes
 
 
-def test_segments_are_read_as_one_wal_from_any_index(real: Real, tmp_path: Path) -> None:
-    segments, first, segment_indexes = in_three(real)
+def test_segments_are_read_as_one_wal_from_any_index(real: RealWal, tmp_path: Path) -> None:
+    segments, first, segment_indexes = split_into_segments(real)
     directory = write(tmp_path / "wal", *segments, first=first)
     wal = waldir.read_log(str(directory))
-    assert_all_but(wal, real, [])
+    assert_only_lost(wal, real, [])
     assert wal.damage == ()
     for from_index, begins in (
         (segment_indexes[1][0], 1),
@@ -461,26 +463,26 @@ def test_segments_are_read_as_one_wal_from_any_index(real: Real, tmp_path: Path)
         assert part.member_id == wal.member_id
 
 
-def test_tmp_and_broken_files_are_ignored(real: Real, tmp_path: Path) -> None:
+def test_tmp_and_broken_files_are_ignored(real: RealWal, tmp_path: Path) -> None:
     directory = write(tmp_path / "wal", real.raw)
     (directory / "0.tmp").write_bytes(bytes(100))
     (directory / "0000000000000001-0000000000000009.wal.broken").write_bytes(b"?")
-    assert_all_but(waldir.read_log(str(directory)), real, [])
+    assert_only_lost(waldir.read_log(str(directory)), real, [])
 
 
-def test_missing_middle_segment_is_reported(real: Real, tmp_path: Path) -> None:
-    segments, first, segment_indexes = in_three(real)
+def test_missing_middle_segment_is_reported(real: RealWal, tmp_path: Path) -> None:
+    segments, first, segment_indexes = split_into_segments(real)
     directory = write(tmp_path / "wal", *segments, first=first)
     (directory / f"{1:016x}-{first[1]:016x}.wal").unlink()
     wal = waldir.read_log(str(directory))
-    assert_all_but(wal, real, segment_indexes[1])
+    assert_only_lost(wal, real, segment_indexes[1])
     assert [damage.kind for damage in wal.damage] == ["missing segment"]
 
 
 @pytest.mark.parametrize("which", [0, 1, 2])
-def test_empty_segment_is_reported(real: Real, tmp_path: Path, which: int) -> None:
+def test_empty_segment_is_reported(real: RealWal, tmp_path: Path, which: int) -> None:
     """Only its own entries are lost. If it is the last segment, the WAL's end is broken."""
-    segments, first, segment_indexes = in_three(real)
+    segments, first, segment_indexes = split_into_segments(real)
     files = list(segments)
     files[which] = b""
     wal = read(tmp_path / "wal", *files, first=first)
@@ -491,9 +493,9 @@ def test_empty_segment_is_reported(real: Real, tmp_path: Path, which: int) -> No
 
 
 @pytest.mark.parametrize("which", [0, 1, 2])
-def test_zeroed_segment_is_reported(real: Real, tmp_path: Path, which: int) -> None:
+def test_zeroed_segment_is_reported(real: RealWal, tmp_path: Path, which: int) -> None:
     """Every segment starts with a checksum record, so a file of zeros is never a clean end."""
-    segments, first, segment_indexes = in_three(real)
+    segments, first, segment_indexes = split_into_segments(real)
     files = list(segments)
     files[which] = bytes(len(files[which]))
     wal = read(tmp_path / "wal", *files, first=first)
@@ -501,11 +503,11 @@ def test_zeroed_segment_is_reported(real: Real, tmp_path: Path, which: int) -> N
     assert wal.damage
 
 
-def test_truncated_middle_segment_loses_only_the_partial_record(real: Real, tmp_path: Path) -> None:
-    segments, first, segment_indexes = in_three(real)
+def test_truncated_middle_segment_loses_only_the_partial_record(real: RealWal, tmp_path: Path) -> None:
+    segments, first, segment_indexes = split_into_segments(real)
     last = [frame for frame in frames_of(segments[1] + TAIL) if frame.kind == ENTRY][-1]
     wal = read(tmp_path / "wal", segments[0], segments[1][: last.end - 20], segments[2], first=first)
-    assert_all_but(wal, real, segment_indexes[1][-1:])
+    assert_only_lost(wal, real, segment_indexes[1][-1:])
     assert wal.damage
     assert wal.end == scan.CLEAN
 
@@ -581,7 +583,7 @@ def test_path_without_a_readable_segment_is_an_error(tmp_path: Path, case: str) 
         waldir.read_log(str(path))
 
 
-def test_written_wal_is_read_back_unchanged(real: Real, tmp_path: Path) -> None:
+def test_written_wal_is_read_back_unchanged(real: RealWal, tmp_path: Path) -> None:
     before = read(tmp_path / "old", real.raw)
     assert before.hard_state is not None
     mark = SnapshotRecord(0, 0, messages.ConfState((1, 2, 3)))

@@ -27,11 +27,11 @@ from tests.unit.test_wal_damage import (
     write,
 )
 
-FAR = 2_000_000
+HIGH_INDEX = 2_000_000
 KEY = b"drawn for this test"
 
 
-def mark(index: int, term: int) -> tuple[int, bytes]:
+def snapshot_record(index: int, term: int) -> tuple[int, bytes]:
     """Return a snapshot record."""
     return SNAPSHOT, messages.encode_snapshot_record(SnapshotRecord(index, term, None))
 
@@ -47,7 +47,7 @@ def test_an_entry_of_a_lower_term_replaces_one_of_a_higher(tmp_path: Path) -> No
 @pytest.mark.parametrize("known", ["hard state", "own snapshot"])
 def test_committed_entry_is_never_replaced(tmp_path: Path, known: str) -> None:
     """A second entry at or below a known commit index is reported as damage."""
-    commit_record = state(term=1, commit=3) if known == "hard state" else mark(3, 1)
+    commit_record = state(term=1, commit=3) if known == "hard state" else snapshot_record(3, 1)
     records = [metadata(), *(entry(n) for n in range(1, 6)), commit_record, entry(3, term=2), entry(4, term=2)]
     log = read(tmp_path, chain(records)[0] + TAIL)
     assert [(run.first, run.last, run.term) for run in log.runs] == [(1, 3, 1), (4, 4, 2)]
@@ -56,34 +56,54 @@ def test_committed_entry_is_never_replaced(tmp_path: Path, known: str) -> None:
 
 def test_index_jump_after_a_received_snapshot_is_not_a_gap(tmp_path: Path) -> None:
     """This happens on a member that was added late, and on a follower that lagged."""
-    added = read(tmp_path / "added", chain([metadata(), mark(0, 0), mark(FAR, 3), entry(FAR + 1, term=3)])[0] + TAIL)
-    lagged = [metadata(), mark(0, 0), *(entry(n) for n in range(1, 11)), mark(FAR, 3), entry(FAR + 1, term=3)]
+    added = read(
+        tmp_path / "added",
+        chain([metadata(), snapshot_record(0, 0), snapshot_record(HIGH_INDEX, 3), entry(HIGH_INDEX + 1, term=3)])[0]
+        + TAIL,
+    )
+    lagged = [
+        metadata(),
+        snapshot_record(0, 0),
+        *(entry(n) for n in range(1, 11)),
+        snapshot_record(HIGH_INDEX, 3),
+        entry(HIGH_INDEX + 1, term=3),
+    ]
     followed = read(tmp_path / "lagged", chain(lagged)[0] + TAIL)
     for log in (added, followed):
-        assert (log.damage, log.end, log.last) == ((), scan.CLEAN, (3, FAR + 1))
+        assert (log.damage, log.end, log.last) == ((), scan.CLEAN, (3, HIGH_INDEX + 1))
         assert log.unreadable == ()
-    assert indexes(followed) == [*range(1, 11), FAR + 1]
+    assert indexes(followed) == [*range(1, 11), HIGH_INDEX + 1]
 
 
 @pytest.mark.parametrize("before", [0, 10])
 def test_damaged_entry_after_a_snapshot_record_is_numbered_from_the_snapshot(tmp_path: Path, before: int) -> None:
-    records = [metadata(), mark(0, 0), *(entry(n) for n in range(1, before + 1)), mark(FAR, 3)]
-    raw, _ = chain([*records, *(entry(FAR + n, term=3) for n in (1, 2, 3))])
-    target = next(frame for frame in frames_of(raw + TAIL) if frame.kind == ENTRY and frame.index == FAR + 1)
+    records = [
+        metadata(),
+        snapshot_record(0, 0),
+        *(entry(n) for n in range(1, before + 1)),
+        snapshot_record(HIGH_INDEX, 3),
+    ]
+    raw, _ = chain([*records, *(entry(HIGH_INDEX + n, term=3) for n in (1, 2, 3))])
+    target = next(frame for frame in frames_of(raw + TAIL) if frame.kind == ENTRY and frame.index == HIGH_INDEX + 1)
     log = read(tmp_path, flip(raw, target.data_at + len(target.data) - 1, 0) + TAIL)
-    assert [damage.index for damage in log.damage] == [FAR + 1]
-    assert log.unreadable == (FAR + 1,)
-    assert indexes(log) == [*range(1, before + 1), FAR + 2, FAR + 3]
+    assert [damage.index for damage in log.damage] == [HIGH_INDEX + 1]
+    assert log.unreadable == (HIGH_INDEX + 1,)
+    assert indexes(log) == [*range(1, before + 1), HIGH_INDEX + 2, HIGH_INDEX + 3]
 
 
 def test_entries_after_a_lost_snapshot_record_are_kept(tmp_path: Path) -> None:
     """The size of the damage, not the jump in indexes, limits how many entries may be missing."""
     raw, _ = chain(
-        [metadata(), *(entry(n) for n in range(1, 11)), mark(FAR, 3), *(entry(FAR + n, term=3) for n in (1, 2))]
+        [
+            metadata(),
+            *(entry(n) for n in range(1, 11)),
+            snapshot_record(HIGH_INDEX, 3),
+            *(entry(HIGH_INDEX + n, term=3) for n in (1, 2)),
+        ]
     )
     target = next(frame for frame in frames_of(raw + TAIL) if frame.kind == SNAPSHOT)
     log = read(tmp_path, overwrite(raw, target.offset, bytes(target.end - target.offset)) + TAIL)
-    assert indexes(log)[-2:] == [FAR + 1, FAR + 2]
+    assert indexes(log)[-2:] == [HIGH_INDEX + 1, HIGH_INDEX + 2]
     assert len(log.unreadable) < 5
     assert log.damage
 
@@ -91,23 +111,23 @@ def test_entries_after_a_lost_snapshot_record_are_kept(tmp_path: Path) -> None:
 def test_large_gap_is_stored_as_a_range(tmp_path: Path) -> None:
     """A missing file may have held millions of entries."""
     first, crc = chain([metadata(), *(entry(n) for n in range(1, 4))])
-    second, _ = chain([metadata(), state(commit=FAR), entry(FAR + 1), entry(FAR + 2)], crc + 1)
-    directory = write(tmp_path / "wal", first, b"", second + TAIL, first=(0, 4, FAR + 1))
+    second, _ = chain([metadata(), state(commit=HIGH_INDEX), entry(HIGH_INDEX + 1), entry(HIGH_INDEX + 2)], crc + 1)
+    directory = write(tmp_path / "wal", first, b"", second + TAIL, first=(0, 4, HIGH_INDEX + 1))
     (directory / f"{1:016x}-{4:016x}.wal").unlink()
     started = time.process_time()
     log = waldir.read_log(str(directory))
-    assert log.unreadable.ranges == ((4, FAR),)
-    assert (len(log.unreadable), log.unreadable[0], log.unreadable[-1]) == (FAR - 3, 4, FAR)
+    assert log.unreadable.ranges == ((4, HIGH_INDEX),)
+    assert (len(log.unreadable), log.unreadable[0], log.unreadable[-1]) == (HIGH_INDEX - 3, 4, HIGH_INDEX)
     assert time.process_time() - started < 1
 
 
 def test_entries_superseded_by_a_snapshot_are_reported(tmp_path: Path) -> None:
     """etcd still reads old entries after a snapshot that contradicts them, although they were never committed."""
     old = [entry(n) for n in range(1, 9)]
-    log = read(tmp_path, chain([metadata(), *old, mark(5, 3), state(term=3, commit=5)])[0] + TAIL)
+    log = read(tmp_path, chain([metadata(), *old, snapshot_record(5, 3), state(term=3, commit=5)])[0] + TAIL)
     assert tuple(log.superseded) == (6, 7, 8)
     assert log.last == (3, 5)
-    later = chain([metadata(), *old, mark(5, 3), state(term=3, commit=5), entry(6, term=3)])[0]
+    later = chain([metadata(), *old, snapshot_record(5, 3), state(term=3, commit=5), entry(6, term=3)])[0]
     assert tuple(read(tmp_path, later + TAIL).superseded) == ()
 
 

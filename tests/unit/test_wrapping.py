@@ -30,7 +30,7 @@ SCRIPT = (
 )
 
 
-def shown(columns, act, *, terminal=True):
+def render_to_text(columns, act, *, terminal=True):
     output = io.StringIO()
     act(Screen(file=output, force_terminal=terminal, color_system=None, width=columns, markup=False, _environ={}))
     return output.getvalue()
@@ -50,25 +50,25 @@ def arguments(script):
     "act", [lambda screen: screen.print(f"hint: {HINT}"), lambda screen: screen.item("  note: ", HINT)]
 )
 def test_each_command_is_wrapped_onto_its_own_lines(columns, act):
-    text = shown(columns, act)
+    text = render_to_text(columns, act)
     assert max(map(len, text.splitlines())) <= columns
     copied = re.findall(r"(?m)^ *(?:requorum|mv|etcdctl) (?:.*\\\n)*.*\n", text)
     assert arguments("".join(copied)) == arguments(f"{RESUME}\n{ROLLBACK}\n{MOVE}\n{ALARM}")
     assert " ".join(re.findall(r"[\w/=-]+", HINT)) in " ".join(re.findall(r"[\w/=-]+", text))
-    assert shown(columns, act, terminal=False).endswith(f" {HINT}\n")
+    assert render_to_text(columns, act, terminal=False).endswith(f" {HINT}\n")
 
 
 @pytest.mark.parametrize("columns", [50, 80])
 def test_wrapped_runbook_passes_the_same_arguments(columns):
     lines = [f"    {line}" for line in SCRIPT]
-    text = shown(columns, lambda screen: screen.print(*lines, sep="\n", soft_wrap=True))
+    text = render_to_text(columns, lambda screen: screen.print(*lines, sep="\n", soft_wrap=True))
     assert max(map(len, text.splitlines())) <= columns
     assert arguments(text) == arguments("\n".join(SCRIPT))
 
 
 def test_multiline_quoted_text_is_not_wrapped():
     lines = ["    show 'first", f"{HINT.replace(chr(39), '')}", f"    {MOVE} and {ALARM}'"]
-    assert shown(40, lambda screen: screen.print(*lines, sep="\n", soft_wrap=True)).splitlines() == lines
+    assert render_to_text(40, lambda screen: screen.print(*lines, sep="\n", soft_wrap=True)).splitlines() == lines
 
 
 @pytest.mark.parametrize(

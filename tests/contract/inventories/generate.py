@@ -100,12 +100,12 @@ ENVIRONMENT = {
 
 
 class Generator(random.Random):
-    def several(self, items, most=3):
+    def several(self, items, limit=3):
         """Draw with repetition, so that keys repeat."""
-        return self.choices(items, k=self.randint(0, most))
+        return self.choices(items, k=self.randint(0, limit))
 
-    def rarely(self, usual, *odd):
-        return self.choice(odd) if self.random() < 0.08 else usual
+    def rarely(self, usual, *unusual):
+        return self.choice(unusual) if self.random() < 0.08 else usual
 
     def encode_lines(self, lines, *, comments=True, typos=True):
         """Encode lines with random line endings and encodings, and occasionally insert a typo."""

@@ -33,7 +33,7 @@ PODS_ONLY = {"pin images", "unpin images"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Aim:
+class FailureTarget:
     """The command and step at which a host must fail in every sequence. Empty values are chosen at random."""
 
     command: str = ""
@@ -98,7 +98,7 @@ def possible_steps(command: str, pods: bool) -> list[str]:
     return list(dict.fromkeys(step for recovery in RECOVERIES for step in steps_of(recovery, pods, undone=True)))
 
 
-def sequence(seed: str, aim: Aim) -> list[Run]:
+def sequence(seed: str, aim: FailureTarget) -> list[Run]:
     """Return a random sequence that matches ``aim``, whose step must be empty or in :func:`possible_steps`."""
     rng = Random(seed)
     while True:

@@ -52,7 +52,7 @@ def lasting_faults(world: World, hosts: Sequence[str], *, patient: bool = False)
     return [fault.text for fault in problems]
 
 
-def write_faults(world: World) -> tuple[int, list[str]]:
+def audit_writes(world: World) -> tuple[int, list[str]]:
     """Return the number of acknowledged revisions that any member lacks, and descriptions of incorrect data."""
     report = load.run_audit(world.lab, *world.operations)
     return len({operation["revision"] for operation in report["lost"]}), report["wrong"]

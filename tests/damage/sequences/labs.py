@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lab.lab import Lab
-from tests.lab.world import World, work_of
+from tests.lab.world import World, work_directory
 
 from . import draw, judge
 from .operator import Finding, Operator
@@ -16,19 +16,19 @@ from .report import Sequences
 
 
 @dataclass(kw_only=True)
-class Stage:
+class SequenceLab:
     """A named lab that is created on first use and removed by :meth:`close`."""
 
     name: str
-    aim: draw.Aim
+    aim: draw.FailureTarget
     etcd_dir: str = ""
     lab: Lab | None = None
 
-    def play(self, seed: str, folder: Path) -> Sequences:
+    def play(self, seed: str, directory: Path) -> Sequences:
         """Run one sequence and return its report. Store its transcript and state directories in the given directory."""
-        folder.mkdir(parents=True)
+        directory.mkdir(parents=True)
         self.lab = self.lab or Lab.up(self.name, kubeadm=self.aim.pods, etcd_dir=self.etcd_dir)
-        report, operator = Sequences(cases=1), Operator(world=World(lab=self.lab, folder=folder))
+        report, operator = Sequences(cases=1), Operator(world=World(lab=self.lab, folder=directory))
         plays: list[Play] = []
         try:
             for run in draw.sequence(seed, self.aim):
@@ -67,7 +67,7 @@ class Stage:
 
 
 def _audit(operator: Operator) -> None:
-    lost, wrong = judge.write_faults(operator.world)
+    lost, wrong = judge.audit_writes(operator.world)
     if wrong:
         raise Finding("lost_writes", "; ".join(wrong[:5]))
     if lost and lost > (announced := operator.announced_loss()):
@@ -78,4 +78,4 @@ def _reset(world: World) -> None:
     """Remove a sequence's keys and runs from a healthy lab, so that the next sequence starts clean."""
     world.lab.etcdctl("del", "--prefix", "/load/")
     for disk in world.disks.values():
-        shutil.rmtree(work_of(disk.data_dir), ignore_errors=True)
+        shutil.rmtree(work_directory(disk.data_dir), ignore_errors=True)

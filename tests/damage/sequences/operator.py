@@ -12,13 +12,13 @@ from requorum.cli.registry import COMMANDS
 from tests.lab.world import Child, World
 
 from . import judge
-from .suggestions import RUN, Command, called_gone, host_of, suggestions
+from .suggestions import RUN, Command, excluded_hosts, host_of, suggestions
 
-SECONDS = 600.0
+COMMAND_SECONDS = 600.0
 """The time after which a command is considered hung."""
-MOST_COMMANDS = 12
+MAX_COMMANDS = 12
 """The maximum number of suggested commands to try for one goal."""
-MOST_FAILURES = 2
+MAX_FAILURES = 2
 """The number of failures after which suggesting the same command again counts as a loop."""
 REFUSED = (2, 4)
 UNCHANGED = (*REFUSED, 5, 8)
@@ -33,13 +33,13 @@ Watcher = Callable[[Child, dict[str, str]], None]
 class Finding(Exception):
     """A failed check. ``kind`` names its counter in the report."""
 
-    def __init__(self, kind: str, what: str) -> None:
-        super().__init__(what)
+    def __init__(self, kind: str, message: str) -> None:
+        super().__init__(message)
         self.kind = kind
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Answer:
+class CommandResult:
     """The result of a command. ``advice`` is the text that may suggest commands, and ``error`` is the error code."""
 
     command: Command
@@ -66,13 +66,13 @@ class Operator:
     world: World
     down: set[str] = field(default_factory=set)
     cluster_names: list[str] = field(default_factory=list)
-    results: list[Answer] = field(default_factory=list)
+    results: list[CommandResult] = field(default_factory=list)
     transcript: list[str] = field(default_factory=list)
     watcher: Watcher | None = None
     commands: int = 0
     discarded: int = 0
     failed_suggestions: Counter[str] = field(default_factory=Counter)
-    _query_cache: dict[Command, Answer] = field(default_factory=dict)
+    _query_cache: dict[Command, CommandResult] = field(default_factory=dict)
 
     def note(self, text: str) -> None:
         """Append a line to the transcript, in memory and on disk."""
@@ -80,7 +80,7 @@ class Operator:
         with (self.world.folder / "transcript.txt").open("a") as file:
             print(text, file=file)
 
-    def type(self, *command: str) -> Answer:
+    def type(self, *command: str) -> CommandResult:
         """Run a command, and rerun it with each confirmation that it asks for."""
         result, discard = self._run(command), ()
         for _ in range(3):
@@ -106,15 +106,15 @@ class Operator:
         self._query_cache.clear()
         if self.results and self.results[-1].done and self.down:
             tried.add(self.results[-1].command)
-        reason = f"{MOST_COMMANDS} suggested commands did not help"
-        for _ in range(MOST_COMMANDS):
+        reason = f"{MAX_COMMANDS} suggested commands did not help"
+        for _ in range(MAX_COMMANDS):
             if not missing(False):
                 return
             command = next((command for command in self._candidates(set()) if command not in tried), None)
             if command is None:
                 reason = "every suggested command was already tried"
                 break
-            if failures[command] >= MOST_FAILURES:
+            if failures[command] >= MAX_FAILURES:
                 reason = f"a loop: requorum {' '.join(command)} keeps failing, and is suggested again"
                 break
             result = self.type(*command)
@@ -124,7 +124,7 @@ class Operator:
                 failures, tried = Counter(), {command}
             else:
                 failures[command] += 1
-                self.failed_suggestions[f"{_general(command)}: {result.error or result.code}"] += 1
+                self.failed_suggestions[f"{_with_placeholders(command)}: {result.error or result.code}"] += 1
                 if command not in self._ranked_suggestions(result) and result.code in REFUSED:
                     tried.add(command)
         if wrong := missing(True):
@@ -161,7 +161,7 @@ class Operator:
             elif result.done:
                 yield from self._expand_suggestions(result, queried)
 
-    def _expand_suggestions(self, result: Answer, queried: set[Command]) -> Iterator[Command]:
+    def _expand_suggestions(self, result: CommandResult, queried: set[Command]) -> Iterator[Command]:
         for command in self._ranked_suggestions(result):
             if command[0] in READ_ONLY:
                 yield from self._query_suggestions(command, queried)
@@ -175,7 +175,7 @@ class Operator:
                 self._query_cache[command] = self._run(command)
             yield from self._expand_suggestions(self._query_cache[command], queried)
 
-    def _ranked_suggestions(self, result: Answer) -> list[Command]:
+    def _ranked_suggestions(self, result: CommandResult) -> list[Command]:
         """Return the suggestions in a result that a careful operator would follow, best first."""
         verb = result.command[0]
         mentions_down_host = any(host in result.advice for host in self.down)
@@ -194,13 +194,13 @@ class Operator:
         def rank(command: Command) -> int:
             if command[0] in READ_ONLY or "--force" in command:
                 return 3
-            if called_gone(command):
+            if excluded_hosts(command):
                 return 0 if command[0] == "resume" else 1
             return 2 if mentions_down_host and (command[0] == "resume" or command == result.command) else 1
 
         return sorted(filter(sensible, suggestions(result.advice, result.command, self.down)), key=rank)
 
-    def _run(self, command: Command, confirmation: Command = ()) -> Answer:
+    def _run(self, command: Command, confirmation: Command = ()) -> CommandResult:
         words = [*command, *confirmation]
         if command[0] == "status":
             words += ["-o", "json"]
@@ -232,12 +232,12 @@ class Operator:
                 self.note(f"    {line[:600]}")
         if code == 70 or any("Traceback" in line for line in lines):
             raise Finding("crashes", f"requorum {' '.join(command)} crashed")
-        return Answer(command=command, code=code, error=error.get("code", ""), advice=advice, out=out)
+        return CommandResult(command=command, code=code, error=error.get("code", ""), advice=advice, out=out)
 
 
 def _events(child: Child) -> Iterator[dict[str, str]]:
     """Yield a command's log events as they arrive, until it exits. Raise Finding if it hangs."""
-    deadline, pending = time.monotonic() + SECONDS, b""
+    deadline, pending = time.monotonic() + COMMAND_SECONDS, b""
     with child.err.open("rb") as log:
         while True:
             ended = child.process.poll() is not None
@@ -251,9 +251,9 @@ def _events(child: Child) -> Iterator[dict[str, str]]:
                 return
             if time.monotonic() > deadline:
                 child.kill()
-                raise Finding("dead_ends", f"timed out after {SECONDS:.0f} s: {child.words}")
+                raise Finding("dead_ends", f"timed out after {COMMAND_SECONDS:.0f} s: {child.words}")
             time.sleep(0.01)
 
 
-def _general(command: Command) -> str:
+def _with_placeholders(command: Command) -> str:
     return re.sub(r"\b(?:node|etcd)\d", "NAME", re.sub(RUN, "RUN", " ".join(command)))

@@ -4,8 +4,8 @@ from dataclasses import dataclass, field
 
 from lab import network
 from lab.programs import run as run_program
-from tests.lab import wrecks
-from tests.lab.world import Child, World, frozen, thawed
+from tests.lab import disk_damage
+from tests.lab.world import Child, World, suspend, unsuspend
 
 from . import draw, judge
 from .draw import Run
@@ -84,7 +84,7 @@ class Play:
             world.write_until_cut(WRITES)
             if run.command == "rebuild":
                 for disk in world.disks.values():
-                    wrecks.flip_below(disk)
+                    disk_damage.corrupt_applied_entry(disk)
                 lab.boot()
             else:
                 world.no_autostart()
@@ -99,7 +99,7 @@ class Play:
         if run.command == "shutdown":
             return ("shutdown", "--hold") if run.hold else ("shutdown",)
         lab.cut(run.damaged)
-        wrecks.flip_below(world.disk(run.damaged))
+        disk_damage.corrupt_applied_entry(world.disk(run.damaged))
         lab.boot(run.damaged)
         others = [host for host in draw.HOSTS if host != run.damaged]
         world.wait(lambda: not judge.faults(world, others), "the other members serve")
@@ -133,12 +133,12 @@ class Play:
         if step not in run.steps[run.steps.index(run.step) :]:
             return
         self.died_at = step
-        frozen(child)
+        suspend(child)
         try:
             self.world.lab.cut(run.host)
             self._route("add")
         finally:
-            thawed(child)
+            unsuspend(child)
         self.operator.down.add(run.host)
         self.operator.note(f"-- {run.host} dies at '{step}'")
         if self._makes_mistake(draw.KILL):

@@ -34,10 +34,10 @@ def suggestions(message: str, typed: Command, down: Collection[str]) -> list[Com
                 commands.append(base + options)
         elif match["again"]:
             commands.append(typed)
-    return [command for command in dict.fromkeys(commands) if command and set(called_gone(command)) <= set(down)]
+    return [command for command in dict.fromkeys(commands) if command and set(excluded_hosts(command)) <= set(down)]
 
 
-def called_gone(command: Command) -> list[str]:
+def excluded_hosts(command: Command) -> list[str]:
     """Return the hosts that a command excludes. Member names map to their hosts, and member IDs are ignored."""
     names = [name for option, name in pairwise(command) if option in ("--without", "--powered-off")]
     return [host_of(name) for name in names if not re.fullmatch(r"[0-9a-f]{12,16}", name)]

@@ -8,24 +8,24 @@ from requorum.verdict.checks.stopped_disk import MAX_IN_FLIGHT, reason_to_keep_d
 from requorum.verdict.loss.quorum_proof import start_loss
 from requorum.verdict.model import Source, Verdict
 
-from .past import CLUSTER, Disk, Entry, Life
-from .reported import made_of, saved
+from .evidence import replayed_writes, saved_dbs
+from .history import CLUSTER, Disk, Entry, SimulatedCluster
 
 
-def lies(life: Life, survey: Survey, verdict: Verdict) -> Iterator[str]:
+def false_claims(life: SimulatedCluster, survey: Survey, verdict: Verdict) -> Iterator[str]:
     """Yield a description of each false claim in the verdict."""
     if life.running:
-        yield from _of_running(life, survey, verdict)
+        yield from _check_running(life, survey, verdict)
     else:
-        yield from _of_losses(life, verdict)
-        yield from _of_seen_revision(life, verdict)
+        yield from _check_losses(life, verdict)
+        yield from _check_seen_revision(life, verdict)
     if verdict.kind == model.NOTHING and (
-        life.hidden or any(snapshot_disk.data for snapshot_disk in saved(life).values())
+        life.hidden or any(snapshot_disk.data for snapshot_disk in saved_dbs(life).values())
     ):
         yield "the verdict finds nothing usable, but a snapshot has data or not everything was read"
 
 
-def _of_running(life: Life, survey: Survey, verdict: Verdict) -> Iterator[str]:
+def _check_running(life: SimulatedCluster, survey: Survey, verdict: Verdict) -> Iterator[str]:
     """Judge a verdict on a cluster with running members."""
     if verdict.kind in (model.START_AS_IS, model.REBUILD, model.NOTHING):
         yield f"{verdict.kind}, although members are serving"
@@ -37,7 +37,7 @@ def _of_running(life: Life, survey: Survey, verdict: Verdict) -> Iterator[str]:
     untouched = untouched and not any(disk.foreign_db or disk.id for disk in life.disks.values())
     for member, (n, disk) in zip(survey.members, sorted(life.disks.items()), strict=True):
         keep_reason = reason_to_keep_disk(survey, member)
-        proven = _proven(disk)
+        proven = _committed_writes(disk)
         if all(disk.cluster != other.cluster for other in responding) or disk.restored:
             # Without a common WAL, only dbs can be compared.
             proven = set() if disk.no_db or disk.bad_db else proven & {entry.number for entry in disk.data}
@@ -54,17 +54,17 @@ def _of_running(life: Life, survey: Survey, verdict: Verdict) -> Iterator[str]:
         yield f"{verdict.kind}, but the running members have different data"
     if trusted and life.seen_revision > revision:
         yield f"{verdict.kind} at revision {revision}, but {life.seen_revision} was served"
-    for snapshot, disk in saved(life).items():
+    for snapshot, disk in saved_dbs(life).items():
         if trusted and snapshot.db.sound and 1 + len(disk.data) > revision + MAX_IN_FLIGHT:
             yield f"{verdict.kind} at revision {revision}, but {snapshot.name} is far ahead"
 
 
-def _proven(disk: Disk) -> set[int]:
+def _committed_writes(disk: Disk) -> set[int]:
     """Return the writes that a disk has intact and knows to be committed."""
     return disk.intact_writes & {entry.number for entry in (*disk.data, *disk.log[: disk.commit])}
 
 
-def _left_over(life: Life, leftover: Disk) -> set[int]:
+def _leftover_writes(life: SimulatedCluster, leftover: Disk) -> set[int]:
     """Return the writes in a leftover directory that a survey can distinguish from those in the data dirs.
 
     A survey compares the leftover db, but reads only the last term and index of its WAL. It therefore cannot detect
@@ -80,10 +80,10 @@ def _left_over(life: Life, leftover: Disk) -> set[int]:
         for leftover_entry, other in zip(leftover.log, disk.log, strict=False)
         if leftover_entry != other and other.term <= leftover.last[0]
     }
-    return _proven(leftover) - (hidden - {entry.number for entry in leftover.data})
+    return _committed_writes(leftover) - (hidden - {entry.number for entry in leftover.data})
 
 
-def _of_seen_revision(life: Life, verdict: Verdict) -> Iterator[str]:
+def _check_seen_revision(life: SimulatedCluster, verdict: Verdict) -> Iterator[str]:
     """Check that every bound reaches the revision that the operator has seen."""
     for source in verdict.sources:
         if source.loss.known and source.revision + source.loss.at_most < life.seen_revision:
@@ -94,10 +94,10 @@ def _of_seen_revision(life: Life, verdict: Verdict) -> Iterator[str]:
                 yield f"start, led by m{leader.member}: it does not reach revision {life.seen_revision}, which was served"
 
 
-def _of_losses(life: Life, verdict: Verdict) -> Iterator[str]:
+def _check_losses(life: SimulatedCluster, verdict: Verdict) -> Iterator[str]:
     """Judge the loss of every source and of the start against the acknowledged writes."""
     contradicted = {finding.subject for finding in verdict.findings if finding.code == "db-contradicted"}
-    snapshots = saved(life)
+    snapshots = saved_dbs(life)
     foreign = {
         finding.subject
         for finding in verdict.findings
@@ -116,9 +116,9 @@ def _of_losses(life: Life, verdict: Verdict) -> Iterator[str]:
         for entry in disk.data
     }
     intact |= {
-        number for disk in life.leftovers.values() if disk.cluster == CLUSTER for number in _left_over(life, disk)
+        number for disk in life.leftovers.values() if disk.cluster == CLUSTER for number in _leftover_writes(life, disk)
     }
-    intact -= _deposed(life) | _torn_tails(life, verdict)
+    intact -= _deposed_entries(life) | _torn_tails(life, verdict)
     forgotten = bool(life.forgetful) and not life.majority_untouched
     standalone = {*life.forced, *(n for n, disk in life.disks.items() if disk.served)}
     hidden_fork = any(n in life.cut or not life.shows_the_fork(n) for n in standalone)
@@ -155,12 +155,12 @@ def _of_losses(life: Life, verdict: Verdict) -> Iterator[str]:
     for source in verdict.sources:
         if source.loss.known:
             restored = [disk.data for candidate, disk in snapshots.items() if candidate.name == source.id]
-            state = {entry.number for entry in (restored[0] if restored else _built(life, source))}
+            state = {entry.number for entry in (restored[0] if restored else _source_writes(life, source))}
             yield from check_loss(source.id, source.member, state, source.loss.at_most, not source.loss.unproven)
     if verdict.start is not None:
         loss = start_loss(verdict.basis)
         first = [life.disks[int(name[1:])] for name in verdict.start.first]
-        if not any(_wins(disk, first) for disk in first):
+        if not any(_can_win(disk, first) for disk in first):
             yield f"start: none of {', '.join(verdict.start.first)} can be elected"
         for leader in [] if loss.at_most < 0 else _electable(life, verdict.start.first):
             state = {entry.number for entry in leader.writes(len(leader.log))}
@@ -169,7 +169,7 @@ def _of_losses(life: Life, verdict: Verdict) -> Iterator[str]:
             )
 
 
-def _torn_tails(life: Life, verdict: Verdict) -> set[int]:
+def _torn_tails(life: SimulatedCluster, verdict: Verdict) -> set[int]:
     """Return the writes that only a damaged WAL end has, if other disks were silently rolled back to before them.
 
     The verdict assumes that each disk kept what it had fsynced, and then no quorum can have had these entries.
@@ -181,7 +181,7 @@ def _torn_tails(life: Life, verdict: Verdict) -> set[int]:
     return {entry.number for n in torn for entry in life.disks[n].log[life.disks[n].commit :]} - others
 
 
-def _deposed(life: Life) -> set[int]:
+def _deposed_entries(life: SimulatedCluster) -> set[int]:
     """Return the entries that, judging by the disks, came from a legitimately deposed leader.
 
     The most up-to-date WAL lacks these entries and has a later term. They either follow every entry known to be
@@ -203,14 +203,14 @@ def _deposed(life: Life) -> set[int]:
     }
 
 
-def _built(life: Life, source: Source) -> list[Entry]:
+def _source_writes(life: SimulatedCluster, source: Source) -> list[Entry]:
     pieces: Sequence[WalSlice] = source.pieces
     if not pieces and source.to_index > source.from_index:
         pieces = (WalSlice(member=source.member, first=source.from_index + 1, last=source.to_index, why=""),)
-    return made_of(life, source.member if source.db else "", source.from_index, pieces)
+    return replayed_writes(life, source.member if source.db else "", source.from_index, pieces)
 
 
-def _wins(disk: Disk, started: Sequence[Disk]) -> bool:
+def _can_win(disk: Disk, started: Sequence[Disk]) -> bool:
     """Return whether a member can win an election, using the last voter set that it knows to be committed."""
     changes = [entry.voters for entry in disk.log[: disk.commit] if entry.voters is not None]
     voters = changes[-1] if changes else ()
@@ -218,7 +218,7 @@ def _wins(disk: Disk, started: Sequence[Disk]) -> bool:
     return disk in votes and len(votes) > len(voters) // 2
 
 
-def _electable(life: Life, first: Sequence[str]) -> list[Disk]:
+def _electable(life: SimulatedCluster, first: Sequence[str]) -> list[Disk]:
     disks = [life.disks[int(name[1:])] for name in first]
     need = 1 if len(first) == 1 else life.majority
     return [disk for disk in disks if sum(other.last <= disk.last for other in disks) >= need]

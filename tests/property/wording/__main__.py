@@ -13,4 +13,4 @@ if wording != "original":
 
 from tests.property.wording import observe  # noqa: E402 - it imports requorum
 
-json.dump(observe.everything([Path(cluster) for cluster in clusters], reworded=wording != "original"), sys.stdout)
+json.dump(observe.all_decisions([Path(cluster) for cluster in clusters], reworded=wording != "original"), sys.stdout)

@@ -18,8 +18,8 @@ from requorum.procedures.regressions import find_regressions
 from requorum.proof import check
 from requorum.verdict.decide import decide
 from tests.cli import in_process
-from tests.property.lives.past import drawn
-from tests.property.lives.reported import survey_of
+from tests.property.lives.evidence import survey_of
+from tests.property.lives.history import generate_cluster
 from tests.unit import scripts
 from tests.unit.verdict_examples import EXAMPLES
 
@@ -68,7 +68,7 @@ def _reworded(value):
     return value
 
 
-def _of_survey(survey, plans):
+def _survey_decisions(survey, plans):
     """Return every decision about one survey, and append the plans that it allows to ``plans``."""
     verdict = decide(survey)
 
@@ -92,7 +92,7 @@ def _of_survey(survey, plans):
     }
 
 
-def _of_command(cluster, *args):
+def _command_decisions(cluster, *args):
     state = cluster / f"state-{os.getpid()}"
     state.mkdir(exist_ok=True)
     env = {"REQUORUM_STATE_DIR": str(state)}
@@ -103,13 +103,15 @@ def _of_command(cluster, *args):
     return {"exit": code, "errors": codes, "answer": without_prose(json.loads(out or "{}"))}
 
 
-def everything(clusters, *, reworded):
+def all_decisions(clusters, *, reworded):
     """Return the decisions by case, and one sentence as evidence of the wording in use."""
     surveys = {f"script {number}": scripts.parse(text).evidence for number, text in enumerate(EXAMPLES, 1)}
     surveys["one member is stopped"] = scripts.parse(ONE_STOPPED).evidence
-    surveys |= {f"seed {seed}": survey_of(drawn(seed)) for seed in range(SEEDS)}
+    surveys |= {f"seed {seed}": survey_of(generate_cluster(seed)) for seed in range(SEEDS)}
     plans = []
-    cases = {name: _of_survey(_reworded(survey) if reworded else survey, plans) for name, survey in surveys.items()}
+    cases = {
+        name: _survey_decisions(_reworded(survey) if reworded else survey, plans) for name, survey in surveys.items()
+    }
     for number, (agreed, current) in enumerate(itertools.pairwise(plans)):
         cases[f"plans {number}"] = {
             "weaker": len(find_regressions(agreed, current)),
@@ -121,5 +123,5 @@ def everything(clusters, *, reworded):
         if cluster.name == "nothing-left":
             commands += [("plan", "--snapshot", cluster / "inventory.yaml"), ("check",)]
         for args in commands:
-            cases[f"{cluster.name}: {' '.join(map(str, args[:2]))}"] = _of_command(cluster, *args, *inventory)
+            cases[f"{cluster.name}: {' '.join(map(str, args[:2]))}"] = _command_decisions(cluster, *args, *inventory)
     return {"sentence": plans[0].summary, "cases": cases}
