@@ -9,7 +9,7 @@ from requorum.reasons import Reason
 K = TypeVar("K", bound=Hashable)
 FIRST = 10
 LAST = 20
-"""The number of names shown at the end of a shortened list, which is where control plane and etcd hosts appear."""
+"""The number of names to keep at the end of a shortened list. Host lists end with the control plane and etcd hosts."""
 _PER_WORKER = ("certificate-expiring", "host-not-off", "node-not-ready", "nodes-not-drained", "worker-unreachable")
 
 
@@ -28,7 +28,7 @@ def group_subjects(findings: Iterable[tuple[str, K]]) -> list[tuple[str, K]]:
 
 
 def grouped_warnings(reasons: Iterable[Reason]) -> list[str]:
-    """Return the text of each warning, merging warnings that differ only in their leading host, member or cluster name."""
+    """Return the text of each warning, merging those that differ only in the name that they start with."""
     groups: dict[Hashable, list[Reason]] = {}
     for position, reason in enumerate(reasons):
         rest = reason.text.removeprefix(reason.subject)
@@ -48,9 +48,9 @@ def _merged_text(group: Sequence[Reason]) -> str:
 
 
 def abridged_warnings(reasons: Iterable[Reason]) -> list[str]:
-    """Return :func:`grouped_warnings`, abridged for clusters with many worker nodes.
+    """Return the warning texts to display, shortened for clusters with many worker nodes.
 
-    If a warning is issued once per worker, show its first few occurrences and the number of remaining ones.
+    If the same kind of warning repeats for many workers, the first few are kept and the rest are counted.
     """
     counts = Counter[str]()
     shown = []

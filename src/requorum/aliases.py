@@ -241,7 +241,7 @@ class _RenamedAttribute:
 
 
 def _alias_attribute(cls: Any, old: str, current: str) -> None:
-    """Make ``old`` an alias of the attribute ``current``, and of its constructor argument if it is a dataclass field."""
+    """Make ``old`` an alias of the attribute ``current``. For a dataclass field, the constructor accepts both names."""
     setattr(cls, old, _RenamedAttribute(current))
     if current not in getattr(cls, "__dataclass_fields__", ()):
         return

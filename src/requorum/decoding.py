@@ -23,7 +23,7 @@ ERRORS = (msgspec.DecodeError, TypeError, ValueError, RecursionError)
 """The exceptions that this module raises for invalid input."""
 _LOCK = threading.RLock()
 _UNKNOWN_FIELDS = {"unknown", "code"}
-"""The fields that identify :class:`requorum.evidence.model.Unknown` in a union."""
+"""The JSON fields of ``Unknown``, the placeholder for a value that the survey could not determine."""
 
 
 def from_json(raw: bytes | str, shape: type[T]) -> T:
@@ -85,10 +85,10 @@ def _build_dataclass(data: Any, shape: Any, *, upgrade: bool) -> Any:
 
 
 def _select_variant(data: Any, variants: tuple[Any, ...]) -> Any:
-    """Return the member type of a union that matches ``data``.
+    """Return the type in the union ``variants`` that matches ``data``.
 
-    Null selects None, and an object with the fields of ``Unknown`` selects that class. Otherwise, if more than one type
-    remains, the object's ``kind`` field decides.
+    None and the ``Unknown`` placeholder are recognized by their shape. If the union has several other types, the
+    ``kind`` field of ``data`` selects one.
     """
     candidates = []
     for variant in variants:

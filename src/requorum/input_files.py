@@ -23,9 +23,9 @@ _WIDE_ENCODINGS = {
 
 
 class LimitError(UsageError):
-    """An input exceeds a limit in docs/reference/limits.md, or has no known size, as with a pipe or device.
+    """An input is too large or complex to read, or is not a regular file.
 
-    Callers must not retry such an input with another parser.
+    Callers must not retry such an input with another parser. See docs/reference/limits.md for the limits.
     """
 
 
@@ -55,7 +55,11 @@ def parsing(path: Path, hint: str = "") -> Iterator[None]:
 
 
 def read(path: Path, max_bytes: int = MAX_BYTES) -> bytes:
-    """Return the contents of a regular file, or raise UsageError. Devices and oversized files are never opened."""
+    """Return the contents of a file.
+
+    Raises UsageError if it is unreadable, larger than ``max_bytes``, or not a regular file. Devices and oversized files
+    are never opened.
+    """
     try:
         info = os.stat(path)
         if not stat.S_ISREG(info.st_mode):

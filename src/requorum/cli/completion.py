@@ -11,7 +11,7 @@ from requorum.state import cached_names, state_directory
 
 
 def runs(_ctx: click.Context, _param: click.Parameter, prefix: str) -> list[str]:
-    """Complete the names of runs that have not been cleaned up."""
+    """Complete the IDs of runs that have not been cleaned up."""
     return _matching((path.name for path in state_directory().glob("runs/*")), prefix)
 
 

@@ -79,7 +79,7 @@ def ask_name(text: str, name: str) -> bool:
 
 
 def ask_any_name(text: str, names: Sequence[str]) -> bool:
-    """Print ``text``, and return whether the operator types one of ``names``. The prompt shows only the first."""
+    """Print ``text``, and return whether the operator types one of ``names``. The prompt asks for ``names[0]``."""
     from requorum.cli.terminal import console as terminal_console
 
     terminal_console.console(err=True).print("", *text.split("\n"), sep="\n")

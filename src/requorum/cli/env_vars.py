@@ -9,7 +9,7 @@ import os
 import click
 
 _FORMER_NAMES = {"--source": "source-id"}
-"""The parameter names that options had in earlier releases, by flag."""
+"""Maps an option to its name in earlier releases, so that its old environment variable still works."""
 
 
 class _Option(click.Option):
@@ -24,7 +24,7 @@ class _Option(click.Option):
 
 
 def enable(command: click.Command) -> None:
-    """Make each option of ``command`` accept its environment variable under both its current and its former name."""
+    """Let the options of ``command`` be set through both current and legacy environment variables."""
     for param in command.params:
         if type(param) is click.Option:
             param.__class__ = _Option  # avoids having to pass cls= to every option

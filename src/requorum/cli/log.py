@@ -1,4 +1,4 @@
-"""Logging to standard error: ``-v`` traces calls to hosts, and ``--log-json`` writes JSON lines."""
+"""Logging to standard error: ``-v`` traces remote calls, and ``--log-json`` writes JSON lines."""
 
 import datetime
 import io
@@ -18,7 +18,7 @@ def options() -> list[click.Parameter]:
         for names, text in (
             (
                 ["-v", "--verbose"],
-                "Log each connection and each call on a host to standard error. File contents are never logged.",
+                "Log each connection and remote call to standard error. File contents are never logged.",
             ),
             (["--log-json"], "Write progress and errors to standard error as JSON lines. Prompts remain plain text."),
         )
@@ -44,7 +44,7 @@ def is_json() -> bool:
 
 
 def event(kind: str, /, **fields: object) -> None:
-    """Log an event as one JSON line. A single write keeps lines from different threads separate."""
+    """Log an event as one JSON line, in a single write so that output from different threads does not interleave."""
     now = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds")
     sys.stderr.write(json.dumps({"at": now, "event": kind, **fields}) + "\n")
 

@@ -40,7 +40,7 @@ def on_hosts(survey: Survey, verdict: Verdict, where: Sequence[str], more: Seque
 
 
 def is_shut_down(survey: Survey, verdict: Verdict) -> bool:
-    """Return whether the cluster was shut down on purpose and no disk contradicts the shutdown record."""
+    """Return whether the cluster was stopped by ``requorum shutdown`` and its disks match the state recorded then."""
     record = shutdown_record.active_record(survey.members) if verdict.kind == model.START_AS_IS else None
     return record is not None and not any(
         shutdown_record.describe_mismatch(member, record) for member in survey.members

@@ -42,7 +42,11 @@ class _Format(click.Choice[str]):
 def output(*extra_formats: str) -> Callable[[F], F]:
     """Return a decorator that adds ``-o``, with the standard formats and ``extra_formats``."""
     formats = ["table", "wide", "json", "yaml", *extra_formats, JSONPATH]
-    name_help = " The name format prints only run names (for survey, source IDs)." if "name" in extra_formats else ""
+    name_help = (
+        " Use `-o name` to print only the IDs of runs, or of recovery sources in a survey."
+        if "name" in extra_formats
+        else ""
+    )
     return click.option(
         "-o",
         "--output",

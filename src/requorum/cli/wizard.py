@@ -34,7 +34,7 @@ class _Answers:
     powered_off: list[str] = field(default_factory=list)
     snapshots: list[str] = field(default_factory=list)
     off_hosts: list[str] = field(default_factory=list)
-    """The host names of the ``powered_off`` entries. Unlike member names and IDs, they stay valid after a rebuild."""
+    """The powered-off hosts, identified by host name because a rebuild can invalidate member names and IDs."""
     login_offered: bool = False
 
     @property
@@ -179,7 +179,7 @@ def _ask_about_unfinished_runs(answers: _Answers) -> list[str]:
 
 
 def _hosts_in_run(run: str, off: list[str]) -> list[str]:
-    """Return the hosts in ``off`` that are in the run's plan, or all of ``off`` if the plan is not on this machine."""
+    """Filter the powered-off hosts ``off`` to those in the run's plan. Keep all if the plan is not on this machine."""
     return [*filter(names.from_plan(journal.load_plan(run)).knows, off)] if journal.exists_locally(run) else off
 
 
@@ -252,7 +252,7 @@ def _can_replace(answers: _Answers, name: str) -> bool:
 
 
 def _resolve_missing_members(answers: _Answers, judged: SurveyAndVerdict) -> SurveyAndVerdict:
-    """Have the operator confirm that all missing members are off, and return the updated survey and verdict.
+    """Ask the operator to confirm that each unsurveyed member is powered off, and return the new survey and verdict.
 
     Ask about unreachable hosts first, then about voters that have no host in the inventory.
     """
@@ -273,7 +273,7 @@ def _missing_members(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
 
 
 def _confirm_powered_off(answers: _Answers, unreachable: list[str]) -> list[str]:
-    """Ask whether each unreachable host is powered off, and return their names. Raises Refused on any "no"."""
+    """Return ``unreachable`` once the operator confirms that each host is powered off. Raises Refused otherwise."""
     for name in unreachable:
         _print(
             f"{name} could not be reached. Bring it back online if you can, because its disk may have the newest "
@@ -285,7 +285,7 @@ def _confirm_powered_off(answers: _Answers, unreachable: list[str]) -> list[str]
 
 
 def _ask_for_backup(answers: _Answers, judged: SurveyAndVerdict) -> SurveyAndVerdict:
-    """Ask for a backup if the disks may lack writes, and return the updated survey and verdict."""
+    """Prompt for a snapshot file if a recovery from the disks may lose writes. Return the new survey and verdict."""
     while judged.verdict.start is None and not (
         judged.verdict.source and (answers.snapshots or judged.verdict.source.loss.proven_none)
     ):

@@ -55,8 +55,8 @@ def check(
     """Check the cluster's health, and whether it could be recovered now. Changes nothing on the hosts.
 
     The check covers member status, membership, data hashes, alarms, TLS certificates, clocks, quota, known etcd bugs,
-    backup age and the free space that a recovery needs. To silence a warning that ends in a name in brackets, accept
-    that name in the inventory (see `requorum help inventory`).
+    backup age and the free space that a recovery needs. To silence a warning that is tagged with a [name], list that
+    name under `accepted` in the inventory (see `requorum help inventory`).
 
     With --ready, the command checks ssh, host keys, sudo, Python, free space, etcd binaries, container images and
     certificates instead. It also estimates the duration and data loss of a recovery. Use -o md or -o html to get that
@@ -76,7 +76,7 @@ def check(
         if nagios or textfile or seen_revision:
             raise UsageError(
                 "--ready cannot be combined with --nagios, --textfile or --seen-revision",
-                hint="omit --ready; without it, the command still reports the result of the last readiness check",
+                hint="omit --ready; a regular check also reports the result of the last readiness check",
             )
         return _check_readiness(where, powered_off, output)
     cluster = where.cluster

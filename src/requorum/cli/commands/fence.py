@@ -22,16 +22,16 @@ if TYPE_CHECKING:
     "--lift",
     is_flag=True,
     help="Lift the fences set by `requorum fence`, and restart the services that systemd or kubelet was "
-    "running. If a run ended without cleaning up a host, also remove the run's lock from that host and "
-    "unfence its kubelet and control plane. In that case, etcd stays fenced on the host.",
+    "running. Also remove leftover locks and Kubernetes fences from runs that have ended. An etcd that "
+    "such a run fenced stays fenced.",
 )
 @click.option(
     "--run",
     default="",
     metavar="RUN",
-    help="With --lift, clean up only after this run: remove its lock, unpin its container images, and unfence "
-    "kubelet and the control plane. Works even if no member has a record of the run. Refused if the run "
-    "is unfinished or belongs to another cluster in the inventory.",
+    help="With --lift, remove only this run's lock, its fences on kubelet and the control plane, and its "
+    "protection of container images from garbage collection. Works even if no member has a record of the "
+    "run. Refused if the run is unfinished or belongs to another cluster in the inventory.",
 )
 @options.powered_off
 @cli_confirm.options
@@ -45,7 +45,7 @@ def fence(
     the wrong etcd. A later `requorum recover` takes over the fences. The command asks for confirmation only if a member
     responds and has a leader. It refuses to stop an etcd whose open files were deleted or moved.
 
-    Exits with 3 if only some hosts could be fenced or fully released, and with 1 if none could.
+    Exits with 3 if the command succeeds on only some hosts, and with 1 if it succeeds on none.
     """
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console

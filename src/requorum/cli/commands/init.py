@@ -98,7 +98,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
 
 
 def _settings(spec: AnySpec) -> dict[str, str]:
-    """Return the deployment settings that the operator specified, including a static pod's manifest."""
+    """Return the non-empty deployment settings in ``spec``, keyed by their names in the inventory."""
     return {key: getattr(spec, key) for key in spec.keys if getattr(spec, key)}
 
 

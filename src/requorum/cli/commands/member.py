@@ -50,12 +50,14 @@ def replace_member(
     sets its data aside. It then adds an empty learner, waits for it to catch up from the leader, promotes it, and
     compares its data with the other members'. The replacement cannot be rolled back once the new member is a voter.
 
-    A member that is still serving can be replaced in only two cases: its WAL is too damaged for a restart, or a CORRUPT
-    alarm is active and its hash differs from the majority's. A replacement is refused if it would lose quorum, if the
-    cluster has another learner, or if the member's disk is ahead of the running cluster.
+    A member that is still serving can be replaced if its WAL is too damaged for a restart. Otherwise, a CORRUPT alarm
+    must be active and the member's hash must differ from the majority's.
 
-    With static pods, the member is only removed (exit code 3) if its host is powered off or no longer has a control
-    plane. Run `kubeadm join` to add its successor.
+    The command refuses to run if the cluster would lose quorum, has another learner, or lacks writes that are on the
+    member's disk.
+
+    If a static pod's host is powered off or no longer has a control plane, the command removes the member without
+    replacing it, and exits with 3. Run `kubeadm join` to add a new member.
     """
     from requorum.cli.render import common as render
     from requorum.cli.render import recovery as render_recovery

@@ -25,7 +25,8 @@ if TYPE_CHECKING:
 _kubeconfig = click.option(
     "--kubeconfig",
     type=click.Path(exists=True, dir_okay=False, resolve_path=True),
-    help="Use kubectl on this machine with this kubeconfig (default: a host's kubectl and admin.conf, then your own).",
+    help="Run kubectl on this machine with this kubeconfig. By default, kubectl runs on a host with "
+    "admin.conf, and your own kubectl is the fallback.",
 )
 _take_over = click.option(
     "--take-over",
@@ -42,9 +43,9 @@ _take_over = click.option(
     "--back-by",
     type=click.DateTime(["%Y-%m-%d"]),
     metavar="DATE",
-    help="The last day on which the cluster may be off, as YYYY-MM-DD. The shutdown is refused if an etcd, control "
-    "plane or kubelet certificate expires before the end of that day. Worker certificates are not checked "
-    "with --within.",
+    help="The last day on which the cluster may be off, as YYYY-MM-DD. The shutdown is refused if an etcd, "
+    "control plane or kubelet certificate expires before the end of that day. If you also pass --within, "
+    "certificates on worker nodes are not checked.",
 )
 @click.option(
     "--drain",
@@ -57,8 +58,8 @@ _take_over = click.option(
 @click.option(
     "--hold",
     is_flag=True,
-    help="Fence etcd, the control plane and its kubelets, so that they stay stopped across reboots until you run "
-    "`requorum startup`. Required if a supervisor restarts an etcd that runs as a plain process.",
+    help="Fence etcd, the control plane and its kubelets, so that they stay stopped across reboots until you "
+    "run `requorum startup`. Required if etcd runs as a plain process and a supervisor would restart it.",
 )
 @click.option(
     "--poweroff",
@@ -182,13 +183,14 @@ def shutdown(
     "--wake",
     default="",
     metavar="COMMAND",
-    help="Run this command on this machine to power on each host that does not respond. It runs without a shell "
-    "and before any confirmation, with {host} and {address} substituted. Changes the default of --wait to 10m.",
+    help="A local command that powers on a host; {host} and {address} are substituted. It runs for each host "
+    "that does not respond, without a shell and before any confirmation. Changes the default of --wait to "
+    "10m.",
 )
 @options.duration(
     "--ready-timeout",
     "3m",
-    "How long to wait for the nodes to become ready, and then again for their pods (default: 3m).",
+    "How long to wait for the nodes to become ready (default: 3m). The same limit applies separately to their pods.",
 )
 @_kubeconfig
 @click.option(

@@ -57,8 +57,9 @@ def rebuild(
     A temporary etcd replays the WAL onto a copy of the db; DIRS are not modified. Restore the result with `etcdutl
     snapshot restore`, adding any flags that the report shows. The snapshot passes etcdutl's hash check.
 
-    Exits with 3 if more writes may be lost than the report states, or if the source you chose is not the best one.
-    Exits with 4 and writes nothing if the automatically chosen source lacks records that another trusted db contains.
+    Exits with 3 if more writes may be lost than the report states, or if you chose a recovery source other than the
+    best one. Without --source, exits with 4 and writes nothing if the snapshot would lack key-value records that are in
+    another trusted db.
     """
     from requorum.cli.render import common as render
     from requorum.operations import rebuild as operation
@@ -80,7 +81,7 @@ def rebuild(
 
 
 def _print_report(rebuilt: RebuildResult) -> None:
-    """Print the survey, the details of the new snapshot, and its data loss."""
+    """Print the survey, the details of the new snapshot, and how many writes a restore would lose."""
     from requorum.abridge import grouped_warnings
     from requorum.cli.render import common as render
     from requorum.cli.render.verdict import print_verdict

@@ -54,7 +54,8 @@ def recover(
 
     No member's data is changed until you give the second confirmation by typing the cluster name. If you decline it,
     the hosts stay fenced until you resume or roll back the run. With --yes, the run stops at this point with exit code
-    4 if the re-survey predicts a worse result than the plan did. The old data is kept until you run `requorum cleanup`.
+    4 if the second survey predicts a worse result than the plan did. The old data is kept until you run `requorum
+    cleanup`.
 
     The command exits with 4 if any member responds and has a leader. To recover such a cluster anyway, stop it first
     with `requorum fence`. Run `requorum plan` to preview every step.
@@ -110,8 +111,8 @@ def recover(
 @options.run
 @options.cluster_selection
 @options.without(
-    "Finish the run without this host. You can replace its member later. Nothing may respond on the host's "
-    "etcd ports, and a majority of the members must remain."
+    "Finish the run without this host. You can replace its member later. Refused if the host's etcd ports "
+    "still respond, or if the remaining members are not a majority."
 )
 @click.option(
     "--take-over",

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 @click.command()
 @options.run
 @options.cluster_selection
-@options.without("Skip a host without contacting it. Rerun the command later to roll that host back.")
+@options.without("Skip a host without contacting it. Rerun the command later to finish the rollback on that host.")
 @cli_confirm.options
 @click.option(
     "--discard-writes",

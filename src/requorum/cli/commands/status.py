@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 def status(where: HostSelection, powered_off: tuple[str, ...], output: str) -> int:
     """List everything that requorum has left on the hosts, with the command that clears each item.
 
-    The list covers unfinished runs, fences, locks, pending or failed hooks, image pins, set-aside data, snapshots and
-    run files. Use -o wide to show each host separately, with paths.
+    The list covers unfinished runs, fences, locks, pending or failed hooks, set-aside data, snapshots, run files, and
+    container images protected from garbage collection. Use -o wide to show each host separately, with paths.
 
     The command only reads the hosts, and works from any machine. Hooks are listed only on the machine that ran the
     recovery or startup.

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     "wal_dirs",
     multiple=True,
     type=click.Path(path_type=Path),
-    help="Separate WAL directory. Repeat for each data dir, in the same order.",
+    help="The separate WAL directory of a data dir. Repeat the option in the same order as DIRS.",
 )
 @click.option("--from", "saved", type=click.Path(path_type=Path), help="Evaluate a survey that was saved with -o json.")
 @click.option("--verify", is_flag=True, help="Read every file in full, and verify hashes, records and checksums.")

@@ -31,7 +31,7 @@ def print_findings(screen: console.Screen, findings: Iterable[Finding]) -> None:
 
 
 def generalize_paths(survey: Survey, findings: Sequence[Finding]) -> list[Finding]:
-    """Replace data dir paths with ``<data dir>`` where that makes several findings about missing files identical."""
+    """Replace data dir paths with ``<data dir>``, so that findings about the same missing file can share a line."""
     data_dirs = {member.name: member.data_dir for member in survey.members if member.data_dir}
 
     def generic_text(finding: Finding) -> str:
@@ -47,10 +47,9 @@ def generalize_paths(survey: Survey, findings: Sequence[Finding]) -> list[Findin
 
 
 def shorten(findings: Sequence[Finding], *, only_damage: bool) -> list[Finding]:
-    """Shorten non-essential findings by replacing their text with the generic description of their finding code.
+    """Replace the text of each non-essential finding with a generic description, if that saves space.
 
-    A text is replaced only if that saves space. With ``only_damage``, a finding is shortened only if it reports file
-    damage and another member has the same kind of damage with different details.
+    With ``only_damage``, shorten only reports of file damage that affects several members and differs in its details.
     """
     shortened: list[Finding] = []
     for group in _group_by(findings, lambda finding: (finding.level, finding.code)):

@@ -38,7 +38,7 @@ def print_plan(planned: Plan, *, commands: bool = False) -> None:
 
 
 def _print_power_off(planned: Plan, *, commands: bool) -> None:
-    """Print the groups of hosts that are powered off after the last phase, in order."""
+    """Print the order in which the hosts are powered off at the end of a shutdown."""
     for number, hosts in enumerate(power_off_groups(planned), len(planned.phases) + 1):
         console.console().item(f"{number:2}. ", f"power off the machines ({abridged(hosts)})")
         if commands:

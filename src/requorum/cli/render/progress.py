@@ -91,7 +91,7 @@ class TextProgress:
         )
 
     def _lines(self, actions: Mapping[str, str]) -> list[str]:
-        """Return a status line for each running step and transfer, followed by the activity on hosts that have no step."""
+        """Return a status line for each running step, file transfer and other host activity."""
         now, remaining = time.monotonic(), dict(actions)
         lines = [
             f"{name:<12} {now - started:.0f} s  {'; '.join(filter(None, [detail, remaining.pop(host, '')]))}".rstrip()

@@ -14,7 +14,7 @@ from requorum.reports.ready import Ready, ReadyHost
 from requorum.verdict.explain.summary import format_duration
 
 COLUMNS = 88
-"""The number of characters of a command that fit on a line of A4 or Letter paper."""
+"""The maximum line length for commands printed on A4 or Letter paper."""
 _SHORT_WORD = 40
 _HEAD = """<!doctype html>
 <html lang="en">
@@ -128,8 +128,7 @@ def _escape(text: str) -> str:
 def _code_block(*lines: str) -> str:
     """Return shell lines as a fenced code block.
 
-    An indented block would break commands that are copied from the Markdown source. If a backslash splits a long
-    argument across lines, the indentation would end up inside that argument.
+    An indented block would insert spaces into arguments that span lines when they are copied from the Markdown source.
     """
     indent = wrapping.SCRIPT_INDENT
     script = [indent + console.printable(line) for line in lines]

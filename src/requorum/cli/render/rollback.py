@@ -63,8 +63,8 @@ def print_preview(report: RollbackPreview) -> None:
 def _print_still_fenced(report: Rollback) -> None:
     hosts = ", ".join(skipped.host for skipped in report.left)
     console.print_lines(
-        f"etcd stays fenced on {', '.join(report.held)} until the rollback finishes; otherwise the member on "
-        f"{hosts} could rejoin with its newer data, and the members would serve different data"
+        f"etcd stays fenced on {', '.join(report.held)} until the rollback finishes, because the member on "
+        f"{hosts} could rejoin with newer data and make the cluster inconsistent"
     )
     if report.go_on:
         console.print_lines(

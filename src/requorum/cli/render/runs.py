@@ -27,7 +27,7 @@ def print_runs(report: Runs, *, detailed: bool, host_args: Sequence[str] = ()) -
         for row in report.runs:
             table.add_row(row.run, row.cluster, row.verdict, _state(row), _steps(row))
         screen.print(table)
-        screen.print("run `requorum runs RUN` to see a run's operators, times and predicted loss")
+        screen.print("run `requorum runs RUN` to see who performed a run, when, and its predicted data loss")
     local_runs = {row.run for row in report.runs}
     for remote in report.on_hosts:
         if remote.run not in local_runs:
@@ -41,7 +41,7 @@ def print_runs(report: Runs, *, detailed: bool, host_args: Sequence[str] = ()) -
 
 
 def print_cleanup(report: Cleaned, host_args: Sequence[str]) -> None:
-    """Print what the cleanup of one run deleted, and what it left."""
+    """Print which of a run's files were deleted and which were kept."""
     deleted = "the rolled-back data" if report.rolled_back else "the old data"
     if report.only_on:
         console.print_lines(

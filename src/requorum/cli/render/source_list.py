@@ -1,4 +1,4 @@
-"""Print the ranked rebuild sources, each with its loss and the ID that ``--source`` accepts."""
+"""Print the ranked recovery sources, each with its data loss and the ID that ``--source`` accepts."""
 
 from collections.abc import Sequence
 
@@ -31,7 +31,7 @@ def without_redundant(sources: Sequence[Source]) -> list[Source]:
 
 
 def needs_reason(verdict: Verdict, source: Source) -> bool:
-    """Return whether a recovery source's data loss is unknown and the verdict's summary does not already say why."""
+    """Return whether the data loss of ``source`` is unknown for a reason that the verdict's summary omits."""
     return not source.loss.known and any(reason not in verdict.summary for reason in source.loss.why[:1])
 
 

@@ -12,7 +12,7 @@ _STYLES = {"unfinished-run": "bold red", "fence": "bold red", "lock": "yellow", 
 
 
 def print_status(report: Status, *, wide: bool) -> None:
-    """Print a line for each leftover item. Unless ``wide`` is set, equal items on several hosts share a line."""
+    """Print a line for each leftover fence, lock or other item. Identical items share a line unless ``wide`` is set."""
     screen = console.console()
     groups: dict[object, list[Item]] = {}
     for item in report.items:

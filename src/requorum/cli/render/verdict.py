@@ -37,13 +37,13 @@ def print_verdict(
     notices: Sequence[str] = (),
     one_screen: bool = False,
 ) -> None:
-    """Print a verdict, followed by the members, the findings and the rebuild sources.
+    """Print a verdict, followed by the members, the findings and the recovery sources.
 
-    - ``explain``: print everything, including the matching rule and the proof.
+    - ``explain``: print every detail, including the rule and reasoning behind the verdict.
     - ``following``: the command to run next.
     - ``needs``: why the ``following`` command would be refused.
     - ``named``: the recovery source that the operator has chosen.
-    - ``notices``: lines to print above the verdict because they override it, such as unfinished runs.
+    - ``notices``: lines to print above the verdict, such as a warning about an unfinished run.
     - ``one_screen``: on a terminal, omit details to fit ``MAX_ROWS``. Do not use this before a confirmation prompt.
     """
     screen = console.console()

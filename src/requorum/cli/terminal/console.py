@@ -39,8 +39,8 @@ def _escape_char(match: re.Match[str]) -> str:
 class Screen(Console):
     """A console that prints each string as one logical line.
 
-    To print several lines, pass several strings with ``sep="\\n"``. Lines are wrapped on a terminal only, so that a
-    search in redirected output finds the whole message.
+    To print several lines, pass several strings with a newline as ``sep``. Redirected output is never wrapped, so that
+    grep finds whole messages.
     """
 
     def print(self, *objects: Any, soft_wrap: bool | None = None, **kwargs: Any) -> None:

@@ -60,7 +60,7 @@ class _Word:
     text: str
     end: int
     last: bool
-    """Whether this word is the last one in its clause."""
+    """Whether this word is followed by punctuation or anything else that ends a command."""
 
 
 def find(message: str) -> list[Suggestion]:
@@ -84,7 +84,7 @@ def _enclosed(message: str, start: int, end: int) -> bool:
 
 
 def _clause(message: str, position: int, *, quoted: bool) -> Iterator[_Word]:
-    """Yield the shell words from ``position`` to the end of the clause."""
+    """Yield the shell words of ``message`` from ``position`` until a delimiter ends the command."""
     limit = message.find("'", position) if quoted else -1
     message = message if limit < 0 else message[:limit]
     while message[position : position + 1] == " " and (match := _WORD.match(message, position + 1)):
@@ -98,7 +98,7 @@ def _clause(message: str, position: int, *, quoted: bool) -> Iterator[_Word]:
 
 
 def _other_words(program: str, words: Sequence[_Word]) -> int:
-    """Return how many words belong to a command other than requorum, or 0 if the text only mentions the program."""
+    """Return how many of ``words`` are arguments to ``program``, or 0 if the text merely mentions the program."""
     if not words or not _begins_command(program, words):
         return 0
     for count, word in enumerate(words):

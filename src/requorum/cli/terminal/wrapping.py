@@ -15,7 +15,7 @@ SCRIPT_INDENT = "    "
 """The indentation that marks a runbook line as a shell command."""
 _LABEL = re.compile(r"\s*(?:\$ |[a-z]+: +)")
 _SHELL_LABELS = ("$", "next:")
-"""Labels that mark the rest of a line as a shell command."""
+"""Line prefixes that introduce a shell command."""
 _SHELL_WORD = re.compile(r"""(?:'[^']*'|"(?:\\.|[^"\\])*"|\\.|[^\s'"\\])+""", re.DOTALL)
 _CLOSING = {"`": "`", "(": ")", "'": "'"}
 
@@ -24,7 +24,7 @@ Span = tuple[int, int]
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One screen row, which consists of ``before + message[start:end] + after``."""
+    """One screen row of a wrapped message: ``before + message[start:end] + after``."""
 
     before: str
     start: int
@@ -103,7 +103,7 @@ def _end_of_code(line: str) -> int | None:
 
 
 def _with_delimiters(line: str, start: int, end: int) -> Span:
-    """Extend a command's span to include the quotes and punctuation that are dropped when it gets its own line."""
+    """Return the span of the command at ``line[start:end]``, including enclosing quotes and trailing punctuation."""
     while start and _CLOSING.get(line[start - 1]) == line[end : end + 1]:
         start, end = start - 1, end + 1
     if line[end:] in (")", ")."):
@@ -123,7 +123,7 @@ def _wrap_prose(line: str, span: Span, columns: int, first: str, indent: str) ->
 
 
 def _wrap_command(line: str, span: Span, columns: int, first: str, indent: str, lead: int = 0) -> list[Row]:
-    """Wrap a command with backslash continuations. The first ``lead`` characters of the line are its label."""
+    """Wrap a command with backslash continuations, keeping a prefix of ``lead`` characters on the first row."""
     words = _with_values(line, _SHELL_WORD.finditer(line, max(span[0], lead), span[1]), columns - len(indent) - 2)
     if words:
         words[0] = (span[0], words[0][1])
