@@ -15,11 +15,11 @@ RESTART_CLIENTS = Reason(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UserStore:
-    """The location of the db whose etcd user accounts the cluster will have when it starts.
+    """The location of the db that holds the user accounts that the cluster will start with.
 
     - ``host``: the host that has the db, or empty for the operator's machine.
     - ``path``: the path of the db, or empty if there is none.
-    - ``final``: whether the accounts are current, meaning that no unapplied WAL entry changes a user.
+    - ``final``: True if no unapplied WAL entry changes a user account.
     """
 
     enabled: bool

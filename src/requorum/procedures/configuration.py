@@ -1,4 +1,4 @@
-"""Choose the permanent and temporary etcd settings for a member's first start, and whether to stagger starts."""
+"""Choose the etcd settings for each member's first start, and decide whether to stagger the members' starts."""
 
 from requorum.procedures.model import Plan, PlanMember
 

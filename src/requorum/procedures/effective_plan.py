@@ -14,9 +14,9 @@ from requorum.verdict.model import Finding, RolledBackWrites, Source
 from requorum.warning_codes import WarningCode
 
 _CARRIED_OVER: tuple[WarningCode, ...] = ("control-plane-not-stopped", "unspecified")
-"""The codes of warnings that stay in the plan after the re-survey, which cannot recheck them.
+"""The codes of warnings that stay in the plan because the re-survey cannot recheck them.
 
-The re-survey does not visit control-plane hosts, and the cause of an ``unspecified`` warning is unknown.
+For example, the re-survey does not visit control-plane hosts.
 """
 
 
@@ -185,6 +185,6 @@ def _resurvey_position(plan: Plan) -> int:
 
 
 def members_without_binaries(approved: Plan, plan: Plan) -> tuple[str, ...]:
-    """Return the members that need etcd binaries in the updated ``plan``, but got none under the ``approved`` plan."""
+    """Return the members that need etcd binaries copied to their hosts under ``plan`` but not under ``approved``."""
     supplied = {member.name for member in outlines.members_needing_binaries(approved)}
     return tuple(member.name for member in outlines.members_needing_binaries(plan) if member.name not in supplied)

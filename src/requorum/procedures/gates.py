@@ -29,8 +29,9 @@ def check_all(
 ) -> None:
     """Run the safety checks for a recovery, and raise Refused at the first one that fails.
 
-    ``without`` lists members that the run must not touch. Choosing a recovery source with ``source_id`` bypasses only
-    two refusals: for an undecided verdict, and for the loss of etcd v2 keys.
+    - ``source_id``: an explicitly chosen recovery source. It lets the recovery proceed even if the verdict is undecided
+      or etcd v2 keys would be lost. All other checks still apply.
+    - ``without``: members that the run must not touch.
     """
     if verdict.refusal:
         raise Refused(verdict.refusal, code=verdict.refusal_code, hint=verdict.refusal_hint)
@@ -151,7 +152,7 @@ def require_separate_data_dirs(survey: Survey) -> None:
 
 
 def _check_exclusions(survey: Survey, without: Sequence[str]) -> None:
-    """Raise Refused if the members excluded with ``--without`` are running, or are numerous enough to form a quorum.
+    """Raise Refused if ``--without`` excludes a running member or a majority of the members.
 
     Excluded members are not fenced, so they could form a separate cluster.
     """
@@ -269,7 +270,8 @@ def choose_source(survey: Survey, verdict: Verdict, source_id: str, powered_off:
 def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str] = ()) -> None:
     """Raise an error that explains why there is nothing to rebuild from.
 
-    The error is NoSource only if every disk was read. Otherwise it is Unreachable or Refused.
+    Raises Unreachable if a host is down, and Refused if a file was not read in full or a snapshot is from another
+    cluster. Otherwise, raises NoSource.
     """
     for finding in verdict.findings:
         if finding.code == "snapshot-other-cluster":

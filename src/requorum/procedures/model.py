@@ -54,7 +54,7 @@ StepKind = Literal[
     "uncordon",
     "wait for workloads",
 ]
-"""The kind of a step, as stored in plans and journals. Screens show the title of the step's phase instead."""
+"""The identifier for a kind of step, as stored in plans and journals."""
 
 
 MemberRole = Literal["restore", "start", "leave fenced", "keep", "replace", "left out"]
@@ -65,7 +65,7 @@ PlanKind = Literal["start as is", "rebuild", "replace member", "shutdown", "star
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlanHost:
-    """A host in a plan, with its address and the static pods and systemd units to stop on it, in stop order."""
+    """A host in a plan. Its static pods and systemd units are listed in the order in which they are stopped."""
 
     name: str
     roles: tuple[str, ...] = ("etcd",)
@@ -84,15 +84,16 @@ class PowerSettings:
     """The plan fields that only a shutdown or a startup uses.
 
     - ``drain``: the timeout for draining nodes, in seconds, or 0 to drain none.
-    - ``hold``, ``poweroff``, ``suspend``, ``force``: the command-line options of the same names.
-    - ``kubeconfig``: a path on the operator's machine.
-    - ``ready_seconds``: how long to wait for the nodes, and then for the workloads.
-    - ``not_stopped``: hosts or members that may be running something that the shutdown cannot stop.
+    - ``kubeconfig``: the path of a kubeconfig file on the operator's machine.
+    - ``ready_seconds``: the timeout for nodes to become ready. Workloads get the same timeout.
+    - ``not_stopped``: hosts or members that may be running services that the shutdown cannot stop.
     - ``shared``: hosts on which another cluster's etcd keeps running.
     - ``cordoned``: the nodes that a startup must uncordon, even if it ignores the shutdown record.
     - ``etcd_only``: whether a startup skips Kubernetes because the main etcd cluster is not up yet.
     - ``serial``: the serial number of the shutdown record to write.
     - ``certificate``: the shutdown record that a startup is checked against.
+
+    ``hold``, ``poweroff``, ``suspend`` and ``force`` store the command-line flags of the same names.
     """
 
     drain: float = 0.0
@@ -119,12 +120,13 @@ class PlanMember:
 
     - ``role``: what the run does with the member. ``restore`` rebuilds it, ``start`` starts it on its existing data,
       and ``keep`` leaves it running. ``left out`` means that the run was resumed without its host.
-    - ``tools``: the etcd binaries on its host.
+    - ``tools``: the etcd binaries on the member's host.
     - ``bring_tools``: whether the run must first copy those binaries to the host.
-    - ``moved``: whether the cluster lists outdated peer URLs for it. The run updates them if the member cannot join.
-    - ``rejoins``: its member ID if its disk is damaged and it will rejoin with an empty data dir, otherwise 0.
-    - ``member_id``: its ID at planning time, or 0 if unknown.
-    - ``stopped``: whether its etcd was known to be stopped at planning time.
+    - ``moved``: whether the member list has outdated peer URLs for this member. The run updates the URLs if the member
+      cannot join.
+    - ``rejoins``: the member ID if the member is damaged and will rejoin with an empty data dir, otherwise 0.
+    - ``member_id``: the member ID at planning time, or 0 if unknown.
+    - ``stopped``: whether the member was known to be stopped at planning time.
     """
 
     name: str
@@ -177,9 +179,10 @@ class Phase:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlanHook:
-    """An after-recovery hook, for display only. The command that actually runs is read from the inventory.
+    """A description of a hook that runs after a recovery. It is for display only; the run uses the inventory's hook.
 
-    ``seconds`` is the hook's timeout. ``command`` is empty in the copy of the plan that a run stores.
+    - ``seconds``: the hook's timeout.
+    - ``command``: the command to display. It is omitted when a run stores its plan.
     """
 
     name: str
@@ -190,74 +193,50 @@ class PlanHook:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """Everything that a run needs in order to execute: its members, hosts, steps and parameters.
-
-    - ``run``, ``made``: the run ID and the time of the survey.
-    - ``proof``: the reasoning for the verdict.
-    - ``source_on``: the member on whose host the snapshot for a rebuild is built.
-    - ``token``: the new cluster token of a rebuild.
-    - ``least_revision``: the minimum revision that the cluster must have at the end.
-    - ``first``: the initial quorum, which starts before the other members in a "start as is" plan.
-    - ``highest``: the members with the most up-to-date WAL.
-    - ``spares``: substitutes for ``first`` members whose hosts are lost. One of ``highest`` must still start first.
-    - ``warnings``: problems to report to the operator. A run that finishes with warnings exits with code 3.
-    - ``dangers``: the survey's danger-level findings, or None if an older release did not record them.
-    - ``warning_reasons``, ``danger_findings``: the code and subject of each warning and each danger.
-    - ``replaces``: the ID of the member that a replacement removes, or 0 if the cluster no longer lists it.
-    - ``joins``: the ``initial-cluster`` value for the new member of a replacement.
-    - ``lost``: the member to remove in a removal-only run. The operator adds a new one with ``kubeadm join``.
-    - ``named``: whether the operator chose the recovery source, accepting that other disks may disagree with it.
-    - ``unproven``: why acknowledged writes may be missing from every disk, or empty if that is ruled out.
-    - ``seen_revision``: the value of ``--seen-revision``, a revision that the cluster is known to have reached.
-    - ``only_read``: members whose disks are surveyed but which the run never changes, whatever their role.
-    - ``full``: whether a db has reached its quota, so that the run must free space.
-    - ``earlier_runs``: the runs that still had files on the members at planning time.
-    - ``without_python``: the hosts whose dbs and WALs are copied to the operator's machine to be read.
-    - ``rolled_back_writes``: writes that an earlier rollback set aside and this run does not restore. They are not
-      included in ``loss_at_most``.
-    """
+    """The members, hosts, steps and parameters of a run."""
 
     schema: Literal["requorum/Plan/v1"] = "requorum/Plan/v1"
-    run: str
-    made: str
+    run: str  # the run ID
+    made: str  # the time of the survey
     cluster: str
     cluster_id: int
     kind: PlanKind
     summary: str
-    proof: tuple[str, ...]
+    proof: tuple[str, ...]  # the reasoning for the verdict
     tools: str
     etcd_version: str
     members: tuple[PlanMember, ...]
     source: Source | None
-    source_on: str
+    source_on: str  # the member whose host builds the recovery snapshot
     snapshots: tuple[str, ...]
-    token: str
+    token: str  # the cluster token of the rebuilt cluster
     bump: int
-    least_revision: int
+    least_revision: int  # the minimum revision that the cluster must have when the run ends
     loss_at_most: int
     powered_off: tuple[str, ...]
-    first: tuple[str, ...] = ()
+    first: tuple[str, ...] = ()  # the quorum that starts before the other members in a "start as is" plan
     phases: tuple[Phase, ...]
-    warnings: tuple[str, ...]
-    warning_reasons: tuple[Reason, ...] = ()
+    warnings: tuple[str, ...]  # a run that finishes with warnings exits with code 3
+    warning_reasons: tuple[Reason, ...] = ()  # the code and subject of each item in `warnings`
     hosts: tuple[PlanHost, ...] = ()
-    replaces: int = 0
-    joins: str = ""
-    named: bool = False
-    unproven: str = ""
-    dangers: tuple[str, ...] | None = None
-    danger_findings: tuple[Finding, ...] = ()
-    seen_revision: int = 0
-    only_read: tuple[PlanMember, ...] = ()
-    full: bool = False
-    lost: str = ""
+    replaces: int = 0  # the ID of the member to replace, or 0 if the cluster no longer lists it
+    joins: str = ""  # the initial-cluster value for a replacement member
+    named: bool = False  # whether the operator chose `source`, accepting that other disks may disagree with it
+    unproven: str = ""  # why acknowledged writes may be missing from every disk, or empty if that is ruled out
+    dangers: tuple[str, ...] | None = None  # danger-level findings, or None if an older release did not record them
+    danger_findings: tuple[Finding, ...] = ()  # the code and subject of each item in `dangers`
+    seen_revision: int = 0  # a revision that the cluster is known to have reached, from --seen-revision
+    only_read: tuple[PlanMember, ...] = ()  # members that are surveyed but never changed, whatever their role
+    full: bool = False  # whether a db has reached its quota, so that the run must free space
+    lost: str = ""  # the member to remove so that the operator can add a new one with `kubeadm join`
     power: PowerSettings = PowerSettings()
     hooks: tuple[PlanHook, ...] = ()
-    earlier_runs: tuple[str, ...] = ()
-    without_python: tuple[str, ...] = ()
+    earlier_runs: tuple[str, ...] = ()  # the runs that still had files on the members at planning time
+    without_python: tuple[str, ...] = ()  # hosts whose dbs and WALs are copied to the operator's machine to be read
+    # Writes that an earlier rollback set aside. This run does not restore them, and `loss_at_most` excludes them.
     rolled_back_writes: tuple[RolledBackWrites, ...] = ()
-    spares: tuple[str, ...] = ()
-    highest: tuple[str, ...] = ()
+    spares: tuple[str, ...] = ()  # members that can substitute for a member of `first` whose host is lost
+    highest: tuple[str, ...] = ()  # the members with the most up-to-date WAL; `first` must include one of them
     auth_enabled: bool = False
     """Whether the resulting cluster has authentication enabled. A plan never contains credentials."""
 
@@ -360,9 +339,10 @@ class DirPair:
 
 
 def dir_pairs(member: PlanMember, run: str, name: str) -> tuple[DirPair, DirPair]:
-    """Return the member's WAL dir and snap dir, each with its counterpart in the run's work directory.
+    """Return the member's WAL dir and snap dir, each paired with its counterpart in the run's work directory.
 
-    ``name`` selects the counterpart: ``old``, ``new``, ``copy`` or ``rolled-back``.
+    ``name`` is a subdirectory of the work directory: ``old`` for set-aside data, ``new`` for staged data, ``copy`` for
+    a backup, or ``rolled-back`` for data that a rollback set aside.
     """
     layout, work, wal_work = member.place, snap_work_dir_of(member, run), wal_work_dir_of(member, run)
     tree = f"{work}/{name}"
@@ -375,9 +355,9 @@ def dir_pairs(member: PlanMember, run: str, name: str) -> tuple[DirPair, DirPair
 
 
 def stored_trees(member: PlanMember, run: str, name: str) -> tuple[tuple[str, str], ...]:
-    """Return (path in the run's work directory, path that etcd uses) for the data dir and any separate WAL dir.
+    """Return a (stored path, live path) pair for the member's data dir, and another for its WAL dir if separate.
 
-    ``name`` selects the subdirectory of the work directory, as in :func:`dir_pairs`.
+    The live path is the one that etcd uses. The stored path is in the run's work directory, under ``name``.
     """
     data = (f"{snap_work_dir_of(member, run)}/{name}", member.place.data_dir)
     return (data, (f"{wal_work_dir_of(member, run)}/{name}-wal", member.place.wal_dir))[: 1 + member.place.wal_apart]

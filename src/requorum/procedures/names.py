@@ -21,10 +21,10 @@ from requorum.verdict.cluster.view import cluster_views
 class Node:
     """A host, a member, or a host together with its member.
 
-    - ``host``: empty if the inventory has no host for the member.
-    - ``members``: the member names, with the current one first.
+    - ``host``: the host name, or empty if the inventory has no host for the member.
+    - ``members``: all names that the member is known by, with the current name first.
     - ``ids``: the member IDs. There are several if some disks still list a replaced member.
-    - ``voters``: the entries of ``Verdict.unsurveyed`` that refer to this node.
+    - ``voters``: the names under which the verdict lists this node as an unsurveyed voter.
     - ``reachable``: whether the host responded.
     """
 
@@ -58,11 +58,10 @@ class Node:
 
 @dataclass(frozen=True, slots=True)
 class NameResolver:
-    """A lookup of one cluster's hosts and members by name or ID.
+    """A resolver that finds one cluster's hosts and members by name or ID. A failed lookup raises UsageError.
 
-    A failed lookup raises a UsageError that names the command-line ``option`` and has the error ``code``. If a host and
-    a member on another host share a name, :meth:`host` picks the host and :meth:`member` picks the member. The commands
-    that requorum suggests depend on this precedence.
+    If a name matches both a host and a member on another host, :meth:`host` picks the host and :meth:`member` picks the
+    member. The commands that requorum suggests depend on this precedence.
     """
 
     nodes: tuple[Node, ...]
@@ -131,9 +130,10 @@ def from_plan(plan: Plan) -> NameResolver:
 
 
 def from_plans(plans: Sequence[Plan], inventory: Mapping[str, str]) -> NameResolver:
-    """Return a resolver for the hosts and members of several plans, with their IDs before and after each rebuild.
+    """Return a resolver for the hosts and members of several plans.
 
-    ``inventory`` maps additional hosts to their member names, which may be empty.
+    The resolver accepts member IDs from both before and after a rebuild. ``inventory`` maps each additional host to its
+    member name, or to an empty string.
     """
     nodes = {host.name: Node(host=host.name) for plan in plans for host in plan.hosts}
     nodes |= {host: Node(host=host, members=_distinct([member])) for host, member in inventory.items()}
@@ -216,7 +216,7 @@ def _host_nodes(survey: Survey) -> dict[str, Node]:
 
 
 def _unread_hosts(survey: Survey, read: Sequence[MemberEvidence]) -> dict[str, set[str]]:
-    """Map each host whose etcd configuration was not read to the addresses that are unique to it."""
+    """Map each host whose etcd configuration was not read to its addresses, omitting any that other hosts share."""
     addresses = {host.name: {host.name.lower(), host.address.host.lower()} for host in survey.hosts}
     addresses |= {off.name: {off.name.lower(), off.address.lower()} for off in survey.powered_off}
     for member in survey.members:
@@ -239,9 +239,10 @@ def _node_for_id(peer_id: int, records: Sequence[Peer], read: Sequence[MemberEvi
 
 
 def _configured_name(urls: Sequence[str], records: Sequence[Peer], read: Sequence[MemberEvidence]) -> tuple[str, ...]:
-    """Return the name that ``initial-cluster`` gives these peer URLs, unless it is ambiguous or used by another member.
+    """Look up a member's name in ``initial-cluster`` by its peer URLs.
 
-    ``member add`` records no name, so the disks may list a replacement member only by its ID and peer URLs.
+    This is needed because ``etcdctl member add`` does not record a name. The result is empty if the name is ambiguous
+    or belongs to another member.
     """
     entries = [
         entry.partition("=")
@@ -276,9 +277,9 @@ def _overlap(first: Node, second: Node) -> bool:
 
 
 def _merge(node: Node, voter: Node, *, read: bool) -> Node:
-    """Merge ``voter`` into ``node``.
+    """Return ``node`` with the names, IDs and peer URLs of ``voter`` added.
 
-    ``read`` is true if the node's etcd configuration was read. The node then keeps its configured name and peer URLs.
+    Set ``read`` if the node's name and peer URLs come from its etcd configuration, so that they are left unchanged.
     """
     return replace(
         node,

@@ -45,7 +45,7 @@ def announcement(plan: Plan) -> str:
 
 
 def _services_to_fence(plan: Plan, name: str) -> dict[str, bool]:
-    """Map each service that a recovery fences on a host to whether it may be running.
+    """Return the services that a recovery fences on a host, each mapped to True if it may be running.
 
     An unfenced static pod is assumed to be running even if kubelet is stopped, because pods outlive kubelet.
     """

@@ -11,7 +11,8 @@ from requorum.procedures.model import Phase, Plan, PlanHost, PlanMember, Step, S
 Outline = Sequence[tuple[str, StepKind, object]]
 """A template for a plan's phases, as (title, step kind, selector) rows.
 
-The selector returns the members or hosts that get a step. None stands for a single cluster-wide step.
+A selector is a function that returns the members or hosts to run the step on. If the selector is None, the step runs
+once for the whole cluster.
 """
 
 

@@ -46,8 +46,8 @@ def make_plan(
     - ``source_id``: the source to rebuild from, instead of following the verdict.
     - ``named``: whether the operator chose that source. Defaults to True if ``source_id`` is given.
     - ``without``: members that the run must not touch. Their disks still count as evidence.
-    - ``holding_run_id``: a partly rolled-back run whose fences this run has taken over. Members that a partial rollback
-      left fenced are always rebuilt, never started as is.
+    - ``holding_run_id``: the ID of an earlier run whose unfinished rollback left the members fenced. Such members are
+      always rebuilt, never started as is.
 
     Raises Refused if a safety check fails, and NoSource if there is nothing to rebuild from.
     """
@@ -197,7 +197,7 @@ def _upgrade_warnings(survey: Survey, members: Sequence[MemberEvidence]) -> tupl
 
 
 def seen_revision_warning(seen_revision: int, revision: int) -> Reason:
-    """Return the warning for a recovery that ends at ``revision``, below a revision known to have been served."""
+    """Return a warning that the recovery reaches only ``revision``, although the cluster served ``seen_revision``."""
     return Reason(
         code="seen-revision-lost",
         text=f"{seen_revision - revision} revisions are lost and were not found on any surveyed disk: the "
@@ -206,7 +206,7 @@ def seen_revision_warning(seen_revision: int, revision: int) -> Reason:
 
 
 def unproven_warning(unproven: str) -> tuple[Reason, ...]:
-    """Return a warning that more writes may be lost than reported, if ``unproven`` gives a reason."""
+    """Return a warning that the data loss may be underestimated for the reason ``unproven``, unless it is empty."""
     return (
         (
             Reason(
@@ -306,12 +306,12 @@ def _rebuild_plan(
 
 
 def _choose_builder(survey: Survey, members: Sequence[PlanMember], source: Source) -> PlanMember:
-    """Choose the member on whose host the recovery snapshot is built.
+    """Choose the member whose host will build the recovery snapshot.
 
-    Older etcd binaries cannot open a db that newer ones restored. In a mixed-version cluster, the candidates are
-    therefore the members whose etcd minor version matches that of the recovery source, or else those with the oldest
-    version. Among them, prefer a host with Python, then the host that has the source's files, then the host with the
-    most free space.
+    Older etcd binaries cannot open a db that newer ones restored, so the member must have the same etcd minor version
+    as the recovery source. If no member does, the oldest version is used.
+
+    Ties are broken in favor of a host that has Python, the source's files, or the most free space, in that order.
     """
     without_python = {host.name for host in survey.hosts if not host.python}
     data_minor = versions.data_minor([member for member in survey.members if member.name == source.member])

@@ -15,7 +15,7 @@ from requorum.warning_codes import WarningCode
 
 _RANK = {"start as is": 0, "rebuild": 1}
 _COMPARED_ELSEWHERE: tuple[WarningCode, ...] = ("loss-unproven", "member-stays-fenced")
-"""Warning codes to ignore when two plans are compared, because they restate a field that is compared directly."""
+"""Warning codes to ignore when comparing two plans, because other comparisons already report the same problems."""
 
 
 def find_regressions(approved: Plan, current: Plan) -> tuple[str, ...]:
@@ -123,9 +123,10 @@ def _new_warnings(approved: Plan, current: Plan) -> tuple[str, ...]:
 
 
 def _new_dangers(approved: Plan, current: Plan) -> tuple[str, ...]:
-    """Return the danger-level findings that are new in ``current``, except for members that both plans leave fenced.
+    """Return the danger-level findings that are in the ``current`` plan but not in the ``approved`` plan.
 
-    The result is empty if ``approved`` was saved by requorum 0.1.0, which did not record these findings.
+    Members that stay fenced in both plans are ignored. The result is empty if ``approved`` was saved by requorum 0.1.0,
+    which did not record these findings.
     """
     if approved.dangers is None:
         return ()

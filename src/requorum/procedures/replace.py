@@ -37,8 +37,8 @@ def replace_plan(
 ) -> Plan:
     """Return the plan to replace the member ``name``, on its current host or on ``new_host``.
 
-    Both accept a host name, a member name or a member ID. Raises Refused if the cluster has no quorum or would lose it
-    during the replacement.
+    ``name`` and ``new_host`` can each be a host name, a member name or a member ID. Raises Refused if the cluster has
+    no quorum or would lose it during the replacement.
     """
     resolver = names.from_survey(survey)
     name = resolve_member(resolver, name, new_host=new_host, powered_off=powered_off)
@@ -49,8 +49,8 @@ def replace_plan(
         if member.name == name and (reason := reason_to_keep_disk(survey, member)):
             stop_first = (
                 (
-                    f"{name} is running, so it may appear to be ahead only because it was queried after the "
-                    "other members. Stop it and rerun the command. If the command is refused again, "
+                    f"{name} is running, so it may appear to be ahead of the other members only because it was "
+                    "queried later. Stop it and rerun the command. If the command is refused again, "
                 )
                 if is_running(member)
                 else ""
@@ -124,9 +124,9 @@ def resolve_member(
 
 
 def _with_listed_names(survey: Survey, resolver: names.NameResolver) -> Survey:
-    """Return the survey with names from the cluster's member list for members whose configuration was not read.
+    """Return the survey with placeholder member names replaced by the names in the cluster's member list.
 
-    The survey initially names such members after their hosts.
+    The survey uses the host name as a placeholder if it could not read a member's configuration.
     """
     listed = {node.host: node.member for node in resolver.nodes}
     taken = {member.name for member in survey.members}
@@ -144,15 +144,15 @@ def _highest_revision(live: Sequence[MemberEvidence]) -> int:
 
 
 def _lost_kubeadm_host(survey: Survey, name: str, powered_off: Sequence[str]) -> str:
-    """Return the member's host if it is powered off or has no control plane left, otherwise an empty string.
+    """Return the name of the member's host if it needs ``kubeadm join``, otherwise an empty string.
 
-    Only ``kubeadm join`` can recreate such a host's certificates and manifests. The member must be removed first,
-    because ``kubeadm join`` fails while a member is down. kubeadm uses the host name as the member name.
+    This applies to a host that is powered off or has lost its control-plane pods. Only ``kubeadm join`` can recreate
+    the certificates and manifests, and it fails until the dead member is removed.
     """
     empty_hosts = {host.name for host in survey.hosts if not (host.pods or host.fault or host.unreachable)}
     evidence = next((member for member in survey.members if name in (member.name, member.host)), None)
     if evidence is None or not evidence.reachable:
-        return name if name in powered_off else ""
+        return name if name in powered_off else ""  # kubeadm names each member after its host
     return evidence.host if evidence.absent and evidence.host in empty_hosts else ""
 
 
@@ -194,7 +194,7 @@ def _removal_plan(plan: Plan, name: str, old: Peer | None, listed: Sequence[Peer
 
 
 def _not_compared_warning(survey: Survey, name: str) -> tuple[Reason, ...]:
-    """Return a warning if the member's data could not be compared with the cluster's, and so may have unique writes."""
+    """Return a warning if the member's data could not be checked for writes that the live cluster lacks."""
     return tuple(
         Reason(code="data-not-compared", subject=name, text=f"{name}: {NOT_COMPARED_WARNING}")
         for member in survey.members
@@ -239,7 +239,7 @@ def _once_if_listed(plan: Plan) -> tuple[None, ...]:
 
 
 def _is_corrupt(survey: Survey, member: MemberEvidence, listed: Sequence[Peer]) -> bool:
-    """Return whether a CORRUPT alarm is active and the member's hash differs from a hash that a majority shares."""
+    """Return whether a CORRUPT alarm is active and the member's KV hash differs from that of the majority."""
     statuses = {other.name: other.status for other in survey.members if other.status}
     own_hash = statuses.pop(member.name).hash
     other_hashes = [
@@ -310,7 +310,7 @@ def _find_by_peer_url(survey: Survey, listed: Sequence[Peer], target: MemberEvid
 
 
 def _check_identity(listed: Sequence[Peer], old: Peer | None, target: MemberEvidence, name: str) -> None:
-    """Raise Refused if the target host is configured as another member. The run would set that member's data aside."""
+    """Raise Refused if the target host is configured as another member, whose data the run must not set aside."""
     if target.known_config is None:
         return
     for peer in listed:
@@ -464,4 +464,4 @@ REMOVE: Outline = [
     for phase in REPLACE
     if phase[2] not in (_new_member, _new_member_needing_binaries) and phase[1] not in ("add learner", "promote")
 ]
-"""The phases of a removal, which are those of a replacement except for the new member's steps."""
+"""The phases that remove a member without adding a replacement."""

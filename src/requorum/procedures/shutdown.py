@@ -24,12 +24,12 @@ CONTROLLERS = ("kube-controller-manager", "kube-scheduler")
 API_SERVERS = ("kube-apiserver",)
 KUBELETS = ("kubelet",)
 SPARE_BYTES = 256 << 20
-"""The space that must remain free after the snapshot, because etcd preallocates two WAL files at startup."""
+"""The disk space to leave free when saving a snapshot, because etcd preallocates two WAL files at startup."""
 SNAPSHOTS_KEPT = 3
 
 
 def is_manageable(member: MemberEvidence) -> bool:
-    """Return whether the member's configuration, deployment and layout are known, so it can be stopped and started."""
+    """Return whether the survey found the configuration, deployment and paths needed to stop and start the member."""
     return all((member.known_config, member.known_deployment, member.layout))
 
 
@@ -301,9 +301,9 @@ def shutdown_plan(
 
 
 def _open_record(survey: Survey) -> ShutdownRecord | None:
-    """Return the record of the last shutdown, or None if there is none or a startup has followed it.
+    """Return the latest shutdown record, or None if there is none or ``requorum startup`` has run since.
 
-    If a member has since been replaced and the new member is serving, the old member's disk is omitted from the result.
+    The returned record omits any member that has since been replaced by a serving member.
     """
     if (record := shutdown_record.active_record(survey.members)) is None:
         return None
@@ -316,7 +316,7 @@ def _open_record(survey: Survey) -> ShutdownRecord | None:
 
 
 def record_caveats(survey: Survey, verdict: Verdict) -> Iterator[str]:
-    """Yield why the shutdown record cannot confirm that all dbs are intact and all WALs end at the same entry."""
+    """Yield caveats to store in the shutdown record, such as unread disks or WALs that end at different entries."""
     disks = [disk for member in survey.members if (disk := shutdown_record.disk_state(member))]
     if verdict.start is None:
         yield f"cannot confirm that the members can start as is: {verdict.summary}"
@@ -329,11 +329,10 @@ def record_caveats(survey: Survey, verdict: Verdict) -> Iterator[str]:
 
 
 def merge_records(previous: ShutdownRecord | None, new_record: ShutdownRecord, survey: Survey) -> ShutdownRecord:
-    """Merge the shutdown records of two shutdowns that had no startup between them.
+    """Merge the records of two shutdowns that had no startup between them.
 
-    If a disk no longer matches ``previous``, the result keeps that disk's entry from ``previous``, so that the next
-    startup still detects the change. Values that ``new_record`` lacks, such as the hash, are taken from ``previous`` if
-    they are still valid.
+    If a disk no longer matches the earlier record, its earlier state is kept so that the next startup still detects the
+    change. Values missing from the new record, such as the KV hash, are carried over if they are still valid.
     """
     if previous is None:
         return new_record

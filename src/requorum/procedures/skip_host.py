@@ -89,7 +89,8 @@ def skip_blocker(plan: Plan, hosts: Collection[str], *, moved: bool, established
     """Return why the run cannot continue without ``hosts``, or an empty string if it can.
 
     - ``moved``: whether the run has moved data or started a member, and so can no longer re-survey the disks.
-    - ``established``: whether the initial quorum has elected a leader or, in a replacement, the new member is a voter.
+    - ``established``: whether the first members to start have elected a leader. For a member replacement, it means
+      that the new member has been promoted to voter.
     """
     participants = [
         member for member in plan.members if member.role != "leave fenced" and (established or member.role != "replace")

@@ -146,9 +146,10 @@ def _join_blocker(survey: Survey, member: MemberEvidence) -> str:
 
 
 def is_starting_up(survey: Survey) -> bool:
-    """Return whether a majority of members are starting on their own, as after a reboot, and some have no leader yet.
+    """Return whether the cluster is still starting on its own, for example after a reboot.
 
-    The caller should then wait for the election before it evaluates the disks.
+    This is true if a majority of members are running or about to start, but some of them have no leader yet. The caller
+    should wait for the election before evaluating the disks.
     """
     kubelets = {
         host.name
@@ -259,7 +260,7 @@ def startup_plan(
 
 
 def _stacked_hosts(plan: Plan) -> tuple[PlanHost, ...]:
-    """Return the hosts on which starting kubelet for etcd would also start the control plane.
+    """Return the hosts that run etcd as a static pod, where starting kubelet also starts the control plane.
 
     The result is empty if a quorum is already serving.
     """

@@ -24,7 +24,7 @@ from requorum.verdict.model import Source
 MAX_BCRYPT_COST = 16
 """The highest bcrypt cost that is accepted in a password hash. etcd's default is 10.
 
-Each increment doubles the time to check a password, so a hash from an untrusted host could otherwise hang the check.
+Each increment doubles the time to check a password. Without a limit, an untrusted host could make requorum hang.
 """
 _BCRYPT_BYTES = 72
 

@@ -25,7 +25,7 @@ _FINDING_CODES: dict[WarningCode, FindingCode] = {
     "member-behind": "member-behind",
     "peer-url-changed": "peer-url-changed",
 }
-"""A map from the warning codes of cluster verification to the finding codes that ``requorum check`` reports."""
+"""The finding code under which ``requorum check`` reports each warning from verifying the cluster."""
 STATE_NEW_WARNING = (
     "initial-cluster-state is 'new', so a member whose data dir is wiped or not mounted may bootstrap an empty "
     "cluster instead of refusing to start; run `requorum harden` to set it to 'existing'"
@@ -36,7 +36,7 @@ STATE_NEW_WARNING = (
 class Check:
     """The report of ``requorum check``.
 
-    - ``accepted``: the inventory entries that silenced a warning.
+    - ``accepted``: the warnings that were suppressed because the inventory lists them as accepted.
     - ``ready_at``: when ``check --ready`` last ran on this machine, in UTC, or empty if it never has.
     - ``ready_state``: the result of that readiness check.
     """
@@ -67,8 +67,9 @@ def evaluate(
     """Combine the survey, the verdict and the comparison of the serving members into a report.
 
     - ``proof``: the result of the comparison, or None if there is none.
-    - ``fault``, ``level``: why the comparison failed, and the severity of that failure.
-    - ``differ``: whether it failed because the members have different data.
+    - ``fault``: why the comparison failed.
+    - ``level``: the severity of that failure.
+    - ``differ``: whether the comparison failed because the members have different data.
     - ``extra_findings``: findings from outside the survey.
     """
     findings = [
@@ -161,9 +162,9 @@ def bootstrapping_members(survey: Survey) -> list[MemberEvidence]:
 def without_accepted(
     findings: Sequence[Finding], accepted: Sequence[Accepted]
 ) -> tuple[list[Finding], tuple[Accepted, ...]]:
-    """Remove the warnings that are silenced by the inventory entries in ``accepted``.
+    """Filter out the warnings that the inventory lists as accepted. Danger-level findings are never removed.
 
-    Return the remaining findings, and the entries that silenced a warning. Danger-level findings are never removed.
+    Return the remaining findings and the items of ``accepted`` that matched a warning.
     """
     names = {entry.name for entry in accepted if entry.name}
     silenced = [finding for finding in findings if finding.level == "warning" and finding.name in names]
@@ -172,7 +173,7 @@ def without_accepted(
 
 
 def state_of(findings: Sequence[Finding]) -> State:
-    """Return the overall state, which the most severe finding determines."""
+    """Return the cluster's overall health state, based on the most severe finding."""
     levels = {finding.level for finding in findings}
     return "critical" if "danger" in levels else "warning" if "warning" in levels else "ok"
 

@@ -46,7 +46,7 @@ def findings(survey: Survey, verdict: Verdict | None = None) -> Iterator[Finding
 
 
 def not_serving_findings(survey: Survey, proof: Proof | None) -> Iterator[Finding]:
-    """Yield a finding that names the cluster members that are not serving, except those outside the inventory."""
+    """Yield a finding that lists the members that are not serving. Members outside the inventory are ignored."""
     warnings = [reason for reason in (reasons_of(proof) if proof else ()) if reason.code == "member-not-serving"]
     listed = _member_list(survey)
     if warnings and (unchecked := _not_in_inventory(survey, listed)):
@@ -60,7 +60,7 @@ def not_serving_findings(survey: Survey, proof: Proof | None) -> Iterator[Findin
 
 
 def _unstarted_hint(survey: Survey, verdict: Verdict, peer: Peer) -> str:
-    """Return advice for a member that was added but never started, consistent with ``requorum status``."""
+    """Return advice on how to start, replace or remove a member that was added but never started."""
     host = next((node.host for node in names.from_survey(survey).nodes if peer.id in node.ids), "")
     member = next((member for member in survey.members if member.host == host), None)
     if not host or (member is not None and is_serving_voter(member)):

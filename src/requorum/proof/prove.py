@@ -120,7 +120,8 @@ def compare(
     - ``quiet``: whether clients are stopped, so that all revisions must become equal. Otherwise the members are
       compared at a revision that all have reached.
     - ``joining_later``: the IDs of members that join after this check, and so are not reported as missing.
-    - ``try_latest``: passed to :func:`hash_at`. If clients are writing, this option makes etcd hash each db twice.
+    - ``try_latest``: whether to try hashing the latest revision first (see :func:`hash_at`). If clients are writing,
+      this makes etcd hash each db twice.
     """
     all_members, members = members, queryable_members(members)
     skipped = [member.name for member in all_members if member not in members]
@@ -235,11 +236,13 @@ def _query_status(member: Endpoint, *, log_in: bool = True) -> dict[str, Any]:
 
 
 def hash_at(member: Endpoint, revision: int, size: int, *, try_latest: bool = False) -> tuple[int, int]:
-    """Return the member's hash at ``revision`` and its compact revision. The db's ``size`` in bytes sets the timeout.
+    """Return the member's KV hash at ``revision``, and its compact revision.
 
-    With ``try_latest``, first request the hash without specifying a revision, and use the response if the member is at
-    ``revision``. This works around a problem that was observed when the requested revision equals the compact revision.
-    Older etcd versions reject such a request, and newer ones return the pre-compaction hash until they restart.
+    - ``size``: the db size in bytes, which determines the timeout.
+    - ``try_latest``: whether to hash the latest revision first, and use that hash if the member is at ``revision``.
+
+    ``try_latest`` avoids requesting the compact revision by number. Older etcd versions were seen to reject such a
+    request, and newer ones to return a stale hash until restarted.
     """
     response = etcdctl_json(
         member, ["endpoint", "hashkv", f"--rev={0 if try_latest else revision}"], timeout_for_size(size)
@@ -278,9 +281,8 @@ def wait_healthy(member: Endpoint, exit_reason: ExitReason, seconds: float = HEA
 def _serves_despite_health(member: Endpoint) -> bool:
     """Return whether the member is serving even though its /health endpoint reports a failure.
 
-    A learner always fails /health, because it cannot serve a linearizable read. etcd 3.5.1 was also seen to fail
-    /health if two alarms of the same type are active, because the ``exclude`` parameter of /health ignores only one of
-    them.
+    A learner always fails /health, because it cannot serve a linearizable read. On etcd 3.5.1, /health also fails if
+    two alarms of the same type are active, even if the request excludes that type.
     """
     with contextlib.suppress(RequorumError):
         try:
@@ -390,9 +392,9 @@ def _wait_for_revision(
 
 
 def _common_hash(members: Sequence[Endpoint], revision: int, size: int, *, try_latest: bool) -> tuple[str, int]:
-    """Return the hash at ``revision`` and the compact revision that all members share.
+    """Wait until all members have the same compact revision, and return (KV hash at ``revision``, compact revision).
 
-    This waits for the compact revisions to converge. If the hashes then differ, it raises DataMismatch at once.
+    Raises DataMismatch, without retrying, if the members' hashes differ.
     """
     for _ in attempts(SETTLE_SECONDS, 0.2):
         try:

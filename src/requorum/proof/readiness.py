@@ -114,7 +114,7 @@ def _join(parts: Sequence[str]) -> str:
 
 
 def credentials_finding(problem: Problem) -> Finding:
-    """Return the finding for a problem with the etcd credentials. Only wrong credentials block a recovery."""
+    """Return a finding about the etcd credentials. Its level is ``danger`` if they are wrong, otherwise ``warning``."""
     level: Level = "danger" if problem.kind == "wrong" else "warning"
     text = problem.text if problem.kind == "unchecked" else f"{problem.text}; {CREDENTIALS_HINT}"
     return Finding(code=CODES["users"], level=level, subject="cluster", text=text, name="users")
@@ -157,7 +157,7 @@ def cluster_findings(survey: Survey, verdict: Verdict, powered_off: Sequence[str
 
 
 def loss_by_disaster(survey: Survey, verdict: Verdict) -> dict[str, str]:
-    """Map each kind of disaster to a description of the data loss. The disaster names are part of the JSON output."""
+    """Describe the data that each kind of disaster would lose. The result's keys appear in the JSON output."""
     if verdict.kind not in (model.HEALTHY, model.REPLACE_MEMBERS):
         return {
             "as it stands": f"{verdict.summary} (based on a quick survey; run `requorum survey --verify` for a full one)"

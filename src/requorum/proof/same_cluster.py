@@ -15,7 +15,7 @@ from requorum.reasons import Reason
 from requorum.shellwords import quote
 
 MemberLists = Sequence[tuple[Peer, ...] | None]
-"""The member list that each member returned, in member order, with None for a member that could not be queried."""
+"""Each member's view of the cluster membership, or None for a member that could not be queried."""
 
 
 class QueriedMember(Protocol):

@@ -1,4 +1,4 @@
-"""Record each member's db size and clocks at every check, to detect db growth and suspended hosts."""
+"""Record each member's db size and its host's clock readings at every check, to detect db growth and host suspension."""
 
 import contextlib
 import time
@@ -22,11 +22,12 @@ SERVER_LOG_LINES = 2000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sample:
-    """A measurement of a member and its host. ``wall``, ``awake`` and ``asleep`` are 0 if the host has no Python.
+    """A reading of a member's db size and its host's clocks. The host's times are 0 if it has no Python.
 
     - ``at``: the Unix time on the operator's machine.
     - ``wall``: the Unix time on the host.
-    - ``awake``, ``asleep``: the seconds that the host has spent running and suspended since it booted.
+    - ``awake``: the seconds that the host has spent running since it booted.
+    - ``asleep``: the seconds that the host has spent suspended since it booted.
     - ``db_in_use``: the used size of the db, in bytes.
     """
 

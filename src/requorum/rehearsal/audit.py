@@ -16,7 +16,7 @@ from requorum.rehearsal.load import DELETE, KEY_PREFIX, PUT, Operation
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Audit:
-    """The result of an audit.
+    """The result of comparing the members' data with the writes that clients sent.
 
     - ``lost``: acknowledged writes that at least one member lacks.
     - ``wrong``: consistency violations, such as unknown values, differing members, or writes of failed transactions.

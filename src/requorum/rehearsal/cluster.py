@@ -187,9 +187,8 @@ def kill_at_once(running: Sequence["subprocess.Popen[bytes]"]) -> None:
 def kill_processes_under(root: Path) -> int:
     """Kill every process whose command line contains a path under ``root``, and return the number of signals sent.
 
-    Members that requorum started are not children of the rehearsal, so they must be found by path. The scan repeats
-    until no process matches, because a process may spawn a child just before it is killed, and keeps its ports until it
-    has exited.
+    Members that requorum started are not child processes, so they must be found by path. The scan repeats until no
+    process matches, which catches newly spawned processes and ensures that the ports are released.
     """
     signals_sent = 0
     for _ in attempts(KILL_SECONDS, 0.02):

@@ -179,7 +179,7 @@ def _middle_entry(data_dir: Path) -> Record:
 
 
 def last_sector_zeroed(data_dir: Path, rng: Random) -> None:
-    """Simulate a torn write: in the last entry that crosses a sector boundary, zero the file from that boundary on."""
+    """Simulate a torn write by zeroing a WAL file from a sector boundary inside one of its last entries."""
     for last in reversed(_last_entries(data_dir)):
         sector = (last.offset // scan.SECTOR + 1) * scan.SECTOR
         if sector < last.end:
@@ -312,7 +312,7 @@ def record_broken(data_dir: Path, rng: Random) -> None:
 
 
 def value_flipped(data_dir: Path, rng: Random) -> None:
-    """Change a byte in an old value that every member has. Only comparing the members can detect this."""
+    """Change a byte in an old value in the db. The change can be detected only by comparing members."""
     path, offset, page = _choose_leaf(data_dir, rng, "old")
     for item in bbolt.leaf_items(page):
         value_offset = bytes(item.value).find(b'"data":"')

@@ -22,9 +22,10 @@ class Scenario:
     - ``nothing_lost``: whether every acknowledged write must survive.
     - ``mode``: whether the recovery runs ``straight`` through, is ``killed`` and resumed, or is ``rolled back`` once.
     - ``snapshot``: whether to take a snapshot halfway through the load.
-    - ``midway``, ``before_kill``: actions to run halfway through the load and just before the members are killed.
+    - ``midway``: an action to run halfway through the load.
+    - ``before_kill``: an action to run just before the members are killed.
     - ``joining_later``: the number of extra members that are configured but not initially in the cluster.
-    - ``loss_unprovable``: whether no WAL survives, so that requorum must warn that the loss is unproven.
+    - ``loss_unprovable``: whether all WALs are destroyed, so requorum must warn that it may underestimate the loss.
     """
 
     name: str
@@ -94,7 +95,7 @@ def _delete_wals(members: list[Member], rng: Random) -> None:
 
 
 def _diverge_one(members: list[Member], rng: Random) -> None:
-    """Change a value on the member with the least up-to-date WAL, so that the others can start without it."""
+    """Corrupt a db value on one member. Pick the one with the least up-to-date WAL, so the rest can start without it."""
     disks = {member.name: wreck.read_position(member) for member in members}
     lowest = min(members, key=lambda member: (disks[member.name].last_term, disks[member.name].last_index))
     damage.value_flipped(lowest.data_dir, rng)
