@@ -57,9 +57,10 @@ class Binaries:
 def find(directories: Sequence[Path | str], *, of_image: bool = False) -> Binaries:
     """Return the etcd binaries from the first of ``directories`` that contains ``etcd``.
 
-    Set ``of_image`` for a container image: before 3.6, its etcdctl can substitute for a missing etcdutl. Wrapper
-    scripts that start a container are skipped, because running one with ``--version`` would start a member. Raises
-    RequorumError if a binary is missing or does not run.
+    Set ``of_image`` if the directories are in a container image. Before etcd 3.6, this lets etcdctl replace a missing
+    etcdutl. Wrapper scripts that start a container are skipped, because even ``--version`` would start a member.
+
+    Raises RequorumError if a binary is missing, does not run or has an incompatible version.
     """
     directories = [Path(directory).absolute() for directory in directories or commands.PATH.split(":")]
     for directory in directories:

@@ -1,4 +1,4 @@
-"""Parse a member's ``/metrics`` page, which needs no password even if ``endpoint status`` does."""
+"""Parse a member's ``/metrics`` page, which can be read without a password even if authentication is enabled."""
 
 from __future__ import annotations
 

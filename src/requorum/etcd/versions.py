@@ -24,7 +24,8 @@ _BUMP_SINCE: dict[Version, Version] = {(3, 4): (3, 4, 27), (3, 5): (3, 5, 10), (
 class KnownBug:
     """A known etcd bug, with the first and last affected release of each minor version.
 
-    A bug is not ``serious`` if it affects at most one member, or needs a request that Kubernetes does not send.
+    ``serious`` is False if the bug affects at most one member, or is triggered only by requests that Kubernetes does
+    not send.
     """
 
     description: str
@@ -105,7 +106,7 @@ def can_bump(version: str) -> bool:
 
 
 def may_save_index_early(version: str) -> bool:
-    """Return whether a crash may leave a db whose consistent index is ahead of its data (etcd#13766)."""
+    """Return whether a version has etcd#13766, in which a crash can leave a db's consistent index ahead of its data."""
     return _EARLY_INDEX[0] <= parse(version) <= _EARLY_INDEX[1]
 
 

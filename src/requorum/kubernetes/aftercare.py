@@ -47,12 +47,12 @@ def webhook_notes(key: str, value: bytes) -> tuple[str, ...]:
 
 
 def _parse_webhooks(value: bytes) -> list[tuple[bool, str]]:
-    """Return whether each webhook fails closed, and its service as ``namespace/name`` (empty if it uses a URL).
+    """Return ``(fails_closed, service)`` for each webhook in a protobuf-encoded webhook configuration.
 
-    The value is a magic prefix followed by a protobuf runtime.Unknown, whose field 2 is the object. The object's field
-    2 lists the webhooks. In a webhook, field 2 is clientConfig (with the service in field 1), and field 4 is
-    failurePolicy, which defaults to Fail.
+    ``service`` is ``namespace/name``, or empty if the webhook uses a URL.
     """
+    # After the magic prefix comes a runtime.Unknown, whose field 2 is the object. The object's field 2 lists the
+    # webhooks. In a webhook, field 2 is clientConfig (service in field 1) and field 4 is failurePolicy (default Fail).
     if not value.startswith(_MAGIC):
         return []
     webhooks = []

@@ -15,13 +15,14 @@ from requorum.kubernetes.objects import MANAGER, Object
 PROCESSES = 8
 """The number of parallel kubectl processes.
 
-On a host without Python, each needs an ssh session, and sshd allows ten per connection by default.
+It is below sshd's default limit of ten sessions per connection, because each process needs its own session on a host
+without Python.
 """
 MIN_BATCH = 20
 MAX_BATCH = 250
 """The maximum number of nodes per kubectl call.
 
-A batch is passed as one argument. With the longest node names, it takes 80 kB of Linux's 128 KiB limit.
+A batch is passed as one argument, which Linux limits to 128 KiB. A full batch with the longest node names takes 80 kB.
 """
 ATTEMPTS = 3
 _OWNER = {

@@ -10,11 +10,11 @@ from requorum.reasons import Reason
 MANAGER = "requorum"
 """The field manager name that requorum uses to cordon nodes.
 
-The API server records which manager last changed each field. This identifies the nodes that a shutdown cordoned, even
-after an interruption or a manual change.
+The API server records the name in managedFields, so requorum can recognize its own cordons even after an interrupted
+shutdown or a manual change.
 """
 UNKNOWN_MANAGER = "before-first-apply"
-"""The owner that the first server-side apply gives to all existing fields of an object without managedFields."""
+"""The placeholder field manager that Kubernetes assigns to existing fields if an object had no managedFields."""
 MAX_SHOWN = 5
 
 
@@ -115,10 +115,10 @@ class Object(_Part, frozen=True):
         return self.metadata.labels != _Labels()
 
     def cordoned_by_us(self, recorded: Collection[str]) -> bool:
-        """Return whether a shutdown cordoned this node and no other field manager owns the cordon.
+        """Return whether ``requorum shutdown`` cordoned this node and no other field manager owns the cordon.
 
-        If managedFields shows no known owner for the cordon, fall back to ``recorded``, the names of the nodes that the
-        last shutdown cordoned.
+        ``recorded`` lists the nodes that the last shutdown cordoned. It is used only if managedFields does not identify
+        the cordon's owner.
         """
         owners = {entry.manager for entry in self.metadata.managed_fields if entry.fields_v1.spec.unschedulable}
         owners.discard(UNKNOWN_MANAGER)
@@ -126,7 +126,7 @@ class Object(_Part, frozen=True):
 
     @property
     def rolling_out(self) -> bool:
-        """Whether the workload's controller still has pods that it will replace automatically."""
+        """Whether a rollout is in progress, meaning that the controller will automatically replace more pods."""
         spec, status = self.spec, self.status
         if spec.paused or spec.update_strategy.type == "OnDelete":
             return False

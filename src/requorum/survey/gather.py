@@ -55,7 +55,7 @@ MAX_PARALLEL_READS = 40
 shell_fallback.register()
 
 SERVICES = ("kube-apiserver.service", "kube-controller-manager.service", "kube-scheduler.service", "kubelet.service")
-"""The units that are stopped before etcd, in this order. They are started in reverse order."""
+"""The Kubernetes systemd units to stop before stopping etcd, in order. They are started in reverse order."""
 
 
 WAL_HASH_KEY = secrets.token_bytes(32)
@@ -189,8 +189,9 @@ def _compare_members(
 ) -> _ComparisonResults:
     """Compare the members' WALs and dbs with each other.
 
-    If no member responds, compare all dbs and plan WAL merges, excluding any db that disagrees with the majority.
-    Otherwise, compare a db only if its member is stopped and its WAL does not overlap the live cluster's.
+    If any member responds, compare only the dbs of stopped members whose WALs do not overlap the live cluster's. If
+    none responds, compare all dbs and plan how to merge the WALs. A merged WAL is never replayed onto a db that
+    disagrees with the majority.
     """
 
     def connection_of(evidence: MemberEvidence | SnapshotEvidence) -> Connection:
@@ -230,7 +231,7 @@ def _run_together(
     hosts: Sequence[Callable[[], HostEvidence]],
     snapshots: Sequence[Callable[[], SnapshotEvidence]],
 ) -> tuple[list[MemberEvidence], list[HostEvidence], list[SnapshotEvidence]]:
-    """Run the member, host and snapshot jobs in one thread pool, and return a list of results for each group."""
+    """Survey the members, hosts and snapshots in one thread pool, and return the three lists of results."""
     jobs: list[Callable[[], Any]] = [*members, *hosts, *snapshots]
     results = iter(_run_jobs(jobs))
     return [next(results) for _ in members], [next(results) for _ in hosts], [next(results) for _ in snapshots]

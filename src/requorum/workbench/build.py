@@ -81,8 +81,8 @@ class Recipe:
 class BuiltSnapshot:
     """A snapshot built from a recovery source.
 
-    If it was built without ``in_full``, the file has no checksum, ``sha256`` and ``hash`` are "" and ``total_keys`` is
-    0.
+    If the build skipped full verification, the file has no checksum. In that case, ``sha256`` and ``hash`` are empty
+    and ``total_keys`` is 0.
     """
 
     path: str
@@ -95,10 +95,11 @@ class BuiltSnapshot:
 
 @time_limit(3600.0)
 def build(recipe: Recipe, target: Path, build_dir: Path, binaries: Binaries, *, in_full: bool = True) -> BuiltSnapshot:
-    """Build the snapshot ``target`` from a recipe. ``build_dir`` is created for the build and removed afterward.
+    """Build the snapshot ``target`` from the db and WAL entries in ``recipe``, using ``build_dir`` as scratch space.
 
-    Raises RequorumError, without creating ``target``, if the input is unusable or reaches an unexpected revision.
-    Without ``in_full``, no snapshot checksum is appended, and the caller must call :func:`verify_snapshot`.
+    ``build_dir`` is removed afterward. Without ``in_full``, no checksum is appended, and the caller must call
+    :func:`verify_snapshot`. Raises RequorumError, without creating ``target``, if the input is unusable or the result
+    has an unexpected revision.
     """
     files.remove_created(build_dir)
     files.make_dir(build_dir)
@@ -198,7 +199,7 @@ def _append_entries(recipe: Recipe, data_dir: Path) -> int:
 
 
 def read_restored_wal(wal_dir: Path) -> waldir.Log:
-    """Read the WAL that the restore created. Raises RequorumError."""
+    """Read the WAL that ``snapshot restore`` created. Raises RequorumError if the WAL is unreadable."""
     try:
         return waldir.read_log(str(wal_dir))
     except EtcdFileError as err:
@@ -246,7 +247,7 @@ def _read_entries(parts: tuple[WalPart, ...]) -> Iterator[Entry]:
 
 
 def decode(entries: Iterable[bytes]) -> list[Entry]:
-    """Decode entries that were fetched from another host's WAL. Raises RequorumError."""
+    """Decode entries that were fetched from another host's WAL. Raises RequorumError if an entry is malformed."""
     try:
         return [messages.decode_entry(raw) for raw in entries]
     except WireError as err:
@@ -440,7 +441,7 @@ def verify_snapshot(path: Path) -> tuple[str, int]:
 
 @time_limit(1800.0)
 def digests(db: str, key: str, marks: tuple[int, ...]) -> Digests:
-    """Return the digests of a db's records at the revisions in ``marks``. Raises RequorumError."""
+    """Return the digests of a db's records at the revisions in ``marks``. Raises RequorumError if the db is unreadable."""
     try:
         return digests_of(db, key, marks)
     except EtcdFileError as err:

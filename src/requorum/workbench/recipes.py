@@ -1,4 +1,4 @@
-"""Convert a recovery source to the recipe for building its snapshot."""
+"""Determine the db, WAL entries and expected revision for building a snapshot from a recovery source."""
 
 from requorum.verdict.model import Source
 from requorum.workbench.build import Recipe, WalPart

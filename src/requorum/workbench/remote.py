@@ -32,9 +32,9 @@ _TRUNCATE_SECONDS = 60.0
 def build(
     mirror: Mirror, recipe: Recipe, entries: Iterable[Entry], target: Path, build_dir: Path, binaries: Binaries
 ) -> BuiltSnapshot:
-    """Build the snapshot ``target`` on ``mirror.host`` by replaying ``entries`` onto the recipe's db.
+    """Build the snapshot ``target`` on ``mirror.host`` by replaying ``entries`` onto ``recipe.db``.
 
-    The caller must verify the result by reading it in full. Raises RequorumError or OSError.
+    The caller must verify the result by reading it in full. Raises RequorumError or OSError if the build fails.
     """
     host = mirror.host
     db = build_dir / "data/member/snap/db"

@@ -23,7 +23,7 @@ def align_dbs_ahead_of_wal(
     connection_of: Callable[[MemberEvidence], Connection],
     forks: Sequence[Fork] = (),
 ) -> list[MemberEvidence]:
-    """Return the members, correcting the applied index of any db that is ahead of its own WAL if that index is wrong.
+    """Check and correct the applied index of each db that is ahead of its own WAL. Return the updated members.
 
     The true index is found by locating the db's last writes in the most up-to-date WAL of the same timeline.
     """
@@ -72,7 +72,7 @@ def _align_db(
 
 
 def _contiguous_start(wal: LogEvidence, first: int) -> int:
-    """Return the first index of the WAL's last contiguous range of entries, but at least ``first``."""
+    """Return the index at which the WAL's last contiguous range of entries starts, or ``first`` if that is higher."""
     start = wal.last_index + 1
     for term_range in reversed(wal.runs):
         if term_range.last != start - 1:

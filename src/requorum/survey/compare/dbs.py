@@ -38,7 +38,7 @@ from requorum.survey.compare.wals import ConnectionOf
 from requorum.survey.readers import data_dir
 
 _UNCORRECTED_ALIGNMENTS = ("records", "start", "beyond", "refuted")
-"""The ``WalAlignment`` kinds that indicate neither a wrong consistent index nor altered records."""
+"""The outcomes of comparing a db with its WAL that do not indicate a wrong consistent index or altered records."""
 _Pair = tuple[DbFile, DbFile, int]
 """Two dbs, and the revision up to which they are compared."""
 _State = tuple[int, int] | None
@@ -53,10 +53,10 @@ def compare_all(
     *,
     in_full: bool = True,
 ) -> tuple[Comparison, ...]:
-    """Compare the members of each cluster with each other, and each snapshot with the members.
+    """Compare the dbs of each cluster's members with each other and with each snapshot.
 
-    Comparisons with fewer than two participants are dropped. Without ``in_full``, only the members' revisions at a
-    common index are compared.
+    Without ``in_full``, check only that the members have the same revision at the same raft index. Comparisons that
+    cover fewer than two dbs are omitted.
     """
     clusters = sorted({member.wal.cluster_id for member in members if member.wal})
     comparisons: list[Comparison] = []
@@ -81,9 +81,14 @@ def with_provenance(
 ) -> list[MemberEvidence]:
     """Check db records against the WAL entries that should have written them, and return the updated members.
 
-    An undamaged db is checked in three cases: no majority of dbs confirms its newest revision, it differs from another
-    db, or its member was removed from the cluster. A few mismatched records indicate corruption. If most records do not
-    match, the db is from another incarnation of the cluster.
+    An undamaged db is checked if any of these is true:
+
+    - Its newest revision is not confirmed by a majority of the compared dbs.
+    - It differs from another db.
+    - Its member was removed from the cluster.
+
+    A few mismatched records indicate corruption. If most do not match, the db is from another incarnation of the
+    cluster.
     """
     differing = {result.member for comparison in comparisons if not comparison.agreed for result in comparison.stands}
     checked = []
@@ -190,10 +195,11 @@ def _fetch_peer_wal(
     connection_of: ConnectionOf,
     forks: Sequence[Fork],
 ) -> tuple[tuple[bytes, ...], int]:
-    """Fetch the longest WAL of the member's timeline that starts at entry 1. Raises RequorumError.
+    """Fetch another member's WAL for checking ``db``. The WAL must be on the same timeline and start at entry 1.
 
     Return the encoded entries, and the index up to which ``member`` is known to have applied them. Return ``((), 0)``
-    if no other WAL covers more than the member's own, or if the entries exceed ``merge.MAX_PEER_WAL_BYTES``.
+    if no such WAL covers more than the member's own, or if the entries exceed ``merge.MAX_PEER_WAL_BYTES``. Raises
+    RequorumError if an entry is unreadable.
     """
     own_wal = member.wal
     if own_wal is not None and own_wal.restored_at:
@@ -216,7 +222,10 @@ def _fetch_peer_wal(
 
 
 def _complete_up_to(wal: LogEvidence) -> int:
-    """Return the last index of the WAL's contiguous entries from entry 1, or 0 unless it began with an empty store."""
+    """Return the highest index N such that the WAL has all entries from 1 to N.
+
+    Return 0 if the cluster may have been restored from a snapshot, because the WAL would lack the snapshot's writes.
+    """
     index = 0
     for term_range in wal.runs if wal.restored_at == 0 else ():
         if term_range.first != index + 1:
@@ -281,7 +290,7 @@ def _snapshot_pairs(
 
 
 def _restore_pairs(members: Sequence[MemberEvidence], connection_of: ConnectionOf) -> Iterator[_Pair]:
-    """Pair each restored member with each member of another cluster. They may share a timeline up to the restore."""
+    """Yield the db pairs needed to check whether a member was restored from a snapshot of another surveyed cluster."""
     initial_members = count_bootstrap_entries(members)
     for restored in members:
         db, wal, host = restored.readable_db, restored.wal, connection_of(restored)
@@ -302,8 +311,8 @@ def _db_files(members: Sequence[MemberEvidence], connection_of: ConnectionOf) ->
 def _compare_snapshot(pairs: Sequence[_Pair]) -> list[Comparison]:
     """Compare one snapshot with the members' dbs by digest.
 
-    A snapshot that is newer than every db may have no comparable digest. In that case, take the snapshot's records that
-    are old enough to be in a db, and try each db until one has them all.
+    If the snapshot is newer than every db and no digests can be compared, look instead for a db that has all of the
+    snapshot's records up to that db's revision.
     """
     results = [result for pair in pairs for result in pairwise.compare(*pair, "digest")]
     if results or not pairs or any(file.db.revision >= snapshot.db.revision for file, snapshot, _ in pairs):

@@ -1,8 +1,8 @@
 """Check whether members whose WALs share no entry are on the same timeline, by comparing their dbs.
 
-If a majority of members is rolled back or restored by hand, the cluster continues without some acknowledged writes, and
-one stopped member may have the only copy. Once the cluster passes that member's index and revision, the member appears
-to be merely lagging. If the WALs no longer overlap, only the dbs can reveal the difference.
+If most members are reverted to an older state or restored by hand, the cluster continues without some acknowledged
+writes. A stopped member may have the only copy of those writes. Once the cluster passes that member's index and
+revision, the member appears to be merely lagging. If the WALs no longer overlap, only the dbs reveal the difference.
 """
 
 from collections.abc import Iterator, Sequence
@@ -17,10 +17,9 @@ from requorum.survey.compare.wals import ConnectionOf
 def compare_all(
     members: Sequence[MemberEvidence], connection_of: ConnectionOf, forks: Sequence[Fork], *, live: bool
 ) -> tuple[Comparison, ...]:
-    """Compare a reference member's db with the db of each member whose WAL does not overlap the reference's WAL.
+    """Compare the db that has the highest revision with each other db, if their members' WALs do not overlap.
 
-    The reference is the member with the highest revision. With ``live``, it is chosen among the running voters and
-    compared only with stopped members.
+    With ``live``, compare the running voter that has the highest revision with the stopped members.
     """
     pairs = _live_pairs(members, connection_of, forks) if live else _stopped_pairs(members, connection_of, forks)
     return tuple(result for a, b in pairs for result in pairwise.compare(a, b, a.db.revision, "fork-point"))
@@ -29,7 +28,7 @@ def compare_all(
 def _live_pairs(
     members: Sequence[MemberEvidence], connection_of: ConnectionOf, forks: Sequence[Fork]
 ) -> Iterator[tuple[DbFile, DbFile | LiveDb]]:
-    """Pair the most advanced running voter with each stopped member whose WAL does not prove a common history."""
+    """Pair each stopped member's db with the most up-to-date running voter, unless their WALs show a shared history."""
     serving = [
         (status.revision, member.name, member)
         for member in members
@@ -51,7 +50,7 @@ def _live_pairs(
 def _stopped_pairs(
     members: Sequence[MemberEvidence], connection_of: ConnectionOf, forks: Sequence[Fork]
 ) -> Iterator[tuple[DbFile, DbFile | LiveDb]]:
-    """Pair the most advanced db with the db of each member whose WAL does not prove a common history."""
+    """Pair each db with the db that has the highest revision, unless the WALs already show how the two are related."""
     files = [(member, DbFile(member.name, connection_of(member), db)) for member in members if (db := member.sound_db)]
     readable = [(member, file) for member, file in files if file.host.has_python]
     if len(readable) < 2:

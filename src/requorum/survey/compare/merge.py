@@ -27,7 +27,10 @@ from requorum.survey.readers import data_dir, wal
 BATCH_BYTES = 8 << 20
 """The number of bytes of entries to request in one call."""
 MAX_REPLAY_BYTES = 256 << 20
-"""The maximum bytes of WAL entries to transfer for a simulated replay. A larger replay gets only an upper bound."""
+"""The maximum bytes of WAL entries to transfer for a simulated replay.
+
+Above this limit, the simulation is skipped and only an upper bound on the resulting revision is computed.
+"""
 MAX_PREFETCH_BYTES = 1 << 20
 """The maximum bytes of WAL entries that :func:`_announce_replay` sends to a host in advance."""
 MAX_PEER_WAL_BYTES = 6 * (64 << 20)
@@ -77,7 +80,7 @@ def merge(
 
 
 def fetch_batches(slices: Iterable[WalSlice], locate_wal: WalLocator) -> Iterator[tuple[bytes, ...]]:
-    """Yield the encoded entries of the slices in batches of a few megabytes. Raises RequorumError if one is unreadable."""
+    """Yield the encoded WAL entries in ``slices``, in batches. Raises RequorumError if an entry is unreadable."""
     for wal_slice in slices:
         host, wal_dir = locate_wal(wal_slice.member)
         wal_dir = wal_slice.wal_dir or wal_dir

@@ -20,7 +20,7 @@ from requorum.survey.readers import data_dir, live_keys
 
 Method = Literal["digest", "surviving-keys", "fork-point"]
 _SAME = "the same"
-"""The placeholder ``MemberValue.value`` for both sides of a comparison that has no difference to report."""
+"""The placeholder value that is recorded for both dbs if a comparison has no difference to report."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,11 +74,12 @@ def compare(a: DbFile, b: DbFile | LiveDb, revision: int, method: Method) -> tup
     """Compare two dbs up to ``revision``, using one of these methods:
 
     - ``digest``: compare all live keys. Both dbs must be files that still contain the revision.
-    - ``surviving-keys``: check that ``a`` has every key from that revision that ``b`` still has after compaction.
+    - ``surviving-keys``: take the keys at ``revision`` that survived compaction in ``b``, and check that ``a`` has
+      them.
     - ``fork-point``: like ``surviving-keys``, but also look for keys that only ``a`` has. Tolerates one damaged record.
 
-    The first two methods return one comparison, or none on failure. ``fork-point`` returns one comparison for the
-    revision up to which the dbs agree and a second for any difference, or a ``not-compared`` result on failure.
+    The first two methods return one result, or none on failure. ``fork-point`` returns one result for the revisions
+    that match and another for any difference. On failure, it returns a ``not-compared`` result.
     """
     failed: tuple[Comparison, ...] = ()
     if method == "fork-point":

@@ -50,7 +50,7 @@ def _find_forks_in(group: Sequence[MemberEvidence], connection_of: ConnectionOf)
 
 
 def _shared_ranges(group: Sequence[MemberEvidence]) -> list[tuple[int, int, int, list[MemberEvidence]]]:
-    """Return ``(first, last, term, members)`` for each range of one term that two or more WALs share, in index order."""
+    """Return ``(first, last, term, members)`` for each index range in which several WALs have the same term, in order."""
     boundaries = set()
     for member in group:
         for term_range in _wal_of(member).runs:

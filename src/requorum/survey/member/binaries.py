@@ -44,7 +44,7 @@ def _matches_image(etcd_binaries: Binaries, deployment: Deployment) -> bool:
 def _find_in_container(
     connection: Connection, deployment: Deployment, config: MemberConfig, reason: str
 ) -> Binaries | Unknown:
-    """Find the binaries in the member's running container, through ``/proc``, so that a survey copies nothing.
+    """Find the etcd binaries in the member's running container through ``/proc``, without copying them.
 
     Only a process that has the member's files open is trusted, because any container can name a binary ``etcd``.
     """

@@ -107,13 +107,19 @@ class Mirror:
         return self._root / os.path.normpath(f"/{on_host}").lstrip("/")
 
     def copy_directory(self, directory: str) -> None:
-        """Copy the dbs, snap files and WAL segments of a directory. Raises Unreadable, RequorumError or OSError."""
+        """Copy the dbs, .snap files and WAL segments in one of the host's directories to this machine.
+
+        Raises Unreadable if the host cannot read them, and RequorumError or OSError if copying fails.
+        """
         for name, stamp in self._list(directory).items():
             if _ETCD_FILE.fullmatch(name):
                 self._copy(os.path.join(directory, name), stamp)
 
     def copy_file(self, path: str | Path) -> Path:
-        """Copy one file, and return the path of the copy. Raises Unreadable, RequorumError or OSError."""
+        """Copy a file from the host to this machine, and return the local path.
+
+        Raises Unreadable if the host cannot read the file, and RequorumError or OSError if copying fails.
+        """
         directory, name = os.path.split(path)
         stamp = self._list(directory).get(name)
         if stamp is None:

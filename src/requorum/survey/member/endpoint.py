@@ -51,15 +51,19 @@ class Endpoint:
         return client.client_flags(self.config.endpoint, self.config.ca, self.config.cert, self.config.key)
 
     def json(self, words: Sequence[str], seconds: float = CALL_SECONDS, *, log_in: bool = True) -> Any:
-        """Return etcdctl's JSON output; raises Denied or ProgramError. Without ``log_in``, no credentials are tried."""
+        """Run etcdctl and return its parsed JSON output. See :meth:`call` for ``log_in`` and the exceptions raised."""
         return self.call(client.ctl_json, list(words), seconds=seconds, log_in=log_in)
 
     def text(self, words: Sequence[str], seconds: float = CALL_SECONDS) -> str:
-        """Return etcdctl's plain output; raises Denied or ProgramError."""
+        """Run etcdctl and return its output. Raises Denied if etcd denies access, or ProgramError on other failures."""
         return self.call(client.ctl, list(words), seconds=seconds)
 
     def call(self, function: Callable[..., T], *args: object, log_in: bool = True, **options: object) -> T:
-        """Run ``function(binaries, flags, *args, login=..., **options)`` on the host; raises Denied or ProgramError."""
+        """Call a function that runs etcdctl on the member's host, passing it the binaries, the flags and ``args``.
+
+        With ``log_in``, a denied request is retried with the operator's credentials, passed as ``login``. Raises Denied
+        if access is still denied, or ProgramError on other failures.
+        """
         login = self.host.credentials if log_in else None
         try:
             return self.host.call(function, self.binaries, self.flags, *args, **options)

@@ -79,7 +79,7 @@ def read_metrics(host: Connection, config: MemberConfig) -> metrics.MemberMetric
 
 
 def is_leader(host: Connection, config: MemberConfig, find: Callable[[], Binaries]) -> bool | Unknown:
-    """Return whether a running member is the leader, or Unknown if both the metrics and the status request fail."""
+    """Return whether a running member is the leader. If its metrics and status are both unavailable, return the reason."""
     measured = read_metrics(host, config)
     if not isinstance(measured, Unknown):
         return measured.is_leader

@@ -1,4 +1,4 @@
-"""Scan each member for leftover files, and select the leftover dbs that can serve as snapshots of this cluster."""
+"""Scan each host for leftover etcd files, such as old data dirs, and select the dbs that can serve as snapshots."""
 
 import os
 from collections import Counter
@@ -32,7 +32,7 @@ def scan(
     deployment: Deployment | None,
     others: Sequence[str],
 ) -> Leftovers | Unknown:
-    """Scan one member's host for leftover files, in a single remote call."""
+    """Scan a member's host for leftover etcd files, such as old data dirs and snapshots, in a single remote call."""
     if not connection.has_python:
         return Unknown(code="no-python", unknown="not scanned for leftover files: the host has no Python")
     try:
@@ -53,7 +53,7 @@ def scan(
 
 
 def drop_member_dirs(members: Sequence[MemberEvidence]) -> list[MemberEvidence]:
-    """Return the members, dropping each leftover directory that is the data dir of a member on the same host."""
+    """Remove the members' current data dirs from the lists of leftover directories, and return the updated members."""
     data_dirs = {(member.host, directory) for member in members for directory in _own_dirs(member)}
     filtered = []
     for member in members:

@@ -135,7 +135,7 @@ def hash_sums(host: Shell, wal_dir: str, ranges: tuple[tuple[int, int], ...]) ->
 
 
 def _fetch_files(host: Shell, source: str, target: str, pattern: str, other_pattern: str) -> None:
-    """Fetch the files in ``source`` whose names match one of two patterns. Raises EtcdFileError."""
+    """Fetch the files in ``source`` that match either pattern. Raises EtcdFileError if they cannot be read."""
     script = shell_scripts.load("survey/member/scripts/archive_files.sh")
     status, raw, err = host.sh(script, source, pattern, other_pattern, seconds=600)
     if status == connection.MISSING:

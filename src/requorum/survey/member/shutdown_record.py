@@ -1,4 +1,7 @@
-"""Read and write shutdown records. Each member has one copy in its work directory and one on the operator's machine."""
+"""Read and write shutdown records, which describe a cluster's state when ``requorum shutdown`` stopped it.
+
+Each member's record is stored both on its host and on the operator's machine.
+"""
 
 import contextlib
 from dataclasses import replace
@@ -50,21 +53,21 @@ def _read(host: Connection, path: Path) -> ShutdownRecord | Unknown:
 
 
 def write(host: Connection, path: Path, record: ShutdownRecord) -> None:
-    """Write one copy of a shutdown record durably. Raises OSError."""
+    """Write a shutdown record durably to ``path`` on a host. Raises OSError if the write fails."""
     host.call(files.make_dir, path.parent)
     host.call(files.write_durably, path, msgspec.json.format(msgspec.json.encode(record), indent=1) + b"\n")
 
 
 def save(host: Connection, layout: DiskLayout, config: MemberConfig, record: ShutdownRecord) -> None:
-    """Write a member's shutdown record to its host and to this machine. Raises OSError."""
+    """Write a member's shutdown record to its host and to this machine. Raises OSError if either write fails."""
     for copy in _locations(host, layout, config):
         write(*copy, record)
 
 
 def close(host: Connection, layout: DiskLayout, config: MemberConfig, run: str, *, again: bool = False) -> None:
-    """Record in both copies of a member's shutdown record that ``run`` has restarted the cluster.
+    """Mark a member's shutdown record as closed, because ``run`` has restarted the cluster.
 
-    Surveys then stop checking the disk against the record. With ``again``, replace any run that is already recorded.
+    Surveys do not check the disk against a closed record. With ``again``, update a record even if it is already closed.
     Write errors are ignored, because a stale record can only make a verdict more cautious.
     """
     for copy in _locations(host, layout, config):
@@ -74,7 +77,7 @@ def close(host: Connection, layout: DiskLayout, config: MemberConfig, run: str, 
 
 
 def reopen(host: Connection, layout: DiskLayout, config: MemberConfig, run: str) -> None:
-    """Undo :func:`close` after ``run`` is rolled back, because the shutdown record then describes the disk again."""
+    """Make a member's shutdown record valid again after rolling back ``run``, the run that restarted the cluster."""
     for copy in _locations(host, layout, config):
         if isinstance(record := _read(*copy), ShutdownRecord) and record.closed_by == run:
             with contextlib.suppress(OSError):  # a rollback must finish even on a full disk

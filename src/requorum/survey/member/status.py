@@ -30,10 +30,10 @@ def is_listening(connection: Connection, url: str) -> bool:
 
 
 def find_endpoint(connection: Connection, config: MemberConfig, binaries: Binaries, ports: Sequence[int]) -> str:
-    """Return the endpoint at which a running member responds.
+    """Return the endpoint at which a running member responds, or the configured endpoint if none is found.
 
-    If the configuration has changed since the member started, the endpoint may be on another of its listening
-    ``ports``, and a different server may respond at the configured one.
+    The member's other listening ``ports`` are tried if needed, because its configuration may have changed since it
+    started. A different server may even be using the configured port.
     """
     if (not ports or port_of(config.endpoint) in ports) and is_listening(connection, config.endpoint):
         return config.endpoint
@@ -83,7 +83,7 @@ def query(connection: Connection, config: MemberConfig, binaries: Binaries) -> L
 
 
 def _request_status(member: Endpoint, *, log_in: bool) -> LiveEvidence | Unknown:
-    """Return the result of ``endpoint status`` and ``member list``; raises Denied."""
+    """Return the results of ``endpoint status`` and ``member list``. Raises Denied if etcd denies the status request."""
     try:
         status = member.json(["endpoint", "status"], net.RESPONSE_SECONDS, log_in=log_in)[0]["Status"]
         header = status["header"]
@@ -128,7 +128,7 @@ def from_disk(
 ) -> LiveEvidence | Unknown:
     """Derive a running member's status from its files, for use if the status request and ``/metrics`` both fail.
 
-    Return ``denial`` unless the files are readable and a linearizable read shows that the member has a leader. The
+    If the files are unreadable or a linearizable read fails, return ``denial``, the original authentication error. The
     revision may be slightly stale, because etcd commits to the db in batches (every 100 ms by default).
     """
     if not isinstance(db, DbEvidence) or not isinstance(wal, LogEvidence) or health.read_fault(member):

@@ -20,8 +20,8 @@ from requorum.survey.readers import cache
 def applied_index(facts: DbFacts, wal: Log, verified: DbScan | None, aligned: alignment.WalAlignment | None) -> int:
     """Return the index of the last WAL entry that is reflected in the db's data.
 
-    This is normally the consistent index, but etcd#13766 or a flipped bit can make that index too high. The sign is an
-    entry at or below the consistent index that should have created a newer revision than the db has.
+    This is normally the consistent index, but etcd#13766 or a flipped bit can make that index too high. To detect this,
+    look for a supposedly applied entry whose write is missing from the db.
     """
     consistent, revision = facts.consistent_index, facts.last_revision
     if revision < 2 or facts.damage or facts.revision != revision:

@@ -1,4 +1,7 @@
-"""Classify an exception for an :class:`Unknown`. Runs on the hosts too: Python 3.8, standard library only."""
+"""Classify the exceptions that keep a survey from collecting evidence.
+
+Runs on the hosts too: Python 3.8, standard library only.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from requorum.hosts.system import commands
 
 
 def code_of(err: BaseException) -> UnknownCode:
-    """Return the :class:`Unknown` code for ``err``, based on the types and errno values in its chain of causes."""
+    """Return a reason code, such as ``unreachable`` or ``denied``, based on an exception and its chain of causes."""
     link: BaseException | None = err
     while link is not None:
         if isinstance(link, Unreachable):
@@ -26,5 +29,5 @@ def code_of(err: BaseException) -> UnknownCode:
 
 
 def unknown_of(err: BaseException) -> Unknown:
-    """Return an :class:`Unknown` with the code and message of ``err``."""
+    """Return a placeholder for evidence that could not be collected, with ``err`` as the reason."""
     return Unknown(code=code_of(err), unknown=err.message if isinstance(err, RequorumError) else str(err))

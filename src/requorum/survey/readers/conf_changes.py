@@ -129,9 +129,9 @@ def _parse_context(change: ConfChange) -> dict[str, Any]:
 def voter_sets(
     wal: Log, start: SnapFile | None, facts: DbFacts | None
 ) -> tuple[tuple[VoterSet, ...], tuple[Peer, ...]]:
-    """Return every voter set from the WAL's starting point onward, and the members with their last known peer URLs.
+    """Return the history of the voter set in a WAL, and the members with their last known peer URLs.
 
-    Each set starts at the index of the entry that changed it. Both results are empty if the initial set is unknown.
+    Each set has the index at which it took effect. Both results are empty if the initial voters are unknown.
     """
     state, index = _starting_configuration(wal, start)
     if not state.voters and wal.runs and wal.runs[0].first > 1:

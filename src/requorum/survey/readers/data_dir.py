@@ -41,7 +41,7 @@ from requorum.survey.readers import applied_index, cache, causes
 from requorum.survey.readers import wal as wal_reader
 
 VERSION_WITHOUT_TERM = "3.4."
-"""The etcd version that never updates a db's term. Any term in its db was written by a newer etcdutl."""
+"""The etcd version that does not save the raft term in its db. If such a db has a term, a newer etcdutl wrote it."""
 UPPER_BOUND_DOUBT = (
     "this is an upper bound: without a full read of the db, it is unknown which transactions, deletes and "
     "lease operations added a revision"
@@ -169,7 +169,7 @@ def hash_sums(wal_dir: str, ranges: tuple[tuple[int, int], ...]) -> tuple[int | 
 
 
 def rename_hashes(wal_dir: str, name: str) -> None:
-    """Move a WAL's cached entry hashes from the key ``wal_dir`` to the key ``name``."""
+    """Store a WAL's cached entry hashes under the directory ``name`` instead of ``wal_dir``."""
     _HASHES.pop(name, None)
     if wal_dir in _HASHES:
         _HASHES[name] = _HASHES.pop(wal_dir)
@@ -253,8 +253,8 @@ def provenance_of(
 ) -> tuple[Provenance, WalAlignment | Unknown]:
     """Check a db's records against its own WAL and against ``peer_entries`` from another member's WAL.
 
-    Return ``(provenance, alignment)``. The alignment is the position in ``peer_entries`` at which the db's data ends.
-    It is computed only for a member without a WAL, which is indicated by an empty ``wal_dir``.
+    Return the result of the check, and the position in ``peer_entries`` at which the db's data ends. The position is
+    computed only if ``wal_dir`` is empty, meaning that the member has no WAL.
     """
     no_alignment = Unknown(code="undetermined", unknown="the db has no accompanying WAL")
     facts, _ = _read_facts(db)

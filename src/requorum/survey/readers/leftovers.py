@@ -145,7 +145,7 @@ class _Scanner:
         self.check_etcd_file(entry)
 
     def check_etcd_file(self, entry: os.DirEntry[str]) -> None:
-        """Record one of etcd's own files if it is a ``.wal.broken`` copy, a received snapshot or a temporary file."""
+        """Report a file as a leftover if it is a ``.wal.broken`` copy, a received snapshot or a temporary file."""
         if entry.name.endswith(".wal.broken"):
             self.add(entry, CUT_OFF_LOG, inside=True)
         elif entry.name.endswith(".snap.db"):
@@ -214,10 +214,9 @@ class _Scanner:
                 return
 
     def is_db(self, entry: os.DirEntry[str], *, beside: bool = False) -> bool:
-        """Return whether a file has a bbolt header.
+        """Return whether a file has a bbolt header. Set ``beside`` if the file is outside the data dir.
 
-        An unreadable file is added to the skipped paths. For a file outside the data dir (``beside``), this happens
-        only if its name suggests etcd data.
+        An unreadable file is reported as skipped if it is in the data dir or its name suggests etcd data.
         """
         try:
             if not stat.S_ISREG(entry.stat(follow_symlinks=False).st_mode):
@@ -474,15 +473,16 @@ def _step_results(lines: Sequence[dict[str, Any]]) -> dict[str, Any]:
 
 
 def _rollback_was_undone(lines: Sequence[dict[str, Any]], run: str) -> bool:
-    """Return whether the journal of ``run`` shows that a later run restored the data that the rollback had set aside."""
+    """Return whether a later run restored the data that was set aside when ``run`` was rolled back."""
     later = [line.get("facts") for line in lines if line.get("event") == "superseded"]
     return any(isinstance(facts, dict) and facts.get("restores") == run for facts in later)
 
 
 def _start_revisions(lines: Sequence[dict[str, Any]]) -> tuple[int, int]:
-    """Return a run's minimum starting revision and its recovery source's revision before ``--bump-revision``.
+    """Return two revisions from a run's journal. Each is 0 if it is unknown or does not apply.
 
-    Both are read from the journal ``lines``. Each is 0 if it is unknown or does not apply.
+    The first is the minimum revision of the recovered cluster. The second is the recovery source's revision before
+    ``--bump-revision`` was applied.
     """
     try:
         decision = _step_results(lines)["look-again"]["decision"]
@@ -493,9 +493,9 @@ def _start_revisions(lines: Sequence[dict[str, Any]]) -> tuple[int, int]:
 
 
 def _rebuild_result(lines: Sequence[dict[str, Any]]) -> tuple[int, int, str]:
-    """Return the new cluster ID and the recovery source's revision and db path from a rebuild's journal.
+    """Return ``(new cluster ID, source revision, source db path)`` from the journal of a cluster rebuild.
 
-    The revision is 0 unless it is exact. Return ``(0, 0, "")`` if the journal shows no verified rebuild.
+    The revision is 0 if it is not known exactly. Return ``(0, 0, "")`` if the journal shows no verified rebuild.
     """
     results = _step_results(lines)
     try:

@@ -1,7 +1,7 @@
 """Read the highest committed index and revision that etcd has logged since its last start. Runs on the hosts.
 
-If the member's data ends before either value, the data was rolled back or truncated, which the data dir alone cannot
-reveal. Log lines before the last start are ignored, because they may predate a restore or a rollback.
+If the member's data ends before either value, the data was truncated or reverted to an older state. The data dir alone
+cannot reveal this. Log lines before the last start are ignored, because they may predate a restore or a rollback.
 """
 
 from __future__ import annotations

@@ -49,7 +49,11 @@ def read_since_restore(wal_dir: str, restored_at: int, db: DbEvidence) -> Change
 
 
 def _bump_amount(db: DbEvidence, writes: int) -> int:
-    """Return the amount added by ``--bump-revision``, from the revision gap before the empty db record that it writes."""
+    """Return the number of revisions that ``--bump-revision`` added when the db was restored.
+
+    A bump writes an empty record at the new revision, so the amount is the gap between that record and the previous
+    one.
+    """
     marker = 0
     with Bolt(db.path) as bolt:
         bucket = bolt.bucket(b"key")

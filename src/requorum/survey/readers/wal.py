@@ -158,7 +158,8 @@ def _before_repair(
 
     1. The original WAL, if it has more entries and no client has written since the truncation. Otherwise None.
     2. The removed entries, if some were committed and clients have written since. Otherwise None.
-    3. The value for ``LogEvidence.end``. It is taken from the original if both WALs have the same last entry.
+    3. How the WAL file ends, for ``LogEvidence.end``. If both WALs have the same last entry, this describes the
+    original.
     """
     copies = waldir.broken_copies(wal.wal_dir)
     truncated = wal.brimful and not any(copy.startswith(wal.segments[-1].path) for copy in copies)
@@ -191,8 +192,8 @@ def _before_repair(
 def _fork_point(wal: Log, before: Log) -> int:
     """Return the first index at which a repaired WAL and the original (``before``) may have different terms, or 0.
 
-    Unreadable entries in the original are known to have a given term only if the entries on both sides of them have it.
-    Otherwise any of the unreadable entries may be the fork point.
+    An unreadable entry in the original has a known term only if the nearest readable entries on both sides share that
+    term.
     """
     indexes = [
         max(term_range.first, other.first)
@@ -273,7 +274,7 @@ def compactions(entries: list[Entry]) -> tuple[int, ...]:
 
 
 def _snap_index_ahead_of_wal(layout: datadir.Layout, wal: Log, snaps: tuple[SnapFile, ...]) -> int:
-    """Return the index of the newest .snap file if it shows that the WAL was truncated or rolled back, or else 0.
+    """Return the index of the newest .snap file if it shows that the WAL has lost its last entries, or else 0.
 
     A member writes a .snap file after the entries that it covers, so the WAL should reach that index. The exception is
     a snapshot from the leader, which is saved first (``SaveSnap`` in etcdserver/storage.go). Such a snapshot has a
