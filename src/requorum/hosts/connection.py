@@ -31,7 +31,7 @@ Notify = Callable[[str], object]
 
 HELLO_SECONDS = 45.0
 _MAX_TMPDIR_BYTES = 64
-"""The maximum length of a TMPDIR that can contain control sockets.
+"""The maximum length of the TMPDIR path, in bytes, that leaves room for an ssh control socket's name.
 
 A socket path is limited to 103 bytes on macOS and 107 on Linux. requorum adds up to 18 bytes, and ssh adds 17.
 """
@@ -198,7 +198,7 @@ class SshConnection:
             flock.wait(self.name, lambda: channel.call(flock.acquire, (path,), {}), self._notify)
 
     def _hold_without_python(self, shell: Shell, paths: Collection[str]) -> None:
-        """Wait until no other connection holds ``paths``, then lock them by adding them to the :func:`session_tag`."""
+        """Lock ``paths`` on a host without Python, after waiting for other connections to unlock them."""
         with activity.waiting(self.name, lambda: _EARLIER_WORK):
             shell.wait_for_others(self._tag, self._notify, paths)
             self._tag = session_tag(self._master_tag, {*self._locked_paths, *paths})

@@ -32,7 +32,7 @@ class Credentials:
 
 
 def mask_passwords(text: str, environ: Mapping[str, str]) -> str:
-    """Hide etcdctl's passwords in the output of a program that inherited ``environ``."""
+    """Mask any passwords in ``text`` that come from ETCDCTL_PASSWORD or ETCDCTL_USER in ``environ``."""
     passwords = (environ.get("ETCDCTL_PASSWORD", ""), environ.get("ETCDCTL_USER", "").partition(":")[2])
     for password in sorted(filter(None, passwords), key=len, reverse=True):
         text = text.replace(password, "***")

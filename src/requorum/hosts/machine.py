@@ -22,9 +22,10 @@ POWER_OFF = (
 )
 """The power-off commands, which are tried in order until one succeeds.
 
-``systemctl poweroff`` can fail: since systemd 257, block inhibitors also apply to root, and overriding them may need
-polkit. The ``busctl`` query succeeds if logind is already shutting down the host, which avoids cutting kubelet's grace
-period short. The last resort is to start ``poweroff.target``, which bypasses logind.
+1. ``systemctl poweroff``. Since systemd 257, this can fail even for root, because overriding an inhibitor lock may
+   need polkit.
+2. A check that succeeds if logind is already shutting down the host.
+3. Starting ``poweroff.target``. This comes last because it bypasses logind and cuts kubelet's grace period short.
 """
 
 
@@ -63,7 +64,7 @@ def boot_id(host: Connection) -> str:
 def is_this_machine(host: Connection) -> bool:
     """Return whether ``host`` is the machine that runs requorum, even if it is reached over ssh.
 
-    Raises OSError on failure.
+    Raises OSError if either machine's boot id cannot be read.
     """
     return host.local or (capabilities.has_proc() and boot_id(host) == boot_id(LocalConnection()))
 

@@ -15,7 +15,7 @@ R = TypeVar("R")
 
 MAX_THREADS = 256
 DESCRIPTORS_PER_PROCESS = 8
-"""The peak number of file descriptors needed to start a child process. Three stay open while it runs."""
+"""The peak number of file descriptors needed to start a child process."""
 SPARE_DESCRIPTORS = 8
 
 

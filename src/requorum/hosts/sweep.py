@@ -33,10 +33,11 @@ def sweep(
 ) -> dict[str, R | Exception]:
     """Run ``job`` on every host, and return each host's result or error.
 
-    Hosts that have not finished by ``deadline``, on the monotonic clock, get a TimeoutError. If waiting for dead hosts
-    could use up the available time, every host is first tried with a short connect timeout. Up to half of the remaining
-    time is then spent retrying those that did not respond. If a retry runs out of time, the error from the first
-    attempt is returned.
+    ``deadline`` is a time on the monotonic clock. Hosts that have not finished by then get a TimeoutError.
+
+    If waiting for dead hosts could use up the available time, two passes are made. The first uses a short connect
+    timeout. The second retries unresponsive hosts for up to half of the remaining time. A host whose retry runs out of
+    time keeps its original error.
     """
     limit = process_limit()
     settings = _Settings(password=password, deadline=deadline)

@@ -26,7 +26,7 @@ def time_limit(seconds: float) -> Callable[[F], F]:
 def call_timeout(function: Callable[..., Any], requested: float | None = None) -> float:
     """Return the time limit for a remote call of ``function``.
 
-    If the call has its own timeout, ``requested``, the limit is at most that timeout plus :data:`DEFAULT_SECONDS`.
+    If ``requested`` is given, the function's usual limit is capped at ``requested + DEFAULT_SECONDS``.
     """
     limit = float(getattr(function, "seconds", DEFAULT_SECONDS))
     return limit if requested is None else min(limit, requested + DEFAULT_SECONDS)

@@ -1,8 +1,8 @@
 """The agent, which runs on a host and serves requests from standard input.
 
 Its code arrives over the connection and stays in memory, so nothing is installed on the host. If the connection drops,
-the agent finishes the calls in progress, such as a restore. The next connection waits for those calls before it
-inspects their results (see :mod:`requorum.hosts.system.flock`).
+the agent still finishes the calls in progress, such as a snapshot restore. The next connection waits for those calls to
+finish (see :mod:`requorum.hosts.system.flock`).
 """
 
 from __future__ import annotations

@@ -54,7 +54,10 @@ SUBSTITUTES = "hosts/substitutes"
 """The directory of replacements for modules that ``python3-minimal`` lacks. It comes last in the host's ``sys.path``."""
 
 LIBRARY = "requorum/libcrc32c.so"
-"""The archive path of the ``crc32c`` extension. Any Python on the same platform can call its C functions."""
+"""The path of the ``crc32c`` extension within the archive that is sent to hosts.
+
+Any Python version on the same platform can load the extension as a C library.
+"""
 SUFFIX = "requorum/libcrc32c.suffix"
 """The path, within the archive, of a file that records the ABI suffix of the bundled ``crc32c`` extension.
 
@@ -66,7 +69,7 @@ _BUILD_LOCK = threading.Lock()
 
 
 def archive_bytes() -> bytes:
-    """Return the archive. It is built only once, even if several threads request it at the same time."""
+    """Return the zip archive of the agent's code. It is built only once, even if several threads request it."""
     with _BUILD_LOCK:
         return _build_archive()
 

@@ -24,7 +24,7 @@ class ConnectionLost(Unreachable):
 class Channel:
     """A thread-safe channel for concurrent calls to an agent. It cannot be reused once ``alive`` is false.
 
-    Responses are untrusted. One that is too large or has the wrong type raises an error.
+    Responses are untrusted, so a call fails if its response is too large or has the wrong type.
     """
 
     def __init__(self, name: str, session: Session) -> None:

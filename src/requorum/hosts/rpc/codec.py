@@ -1,8 +1,8 @@
 """Encode the arguments, results and errors of remote calls as JSON.
 
-Results are untrusted, so they are plain JSON that names no types. The operator's machine decodes each result by the
-function's return annotation. Arguments are trusted and carry type tags, because Python 3.8 on a host cannot evaluate
-modern annotations. This module also runs on the hosts.
+Results are untrusted, so they carry no type tags and are decoded according to the function's return annotation.
+Arguments are trusted. They need type tags because Python 3.8 on a host cannot evaluate modern annotations. This module
+also runs on the hosts.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Choose the Python interpreter that runs the agent on a host.
 
-An unsuitable interpreter exits with status 97 before reading any input, and the same session tries the next one. A
-broken interpreter may have consumed the input, so the session ends and the next login skips it. If no interpreter
-remains, requorum uses the shell fallbacks.
+An unsupported interpreter exits with status 97 before reading any input, so the same ssh session can try the next one.
+An interpreter that crashes may have consumed the input, so trying the next one takes a new login. If none works,
+requorum falls back to shell commands.
 """
 
 import contextlib

@@ -1,7 +1,7 @@
 """Limit the size of a host's responses and check their types.
 
-A compromised host can send anything in place of the agent. Each response is therefore size-checked before it is parsed,
-and must match the return type of the function that was called.
+A compromised host can send arbitrary data. The size of each response is therefore checked before parsing, and the
+result must match the return type of the function that was called.
 """
 
 import functools

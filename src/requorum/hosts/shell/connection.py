@@ -66,8 +66,9 @@ def _digests(paths: Collection[str]) -> list[str]:
 class Shell:
     """A thread-safe connection to a host without Python.
 
-    Scripts run in the persistent ``shells`` if given, and otherwise in one ssh session each. ``timed_out`` is set if a
-    script timed out and may still be running. The caller must then wait for that script before starting other work.
+    - ``shells``: a pool of persistent shells that run the scripts. Without a pool, each script gets its own ssh
+      session.
+    - ``timed_out``: whether a script timed out and may still be running. If so, wait for it before starting other work.
     """
 
     local = False
@@ -155,8 +156,8 @@ class Shell:
     def keep_tag_visible(self, pid: int) -> None:
         """Hold this connection's locks until ``pid`` exits.
 
-        This starts an idle process with the :func:`session_tag` in its environment, where other connections look for
-        locks.
+        Other connections detect locks by reading process environments, so this starts an idle process whose environment
+        contains the :func:`session_tag`.
         """
         self.check_output(
             'sh -c "$1" requorum-hold "$2" </dev/null >/dev/null 2>&1 &', _script("keep_tag_visible"), pid

@@ -36,9 +36,11 @@ class ScriptTimedOut(ConnectionLost):
 class RootShells:
     """A thread-safe pool of root shells on one host.
 
-    Opening a shell can be slow because of sudo. If all shells are busy, a call therefore waits for a free one before it
-    opens another. The wait is limited to the time that the previous shell took to open. ``tag`` returns the value of
-    ``REQUORUM_SESSION`` for each script, which identifies the connection and its locks.
+    Opening a shell can be slow because of sudo. If all shells are busy, a call therefore waits for a free one before
+    opening another. It waits no longer than the previous shell took to open.
+
+    The ``tag`` callback returns a string that identifies the connection and its locks. Each script receives that string
+    in ``REQUORUM_SESSION``.
     """
 
     def __init__(self, name: str, opener: Opener, tag: Callable[[], str] = str) -> None:

@@ -30,9 +30,9 @@ MAX_BANNER_BYTES = 1 << 20
 """The maximum number of bytes to skip before a command's output starts."""
 TAG = "REQUORUM_SESSION"
 _ANY_SHELL = """sh -c 'IFS= read -r c; eval "exec $(printf %b "$c")"'"""
-"""The command passed to the login shell, which reads the real command from the first line of input.
+"""A wrapper command that reads the real command from the first line of input and runs it with ``sh``.
 
-POSIX shells, fish and csh all parse it the same way.
+The wrapper works whether the login shell is a POSIX shell, fish or csh.
 """
 _AS_ROOT = 'if [ "$(id -u)" = 0 ]; then exec "$@"; else exec env LC_ALL=C sudo {} -- "$@"; fi'
 _SKIP_TO_MARK = f'while IFS= read -r line; do [ "$line" = "{MARK}" ] && break; done; echo "{MARK}"\n'
@@ -82,10 +82,10 @@ _CLOSED = re.compile(r"(kex|ssh)_exchange_identification: |Connection (closed|re
 _NO_RESPONSE = re.compile(r"connect to host |timed out|stdio forwarding failed")
 _PERMANENT = re.compile(r"not found|no such file|authentication failures|unable to negotiate|prohibited")
 DROP_SECONDS = 2.5
-"""The time in seconds that distinguishes an overloaded sshd from a dead host when a connection closes before login.
+"""The threshold for telling an overloaded sshd from a dead host, in seconds.
 
-An overloaded sshd closes the connection immediately. A proxy in front of a dead host closes it only after ARP times
-out, which takes 3 s.
+Both can cause a connection to close before login. An overloaded sshd closes it immediately, whereas a proxy in front of
+a dead host first waits 3 s for ARP to time out.
 """
 
 
@@ -140,9 +140,10 @@ def proxy_command(bastion: Address) -> str:
 
 
 def as_root(script: str, args: Sequence[str], *, password: bool, tag: str = "") -> str:
-    """Return a POSIX shell command that runs ``script`` as root. Its input and output start after :data:`MARK`.
+    """Return a POSIX shell command that runs ``script`` as root.
 
-    Every process of the script inherits ``tag`` in its environment, so it can be found if the connection drops.
+    The script's input and output start after a :data:`MARK` line. Its processes inherit ``tag`` in their environment,
+    so that they can be found if the connection drops.
     """
     sudo = "-k -S -p ''" if password else "-n"
     inner = ["env", "LC_ALL=C", f"{TAG}={tag}", "sh", "-c", _SKIP_TO_MARK + script, "sh", *args]

@@ -1,7 +1,7 @@
-"""Ask the operator to accept unknown host keys together, instead of one host at a time.
+"""Ask the operator to accept unknown host keys in a batch, instead of prompting for each host.
 
-``ssh -G`` reports which known_hosts files apply, and ssh itself fetches the keys, so any proxy configuration works. A
-key is never trusted unless the operator accepts it.
+``ssh -G`` reports which known_hosts files apply. The keys are fetched with ssh itself, so any proxy configuration
+works. A key is never trusted unless the operator accepts it.
 """
 
 import contextlib

@@ -80,8 +80,7 @@ class Limiter:
     def record_unreachable(self) -> None:
         """Record that a login could not reach its host's sshd.
 
-        This slightly shortens the time for which a pending login occupies a slot (:attr:`overdue_seconds`). If all
-        hosts are off, the queued logins then start sooner.
+        This slightly lowers :attr:`overdue_seconds`, so that queued logins start sooner when many hosts are down.
         """
         with self._changed:
             self._usual_seconds *= 0.95

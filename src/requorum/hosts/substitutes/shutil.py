@@ -6,7 +6,7 @@ import os
 
 
 def rmtree(path: str | os.PathLike[str], *, dir_fd: int | None = None, **_handlers: object) -> None:
-    """Remove a directory tree without following symlinks. Raises OSError even if an error handler is passed."""
+    """Remove a directory tree without following symlinks. Error handlers are ignored, so failures raise OSError."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=dir_fd)
     try:
         for entry in list(os.scandir(fd)):

@@ -15,7 +15,10 @@ from requorum.hosts.system.files import fsync_dir, remove_created, same_content
 from requorum.hosts.timeouts import time_limit
 
 TREES = ("old", "copy", "new", "rolled-back")
-"""The subdirectories in which a run keeps versions of a data dir. A separate WAL directory is kept in ``NAME-wal``."""
+"""The subdirectories in which a run keeps versions of a data dir.
+
+If the member has a separate WAL directory, its versions use the same names with a ``-wal`` suffix.
+"""
 
 
 @time_limit(3600.0)

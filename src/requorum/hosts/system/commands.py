@@ -72,7 +72,7 @@ class ExitedNonZero(ProgramError):
 
 
 def reports_denied(output: str) -> bool:
-    """Return whether a program's error output reports a permission error, which its exit status does not reveal."""
+    """Return whether a program's error output contains "permission denied"."""
     return "permission denied" in output.lower()
 
 
@@ -199,7 +199,7 @@ def _kill_with_children(leader: int) -> None:
 
 
 def die_with_parent() -> None:
-    """Arrange for the calling child process to be killed when its parent dies, so that it cannot outlive a crashed run."""
+    """Ask the kernel to kill the calling process when its parent dies. Do nothing if ``prctl`` is unavailable."""
     if _PRCTL is not None:
         _PRCTL(_PR_SET_PDEATHSIG, signal.SIGKILL)
 

@@ -48,7 +48,7 @@ def has_client(socket: str) -> bool:
 
 @primitive
 def is_socket_closed(socket: str) -> bool:
-    """Return whether a Unix socket has no listener. This avoids the 10 to 20 s that crictl and ctr take to give up."""
+    """Return whether a Unix socket has no listener. crictl and ctr would take 10 to 20 s to detect this."""
     with contextlib.closing(_sockets.socket(_sockets.AF_UNIX)) as probe:
         probe.settimeout(COMMAND_SECONDS / 2)
         try:

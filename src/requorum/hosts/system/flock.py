@@ -1,7 +1,7 @@
-"""Use a file lock to ensure that only one process at a time works on a host for a run.
+"""Use a file lock to prevent two processes from working on the same run on a host at once.
 
-The agent holds the lock until it has finished its work and exited, even if its connection drops. The next connection
-waits for the lock, and shows the operator which process is running and how to stop it.
+The agent holds the lock until it exits, even if its connection drops. While the next connection waits for the lock, the
+operator is shown which process is running and how to stop it.
 """
 
 from __future__ import annotations
@@ -26,7 +26,11 @@ _LOCK_FDS: dict[str, int] = {}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockHolder:
-    """The process that holds a lock, or its child. ``pid`` is 0 if unknown, and ``seconds`` is the process's age."""
+    """The process that holds a lock, or a child process that the holder is running.
+
+    - ``pid``: the process id, or 0 if unknown.
+    - ``seconds``: how long the process has been running.
+    """
 
     pid: int
     command: str

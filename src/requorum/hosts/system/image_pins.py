@@ -1,9 +1,10 @@
 """Protect container images while etcd is fenced, because kubelet deletes unused images when disk space is low.
 
-kubelet keeps images that containerd reports as pinned. Each run labels the images that it pins, so that it never
-removes a pin that another run or tool still needs. Older containerd versions do not support pins (observed with
-1.6.20). With those versions, a run can keep a spare copy of the image in a namespace that kubelet does not see. The
-copy takes no extra space.
+kubelet keeps images that containerd reports as pinned. Each run labels the images that it pins, so that it never unpins
+an image that another run or tool still needs.
+
+Older containerd versions do not support pinning (observed with 1.6.20). A run can instead keep a spare copy of each
+image in a containerd namespace that kubelet does not see. The copy takes no extra space.
 
 Without containerd and ctr, images are not protected. The functions raise RequorumError if containerd does not respond.
 """
@@ -20,7 +21,7 @@ from requorum.hosts.timeouts import composite, time_limit
 
 PIN = "io.cri-containerd.pinned"
 _RUN_LABEL = "requorum/pinned-by-"
-"""The prefix of the image label that records which run pinned an image. The rest of the label is the run's name."""
+"""The prefix of the label that records which run pinned a container image. The run ID follows the prefix."""
 _COPY_SECONDS = 120.0
 
 
@@ -57,9 +58,10 @@ def find_missing_image(socket: str, image: str) -> str:
 @composite
 @time_limit(900.0)
 def pin(socket: str, images: Sequence[str], run: str, *, spares: bool) -> tuple[str, ...]:
-    """Pin the given images and the sandbox image, and return those that are present.
+    """Protect ``images`` and the pod sandbox image from kubelet's garbage collection by pinning them in containerd.
 
-    With ``spares``, also keep a spare copy of each image, and restore deleted images from their spares.
+    Return the images that are present on the host. With ``spares``, also keep a spare copy of each image, and restore
+    any deleted image from its copy.
     """
     ctr = cri.ctr_argv(socket)
     if not ctr:
@@ -79,7 +81,10 @@ def pin(socket: str, images: Sequence[str], run: str, *, spares: bool) -> tuple[
 @composite
 @time_limit(900.0)
 def unpin(socket: str, run: str) -> None:
-    """Unpin the images that a run pinned, unless another run has pinned them too, and delete the run's spare copies."""
+    """Let kubelet garbage-collect the container images that a run pinned, and delete the run's spare copies of them.
+
+    An image stays pinned if another run has pinned it too.
+    """
     ctr = cri.ctr_argv(socket)
     if not ctr:
         return
@@ -95,7 +100,7 @@ def unpin(socket: str, run: str) -> None:
 
 @composite
 def list_pins(socket: str) -> tuple[tuple[str, str], ...]:
-    """Return a (run, image) pair for each pin that requorum has set."""
+    """Return the container images that runs have pinned against garbage collection, as (run ID, image) pairs."""
     if not cri.ctr_argv(socket):
         return ()
     labeled = [(label, name) for name, labels in _labels(socket).items() for label in labels]

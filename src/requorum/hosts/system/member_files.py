@@ -30,7 +30,7 @@ from requorum.hosts.system.files import (
 from requorum.hosts.timeouts import time_limit
 
 NEVER_MOVED = ("lost+found", ".requorum")
-"""The entries at the root of a mounted file system that are never moved."""
+"""The directory entries that always stay in place when a member's files are moved."""
 _GET_FLAGS = 0x80086601
 """The ``FS_IOC_GETFLAGS`` ioctl from linux/fs.h."""
 _IMMUTABLE, _APPEND_ONLY = 0x10, 0x20
@@ -123,10 +123,10 @@ def _copy_file(path: Path, target: Path) -> None:
 
 
 def _make_matching_dir(directory: Path, reference: Path, work: Path, names: Sequence[str] = ()) -> None:
-    """Create a directory and its missing parents, with the metadata of ``reference`` and its parents.
+    """Create a directory atomically, with the metadata of the directory ``reference`` and copies of its files
+    ``names``.
 
-    The files listed in ``names`` are copied from ``reference``. The directory and these files appear in one atomic
-    step.
+    Each missing parent is created with the metadata of the corresponding parent of ``reference``.
     """
     if directory.is_dir():
         return

@@ -99,11 +99,11 @@ ALARMS = ("NOSPACE", "CORRUPT")
 
 
 def probe_health(url: str, ca: str, cert: str, key: str) -> bool:
-    """Return whether a member's ``/health`` endpoint reports it as healthy, or False if the connection is refused.
+    """Return whether a member's ``/health`` endpoint reports it as healthy.
 
-    Raises OSError if the probe fails in any other way. The request tells etcd to ignore alarms, which would otherwise
-    cause status 503 even if the member is serving (observed on 3.4 to 3.7). The probe suits polling, because it costs
-    about 1% of an etcdctl call.
+    A refused connection counts as unhealthy, and any other failure raises OSError. The request tells etcd to ignore
+    alarms, which would otherwise cause status 503 even if the member is serving (observed on 3.4 to 3.7). The probe is
+    about 100 times cheaper than an etcdctl call, so it is suitable for polling.
     """
     try:
         path = "/health?" + "&".join(f"exclude={alarm}" for alarm in ALARMS)
@@ -123,7 +123,10 @@ def fetch_metrics(url: str, ca: str, cert: str, key: str) -> str:
 
 
 def probe_error(url: str, reason: str) -> OSError:
-    """Return the error for a failed HTTP probe, without any binary data that a gRPC port may have put in ``reason``."""
+    """Return the error for a failed HTTP probe.
+
+    Unprintable characters are removed from ``reason``, because a gRPC port may respond with binary data.
+    """
     return OSError(errno.EPROTO, f"GET {url} failed: {''.join(filter(str.isprintable, reason[:300]))}")
 
 

@@ -46,9 +46,8 @@ def list_open_files(pid: int) -> list[OpenFile]:
 def find_displaced(pid: int, inodes: set[tuple[int, int]]) -> Sequence[OpenFile]:
     """Return the db and WAL files that an etcd process has open but that are no longer in its data dir.
 
-    ``inodes`` identifies the files in the data dir. After etcd receives a snapshot from the leader, it keeps the old db
-    open for a while. To avoid a false alarm, a db is not reported if the process also has the data dir's current db
-    open.
+    ``inodes`` identifies the files in the data dir. An old db is ignored if the process also has the current db open,
+    which is normal just after etcd receives a snapshot from the leader.
     """
     files = [file for file in list_open_files(pid) if _ETCD_FILE.fullmatch(os.path.basename(file.path))]
     in_place = {os.path.basename(file.path) == "db" for file in files if file.inode in inodes}

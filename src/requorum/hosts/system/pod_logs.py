@@ -18,7 +18,7 @@ _NAME_RESERVED = re.compile(r'is reserved for \\*"(\w+)')
 RESTART_THRESHOLD = 2
 """The number of restarts at which an etcd pod is reported as failing.
 
-One restart is normal, because kubelet may kill etcd while it waits for its peers. Repeated restarts suggest a
+One restart is normal, because kubelet may kill an etcd that is still waiting for its peers. Repeated restarts suggest a
 misconfigured probe, or an etcd that never becomes healthy.
 """
 _BYTES = 65536

@@ -1,15 +1,15 @@
 """Inspect, fence, start and stop systemd units.
 
-A fence is a drop-in whose start condition requires that the drop-in itself does not exist. The unit therefore cannot
-start while the file exists, even after a reboot. Masking is not an alternative: if the unit file is in
-/etc/systemd/system, ``mask`` fails and ``mask --runtime`` has no effect (observed with systemd 252).
+A fence is a drop-in file that contains ``ConditionPathExists=!`` followed by its own path. The unit cannot start while
+the file exists, even after a reboot. Masking is not an alternative: if the unit file is in /etc/systemd/system,
+``mask`` fails and ``mask --runtime`` has no effect (observed with systemd 252).
 
 A unit that several clusters share, such as kubelet, gets one drop-in for each run that needs it stopped. The unit can
-start again once all of them are removed.
+start again once all these drop-ins are removed.
 
-``daemon-reload`` is slow because it rereads every unit. :func:`prepare` therefore points a member's unit at its fence
-file and a temporary environment file in advance. After one reload, creating or deleting either file takes effect
-without another. :func:`clear_overrides` and :func:`reload_if_stale` clean up once the cluster is running again.
+``daemon-reload`` is slow because it rereads every unit. To avoid repeated reloads, :func:`prepare` configures a
+member's unit to look for the fence file and a temporary environment file at every start. :func:`clear_overrides` and
+:func:`reload_if_stale` clean up once the cluster is running again.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ class Unit:
 
     @property
     def fenced_by(self) -> str:
-        """The first run in ``fences``, or an empty string if the unit is not fenced."""
+        """The ID of a run that has fenced the unit, or an empty string if the unit is not fenced."""
         return self.fences[0] if self.fences else ""
 
     @property
@@ -97,7 +97,7 @@ class Unit:
 
     @property
     def wanted(self) -> bool:
-        """Whether the unit was running or enabled at boot before it was fenced."""
+        """Whether the unit is running or enabled. For a fenced unit, the state before fencing is used."""
         states = self.before or f"{self.active} {self.enabled}"
         return bool({"active", "activating", "reloading", "enabled", "enabled-runtime"} & set(states.split()))
 
@@ -228,7 +228,11 @@ def _parse_argv(value: str) -> tuple[str, ...]:
 
 @dataclass(frozen=True)
 class _Fence:
-    """A drop-in that prevents a unit from starting, with the run that wrote it and the unit's previous state."""
+    """A drop-in that prevents a unit from starting.
+
+    - ``run``: the ID of the run that wrote the drop-in.
+    - ``before``: the unit's active and enabled states before it was fenced.
+    """
 
     path: Path
     run: str
@@ -358,8 +362,8 @@ def _runtime_paths(name: str) -> tuple[Path, Path]:
 def prepare(name: str) -> str:
     """Write a runtime drop-in that lets a unit be fenced without further reloads, and return the drop-in's path.
 
-    The drop-in blocks the unit from starting if its fence file exists, and loads a temporary environment file if there
-    is one. It lasts until :func:`clear_overrides` or the next boot.
+    The drop-in blocks the unit from starting while the fence file exists. It also loads an optional temporary
+    environment file. Calling :func:`clear_overrides` or rebooting removes the drop-in.
     """
     drop_in, env = _runtime_paths(name)
     if not files.check_exists(drop_in):
@@ -378,8 +382,8 @@ def is_temporary_env_file(path: Path) -> bool:
 def release(names: Sequence[str], temporary_env: str = "") -> None:
     """Lift all fences from the units without starting them.
 
-    ``temporary_env`` contains variables that override every environment file until :func:`clear_overrides` or the next
-    boot.
+    The variables in ``temporary_env`` override the units' environment files until :func:`clear_overrides` is called or
+    the host reboots.
     """
     needs_reload = False
     for unit in show_units(names):
@@ -482,7 +486,10 @@ def _recorded_invocation(name: str) -> str:
 
 @composite
 def record_invocation(name: str) -> None:
-    """Record a unit's current invocation id until the next boot, so that old errors are not blamed on the next start."""
+    """Record a unit's current invocation id, so that old errors are not blamed on the unit's next start.
+
+    The record does not survive a reboot.
+    """
     (unit,) = show_units([name])
     files.write_durably(_invocation_path(name), f"{unit.invocation}\n".encode(), 0o644)
 
