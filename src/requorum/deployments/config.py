@@ -15,10 +15,11 @@ class Setting:
 
     - ``name``: the name of the corresponding flag or feature gate
     - ``spelled``: the setting as written in the configuration
-    - ``where``: the file and line, as precisely as they are known
-    - ``by``: whether it is a flag, an environment variable, a config file key or a feature gate
-    - ``known_in``: the supported etcd minor versions that recognize it
-    - ``added_in``: the patch releases that added it
+    - ``where``: the file that defines the setting, with the line number if known
+    - ``by``: whether the setting is a flag, an environment variable, a config file key or a feature gate
+    - ``known_in``: the supported etcd minor versions that recognize the setting
+    - ``added_in``: the etcd patch releases that introduced the setting, if it was added partway through a release
+      series
     """
 
     name: str
@@ -33,8 +34,10 @@ class Setting:
 class Hazard:
     """A setting that would cause harm the next time etcd starts.
 
-    - ``setting``, ``where``: the setting as written, and its location
-    - ``effect``, ``remedy``: descriptions of the harm and of the fix
+    - ``setting``: the setting as written in the configuration
+    - ``where``: the place where the setting is defined
+    - ``effect``: a description of the harm
+    - ``remedy``: instructions for preventing the harm
     - ``refuses``: whether the hazard blocks a recovery
     - ``flag``: if set, only etcd versions that recognize this flag are affected
     """
@@ -86,5 +89,5 @@ class MemberConfig:
 
     @property
     def founder_id(self) -> int:
-        """The member ID that etcd derives from the peer URLs and the token when it bootstraps a new cluster."""
+        """The ID that etcd gives this member in a new cluster, derived from its peer URLs and the cluster token."""
         return identity.member_id(self.peer_urls, self.token)

@@ -29,8 +29,9 @@ class Entry:
     """One setting in etcd's config file.
 
     - ``name``: the name of the corresponding flag
-    - ``key``, ``source``: the key and the value as written
-    - ``expected``: a description of the valid values if etcd rejects this one, otherwise empty
+    - ``key``: the YAML key as written in the file
+    - ``source``: the value as written in the file
+    - ``expected``: a description of the values that etcd accepts; empty if the configured value is valid
     """
 
     name: str

@@ -22,12 +22,12 @@ COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 """The Kubernetes control plane components in start order, with the API server first."""
 READY_SECONDS = 120.0
 GRACE_SECONDS = processes.STOP_SECONDS / 2
-"""The seconds that a control plane process gets between SIGTERM and SIGKILL if etcd may still be serving."""
+"""The delay between SIGTERM and SIGKILL when stopping a control plane process while etcd may still be serving."""
 GRACE_WITHOUT_ETCD = 0.5
-"""The seconds that a control plane process gets between SIGTERM and SIGKILL if etcd has no leader.
+"""The delay in seconds between SIGTERM and SIGKILL when stopping a control plane process while etcd has no leader.
 
-A longer wait would only add downtime. The API server needs etcd to finish requests and to shut down gracefully, and has
-no local state to lose. The controller manager and the scheduler exit immediately.
+A longer wait would only add downtime. The API server cannot finish requests or shut down gracefully without etcd, and
+has no local state to lose. The controller manager and the scheduler exit immediately.
 """
 
 
@@ -79,7 +79,7 @@ def _read_component(host: Connection, path: Path) -> _Component | None:
 
 
 def fence(host: Connection, pods: Sequence[ControlPod], run: str) -> None:
-    """Move the pods' manifests out of the manifest directory. Fences that other runs hold on the same pods remain."""
+    """Fence the pods by moving their manifests out of kubelet's manifest directory. Other runs' fences are kept."""
     for pod in pods:
         parked_manifests.fence_shared(host, Path(pod.manifest), run)
 
@@ -120,7 +120,7 @@ def _running_containers(host: Connection, pod: ControlPod) -> tuple[str, ...]:
 
 
 def lift_fence(host: Connection, pods: Sequence[ControlPod], run: str) -> None:
-    """Lift this run's fence on the pods. Each manifest is restored for kubelet unless another run also fences it."""
+    """Lift this run's fence on the pods, and restore each manifest that no other run has fenced."""
     for pod in pods:
         parked_manifests.release(host, Path(pod.manifest), run)
 

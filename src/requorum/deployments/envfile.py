@@ -1,8 +1,7 @@
-"""Read and edit the files named by systemd's ``EnvironmentFile=`` (systemd.exec(5)).
+"""Read and edit the files named by systemd's ``EnvironmentFile=`` (see systemd.exec(5)).
 
 A value consists of any number of quoted parts followed by an unquoted part, in which quotes and ``#`` are ordinary
-characters. Both CR and LF end a line. Variables are not expanded. The text comes from :func:`hostfile.decode`, so
-comments may be in any encoding.
+characters. Both CR and LF end a line. Variables are not expanded. Comments do not have to be valid UTF-8.
 """
 
 import re
@@ -29,7 +28,7 @@ _NOT_UTF8 = re.compile(f"[\ud800-\udfff\ufdd0-\ufdef{_NONCHARACTERS}]")
 
 
 class Rejected(RequorumError):
-    """Raised for an env file that systemd cannot load. The unit then fails, or skips the file if it is optional."""
+    """Raised for an env file that systemd cannot load. Unless the file is optional, the unit fails to start."""
 
     def __init__(self, location: str, problem: str) -> None:
         super().__init__(f"{location}: systemd rejects the whole file: {problem}", hint="save the file as UTF-8 text")
@@ -76,7 +75,7 @@ def check(text: str, path: str) -> None:
     """Raise Rejected if systemd cannot load the file, or RequorumError if its meaning depends on the systemd version."""
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
-        raise Rejected(f"{path}:{line}", "a NUL byte (the file may be UTF-16)")
+        raise Rejected(f"{path}:{line}", "the line contains a NUL byte (the file may be UTF-16)")
     if line := ambiguous_line(text):
         raise RequorumError(
             f"{path}:{line}: the comment ends in a backslash, so some systemd versions ignore the next line",
@@ -84,7 +83,7 @@ def check(text: str, path: str) -> None:
         )
     for entry in _assignments(text) if _NOT_UTF8.search(text) else ():
         if _NOT_UTF8.search(entry.name + entry.value):
-            raise Rejected(f"{path}:{entry.line}", "an assignment that is not valid UTF-8")
+            raise Rejected(f"{path}:{entry.line}", "the assignment is not valid UTF-8")
 
 
 def parse(text: str) -> dict[str, str]:

@@ -18,8 +18,9 @@ _SHOWN_WITH_VALUE = (FORCE_NEW_CLUSTER, "unsafe-no-fsync")
 class SettingValue:
     """A setting and its configured value.
 
-    - ``effective``: whether etcd uses the value; for example, it ignores variables if it has a config file
-    - ``expected``: a description of the valid values if etcd rejects this one, otherwise empty
+    - ``effective``: whether etcd uses the value; for example, etcd ignores environment variables if it has a config
+      file
+    - ``expected``: a description of the values that etcd accepts; empty if the configured value is valid
     """
 
     setting: Setting
@@ -90,8 +91,8 @@ def _feature_gates(entries: Sequence[SettingValue]) -> list[Setting]:
 def with_hazards(config: MemberConfig, made: Sequence[SettingValue]) -> MemberConfig:
     """Return ``config`` with its ``settings``, ``hazards`` and ``unsafe_no_fsync`` fields filled in.
 
-    The settings must be ordered from lowest to highest precedence. etcd 3.4 and later refuse to start if a setting is
-    given as both a variable and a flag, whatever the values ("is shadowed by corresponding command-line flag",
+    ``made`` lists the configured settings from lowest to highest precedence. A setting given as both an environment
+    variable and a flag is a hazard, because etcd 3.4 and later refuse to start even if the values match (see etcd's
     pkg/flags).
     """
     effective = {entry.setting.name: entry for entry in made if entry.effective}
@@ -196,7 +197,10 @@ def _shadowed_variable_hazard(variable: Setting, flag: Setting) -> Hazard:
 def from_environment(
     environment: Mapping[str, str], locations: Mapping[str, str], default_location: str
 ) -> list[SettingValue]:
-    """Return the settings that ETCD_* variables define. A variable not in ``locations`` gets ``default_location``."""
+    """Return the settings that ETCD_* environment variables define.
+
+    ``locations`` says where each variable is set, and ``default_location`` is used for unlisted variables.
+    """
     return [
         from_variable(name, value, locations.get(name) or default_location)
         for name, value in environment.items()

@@ -93,9 +93,9 @@ def runtime_problem(host: Connection) -> str:
 
 
 def missing_image_problem(host: Connection, image: str) -> str:
-    """Return a message if the host lacks an image that a pod needs.
+    """Return an error message if the host lacks a container image that a pod needs, otherwise an empty string.
 
-    Return an empty string otherwise, or if the check is impossible because the container runtime is down.
+    The check is skipped if the container runtime is down.
     """
     socket = read(host).socket
     name = "" if host.call(cri.diagnose_runtime, socket) else host.call(image_pins.find_missing_image, socket, image)
@@ -142,8 +142,11 @@ def is_running(host: Connection) -> bool:
 def unfence(host: Connection, manifest: Path, fenced_by: str) -> None:
     """Lift the fences on kubelet, except those that belong to a run on another etcd cluster.
 
-    A fence is lifted if it belongs to the run ``fenced_by``, to a shutdown or startup, or to a run that fenced or
-    changed ``manifest``. Any other fence keeps kubelet stopped until its run ends.
+    kubelet stays stopped while any fence remains. The fences of these runs are lifted:
+
+    - the run ``fenced_by``
+    - any ``requorum shutdown`` or ``requorum startup``
+    - any run that fenced or changed ``manifest``
     """
     (unit,) = host.call(systemd.show_units, [UNIT])
     foreign = _foreign_fences(host, unit, manifest, fenced_by)

@@ -32,8 +32,8 @@ class AmbiguousDropIn(RequorumError):
 def read(host: Connection, path: str, drop_in_dir: str) -> dict[str, Any]:
     """Return the kubelet config fields that requorum uses. Raises OSError or RequorumError if they cannot be read.
 
-    Either path may be empty. kubelet resolves relative paths and fills in the eviction defaults only for the main file,
-    before it applies the drop-ins.
+    ``path`` is the main config file. Either ``path`` or ``drop_in_dir`` may be empty. As in kubelet, relative paths are
+    resolved and default eviction thresholds are added before the drop-ins are applied.
     """
     config: dict[str, Any] = {}
     if path:
@@ -76,8 +76,8 @@ def _check_drop_in(patch: document.Document, main: Mapping[str, Any]) -> None:
         name = spellings.get(key.lower())
         if name and (key != name or (name in main and type(node.value) is not type(main[name]))):
             raise AmbiguousDropIn(
-                f"{patch.path}:{node.line}: kubelet versions interpret this setting differently; spell the key "
-                f"exactly as {name}, and give it a non-null value of the correct type"
+                f"{patch.path}:{node.line}: the effect of this setting depends on the kubelet version; spell "
+                f"the key exactly as {name}, and give it a non-null value of the correct type"
             )
 
 

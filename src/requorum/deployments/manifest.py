@@ -195,7 +195,7 @@ class _Locations:
         return f"{self._parsed.path}:{self._variables[name]}"
 
     def _search(self, pattern: str) -> str:
-        """Return the file and line of the last match in the command, which may contain a multi-line shell script."""
+        """Return the manifest file and line of the last match for ``pattern`` in the container's command."""
         for word in reversed(self._words):
             source = self._parsed.text[word.start : word.end]
             if matches := list(re.finditer(rf"(?<![\w-]){pattern}", source)):

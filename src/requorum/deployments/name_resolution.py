@@ -50,7 +50,10 @@ def nonlocal_listen_addresses(host: Connection, config: MemberConfig) -> list[st
 
 
 def _listens_at(config: MemberConfig, name: str) -> bool:
-    """Return whether etcd may accept peer connections at ``name``. Assume so if deciding would need a DNS lookup."""
+    """Return whether the member's ``listen-peer-urls`` cover the host name or IP address ``name``.
+
+    Return True if the comparison would require a DNS lookup.
+    """
     try:
         bound = [ip_address(_host_and_port(url)[0]) for url in config.listen_peer_urls]
         return not bound or any(address.is_unspecified or address == ip_address(name) for address in bound)

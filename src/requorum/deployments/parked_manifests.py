@@ -18,11 +18,11 @@ from requorum.hosts.system import files
 
 _FENCED = ".fenced-"
 _RELEASED = "nobody"
-"""The placeholder run name in a parked manifest's file name after a run has lifted its fence."""
+"""The placeholder that replaces a run's ID in a fenced manifest's file name when the run lifts its fence."""
 
 
 def parking_dir(manifests: Path) -> Path:
-    """Return the directory that holds the fenced and set-aside files of a manifest directory."""
+    """Return the sibling of kubelet's manifest directory that holds fenced and set-aside manifests."""
     return manifests.with_name(f"{manifests.name}.requorum")
 
 
@@ -139,10 +139,10 @@ def release(host: Connection, manifest: Path, run: str) -> None:
 
 
 def _restore_if_unfenced(host: Connection, manifest: Path) -> None:
-    """Move a parked manifest back into the manifest directory once every run has lifted its fence.
+    """Move a fenced manifest back into kubelet's manifest directory once every run has lifted its fence.
 
-    Concurrent runs cannot leave the manifest parked. Each run removes its own fence before calling this function, so
-    the last caller sees that no fences remain.
+    This is safe for concurrent runs. Each run removes its own fence before calling this function, so the last caller
+    always sees that no fences remain.
     """
     released = fenced_path(manifest, _RELEASED)
     if not host.call(files.check_exists, released) or fences(host, manifest):
@@ -155,7 +155,7 @@ def _restore_if_unfenced(host: Connection, manifest: Path) -> None:
 
 
 def transfer_fence(host: Connection, manifest: Path, run: str, holder: str) -> None:
-    """Undo the edits that ``run`` made to a manifest, but keep the manifest fenced under the run name ``holder``."""
+    """Undo the edits that ``run`` made to a manifest, and transfer the manifest's fence to the run ID ``holder``."""
     if host.call(files.check_exists, manifest):
         fence(host, manifest, run)
     original, fenced, target = original_path(manifest, run), fenced_path(manifest, run), fenced_path(manifest, holder)

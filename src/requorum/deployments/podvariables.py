@@ -66,7 +66,7 @@ def resolve(container: Mapping[str, Any], metadata: Mapping[str, Any], node: Nod
     """
     if container.get("envFrom"):
         raise RequorumError(
-            f"{path}: envFrom refers to variables that are defined outside the manifest",
+            f"{path}: envFrom is not supported, because it refers to variables that are defined outside the manifest",
             hint="define the variables under `env` in the manifest",
         )
     entries = container.get("env") or []

@@ -20,13 +20,16 @@ from requorum.hosts.system import commands, systemd
 
 TIMER = "requorum-kubelet-back"
 RESTART_MINUTES = 35
-"""The minutes until a systemd timer restarts a paused kubelet. A defragmentation times out before then."""
+"""The number of minutes after which a systemd timer restarts a kubelet that requorum stopped temporarily.
+
+This is longer than the defragmentation timeout, so that kubelet cannot kill etcd during a defragmentation.
+"""
 _PROBE = re.compile(rb"^[^#\n]*\blivenessProbe\b", re.MULTILINE)
 _ALARM_SENSITIVE_PROBE = re.compile(rb"""^[^#\n]*\bpath["']?: *["']?/health(?!\S*exclude=NOSPACE)""", re.MULTILINE)
 
 
 def fails_during_nospace(host: Connection, deployment: Deployment) -> bool:
-    """Return whether a member's probe fails while a NOSPACE alarm is active."""
+    """Return whether a kubelet health probe of the member's pod would fail during a NOSPACE alarm."""
     return _manifest_matches(host, deployment, _ALARM_SENSITIVE_PROBE)
 
 
@@ -81,5 +84,8 @@ def pause_kubelet(host: Connection) -> Iterator[None]:
 
 
 def cancel_timer(host: Connection) -> None:
-    """Cancel the timer that would restart kubelet. An active :func:`pause_kubelet` then leaves kubelet stopped."""
+    """Cancel the timer that would restart kubelet.
+
+    If a :func:`pause_kubelet` block is in progress, kubelet stays stopped when the block ends.
+    """
     machine.output_or_empty(host, "systemctl", "stop", f"{TIMER}.timer")

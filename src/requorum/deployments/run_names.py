@@ -1,6 +1,6 @@
-"""Interpret the run name recorded in a fence or lock.
+"""Determine from a run ID which kind of operation holds a fence or lock.
 
-Shutdowns and startups move no data, so any later run may take over their locks and fences.
+``requorum shutdown`` and ``requorum startup`` move no data, so any later run may take over their locks and fences.
 """
 
 SHUTDOWN, STARTUP = "-off", "-on"
@@ -8,14 +8,15 @@ HELD = "-held"
 
 
 def is_power_run(run: str) -> bool:
-    """Return whether ``run`` is the name of a shutdown or a startup."""
+    """Return whether a run ID belongs to ``requorum shutdown`` or ``requorum startup``."""
     return run.endswith((SHUTDOWN, STARTUP))
 
 
 def held_by(fence: str) -> str:
-    """Return the run whose partial rollback left this fence, or an empty string for any other fence.
+    """Return the ID of the run whose partial rollback left this fence, or an empty string for any other fence.
 
-    A rollback that skips a host can leave other members fenced. Otherwise, the skipped member could rejoin them with
-    its newer data, and the members would silently diverge. See :mod:`requorum.run.engine.strays`.
+    If a rollback skips a host, the member on that host keeps its newer data. The rollback may leave the other members
+    fenced, because the cluster would silently diverge if that member rejoined them. See
+    :mod:`requorum.run.engine.strays`.
     """
     return fence.removesuffix(HELD) if fence.endswith(HELD) else ""

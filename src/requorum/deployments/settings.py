@@ -134,7 +134,7 @@ def resolve_directories(values: Mapping[str, Any], working_dir: str, path: str) 
 def from_yaml(raw: bytes, path: str) -> dict[str, Any]:
     """Return a config file's settings by flag name. Raises RequorumError if ``data-dir`` or ``wal-dir`` is invalid.
 
-    Other invalid values are reported later as hazards, so that the member's disk is still surveyed.
+    Other invalid values are reported later, so that they do not prevent a survey of the member's disk.
     """
     values = {}
     for entry in configfile.parse_entries(raw, path):

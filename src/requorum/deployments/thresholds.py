@@ -78,10 +78,10 @@ def _signals(flags: Mapping[str, str], config: Mapping[str, object], kind: str) 
 def describe_crossed(
     thresholds: tuple[Threshold, ...], watched: Mapping[str, FileSystem], planned_bytes: Mapping[str, int]
 ) -> str:
-    """Describe the first of kubelet's free-space thresholds that a disk would be below after the planned writes.
+    """Return a warning if the planned writes would leave a disk below one of kubelet's free-space thresholds.
 
-    Return an empty string if enough space would remain. ``watched`` maps eviction signals to file systems.
-    ``planned_bytes`` maps devices to the number of bytes to be written.
+    Only the first such threshold is reported. Return an empty string if enough space would remain. ``watched`` maps
+    eviction signals to file systems. ``planned_bytes`` maps devices to the number of bytes to be written.
     """
     for threshold in thresholds:
         disk = watched.get(threshold.signal)

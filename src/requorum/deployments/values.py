@@ -15,7 +15,7 @@ from requorum.deployments.staticpod.values import StaticPodDeployment, StaticPod
 from requorum.deployments.systemd.values import SystemdDeployment, UnitSpec
 
 MANUAL_FENCE_PREFIX = "fence-"
-"""The name prefix of a fence that does not belong to a run. ``requorum fence --lift`` lifts such a fence."""
+"""The ID prefix of a fence that no run owns. The operator lifts such a fence with ``requorum fence --lift``."""
 
 AnySpec = Union[ProcessSpec, UnitSpec, StaticPodSpec]
 Deployment = Union[ProcessDeployment, SystemdDeployment, ContainerDeployment, StaticPodDeployment]
@@ -40,7 +40,7 @@ class DeploymentSpec(Protocol):
         """The deployment as known from the inventory alone, or None if the host must be queried."""
 
     def to_inventory(self) -> dict[str, str]:
-        """Return the fields for a requorum inventory file. The default systemd unit needs none."""
+        """Return this deployment's fields for an inventory file. The result is empty for the default systemd unit."""
 
 
 class DeploymentInfo(Protocol):
@@ -88,9 +88,9 @@ class DeploymentInfo(Protocol):
 
     @property
     def sealed_by(self) -> str:
-        """The socket of the container runtime, if that runtime prevents copying the etcd binaries out of the image.
+        """The container runtime's socket if requorum cannot copy the etcd binaries out of the image, otherwise empty.
 
-        This applies to static pods on runtimes other than containerd. For all other deployments, the value is empty.
+        Only static pods on runtimes other than containerd have this limitation.
         """
 
     @property
@@ -102,6 +102,7 @@ class DeploymentInfo(Protocol):
         """Whether an environment variable can override a setting for a single start."""
 
     def upgrade(self, version: str, host: str, /) -> str:
-        """Return instructions for switching to etcd ``version``, or an empty string if ``--etcd-dir`` selects the
-        binary.
+        """Return instructions for switching the member to etcd ``version``.
+
+        Return an empty string for a plain process, because its etcd binary is chosen with ``--etcd-dir``.
         """

@@ -44,7 +44,10 @@ def find_container(host: Connection, unit: SystemdDeployment) -> SystemdDeployme
 
 
 def _engine_command(host: Connection, unit: SystemdDeployment, variables: Mapping[str, str]) -> tuple[list[str], str]:
-    """Return the container engine's command line and its location. The command is empty for an unsupported engine."""
+    """Return the container engine command that the unit runs, and where that command is defined.
+
+    The command is empty if the unit does not run a supported engine.
+    """
     words = exec_line.expand(unit.argv, variables) if unit.expands else list(unit.argv)
     location = unit.exec_at
     if os.path.basename(words[0]) in command.SHELLS:
@@ -75,8 +78,8 @@ def _build_deployment(
     engine = os.path.basename(run.engine[0])
     if unit.user != "root" or any(variables.get(name) for name in _REMOTE_ENGINE_VARIABLES):
         raise RequorumError(
-            f"{location}: {unit.unit} runs {engine} as a non-root user or with a non-default engine, so the "
-            "container's paths and users cannot be mapped to the host",
+            f"{location}: cannot map the container's paths and users to the host, because {unit.unit} runs "
+            f"{engine} as a non-root user or sets a variable such as DOCKER_HOST",
             hint=command.DATA_DIRS_HINT,
         )
     restarts.refuse_socket_activation(host, engine, location)
@@ -212,7 +215,8 @@ def read_config(host: Connection, deployment: ContainerDeployment) -> MemberConf
     for target, source in deployment.mounts:
         if target.startswith(f"{data_dir}/") and source != config.wal_dir:
             raise RequorumError(
-                f"{deployment.run_at}: {source} is mounted inside etcd's data dir, at {target}",
+                f"{deployment.run_at}: {source} is mounted inside etcd's data dir (at {target}), which is not "
+                "supported",
                 hint="if this mount holds the WAL, point etcd's `--wal-dir` at it",
             )
     return config

@@ -33,12 +33,12 @@ def read_config(host: Connection, deployment: ContainerDeployment) -> MemberConf
 
 
 def fenced_by(host: Connection, deployment: ContainerDeployment) -> str:
-    """Return the run that has fenced the member, or an empty string."""
+    """Return the ID of the run that fenced the member, or an empty string if the member is not fenced."""
     return systemd.fenced_by(host, deployment.service)
 
 
 def prepare_fence(host: Connection, deployment: ContainerDeployment) -> None:
-    """Add an inactive fence condition to the container's unit, so that fencing it needs no extra ``daemon-reload``."""
+    """Add a start condition to the container's unit, so that it can be fenced later without a ``daemon-reload``."""
     systemd.prepare_fence(host, deployment.service)
 
 
@@ -118,7 +118,7 @@ def clear_temporary_settings(host: Connection, deployment: ContainerDeployment) 
 def restore_config(host: Connection, deployment: ContainerDeployment, run: str, holder: str = "") -> None:
     """Restore the original configuration and lift the fence, without starting the unit.
 
-    If ``holder`` is given, keep the unit fenced under that run name instead.
+    If the run ID ``holder`` is given, transfer the fence to that ID instead of lifting it.
     """
     systemd.restore_config(host, deployment.service, run, holder)
 

@@ -11,13 +11,13 @@ from requorum.deployments import hostfile
 from requorum.errors import RequorumError
 
 _MAX_LINE_BYTES = 1 << 16
-"""The maximum line length of Go's ``bufio.Scanner``, in bytes."""
+"""The line length limit for env files, which container engines read with Go's ``bufio.Scanner``."""
 
 
 def assignments(raw: bytes, engine: str, path: str) -> list[tuple[int, str]]:
-    """Return the number and text of each line that sets a variable.
+    """Return the line number and text of each line that sets a variable in an env file.
 
-    Raises RequorumError if the engine rejects the file.
+    Raises RequorumError if the container engine would reject the file.
     """
     text, entries = hostfile.decode(raw), []
     for number, raw_line in enumerate((text.removeprefix("\ufeff") if engine == "docker" else text).split("\n"), 1):

@@ -131,9 +131,9 @@ def _validate(run: RunCommand, location: str) -> RunCommand:
 
 
 def mounts(run: RunCommand, location: str) -> list[tuple[str, str]]:
-    """Return each mount as a pair of its container path and its source, which is a host path or a volume name.
+    """Return a ``(container path, source)`` pair for each mount. The source is a host path or a volume name.
 
-    Raises RequorumError for a mount that does not expose the host's files unchanged.
+    Raises RequorumError for an unsupported mount, such as a tmpfs or a mount with an unknown option.
     """
     pairs = []
     for value in run.all("volume"):

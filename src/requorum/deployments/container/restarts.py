@@ -20,7 +20,10 @@ REMOVE_SECONDS = 120.0
 QUERY_SECONDS = 30.0
 _MAX_ATTEMPTS = 3
 _BOOT_POLICIES = {"docker": ("always", "unless-stopped", "on-failure"), "podman": ("always", "unless-stopped")}
-"""The restart policies that make each engine start a container at boot. nerdctl does not report its policies."""
+"""The restart policies that make each container engine start a container at boot.
+
+nerdctl is omitted because it does not report restart policies.
+"""
 _INSPECT_FORMAT = "{{.HostConfig.RestartPolicy.Name}}\t{{.Name}}{{range .Mounts}}{{if .RW}}\t{{.Source}}{{end}}{{end}}"
 
 
@@ -51,9 +54,10 @@ def refuse_socket_activation(host: Connection, engine: str, location: str) -> No
 
 
 def would_socket_activate(states: str) -> bool:
-    """Return whether docker.socket is listening while docker.service is stopped and has no pending job.
+    """Return whether a ``docker`` command would start the stopped Docker daemon by socket activation.
 
-    A job is pending while the host boots, for example. In that case docker is about to start anyway.
+    Return False if docker.service has a pending systemd job, as during boot, because the daemon is about to start
+    anyway.
     """
     socket, _, service = states.partition("\n\n")
     stopped = re.search(r"^SubState=(dead|failed)$", service, re.MULTILINE)

@@ -53,9 +53,10 @@ class RunCommand:
 class ContainerDeployment:
     """An etcd member that runs in a container.
 
-    - ``service``: the unit that starts the container; its files include the container's env files and etcd's config
+    - ``service``: the systemd unit that starts the container; also lists the container's env files and etcd's config
       file
-    - ``run``, ``run_at``: the engine's ``run`` command and the location where it is defined
+    - ``run``: the container engine's ``run`` command
+    - ``run_at``: where that command is defined
     - ``command``: the command line inside the container
     - ``variables``: the etcd environment variables that the image sets
     - ``folder``: the working directory inside the container

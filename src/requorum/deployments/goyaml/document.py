@@ -24,20 +24,24 @@ MAX_DEPTH = 100
 MAX_VALUES = 50_000
 """The maximum number of values after expanding aliases. A few lines of nested aliases could otherwise exhaust memory."""
 _CACHED_FILES = 64
-"""The number of parsed files to cache, enough for seven hosts. A recovery rereads manifests about a hundred times."""
+"""The number of parsed files to cache, enough for a cluster of seven hosts.
+
+Without the cache, a recovery would parse manifests about a hundred times.
+"""
 _ENCODINGS = {codecs.BOM_UTF8: "utf-8", codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Node:
-    """A scalar, a list of nodes or a dict of nodes, located at ``text[start:end]``.
+    """A parsed YAML scalar, list or mapping. ``start`` and ``end`` are its offsets in the document's text.
 
     - ``line``: the line number of the node's key, or of the node itself if it has no key
     - ``indent``: the column of a block collection's entries
-    - ``tail``: the offset at which the last entry ends
+    - ``tail``: the offset at which a collection's last entry ends
     - ``anchor``: for an alias, the node that it refers to
     - ``merged``: whether the value came from a ``<<`` merge
-    - ``size``, ``height``: the number of values and nesting levels in the node
+    - ``size``: the number of values in the node
+    - ``height``: the number of nesting levels in the node
     """
 
     value: Any

@@ -47,7 +47,8 @@ def json_events(text: str) -> Iterator[Any]:
 def yaml_events(text: str) -> Iterator[Any]:
     """Yield the parser events for ``text``. Raises YAMLError for invalid YAML.
 
-    Like go-yaml, also reject an escaped slash, and an unquoted value with a ``?`` inside brackets or braces.
+    As in go-yaml, backslash-escaped slashes are invalid, and a value in a flow collection must be quoted if it contains
+    ``?``.
     """
     flow = [False]
     for event in _libyaml_events(text):
@@ -67,7 +68,7 @@ def _adjust_scalar(event: Any, text: str, *, in_flow: bool) -> None:
         raise yaml.MarkedYAMLError(problem="unknown escape \\/", problem_mark=event.start_mark)
     if in_flow and not event.style and "?" in event.value:
         raise yaml.MarkedYAMLError(
-            problem="a value that contains ? must be quoted inside brackets or braces", problem_mark=event.start_mark
+            problem="inside brackets or braces, a value that contains '?' must be quoted", problem_mark=event.start_mark
         )
     if "'" in escapes:
         events = yaml.parse(_replace_apostrophes(source, "'"), Loader=_LOADER)

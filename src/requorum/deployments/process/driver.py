@@ -27,13 +27,13 @@ STARTS_WHEN_UNFENCED = False
 
 
 def find(host: Connection, spec: ProcessSpec) -> ProcessDeployment:
-    """Return the deployment that the inventory specifies, with its current fence."""
+    """Return the deployment that the inventory specifies, with its ``fenced_by`` field read from the host."""
     process = spec.assumed_deployment
     return replace(process, fenced_by=fenced_by(host, process))
 
 
 def fenced_by(host: Connection, deployment: ProcessDeployment) -> str:
-    """Return the run that has fenced the member, or an empty string."""
+    """Return the ID of the run that fenced the member, or an empty string if the member is not fenced."""
     return _read_fence(host, deployment.config_file)[0]
 
 
@@ -102,9 +102,9 @@ def fence(host: Connection, deployment: ProcessDeployment, run: str) -> None:
 
 
 def verify_fence(host: Connection, deployment: ProcessDeployment, etcd: Path, directories: Sequence[Path]) -> str:
-    """Try to start etcd with the fenced config file, and return its error message.
+    """Check that etcd refuses to start with the invalid config file that fences it, and return etcd's error message.
 
-    etcd is expected to reject the file. Raises RequorumError if it does not, or if a process is using ``directories``.
+    Raises RequorumError if etcd does not reject the file, or if a process is using ``directories``.
     """
     try:
         host.call(commands.run, [etcd, "--config-file", deployment.config_file], seconds=FENCE_CHECK_SECONDS, cwd="/")
@@ -147,7 +147,7 @@ def clear_temporary_settings(_: Connection, __: ProcessDeployment) -> None:
 
 
 def restore_config(host: Connection, deployment: ProcessDeployment, run: str, holder: str = "") -> None:
-    """Move the original config file back into place. With ``holder``, fence the member again under that run name."""
+    """Restore the original config file. If the run ID ``holder`` is given, fence the member again with that ID."""
     host.call(files.remove_created, files.partial_path(deployment.config_file))
     host.call(files.restore_original, deployment.config_file, run)
     _remove_log_offset(host, deployment)

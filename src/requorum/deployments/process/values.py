@@ -10,7 +10,7 @@ from typing import ClassVar, Literal
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessSpec:
-    """The inventory spec of a process that runs ``etcd --config-file CONFIG`` and writes its output to ``log``."""
+    """The inventory settings for a plain ``etcd --config-file CONFIG`` process that writes its output to ``log``."""
 
     config: str
     log: str

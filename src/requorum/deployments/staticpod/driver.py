@@ -26,18 +26,21 @@ DEFAULT_MANIFEST = "etcd.yaml"
 KUBELET_MAX_BYTES = 10 << 20
 """The size above which kubelet ignores a manifest."""
 POD_STOP_SECONDS = 60.0
-"""How long to wait for kubelet to terminate a pod after its manifest is removed. The pod's grace period is 30 s."""
+"""How long to wait for kubelet to terminate a pod whose manifest was removed, allowing for a 30 s grace period."""
 RUNTIME_UNITS = {"crio": "crio.service", "cri-dockerd": "cri-docker.service"}
-"""The systemd units of runtimes other than containerd, keyed by a substring of the socket path."""
+"""The systemd units of container runtimes other than containerd, keyed by a substring of the runtime's socket path."""
 RECENT_LOG_SECONDS = 600.0
 STEADY_SECONDS = 60.0
 """The uptime after which etcd is assumed not to be in a restart loop."""
 PROBE_CHECK_DELAY_SECONDS = 15.0
 """How long to wait after a start before checking whether kubelet killed the container for a failed probe."""
 POD_START_SECONDS = 90.0
-"""The seconds to wait for a pod to start before reporting a problem. A start after a power failure can take 50 s."""
+"""How long to wait for a pod to start before reporting a problem.
+
+This allows for a slow start after a power failure, which can take 50 s.
+"""
 RUNTIME_DOWN_MESSAGE = "validate service connection"
-"""Part of kubelet's exit message when the container runtime is not up yet, as on a busy host just after boot."""
+"""Text in kubelet's exit message that indicates that the container runtime is not up yet."""
 STARTS_WHEN_UNFENCED = True
 
 
@@ -113,7 +116,7 @@ def _same_data_dir(pod: manifest.EtcdPod, other: manifest.EtcdPod) -> bool:
 
 
 def _may_be_member(summary: manifest.PodSummary, name: str, data_dir: str) -> bool:
-    """Return whether a pod with an unsupported manifest may be this member, because it shares its name or data dir."""
+    """Return whether a pod with an unsupported manifest has the same name as the member's pod or mounts its data dir."""
     return summary.name == name or any(
         data_dir == directory.rstrip("/") or data_dir.startswith(directory.rstrip("/") + "/")
         for directory in summary.host_paths
@@ -178,8 +181,8 @@ def fence(host: Connection, deployment: StaticPodDeployment, run: str) -> None:
 def stop(host: Connection, deployment: StaticPodDeployment, directories: Sequence[Path]) -> tuple[int, ...]:
     """Stop the fenced pod, and return the PIDs of any processes that had to be signaled.
 
-    If kubelet is running, it would restart a container that requorum stopped, so it is first given time to terminate
-    the pod itself. The container runtime is started if it is down, because kubelet cannot terminate a pod without it.
+    A running kubelet would restart a killed container, so first wait for kubelet to terminate the pod. kubelet needs
+    the container runtime to do so, and the runtime is started if necessary.
     """
     if kubelet.is_running(host):
         ensure_runtime(host, deployment.socket)
@@ -301,13 +304,13 @@ def change_settings(host: Connection, deployment: StaticPodDeployment, run: str,
 
 
 def clear_temporary_settings(_: Connection, __: StaticPodDeployment) -> None:
-    """Do nothing. Temporary settings are never applied to a static pod, because clearing them would restart it."""
+    """Do nothing. A static pod has no temporary settings, because removing them would restart the pod."""
 
 
 def restore_config(host: Connection, deployment: StaticPodDeployment, run: str, holder: str = "") -> None:
     """Restore the original manifests and lift this run's fence on kubelet.
 
-    If ``holder`` is given, keep the original manifests fenced under that run name, and leave kubelet's fence in place.
+    If the run ID ``holder`` is given, kubelet stays fenced, and the fences on the manifests are transferred to that ID.
     """
     for path in (Path(name) for name in deployment.manifests):
         parked_manifests.transfer_fence(host, path, run, holder) if holder else parked_manifests.release(

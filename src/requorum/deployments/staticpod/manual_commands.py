@@ -12,7 +12,7 @@ CTR = ("ctr", "-n", "k8s.io")
 
 
 def fence_location(deployment: StaticPodDeployment) -> str:
-    """Describe the manifest whose removal fences the pod."""
+    """Return a phrase that names the manifest to move in order to fence the pod."""
     return f"the manifest {deployment.manifest}"
 
 
@@ -28,7 +28,7 @@ def fence(deployment: StaticPodDeployment, run: str) -> tuple[Line, ...]:
 
 
 def _stop_containers(deployment: StaticPodDeployment) -> Line:
-    """Return the command that stops this pod's containers, but not another cluster's etcd on the same host."""
+    """Return a command that stops only this pod's containers, leaving any other etcd on the host running."""
     labels = {"io.kubernetes.pod.name": deployment.pod, "io.kubernetes.pod.namespace": deployment.namespace}
     for_each = (PIPE, "xargs", "-r", "-n1")
     if "containerd" not in deployment.socket:

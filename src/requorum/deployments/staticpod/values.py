@@ -12,7 +12,10 @@ from requorum.etcd.versions import from_image
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StaticPodSpec:
-    """The inventory spec of a static pod. If ``manifest`` is empty, kubelet's manifest directory is searched."""
+    """The inventory settings for an etcd static pod.
+
+    If ``manifest`` is empty, requorum looks for etcd's manifest in kubelet's manifest directory.
+    """
 
     manifest: str = ""
 
@@ -36,11 +39,13 @@ class StaticPodDeployment:
     """An etcd member that kubelet runs as a static pod.
 
     - ``manifests``: the member's manifest, followed by any stray copies, which kubelet also runs
-    - ``pod``, ``namespace``, ``container``: the names in the container runtime
+    - ``pod``: the pod's name in the container runtime
+    - ``container``: the name of the etcd container
     - ``socket``: the container runtime's socket
     - ``wanted``: whether kubelet was running, or enabled at boot, before it was fenced
     - ``fenced_by``: the run that had fenced the member at the time of discovery
-    - ``node``, ``node_ip``: kubelet's node name and its configured address, if any
+    - ``node``: kubelet's node name
+    - ``node_ip``: the node's configured address, if any
     - ``logs``: kubelet's podLogsDir; empty for the default
     """
 
@@ -99,9 +104,10 @@ class ControlPod:
 
     - ``manifest``: the path of the manifest when it is not fenced
     - ``program``: the component, such as ``kube-apiserver``
-    - ``pod``, ``namespace``: the names in the container runtime
+    - ``pod``: the pod's name in the container runtime
     - ``socket``: the container runtime's socket
-    - ``fences``: all runs that have fenced the pod; ``fenced_by`` is one of them
+    - ``fences``: the IDs of all runs that have fenced the pod
+    - ``fenced_by``: one of those IDs; empty if the pod is not fenced
     """
 
     manifest: str

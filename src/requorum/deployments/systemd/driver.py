@@ -21,7 +21,7 @@ STARTS_WHEN_UNFENCED = False
 
 
 def find(host: Connection, spec: UnitSpec) -> SystemdDeployment | None:
-    """Discover the deployment of a systemd unit. Return None if the unit is not installed.
+    """Discover how a systemd unit runs etcd. Return None if the unit is not installed.
 
     If the unit's setup is not supported, the result's ``odd`` field gives the reason.
     """
@@ -35,14 +35,14 @@ def read_config(host: Connection, deployment: SystemdDeployment) -> MemberConfig
 
 
 def fenced_by(host: Connection, deployment: SystemdDeployment) -> str:
-    """Return the run that has fenced the member, or an empty string."""
+    """Return the ID of the run that fenced the member, or an empty string if the member is not fenced."""
     return host.call(systemd.find_fencing_run, deployment.unit)
 
 
 def prepare_fence(host: Connection, deployment: SystemdDeployment) -> None:
-    """Add an inactive fence condition to the unit, so that fencing it later needs no extra ``daemon-reload``.
+    """Add a start condition to the unit, so that the unit can be fenced later without a ``daemon-reload``.
 
-    :func:`clear_temporary_settings` removes the condition.
+    The condition has no effect until the unit is fenced. :func:`clear_temporary_settings` removes the condition.
     """
     host.call(systemd.prepare, deployment.unit)
 
@@ -157,7 +157,10 @@ def _change_flag_variables(
 
 
 def _choose_env_file(host: Connection, deployment: SystemdDeployment, names: set[str]) -> Path | None:
-    """Return the last env file that sets any of ``names``, falling back to the last usable env file, or None."""
+    """Return the env file in which to set the variables ``names``, or None if the unit has no usable env file.
+
+    Prefer the last file that already sets one of the variables. Otherwise choose the last usable file.
+    """
     parsed = []
     for path in (Path(file.lstrip("-")) for file in reversed(deployment.env_files)):
         if systemd.is_temporary_env_file(path):
@@ -183,7 +186,7 @@ def _config_files(deployment: SystemdDeployment) -> list[Path]:
 def restore_config(host: Connection, deployment: SystemdDeployment, run: str, holder: str = "") -> None:
     """Restore the original configuration and lift the fence, without starting the unit.
 
-    If ``holder`` is given, keep the unit fenced under that run name instead.
+    If the run ID ``holder`` is given, transfer the fence to that ID instead of lifting it.
     """
     for path in _config_files(deployment):
         host.call(files.restore_original, path, run)

@@ -23,7 +23,10 @@ def fence_location(deployment: SystemdDeployment) -> str:
 
 
 def fence_drop_in(unit: str, run: str = "") -> str:
-    """Return the path of a unit's fence drop-in. Pass ``run`` for a unit that several clusters on the host share."""
+    """Return the path of the systemd drop-in that fences a unit.
+
+    If several clusters share the unit, pass ``run`` so that each run gets its own drop-in.
+    """
     return f"/etc/systemd/system/{unit}.d/90-requorum-fence{f'-{run}' if run else ''}.conf"
 
 

@@ -74,9 +74,7 @@ def parse_assignments(text: str, path: str) -> list[Assignment]:
 
 
 def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
-    """Yield the number and text of each logical line. An unescaped trailing backslash continues a line, even past
-    comments.
-    """
+    """Yield the line number and text of each line in a unit file, skipping comments and joining continuation lines."""
     parts: list[str] = []
     first = 0
     for number, line in enumerate([*_LINE_END.split(text.removeprefix("\ufeff")), ""], 1):

@@ -86,7 +86,11 @@ class Invocation:
 
 
 class Environment(NamedTuple):
-    """A unit's environment variables, their locations, and the errors for optional env files that systemd skips."""
+    """A systemd unit's environment variables.
+
+    - ``locations``: where each variable is set
+    - ``skipped``: an error for each optional env file that systemd ignores because it is invalid
+    """
 
     variables: dict[str, str]
     locations: dict[str, str]

@@ -12,7 +12,7 @@ DEFAULT_UNIT = "etcd.service"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UnitSpec:
-    """The inventory spec of a systemd unit."""
+    """The inventory settings for a systemd unit that runs etcd."""
 
     unit: str = DEFAULT_UNIT
 
@@ -33,17 +33,20 @@ class UnitSpec:
 class SystemdDeployment:
     """An etcd member that runs as a systemd unit.
 
-    - ``argv``, ``prefix``: the arguments of ExecStart before variable expansion, and its special executable prefixes
+    - ``argv``: the arguments of ExecStart before variable expansion
+    - ``prefix``: the special executable prefixes of ExecStart, such as ``-``
     - ``expands``: whether systemd expands variables in ``argv``
-    - ``env_files``: the env files, from lowest to highest precedence; those in ``optional`` may be missing
+    - ``env_files``: the env files, from lowest to highest precedence
+    - ``optional``: the env files that are allowed to be missing
     - ``config``: the ``--config-file`` path; if set, etcd ignores its other flags and variables
     - ``wanted``: whether the unit was running, or enabled at boot, before it was fenced
     - ``fenced_by``: the run that had fenced the member at the time of discovery
-    - ``exec_at``, ``variables_at``: the file and line of ExecStart and of each ``Environment=`` variable
+    - ``exec_at``: the file and line of ExecStart
+    - ``variables_at``: the file and line of each ``Environment=`` variable
     - ``etcd``: the etcd binary, which differs from ``argv[0]`` if there is a wrapper
     - ``unset``: the entries of ``UnsetEnvironment=``
     - ``odd``: why the unit is not supported, with an optional hint on a second line; empty if it is supported
-    - ``starts_container``: whether ``odd`` is set because the unit runs a container engine
+    - ``starts_container``: whether the unit is unsupported because it runs a container engine
     """
 
     unit: str = DEFAULT_UNIT
