@@ -53,9 +53,10 @@ def is_member_dir(path: str) -> bool:
 
 
 def kind_of(path: str) -> str:
-    """Classify a path as ``data dir``, ``member dir``, ``wal dir``, ``wal``, ``snap`` or ``db``, or raise EtcdFileError.
+    """Classify a path as ``data dir``, ``member dir``, ``wal dir``, ``wal``, ``snap`` or ``db``.
 
-    A data dir is recognized even if its ``member`` directory was renamed.
+    A data dir is recognized even if its ``member`` directory was renamed. Raises EtcdFileError if the path cannot be
+    read or classified.
     """
     if os.path.isdir(path):
         names = _list_directory(path)

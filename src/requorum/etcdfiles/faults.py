@@ -1,4 +1,4 @@
-"""Errors for unusable files, records of damage within a file, and functions for reading past bad sectors and holes."""
+"""Types that describe unusable or damaged files, and functions for reading files that have bad sectors or holes."""
 
 import contextlib
 import errno
@@ -42,7 +42,7 @@ class EtcdFileError(Exception):
 
     @property
     def cause(self) -> FileErrorCode:
-        """The file error code of the underlying OSError if there is one, or else the code given to the constructor."""
+        """The category of the failure, such as ``absent`` or ``denied``. An underlying OSError takes precedence."""
         return code_of_errno(self.__cause__.errno) if isinstance(self.__cause__, OSError) else self._cause
 
 
@@ -94,8 +94,8 @@ def advise(fd: int, advice: Literal["WILLNEED", "DONTNEED"], offset: int = 0, si
 def end_of_data(fd: int) -> int:
     """Return an offset after which the file has only holes and preallocated space. Moves the file position.
 
-    Call this before the first read. ext4 and XFS were observed to report preallocated space as data once readahead has
-    cached it, so alternating reads with :func:`next_data` would end up reading a whole 64 MB WAL file.
+    Call this before the first read. Once readahead has cached preallocated space, ext4 and XFS can report that space as
+    data, which would make the caller read a whole 64 MB WAL file.
     """
     try:
         hole = os.lseek(fd, 0, os.SEEK_HOLE)

@@ -1,7 +1,8 @@
 """Encode and decode the raft and MVCC protobuf messages that etcd stores on disk.
 
 Field numbers come from raftpb/raft.proto, walpb/record.proto, mvccpb/kv.proto and etcdserverpb/*.proto in v3.5.30, and
-are the same in 3.4 and 3.6. All ``decode_*`` functions raise :class:`~requorum.etcdfiles.protowire.WireError`.
+are the same in 3.4 and 3.6. On malformed input, all ``decode_*`` functions raise
+:class:`~requorum.etcdfiles.protowire.WireError`.
 """
 
 import json
@@ -139,7 +140,10 @@ def _term_and_vote(data: bytes) -> Tuple[int, int]:
 
 
 def decode_hard_state(data: Buffer) -> HardState:
-    """Decode a raftpb.HardState, rejecting unknown or out-of-order fields. etcd 3.7 omits zero fields."""
+    """Decode a raftpb.HardState, rejecting unknown or out-of-order fields.
+
+    Missing fields are accepted, because etcd 3.7 omits those whose value is zero.
+    """
     match = _HARD_STATE.fullmatch(data)
     if match:  # fast path for etcd's usual encoding, since every second WAL record is a hard state
         term, vote = _term_and_vote(match[1])
@@ -222,7 +226,7 @@ def encode_snapshot_record(mark: SnapshotRecord) -> bytes:
 
 
 def decode_conf_change(entry: Entry) -> Tuple[ConfChange, ...]:
-    """Decode the membership changes in a configuration entry. etcd proposes single V1 changes, but V2 allows several."""
+    """Decode the membership changes in an entry: one for a ConfChange, or possibly several for a ConfChangeV2."""
     if entry.type == ENTRY_CONF_CHANGE:
         kind = node = change_id = 0
         context = b""

@@ -18,13 +18,16 @@ FILES = (
     rf"|(member/)?\.touch)"
 )
 DIRECTORIES = r"(member(/snap|/wal(\.tmp|\.broken\.[0-9.]*)?)?|fixtures(/client|/peer)?)"
-"""The directories that etcd creates. The pattern also applies to a symlink of the same name, but not to its target."""
+"""The pattern for the directories that etcd creates. A symlink is matched by its own path, not by its target."""
 
 _WAL, _FILES, _DIRECTORIES = (re.compile(pattern) for pattern in (WAL, FILES, DIRECTORIES))
 
 
 def is_etcd_file(path: str, *, in_wal_dir: bool = False) -> bool:
-    """Return whether etcd creates a file at ``path``, relative to the data dir or, with ``in_wal_dir``, to the WAL dir."""
+    """Return whether ``path`` names a file that etcd itself creates.
+
+    The path is relative to the data dir, or to the WAL dir if ``in_wal_dir`` is set.
+    """
     return bool((_WAL if in_wal_dir else _FILES).fullmatch(path))
 
 

@@ -18,7 +18,7 @@ _LENGTH_BYTES = 8
 
 
 class ForkError(Exception):
-    """A child process failed to start, died or timed out. In each case the caller can do the work itself."""
+    """A child process failed to start, died or timed out. The caller can fall back to running the tasks in-process."""
 
 
 class _Fork(NamedTuple):

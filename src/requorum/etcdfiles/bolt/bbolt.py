@@ -27,9 +27,9 @@ ELEMENT_SIZE = LEAF_ELEMENT.size
 """The size of an element header, which is the same in branch and leaf pages."""
 MAX_DEPTH = 64
 MAX_FILE_BYTES = 1 << 40
-"""The file size above which a db is rejected as invalid. A sparse file can report a size far larger than its disk."""
+"""The maximum size of a valid db file. This guards against sparse files, which can be far larger than the disk."""
 MAX_READAHEAD_PAGES = 16
-"""The maximum number of pages to read in one call before a page's overflow count is known."""
+"""The maximum number of pages to fetch in the first read of a bbolt page, in case it has overflow pages."""
 
 
 class BadPage(Exception):
@@ -334,7 +334,7 @@ def _read_meta(fd: int, offset: int, slot: int) -> Meta:
 def _read_metas(fd: int, file_size: int) -> Tuple[List[Meta], List[str]]:
     """Return the valid meta pages, and an error message for each invalid one.
 
-    Meta page 0 gives the page size. If it is invalid, each possible size is tried in order to find meta page 1.
+    Meta page 1 is located using the page size in meta page 0. If page 0 is invalid, every possible page size is tried.
     """
     metas, faults = [], []
     size_hints = [1024 << i for i in range(15)]

@@ -22,9 +22,10 @@ Spans = List[Tuple[int, int, int]]
 
 
 class Leaves(NamedTuple):
-    """The keys and values of consecutive validated leaf pages, which ``items`` locates in the buffer ``data``.
+    """The keys and values of consecutive validated leaf pages.
 
-    ``buckets`` lists the positions in ``items`` that hold a nested bucket instead of a value.
+    - ``items``: each key, with the offsets of its value in the buffer ``data``.
+    - ``buckets``: the positions in ``items`` that hold a nested bucket instead of a value.
     """
 
     data: bytes

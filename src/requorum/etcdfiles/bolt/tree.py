@@ -15,7 +15,7 @@ from requorum.etcdfiles.faults import Damage
 MAX_DAMAGE = 200
 """The maximum number of damaged locations to report for one file."""
 SUBTREES_PER_PART = 16
-"""The minimum number of subtrees to aim for per process in a parallel read. Many small subtrees balance the load."""
+"""The target number of subtrees per process when a db is read in parallel. Many small subtrees balance the load."""
 
 
 class Subtree(NamedTuple):
@@ -88,7 +88,10 @@ class Tree:
         return _subtrees(*self._branch(page, subtree), subtree.depth + 1)
 
     def _branch(self, page: Page, subtree: Subtree) -> Tuple[List[int], List[Optional[bytes]]]:
-        """Return the page ids of a branch's children, and the keys that bound their ranges. Raises BadPage."""
+        """Return the page ids of a branch's children, and the keys that bound their ranges.
+
+        Raises BadPage if the page is malformed or the tree is too deep.
+        """
         if subtree.depth == bbolt.MAX_DEPTH:
             raise BadPage(subtree.pgid, f"the page tree is more than {bbolt.MAX_DEPTH} levels deep")
         first_keys, pgids = bbolt.branch_columns(page)
@@ -133,8 +136,9 @@ class Tree:
         return page
 
     def validate_leaf(self, page: Page, low: Optional[bytes], high: Optional[bytes]) -> Optional[Leaves]:
-        """Return a leaf's items if they fit in the page and their keys are sorted and in [low, high). Otherwise report
-        damage.
+        """Return a leaf's items, or report damage and return None if the leaf is invalid.
+
+        The items must fit in the page, and their keys must be sorted and within [low, high).
         """
         raw, offset = page.data, bbolt.HEADER_SIZE
         limit, last = len(raw), b""

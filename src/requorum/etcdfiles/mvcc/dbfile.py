@@ -107,7 +107,10 @@ def has_trailer(file_size: int) -> bool:
 
 
 def read_facts(path: str) -> DbFacts:
-    """Read a db's metadata from 5 to 20 pages, regardless of the file size. Takes no lock, and is safe while etcd runs."""
+    """Read a db's metadata without locking the file, which is safe while etcd runs.
+
+    Only 5 to 20 pages are read, regardless of the file size.
+    """
     with Bolt(path) as bolt:
         for _ in range(MAX_LIVE_READS):
             start_txid = bolt.meta.txid
@@ -184,7 +187,7 @@ class _Values:
 
 
 def _read_buckets(bolt: Bolt, values: _Values) -> List[Tuple[int, str, str]]:
-    """Fill in ``values`` from each readable bucket. Return (page id, damage kind, message) for each failure."""
+    """Read the db's metadata into ``values``. Return (page id, damage kind, message) for each unreadable bucket."""
     faults: List[Tuple[int, str, str]] = []
     names = []
     try:

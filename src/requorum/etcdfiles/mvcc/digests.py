@@ -1,7 +1,7 @@
 """Compute sums of keyed hashes over a db's records, so that two dbs can be compared without transferring values.
 
-Each comparison uses a new random key, so clients cannot craft collisions. This is an independent check of the survey's
-comparison (:mod:`requorum.etcdfiles.mvcc.records`), and shares no code with it.
+Each comparison uses a new random hash key, so clients cannot craft collisions. The survey compares dbs with
+:mod:`requorum.etcdfiles.mvcc.records`. This module shares no code with that one, so it provides an independent check.
 """
 
 import hashlib
@@ -18,11 +18,11 @@ from requorum.etcdfiles.protowire import WireError
 _MASK = (1 << 128) - 1
 _DIGEST_BYTES = 16
 _BLOCK = 64
-"""The SHA-256 block size in bytes. Padding the hash key to a full block lets every db record reuse its hash state."""
+"""The SHA-256 block size in bytes. The hash key is padded to this size so that it only has to be hashed once."""
 _KEY_FIELD, _LONG = 0x0A, 0x80
 """The protobuf tag of ``KeyValue.key``, and the smallest length that needs a multi-byte varint."""
 _KEY_ID_MASK = (1 << 56) - 1
-"""The mask that shortens the hash of an etcd key to 56 bits. This saves memory: such a Python int fits in 32 bytes."""
+"""The mask that truncates the hash of an etcd key to 56 bits, so that the Python int takes less memory."""
 
 
 @dataclass(frozen=True)
@@ -116,8 +116,8 @@ def _items(bolt: Bolt, bucket: Bucket) -> Iterator[Tuple[bytes, int, int, int]]:
 def choose_checkpoints(revisions: Sequence[int], compacted: Sequence[int], blocks: int) -> Tuple[int, ...]:
     """Choose the revisions at which to compare several dbs.
 
-    The result has each db's current and compact revisions, plus points that divide the range into about ``blocks``
-    intervals, to help locate a difference.
+    The result includes each db's current revision and compact revision. About ``blocks`` evenly spaced revisions are
+    added, to narrow down where the dbs differ.
     """
     last, first = max(revisions, default=0), min(compacted, default=0)
     step = max((last - first) // max(blocks, 1), 1)

@@ -1,7 +1,7 @@
 """Build an empty etcd db, from which ``etcdutl snapshot restore`` can generate a member's WAL.
 
-The WAL and .snap file that a restore writes depend on the member list but not on the data, as a contract test confirms.
-The hosts therefore do not each have to restore the full db.
+The WAL and .snap file that a restore writes depend on the member list but not on the data. Restoring an empty db
+therefore avoids a full restore on every host.
 """
 
 import struct

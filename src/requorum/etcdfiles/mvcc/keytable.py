@@ -1,6 +1,6 @@
 """A compact integer map for millions of keys. It uses 12 or 16 bytes per key, compared with 150 for a dict.
 
-Updates arrive in batches. Only the shard that is being updated is expanded into a dict.
+The map is split into shards, which are stored as arrays. An update expands only one shard at a time into a dict.
 """
 
 from array import array

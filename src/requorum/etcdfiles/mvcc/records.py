@@ -17,9 +17,12 @@ from requorum.etcdfiles.mvcc.keytable import KeyTable
 from requorum.etcdfiles.protowire import WireError
 
 DIGESTS_KEPT = 100_000
-"""The number of recent revisions whose digests are kept, enough to overlap between members that crashed together."""
+"""The number of recent revisions whose digests are kept.
+
+It is large enough that members that crashed at the same time have a revision in common to compare.
+"""
 BATCH_KEYS = 200_000
-"""The minimum number of keys to buffer before :meth:`Records.flush`. A large db buffers an eighth of its live keys."""
+"""The minimum number of changed keys that a db scan buffers before it calls :meth:`Records.flush`."""
 _SPREAD = 0x9E3779B97F4A7C15
 """A multiplier that spreads a checksum over all 64 bits. It is odd, so the multiplication loses no information."""
 _MASK = 0xFFFFFFFFFFFFFFFF
@@ -98,10 +101,13 @@ class Records:
         self.last_main = 0
         self.touched = KeyTable("Q", {}) if continuation else None
         self.first_record: Optional[Tuple[int, int, bool]] = None
-        """The first record of a scan that starts mid-bucket: (main revision, sub revision, is a revision bump marker)."""
+        """The first db record of a scan that starts in the middle of the ``key`` bucket.
+
+        The tuple is (main revision, sub revision, whether ``--bump-revision`` wrote the record).
+        """
         self._batch_live: Dict[int, int] = {}
         self._batch_touched: Dict[int, int] = {}
-        """The position in the digest arrays at which each key first changed since the last :meth:`flush`."""
+        """For each key changed since the last :meth:`flush`, the position of the first revision digest it affects."""
         self._sum = self._total = 0
         self._revisions, self._sums, self._totals = array("q"), array("Q"), array("Q")
         self._next_sub = 0
@@ -182,7 +188,7 @@ class Records:
         return RevisionDigests(self._revisions, self._sums, self._totals)
 
     def flush(self) -> None:
-        """Move the buffered keys into ``live_checksums``, and subtract the checksums they replace from the digests."""
+        """Move the buffered keys into ``live_checksums``, and remove those keys' old checksums from the digests."""
         if not self._batch_touched:
             return
         is_first_batch = self.touched is None and not len(self.live_checksums)
@@ -255,7 +261,10 @@ class Records:
         return True
 
     def _start_revision(self, main: int, sub: int, *, is_marker: bool) -> None:
-        """Start a new main revision and record any gap before it. A jump to a ``--bump-revision`` marker is not a gap."""
+        """Start a new main revision, and record any missing revisions before it.
+
+        Revisions that were compacted, or skipped by ``--bump-revision``, do not count as missing.
+        """
         if self.touched is not None and self.first_record is None:
             self.first_record = (main, sub, is_marker)
         elif main > self.last_main + 1 and main > self.compact + 1 and not is_marker:

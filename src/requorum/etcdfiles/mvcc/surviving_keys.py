@@ -42,8 +42,7 @@ class SurvivorMatch:
     def same_timeline(self) -> bool:
         """Whether the two dbs appear to be on the same timeline.
 
-        One mismatched key is attributed to corruption and tolerated. A key that exists only in the older db is not
-        tolerated.
+        A single mismatched key is tolerated as corruption, unless that key exists only in the older db.
         """
         # Each key has two hashes: one for its creation, and one for its last modification.
         mismatches = max((self.missing + 1) // 2, self.only_in_older)
@@ -51,10 +50,10 @@ class SurvivorMatch:
 
 
 def hash_survivors(path: str, revision: int, key: str) -> bytes:
-    """Hash the records and create revisions of the keys that were live at ``revision``, unless compaction removed them.
+    """Hash the record and the create revision of each key that was live at ``revision``, skipping compacted data.
 
-    Returns concatenated 8-byte hashes in revision order. ``key`` is a hex-encoded hash key of at most 64 bytes. Raises
-    EtcdFileError if the db cannot be read or changes during the read.
+    Returns concatenated 8-byte hashes in revision order. The ``key`` argument is a hex-encoded hash key of at most 64
+    bytes. Raises EtcdFileError if the db cannot be read or changes during the read.
     """
     hasher = hashlib.blake2b(key=bytes.fromhex(key), digest_size=_HASH_BYTES)
     live: Dict[bytes, Tuple[int, bytes]] = {}
@@ -73,10 +72,10 @@ def hash_survivors(path: str, revision: int, key: str) -> bytes:
 
 
 def hash_live_keys(keys: Iterable[Tuple[int, int, bytes]], revision: int, key: str) -> bytes:
-    """Hash each key's name with its create revision, and with its mod revision if that is at most ``revision``.
+    """Hash etcd keys like :func:`hash_survivors`, but without their values.
 
-    This replaces :func:`hash_survivors` if values are unavailable. ``keys`` yields (create revision, mod revision,
-    name).
+    ``keys`` yields (create revision, mod revision, name). Each name is hashed with its create revision. A key that was
+    not modified after ``revision`` gets a second hash, with its mod revision.
     """
     hasher = hashlib.blake2b(key=bytes.fromhex(key), digest_size=_HASH_BYTES)
     hashes = []

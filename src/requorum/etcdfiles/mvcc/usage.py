@@ -16,7 +16,7 @@ _KUBECTL_NAMES = {"minions": "nodes", "controllers": "replicationcontrollers"}
 
 @dataclass(frozen=True)
 class Usage:
-    """The space used by one resource type, and the number of its ``keys``.
+    """The number of keys of one Kubernetes resource type, and the space that they use in a db.
 
     ``live`` is the size of the current records in bytes. ``history`` is the size of older versions, which compaction
     frees.
@@ -38,7 +38,10 @@ def kind_of(key: bytes) -> str:
 
 
 def usage_of(path: str) -> Tuple[Usage, ...]:
-    """Return the resource types that use the most space, largest first. Raises EtcdFileError or OSError."""
+    """Return the Kubernetes resource types that use the most space in a db, largest first.
+
+    Raises EtcdFileError or OSError if the db cannot be read.
+    """
     total: DefaultDict[str, int] = defaultdict(int)
     live: DefaultDict[str, Dict[int, int]] = defaultdict(dict)
     with Bolt(path) as bolt:

@@ -13,14 +13,17 @@ _PASSWORD, _ROLES = 2, 3
 
 @dataclass(frozen=True)
 class User:
-    """An etcd user. ``password_hash`` is a bcrypt hash, or empty; it must not be stored or shown."""
+    """An etcd user. Never store or display ``password_hash``, which holds the user's bcrypt hash if there is one."""
 
     has_root_role: bool
     password_hash: bytes = field(default=b"", repr=False)
 
 
 def read_user(path: str, name: str) -> Optional[User]:
-    """Return a user, or None if the db has no such user. Raises EtcdFileError, chained to BadPage if a page is damaged."""
+    """Return an etcd user, or None if the db has no such user.
+
+    Raises EtcdFileError if the db cannot be read. For a damaged page, the error's ``__cause__`` is a BadPage.
+    """
     try:
         with bbolt.Bolt(path) as bolt:
             bucket = bolt.bucket(b"authUsers")

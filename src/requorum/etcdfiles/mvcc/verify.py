@@ -207,7 +207,7 @@ class Walk:
             raise ParallelReadError
 
     def _child_task(self, subtrees: Sequence[Subtree]) -> Callable[[], object]:
-        """Return a task for a child process, which resets its copy of this object and reads ``subtrees``."""
+        """Return a function that reads ``subtrees`` in a forked child process, starting with fresh scan state."""
 
         def read() -> Tuple[StatusHash, Records, bytes]:
             self.tree, self.content = Tree(self.bolt), StatusHash()
@@ -218,7 +218,10 @@ class Walk:
         return read
 
     def verify_trailer(self) -> Optional[str]:
-        """Check and return the SHA-256 at the end of a snapshot. Return None if it is absent, skipped or invalid."""
+        """Verify and return the SHA-256 at the end of a snapshot.
+
+        Return None if the check is disabled, or if the checksum is missing or fails verification.
+        """
         size = self.bolt.file_size
         if not self.check_trailer or not dbfile.has_trailer(size):
             return None

@@ -1,8 +1,8 @@
 """Align a db with a WAL by finding the entries that wrote the db's latest records.
 
-bbolt has no page checksums, so a db's consistent index can be wrong without any sign of damage. WAL entries do have
-checksums. To confirm the index, the db's latest revisions are matched, in order, against the entries up to it. If the
-db lacks a write that one of those entries must have made, the whole WAL is searched for the db's true position.
+Unlike WAL entries, bbolt's data pages have no checksums, so a db's consistent index can be silently wrong. To confirm
+the index, the db's latest revisions are matched in order against the entries up to that index. If the db lacks a write
+that one of those entries must have made, the whole WAL is searched for the entry at which the db's data ends.
 """
 
 import contextlib
@@ -114,8 +114,8 @@ def align_with_wal(facts: DbFacts, wal: Log) -> Optional[WalAlignment]:
 def align_with_entries(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> Optional[WalAlignment]:
     """Find the entry that wrote a db's latest revision, searching the last entries of another member's WAL.
 
-    ``entries`` must be consecutive and on the db's timeline. Set ``begins_empty`` if the store was empty before entry
-    1, even if ``entries`` starts later. The revision after entry N is then known to be at most N + 1.
+    ``entries`` must be consecutive and on the db's timeline, but need not start at index 1. Set ``begins_empty`` if the
+    cluster started with an empty store, which limits the revision after entry N to N + 1.
     """
     by_index = {entry.index: entry for entry in entries}
     if not by_index:
@@ -244,8 +244,9 @@ def _discard_if_stale(bolt: bbolt.Bolt, facts: DbFacts, records: List[_Record]) 
 class _Match:
     """The result of matching a db's revisions with WAL entries.
 
-    ``anchor`` is the entry that wrote the newest of the ``matched`` revisions. ``skipped`` counts the revisions that
-    are newer than the WAL. ``contradiction`` explains why matching failed, if it did.
+    - ``anchor``: the index of the entry that wrote the newest matched revision.
+    - ``skipped``: the number of revisions that were written after the WAL's last entry.
+    - ``contradiction``: why matching failed, or an empty string.
     """
 
     anchor: int = 0
@@ -313,7 +314,7 @@ class _Matcher:
         return _Match(anchor=best[0], matched=best[1], skipped=best[2])
 
     def step(self, entry: Entry, candidates: Dict[int, Tuple[int, int, int]]) -> Dict[int, Tuple[int, int, int]]:
-        """Advance each candidate pairing past ``entry``, and return those that are still possible."""
+        """Extend each candidate pairing of db revisions and WAL entries with ``entry``, dropping any it rules out."""
         try:
             request = requests.request_of(entry)
         except WireError:

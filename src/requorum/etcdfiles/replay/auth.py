@@ -8,13 +8,13 @@ from requorum.etcdfiles.messages import Entry
 
 _ENABLE = 1000
 _CHANGES = frozenset((_ENABLE, 1011, 1100, 1101, 1103, 1104, 1105, 1201))
-"""The requests that enable or disable auth, add or delete a user, change a password, or grant, revoke or delete a role."""
+"""The InternalRaftRequest field numbers of the auth, user and role requests that can change who can log in."""
 
 
 def last_changes(entries: Sequence[Entry]) -> Tuple[int, int]:
     """Return the indexes of the last entry that enables authentication and the last that changes who can log in.
 
-    An index is 0 if there is no such entry. etcd may have denied either request.
+    An index is 0 if there is no such entry. An entry counts even if etcd denied its request.
     """
     enabled = changed = 0
     for entry in entries:

@@ -55,8 +55,9 @@ class Policy:
     users: Dict[bytes, Tuple[Permission, ...]]
 
     def permits(self, entry: Entry, request: Request, keys_of: KeysOfLease) -> Optional[bool]:
-        """Return whether a request passes etcd's permission checks, or None if uncertain. Raises WireError if
-        malformed.
+        """Return whether a request passes etcd's permission checks, or None if the outcome is uncertain.
+
+        Raises WireError if the entry is malformed.
         """
         needs = list(_required_permissions(request, keys_of))
         user, revision = sender(entry)
@@ -87,18 +88,24 @@ def _required_permissions(
 
 
 def sender(entry: Entry) -> Tuple[bytes, int]:
-    """Return the user and the auth revision in an entry's header; revision 0 means no user. Raises WireError."""
+    """Return the user name and auth revision from an entry's request header.
+
+    An auth revision of 0 means that the request has no user. Raises WireError if the entry is malformed.
+    """
     header = _fields(as_bytes(_request_fields(entry).get(_HEADER, b"")))
     return as_bytes(header.get(2, b"")), as_int(header.get(3, 0))
 
 
 def is_query(entry: Entry) -> bool:
-    """Return whether an entry is an auth request that changes no permission. Raises WireError."""
+    """Return whether an entry is a login or a read-only auth request. Raises WireError if the entry is malformed."""
     return not _QUERIES.isdisjoint(_request_fields(entry))
 
 
 def read_policy(facts: DbFacts) -> Optional[Policy]:
-    """Read a db's users and roles (authpb/auth.proto). Return None if they are unreadable or ``facts`` is out of date."""
+    """Read a db's users and roles (authpb/auth.proto).
+
+    Return None if they are unreadable, or if the db has changed since ``facts`` was read.
+    """
     with contextlib.suppress(EtcdFileError, bbolt.BadPage, protowire.WireError), bbolt.Bolt(facts.path) as bolt:
         settings, users, roles = (_records(bolt, name) for name in (b"auth", b"authUsers", b"authRoles"))
         granted = {name: tuple(map(_permission, _repeated(role, 2))) for name, role in roles.items()}

@@ -27,11 +27,11 @@ from requorum.etcdfiles.wal import waldir
 from requorum.etcdfiles.wal.waldir import Log
 
 MAX_WAL_BYTES = 1 << 29
-"""The maximum size of a WAL, in bytes, to check a db's records against."""
+"""The WAL size, in bytes, above which a db's records are not checked against the WAL."""
 MIN_MATCHES = 5
 """The number of revisions that must match WAL entries, in order, to rule out a chance match."""
 MAX_MISSES = 1000
-"""The limit on consecutive db records that match no WAL entry. Beyond it, the rest are assumed to predate the WAL."""
+"""The number of consecutive db records that may match no WAL entry before older ones are assumed to predate the WAL."""
 MAX_LOOKBACK = 20_000
 """The maximum number of db records to search backward for a key's previous version."""
 
@@ -169,11 +169,15 @@ def _suffix_start(wal: Log, index: int) -> int:
 class _WalWrites:
     """A summary of the writes in a WAL, which may have a gap between its first entries (prefix) and its last (suffix).
 
-    - ``puts``: the entry index for each hash of (key, value, lease), or 0 if the put is repeated or outside the suffix.
-    - ``deleted``, ``deletes``, ``delete_indexes``: the keys that may have been deleted, and by which entries.
+    - ``puts``: a map from each put's hash to its entry index. The index is 0 for a put that is repeated or outside the
+      suffix.
+    - ``deleted``: a filter for the keys that may have been deleted.
+    - ``deletes``: each delete or lease revocation, with its entry index.
+    - ``delete_indexes``: the entry indexes in ``deletes``.
     - ``partial_puts``: the keys that were put with ``ignore_value`` or ``ignore_lease``.
     - ``later_puts``: the keys that may have been put after another write in the same entry.
-    - ``prefix_min``, ``prefix_max``, ``suffix_min``, ``suffix_max``: bounds on how many revisions each part created.
+
+    The ``*_min`` and ``*_max`` fields bound the number of revisions that the prefix and the suffix created.
     """
 
     puts: Dict[int, int]
@@ -367,9 +371,9 @@ def _first_unmatched_delete(written: _WalWrites, first: int, last: int, deletes:
 def _suffix_base_revision(facts: DbFacts, written: _WalWrites) -> int:
     """Return a revision after which every db record must come from the WAL's last gapless range of entries.
 
-    Counting the entries would be imprecise, because conditional writes can fail. Instead, db records are matched with
-    entries, newest first. The oldest matches could be coincidences, so the result is the oldest revision that has
-    ``MIN_MATCHES`` matches at or below it. With too few matches, return the db's current revision.
+    Db records are matched with WAL entries, newest first. The oldest matches could be coincidences, so the oldest
+    ``MIN_MATCHES - 1`` are discarded. The result is the oldest remaining match, or the db's current revision if none
+    remains. Simply counting the entries would be imprecise, because conditional writes can fail.
     """
     hits: List[int] = []
     low, missed = facts.consistent_index, 0

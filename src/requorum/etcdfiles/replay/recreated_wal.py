@@ -1,9 +1,9 @@
 """Detect a WAL that etcd created from scratch next to an existing db.
 
-A member that lost its WAL but kept its db bootstraps the cluster again if its configuration allows. The first host of a
-kubeadm cluster does this, and even gets its old ids, because it is configured as the only initial member. Until the new
-WAL reaches the db's consistent index, etcd skips its entries as already applied and sends clients no response
-(server.go, applyEntryNormal). Such a WAL is not evidence of the cluster's history.
+A member that lost its WAL but kept its db bootstraps the cluster again if its configuration allows. For example, the
+first host of a kubeadm cluster is configured as the only initial member, so it bootstraps with its old member and
+cluster ids. etcd treats new entries up to the db's consistent index as already applied, and does not respond to their
+clients (server.go, applyEntryNormal). Such a WAL therefore says nothing about the cluster's history.
 """
 
 from typing import Set

@@ -102,7 +102,10 @@ class AlarmChange:
 
 @dataclass(frozen=True)
 class Other:
-    """A request that changes no key. ``membership`` marks one about members, which another cluster must not replay."""
+    """A request that changes no key in the db.
+
+    ``membership`` is set if the request may change cluster metadata, and so must not be replayed in another cluster.
+    """
 
     kind: str
     membership: bool

@@ -114,9 +114,10 @@ def possible_writes(entries: Sequence[Entry]) -> Tuple[int, ...]:
 
 
 def has_only_plain_puts(entries: Sequence[Entry]) -> bool:
-    """Return whether every write is a plain put without a lease, and no entry concerns alarms or authentication.
+    """Return whether every write in ``entries`` is an unconditional put that etcd is expected to accept.
 
-    If so, :func:`possible_writes` is exact.
+    The result is False if a put uses a lease, ``ignore_value`` or ``ignore_lease``, or if any entry concerns alarms or
+    authentication. If the result is True, :func:`possible_writes` is exact.
     """
     for entry in entries:
         try:

@@ -1,15 +1,17 @@
 """Find the real WAL records after a damaged region by following their CRC chain.
 
-A client's value can contain bytes that look like records with consistent CRCs. If the header of the enclosing record is
-lost, nothing nearby distinguishes them from real records. However, they cannot chain to the next real record, whose CRC
-seed no client knows. A chain is therefore accepted if it reaches the end of the segment: the next segment's initial
-CRC, the trailing zeros, or a torn last record. The search runs backward so that each CRC is computed once.
+A value stored by a client can contain bytes that look like WAL records with consistent CRCs. If the header of the
+enclosing record is lost, these fake records look real. However, no client knows the running CRC, so fake records cannot
+chain to the next real record. A chain is therefore accepted if it reaches the end of the segment: the next segment's
+initial CRC, the trailing zeros, or a torn last record. The search runs backward so that each CRC is computed once.
 
-A chain that ends at further damage is accepted only if it cannot be part of a value. Either it is longer than any
-request, or more raft indexes are missing at that point than the damaged bytes around the chain could hold.
+A chain that ends at further damage is accepted in only two cases, which both rule out that it is part of a value:
 
-If the header of the very last record is lost, forged records inside it can still reach the end of the segment. The
-reader therefore flags entries found after damage, so that other members' copies of those entries take precedence.
+- The chain is longer than the maximum request size.
+- The damaged bytes around the chain are too few to hold all the missing entries.
+
+If the header of the very last record is lost, fake records inside it can still reach the end of the segment. The reader
+therefore flags entries found after damage, so that other members' copies of those entries take precedence.
 """
 
 from array import array
@@ -27,7 +29,7 @@ MIN_ENTRY_BYTES = 24
 MAX_REQUEST_BYTES = 10 << 20
 """The assumed maximum request size. etcd warns if ``--max-request-bytes`` is larger (embed/config.go)."""
 MAX_CANDIDATES = 2 << 20
-"""The maximum number of possible WAL records to examine after damage. No standard-size segment has more records."""
+"""The maximum number of candidate WAL records to examine after damage. This covers a whole segment of standard size."""
 _CHUNK = 4 << 20
 _HEADER_BYTES = 40
 _ORDER = (1 << 31) - 1
@@ -111,8 +113,11 @@ class Chains:
             self.offsets = array("Q")
         self.budget = read_budget(self.data_end - begin)
         self.status = bytearray(len(self.offsets))
-        """Per candidate record: 1 if it may be the segment's last, 2 if a verified CRC chain links it to the end, else
-        0.
+        """The status of each candidate WAL record.
+
+        - 0: the record is unconfirmed.
+        - 1: the record may be the last one in the segment.
+        - 2: a verified CRC chain links the record to the end of the segment.
         """
         self._required_seeds: Dict[int, int] = {}
         self._check_counts: Dict[int, int] = {}

@@ -1,9 +1,11 @@
 """Reconstruct the raft log from WAL records, and report any damage.
 
-As in etcd (wal.go, ReadAll), an entry with a repeated index replaces that entry and all later ones. This applies even
-if its term is lower, because a leader can reinstate an older entry (figure 8 of the raft paper). Replacing a committed
-entry is reported as damage. An entry is reported as unreadable if a damaged region may hide its replacement. A snapshot
-record beyond the last entry came from the leader, so the indexes that it skips are not reported as missing.
+As in etcd (wal.go, ReadAll), an entry that repeats an index overwrites the log from that index on. The new entry may
+have a lower term, because a leader can reinstate an older entry (figure 8 of the raft paper). Overwriting a committed
+entry is reported as damage. An entry is reported as unreadable if a record in a damaged region may have overwritten it.
+
+A snapshot whose index is past the last entry must have come from the leader, so the indexes in between are not reported
+as missing.
 """
 
 from bisect import bisect_right
@@ -137,7 +139,7 @@ class WalReader:
     """The CRC stored in the previous WAL record, or None if unknown."""
     first_index: int = 1
     position: int = 0
-    """The index of the last entry (even if damaged) or of the snapshot that the log continues from, or 0 if unknown."""
+    """The raft index that the reader has reached, or 0 if unknown. Damaged entries and leader snapshots also set it."""
     last_entry_index: int = 0
     """The index of the last entry read, even if it is damaged."""
     leader_snapshots: List[int] = field(default_factory=list)
@@ -159,7 +161,7 @@ class WalReader:
     entries: Dict[int, Entry] = field(default_factory=dict)
     conf_changes: List[Entry] = field(default_factory=list)
     lost: List[List[int]] = field(default_factory=list)
-    """The index ranges between intact entries that must have existed but cannot be read."""
+    """The index ranges of the missing or unreadable entries that lie between intact ones."""
     damaged: List[int] = field(default_factory=list)
     """The indexes of the damaged entries after the last intact entry."""
     salvaged: List[List[int]] = field(default_factory=list)
@@ -244,7 +246,10 @@ class WalReader:
         self.report(record.path, record.offset, "checksum", f"the {kind} record has an invalid checksum", index)
 
     def next_index(self, record: Record) -> int:
-        """Infer the index of a damaged entry from the previous entry, or else from its own header or the segment name."""
+        """Infer the raft index of a damaged entry.
+
+        The sources are, in order of preference: the previous entry, the damaged entry's header, and the segment name.
+        """
         if self.position:
             return self.position + 1
         header = parse_entry_header(record.data)
@@ -341,9 +346,9 @@ class WalReader:
                 self.conf_changes.append(entry)
 
     def insert_entry(self, index: int, term: int) -> None:
-        """Insert an entry that follows a gap, damage or a term change, or that overwrites earlier entries.
+        """Add an entry to the log after a gap, damage or a term change, or in place of earlier entries.
 
-        Raises WireError if its index or term is impossible at this position.
+        Raises WireError if the entry's index or term is inconsistent with the log read so far.
         """
         ranges = self.ranges
         if index <= self.known_commit:

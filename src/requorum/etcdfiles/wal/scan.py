@@ -39,7 +39,7 @@ _CHUNK = 1 << 20
 _ZEROES = bytes(_CHUNK)
 _LENGTH_MASK = (1 << 56) - 1
 _POLL_SECONDS, _MAX_POLLS, _MAX_UNCHANGED = 0.02, 50, 5
-"""The limits for polling a partly written WAL record: seconds between reads, total reads, and reads without a change."""
+"""The polling settings for a partly written WAL record: interval, maximum polls, and maximum polls without progress."""
 
 _MAX_WRITE_SECONDS = 10.0
 """The maximum time, in seconds, that etcd is assumed to need to finish writing a WAL record."""
@@ -67,12 +67,13 @@ class Record(NamedTuple):
 
 
 class Scan:
-    """A sequential scan of one segment's records that continues past damage.
+    """A sequential scan of one WAL segment that continues past damage.
 
-    - ``previous``, ``following``: the previous record's CRC and the next segment's initial CRC, if known.
-    - ``broken_tail_bytes``: the size of a broken tail in bytes, up to its last nonzero byte, or None if unknown.
-    - ``live``: whether etcd may be writing the file. It is also set if the file changes during the scan. A partly
-      written last record is then not damage: the scan stops before it and sets ``growing``.
+    - ``previous``: the previous record's CRC, if known.
+    - ``following``: the next segment's initial CRC, if known.
+    - ``broken_tail_bytes``: the size of the segment's damaged end without trailing zeros, or None if unknown.
+    - ``live``: whether etcd may be writing the file. This becomes True if the file changes during the scan.
+    - ``growing``: whether the scan stopped at a record that etcd was still writing, which does not count as damage.
     """
 
     def __init__(self, path: str, previous: Optional[int], following: Optional[int], *, live: bool = False) -> None:
@@ -151,7 +152,7 @@ class Scan:
                     BROKEN,
                     self.offset,
                     "frames",
-                    "the WAL segment has too much data that resembles damaged records to analyze",
+                    "the WAL segment cannot be fully analyzed: too much of its data resembles damaged records",
                 )
                 return
             record = self.parse_fast() or self.parse_frame(self.offset)

@@ -15,7 +15,7 @@ UNSUPPORTED_MESSAGE = (
 
 
 def is_v2_only(entries: Iterable[Entry]) -> bool:
-    """Return whether all normal entries are v2 requests (etcdserverpb.Request), and at least one is not cluster metadata."""
+    """Return whether all normal entries are v2 API requests, including at least one that is not about cluster metadata."""
     has_v2_data = False
     for entry in entries:
         if entry.type != messages.ENTRY_NORMAL or not entry.data:

@@ -140,8 +140,8 @@ def _read(wal_dir: str, segments: List[Segment], reader: WalReader, from_index: 
 def restored_at(log: Log) -> Optional[int]:
     """Return the index of the snapshot record that a restore wrote at the start of a WAL (etcdutl, makeWALAndSnap).
 
-    Return 0 if the WAL starts with an empty store. Return None if its start is missing or damaged, or is a snapshot
-    from the leader.
+    Return 0 if the WAL starts with an empty store. Return None if the WAL starts with a snapshot from the leader, or if
+    its first records are missing or damaged.
     """
     if log.segments[0].seq:
         return None
@@ -176,7 +176,10 @@ def records_of(wal_dir: str) -> Iterator[Record]:
 
 
 def entries_of(log: Log) -> Iterator[messages.Entry]:
-    """Reread a WAL from disk and yield the entries that were not overwritten. Raises EtcdFileError."""
+    """Reread a WAL from disk and yield the intact entries that were not overwritten.
+
+    Raises EtcdFileError if the WAL cannot be read.
+    """
     for record in records_of(log.wal_dir):
         if record.type == ENTRY and record.sound:
             with contextlib.suppress(WireError):
