@@ -93,7 +93,7 @@ def up(
 @main.command()
 @click.option("--all", "everything", is_flag=True, help="Also prepare the dependencies of the soak tests.")
 def prepare(everything: bool) -> None:
-    """Download or build the integration tests' etcd versions, root file systems and Kubernetes, and cache them."""
+    """Download or build what the integration tests need, such as etcd and Kubernetes, and cache it."""
     for version in etcds.VERSIONS if everything else etcds.CI_VERSIONS:
         etcds.directory_for(version)
     etcd_dir = str(etcds.directory_for(kubernetes.ETCD[kubernetes.VERSION]))

@@ -1,8 +1,8 @@
 """Benchmark a recovery on lab hosts against the manual procedure and a lower bound (the "floor").
 
 All three run on the same hosts. Each is timed from its first command until all endpoints are healthy and the services
-are running. Absolute times depend on the machine, so compare the ratios. The benchmark fails if the phases of the
-manual procedure are out of proportion to the reference timings.
+are running. Absolute times depend on the machine, so compare the ratios. As a sanity check, the benchmark fails if a
+phase of the manual procedure is much slower or faster than expected.
 """
 
 import json
@@ -38,11 +38,11 @@ from requorum.etcdfiles.wal import scan, waldir
 
 REFERENCE_MB = 161
 REFERENCE = {"stop": 2.6, "survey": 1.5, "set aside": 1.4, "ship": 3.8, "restore": 1.9, "start": 4.1, "services": 1.3}
-"""The seconds that each phase of the manual procedure took on the reference machine, with three hosts and a 161 MB db."""
+"""The baseline duration in seconds of each phase of a manual recovery, measured with three hosts and a 161 MB db."""
 SIZE_DEPENDENT_SECONDS = {"survey": 0.6, "ship": 3.0, "restore": 1.4}
 """The part of each ``REFERENCE`` duration, in seconds, that is proportional to the db size (measured at 161 MB)."""
 MAX_DEVIATION = 4.0
-"""The factor by which a phase may deviate from the reference, after scaling for this machine's speed.
+"""The maximum factor by which a phase of the manual recovery may be slower or faster than expected.
 
 The tolerance is wide because some phases depend on ssh startup and others on I/O, and a fast CPU can have a slow disk.
 """
@@ -248,7 +248,10 @@ def _without_stall(timing: Timing, fastest_start: float) -> Timing:
 
 
 def _find_outliers(phases: dict[str, float], megabytes: int) -> list[str]:
-    """Describe the manual phases that deviate too far from the reference, after scaling for this machine's speed."""
+    """Return a message for each phase of the manual recovery that was much slower or faster than expected.
+
+    The expected durations are adjusted for the db size and this machine's speed.
+    """
     expected = {
         name: seconds + SIZE_DEPENDENT_SECONDS.get(name, 0.0) * (megabytes / REFERENCE_MB - 1)
         for name, seconds in REFERENCE.items()

@@ -71,7 +71,7 @@ def write_host(root: Path, identity: HostIdentity, identities: Sequence[HostIden
 
 
 def _remove_python_stdlib(root: Path) -> None:
-    """Remove the files that Debian's python3 adds to python3-minimal."""
+    """Remove most of Python's standard library, to simulate a host that has only python3-minimal."""
     (listing,) = (root / "var/lib/dpkg/info").glob("libpython3.*-stdlib:*.list")
     paths = [root / line.lstrip("/") for line in listing.read_text().splitlines() if "/lib/python3" in line]
     for path in reversed(paths):

@@ -35,7 +35,7 @@ SAMPLE_SECONDS = 0.02
 def measure(etcd_dir: Path, against: Path | None = None) -> dict[str, Any]:
     """Run all file benchmarks. They need about 8 GB of temporary disk space.
 
-    ``against`` is a checkout of an earlier commit. Its surveys are timed alternately with those of this checkout.
+    ``against`` is a checkout of an earlier commit to compare survey times with.
     """
     work = Path(tempfile.mkdtemp(prefix="requorum-bench-"))
     try:
@@ -107,7 +107,7 @@ def _measure_surveys(work: Path, etcd_dir: Path, against: Path | None) -> dict[s
 
 
 def _ratios(dirs: Sequence[Path], against: Path) -> dict[str, float]:
-    """Return the quick and full survey times relative to the checkout ``against``, using the best of several runs."""
+    """Return the ratio of this checkout's survey time to that of ``against``, with and without ``--verify``."""
     current_env, baseline_env = dict(os.environ), {**os.environ, "PYTHONPATH": str(against / "src")}
     ratios = {}
     for name, args in (("quick", ["survey"]), ("in_full", ["survey", "--verify"])):

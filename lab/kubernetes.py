@@ -11,9 +11,9 @@ from lab.programs import run
 from lab.rootfs import BUILD_SECONDS, build_directory, cached_build
 
 VERSION = "1.31.4"
-"""The default Kubernetes version, also used in CI. The manual recovery procedure was written for it and etcd 3.5.19."""
+"""The default Kubernetes version for labs and CI. The manual recovery procedure was written for this version."""
 RECENT = "1.34.3"
-"""The last minor version whose kubelet accepts cgroup v1 by default."""
+"""A release of the last Kubernetes minor version whose kubelet accepts cgroup v1 by default."""
 NEWEST = "1.37.2"
 """The newest tested Kubernetes version. Lab hosts run it with containerd 2."""
 DOWNLOADED = (VERSION, RECENT)
@@ -23,7 +23,7 @@ VERSIONS = tuple(ETCD)
 BINARIES = ("kubelet", "kubeadm", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl")
 MODULE = "k8s.io/kubernetes"
 STAGING_MODULE = re.compile(r"^\s*(k8s\.io/\S+) v0\.0\.0$", re.MULTILINE)
-"""A pattern for Kubernetes' staging modules. Its go.mod lists them as v0.0.0, so dependents must pin a real version."""
+"""A pattern for the staging modules in Kubernetes' go.mod. A build must replace their placeholder version, v0.0.0."""
 TIMEOUT_SECONDS = 2 * BUILD_SECONDS
 
 

@@ -1,6 +1,6 @@
-"""Write a large db directly, page by page. A real etcd would need most of an hour for millions of writes.
+"""Write a large db file directly, because a real etcd would take most of an hour to store millions of keys.
 
-The layout matches bbolt's for values that are written once: revision order, with two records per leaf page.
+The layout is the one that bbolt produces if no key is ever updated. Records are in revision order, two per leaf page.
 """
 
 import struct

@@ -1,7 +1,7 @@
 """Run a lab host as a systemd-nspawn container with its own overlay file system and cgroups.
 
-All of a host's processes are in its cgroups, so any process can find and kill them, even after a crash. Without
-separate cgroups, all hosts were observed to share one /system.slice.
+Separate cgroups make it possible to find and kill all of a host's processes, even after a crash. They also keep the
+hosts from sharing one /system.slice.
 """
 
 import os

@@ -65,7 +65,10 @@ def static_pod_commands(lab: Lab) -> Commands:
 
 
 def start_interval(megabytes: int) -> float:
-    """Return the delay in seconds between member starts that lets each hash its db for the initial corruption check."""
+    """Return the number of seconds to wait between starting one member and the next.
+
+    The delay gives each member time to hash its db for etcd's initial corruption check.
+    """
     return max(0.7, megabytes / 400)
 
 

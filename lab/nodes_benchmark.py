@@ -29,7 +29,10 @@ REQUORUM = (sys.executable, "-m", "requorum")
 
 
 def measure(count: int, etcd_dir: Path) -> dict[str, Any]:
-    """Shut down and start a cluster of ``count`` nodes. Raises LabError unless all are cordoned, then uncordoned."""
+    """Benchmark the shutdown and startup of a cluster with ``count`` nodes.
+
+    Raises LabError if the shutdown fails to cordon a node or the startup fails to uncordon one.
+    """
     with (
         tempfile.TemporaryDirectory(prefix="requorum-bench-") as directory,
         apiserver.running(Path(directory), etcd_dir) as server,

@@ -118,9 +118,10 @@ class Options:
         )
 
     def _default_kubernetes(self, etcd_dir: Path) -> str:
-        """Return a Kubernetes version that is compatible with the other options.
+        """Return the Kubernetes version to use if none was specified.
 
-        kubeadm 1.31 passes flags that etcd deprecated in 3.6, and Kubespray no longer supports 1.31.
+        The usual default is 1.31. Labs with Kubespray get a newer version, because Kubespray has dropped 1.31. So do
+        kubeadm labs with etcd 3.6 or later, because kubeadm 1.31 passes deprecated flags to etcd.
         """
         newer_etcd = self.kubeadm and not etcds.version_in(etcd_dir).startswith(("3.4.", "3.5."))
         return kubernetes.RECENT if newer_etcd or self.kubespray else kubernetes.VERSION

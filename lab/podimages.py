@@ -81,7 +81,7 @@ def _unpack(directory: Path, lower: Path, options: Options) -> None:
 
 
 def _write(directory: Path, options: Options) -> None:
-    """Write an archive of every image that kubeadm needs, because a failed pull causes a long delay.
+    """Write an archive of every image that kubeadm needs, so that kubeadm does not stall trying to pull one.
 
     Images other than etcd and the control-plane components are stubs that only sleep.
     """

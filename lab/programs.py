@@ -51,7 +51,10 @@ def run(
 
 
 def path_without_venv() -> str:
-    """Return PATH without the virtual environment, whose Ansible would add a second or two to every requorum command."""
+    """Return PATH without the virtual environment's bin directory.
+
+    This keeps requorum from running the Ansible installed there, which would add a second or two to every command.
+    """
     venv_bin = str(Path(sys.executable).parent)
     return os.pathsep.join(
         directory for directory in os.environ.get("PATH", os.defpath).split(os.pathsep) if directory != venv_bin

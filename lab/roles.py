@@ -20,15 +20,18 @@ from lab.programs import LabError, run
 from lab.rootfs import BUILD_SECONDS, build_directory, cached_build
 
 TAGS = {"v2.31.0": "3.6.16", "v2.28.1": "3.5.30"}
-"""The tested Kubespray tags, each mapped to an etcd release of the minor version that it installs."""
+"""The etcd version to use with each tested Kubespray tag. The minor version matches Kubespray's default."""
 KNOWN_KUBERNETES = {"v2.28.1": "1.32.8"}
-"""The ``kube_version`` to pass to Kubespray tags that predate the lab's Kubernetes and fail on unknown versions."""
+"""The ``kube_version`` override for each Kubespray tag that is too old to accept the lab's Kubernetes version."""
 REPOSITORY = "https://github.com/kubernetes-sigs/kubespray"
 """The default Kubespray repository. ``REQUORUM_KUBESPRAY_REPOSITORY`` overrides it, for example with a local clone."""
 PACKAGES = ("openssl", "ca-certificates", "rsync")
 """The Debian packages that Kubespray's roles need on the hosts."""
 RELEASES = "/var/cache/releases"
-"""The download directory on the hosts, preloaded with etcd. Kubespray's default is in /tmp, which is wiped at boot."""
+"""The directory on each host in which Kubespray finds the etcd release.
+
+Kubespray's default directory is not used, because it is under /tmp and is wiped at boot.
+"""
 ETCD_ROLE_ARGS = ("cluster.yml", "--tags", "etcd", "--skip-tags", "preinstall")
 """The ``ansible-playbook`` arguments that run Kubespray's etcd role."""
 

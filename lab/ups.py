@@ -51,7 +51,7 @@ def install(lab: Lab, name: str, cluster: str) -> None:
 
 
 def enable_handover(lab: Lab, name: str) -> None:
-    """Enable the units that run the shutdown outside the UPS daemon."""
+    """Enable the systemd units that run ``requorum shutdown`` on behalf of the UPS daemon."""
     lab.ssh(name, f"systemctl link {HOOK}.service && systemctl enable --now {HOOK}.path")
 
 

@@ -14,9 +14,9 @@ RECORDINGS = ("demo", "tutorial", *disasters.DISASTERS)
 @click.argument("names", nargs=-1, type=click.Choice(["all", *RECORDINGS]), metavar="[all|demo|tutorial|DISASTER]...")
 @click.option("--equal", is_flag=True, help="Confirm that pages edited in only one language need no new translation.")
 def main(names: tuple[str, ...], equal: bool) -> None:
-    """Regenerate the reference pages, and record the named pages again on a real etcd cluster.
+    """Regenerate the reference pages, and rebuild each named page by running its commands on a real etcd cluster.
 
-    The command fails if a translated page has changed in only one language.
+    Fails if a translated page has changed in only one language, unless --equal is given.
     """
     _write([commands.page(), messages.page(), errors.page(), *disasters.index()])
     for name in RECORDINGS if "all" in names else names:

@@ -66,7 +66,10 @@ _TEMPLATE_KINDS = {
     "Findings": {"Finding"},
     "Refusals": {"Refusal"},
 }
-"""The ``Template.kind`` values to take each section's hints from, because a code is unique only within its section."""
+"""The kinds of message template that supply the hints for each section of the page.
+
+Hints are looked up per section, because two sections can use the same reason code.
+"""
 
 
 def page() -> pages.Page:

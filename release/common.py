@@ -12,7 +12,7 @@ from lab.rootfs import BUILD_SECONDS
 ROOT = Path(__file__).parent.parent
 SUMMARY = "Recover a dead etcd cluster without losing anything that is still on disk."
 GLIBC = "2.28"
-"""The oldest supported glibc. Without this limit, the installer picks some wheels that require 2.34."""
+"""The oldest glibc version that the bundled wheels must support."""
 
 
 @functools.cache

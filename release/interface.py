@@ -24,7 +24,11 @@ _MODULES = ("requorum.errors", "requorum.inventory.ansible")
 
 
 class Contract(TypedDict):
-    """The features that a command or Python object offers, and the arguments that it requires."""
+    """The public interface of one command or Python object.
+
+    - ``offers``: the options, parameters and attributes that callers can rely on
+    - ``requires``: the arguments that callers must pass
+    """
 
     offers: list[str]
     requires: list[str]
@@ -95,7 +99,7 @@ def _command_contract(context: click.Context) -> Contract:
 
 
 def callable_contract(value: Any) -> Contract:
-    """Describe a function, or a class with its public attributes and methods."""
+    """Return the public interface of a function or class: its parameters, attributes and methods."""
     offers, requires = [], []
     callables = {"": value}
     if inspect.isclass(value):

@@ -13,7 +13,10 @@ from release import common
 PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
 MACHINES = ("x86_64", "aarch64")
 NO_WHEEL = {"3.15": ("pyyaml",)}
-"""The packages that lack a wheel, by Python version. They fall back to slower pure-Python code from an older wheel."""
+"""The packages that have no wheel for a given Python version.
+
+On that version, the .pyz uses the slower pure-Python code from a wheel built for an older Python.
+"""
 
 _ENTRY = f"""
 import os, sys

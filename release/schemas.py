@@ -26,7 +26,10 @@ from requorum.run.engine import registry
 
 RELEASED = Path(__file__).with_name("schemas.json")
 Shapes = dict[str, dict[str, list[str]]]
-"""The JSON types of each object's fields. Objects are keyed by schema and field path, so classes can be renamed."""
+"""The JSON types of each object's fields.
+
+Objects are keyed by schema name and field path, so renaming a Python class does not count as a schema change.
+"""
 
 
 def current_shapes() -> Shapes:
@@ -83,7 +86,7 @@ def _schema_of(cls: Any) -> str:
 
 
 def _variant(hints: dict[str, Any]) -> str:
-    """Return the fixed ``kind`` that distinguishes an object from the others in a union, if it has one."""
+    """Return the label ``<KIND>`` if an object's ``kind`` field has a fixed value, or else an empty string."""
     kinds = typing.get_args(hints.get("kind"))
     return f"<{kinds[0]}>" if len(kinds) == 1 else ""
 

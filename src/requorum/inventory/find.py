@@ -31,8 +31,9 @@ def open_inventory(
 ) -> Inventory:
     """Open the inventory at ``path``, or the default inventory in the current directory.
 
-    - ``hosts``: comma-separated host names. They filter the inventory at ``path``, or replace it if ``path`` is None.
-    - ``user``, ``key``: the ssh user and private key for hosts that do not set their own, as in Ansible.
+    - ``hosts``: comma-separated names of the hosts to use. If given without ``path``, no inventory file is read.
+    - ``user``: the ssh user for hosts that do not set their own.
+    - ``key``: the ssh private key for hosts that do not set their own.
     - ``cluster``: the etcd cluster to select if the hosts run several. The default is the main cluster.
     """
     if hosts and path is None:

@@ -176,7 +176,10 @@ def parse_accepted(accepted: Field) -> tuple[Accepted, ...]:
 
 
 def invalid_accepted_note(problem: str) -> str:
-    """Return the note for an invalid ``accepted`` entry. Unlike an error, a note cannot block a recovery."""
+    """Return a note saying that the inventory's list of accepted warnings is invalid and is ignored.
+
+    The problem is not raised as an error, because it must not block a recovery.
+    """
     return f"the list of accepted warnings is ignored: {problem}; {_ACCEPTED_EXAMPLE}"
 
 

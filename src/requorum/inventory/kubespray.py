@@ -146,10 +146,10 @@ class _VariableReader:
         return self.text(name).strip().lower() in TRUE
 
     def condition(self, name: str) -> bool:
-        """Return the truth value of a variable that Kubespray tests without ``| bool``.
+        """Return the truth value of a variable that Kubespray uses as a condition without the ``bool`` filter.
 
-        The effect of a string such as "false" depends on the Ansible version: 2.17 treats it as true, and 2.19 rejects
-        it. This method treats such a string as false and records a note.
+        A string such as "false" is read as false. It also produces a note for the operator, because Ansible 2.17 treats
+        such a string as true and 2.19 rejects it.
         """
         raw = self.host.variables.get(name)
         value = evaluate(raw, self.host)

@@ -1,7 +1,7 @@
 """Check the ownership and permissions of files that are discovered automatically, not specified by the operator.
 
-An inventory controls which programs run on this machine (``tools``, ``ssh_args``). Another user could plant one in a
-shared directory.
+An inventory can run programs on this machine through its ``tools`` and ``ssh_args`` settings. These checks keep
+requorum from loading an inventory that another user planted in a shared directory.
 """
 
 import grp

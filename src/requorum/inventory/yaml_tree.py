@@ -108,7 +108,7 @@ class _Composer:
         self.unique_anchors = unique_anchors
         self.values = 0
         self.anchors: dict[str, tuple[Node, int, int] | None] = {}
-        """Each anchor's node, height and number of values; None until the node is complete."""
+        """The node, nesting depth and value count for each YAML anchor, or None while its node is being parsed."""
 
     def document(self) -> Node | None:
         root = None
@@ -159,7 +159,7 @@ class _Composer:
 
     def alias(self, anchor: str, line: int, depth: int) -> tuple[Node, int]:
         if anchor not in self.anchors:
-            raise Malformed(f"invalid YAML: the alias *{anchor} has no anchor", line)
+            raise Malformed(f"invalid YAML: the alias *{anchor} refers to an undefined anchor", line)
         target = self.anchors[anchor]
         if target is None:
             raise OverLimit(f"the alias *{anchor} refers to a value that contains the alias itself", line)

@@ -20,8 +20,8 @@ _HINT = "Ansible rejects this configuration too; fix it, or set ANSIBLE_CONFIG t
 class Config:
     """Ansible's configuration, from environment variables and ``ansible.cfg``.
 
-    Each lookup takes the alternative names of one setting: environment variables, or ``section.key`` for the file. The
-    first name that is set wins, even if its value is empty.
+    A setting can have several names. Each is either an environment variable or a ``section.key`` in ``ansible.cfg``.
+    The accessors use the first name that is set, even if its value is empty.
     """
 
     env: Mapping[str, str]

@@ -11,9 +11,9 @@ from requorum.inventory import limits
 
 
 class Lister:
-    """A directory walker that limits the total entries and bytes of one inventory.
+    """A directory walker that limits the number and total size of an inventory's files.
 
-    Its methods raise OverLimit or UsageError.
+    Its methods raise OverLimit if a limit is exceeded, and UsageError if a directory cannot be read.
     """
 
     def __init__(self) -> None:
@@ -46,7 +46,7 @@ class Lister:
         return sorted(names, key=os.fsencode)
 
     def reserve(self, paths: Iterable[Path]) -> list[Path]:
-        """Add the sizes of ``paths`` to the inventory's total, and return the files that exceed the per-file limit."""
+        """Count files toward the inventory's total size limit. Skip and return any that exceed the per-file limit."""
         oversized = []
         for path in paths:
             with contextlib.suppress(OSError):  # reported when the file is read

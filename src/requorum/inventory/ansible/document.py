@@ -21,9 +21,9 @@ _RESOLVER: Any = yaml.resolver.Resolver()
 _CONSTRUCTOR = yaml.constructor.SafeConstructor()
 _SCALAR_TYPES = ("null", "bool", "int", "float", "timestamp", "binary")
 _MAX_DIGITS = 4300
-"""The maximum length of an integer literal, because parsing one takes quadratic time.
+"""The maximum length of a YAML integer. The limit is needed because parsing an integer takes quadratic time.
 
-Python applies the same limit to decimal integers, but not to YAML's base-60 integers.
+Python enforces the same limit for decimal integers, but that does not cover YAML's base-60 integers.
 """
 
 
@@ -136,7 +136,7 @@ class _Builder:
 
 def _key(node: Node) -> str:
     if not isinstance(node, ScalarNode):
-        raise Malformed("a key must be a string or a number", node.line)
+        raise Malformed("a YAML mapping key must be a string or a number", node.line)
     if _type(node) in ("str", "python/unicode", "value"):
         return node.text
     key = _scalar(node, unsafe=False)

@@ -71,7 +71,10 @@ class Groups:
         return name
 
     def add_hosts(self, names: Sequence[str], group: str, port: int, variables: Mapping[str, object]) -> None:
-        """Add hosts to a group and set their variables. As in Ansible, ``port`` applies only to new hosts."""
+        """Add hosts to a group and set their variables.
+
+        As in Ansible, ``port`` is ignored for hosts that are already in the inventory.
+        """
         if "" in names:
             raise Malformed("a host name cannot be empty")
         self._memberships.spend(len(names))
@@ -113,7 +116,11 @@ class Groups:
             ) from err
 
     def finalize(self, derived: DerivedGroups | None = None) -> None:
-        """Attach the top-level groups to ``all``, and populate ``ungrouped`` and the ``derived`` groups."""
+        """Complete the group memberships after all inventory files have been read.
+
+        Top-level groups become children of ``all``, and hosts without a group join ``ungrouped``. ``derived`` maps each
+        extra group to the groups whose hosts it should contain.
+        """
         targets = [(self.groups[self.add_group(name)], set(sources)) for name, sources in (derived or {}).items()]
         for name, group in self.groups.items():
             if name != ALL and not group.parents:

@@ -23,10 +23,10 @@ For a larger inventory, it runs only if the built-in reader may have missed host
 
 
 def load(path: Path, *, use_ansible: bool | None = None) -> AnsibleInventory:
-    """Read an inventory file or directory. Raises UsageError with the file name and line number.
+    """Read an inventory file or directory. Raises UsageError if it is missing or invalid.
 
-    ``use_ansible=True`` requires ``ansible-inventory``, and ``False`` forbids it. By default, the built-in reader is
-    used if Ansible is not installed, if Ansible fails, or if the inventory is large and static.
+    Set ``use_ansible`` to True to require ``ansible-inventory``, or to False to use only the built-in reader. By
+    default, Ansible is used unless it is not installed, it fails, or the inventory is large and static.
     """
     return load_with_groups(path, {}, use_ansible=use_ansible)
 

@@ -20,8 +20,8 @@ _MAPPED_IPV4 = ("::", "0:0:0:0:0:")
 def expand(pattern: str) -> tuple[list[str], int]:
     """Return the host names that a pattern expands to, and its port (0 if none).
 
-    Raises Malformed if the pattern is invalid. As in Ansible, a port is split off only if the rest is a valid host name
-    or address. Otherwise it is part of the name.
+    As in Ansible, a trailing ``:NUMBER`` counts as a port only if it follows a valid host name or address. Raises
+    Malformed if the pattern is invalid.
     """
     if "[" in pattern:
         limits.RANGE_PATTERN.check(len(pattern))

@@ -1,7 +1,7 @@
-"""The Ansible settings that affect how an inventory is read or how to connect to its hosts.
+"""The Ansible settings that control inventory parsing and host connections.
 
-The defaults are those of ansible-core 2.19, which reads the ``.ini`` files in an inventory directory. Version 2.16 and
-Kubespray's ansible.cfg ignore those files.
+The defaults follow ansible-core 2.19, so ``.ini`` files in an inventory directory are read. Ansible skips those files
+in version 2.16, or with Kubespray's ansible.cfg.
 """
 
 import os
@@ -16,9 +16,9 @@ from requorum.inventory.ansible.config_file import Config
 
 ALWAYS_IGNORED = r"^\.|^host_vars$|^group_vars$|^vars_plugins$"
 NULL_KNOWN_HOSTS = re.compile(r"""-o\s*(["']?)UserKnownHostsFile[ =]/dev/null\1(?=\s|$)""", re.IGNORECASE)
-"""The ssh option that disables known_hosts, as set in Kubespray's ansible.cfg.
+"""A pattern for the ssh option ``UserKnownHostsFile=/dev/null``, which Kubespray's ansible.cfg sets.
 
-requorum removes this option, because without known host keys every connection is either refused or unverified.
+requorum removes this option, because it prevents ssh from verifying host keys.
 """
 IGNORED_SUFFIXES = (".pyc", ".pyo", ".swp", ".bak", "~", ".rpm", ".md", ".txt", ".rst", ".orig", ".cfg", ".retry")
 _YAML_EXTENSIONS = (".yml", ".yaml", ".json")

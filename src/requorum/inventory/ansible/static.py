@@ -130,7 +130,7 @@ def _layers(
 
 
 def _check_size(layers: Iterable[_Variables], *, merge: bool) -> None:
-    """Raise OverLimit if ``layers`` hold too many variables in total. With ``merge``, include nested values."""
+    """Raise OverLimit if ``layers`` hold too many variables in total. Nested values count only if ``merge`` is set."""
     sizes: dict[int, int] = {}
 
     def nested_size(layer: _Variables) -> int:
