@@ -75,10 +75,27 @@ def describe_changes(journal: Journal) -> str:
         return f"no member's data was changed; {journal.plan.lost} {state}"
     moved = registry.data_moved(journal)
     data = "the old data was set aside and none of it is lost" if moved else "no member's data was changed"
-    fences = [step for phase in journal.plan.phases for step in phase.steps if step.kind == "fence"]
-    if not any(step.id in journal.begun for step in fences):
-        return f"{data}; this run has not fenced etcd yet"
-    return f"{data}; etcd is fenced on the members that were not started"
+    return f"{data}; {_describe_fences(journal)}"
+
+
+def _describe_fences(journal: Journal) -> str:
+    """Describe each member's fence according to the journal. A step that has not finished may have taken effect."""
+    steps = [step for phase in journal.plan.phases for step in phase.steps]
+    if not any(step.kind == "fence" and step.id in journal.begun for step in steps):
+        return "this run has not fenced etcd yet"
+    states = {step.member: "this run has not fenced etcd on {}" for step in steps if step.kind == "fence"}
+    for step in (step for step in steps if step.id in journal.begun):
+        done = step.id in journal.done
+        if step.kind == "fence":
+            states[step.member] = "etcd is fenced on {}" if done else "etcd may be fenced on {}"
+        elif step.kind == "configure" and done:
+            states[step.member] = "etcd is no longer fenced on {} and may be running"
+        elif step.kind in ("configure", "join anew"):  # a failed rejoin is also journaled as done
+            states[step.member] = "the fence may have been lifted on {}"
+    return "; ".join(
+        state.format(", ".join(name for name in states if states[name] == state))
+        for state in dict.fromkeys(states.values())
+    )
 
 
 def skip_blocker(journal: Journal, hosts: Collection[str]) -> str:
