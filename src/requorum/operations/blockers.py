@@ -159,6 +159,7 @@ class Blockers:
         if run in self._neighbours:
             cluster, live = self._neighbours[run]
             return "" if live else self.typed("status", "--cluster", cluster)
+        run = self._controlling_run(run, host)
         if run.startswith(MANUAL_FENCE_PREFIX):
             return self.typed("fence", "--lift")
         if self.is_unfinished(run):
@@ -177,6 +178,20 @@ class Blockers:
         if down and (etcd_fenced or (self.has_quorum and host in self.standing(run).hosts)):
             return self.way_back(down.name)
         return self.typed("fence", "--lift", *([] if self.standing(run).agreed else ["--run", run]))
+
+    def _controlling_run(self, run: str, host: str) -> str:
+        """Return the unfinished run that must end before the manual fence ``run`` is lifted, or else ``run`` itself."""
+        if not run.startswith(MANUAL_FENCE_PREFIX) or run in self._neighbours:
+            return run
+        for lock in self.locks:
+            # A partial rollback is done with the hosts that it has unlocked.
+            if (
+                self.is_unfinished(lock.run)
+                and not is_power_run(lock.run)
+                and (lock.host == host or self.standing(lock.run).state != journal.ROLLING_BACK)
+            ):
+                return lock.run
+        return run
 
     def way_back(self, member: str) -> str:
         """Return the command that puts a member back in service."""
@@ -214,14 +229,15 @@ class Blockers:
 
     def _fence_items(self) -> Iterator[Item]:
         for fence in self.fences:
+            origin = "manually" if fence.run.startswith(MANUAL_FENCE_PREFIX) else f"by {self.origin(fence.run)}"
             yield Item(
                 kind="fence",
                 host=fence.host,
                 run=fence.run,
-                what=f"{', '.join(fence.programs)} fenced by {self.origin(fence.run)}",
+                what=f"{', '.join(fence.programs)} fenced {origin}",
                 age_seconds=run_age(fence.run),
                 command=self.releasing(fence.run, fence.host, etcd_fenced=fence.of_etcd),
-                live=self.is_live(fence.run),
+                live=self.is_live(self._controlling_run(fence.run, fence.host)),
             )
 
     def _lock_items(self) -> Iterator[Item]:
