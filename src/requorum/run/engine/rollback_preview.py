@@ -5,9 +5,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.procedures.model import PlanHost, PlanMember, Step, dir_pairs, host_of, images_of
+from requorum.deployments import kinds
+from requorum.procedures.model import Plan, PlanHost, PlanMember, Step, dir_pairs, host_of, images_of
 from requorum.run.engine import registry, rollback, strays
 from requorum.run.history import data_extent
+from requorum.run.steps.common.stop_services import fences_of, inherited_fences
 from requorum.run.support.context import Context
 
 Verb = Literal["stop", "move", "restore", "start", "remove", "unpin", "unlock", "undo"]
@@ -54,7 +56,7 @@ def _step_actions(context: Context, step: Step) -> Iterator[Action]:
     plan = context.plan
     host = plan.host(host_of(plan, step))
     if step.kind in ("start services", "stop services"):
-        yield from _service_actions(host, start=step.kind == "stop services")
+        yield from _service_actions(plan, host, start=step.kind == "stop services")
     elif step.kind == "pin images":
         if not strays.on_hosts(context.journal, context.journal.absent):
             yield Action(host=host.name, action="unpin", what=", ".join(images_of(plan, host)))
@@ -68,9 +70,14 @@ def _step_actions(context: Context, step: Step) -> Iterator[Action]:
         yield Action(host=host.name, action="undo", what=registry.type_of(step).undo_title)
 
 
-def _service_actions(host: PlanHost, *, start: bool) -> Iterator[Action]:
+def _service_actions(plan: Plan, host: PlanHost, *, start: bool) -> Iterator[Action]:
+    restored = inherited_fences(plan) if start else frozenset()
+    fenced = [pod.program for pod in host.pods if restored.intersection(fences_of(pod))]
+    fenced += [service.unit for service in host.services if restored.intersection(fences_of(service))]
+    if fenced:
+        yield Action(host=host.name, action="restore", what=f"the earlier fence on {', '.join(fenced)}")
     units = [service.unit for service in host.services if service.wanted or not start]
-    if names := ", ".join([*(pod.program for pod in host.pods), *units]):
+    if names := ", ".join(name for name in (*(pod.program for pod in host.pods), *units) if name not in fenced):
         yield Action(host=host.name, action="start" if start else "stop", what=names)
 
 
@@ -92,10 +99,14 @@ def _data_actions(context: Context, step: Step, member: PlanMember) -> Iterator[
 
 
 def _unfence_actions(context: Context, member: PlanMember) -> Iterator[Action]:
-    if strays.on_hosts(context.journal, context.journal.absent):
+    removed = any(step.kind == "remove member" for step in context.begun_steps())
+    if (
+        member.deployment.fenced_by
+        or strays.on_hosts(context.journal, context.journal.absent)
+        or (removed and kinds.driver_for(member.deployment).STARTS_WHEN_UNFENCED)
+    ):
         yield Action(host=member.host, action="restore", what="etcd's configuration; etcd stays fenced")
         return
     yield Action(host=member.host, action="restore", what="etcd's configuration")
-    removed = any(step.kind == "remove member" for step in context.begun_steps())
-    if member.was_running and not member.deployment.fenced_by and not removed:
+    if member.was_running and not removed:
         yield Action(host=member.host, action="start", what="etcd")
