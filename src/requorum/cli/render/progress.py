@@ -14,7 +14,7 @@ from requorum.cli.terminal import console as terminal_console
 from requorum.cli.terminal import waiting
 from requorum.procedures.model import Step
 
-_MARKS = {"done": ("ok", "green"), "failed": ("failed", "bold red"), "undone": ("undone", "yellow")}
+_MARKS = {"done": ("ok", "green"), "failed": ("failed", "bold red"), "undone": ("ok", "green")}
 
 
 class TextProgress:
