@@ -28,6 +28,7 @@ class TextProgress:
         self.rows: dict[str, tuple[float, str, str, str]] = {}
         self.transfers: dict[str, tuple[float, str]] = {}
         self.asked_to_stop = threading.Event()
+        self.last_phase = 0
 
     def __enter__(self) -> Self:
         self.before = signal.signal(signal.SIGINT, self._stop)
@@ -54,8 +55,13 @@ class TextProgress:
         waiting.DISPLAY.rows = None
 
     def phase(self, number: int, of: int, title: str) -> None:
-        """Print the heading of a new phase."""
+        """Print the heading of a new phase, after a note about any phases that were skipped."""
         waiting.DISPLAY.rows = self._lines
+        first, last = self.last_phase + 1, number - 1
+        if first <= last:
+            skipped = f"phase {first} is" if first == last else f"phases {first} to {last} are"
+            self.console.print(f"{skipped} already done or not needed")
+        self.last_phase = number
         counter = f"{number}/{of} " if of else ""
         self.console.print(terminal_console.styled((f"{counter}{title}", "bold")))
 
