@@ -14,7 +14,7 @@ from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment
 from requorum.verdict.explain import rolled_back
-from requorum.verdict.explain.text import loss_text
+from requorum.verdict.explain.text import describe_source, loss_text
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,8 +106,8 @@ def prompt_text(context: Context) -> str:
         else ""
     )
     return (
-        f"{preamble}All checks are complete. Source {context.source.id} reached revision {built.revision} in a "
-        f"temporary etcd.{agreement}{modified}{mismatches}\n"
+        f"{preamble}All checks are complete. The recovery source ({describe_source(context.source)}) reached "
+        f"revision {built.revision} in a temporary etcd.{agreement}{modified}{mismatches}\n"
         f"The data of {names} will now be set aside (kept until cleanup) and replaced: "
         f"{loss_text(context.source.loss)}{exception}.{bump_note}"
     )

@@ -27,6 +27,7 @@ from requorum.run.support.disk_probe import WAL_FILE_BYTES
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment, line, quote
 from requorum.survey.readers import data_dir
+from requorum.verdict.explain.text import describe_source
 from requorum.workbench import audit, build
 from requorum.workbench.audit import Audit
 
@@ -142,7 +143,7 @@ def _audit_snapshot(context: Context, member: PlanMember, built: Path) -> Audit:
         reading.result()
     if audited.differ and not plan.named:
         raise Refused(
-            f"the snapshot built from {context.source.id} lacks data that is on other disks: "
+            f"the snapshot built from {describe_source(context.source)} lacks data that is on other disks: "
             f"{'; '.join(audited.differ)}",
             code="source-differs",
             changed=f"etcd is fenced on {', '.join(member.name for member in plan.members)}; no member's data was changed",
