@@ -92,6 +92,10 @@ def _describe_fences(journal: Journal) -> str:
             states[step.member] = "etcd is no longer fenced on {} and may be running"
         elif step.kind in ("configure", "join anew"):  # a failed rejoin is also journaled as done
             states[step.member] = "the fence may have been lifted on {}"
+    for name in states:
+        # If another machine worked on the run, only the member's own host has the member's journal lines.
+        if journal.plan.member(name).host in (*journal.absent, *journal.left_out):
+            states[name] = "the state of the fence on {} is unknown"
     return "; ".join(
         state.format(", ".join(name for name in states if states[name] == state))
         for state in dict.fromkeys(states.values())
