@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from requorum.abridge import group_subjects
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
+from requorum.deployments.run_names import is_power_run
 from requorum.reports.status import Item, Status
 from requorum.verdict.explain.summary import format_duration
 
@@ -12,18 +13,20 @@ _STYLES = {"unfinished-run": "bold red", "fence": "bold red", "lock": "yellow", 
 
 
 def print_status(report: Status, *, wide: bool) -> None:
-    """Print a line for each leftover fence, lock or other item. Identical items share a line unless ``wide`` is set."""
+    """Print the leftover fences, locks and other items, grouped by the command that clears them.
+
+    Identical items share a line unless ``wide`` is set.
+    """
     screen = console.console()
-    groups: dict[object, list[Item]] = {}
-    for item in report.items:
-        groups.setdefault(item if wide else (item.kind, item.run, item.what, item.command), []).append(item)
-    if not groups:
+    if not report.items:
         scope = "the hosts that could be read" if report.unreachable else "the hosts"
         screen.print(f"{report.cluster}: no leftover fences, locks or files on {scope}")
-    for group in groups.values():
-        screen.print(console.styled((f"{group[0].kind}: ", _STYLES.get(group[0].kind, "bold")), _describe_group(group)))
-        for path in group[0].paths if wide else ():
-            screen.print(f"  {path}", soft_wrap=True)
+    for position, command in enumerate(dict.fromkeys(item.command for item in report.items)):
+        if position:
+            screen.print("")
+        items = [item for item in report.items if item.command == command]
+        _print_items(screen, items, wide=wide)
+        screen.print(_advice(items[0]))
     for hosts, reason in group_subjects((host.host, host.why) for host in report.unreachable):
         screen.print(console.styled(("warning: ", "yellow"), f"{hosts}: {reason}"))
 
@@ -35,6 +38,16 @@ def describe_unfinished(item: Item) -> str:
     )
 
 
+def _print_items(screen: console.Screen, items: Sequence[Item], *, wide: bool) -> None:
+    groups: dict[object, list[Item]] = {}
+    for item in items:
+        groups.setdefault(item if wide else (item.kind, item.run, item.what), []).append(item)
+    for group in groups.values():
+        screen.print(console.styled((f"{group[0].kind}: ", _STYLES.get(group[0].kind, "bold")), _describe_group(group)))
+        for path in group[0].paths if wide else ():
+            screen.print(f"  {path}", soft_wrap=True)
+
+
 def _describe_group(group: Sequence[Item]) -> str:
     item, sizes = group[0], [other.size for other in group if other.size is not None]
     facts = [
@@ -43,10 +56,16 @@ def _describe_group(group: Sequence[Item]) -> str:
         *([render.format_size(sum(sizes))] if sizes else []),
     ]
     subject = f"{', '.join(other.host for other in group)}: " if item.host else "the run "
+    return f"{', '.join(facts)}: {subject}{item.what}"
+
+
+def _advice(item: Item) -> str:
     if not item.command:
-        advice = "wait for the run to finish"
-    elif item.command.startswith("requorum "):
-        advice = f"run `{item.command}`"
-    else:
-        advice = f"run as root on the host: {item.command}"
-    return f"{', '.join(facts)}: {subject}{item.what}; {advice}"
+        return "wait for the run to finish"
+    if not item.command.startswith("requorum "):
+        return f"run as root on the host: {item.command}"
+    if item.command.startswith(f"requorum resume {item.run}") and not is_power_run(item.run):
+        # Not every run can be rolled back, and the preview reports any refusal.
+        rollback = item.command.replace("resume", "rollback", 1)
+        return f"run `{item.command}` to continue, or `{rollback} --dry-run` to preview a rollback"
+    return f"run `{item.command}`"
