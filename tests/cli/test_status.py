@@ -53,7 +53,7 @@ def test_a_manual_fence_is_listed_until_its_command_lifts_it(requorum, elsewhere
     listed = items(elsewhere, three)
     assert [item["kind"] for item in listed] == ["fence"] * 3
     assert all(item["age_seconds"] >= 0 for item in listed)
-    assert len(elsewhere("status", "-i", three.inventory, code=0).out.splitlines()) == 1
+    assert len(elsewhere("status", "-i", three.inventory, code=0).out.splitlines()) == 2
     assert "fence-left" in finding_codes(elsewhere.json("check", "-i", three.inventory, code=1, answers=True), "danger")
     elsewhere(*words(listed[0]), code=0)
     assert items(elsewhere, three) == []
