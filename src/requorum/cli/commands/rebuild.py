@@ -92,7 +92,7 @@ def _print_report(rebuilt: RebuildResult) -> None:
 
     verdict = rebuilt.judged.verdict
     chosen = verdict.kind == "undecided" or rebuilt.report.source != verdict.source
-    print_verdict(rebuilt.judged.survey, verdict, named=rebuilt.report.source if chosen else None)
+    print_verdict(rebuilt.judged.survey, verdict, excluded_rules=False, named=rebuilt.report.source if chosen else None)
     screen, source, snapshot = console.console(), rebuilt.report.source, rebuilt.report.snapshot
     screen.print(
         "",

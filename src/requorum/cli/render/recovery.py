@@ -5,7 +5,7 @@ from requorum.abridge import grouped_warnings
 from requorum.cli import next_command, options
 from requorum.cli.render import common as render
 from requorum.cli.render import power as render_power
-from requorum.cli.render.verdict import print_verdict
+from requorum.cli.render.verdict import print_outcome, print_verdict
 from requorum.cli.terminal import console
 from requorum.procedures.recover import QUOTA_NOTE
 from requorum.reasons import reasons_of
@@ -14,6 +14,7 @@ from requorum.reports.runs import Recovery
 from requorum.run.engine import runbook
 from requorum.run.support import mirrors
 from requorum.shellwords import operand
+from requorum.verdict.explain.summary import summarize
 
 
 def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = False, commands: bool = False) -> None:
@@ -23,7 +24,12 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
         return
     chosen_source = proposal.plan.source if proposal.plan.named else None
     print_verdict(
-        proposal.survey, proposal.verdict, wide=wide, explain=explain or wide or commands, named=chosen_source
+        proposal.survey,
+        proposal.verdict,
+        wide=wide,
+        explain=explain or wide or commands,
+        excluded_rules=not commands,
+        named=chosen_source,
     )
     screen, plan = console.console(), proposal.plan
     screen.print()
@@ -56,6 +62,9 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
         screen.print(f"note: {mirrors.note(plan)}", soft_wrap=True)
     for warning in grouped_warnings(reasons_of(plan)):
         screen.print(f"warning: {warning}")
+    if commands and plan.kind != "replace member":  # the runbook has pushed the verdict off the screen
+        screen.print()
+        print_outcome(screen, proposal.verdict, summarize(proposal.survey, proposal.verdict, chosen_source))
 
 
 def report_recovery(report: Recovery, output: str) -> int:

@@ -31,6 +31,7 @@ def print_verdict(
     *,
     wide: bool = False,
     explain: bool = True,
+    excluded_rules: bool = True,
     following: str = "",
     needs: str = "",
     named: Source | None = None,
@@ -40,6 +41,7 @@ def print_verdict(
     """Print a verdict, followed by the members, the findings and the recovery sources.
 
     - ``explain``: print every detail, including the rule and reasoning behind the verdict.
+    - ``excluded_rules``: with ``explain``, also list the facts that exclude the other rules.
     - ``following``: the command to run next.
     - ``needs``: why the ``following`` command would be refused.
     - ``named``: the recovery source that the operator has chosen.
@@ -57,8 +59,20 @@ def print_verdict(
         notices=notices,
         wide=wide,
         explain=explain,
+        excluded_rules=excluded_rules,
     )
     page.print(page.choose_omissions() if one_screen and screen.is_terminal and not explain else _Detail(0))
+
+
+def print_outcome(screen: console.Screen, verdict: Verdict, headline: Headline) -> None:
+    """Print the first lines of the verdict screen: the verdict, its summary, the loss and the confidence."""
+    screen.print(console.styled("verdict: ", (verdict.kind, f"bold {_VERDICT_COLORS.get(verdict.kind, 'red')}")))
+    screen.print(f"  summary: {headline.description}")
+    if headline.loss:
+        # An unknown loss usually ends with the reason that the next line gives.
+        screen.print(console.styled("  loss: ", (headline.loss.removesuffix(f": {headline.reason}"), "bold")))
+    if headline.confidence not in ("seen", "undecided"):
+        screen.print(console.styled("  ", (headline.confidence, "bold"), f": {headline.reason}"))
 
 
 class _Detail(enum.Flag):
@@ -89,6 +103,7 @@ class _VerdictPage:
     notices: Sequence[str]
     wide: bool
     explain: bool
+    excluded_rules: bool
 
     def choose_omissions(self) -> _Detail:
         """Return the details to omit so that the page fits ``MAX_ROWS``, or comes as close to that as possible."""
@@ -118,7 +133,7 @@ class _VerdictPage:
         omitted = [label for print_section in sections for label in print_section(omit)]
         if self.explain:
             self.screen.print()
-            for fact, letters in describe_facts(verdict.rule_code):
+            for fact, letters in describe_facts(verdict.rule_code) if self.excluded_rules else ():
                 self.screen.item("- ", fact + (f" (excludes rule {', '.join(letters)})" if letters else ""))
             rule = f"{verdict.rule} ({verdict.rule_code})" if verdict.rule_code else verdict.rule
             for line in (f"rule {rule}: {rule_reason(verdict.rule_code)}", *verdict.proof):
@@ -139,14 +154,8 @@ class _VerdictPage:
         ):
             screen.print("The verdict is unchanged.")
             return []
-        screen.print(console.styled("verdict: ", (verdict.kind, f"bold {_VERDICT_COLORS.get(verdict.kind, 'red')}")))
-        screen.print(f"  summary: {headline.description}")
-        if headline.loss:
-            # An unknown loss usually ends with the reason that the next line gives.
-            screen.print(console.styled("  loss: ", (headline.loss.removesuffix(f": {reason}"), "bold")))
-        if headline.confidence not in ("seen", "undecided"):
-            screen.print(console.styled("  ", (headline.confidence, "bold"), f": {reason}"))
-        elif reason not in headline.description:
+        print_outcome(screen, verdict, headline)
+        if headline.confidence in ("seen", "undecided") and reason not in headline.description:
             if _Detail.RULE in omit:
                 omitted.append("the rule")
             else:
