@@ -178,8 +178,8 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
             )
         if member.known_deployment and member.known_deployment.fenced_by.startswith(MANUAL_FENCE_PREFIX):
             text = (
-                "etcd is fenced and cannot start; run `requorum fence --lift` to lift the fence, or recover the "
-                "cluster with `requorum recover`"
+                "etcd is fenced and cannot start; a recovery takes over the fence, so run `requorum fence --lift` "
+                "only if you want to continue without a recovery"
             )
             findings.append(Finding(code="fenced", level="warning", subject=member.name, text=text))
         if member.hindrance:
