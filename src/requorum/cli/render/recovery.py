@@ -49,7 +49,7 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
             )
         )
         screen.print(
-            f"plan {plan.run} for {plan.cluster} (etcd {plan.etcd_version}); run `{preview_command}` to see every command"
+            f"run {plan.run} for {plan.cluster} (etcd {plan.etcd_version}); use `{preview_command}` to see every command"
         )
         for number, phase in enumerate(plan.phases if explain or wide or plan.kind == "replace member" else (), 1):
             targets = ", ".join(step.who for step in phase.steps if step.who)
