@@ -89,6 +89,7 @@ def _print_report(rebuilt: RebuildResult) -> None:
     from requorum.procedures import authentication
     from requorum.reasons import reasons_of
     from requorum.verdict.explain.rolled_back import full_loss_text
+    from requorum.verdict.explain.text import describe_source
 
     verdict = rebuilt.judged.verdict
     chosen = verdict.kind == "undecided" or rebuilt.report.source != verdict.source
@@ -98,7 +99,7 @@ def _print_report(rebuilt: RebuildResult) -> None:
         "",
         f"{snapshot.path}: {render.format_size(snapshot.size)}, revision {snapshot.revision}, "
         f"hash {snapshot.hash}, sha256 {snapshot.sha256}",
-        f"built from {source.id}: {full_loss_text(rebuilt.judged.survey, source)}",
+        f"built from {describe_source(source)}: {full_loss_text(rebuilt.judged.survey, source)}",
         sep="\n",
         soft_wrap=True,
     )

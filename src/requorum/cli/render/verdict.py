@@ -14,7 +14,7 @@ from requorum.cli.terminal import console
 from requorum.evidence.model import SHORT_END, DbEvidence, MemberEvidence, Survey, Unknown
 from requorum.verdict import model
 from requorum.verdict.checks.members import is_inaccessible
-from requorum.verdict.explain.summary import Headline, summarize
+from requorum.verdict.explain.summary import Headline, describe_tie, summarize
 from requorum.verdict.model import Source, Verdict
 from requorum.verdict.rules import describe_facts, rule_reason
 
@@ -54,6 +54,7 @@ def print_verdict(
         survey=survey,
         verdict=verdict,
         headline=summarize(survey, verdict, named),
+        tie="" if named else describe_tie(survey, verdict),
         command=following,
         obstacle=needs,
         notices=notices,
@@ -80,6 +81,7 @@ class _Detail(enum.Flag):
 
     DAMAGE_POSITIONS = enum.auto()
     EXTRA_SOURCES = enum.auto()
+    TIE = enum.auto()
     INFO_FINDINGS = enum.auto()
     SNAPSHOT_LIST = enum.auto()
     RULE = enum.auto()
@@ -98,6 +100,7 @@ class _VerdictPage:
     survey: Survey
     verdict: Verdict
     headline: Headline
+    tie: str
     command: str
     obstacle: str
     notices: Sequence[str]
@@ -166,6 +169,8 @@ class _VerdictPage:
             omitted.append("data age")
         elif headline.age:
             screen.print(f"  age: {headline.age}")
+        if self.tie and _Detail.TIE not in omit:
+            screen.print(f"  tie: {self.tie}")
         if verdict.refusal:
             refusal = "; ".join(filter(None, [verdict.refusal, verdict.refusal_hint]))
             screen.print(console.styled("  refused: ", (refusal, "yellow")))

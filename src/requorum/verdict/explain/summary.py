@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from requorum.evidence.model import Survey
+from requorum.grammar import join_names
 from requorum.verdict import model
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import describe_source, loss_text
@@ -59,6 +60,27 @@ def summarize(survey: Survey, verdict: Verdict, named: Source | None = None) -> 
         confidence="probable" if verdict.probable else "seen",
         reason=_QUICK_SURVEY if verdict.probable else rule_reason(verdict.rule_code),
     )
+
+
+def describe_tie(survey: Survey, verdict: Verdict) -> str:
+    """Name the other members that have a source with the same loss as the recommended one, or return an empty string.
+
+    Equal upper bounds are not a tie, because the actual losses may differ.
+    """
+    best = verdict.source
+    if verdict.kind != model.REBUILD or best is None or not (best.loss.exact or best.loss.at_most == 0):
+        return ""
+    tied = {
+        source.member
+        for source in verdict.sources
+        if source.kind != model.SNAPSHOT
+        and source.member not in ("", best.member)
+        and source.loss.known
+        and not source.last_resort
+        and source.revision == best.revision
+        and rolled_back.full_loss_text(survey, source) == rolled_back.full_loss_text(survey, best)
+    }
+    return f"the same loss is predicted for the data on {join_names(sorted(tied))}" if tied else ""
 
 
 def _summarize_recovery(
