@@ -180,10 +180,7 @@ def state_of(findings: Sequence[Finding]) -> State:
 
 def _healthy_summary(survey: Survey, proof: Proof | None) -> str:
     count = len(survey.members)
-    status = (
-        f"{count} members are serving with the same revision and hash" if proof and count > 1 else "etcd is serving"
-    )
-    return f"{status}, and the cluster is recoverable"
+    return f"{count} members are serving with the same revision and hash" if proof and count > 1 else "etcd is serving"
 
 
 def _member_findings(member: MemberEvidence, survey: Survey) -> list[Finding]:

@@ -15,7 +15,7 @@ from requorum.verdict.model import Finding
 
 _COLORS = {"ok": "green", "warning": "yellow", "critical": "bold red"}
 _RESULTS = {
-    "warning": "no critical problems were found; review the warnings above",
+    "warning": "review the problems marked 'warning' above; none is critical",
     "critical": "fix the problems marked 'danger' above",
 }
 """The last line of the check report for each overall state other than "ok"."""

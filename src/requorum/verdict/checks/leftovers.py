@@ -100,7 +100,10 @@ def _check_member(
         yield (
             "run-keeps-data",
             "info",
-            f"data set aside by run {_join_abridged(kept)} is still on disk; `requorum status` lists the paths",
+            (
+                f"data set aside by {'run' if len(kept) == 1 else 'runs'} {_join_abridged(kept)} is still on disk; "
+                "`requorum status` lists the paths"
+            ),
         )
     yield from _check_files(member, leftovers)
     if leftovers.unread:
