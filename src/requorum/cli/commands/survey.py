@@ -12,6 +12,7 @@ from requorum.errors import UsageError
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import HostSelection
+    from requorum.reports.status import Item
 
 
 @click.command()
@@ -57,7 +58,7 @@ def survey(
     from requorum.operations.blockers import Blockers
 
     command = obstacle = ""
-    notices: list[str] = []
+    unfinished: list[Item] = []
     source_options = options.source_args(snapshots=snapshots, seen_revision=seen_revision)
     if saved:
         report = operation.assess(operation.load(saved), seen_revision)
@@ -82,7 +83,6 @@ def survey(
                 for item in Blockers(access, report, options.selection_args(where)).items()
                 if item.kind == "unfinished-run"
             ]
-        notices = [f"unfinished: {render_status.describe_unfinished(item)}" for item in unfinished]
         next_command.save_completions(report.survey, report.verdict)
         if not options.is_machine_readable(output):
             from requorum.operations import plan
@@ -95,8 +95,8 @@ def survey(
                     report.survey, report.verdict, options.selection_args(where, powered_off), source_options
                 )
     if options.is_machine_readable(output):
-        for notice in notices:
-            console.console(err=True).print(notice)
+        for item in unfinished:
+            console.console(err=True).print(f"unfinished: {render_status.describe_unfinished(item)}")
         render.print_data(report, output, [source.id for source in report.verdict.sources])
     else:
         wide = output == "wide"
@@ -107,6 +107,6 @@ def survey(
             explain=explain or wide,
             following=command,
             needs=obstacle,
-            notices=notices,
+            unfinished=unfinished,
             one_screen=True,
         )

@@ -12,10 +12,13 @@ from requorum.cli.render import finding_groups, repeats, source_list
 from requorum.cli.render.common import new_table
 from requorum.cli.terminal import console
 from requorum.evidence.model import SHORT_END, DbEvidence, MemberEvidence, Survey, Unknown
+from requorum.reports.status import Item
+from requorum.shellwords import quote
 from requorum.verdict import model
+from requorum.verdict.checks.leftovers import set_aside_paths
 from requorum.verdict.checks.members import is_inaccessible
 from requorum.verdict.explain.summary import Headline, describe_tie, summarize
-from requorum.verdict.model import Source, Verdict
+from requorum.verdict.model import Finding, Source, Verdict
 from requorum.verdict.rules import describe_facts, rule_reason
 
 MAX_SOURCES = 3
@@ -35,7 +38,7 @@ def print_verdict(
     following: str = "",
     needs: str = "",
     named: Source | None = None,
-    notices: Sequence[str] = (),
+    unfinished: Sequence[Item] = (),
     one_screen: bool = False,
 ) -> None:
     """Print a verdict, followed by the members, the findings and the recovery sources.
@@ -45,7 +48,7 @@ def print_verdict(
     - ``following``: the command to run next.
     - ``needs``: why the ``following`` command would be refused.
     - ``named``: the recovery source that the operator has chosen.
-    - ``notices``: lines to print above the verdict, such as a warning about an unfinished run.
+    - ``unfinished``: unfinished runs to report above the verdict, in place of the findings about them.
     - ``one_screen``: on a terminal, omit details to fit ``MAX_ROWS``. Do not use this before a confirmation prompt.
     """
     screen = console.console()
@@ -57,7 +60,7 @@ def print_verdict(
         tie="" if named else describe_tie(survey, verdict),
         command=following,
         obstacle=needs,
-        notices=notices,
+        unfinished=unfinished,
         wide=wide,
         explain=explain,
         excluded_rules=excluded_rules,
@@ -103,7 +106,7 @@ class _VerdictPage:
     tie: str
     command: str
     obstacle: str
-    notices: Sequence[str]
+    unfinished: Sequence[Item]
     wide: bool
     explain: bool
     excluded_rules: bool
@@ -130,8 +133,8 @@ class _VerdictPage:
     def print(self, omit: _Detail) -> None:
         """Print the page without the details in ``omit``, and end with a line that lists what was omitted."""
         verdict = self.verdict
-        for notice in self.notices:
-            self.screen.print(notice)
+        for item in self.unfinished:
+            self._print_unfinished(item)
         sections = (self._print_headline, self._print_members, self._print_findings, self._print_sources)
         omitted = [label for print_section in sections for label in print_section(omit)]
         if self.explain:
@@ -148,6 +151,25 @@ class _VerdictPage:
     def _separate(self, omit: _Detail) -> None:
         if _Detail.BLANK_LINES not in omit:
             self.screen.print()
+
+    def _finding_about(self, item: Item) -> Finding | None:
+        findings = (finding for finding in self.verdict.findings if finding.code == "run-unfinished")
+        return next((finding for finding in findings if finding.text.startswith(f"run {item.run} ")), None)
+
+    def _print_unfinished(self, item: Item) -> None:
+        text = f"run {item.run} {item.what}"
+        if danger := self._finding_about(item):
+            text = f"{danger.subject}: {text} and has set data aside in {set_aside_paths(self.survey, item.run)}"
+        if not item.command:
+            advice = "wait for the run to finish"
+        elif item.command == self.command and not self.verdict.refusal:
+            advice = "finish the run with the command marked 'next'"
+        else:
+            advice = f"finish the run with `{item.command}`"
+        if danger and item.command.startswith("requorum resume "):
+            advice += f", or put the data back with `requorum rollback {quote(item.run)}`"
+        label = ("danger: ", finding_groups.LEVEL_STYLES["danger"]) if danger else "unfinished: "
+        self.screen.print(console.styled(label, f"{text}; before you act on the verdict below, {advice}"))
 
     def _print_headline(self, omit: _Detail) -> list[str]:
         screen, verdict, headline = self.screen, self.verdict, self.headline
@@ -202,7 +224,10 @@ class _VerdictPage:
         return omitted
 
     def _print_findings(self, omit: _Detail) -> list[str]:
-        complete = [finding for finding in self.verdict.findings if repeats.should_print(finding)]
+        reported = [self._finding_about(item) for item in self.unfinished]
+        complete = [
+            finding for finding in self.verdict.findings if finding not in reported and repeats.should_print(finding)
+        ]
         if not self.explain:
             complete = finding_groups.generalize_paths(self.survey, complete)
         shown = complete

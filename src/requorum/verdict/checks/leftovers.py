@@ -203,13 +203,18 @@ def _check_directory(member: MemberEvidence, directory: LeftoverDir) -> tuple[Fi
 def _unfinished_run_findings(survey: Survey) -> Iterator[Finding]:
     """Yield a finding for each run that has set data aside and was neither finished nor rolled back."""
     for name, records in _runs_holding_data(survey).items():
-        paths = _join_abridged([*dict.fromkeys(f"{run.path}/{run.holds[0]}" for _, run in records)])
         subject = ", ".join(dict.fromkeys(member.name for member, _ in records))
         text = (
-            f"run {name} has not finished ({records[0][1].state}) and has set data aside in "
-            f"{paths}; {_unfinished_run_hint(name, records)}"
+            f"run {name} has not finished and has set data aside in {set_aside_paths(survey, name)}; "
+            f"{_unfinished_run_hint(name, records)}"
         )
         yield Finding(code="run-unfinished", level="danger", subject=subject, text=text)
+
+
+def set_aside_paths(survey: Survey, run: str) -> str:
+    """List the paths in which an unfinished run has set data aside, or return an empty string if there are none."""
+    records = _runs_holding_data(survey).get(run, ())
+    return _join_abridged([*dict.fromkeys(f"{record.path}/{record.holds[0]}" for _, record in records)])
 
 
 def _unfinished_run_hint(run: str, records: Sequence[tuple[MemberEvidence, LeftoverRun]]) -> str:
