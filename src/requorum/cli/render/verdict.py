@@ -16,7 +16,7 @@ from requorum.reports.status import Item
 from requorum.shellwords import quote
 from requorum.verdict import model
 from requorum.verdict.checks.leftovers import set_aside_paths
-from requorum.verdict.checks.members import is_inaccessible
+from requorum.verdict.checks.members import describe_unusable, is_inaccessible
 from requorum.verdict.explain.summary import Headline, describe_tie, summarize
 from requorum.verdict.model import Finding, Source, Verdict
 from requorum.verdict.rules import describe_facts, rule_reason
@@ -284,9 +284,9 @@ def _file_state(survey: Survey, member: MemberEvidence) -> str:
     if is_inaccessible(survey, member):
         return "not read" if member.reachable else "unreachable"
     problems = []
-    for name, file in (("WAL", member.wal), ("db", member.readable_db)):
-        if file is None:
-            problems.append(f"no {name}")
+    for name, file in (("WAL", member.log), ("db", member.db)):
+        if isinstance(file, Unknown):
+            problems.append(describe_unusable(name, file))
         elif file.faults:
             problems.append(f"{name} damaged")
         elif isinstance(file, DbEvidence):

@@ -43,6 +43,15 @@ def is_inaccessible(survey: Survey, member: MemberEvidence) -> bool:
     return not member.reachable or member.host in unreachable_hosts or denied or config_unknown
 
 
+def describe_unusable(part: str, evidence: Unknown) -> str:
+    """Return a label such as "no db" or "db unreadable". ``part`` is "db" or "WAL"."""
+    if evidence.code in ("invalid", "empty"):
+        return f"{part} unusable"
+    if evidence.code in ("io-error", "denied", "failed"):
+        return f"{part} unreadable"
+    return f"{part} not read" if evidence.code == "changed" else f"no {part}"
+
+
 def certificate_faults(member: MemberEvidence) -> tuple[tuple[str, str], ...]:
     """Check a member's certificates against its host's clock, and return the severity and message of each problem."""
     return tuple((finding.level, finding.text) for finding in certificate_findings(member))
@@ -251,7 +260,7 @@ def _file_findings(member: MemberEvidence, *, unseen: bool) -> list[Finding]:
         if isinstance(evidence, Unknown):
             if evidence.unknown and (part == "db" or member.readable_db):
                 unread = unseen or evidence.code == "changed"
-                text = f"{f'{part} not read' if unread else f'no {part}'}: {evidence.unknown}"
+                text = f"{f'{part} not read' if unread else describe_unusable(part, evidence)}: {evidence.unknown}"
                 findings.append(
                     Finding(
                         code=_NOT_READ[part] if unread else _MISSING[part],
