@@ -26,6 +26,7 @@ from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import precheck
 from requorum.run.state import journal
 from requorum.verdict import model
+from requorum.verdict.explain.summary import summarize
 
 
 @dataclass(slots=True)
@@ -220,6 +221,8 @@ def _choose_action(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
             return [*args, "--source", chosen]
         raise _canceled_error("survey", "--explain", *answers.recovery_args)
     _check_recovery(answers, judged)
+    headline = summarize(judged.survey, verdict)
+    _print(f"Summary: {headline.description}", f"Loss: {headline.loss}")
     if not _ask_yes_no("Recover the cluster as described above? You can roll back later."):
         raise _canceled_error(*args)
     return args
