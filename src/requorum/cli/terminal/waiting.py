@@ -49,7 +49,7 @@ class Display:
         self._fd = fd
         self._can_erase = os.environ.get("TERM", "dumb").lower() not in ("", "dumb", "unknown")
         # click reads every answer through one of these two, so no prompt has to know about the display.
-        click.termui.visible_prompt_func = self._around_prompt(click.termui.visible_prompt_func)
+        click.termui.visible_prompt_func = self._around_prompt(click.termui.visible_prompt_func, visible=True)
         click.termui.hidden_prompt_func = self._around_prompt(click.termui.hidden_prompt_func)  # type: ignore[assignment]
         atexit.register(self._stop)  # after Python has waited for the other threads
         threading.Thread(target=self._keep_drawing, daemon=True).start()
@@ -71,13 +71,17 @@ class Display:
             if terminal and data:
                 self._line_open = not data.endswith(b"\n")
 
-    def _around_prompt(self, read: Callable[[str], str]) -> Callable[[str], str]:
+    def _around_prompt(self, read: Callable[[str], str], *, visible: bool = False) -> Callable[[str], str]:
         def prompt(question: str) -> str:
             with self._lock:
                 self._erase()
                 self._holds += 1
             try:
                 return read(question)
+            except (KeyboardInterrupt, EOFError):
+                if visible:  # click ends the line only after a hidden prompt
+                    self._write("\n")
+                raise
             finally:
                 with self._lock:
                     self._holds -= 1
