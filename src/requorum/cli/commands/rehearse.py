@@ -147,7 +147,8 @@ def _print_results(version: str, results: list[Result], output: str) -> None:
         return
     table = render.new_table("scenario", "verdict", "source", ">acked", ">lost", ">predicted", ">down", "", gap=1)
     for result in results:
-        predicted = "unknown" if result.predicted_lost_max is None else f"<= {result.predicted_lost_max}"
+        bound = result.predicted_lost_max
+        predicted = "unknown" if bound is None else f"<= {bound}" if bound else "0"
         table.add_row(
             result.name,
             result.verdict,
