@@ -132,7 +132,7 @@ def check_wals(
             excluded[member.name] = exclusion
     candidates = [member for member in with_wals if member.name not in excluded]
     committed = max(map(known_commit, with_wals), default=0)
-    # A rolled-back data dir lacks a committed entry like a recreated one, unless a leftover directory still has that entry.
+    # A reverted data dir lacks a committed entry like a recreated one, unless a leftover directory still has that entry.
     lacking = recreated | {
         member.name
         for member in with_wals
