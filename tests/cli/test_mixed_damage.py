@@ -1,6 +1,7 @@
 """Survey and rebuild copied data dirs that are all damaged or that contradict each other."""
 
 import json
+import re
 from pathlib import Path
 from random import Random
 
@@ -58,7 +59,8 @@ def test_complete_wal_rebuilds_without_a_db(requorum: Requorum, disks: Path, etc
         damage.db_gone(path, Random(1))
     words = ("rebuild", *dirs_of(disks), "-o", tmp_path / "out.db", "--etcd-dir", etcd_dir)
     output = requorum(*words, code=0, seconds=60).out
-    assert "log from its first entry: no write lost" in " ".join(output.split())
+    assert re.search(r"built from the WAL entries of .+: no write lost", output)
+    assert "excludes rule" not in output
 
 
 def test_two_conflicting_dbs_without_wals_need_a_chosen_source(
@@ -87,7 +89,7 @@ def test_wal_decides_between_two_conflicting_dbs(
     out = tmp_path / "out.db"
     output = requorum("rebuild", path, other, "-o", out, "--etcd-dir", etcd_dir, code=0, seconds=60).out
     assert "data does not match the WAL entries" in " ".join(output.split())
-    assert f"from {path.parent.name}: db + own log" in output or f"on {path.parent.name}'s db" in output
+    assert f"built from {path.parent.name}'s db and " in output
     assert out.exists()
 
 

@@ -30,6 +30,8 @@ def test_guides_a_full_recovery_and_shows_each_command(requorum: Requorum, one: 
     typed = [line for line in shown.splitlines() if line.startswith("$ ")]
     assert typed == [f"$ requorum {words} -i {one.inventory}" for words in ("survey --verify", "recover", "check")]
     assert (shown.count("verdict: "), shown.count("WAL term/index")) == (1, 1)
+    assert shown.partition("Recover the")[0].splitlines()[-1].startswith("Loss: ")
+    assert f"run {requorum.run_name()} for " in shown
     assert shown.splitlines()[-1].startswith("Done.")
     assert one.revision() > 100
 

@@ -175,6 +175,13 @@ def _write_to_lone_member(grown: Cluster, entries: int) -> None:
     grown.kill()
 
 
+def test_plan_ends_with_the_verdict_and_loss(requorum: Requorum, one: Cluster) -> None:
+    output = requorum("plan", "-i", one.inventory, code=0).out
+    lines = output.splitlines()
+    assert lines[-6:-2] == lines[:4]
+    assert "excludes rule" not in output
+
+
 def test_db_without_a_wal_is_rebuilt(requorum: Requorum, one: Cluster) -> None:
     shutil.rmtree(one.data / "member" / "wal")
     output = _one_line(requorum("plan", "-i", one.inventory, code=0).out)

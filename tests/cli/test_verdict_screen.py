@@ -14,7 +14,9 @@ from requorum.cli import next_command
 from requorum.cli.registry import cli
 from requorum.cli.render.verdict import print_verdict
 from requorum.cli.terminal import host_options
+from requorum.evidence.model import Unknown
 from requorum.rehearsal import damage
+from requorum.reports.status import Item
 from requorum.verdict.decide import decide
 from requorum.verdict.explain.summary import summarize
 from requorum.verdict.model import Finding
@@ -22,9 +24,14 @@ from tests.fixtures import archive, store
 from tests.property.lives.evidence import survey_of
 from tests.property.lives.history import generate_cluster
 from tests.property.lives.scenarios import generate_scenario
+from tests.unit import evidence
+from tests.unit.test_leftovers import UNFINISHED_RUN, with_leftovers
 
 ROWS = 23
 """The shell prompt takes the last row."""
+INTERRUPTED = Item(
+    kind="unfinished-run", host="", run="R-1", what="was interrupted", age_seconds=0, command="requorum resume R-1"
+)
 
 
 class Terminal(io.StringIO):
@@ -182,9 +189,39 @@ def test_the_screen_overflows_rather_than_hide_a_risk_or_refusal(level, code):
     assert "refused: wrong version; install 3.5" in screen
 
 
+@pytest.mark.parametrize("refusal", ["", "wrong version"])
+def test_an_unfinished_run_is_reported_once_as_a_danger(refusal):
+    survey = evidence.survey(*(with_leftovers(number, runs=(UNFINISHED_RUN,)) for number in (1, 2, 3)))
+    verdict = replace(decide(survey), refusal=refusal)
+    screen = screen_of(survey, verdict, unfinished=[INTERRUPTED], following=INTERRUPTED.command)
+    assert screen.startswith("danger: m1, m2, m3: run R-1 was interrupted")
+    for text in ("run R-1", "/w/R-1/old", "requorum resume R-1", "requorum rollback R-1"):
+        assert screen.count(text) == 1, screen
+
+
+@pytest.mark.parametrize(
+    ("code", "label"), [("absent", "no {}"), ("invalid", "{} unusable"), ("io-error", "{} unreadable")]
+)
+@pytest.mark.parametrize(("field", "name"), [("db", "db"), ("log", "WAL")])
+def test_only_an_absent_file_is_reported_as_missing(code, label, field, name):
+    member = replace(evidence.sound(3), tail=evidence.GONE, **{field: Unknown(code=code, unknown="cause")})
+    survey = evidence.survey(evidence.sound(1), evidence.sound(2), member)
+    assert screen_of(survey, decide(survey)).count(label.format(name)) == 2
+
+
+@pytest.mark.parametrize(("index", "tied"), [(100, True), (90, False)])
+def test_a_member_with_the_same_loss_is_named(index, tied):
+    survey = evidence.survey(evidence.sound(1), evidence.member(2, evidence.db(index), evidence.GONE), evidence.lost(3))
+    screen = screen_of(survey, decide(survey))
+    assert screen.startswith("verdict: rebuild")
+    assert ("  tie: " in screen) == tied, screen
+
+
 def test_notices_and_obstacles_are_kept_and_count_toward_the_height():
-    notice, obstacle = "unfinished: " + "run " * 50, "m5 is unreachable " * 18
-    screen = screen_of(*crowded("warning", "clock-skew"), notices=[notice], needs=obstacle)
+    notice, obstacle = "was interrupted " * 6, "m5 is unreachable " * 18
+    screen = screen_of(
+        *crowded("warning", "clock-skew"), unfinished=[replace(INTERRUPTED, what=notice)], needs=obstacle
+    )
     assert height(screen) <= ROWS
     assert all(shows(screen, text) for text in (notice, obstacle, "warning: m1", "--explain"))
 

@@ -2,6 +2,7 @@
 
 import json
 import re
+import signal
 
 import pytest
 
@@ -22,6 +23,15 @@ def hosts(requorum, tmp_path):
     slow_hosts.hold_sudo()
     yield slow_hosts
     slow_hosts.release_sudo()
+
+
+def test_ctrl_c_at_a_prompt_starts_a_new_line(requorum):
+    with Terminal(argv("on-call"), requorum.env) as terminal:
+        terminal.expect("Inventory or hosts: ")
+        terminal.child.send_signal(signal.SIGINT)
+        code, lines = terminal.end()
+    assert code == 130
+    assert "error: interrupted" in lines
 
 
 def test_a_slow_sudo_is_named_on_terminals_only(requorum, hosts, tmp_path):
