@@ -70,8 +70,11 @@ def evaluate_snapshots(
             sources.append(replace(_snapshot_source(snapshot, db, unknown, FALLBACK_BUMP), last_resort=True))
             continue
         if lead > 0:
+            revisions = format_count(lead, "revision")
             findings.append(
-                _ahead_finding(snapshot, f"up to {lead}" if disk_revision < baseline.state.revision else str(lead), run)
+                _ahead_finding(
+                    snapshot, f"up to {revisions}" if disk_revision < baseline.state.revision else revisions, run
+                )
             )
             ahead = max(ahead, lead)
             shared = shared_revision or (1 if survey.verified else disk_revision)  # an empty store is at revision 1
@@ -130,7 +133,7 @@ def _ahead_finding(snapshot: SnapshotEvidence, revisions: str, run: str) -> Find
         )
         return Finding(code="snapshot-ahead", level="info", subject=snapshot.path, text=text)
     text = (
-        f"the snapshot is {format_count(revisions, 'revision')} ahead of every disk; the disks may "
+        f"the snapshot is {revisions} ahead of every disk; the disks may "
         "have lost data or been restored "
         "from an older backup"
     )
