@@ -106,7 +106,7 @@ def test_recovery_compacts_history_that_fills_the_quota(version: str, requorum: 
     clusters.corrupt_wal(full.first)
     before = full.configs(), full.disks()
     output = recover_and_check(requorum, full).out
-    assert "now accepts them again" in output
+    assert "Writes are now accepted again" in output
     assert "was compacted" in output
     for member in full.members:
         assert f"quota-backend-bytes: {QUOTA}\n" in member.config.read_text()

@@ -56,7 +56,7 @@ def test_wal_with_only_a_snapshot_is_accepted() -> None:
 
 def test_entries_only_in_another_wal_are_detected() -> None:
     evidence = damaged_wals(120)
-    assert "lacks 20 entries that still exist on m3," in cross_check_source(
+    assert "lacks 20 entries found on m3," in cross_check_source(
         evidence, source_with_loss(evidence, "m1: db + own log")
     )
 
@@ -64,7 +64,7 @@ def test_entries_only_in_another_wal_are_detected() -> None:
 def test_failed_transaction_counts_unless_a_replay_proves_it_wrote_nothing() -> None:
     evidence = damaged_wals(101)
     name = "m1: db + own log"
-    assert "lacks 1 entries that still exist on m3," in cross_check_source(evidence, source_with_loss(evidence, name))
+    assert "lacks 1 entry found on m3," in cross_check_source(evidence, source_with_loss(evidence, name))
     tail = ReplayResult(
         from_index=90, to_index=101, to_term=2, revision=100, writes=(IndexRange(first=91, last=100),), doubts=()
     )
@@ -82,7 +82,7 @@ def test_failed_transaction_counts_unless_a_replay_proves_it_wrote_nothing() -> 
         "m2 has the same entry, so the replay of m3's WAL covers it"
     )
     other = dataclasses.replace(both, forks=(Fork(index=101, term=2, groups=(("m2",), ("m3",))),))
-    assert "lacks 1 entries that still exist on m2," in cross_check_source(other, source_with_loss(known, name)), (
+    assert "lacks 1 entry found on m2," in cross_check_source(other, source_with_loss(known, name)), (
         "m2's is another entry"
     )
     doubtful = dataclasses.replace(merged, tail=dataclasses.replace(tail, doubts=("a range",)))
@@ -144,7 +144,7 @@ def test_deposed_leaders_entry_below_the_base_db_is_ignored() -> None:
 def test_start_without_the_newest_wal_is_detected() -> None:
     evidence = survey(sound(1), sound(2), member(3, db(90), log(3, 110, terms=[(1, 2), (101, 3)], hole=4, commit=99)))
     start = StartAsIs(members=("m1", "m2"), first=("m1", "m2"), left_behind=(), revision=100)
-    assert "lacks 10 entries that still exist on m3," in cross_check_start(evidence, start)
+    assert "lacks 10 entries found on m3," in cross_check_start(evidence, start)
     whole = survey(sound(1), sound(2), sound(3))
     assert cross_check_start(whole, start) == ""
 
@@ -154,7 +154,7 @@ def test_start_without_the_newest_wal_is_detected() -> None:
     [
         ((100, 100, 100), ""),
         ((100, 100, 103), "m4,"),
-        ((100, 103, 103), "m1 and m3 and m4,"),
+        ((100, 103, 103), "m1, m3 and m4,"),
     ],
 )
 def test_entries_of_a_removed_leader_count_only_if_a_quorum_may_have_them(
@@ -170,23 +170,21 @@ def test_entries_of_a_removed_leader_count_only_if_a_quorum_may_have_them(
     ]
     evidence = survey(removed, *rest)
     refusal = cross_check_source(evidence, source_with_loss(evidence, "m2: db + own log"))
-    assert refusal.partition(" still exist on ")[2].startswith(holders)
+    assert refusal.partition(" found on ")[2].startswith(holders)
     assert bool(refusal) == bool(holders)
     if not holders:
         assert decide(evidence).kind == "start as is"
     unread = [dataclasses.replace(member, log=Unknown(unknown="it cannot be read")) for member in rest[1:]]
     evidence = survey(removed, rest[0], *unread)
     refusal = cross_check_source(evidence, source_with_loss(evidence, "m2: db + own log"))
-    assert "lacks 3 entries that still exist on m1," in refusal, (
-        "too few readable WALs show that a quorum lacks the entries"
-    )
+    assert "lacks 3 entries found on m1," in refusal, "too few readable WALs show that a quorum lacks the entries"
     lossy = []
     for voter in rest:
         assert isinstance(voter.log, LogEvidence)
         lossy.append(dataclasses.replace(voter, log=dataclasses.replace(voter.log, commit=voter.log.last_index + 1)))
     evidence = survey(removed, *lossy)
     refusal = cross_check_source(evidence, source_with_loss(evidence, "m2: db + own log"))
-    assert "lacks 3 entries that still exist on m1" in refusal, (
+    assert "lacks 3 entries found on m1" in refusal, (
         "a WAL that ends before its commit index may have lost further entries"
     )
 

@@ -75,7 +75,10 @@ def _locate(path: Path | None) -> Path:
     if path is None:
         raise UsageError(
             "no inventory was specified",
-            hint="use `-i FILE` or `--hosts A,B,C`, or run `requorum survey DIR…` to read local data dirs",
+            hint=(
+                "use `-i FILE` or `--hosts A,B,C`; without hosts, you can still survey copied "
+                "data dirs with `requorum survey DIR…`"
+            ),
         )
     if not os.path.lexists(path) and os.access(path.parent, os.X_OK):
         raise UsageError(f"{path}: No such file or directory", hint="specify the inventory with `-i FILE`")

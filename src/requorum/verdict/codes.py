@@ -230,7 +230,7 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "member-dir-renamed": "The `member` directory was renamed, so etcd would start without its data.",
     "open-files-displaced": "A running etcd uses files that were moved or deleted.",
     "run-unfinished": "A recovery, replacement or rollback has not finished.",
-    "writes-rolled-back": "`requorum rollback` set aside data with writes that are in none of the available recovery sources.",
+    "writes-rolled-back": "A rollback set aside data with writes that are in none of the available recovery sources.",
     "run-keeps-data": "Data that a finished run set aside stays on disk until you run `requorum cleanup RUN`.",
     "data-moved": "The data dir is empty, but a leftover directory contains data.",
     "leftover-ahead": "A leftover directory has newer etcd data than the data dir.",

@@ -179,7 +179,7 @@ def _check_choice(survey: Survey, choice: _Choice) -> tuple[int, str]:
         return count, (
             f"{choice.name} was expected to lose at most {format_count(choice.at_most, 'write')}, "
             f"but lacks {format_count(count, 'entry', 'entries')} "
-            f"that still exist on {join_names(sorted(names))}, starting at entry {index}"
+            f"found on {join_names(sorted(names))}, starting at entry {index}"
         )
     return _check_revisions(survey, choice)
 
