@@ -58,7 +58,7 @@ SECTIONS: tuple[tuple[str, str, Mapping[Any, str]], ...] = (
         survey.COMPARISON,
     ),
 )
-"""The title of each section, the fields in which its codes appear, and the meaning of each code."""
+"""The sections of the code reference, each as (title, where the codes appear, the meaning of each code)."""
 
 _TEMPLATE_KINDS = {
     "Errors": {error.__name__ for error in errors.ADVICE},

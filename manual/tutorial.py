@@ -8,7 +8,7 @@ from requorum.rehearsal import cluster
 
 _DIRECTORY = "/tmp/etcd-demo"  # noqa: S108 - only printed
 _PORTS = ("23791", "23792", "23793", "23801", "23802", "23803")
-"""The ports shown on the page. The recording uses free ports instead."""
+"""The ports shown in the tutorial. The commands that generate its output actually run on any free ports."""
 
 _INTRODUCTION = f"""# Tutorial: break a cluster and recover it
 

@@ -160,7 +160,10 @@ def _collect_types(hint: Any, collected: set[type]) -> None:
 
 
 def record() -> None:
-    """Record the current interface as released, or exit with an error if it has breaking changes."""
+    """Save the current interface as the baseline for compatibility checks.
+
+    If the interface has breaking changes, exit with an error instead.
+    """
     interface = current_interface(released())
     if breaks := list(breaking_changes(released(), interface)):
         raise SystemExit("\n".join(breaks))

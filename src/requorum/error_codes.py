@@ -90,13 +90,13 @@ ERRORS: dict[ErrorCode, str] = {
     "stopped-midway": "A run stopped before finishing and can be resumed or rolled back.",
     "interrupted": "The operator interrupted the command.",
     "bug": "An internal error occurred, and a bug report was written to a file.",
-    "no-source": "Every disk and snapshot was read, and none has data that can be used for a recovery.",
+    "no-source": "All disks and snapshots were read, but none of them contains data that is usable for a recovery.",
     "locked": "Another run or command holds a member's lock.",
     "lock-lost": "Another process took over this run's lock.",
     "shutdown-in-progress": "A member is locked by `requorum shutdown`.",
     "refused": (
-        "A safety check refused the operation. This default code appears only in errors created by users of the "
-        "Python API."
+        "A safety check refused the operation. This code is used only when a caller of the Python API creates "
+        "the error without a more specific code."
     ),
     "no-terminal": "Confirmation is needed, and stdin is not a terminal.",
     "not-confirmed": "The operator declined the confirmation or gave the wrong cluster name.",
@@ -104,7 +104,7 @@ ERRORS: dict[ErrorCode, str] = {
     "auth-enabled": "Authentication is enabled, and no credentials were given.",
     "auth-failed": "The etcd credentials are wrong, or their user lacks the root role.",
     "open-files-displaced": "A running etcd has open files that were moved or deleted, so stopping it could lose their data.",
-    "hazardous-setting": "A member's etcd configuration has a setting that makes starting it unsafe.",
+    "hazardous-setting": "A setting in a member's etcd configuration makes it unsafe to start the member.",
     "unknown-flag": "etcd does not recognize a configured flag and would refuse to start.",
     "version-mismatch": "The minor version of the available etcd binaries is incompatible with the data.",
     "undecided": "The survey cannot determine which data is correct, so the operator must choose a recovery source.",
@@ -148,7 +148,7 @@ ERRORS: dict[ErrorCode, str] = {
     "irreversible": "A membership change cannot be rolled back.",
     "run-superseded": "The run cannot be rolled back, because a later run has changed the cluster.",
     "run-unfinished": "The run is unfinished and must be resumed or rolled back first.",
-    "newer-data": "A cleanup would delete data that contains, or may contain, writes that the cluster lacks.",
+    "newer-data": "A cleanup would delete writes that are, or may be, missing from the cluster.",
     "member-fenced": "The run cannot be cleaned up until its fences on etcd and Kubernetes are lifted.",
     "other-run-active": "Another run has locked the member.",
     "old-data-left": "The run was rolled back, but some of a member's original data is still in the run's set-aside directory.",

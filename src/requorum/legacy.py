@@ -176,7 +176,10 @@ def upgrade(type_name: str, data: Json) -> Json:
 
 
 def upgrade_result(result: Any) -> Any:
-    """Add missing reason codes to a step result from an older release's journal, and to its direct child objects."""
+    """Add missing reason codes to a step result that an older release saved.
+
+    Dictionaries nested one level deep are also upgraded.
+    """
     if not isinstance(result, dict):
         return result
     nested = {name: _upgrade_warnings(value) if isinstance(value, dict) else value for name, value in result.items()}

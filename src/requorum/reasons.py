@@ -1,7 +1,7 @@
 """Warnings with stable codes.
 
-A value with warnings has two parallel tuples: ``warnings`` holds the text, and ``warning_reasons`` adds the codes. Set
-them only through this module, which keeps them in sync.
+Objects store their warnings in two parallel tuples: ``warnings`` holds only the text, and ``warning_reasons`` holds the
+text with its code. Set them only through this module, which keeps them in sync.
 """
 
 import dataclasses

@@ -109,7 +109,7 @@ WARNINGS: dict[WarningCode, str] = {
         "the verdict."
     ),
     "member-left-out": "The run continued without the member's host.",
-    "member-removed-only": "The member is removed, and no replacement is added.",
+    "member-removed-only": "The run removes the member without adding a replacement.",
     "member-not-rejoined": "The member was meant to rejoin the cluster with an empty data dir, but failed to join.",
     "member-not-started": "The member and the services on its host were not started.",
     "member-behind": "The member is lagging and did not catch up before the timeout.",
@@ -118,7 +118,7 @@ WARNINGS: dict[WarningCode, str] = {
     "members-not-compared": "requorum could not confirm that all members have the same data.",
     "credentials-unconfirmed": "The etcd credentials are missing, or cannot be checked before etcd starts.",
     "restart-clients": "Clients that hold an authentication token from before the restore must be restarted.",
-    "leader-unknown": "The leader could not be identified, so the shutdown may not have stopped it last.",
+    "leader-unknown": "The leader could not be identified, so it may not have been the last member to stop.",
     "data-not-compared": "The member's data could not be compared with that of the other members; keep a copy of its data dir.",
     "peer-url-changed": "The member's configured peer URL differs from the one in the member list.",
     "peer-url-updated": "The member's peer URL was updated in the member list.",
@@ -147,7 +147,7 @@ WARNINGS: dict[WarningCode, str] = {
     "pods-not-ready": "Not all pods are ready.",
     "no-kubernetes": "A Kubernetes option was given, but the etcd cluster holds no Kubernetes data.",
     "rollout-in-progress": "A Kubernetes rollout is in progress.",
-    "upgrade-in-progress": "The etcd members run different versions, or the kubelets do.",
+    "upgrade-in-progress": "Versions differ among the etcd members or among the kubelets.",
     "member-change-in-progress": "A membership change is in progress: a member has not started yet or is still a learner.",
     "config-changed": "The member's configuration has changed since its etcd was started.",
     "certificate-expiring": "A TLS certificate expires soon, or before the planned startup.",
@@ -168,5 +168,5 @@ WARNINGS: dict[WarningCode, str] = {
     "shutdown-cut-short": "The shutdown skipped some steps so that etcd could be stopped in the time available.",
     "shutdown-record-doubt": "The shutdown could not confirm that all disks are intact and equally up to date.",
     "shutdown-record-ignored": "A host's copy of the shutdown record is missing, unreadable, outdated or from another cluster.",
-    "unspecified": "The code of a saved warning is missing or is unknown to this version of requorum.",
+    "unspecified": "The warning was saved without a code, or with a code that this version of requorum does not recognize.",
 }

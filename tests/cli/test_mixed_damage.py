@@ -77,7 +77,7 @@ def test_two_conflicting_dbs_without_wals_need_a_chosen_source(
     assert "--source" in ended.hint
     assert not out.exists()
     output = requorum(*words, "--source", f"{path.parent.name}: bare db", code=3, seconds=60).out
-    assert f"omits data from {other.parent.name}'s db: " in output
+    assert f"omits data that is in {other.parent.name}'s db: " in output
     assert out.exists()
 
 

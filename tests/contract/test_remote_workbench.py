@@ -59,6 +59,6 @@ def test_shell_and_python_builds_have_the_same_records(build, disks, etcd_dir, t
 
 def test_unexpected_revision_is_an_error(build, disks, tmp_path):
     recipe = recipe_for(disks, with_db=True)
-    with pytest.raises(RequorumError, match="was predicted"):
+    with pytest.raises(RequorumError, match="the predicted revision was"):
         build(dataclasses.replace(recipe, revision=recipe.revision + 1))
     assert not (tmp_path / "it's a $bench").exists()

@@ -132,7 +132,7 @@ def test_truncated_db_is_detected(restores: Restored, tmp_path: Path) -> None:
             with pytest.raises(EtcdFileError):
                 restored.describe_mismatch(str(short), str(restores.snapshot), bump=0)
         else:
-            assert "is truncated to" in restored.describe_mismatch(str(short), str(restores.snapshot), bump=0)
+            assert "is truncated" in restored.describe_mismatch(str(short), str(restores.snapshot), bump=0)
 
 
 def mismatch_after_edit(restores: Restored, db: Path, old: bytes, new: bytes, tmp_path: Path) -> str:

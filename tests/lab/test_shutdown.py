@@ -193,7 +193,7 @@ def test_startup_refuses_a_clock_that_is_a_year_behind(up: Up) -> None:
     wrapper.write_text(f'#!/bin/sh\n{variables} exec /usr/bin/python3 "$@"\n')
     wrapper.chmod(0o755)
     stderr = world.requorum("startup", *yes, codes=(REFUSED,)).err
-    assert "node2: the clock has gone back: it shows a time 36" in stderr
+    assert "node2: the clock has moved backward: it is 36" in stderr
     assert "chrony is not synchronized" in stderr
     assert not any(map(world.programs, world.disks))
     wrapper.unlink()

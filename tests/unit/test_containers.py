@@ -130,7 +130,7 @@ def test_named_volume_and_image_defaults_come_from_the_engine(host: Host) -> Non
         ("-v /srv/x:/x:U", "(option U)"),
         ("-v ./x:/x", "unsupported mount"),
         ("--mount type=tmpfs,dst=/x", "unsupported mount"),
-        ("--user etcd", "cannot look up that name's user ID"),
+        ("--user etcd", "cannot resolve user names"),
         ("-v /srv/wal:/etcd-data/member", "inside etcd's data dir"),
         ("--entrypoint /start.sh", "/start.sh instead of etcd"),
     ],

@@ -99,11 +99,11 @@ def test_set_aside_or_unread_data_leaves_the_verdict_undecided() -> None:
 
     assert summary(with_leftovers(gone=True), model.NOTHING) == leftovers.NO_USABLE_DATA
     assert "requorum resume R-1" in summary(with_leftovers(gone=True, runs=(UNFINISHED_RUN,)))
-    assert "unreadable leftover files" in summary(
+    assert "leftover files are unreadable" in summary(
         with_leftovers(gone=True, unread=(UnreadPath(path="/x", why="denied"),))
     )
     unscanned = replace(evidence.lost(1), around=Unknown(code="no-python", unknown="the host has no Python"))
-    assert "unreadable leftover files" in summary(unscanned)
+    assert "leftover files are unreadable" in summary(unscanned)
 
 
 @pytest.mark.parametrize("deleted", [True, False])

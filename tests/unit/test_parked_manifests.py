@@ -159,7 +159,7 @@ def test_manifest_recreated_while_fenced_is_not_overwritten(manifest: Path) -> N
     fence(host, manifest)
     manifest.write_bytes(FOREIGN)
     for step in (lift, release, fence):
-        with pytest.raises(RequorumError, match="recreated while it was fenced"):
+        with pytest.raises(RequorumError, match="was recreated"):
             step(host, manifest)
     assert manifest.read_bytes() == FOREIGN
     assert ORIGINAL in all_contents(manifest)

@@ -35,8 +35,9 @@ OPTIONS = (
         default="",
         metavar="FILE",
         envvar="REQUORUM_ETCD_CERT",
-        help="Authenticate to etcd with this client certificate instead of a password. Its user must have the "
-        "root role. The file must exist on this machine or on every host.",
+        help="Authenticate to etcd with this client certificate instead of a password. The certificate's "
+        "common name must be an etcd user with the root role. The file must exist on this machine or on "
+        "every host.",
     ),
     click.option(
         "--etcd-key", default="", metavar="FILE", envvar="REQUORUM_ETCD_KEY", help="The private key for --etcd-cert."

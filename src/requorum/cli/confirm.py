@@ -24,8 +24,9 @@ def options(func: F) -> F:
         "--confirm",
         default="",
         metavar="NAME",
-        help="The cluster name that --yes applies to, as shown in the plan or prompt: the inventory's name plus "
-        "the first eight hex digits of the cluster ID. With --cluster all, separate the names with commas.",
+        help="The name of the cluster that --yes applies to, as shown in the plan or prompt. It consists of "
+        "the inventory's name and the first eight hex digits of the cluster ID. With --cluster all, "
+        "separate the names with commas.",
     )
     return click.option(
         "--yes",

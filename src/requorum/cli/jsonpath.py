@@ -13,7 +13,10 @@ from requorum.cli.terminal import console
 from requorum.errors import UsageError
 
 TemplatePart = str | jsonpath.JSONPath | jsonpath.CompoundJSONPath
-_HINT = "use a template such as -o jsonpath='{.verdict.kind}'; for range and other features, use -o json with jq"
+_HINT = (
+    "use a template such as -o jsonpath='{.verdict.kind}'; for unsupported features such as `range`, use -o json "
+    "with jq"
+)
 
 
 def parse(template: str) -> list[TemplatePart]:

@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound=Callable[..., Any])
 JSONPATH = "jsonpath="
 _EXCLUDE_FROM_RECOVERY = (
-    "Exclude a host from the recovery and change nothing on it. The survey still reads its disk. etcd must be "
-    "stopped on the host, and a majority of the members must remain."
+    "Exclude a host from the recovery and leave it unchanged. The survey still reads its disk. The host must "
+    "not be running etcd, and the remaining members must form a majority."
 )
 
 
@@ -43,7 +43,7 @@ def output(*extra_formats: str) -> Callable[[F], F]:
     """Return a decorator that adds ``-o``, with the standard formats and ``extra_formats``."""
     formats = ["table", "wide", "json", "yaml", *extra_formats, JSONPATH]
     name_help = (
-        " Use `-o name` to print only the IDs of runs, or of recovery sources in a survey."
+        " Use `-o name` to print only run IDs (for a survey, only the IDs of the recovery sources)."
         if "name" in extra_formats
         else ""
     )
@@ -53,7 +53,8 @@ def output(*extra_formats: str) -> Callable[[F], F]:
         type=_Format(formats),
         default="table",
         metavar="FORMAT",
-        help=f"The output format: {', '.join(formats)}TEMPLATE (default: table).{name_help} Progress goes to standard error.",
+        help=f"The output format: {', '.join(formats)}TEMPLATE (default: table).{name_help} Progress messages "
+        "are written to standard error.",
     )
 
 
@@ -93,9 +94,9 @@ def duration(name: str, default: str | None, text: str) -> Callable[[F], F]:
 
 
 def age(name: str, text: str) -> Callable[[F], F]:
-    """Return a decorator that adds an age option, parsed into seconds.
+    """Return a decorator that adds an option for an age, such as ``30d``. The value is converted to seconds.
 
-    The unit is required, because reading ``30`` as seconds instead of days would select nearly every run.
+    The unit is required. Otherwise ``30``, intended as days, could be read as seconds and select nearly every run.
     """
     parse = partial(_parse_seconds, bare_unit="", below=math.inf, examples="12h, 30d or 2w")
     return click.option(name, callback=parse, metavar="DURATION", help=text)

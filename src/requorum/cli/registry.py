@@ -12,7 +12,7 @@ from requorum.cli import env_vars, log
 
 COMMANDS = {
     "Diagnose (read-only)": {
-        "survey": ("survey", "Read the disks; show how to recover and what would be lost."),
+        "survey": ("survey", "Read the disks and show recovery options and any data loss."),
         "plan": ("plan", "Print every step of a recovery, with its exact commands."),
         "check": ("check", "Check the cluster's health and readiness for a recovery."),
         "status": ("status", "List leftover fences, locks and data, and how to clear them."),
@@ -29,7 +29,7 @@ COMMANDS = {
         "cleanup": ("runs", "Permanently delete the old data that a run set aside."),
     },
     "Prevent (CHANGES the hosts)": {
-        "shutdown": ("power", "Stop Kubernetes and etcd in order; record the disks' state."),
+        "shutdown": ("power", "Stop Kubernetes, then etcd, and record each disk's state."),
         "startup": ("power", "Check clocks and disks, then start etcd and Kubernetes."),
         "maintain": ("maintain", "Compact and defragment the dbs; disarm a NOSPACE alarm."),
     },
@@ -37,7 +37,7 @@ COMMANDS = {
         "rollback": ("rollback", "Restore the data and configuration from before a run."),
     },
     "Prepare (does not change the hosts)": {
-        "init": ("init", "Write an inventory, so that -i is no longer needed."),
+        "init": ("init", "Write an inventory file so that later commands can omit -i."),
         "rehearse": ("rehearse", "Break and recover a temporary etcd cluster on this machine."),
         "completion": ("help", "Print the completion script for bash, zsh or fish."),
         "help": ("help", "Explain verdicts, exit codes, the inventory, or safety."),

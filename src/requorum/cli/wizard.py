@@ -180,7 +180,7 @@ def _ask_about_unfinished_runs(answers: _Answers) -> list[str]:
 
 
 def _hosts_in_run(run: str, off: list[str]) -> list[str]:
-    """Filter the powered-off hosts ``off`` to those in the run's plan. Keep all if the plan is not on this machine."""
+    """Return the hosts in ``off`` that are part of the run's plan, or all of them if the plan is not on this machine."""
     return [*filter(names.from_plan(journal.load_plan(run)).knows, off)] if journal.exists_locally(run) else off
 
 

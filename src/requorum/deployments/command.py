@@ -200,8 +200,8 @@ def split_simple_command(script: str, shell: str, location: str) -> list[str]:
         raise RequorumError(f"{location}: cannot parse the {shell} script: {err}", hint=_DIRECT_START_HINT) from err
     if _SHELL_SYNTAX.search(_unquoted_characters(script.strip())) or re.search(r"\\[$`]", script):
         raise RequorumError(
-            f"{location}: etcd is started by a script ({shell}) that is not a single command with literal "
-            f"arguments: {' '.join(script.split())[:120]}",
+            f"{location}: cannot interpret the script that starts etcd ({shell}), because it is not a single "
+            f"command with literal arguments: {' '.join(script.split())[:120]}",
             hint=_DIRECT_START_HINT,
         )
     return parts

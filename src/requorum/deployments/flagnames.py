@@ -146,7 +146,7 @@ def known_in(flag: str) -> tuple[str, ...]:
 
 
 def added_in(flag: str) -> tuple[str, ...]:
-    """Return the etcd patch releases that introduced a flag partway through a minor release series."""
+    """Return the etcd patch releases that added ``flag``. Flags added only in an x.y.0 release have none."""
     return tuple(release for release, flags in _ADDED_IN.items() if flag in flags.split())
 
 

@@ -147,8 +147,8 @@ def _force_new_cluster_hazard(setting: Setting) -> Hazard:
         kind="force-new-cluster",
         setting=setting.spelled,
         where=setting.where,
-        effect="on startup, etcd would drop all other members and serve as a single-member cluster; its "
-        "timeline would diverge from theirs, and writes that only they hold would be lost",
+        effect="on startup, etcd would drop all other members and serve as a single-member cluster. Its "
+        "history would diverge from theirs, and writes that exist only on those members would be lost",
         remedy="remove the setting",
         level="danger",
         refuses=True,
@@ -174,8 +174,8 @@ def _v2_store_hazard(setting: Setting) -> Hazard:
         where=setting.where,
         effect="clients can write to the legacy v2 store, but a rebuild restores only v3 data (v2 data is in "
         "the .snap files and the WAL, not in the db)",
-        remedy="before a rebuild, check for v2 data with `etcdutl check v2store` (etcd 3.5), or run "
-        "`ETCDCTL_API=2 etcdctl ls -r` against an etcd started on a copy of the data dir",
+        remedy="before a rebuild, check for v2 data with `etcdutl check v2store` (etcd 3.5). Alternatively, "
+        "start etcd on a copy of the data dir and query it with `ETCDCTL_API=2 etcdctl ls -r`",
         level="warning",
     )
 

@@ -14,7 +14,9 @@ class OverLimit(UsageError):
     """Raised when a file is too large or complex for requorum, although etcd, kubelet or systemd may accept it."""
 
     def __init__(self, location: str, problem: str) -> None:
-        super().__init__(f"{location}: {problem}", hint="check that this is the right file, or make it smaller")
+        super().__init__(
+            f"{location}: {problem}", hint="check that this is the right file; if it is, shorten or simplify it"
+        )
 
 
 def read(host: Connection, path: Path | str) -> bytes:

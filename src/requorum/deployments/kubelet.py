@@ -155,13 +155,13 @@ def unfence(host: Connection, manifest: Path, fenced_by: str) -> None:
 
 
 def foreign_fence_problem(host: Connection, manifest: Path, fenced_by: str) -> str:
-    """Return a message if a run on another cluster keeps kubelet stopped, or an empty string."""
+    """Return a message if kubelet is fenced by another cluster's run, or an empty string."""
     (unit,) = host.call(systemd.show_units, [UNIT])
     foreign = " and ".join(_foreign_fences(host, unit, manifest, fenced_by))
     return (
         (
-            f"{UNIT} is also fenced by run {foreign} of another cluster; finish that run first with "
-            "`requorum resume RUN` or `requorum rollback RUN`"
+            f"{UNIT} is also fenced by run {foreign}, which belongs to another cluster; finish that run first "
+            "with `requorum resume RUN` or `requorum rollback RUN`"
         )
         if foreign
         else ""

@@ -70,14 +70,16 @@ def _check_drop_in(patch: document.Document, main: Mapping[str, Any]) -> None:
     """
     kubeobject.check(patch, "", _KIND, {})
     if patch.repeated_line:
-        raise kubeobject.rejection_error(f"{patch.path}:{patch.repeated_line}", "a drop-in must not repeat a key")
+        raise kubeobject.rejection_error(
+            f"{patch.path}:{patch.repeated_line}", "a drop-in file must not contain duplicate keys"
+        )
     spellings = {key.lower(): key for key in _SHAPE}
     for key, node in patch.root.value.items():
         name = spellings.get(key.lower())
         if name and (key != name or (name in main and type(node.value) is not type(main[name]))):
             raise AmbiguousDropIn(
-                f"{patch.path}:{node.line}: the effect of this setting depends on the kubelet version; spell "
-                f"the key exactly as {name}, and give it a non-null value of the correct type"
+                f"{patch.path}:{node.line}: the effect of this setting depends on the kubelet version; write "
+                f"the key as {name} (case-sensitive), and give it a non-null value of the correct type"
             )
 
 

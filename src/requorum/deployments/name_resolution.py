@@ -50,9 +50,9 @@ def nonlocal_listen_addresses(host: Connection, config: MemberConfig) -> list[st
 
 
 def _listens_at(config: MemberConfig, name: str) -> bool:
-    """Return whether the member's ``listen-peer-urls`` cover the host name or IP address ``name``.
+    """Return whether the member is configured to listen for peers on ``name``, a host name or IP address.
 
-    Return True if the comparison would require a DNS lookup.
+    Return True if comparing ``name`` with ``listen-peer-urls`` would require a DNS lookup.
     """
     try:
         bound = [ip_address(_host_and_port(url)[0]) for url in config.listen_peer_urls]

@@ -18,7 +18,7 @@ from requorum.hosts.system import files
 
 _FENCED = ".fenced-"
 _RELEASED = "nobody"
-"""The placeholder that replaces a run's ID in a fenced manifest's file name when the run lifts its fence."""
+"""A placeholder run ID. When a run lifts its fence, this replaces the run's ID in the manifest's file name."""
 
 
 def parking_dir(manifests: Path) -> Path:
@@ -90,8 +90,8 @@ def fence(host: Connection, manifest: Path, run: str) -> None:
         host.call(files.rename_durably, manifest, target)
     except FileExistsError as err:
         raise RequorumError(
-            f"{manifest} was recreated while it was fenced",
-            hint=f"remove the new file and stop whatever created it; the original is at {target}",
+            f"{manifest} was recreated after requorum moved it aside to keep the pod stopped",
+            hint=f"remove the new manifest and stop whatever created it; the original manifest is at {target}",
         ) from err
 
 
@@ -112,9 +112,9 @@ def fence_shared(host: Connection, manifest: Path, run: str) -> None:
 
 
 def release(host: Connection, manifest: Path, run: str) -> None:
-    """Restore the original of a manifest that ``run`` fenced or changed. This does not start kubelet.
+    """Restore a manifest to its state before ``run`` fenced or changed it. This does not start kubelet.
 
-    If another run has also fenced the manifest, it stays fenced until that run releases it. Raises RequorumError if the
+    A manifest that another run has also fenced stays fenced until that run releases it. Raises RequorumError if the
     manifest was recreated while it was fenced.
     """
     original, fenced = original_path(manifest, run), fenced_path(manifest, run)
@@ -169,7 +169,7 @@ def transfer_fence(host: Connection, manifest: Path, run: str, holder: str) -> N
 
 
 def set_aside(host: Connection, manifest: Path, run: str) -> None:
-    """Set a fenced manifest aside, so that only a rollback puts it back in the manifest directory."""
+    """Rename a fenced manifest so that lifting the fence does not restore it. Only a rollback restores it."""
     fenced = fenced_path(manifest, run)
     if host.call(files.check_exists, fenced):
         host.call(files.rename_durably, fenced, original_path(manifest, run))
@@ -184,7 +184,8 @@ def replace(host: Connection, manifest: Path, run: str, raw: bytes) -> None:
     if not host.call(files.check_exists, original):
         if host.call(files.check_exists, manifest):
             raise RequorumError(
-                f"{manifest} was recreated while it was fenced", hint=f"the original manifest is at {fenced}"
+                f"{manifest} was recreated after requorum moved it aside to keep the pod stopped",
+                hint=f"the original manifest is at {fenced}",
             )
         host.call(files.link_durably, fenced, original)
     host.call(files.write_with_metadata, manifest, raw, original)

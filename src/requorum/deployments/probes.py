@@ -20,7 +20,7 @@ from requorum.hosts.system import commands, systemd
 
 TIMER = "requorum-kubelet-back"
 RESTART_MINUTES = 35
-"""The number of minutes after which a systemd timer restarts a kubelet that requorum stopped temporarily.
+"""How long requorum can keep kubelet temporarily stopped before a systemd timer restarts it, in minutes.
 
 This is longer than the defragmentation timeout, so that kubelet cannot kill etcd during a defragmentation.
 """

@@ -8,7 +8,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 IMAGES, NODE = "imagefs.available", "nodefs.available"
-"""kubelet's eviction signals for the file systems that hold the container images and kubelet's root directory."""
+"""kubelet's eviction signals for free disk space.
+
+``IMAGES`` applies to the file system with the container images, and ``NODE`` to the one with kubelet's root directory.
+"""
 DEFAULT_EVICTION = {NODE: "10%", IMAGES: "15%"}
 _DEFAULT_IMAGE_GC_PERCENT = 85
 _QUANTITY = re.compile(r"(\d{1,20}(?:\.\d{1,9})?)(?:(%)|([kKMGT])(i?))?")

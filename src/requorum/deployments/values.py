@@ -37,7 +37,7 @@ class DeploymentSpec(Protocol):
 
     @property
     def assumed_deployment(self) -> Deployment | None:
-        """The deployment as known from the inventory alone, or None if the host must be queried."""
+        """The deployment that the inventory describes, or None if it cannot be determined without querying the host."""
 
     def to_inventory(self) -> dict[str, str]:
         """Return this deployment's fields for an inventory file. The result is empty for the default systemd unit."""
@@ -88,9 +88,9 @@ class DeploymentInfo(Protocol):
 
     @property
     def sealed_by(self) -> str:
-        """The container runtime's socket if requorum cannot copy the etcd binaries out of the image, otherwise empty.
+        """The socket of a container runtime from which requorum cannot extract the etcd binaries.
 
-        Only static pods on runtimes other than containerd have this limitation.
+        It is empty unless the member is a static pod on a runtime other than containerd.
         """
 
     @property

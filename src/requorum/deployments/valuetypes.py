@@ -68,7 +68,7 @@ _EXPECTED: dict[Kind, str] = {
 
 
 def expected_in_file(kind: Kind, value: Any) -> str:
-    """Describe the valid values if etcd rejects ``value`` in a config file. Otherwise return an empty string."""
+    """Validate a value from a config file. Return a description of what etcd expects, or an empty string if valid."""
     match kind:
         case "string":
             valid = isinstance(value, str)
@@ -90,7 +90,7 @@ def expected_in_file(kind: Kind, value: Any) -> str:
 
 
 def expected_in_text(name: str, text: str) -> str:
-    """Describe the valid values if etcd rejects ``text`` in a flag or variable. Otherwise return an empty string."""
+    """Validate the value of a flag or variable. Return a description of what etcd expects, or an empty string if valid."""
     kind = KEYS.get(name)
     if name in flagnames.BOOLEANS:
         return expected_in_file("boolean", gosyntax.parse_bool(text))

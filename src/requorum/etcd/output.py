@@ -7,8 +7,8 @@ NO_USER = "user name is empty"
 """The error for a request without credentials while authentication is enabled."""
 _DENIALS = {
     NO_USER: (
-        "etcd received no user name (certificate login needs a common name in the certificate and "
-        "`client-cert-auth` in etcd)"
+        "etcd received no user name (for certificate authentication, the certificate must have a common name "
+        "and etcd must have `client-cert-auth` enabled)"
     ),
     "etcdserver: permission denied": "the user lacks the root role",
     "auth: permission denied": "the user lacks the root role",

@@ -82,9 +82,10 @@ def kind_of(path: str) -> str:
 
 
 def member_dir_name(path: str) -> str:
-    """Return the name of the member directory in a data dir: ``member``, or else the only subdirectory with member data.
+    """Return the name of the member directory in a data dir.
 
-    Return an empty string if ``path`` is itself a member directory, or if there is no unique match.
+    The name is ``member`` if that exists. Otherwise, look for a single subdirectory with member data. Return an empty
+    string if ``path`` is itself a member directory, or if there is no unique match.
     """
     names = _list_directory(path)
     if "member" in names:

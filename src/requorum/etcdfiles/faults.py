@@ -42,7 +42,10 @@ class EtcdFileError(Exception):
 
     @property
     def cause(self) -> FileErrorCode:
-        """The category of the failure, such as ``absent`` or ``denied``. An underlying OSError takes precedence."""
+        """The category of the failure, such as ``absent`` or ``denied``.
+
+        If an OSError caused the failure, its errno determines the category.
+        """
         return code_of_errno(self.__cause__.errno) if isinstance(self.__cause__, OSError) else self._cause
 
 

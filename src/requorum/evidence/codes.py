@@ -41,10 +41,10 @@ UNKNOWN: dict[UnknownCode, str] = {
     "no-answer": "The member's etcd is running, but returned no usable response.",
     "skipped": "The survey did not collect this value.",
     "undetermined": "The value depends on other evidence that is missing or inconclusive.",
-    "failed": "The value could not be read because of an error that has no specific code.",
+    "failed": "An error occurred while reading the value, and none of the other codes applies.",
     "unspecified": (
-        "The saved survey omits the cause, or gives one that this version of requorum does not know. The value is "
-        "treated as not read, rather than as absent."
+        "The saved survey does not say why the value is unknown, or gives a reason that this version of "
+        "requorum does not recognize. requorum assumes that the data was not read and may still exist."
     ),
 }
 
@@ -66,15 +66,15 @@ LogRefusalCode = Literal[
 LOG_REFUSAL: dict[LogRefusalCode, str] = {
     "wal-truncated-by-etcd": "etcd truncated the WAL while repairing it; a `.broken` copy contains the removed entries.",
     "snap-missing": "No .snap file is usable, and the WAL does not start at entry 1.",
-    "wal-starts-after-snap": "The WAL lacks the entries that follow the .snap file that etcd would load.",
+    "wal-starts-after-snap": "etcd would load a .snap file, but the WAL lacks the entries immediately after that snapshot.",
     "wal-damaged": "A WAL record is damaged.",
     "wal-metadata-missing": "The WAL has no cluster ID or no hard state.",
     "wal-gap": "Entries are missing in the middle of the WAL.",
     "snap-ahead-of-db": "The newest .snap file has a higher raft index than the db.",
     "db-ahead-of-wal": "The db is ahead of the WAL, so etcd would skip new entries as already applied.",
     "unspecified": (
-        "etcd cannot safely start from this WAL. The saved survey omits the reason code, or has one that this "
-        "version of requorum does not know."
+        "etcd cannot safely start from this WAL. The survey was saved without a reason code, or with a code "
+        "that this version of requorum does not recognize."
     ),
 }
 
@@ -82,6 +82,6 @@ ComparisonKind = Literal["records", "revision", "not-compared"]
 
 COMPARISON: dict[ComparisonKind, str] = {
     "records": "The members' key-value records were compared up to revision `up_to`.",
-    "revision": "The comparison checked which revision each member reached after applying WAL entry `up_to`.",
+    "revision": "The members' revision numbers were compared as of WAL entry `up_to`.",
     "not-compared": "The members could not be compared.",
 }

@@ -17,11 +17,12 @@ class MemberValue:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Comparison:
-    """A comparison of the members' data at one point of their shared timeline, where it should be identical.
+    """A comparison of the members' data at a point where their data should be identical.
 
-    - ``kind``: whether it compares the records up to revision ``up_to`` or the revision after entry ``up_to``.
+    - ``kind``: what is compared: the db records up to revision ``up_to``, or the revision reached after applying entry
+      ``up_to``.
     - ``what``: a description of what was compared, for messages.
-    - ``stands``: the value of each member.
+    - ``stands``: the value found on each member.
     """
 
     what: str

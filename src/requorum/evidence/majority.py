@@ -2,8 +2,8 @@
 
 Members that applied the same entries must have the same data, so a db that differs from the majority is not trusted.
 
-A WAL that shares no entry with the other WALs cannot be compared with them, so its member's db is compared instead. The
-functions here take those results as ``disjoint``.
+If a member's WAL has no entry in common with the other WALs, its db is compared instead. The results of those
+comparisons are passed to this module's functions in the ``disjoint`` argument.
 """
 
 from collections import Counter
@@ -41,15 +41,19 @@ def find_outvoted(compared: Sequence[Comparison]) -> tuple[dict[str, str], str]:
 
 
 def could_not_compare(member: MemberEvidence, disjoint: Sequence[Comparison]) -> bool:
-    """Return whether the member's WAL shares no entry with the others and its db could not be compared with theirs."""
+    """Return whether a member's data could not be compared with that of the other members.
+
+    This happens if its WAL has no entry in common with their WALs, and the dbs could not be compared either.
+    """
     return any(comparison.kind == "not-compared" for comparison in _comparisons_for(member, disjoint))
 
 
 def max_unconfirmed_writes(member: MemberEvidence, disjoint: Sequence[Comparison]) -> int:
-    """Return an upper bound on the member's writes after the last revision at which its db matched the others.
+    """Return an upper bound on the writes that the member received after its db last matched the other dbs.
 
-    These writes are not necessarily lost: the other members may have since overwritten or deleted the same keys. Return
-    0 if the db comparisons in ``disjoint`` omit the member or show a difference.
+    These writes are not necessarily lost: the other members may have since overwritten or deleted the same keys.
+
+    Return 0 if no db comparison in ``disjoint`` includes the member, or if one that includes it found a difference.
     """
     comparisons = [comparison for comparison in _comparisons_for(member, disjoint) if comparison.of_records]
     if not comparisons or not all(comparison.agreed for comparison in comparisons):
@@ -58,9 +62,10 @@ def max_unconfirmed_writes(member: MemberEvidence, disjoint: Sequence[Comparison
 
 
 def max_unique_writes(member: MemberEvidence, disjoint: Sequence[Comparison]) -> int:
-    """Return an upper bound on the writes that only this member has, or 0 if no comparison shows a difference.
+    """Return an upper bound on the number of writes that only this member has.
 
-    This applies to a member whose WAL shares no entry with the others.
+    Use this for a member whose WAL has no entry in common with the other WALs. Return 0 if no comparison shows a
+    difference.
     """
     comparisons = _comparisons_for(member, disjoint)
     shared = max((comparison.records_up_to for comparison in comparisons if comparison.agreed), default=1)

@@ -31,9 +31,10 @@ _NO_TERM = 1 << 62
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MergePlan:
-    """The WAL slices to replay onto the db of ``base``, or onto an empty store if ``base`` is None.
+    """A plan for replaying slices of WALs onto a db.
 
-    ``follows`` names the member whose WAL the slices reconstruct.
+    - ``base``: the member whose db is the starting point, or None to start from an empty store
+    - ``follows``: the name of the member whose WAL is reconstructed from the slices
     """
 
     follows: str
@@ -224,9 +225,9 @@ def _reconstruct_wal(followed: MemberEvidence, others: Sequence[MemberEvidence])
 
 
 def _gaps(known: Sequence[_Segment], followed: MemberEvidence) -> list[tuple[IndexRange, tuple[int, int]]]:
-    """Return the index ranges of a WAL that ``known`` does not cover, each with the terms of the adjacent entries.
+    """Return the index ranges that are missing from ``known``, up to the last WAL entry of the member ``followed``.
 
-    If a range starts at entry 1, the preceding term is 0.
+    Each range is paired with the terms of the entries just before and just after it. The term before entry 1 is 0.
     """
     last = _wal(followed).last_index
     missing = minus(
@@ -262,7 +263,7 @@ def _contradicts(term_ranges: Sequence[TermRange], known: Sequence[_Segment], in
 def _new_segments(
     other: MemberEvidence, known: Sequence[_Segment], first: int, last: int, reason: str
 ) -> list[_Segment]:
-    """Return the entries from ``first`` to ``last`` that the WAL of ``other`` has and ``known`` lacks."""
+    """Return the entries from ``first`` to ``last`` that are in the WAL of ``other`` but not in ``known``."""
     covered = [IndexRange(first=segment.first, last=segment.last) for segment in known]
     return [
         _Segment(first=gap.first, last=gap.last, term=entries.term, member=other.name, why=reason)
@@ -272,7 +273,10 @@ def _new_segments(
 
 
 def _prefer_local_entries(base: MemberEvidence, segments: Sequence[_Segment]) -> list[_Segment]:
-    """Reassign ``segments`` to the WAL of ``base`` if it has the same entries, to reduce transfers between hosts."""
+    """Return ``segments``, changed to read from the WAL of ``base`` where that WAL has the same entries.
+
+    This reduces transfers between hosts.
+    """
     if base.wal is None:
         return list(segments)
     proven = [segment for segment in segments if segment.proven]

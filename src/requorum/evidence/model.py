@@ -181,7 +181,7 @@ class DbEvidence:
 
     @property
     def alignment(self) -> WalAlignment | None:
-        """The WAL position at which the db's data ends, or None if it is unknown."""
+        """The position in the WAL that corresponds to the db's latest data, or None if it is unknown."""
         return known(self.footing)
 
     @property
@@ -265,9 +265,9 @@ class LogEvidence:
     compactions: tuple[int, ...] = ()
     shared_changes: tuple[int, ...] = ()
     auth_enabled_at: int = 0
-    """The index of the last entry that enables authentication, among those that the survey decoded, or 0."""
+    """The index of the last decoded entry that enables authentication, or 0 if the survey decoded no such entry."""
     users_changed_at: int = 0
-    """The index of the last entry that changes who can log in, among those that the survey decoded, or 0."""
+    """The index of the last decoded entry that changes who can log in, or 0 if the survey decoded no such entry."""
     cut_off: TruncatedEntries | None = None
     behind: int | None = None
     refusal_codes: tuple[LogRefusalCode, ...] = ()
@@ -288,7 +288,9 @@ class LogEvidence:
 
     @property
     def cut_by_etcd(self) -> bool:
-        """Whether etcd's repair truncated this WAL, so that this evidence comes from the ``.wal.broken`` copy."""
+        """Whether this evidence comes from the ``.wal.broken`` copy, which etcd saves before truncating a WAL to repair
+        it.
+        """
         return waldir.is_broken_copy(self.wal_dir)
 
     @property
@@ -328,9 +330,11 @@ SHORT_END = "short"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WalSlice:
-    """The entries from ``first`` to ``last``, inclusive, that a merged WAL takes from one member.
+    """A range of entries that one member contributes to a merged WAL.
 
-    - ``why``: the evidence that the most up-to-date WAL had the same entries. ``proven`` is false if there is none.
+    - ``first``, ``last``: the inclusive bounds of the range.
+    - ``why``: the evidence that the most up-to-date WAL had the same entries.
+    - ``proven``: whether there is any such evidence.
     - ``wal_dir``: the path to read the entries from, if it is not the member's WAL directory.
     """
 
@@ -344,11 +348,12 @@ class WalSlice:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MergedWal:
-    """A WAL merged from several members, and the result of replaying it.
+    """A WAL assembled from several members' WALs, and the result of replaying it.
 
-    - ``follows``: the member with the most up-to-date WAL, which the merge reconstructs.
-    - ``base``: the member whose db it is replayed onto, or empty if it starts at entry 1 and needs no db.
-    - ``pieces``: contiguous slices from ``tail.from_index + 1`` to ``tail.to_index``.
+    - ``follows``: the member with the most up-to-date WAL. The merge reconstructs that WAL.
+    - ``base``: the member whose db is the starting point of the replay. Empty if the merged WAL starts at entry 1 and
+      needs no db.
+    - ``pieces``: contiguous WAL slices that cover entries ``tail.from_index + 1`` to ``tail.to_index``.
     - ``tail``: the result of the replay.
     """
 

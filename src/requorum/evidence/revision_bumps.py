@@ -23,10 +23,10 @@ def cluster_rebuild_records(members: Sequence[MemberEvidence], cluster_id: int) 
 
 
 def member_rebuild_records(member: MemberEvidence) -> tuple[LeftoverRun, ...]:
-    """Return the member's work directories for the run that rebuilt its current data.
+    """Find the run that rebuilt a member's current data, and return that run's work directories on the member.
 
-    The run is identified by the ID of the cluster that it created. If no run recorded that ID, look for one that bumped
-    the revision to the db's last revision.
+    Look first for a run that recorded the member's current cluster ID. If there is none, look for a run whose revision
+    bump ended at the db's last revision.
     """
     db, wal = member.readable_db, member.wal
     marker = db.last_revision if db and db.bumped else 0

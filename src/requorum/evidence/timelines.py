@@ -54,7 +54,7 @@ def member_restore_revision(member: MemberEvidence, bootstrap_entries: int = 0) 
 
 
 def cluster_restore_revision(members: Sequence[MemberEvidence]) -> int:
-    """Return a lower bound on the revision that the cluster was restored at, or 0 if no member shows a restore."""
+    """Return a lower bound on the cluster's revision when it was restored, or 0 if there is no sign of a restore."""
     return max((member_restore_revision(member, count_bootstrap_entries(members)) for member in members), default=0)
 
 
@@ -76,7 +76,10 @@ def max_writes_from(wal: LogEvidence, first: int) -> int:
 
 
 def count_bootstrap_entries(members: Sequence[MemberEvidence]) -> int:
-    """Return the number of bootstrap entries, one per initial member, or 0 if no WAL has them."""
+    """Return the number of bootstrap entries in the members' WALs, or 0 if no WAL has any.
+
+    etcd writes one such entry for each initial member when it creates a cluster.
+    """
     return max((len(member.wal.founders) for member in members if member.wal), default=0)
 
 
@@ -181,7 +184,7 @@ def _first_term_mismatch(term_ranges: Sequence[TermRange], other: Sequence[TermR
 
 
 def share_term_after_fork(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]) -> bool:
-    """Return whether two diverged WALs both have entries of one term at or after their fork point.
+    """Return whether the same term appears in both members' WALs, at or after the entry where they diverge.
 
     If so, that term had two leaders, which raft does not allow. A member must have voted twice after its disk was wiped
     or reverted to an older state.
@@ -220,7 +223,10 @@ def is_on_timeline(member: MemberEvidence, head: MemberEvidence, forks: Sequence
 
 
 def timeline_heads(members: Sequence[MemberEvidence], forks: Sequence[Fork]) -> tuple[MemberEvidence, ...]:
-    """Return the member with the most up-to-date WAL of each timeline, most up to date first."""
+    """Return the head of each timeline: the member with that timeline's most up-to-date WAL.
+
+    The heads are sorted from most to least up to date.
+    """
     with_wals = [member for member in members if member.wal]
     with_wals.sort(key=lambda member: (_last_entry(member), known_commit(member)), reverse=True)
     head_members: list[MemberEvidence] = []

@@ -263,7 +263,7 @@ class SshConnection:
                 threading.Thread(target=_send_agent, args=(self._early_session,), daemon=True).start()
 
     def _log_in(self) -> client.Session:
-        """Start ssh and a remote Python that waits for the agent's code."""
+        """Log in over ssh, and start a Python interpreter on the host that waits to receive the agent's code."""
         argv = client.client_args(self.address, self.control, master=True)
         with contextlib.suppress(FileNotFoundError):
             self.control.unlink()  # left by a master session that died

@@ -9,10 +9,9 @@ from requorum.hosts.system import commands, files
 
 
 def launch_error(host: Connection, command: str, search_path: str) -> str:
-    """Return why ``command`` would fail to start with ``search_path`` as its PATH, or an empty string if it would
-    start.
+    """Check whether ``command`` can be started with PATH set to ``search_path``.
 
-    Raises OSError or RequorumError if the check itself fails.
+    Return the reason if it cannot, or else an empty string. Raises OSError or RequorumError if the check itself fails.
     """
     program = _find(host, command, search_path)
     if program is None:

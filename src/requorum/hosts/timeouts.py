@@ -42,7 +42,10 @@ _HOST: ContextVar[Any] = ContextVar("host", default=None)
 
 @contextlib.contextmanager
 def forward_to(host: Any) -> Iterator[None]:
-    """Forward every call of a :func:`primitive` function in the block to ``host``, which has no Python."""
+    """Within the ``with`` block, forward all calls to :func:`primitive` functions to ``host``.
+
+    This is used for hosts that have no Python.
+    """
     token = _HOST.set(host)
     try:
         yield

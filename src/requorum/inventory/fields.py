@@ -54,7 +54,10 @@ def choices_hint(value: str, known: Collection[str]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """An inventory value and its key path. The accessors raise Invalid, and treat an empty value as unset."""
+    """An inventory value and its key path.
+
+    The accessor methods raise Invalid for a bad value, and treat an empty value as unset.
+    """
 
     value: object
     keys: Keys = ()

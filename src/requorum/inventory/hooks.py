@@ -85,7 +85,7 @@ def to_entry(hook: Hook) -> dict[str, object]:
 
 def _hook(entry: Field, number: int, roles: Mapping[str, Sequence[str]], main: str, others: Collection[str]) -> Hook:
     if not isinstance(entry.value, dict):
-        raise entry.wrong_type("a mapping with a command", _EXAMPLE)
+        raise entry.wrong_type("a mapping with a 'command' key", _EXAMPLE)
     entry.allow(*_KEYS)
     for key, value in entry.value.items():
         if value is None or value == "":  # an empty run_on must not send the command to this machine
@@ -113,7 +113,7 @@ def _hook(entry: Field, number: int, roles: Mapping[str, Sequence[str]], main: s
 
 
 def _command(command: Field) -> tuple[str, ...]:
-    hint = "the command is not run in a shell; write it as [kubectl, get, nodes] or [sh, -c, 'A && B']"
+    hint = "the command is not run in a shell; write it as a list, such as [kubectl, get, nodes] or [sh, -c, 'A && B']"
     words = tuple(word.argument() for word in command.entries(hint))
     if not words or not words[0]:
         raise command.invalid("expected a list that contains a program and its arguments", hint)

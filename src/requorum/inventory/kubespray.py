@@ -91,7 +91,10 @@ def kubespray_hosts(
 
 
 def _with_bastion(bastion: KubesprayHost, host: KubesprayHost) -> KubesprayHost:
-    """Set the bastion as a host's jump host, unless the host is the bastion, is local, or has its own proxy options."""
+    """Return ``host`` configured to connect through the bastion.
+
+    The host is returned unchanged if it is the bastion itself, is local, or has its own proxy options.
+    """
     if host.name == bastion.name or host.connection == "local" or any(map(PROXY_OPTION.match, host.ssh_arguments)):
         return host
     key = bastion.private_key_file or host.private_key_file
@@ -162,8 +165,9 @@ class _VariableReader:
             return False
         if isinstance(value, str) and value.lower() not in TRUE:
             self.notes.append(
-                f"{name} is the string {value[:80]!r}, which requorum reads as false but Kubespray may have "
-                "read as true; set the variable to True or False to match what is deployed on the hosts"
+                f"{name} is the string {value[:80]!r}; requorum treats this value as false, but Kubespray may "
+                "have treated it as true; set the variable to True or False to match what is deployed on the "
+                "hosts"
             )
             return False
         return True

@@ -27,7 +27,11 @@ def master_lease_note(key: str, flags: Sequence[str]) -> str:
 
 
 def webhook_notes(key: str, value: bytes) -> tuple[str, ...]:
-    """Return advice if an etcd key and value describe a fail-closed webhook that is served from inside the cluster."""
+    """Return advice about an admission webhook that could keep pods from restarting.
+
+    ``key`` and ``value`` are a Kubernetes object as stored in etcd. The result is empty unless the object configures a
+    webhook that fails closed and is served from inside the cluster.
+    """
     segments = key.removeprefix(REGISTRY).split("/")
     if not key.startswith(REGISTRY) or len(segments) != 2 or segments[0] not in WEBHOOKS:
         return ()
@@ -39,8 +43,8 @@ def webhook_notes(key: str, value: bytes) -> tuple[str, ...]:
     if not services:
         return ()
     note = (
-        f"{kind} {name} rejects requests while {', '.join(services)} is down, including those needed to restart "
-        "that service; if pods do not come back, run "
+        f"{kind} {name} rejects requests while {', '.join(services)} is down, even the requests needed to "
+        "restart that service; if pods do not come back, run "
         f"`kubectl get {quote(kind)} {quote(name)} -o yaml > {quote(name)}.yaml && kubectl delete {quote(kind)} {quote(name)}`"
     )
     return (note,)

@@ -24,7 +24,10 @@ def kubectl_get(argv: Sequence[str], *, fields: Mapping[str, Any], env: Mapping[
 
 
 def select(value: Any, fields: Mapping[str, Any]) -> Any:
-    """Filter a JSON value to the keys in ``fields``, which maps each key to its nested fields. Null values are dropped."""
+    """Return a JSON value with only the keys listed in ``fields``, omitting keys whose value is null.
+
+    ``fields`` maps each key to the fields to keep inside that key's value.
+    """
     if isinstance(value, list):
         return [select(item, fields) for item in value]
     if isinstance(value, dict):

@@ -73,7 +73,10 @@ def set_cordoned(
 
 
 def _batches(targets: Sequence[Object], *, cordon: bool) -> Iterator[tuple[list[str], str]]:
-    """Yield batches of node names with their patch, sized to spread the work evenly over the kubectl processes."""
+    """Yield ``(node names, patch)`` for each batch of nodes.
+
+    The batch size is chosen to spread the work evenly over the kubectl processes.
+    """
     rounds = max(math.ceil(len(targets) / (PROCESSES * MAX_BATCH)), 1)
     size = max(math.ceil(len(targets) / (PROCESSES * rounds)), MIN_BATCH)
     for tracked in (True, False):

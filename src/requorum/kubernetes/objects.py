@@ -149,7 +149,7 @@ class _PageMetadata(_Part, frozen=True):
 
 
 class Page(_Part, frozen=True):
-    """One page of a list. Only the page has a ``kind``, such as ``NodeList``; its items have none."""
+    """One page of a Kubernetes list response. The page has a ``kind``, such as ``NodeList``, but its items do not."""
 
     kind: str
     metadata: _PageMetadata

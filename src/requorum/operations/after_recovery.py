@@ -60,7 +60,9 @@ def run_and_report(report: R, at: HostSelection, operator: Operator, *, planned_
             if hooks_origin.recall(plan.run):
                 raise UsageError(f"{inventory.path} no longer lists any hooks")
             if expected:
-                at.tell(f"note: skipping the plan's hooks because {inventory.path} does not list any")
+                at.tell(
+                    f"note: skipping the plan's hooks because {inventory.path} does not list any after-recovery hooks"
+                )
             return report
         waited = plan.power.etcd_only or any(reason.code in _ALREADY_WAITED for reason in reasons_of(report))
         excluded = (*plan.powered_off, *journals.load(report.run).left_out)
@@ -94,7 +96,7 @@ def run_and_report_all(
                 yield report
     except (RequorumError, KeyboardInterrupt):
         for report in waiting:
-            warning = _pending_warning(report.run, at, "another cluster's run did not finish")
+            warning = _pending_warning(report.run, at, "a run on another cluster did not finish")
             yield add_warnings(report, warning) if _has_hooks(report.run) else report
         raise
     for access in worlds if waiting else ():
@@ -147,7 +149,10 @@ def load_hook_inventory(plan: Plan, at: HostSelection) -> Inventory:
 
 
 def inherit_hooks(inventory: Inventory, earlier: Plan, at: HostSelection) -> Inventory:
-    """Return a copy of ``inventory`` that uses the hooks configured for an earlier run, whose plan is ``earlier``."""
+    """Return a copy of ``inventory`` with the after-recovery hooks of a previous run.
+
+    ``earlier`` is that run's plan. If the hooks cannot be read, ``inventory`` is returned unchanged.
+    """
     try:
         return replace(inventory, after_recovery=load_hook_inventory(earlier, at).after_recovery)
     except RequorumError as err:
@@ -215,7 +220,7 @@ def _require_finished(journal: Journal) -> None:
             f"run {run} has not finished", hint=f"run `requorum resume {run}` to finish the run and execute its hooks"
         )
     if journal.state != journals.FINISHED:
-        raise UsageError(f"cannot run the hooks of run {run}, which is {journal.state}")
+        raise UsageError(f"cannot run the hooks of run {run}, because the run's state is '{journal.state}'")
 
 
 def _skipped_result(hook: Hook, state: HookState) -> HookResult:
@@ -298,7 +303,12 @@ class _Runner:
         except OSError as err:
             return "failed", None, "", f"could not be started: {hook.command[0]}: {err.strerror}"
         except RequorumError as err:
-            return "failed", None, "", f"did not report a result and may keep running until it times out: {err.message}"
+            return (
+                "failed",
+                None,
+                "",
+                f"did not report a result ({err.message}); the hook may keep running until it times out",
+            )
         if outcome.how == "timed-out":
             return outcome.how, None, outcome.output, f"timed out after {hook.seconds} s"
         if outcome.how == "interrupted":

@@ -24,8 +24,8 @@ from requorum.verdict import model
 class Blockers:
     """A point-in-time view of the fences and locks on a cluster's hosts.
 
-    ``judged`` is a current survey of the cluster with its verdict. ``options`` holds the command-line options that
-    select these hosts, which are appended to suggested commands.
+    - ``judged``: a current survey of the cluster, with its verdict.
+    - ``options``: the command-line options that select these hosts. They are appended to suggested commands.
     """
 
     def __init__(self, world: ClusterAccess, judged: SurveyAndVerdict, options: Sequence[str] = ()) -> None:
@@ -39,7 +39,10 @@ class Blockers:
         self._record_neighbors({fence.run for fence in self.fences})
 
     def items(self) -> list[Item]:
-        """Return the unfinished runs that hold a fence or a lock, then the fences, then the locks."""
+        """Return the status items in this order: unfinished runs, fences, locks.
+
+        An unfinished run is included only if it holds a fence or a lock.
+        """
         holding = sorted({fence.run for fence in self.fences} | {lock.run for lock in self.locks})
         return [
             *(self.unfinished(run) for run in holding if self.is_unfinished(run)),
@@ -120,9 +123,10 @@ class Blockers:
         return self.typed(command, run, *["--take-over"] * any(lock.needs_take_over for lock in locks))
 
     def awaited(self, run: str) -> MemberEvidence | None:
-        """Return the only member that a partial rollback has yet to roll back, or None.
+        """Return the member that a partial rollback is waiting for, or None.
 
-        The member is returned only if it is down while a majority of the members are serving.
+        A member is returned only if it is the last one to be rolled back, it is down, and a majority of the members are
+        serving.
         """
         # The verdict is no use here: it may be undecided while the skipped member's disk is ahead of the others.
         majority_serving = 2 * sum(map(is_serving_voter, self.survey.members)) > len(self.survey.members)
@@ -147,7 +151,7 @@ class Blockers:
         return [(member.host, run) for member in members if member.leftovers for run in member.leftovers.runs]
 
     def _has_finished_successor(self, run: str) -> bool:
-        """Return whether a recovery or member replacement that started after ``run`` has finished."""
+        """Return whether any finished recovery or member replacement started later than ``run``."""
         later = {stored.run for _, stored in self.kept_runs() if stored.run > run and not is_power_run(stored.run)}
         return any(self.standing(other).state == journal.FINISHED for other in later)
 
@@ -180,7 +184,11 @@ class Blockers:
         return self.typed("fence", "--lift", *([] if self.standing(run).agreed else ["--run", run]))
 
     def _controlling_run(self, run: str, host: str) -> str:
-        """Return the unfinished run that must end before the manual fence ``run`` is lifted, or else ``run`` itself."""
+        """Return the ID of the run that determines when the fence set by ``run`` can be lifted.
+
+        This is normally ``run`` itself. If ``run`` is a manual fence that must stay until an unfinished run ends,
+        return the unfinished run instead.
+        """
         if not run.startswith(MANUAL_FENCE_PREFIX) or run in self._neighbours:
             return run
         for lock in self.locks:
@@ -214,15 +222,18 @@ class Blockers:
             return "`requorum fence`"
         if held_by(run):
             return (
-                f"the partial rollback of run {held_by(run)} (to keep a member with newer data from joining the "
-                "rolled-back cluster)"
+                f"the partial rollback of run {held_by(run)} (the fence keeps a member with newer data from "
+                "joining the rolled-back cluster)"
             )
         if run in self._neighbours:
             return f"a run of cluster {self._neighbours[run][0]}"
         if self.is_unfinished(run):
             return "a run in progress" if self.is_live(run) else "an unfinished run"
         if not self.standing(run).hosts:
-            return "a run that no member has a record of (already cleaned up, or from another cluster on this host)"
+            return (
+                "a run that no member has a record of (it was already cleaned up, or belongs to another cluster on "
+                "this host)"
+            )
         if self.standing(run).forgotten:
             return "a run that most members have no record of"
         return "a shutdown" if run.endswith(SHUTDOWN) else "a run that has ended"

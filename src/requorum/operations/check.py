@@ -152,7 +152,7 @@ def _trend_findings(cluster_access: ClusterAccess, survey: Survey, proof: Proof 
     )
     for member, history in zip(survey.members, histories, strict=True):
         if history.fault:
-            yield _not_checked(member.name, "host suspensions and db growth", history.fault)
+            yield _not_checked(member.name, "db growth and the host's suspend history", history.fault)
         yield from trends.suspension_findings(member.name, history)
         if member.known_config:
             yield from trends.growth_findings(member.name, history.samples, member.known_config.quota)

@@ -122,8 +122,8 @@ def _approve_remains(remains: Remains, options: _Options) -> Remains:
     cleanup_remains.require_deletable(remains)
     if remains.newer is not None and not options.delete_newer_data:
         raise Refused(
-            f"run {remains.run} has data in {_format_locations(remains.newer)} that may be missing from the cluster: "
-            f"{remains.newer.why}",
+            f"the data that run {remains.run} left in {_format_locations(remains.newer)} may be missing from "
+            f"the cluster: {remains.newer.why}",
             code="newer-data",
             changed=NOT_REMOVED,
             hint=f"run `{_cleanup_command(remains.run, options.without)} {DELETE_NEWER_FLAG}` to delete the data anyway",
@@ -229,7 +229,7 @@ def _newest_plan(plans: Sequence[Plan]) -> Plan:
             return newest
     known = "runs from several clusters" if plans else "no runs"
     raise UsageError(
-        f"no inventory was specified, and this machine has {known}",
+        f"no inventory was specified, and this machine has {known} on record",
         hint="specify the cluster's inventory with `-i FILE`",
     )
 
@@ -329,9 +329,10 @@ def _changed_error(run: str) -> Refused:
 def _check_state(
     context: Context, without: Sequence[str], current: Sequence[DataExtent], later: Sequence[run_order.LaterRun]
 ) -> bool:
-    """Return True for an abandoned run, and False for a run that has ended. Raises Refused for any other run.
+    """Check that a run's state allows cleanup, and return whether the run was abandoned.
 
-    An unfinished run is abandoned once a later run or newer data has superseded it on every host.
+    An unfinished run is abandoned once a later run or newer data has superseded it on every host. Raises Refused if the
+    run has neither ended nor been abandoned.
     """
     journal, run = context.journal, context.plan.run
     pending_hosts = [member.host for member in rollback.pending_members(journal)]
@@ -447,7 +448,8 @@ def _newer_refusal(approved: _Approved, newer: NewerData) -> Refused:
     ):
         hint = f"run `requorum rollback {run} --undo` to restore the data, or {hint}"
     return Refused(
-        f"run {run} has data in {_format_locations(newer)} that may be missing from the cluster: {newer.why}",
+        f"the data that run {run} left in {_format_locations(newer)} may contain writes that are missing from "
+        f"the cluster: {newer.why}",
         code="newer-data",
         changed=NOT_REMOVED,
         hint=hint,
@@ -464,7 +466,11 @@ def _format_locations(newer: NewerData) -> str:
 
 def _prompt_lines(approved: _Approved) -> list[str]:
     plan = approved.context.plan
-    contents = "the data that its rollback set aside" if approved.rolled_back else "the etcd data from before the run"
+    contents = (
+        "the data that was set aside during the rollback"
+        if approved.rolled_back
+        else "the etcd data from before the run"
+    )
     contents = "its directories on the hosts" if plan.switches else contents
     return [
         f"Cleaning up run {plan.run} will permanently delete its snapshots and {contents}.",

@@ -32,7 +32,7 @@ NOT_REMOVED = "nothing was removed"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Remains:
-    """The files of a run that remain on hosts that missed its cleanup.
+    """The files that a run left on hosts that were not included when it was cleaned up.
 
     - ``cluster``: the cluster's current name
     - ``members``: the members whose hosts still have the files
@@ -61,7 +61,8 @@ def find(run: str, world: ClusterAccess, without: Sequence[str]) -> Remains | No
 def find_in_survey(run: str, world: ClusterAccess, judged: SurveyAndVerdict, without: Sequence[str]) -> Remains | None:
     """Use the survey in ``judged`` to find the files that a run's cleanup missed, ignoring the hosts in ``without``.
 
-    Return None unless most members have no record of the run and at least one host still has its plan.
+    This applies only if most members have no record of the run, but at least one host still has its plan. Otherwise,
+    return None.
     """
     survey, blockers = judged.survey, Blockers(world, judged)
     run_state = blockers.standing(run)
@@ -139,8 +140,8 @@ def _find_newer_data(
     if not data:
         return None
     reason = (
-        "requorum cannot compare the data with the cluster, because the other members no longer have a record "
-        "of the run"
+        "requorum cannot compare the run's remaining data with the cluster's data, because the other members "
+        "no longer have a record of the run"
     )
     with contextlib.suppress(RequorumError, OSError):
         access = blockers.world

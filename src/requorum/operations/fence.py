@@ -97,8 +97,8 @@ def lift(
 def _manual_fences(blockers: Blockers) -> tuple[str, ...]:
     """Return the names of the manual fences to lift, which are normally those on this cluster's etcd members.
 
-    If the members have none, return all manual fences on the hosts except those of other clusters. This covers a lift
-    that was interrupted between unfencing etcd and unfencing Kubernetes.
+    If no member has one, return all manual fences on the hosts except those of other clusters. Such fences remain if
+    ``requorum fence --lift`` was interrupted after unfencing etcd but before unfencing Kubernetes.
     """
     manual = {fence.run for fence in blockers.fences if fence.run.startswith(MANUAL_FENCE_PREFIX)}
     return _member_fences(blockers.survey) or tuple(run for run in manual if not blockers.is_neighbours(run))
@@ -111,7 +111,7 @@ def _require_liftable(blockers: Blockers, run: str) -> None:
     if blockers.is_unfinished(run) or blockers.is_neighbours(run) or run.startswith(MANUAL_FENCE_PREFIX):
         command = blockers.releasing(run, "")
         raise Refused(
-            f"--run cannot lift the fences of {run}, which were set by {blockers.origin(run)}",
+            f"--run cannot lift the fences of {run}, because they were set by {blockers.origin(run)}",
             code="run-unfinished",
             changed="nothing was changed",
             hint=f"run `{command}` instead" if command else "wait for the run to finish",
@@ -210,9 +210,10 @@ def _fence(run: str, connection: Connection, target: Target) -> str:
 
 
 def _release_leftovers(is_finished: leftover_fences.IsFinished, connection: Connection, target: Target) -> list[str]:
-    """Clear the lock and the Kubernetes fences that finished runs left on a host, and return what was released.
+    """Clean up a host after finished runs by removing their lock and their fences on Kubernetes services.
 
-    Raises _EtcdStillFencedError if a finished run still fences etcd itself. That fence is not lifted.
+    Return a list of what was released. If a finished run left a fence on etcd itself, that fence stays in place and
+    _EtcdStillFencedError is raised.
     """
     released = leftover_fences.release(connection, is_finished) if _uses_systemd(target) else []
     if isinstance(target, HostEvidence) or target.known_deployment is None:

@@ -96,8 +96,8 @@ def _require_healthy(access: ClusterAccess, changed: str = "nothing was changed"
             f"cannot confirm that every member is serving: {assessment.verdict.summary}",
             code="not-all-serving",
             changed=changed,
-            hint="run `requorum survey` for the next steps; if a recovery is needed, it will also set "
-            "initial-cluster-state",
+            hint="run `requorum survey` for the next steps; if the cluster must be recovered, the recovery "
+            "will also set initial-cluster-state",
         )
     return assessment
 

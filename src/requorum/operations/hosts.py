@@ -166,9 +166,9 @@ def binaries_for_plan(plan: "Plan", at: HostSelection) -> Binaries | None:
 
 
 def _require_linux_binaries(selection: HostSelection, *, plain: bool) -> None:
-    """Reject settings that require Linux etcd binaries on this machine if it runs macOS."""
+    """On macOS, reject the settings that need local Linux etcd binaries."""
     if plain:
-        capabilities.require_linux("an inventory that runs etcd as local processes")
+        capabilities.require_linux("an inventory whose etcd members run as local processes")
     if selection.etcd_dir:
         capabilities.require_linux(
             "--etcd-dir", "install the binaries on a host, or run this command on a Linux machine"
@@ -178,7 +178,8 @@ def _require_linux_binaries(selection: HostSelection, *, plain: bool) -> None:
 def find_binaries(named: Path | None, of: Inventory | None) -> Binaries:
     """Find the etcd binaries on this machine.
 
-    Use the directory ``named`` if given, otherwise the directory set in the inventory ``of``, otherwise PATH.
+    ``named`` is the directory to search. It defaults to the tools directory of the inventory passed as ``of``. If
+    neither is set, PATH is searched.
     """
     directory = named or (of.tools if of else None)
     return binaries.find([str(directory)] if directory else os.environ.get("PATH", PATH).split(":"))

@@ -136,7 +136,7 @@ def _power_off_workers(
     def job(host: Connection) -> str:
         if not _request_power_off(host, local_hosts):
             return ""
-        faults[host.name] = "timed out after requesting the power-off"
+        faults[host.name] = "the power-off was requested, but requorum timed out before confirming it"
         return _await_disconnect(host, time.monotonic() + POWER_OFF_SECONDS) if stay_connected else faults[host.name]
 
     results = sweep(addresses, job, password, deadline)
@@ -155,7 +155,8 @@ def _power_off_workers(
                 faults[name] = result
             elif not isinstance(result, TimeoutError):
                 faults[name] = (
-                    f"the power-off was requested, but checking the host failed: {workers.describe_error(name, result)}"
+                    "the power-off was requested, but the host's state could not be checked: "
+                    f"{workers.describe_error(name, result)}"
                 )
         if not pending:
             break

@@ -133,8 +133,8 @@ def maintain(
         except (RequorumError, OSError, KeyboardInterrupt) as err:
             raise StoppedMidway(
                 str(err) or "interrupted",
-                changed="no keys or values were changed; the history may have been compacted and some members "
-                "defragmented",
+                changed="no keys or values were changed, but the history may have been compacted, and some "
+                "members may have been defragmented",
                 hint="rerun `requorum maintain` once `requorum check` shows that all members are serving",
             ) from err
 
@@ -165,9 +165,9 @@ def _learner_warnings(survey: Survey) -> Iterator[Reason]:
                 Reason(
                     code="learner",
                     subject=member.name,
-                    text=f"{member.name} is a learner and cannot be defragmented, so it will raise NOSPACE "
-                    "again if its db is full; rerun `requorum maintain` after removing the learner or "
-                    f"promoting it with `etcdctl member promote {member.status.member_id:x}`",
+                    text=f"{member.name} is a learner and cannot be defragmented. If its db is full, it will "
+                    "raise NOSPACE again. Remove the learner or promote it with "
+                    f"`etcdctl member promote {member.status.member_id:x}`, then rerun `requorum maintain`",
                 )
             )
 
@@ -196,7 +196,7 @@ def _refuse_if_corrupt(access: ClusterAccess, survey: Survey) -> None:
             f"check the data against a backup; if the data is correct, run `{disarm}`",
         )
     elif comparable and outliers and 2 * count > len(survey.members):
-        detail = f"the hash of {', '.join(outliers)} differs from that of the other {count} members"
+        detail = f"{count} members have the same hash, but the hash is different on {', '.join(outliers)}"
         hint = (
             f"run {' and '.join(f'`requorum member replace {operand(name)}`' for name in outliers)} (the old data is "
             f"kept), then run `{disarm}`"
@@ -266,8 +266,8 @@ def _protect_from_kubelet(
 
 def _unhealthy_error(assessment: SurveyAndVerdict) -> Refused:
     return Refused(
-        "cannot confirm that every member is serving, which is required because defragmentation pauses each "
-        f"member in turn: {assessment.verdict.summary}",
+        "cannot confirm that every member is serving (all must be up, because defragmentation pauses each "
+        f"member in turn): {assessment.verdict.summary}",
         code="not-all-serving",
         changed=UNCHANGED,
         hint="run `requorum survey` for the next steps; a recovery or member replacement also reclaims db space",
@@ -366,9 +366,9 @@ def _reclaim_space(
         Reason(
             code="quota-nearly-full",
             subject=db.member,
-            text=f"{db.member}'s db still uses {db.size >> 20} MiB of its {db.quota >> 20} MiB quota; rerun "
-            "`requorum maintain` after deleting unneeded keys or raising quota-backend-bytes to "
-            f"{nospace.QUOTA_FACTOR * db.size} (which requires restarting one member at a time)",
+            text=f"{db.member}'s db still uses {db.size >> 20} MiB of its {db.quota >> 20} MiB quota; delete "
+            f"unneeded keys, or raise quota-backend-bytes to {nospace.QUOTA_FACTOR * db.size} and restart "
+            "one member at a time. Then rerun `requorum maintain`",
         )
         for db in dbs
         if 0 < nospace.FULL_FRACTION * db.quota <= db.size

@@ -100,10 +100,11 @@ def _recover_each(
 def cluster_error_context(
     world: ClusterAccess, worlds: Sequence[ClusterAccess], done: Sequence[str] = ()
 ) -> Iterator[None]:
-    """Add the name of the cluster ``world`` to errors raised in the block, if ``worlds`` has several clusters.
+    """Prefix errors raised in the block with the cluster's name. Do nothing if there is only one cluster.
 
-    ``done`` describes the changes already made to other clusters. If ``done`` is not empty, the error is re-raised as
-    StoppedMidway.
+    - ``world``: the cluster that the block operates on
+    - ``worlds``: all clusters that the command operates on
+    - ``done``: the changes already made to other clusters; if there are any, the error is re-raised as StoppedMidway
     """
     try:
         yield

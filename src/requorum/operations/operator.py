@@ -89,12 +89,15 @@ class Operator:
             raise Refused(
                 "cannot ask for confirmation because stdin is not a terminal",
                 code="no-terminal",
-                hint="add `--yes --confirm NAME` to run unattended (NAME is verdict.cluster in "
-                "`requorum survey -o json`)",
+                hint="add `--yes --confirm NAME` to run unattended; NAME is the cluster's name, shown as "
+                "verdict.cluster in `requorum survey -o json`",
             )
 
     def gate_name(self, cluster: str, also: Sequence[str] = ()) -> None:
-        """Raise Refused if ``yes`` is set but ``confirm`` matches neither ``cluster`` nor a former name in ``also``."""
+        """Raise Refused if ``--yes`` was given but ``--confirm`` does not name the cluster.
+
+        ``also`` lists the cluster's former names, which are accepted too.
+        """
         if self.yes and {cluster, *also}.isdisjoint(self.confirm.split(",")):
             reason = f"{self.confirm!r} is not this cluster's name" if self.confirm else "--yes requires --confirm"
             raise Refused(
@@ -105,9 +108,9 @@ class Operator:
             )
 
     def gate_outage(self, plan: Plan) -> None:
-        """Ask for permission to stop the services that ``plan`` affects, and raise Refused if it is denied.
+        """Ask for permission to stop the services that ``plan`` affects. Raises Refused if the operator declines.
 
-        Nothing is asked for a member replacement, which shows its own prompt before stopping a serving member.
+        A member replacement skips this prompt, because it shows its own before stopping a serving member.
         """
         if not self.yes and plan.kind != "replace member" and not self.agree(outage.announcement(plan), plan.cluster):
             raise Refused("not confirmed", code="not-confirmed", changed="nothing was changed")

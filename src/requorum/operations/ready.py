@@ -39,8 +39,8 @@ from requorum.verdict.decide import decide
 from requorum.verdict.model import Finding
 
 _CRIO_WIPES = (
-    "CRI-O may delete its images after a power cut; keep the pause image and the following images in a "
-    "registry or archive that does not depend on this cluster: {}"
+    "CRI-O may delete its images after a power cut. Keep copies in a registry or archive that does not depend "
+    "on this cluster. You need the pause image and the following images: {}"
 )
 
 

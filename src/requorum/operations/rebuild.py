@@ -150,7 +150,7 @@ def _warnings(
     return (
         *warnings,
         *(
-            Reason(code="source-differs", text=f"the snapshot omits data from {difference}")
+            Reason(code="source-differs", text=f"the snapshot omits data that is in {difference}")
             for difference in audit_result.differ
         ),
     )

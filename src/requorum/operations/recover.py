@@ -167,7 +167,7 @@ def require_recovery_run(journal: Journal) -> None:
     """Raise UsageError if the run is a shutdown or a startup."""
     if journal.plan.switches:
         raise UsageError(
-            f"run {journal.plan.run} is a {journal.plan.kind} and did not move any data",
+            f"run {journal.plan.run} is a {journal.plan.kind}, not a recovery, and did not move any data",
             hint="run `requorum startup` to start the cluster, or `requorum shutdown` to stop it",
         )
 
@@ -448,7 +448,7 @@ def service_warning_texts(journal: Journal) -> list[str]:
 
 
 def service_warnings(journal: Journal) -> list[Reason]:
-    """Return warnings about API servers that restarted but are not ready, and services that another run keeps stopped."""
+    """Return a warning for each restarted API server that is not ready, and each service still fenced by another run."""
     warnings: list[Reason] = []
     for host in journal.plan.hosts:
         if started := start_services.STEP.result_in(journal, host.name):

@@ -82,8 +82,9 @@ def _finish_rollback(
     for run in sorted({stored.run for _, stored in blockers.kept_runs()}):
         if (member := blockers.awaited(run)) and member.name == name:
             text = (
-                f"The rollback of run {run} skipped {member.host} and will be completed on that host first. "
-                f"{name} will be stopped and fenced, and its old data restored. Nothing will be deleted."
+                f"The rollback of run {run} skipped {member.host}. requorum will first finish the rollback on "
+                f"that host: it will stop and fence {name}, and restore the member's old data. Nothing will be "
+                "deleted."
             )
             operator.gate(text, assessment.verdict.cluster)
             return rollback.finish_fenced(run, access.where, operator)

@@ -230,7 +230,7 @@ def _prompt(run: str, cluster: str, expected: Count) -> str:
         f"Rolling back run {run} on cluster {cluster} will stop the services that the run started, set the "
         "recovered data aside, and restore the data from before the run."
     )
-    return f"{text}\nThis will revert {expected} made since the recovery." if expected.writes else text
+    return f"{text}\nThe rollback will revert {expected} made since the recovery." if expected.writes else text
 
 
 def _check_write_limit(journal: Journal, expected: Count, allowed: int) -> None:

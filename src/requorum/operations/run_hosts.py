@@ -45,10 +45,13 @@ def make_context(journal: Journal, at: HostSelection) -> Context:
 
 @contextlib.contextmanager
 def open_plan_cluster(plan: Plan, at: HostSelection, powered_off: Sequence[str] = ()) -> Iterator[ClusterAccess]:
-    """Yield access to the cluster that a plan belongs to.
+    """Yield a :class:`ClusterAccess` for the plan's cluster.
 
-    Use the inventory in ``at`` if given, then the one in the current directory if it matches the plan, and otherwise
-    the hosts stored in the plan.
+    The hosts come from the first of these that applies:
+
+    - the inventory given in ``at``
+    - the inventory in the current directory, if it matches the plan
+    - the hosts stored in the plan
     """
     if at.given or (has_inventory(at) and _matches_plan(at.inventory(), plan)):
         with hosts.open_cluster(at, powered_off) as access:

@@ -165,5 +165,8 @@ def check_cluster(
 def _unlisted_node_warnings(access: ClusterAccess, names: Sequence[str]) -> list[Reason]:
     known = {host.name.lower().partition(".")[0] for host in (*access.inventory.hosts, *access.inventory.workers)}
     others = objects.abbreviate_names([name for name in names if name.partition(".")[0] not in known])
-    text = f"these Kubernetes nodes match no inventory host by name, so they might stay powered on: {others}"
+    text = (
+        "these Kubernetes nodes might stay powered on, because their names do not match any host in the inventory: "
+        f"{others}"
+    )
     return [Reason(code="nodes-not-in-inventory", text=text)] if others else []

@@ -61,18 +61,21 @@ ETCD_ONLY_NOTE = (
 
 
 class NotStarted(Refused):
-    """Raised when the state of the disks makes a startup unsafe.
+    """Raised when the state of the disks makes it unsafe to start the cluster.
 
-    ``judged`` is the survey with its verdict. ``called`` is the ``--cluster`` value, which is empty for the main
-    cluster.
+    - ``judged``: the survey and its verdict
+    - ``called``: the value of ``--cluster`` that selects this cluster; empty for the main cluster
     """
 
     default_code = "startup-unsafe"
 
     def __init__(self, why: str, judged: SurveyAndVerdict, called: str) -> None:
-        forced = "; if the disks were changed on purpose, run `requorum startup --force` to ignore the shutdown record"
+        forced = (
+            "; if the disks were changed on purpose, run `requorum startup --force` to ignore the state recorded "
+            "at shutdown"
+        )
         hint = (
-            "run `requorum survey --verify` to see the recovery options and their data loss; rerun "
+            "run `requorum survey --verify` to see the recovery options and what each would lose; rerun "
             "`requorum startup` after the recovery"
         )
         hint += forced if shutdown_record.active_record(judged.survey.members) else ""
@@ -158,10 +161,13 @@ def _start_each(
 def start_up_after(
     run: str, at: HostSelection, operator: Operator, *, take_over: bool = False, without: Sequence[str] = ()
 ) -> Startup:
-    """Roll back a shutdown or resume a startup, by running a new startup on the run's reachable hosts.
+    """Start the cluster in order to roll back a shutdown or resume a startup.
 
-    See :func:`requorum.operations.recover.resume` for the parameters. Raises UsageError if the run was already rolled
-    back or is a finished startup, and Refused if the cluster has been shut down again since.
+    In both cases, a new startup runs on the reachable hosts of the original run. See
+    :func:`requorum.operations.recover.resume` for the parameters.
+
+    Raises UsageError if ``run`` was already rolled back or is a finished startup. Raises Refused if the cluster was
+    shut down again after ``run``.
     """
     operator.gate_presence()
     with recover.open_run(run, at, without) as journal:
@@ -397,7 +403,7 @@ def _unreachable_error(reasons: Mapping[str, str], off: Sequence[str]) -> Unreac
 
 
 def _survey_when_settled(cluster_access: ClusterAccess, off: Sequence[str], notify: Callable[[str], object]) -> Survey:
-    """Survey every disk in full, first allowing time for any members that are starting on their own."""
+    """Survey every disk in full. While etcd is still starting, repeat the survey for up to ``SELF_START_SECONDS``."""
     for attempt, _ in enumerate(attempts(SELF_START_SECONDS, 1)):
         survey = surveys.survey_hosts(cluster_access, (), off, in_full=True)
         unreachable = {host.name: host.unreachable for host in survey.hosts if host.unreachable}
@@ -427,7 +433,8 @@ def _check_clocks(
     ]
     if wrong and not force and not gates.members_with_leader(survey):
         raise Refused(
-            f"a wrong clock would affect the expiry of certificates, tokens and leases: {'; '.join(texts(wrong))}",
+            "a wrong clock would make certificates, tokens and leases expire too early or too late: "
+            f"{'; '.join(texts(wrong))}",
             code="clock-wrong",
             changed=UNCHANGED,
             hint="set the clock with `chronyc makestep` or `date -s`, then rerun this command; if the clock is "
@@ -435,7 +442,7 @@ def _check_clocks(
         )
     unsynchronized = [name for name, service in services.items() if service.summary and not service.synchronized]
     return wrong, [
-        f"the clock on {', '.join(unsynchronized)} has not been synchronized by a time service yet"
+        f"the time service has not yet synchronized the clock on {', '.join(unsynchronized)}"
     ] if unsynchronized else []
 
 

@@ -120,14 +120,15 @@ def _hook_items(blockers: Blockers, runs: Collection[str]) -> Iterator[Item]:
                 kind="hook",
                 host="",
                 run=plan.run,
-                what=f"has after-recovery hooks that this machine has not run successfully: {', '.join(pending)}",
+                what="has after-recovery hooks that have not yet been run successfully from this machine: "
+                f"{', '.join(pending)}",
                 age_seconds=run_age(plan.run),
                 command=blockers.typed("hooks", plan.run),
             )
 
 
 def _unpin_command(blockers: Blockers, run: str, host: str) -> str:
-    """Return the operator's next command for releasing the container images that a run pinned on a host."""
+    """Return the command to suggest for releasing the container images that ``run`` pinned on ``host``."""
     if blockers.is_neighbours(run):
         return blockers.releasing(run, host)
     if blockers.standing(run).forgotten and not blockers.is_live(run):

@@ -68,8 +68,8 @@ def _read_set_aside(context: Context) -> list[DataExtent]:
     if not any(data.db for data in set_aside):
         unread = "".join(f"; {host} was not read: {reason}" for host, reason in context.journal.absent.items())
         raise NoSource(
-            f"found no usable db from the rollback of run {run} that could contain writes made after the "
-            f"recovery{unread}",
+            "no usable db that could contain post-recovery writes was found in the data set aside by the "
+            f"rollback of run {run}{unread}",
             changed=UNCHANGED,
             hint="run `requorum survey` to list the available recovery sources",
         )
@@ -86,7 +86,7 @@ def _completeness(data: DataExtent) -> tuple[int, int, bool]:
 
 
 def _is_complete(data: DataExtent) -> bool:
-    """Return whether a snapshot built from this data would include every write in its WAL."""
+    """Return whether a snapshot built from ``data`` would include every write in ``data.wal``."""
     return data.complete and data.db is not None and (data.replay is not None or data.revision == data.db.revision)
 
 
@@ -100,8 +100,9 @@ def _describe_gap(context: Context, best: DataExtent, set_aside: Sequence[DataEx
     # Raft guarantees that a log has every committed entry if it is at least as up to date as a majority of the logs.
     if covered < writes.quorum(context.plan):
         return (
-            f"writes after entry {last} may be missing: cannot confirm that {name}'s set-aside WAL is at least as "
-            "up to date as those of a majority of the members"
+            f"writes after entry {last} may be missing: requorum cannot confirm that {name}'s set-aside WAL has "
+            "every committed entry. To prove that, it must be at least as up to date as a majority of the "
+            "members' set-aside WALs"
         )
     return ""
 
@@ -117,7 +118,8 @@ def _require_undoable(context: Context, best: DataExtent, options: Sequence[str]
         )
     if serving := [data.member.name for data in current if data.serving]:
         raise Refused(
-            f"{describe_serving(serving)}; an undo would set aside every write that the cluster has accepted since the rollback",
+            f"{describe_serving(serving)}; undoing the rollback would set aside every write that the cluster "
+            "has accepted since the rollback",
             code="cluster-live",
             changed=UNCHANGED,
             hint=f"to undo the rollback anyway, stop the cluster with `{shellwords.requorum('fence', *options)}`, "
@@ -133,7 +135,7 @@ def _build_snapshot(context: Context, best: DataExtent, selection: HostSelection
     if replay is None or best.wal is None or replay.to_index == replay.from_index:
         return db
     selection.tell(
-        f"replaying entries {replay.from_index + 1} to {replay.to_index} of the set-aside WAL on {member.host}"
+        f"replaying entries {replay.from_index + 1} to {replay.to_index} of the WAL that was set aside on {member.host}"
     )
     part = build.WalPart(wal_dir=best.wal.wal_dir, first=replay.from_index + 1, last=replay.to_index)
     recipe = build.Recipe(

@@ -37,7 +37,9 @@ def findings(world: ClusterAccess, judged: SurveyAndVerdict) -> list[Finding]:
 def _check(host: Connection, cluster: str, others: Collection[str]) -> Iterator[Finding]:
     try:
         for fault in _find_problems(host, cluster, others):
-            text = f"the UPS hook would not shut down {'every' if others else 'the'} cluster: {fault}"
+            text = (
+                f"in a power outage, the UPS hook would not shut down {'every' if others else 'the'} cluster: {fault}"
+            )
             yield Finding(code="ups-misconfigured", level="warning", subject=host.name, text=text, name="ups")
     except (RequorumError, OSError) as err:
         level: Level = "info" if isinstance(err, PermissionError) else "warning"  # this check may run without root
@@ -66,11 +68,11 @@ def _find_problems(host: Connection, cluster: str, others: Collection[str]) -> I
     if fault := launchers.launch_error(host, settings.get("REQUORUM") or "requorum", SEARCH_PATH):
         yield f"{fault}; set REQUORUM in {SETTINGS} to the full path of a working installation"
     if not _exists(host, settings.get("INVENTORY", "")):
-        yield f"INVENTORY in {SETTINGS} must be the full path of an existing inventory"
+        yield f"the INVENTORY setting in {SETTINGS} must be the full path of an existing inventory"
 
 
 def _selinux_problems(host: Connection) -> Iterator[str]:
-    """Check that the UPS hook's systemd units are set up if SELinux is enforcing.
+    """If SELinux is enforcing, check that the UPS hook's systemd units are set up.
 
     The shutdown must run through these units, because SELinux prevents the UPS daemon from running ssh.
     """

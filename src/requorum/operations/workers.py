@@ -1,4 +1,4 @@
-"""Query Kubernetes worker hosts, which are never surveyed and may number in the thousands."""
+"""Query the Kubernetes worker hosts. They are not part of the survey, and there may be thousands of them."""
 
 from collections.abc import Callable, Mapping
 from typing import TypeVar

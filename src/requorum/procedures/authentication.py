@@ -15,11 +15,11 @@ RESTART_CLIENTS = Reason(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UserStore:
-    """The location of the db that holds the user accounts that the cluster will start with.
+    """The db from which the cluster will get its etcd user accounts when it starts.
 
     - ``host``: the host that has the db, or empty for the operator's machine.
     - ``path``: the path of the db, or empty if there is none.
-    - ``final``: True if no unapplied WAL entry changes a user account.
+    - ``final``: True if replaying the unapplied WAL entries would not change any user account.
     """
 
     enabled: bool

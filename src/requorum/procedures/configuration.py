@@ -48,5 +48,5 @@ def has_corruption_check(plan: Plan, member: PlanMember) -> bool:
 
 
 def needs_staggered_start(plan: Plan) -> bool:
-    """Return whether starts must be staggered because a member will run etcd's initial corruption check."""
+    """Return whether any member will run etcd's initial corruption check, which requires a staggered start."""
     return any(member.config.corrupt_check and not first_start_settings(plan, member) for member in plan.started)

@@ -14,9 +14,10 @@ from requorum.verdict.model import Finding, RolledBackWrites, Source
 from requorum.warning_codes import WarningCode
 
 _CARRIED_OVER: tuple[WarningCode, ...] = ("control-plane-not-stopped", "unspecified")
-"""The codes of warnings that stay in the plan because the re-survey cannot recheck them.
+"""The codes of warnings that are carried over from the original plan.
 
-For example, the re-survey does not visit control-plane hosts.
+The hosts are surveyed again after fencing, but that survey cannot recheck these warnings. For example, it does not
+visit control-plane hosts.
 """
 
 
@@ -122,7 +123,10 @@ def apply_resurvey(approved: Plan, resurvey: ResurveyResult) -> Plan:
 
 
 def apply_decision(approved: Plan, decided: Decision) -> Plan:
-    """Return the approved plan with its fields, member roles and remaining phases updated from ``decided``."""
+    """Return a copy of the approved plan, updated with the decision made after the re-survey.
+
+    The update includes the recovery source, the member roles and the remaining phases.
+    """
     roles = {role.member: role for role in decided.roles}
     members = tuple(
         replace(member, role=roles[member.name].role, why=roles[member.name].why, rejoins=roles[member.name].rejoins)
@@ -156,7 +160,11 @@ def apply_decision(approved: Plan, decided: Decision) -> Plan:
 
 
 def _updated_phases(approved: Plan, plan: Plan) -> tuple[Phase, ...]:
-    """Return the updated plan's phases, regenerating those after the re-survey if the update affects their steps."""
+    """Return the phases for ``plan``, which is an updated version of ``approved``.
+
+    The approved phases are kept up to and including the re-survey. Later phases are regenerated if the update affects
+    their steps.
+    """
     if _step_inputs(approved) == _step_inputs(plan):
         return approved.phases
     outline = outlines.START if plan.kind == "start as is" else outlines.REBUILD
@@ -178,7 +186,7 @@ def _step_inputs(plan: Plan) -> tuple[object, ...]:
 
 
 def _resurvey_position(plan: Plan) -> int:
-    """Return the number of phases up to and including the re-survey."""
+    """Return the 1-based position of the phase that surveys the disks again, or the phase count if there is none."""
     return next(
         (number for number, phase in enumerate(plan.phases, 1) if phase.steps[0].kind == "look again"), len(plan.phases)
     )

@@ -63,7 +63,14 @@ def _unread_files_hint(survey: Survey) -> str:
         for member in survey.members
         if member.reachable and isinstance(member.config, Unknown) and is_inaccessible(survey, member)
     ]
-    return f"first fix the unreadable etcd configuration, or its path in the inventory: {unread[0]}" if unread else ""
+    return (
+        (
+            f"the etcd configuration cannot be read ({unread[0]}); first fix the configuration, or correct its path in "
+            "the inventory"
+        )
+        if unread
+        else ""
+    )
 
 
 def undecided_hint(verdict: Verdict) -> str:
@@ -78,7 +85,7 @@ def undecided_hint(verdict: Verdict) -> str:
         for source in verdict.sources
     )
     return (
-        f"choose a recovery source with `--source ID` (available: {available}), or with "
+        f"choose a recovery source with `--source ID` (available: {available}), or restore a snapshot with "
         "`--snapshot FILE --source 'snapshot FILE'`; writes that are missing from the chosen source will be "
         "lost"
     )
@@ -90,10 +97,10 @@ def members_with_leader(survey: Survey) -> tuple[str, ...]:
 
 
 def fence_hint(verdict: Verdict) -> str:
-    """Return advice on how to stop a live cluster deliberately, which a recovery never does on its own."""
+    """Return a hint that explains how to stop a live cluster. A recovery never stops a live cluster itself."""
     return (
-        "to abandon the live cluster anyway, stop it with `requorum fence` (if unattended, add "
-        f"`--yes --confirm {quote(verdict.cluster)}`) and then plan the recovery"
+        "to abandon the live cluster anyway, stop it with `requorum fence` (add "
+        f"`--yes --confirm {quote(verdict.cluster)}` to skip the prompt) and then plan the recovery"
     )
 
 
@@ -107,7 +114,7 @@ def _refuse_live_cluster(survey: Survey, verdict: Verdict) -> None:
             f"data; {'; '.join(disks_ahead)}",
             code="stopped-disk-ahead",
             hint="do not replace or restore anything until you know which data is correct; "
-            f"{fence_hint(verdict)} (planning reads every disk in full)",
+            f"{fence_hint(verdict)}. requorum reads every disk in full when it makes the plan",
         )
     if verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS):
         raise NothingToRecover(f"nothing to recover: {verdict.summary}", hint=_live_cluster_hint(survey, verdict))
@@ -158,10 +165,11 @@ def _check_exclusions(survey: Survey, without: Sequence[str]) -> None:
     """
     if without and len(without) >= majority(len(survey.members)):
         raise Refused(
-            f"cannot exclude {', '.join(without)}: these members would stay unfenced, and as a majority they "
-            "could form a separate cluster",
+            f"cannot exclude {', '.join(without)}: excluded members are not fenced, and these members are a "
+            "majority, so they could form a separate cluster",
             code="too-few-members",
-            hint="repair the disks of some excluded members, so that `--without` names only a minority",
+            hint="`--without` can exclude only a minority of the members; repair some of their disks and "
+            "exclude fewer members",
         )
     for member in survey.members:
         if member.name in without and member.known_process and member.known_process.running:
@@ -195,7 +203,7 @@ def _check_members(survey: Survey, without: Sequence[str]) -> None:
             raise Refused(
                 f"{member.name}: {member.deployment.unknown}",
                 code="deployment-unknown",
-                hint="specify how etcd is deployed on this host in a requorum inventory",
+                hint="use a requorum inventory to specify how etcd is deployed on this host",
             )
         if isinstance(member.place, Unknown):
             raise Refused(
@@ -224,7 +232,7 @@ def _check_members(survey: Survey, without: Sequence[str]) -> None:
         for finding in certificate_findings(member, clocks.suspected_error(survey, member.host)):
             if finding.level == "danger":
                 raise Refused(
-                    f"{member.host}: {finding.text}; etcd would not be able to serve after a recovery",
+                    f"{member.host}: {finding.text}; this would prevent etcd from serving after a recovery",
                     code="certificate-invalid",
                     hint="renew the certificate or correct the clock first; doing so does not affect etcd's data",
                 )
@@ -247,7 +255,7 @@ def _require_voters_surveyed(survey: Survey, verdict: Verdict, powered_off: Sequ
             "separate cluster",
             code="member-not-surveyed",
             hint=f"add each missing host to the inventory{f' (peer URL {urls})' if urls else ''}, or pass "
-            f"`{options}` if you are certain that it is off",
+            f"`{options}` if you are certain that every missing host is off",
         )
 
 
@@ -280,7 +288,7 @@ def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str]
     off = [*powered_off, *(member.name for member in survey.members if not member.reachable)]
     if off:
         raise Unreachable(
-            f"found no usable data to rebuild from, but the disks of {', '.join(dict.fromkeys(off))} were not read",
+            f"found no usable data to rebuild from so far; the disks of {', '.join(dict.fromkeys(off))} were not read",
             hint="bring one of these hosts back (etcd need not be running) and rerun the command, or supply a "
             "snapshot with `--snapshot FILE`",
             changed="nothing was changed",
@@ -288,7 +296,8 @@ def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str]
     unread = unread_files(survey)
     if unread:
         raise Refused(
-            f"found no usable data to rebuild from, but these files could not be read in full: {'; '.join(unread)}",
+            "found no usable data to rebuild from, but there may be some in these files, which could not be "
+            f"read in full: {'; '.join(unread)}",
             code="disks-not-read",
             hint="do not modify these disks. Rerun the command once the files are readable (as root, or copied "
             "off a failing disk). Alternatively, supply a snapshot with `--snapshot FILE`",
@@ -334,8 +343,8 @@ def source_choice_warnings(verdict: Verdict, source: Source) -> tuple[Reason, ..
             Reason(
                 code="source-chosen-undecided",
                 subject=source.id,
-                text=f"you chose to rebuild from {source.id}, which loses any writes that only the other "
-                "recovery sources have; requorum cannot determine which source is correct "
+                text=f"you chose to rebuild from {source.id}, so any writes that exist only in the other "
+                "recovery sources will be lost; requorum cannot determine which source is correct "
                 f"({verdict.summary})",
             )
         )
@@ -355,8 +364,8 @@ def source_choice_warnings(verdict: Verdict, source: Source) -> tuple[Reason, ..
             Reason(
                 code="source-chosen-over-best",
                 subject=source.id,
-                text=f"you chose {source.id}, which reaches revision {source.revision}; {best.id} would reach "
-                f"revision {best.revision} "
+                text=f"you chose {source.id}, which reaches revision {source.revision}; a rebuild from "
+                f"{best.id} would reach revision {best.revision} "
                 f"({loss_text(best.loss)}{rolled_back.format_caveat(verdict.rolled_back_writes)})",
             )
         )

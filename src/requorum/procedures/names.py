@@ -170,7 +170,10 @@ def from_survey(survey: Survey) -> NameResolver:
 
 
 def voters_at(survey: Survey, members: Sequence[PlanMember]) -> list[str]:
-    """Return the unsurveyed voters that share a peer URL with any of ``members``, named as in ``Verdict.unsurveyed``."""
+    """Return the voters that were not surveyed and share a peer URL with any of ``members``.
+
+    The returned names match those in ``Verdict.unsurveyed``.
+    """
     urls = {url for member in members for url in member.config.peer_urls}
     nodes = from_survey(survey).nodes if urls else ()
     return [voter for node in nodes if urls & set(node.peer_urls) for voter in node.voters]
@@ -216,7 +219,10 @@ def _host_nodes(survey: Survey) -> dict[str, Node]:
 
 
 def _unread_hosts(survey: Survey, read: Sequence[MemberEvidence]) -> dict[str, set[str]]:
-    """Map each host whose etcd configuration was not read to its addresses, omitting any that other hosts share."""
+    """Return the addresses of each host whose etcd configuration was not read.
+
+    An address that belongs to more than one host is omitted.
+    """
     addresses = {host.name: {host.name.lower(), host.address.host.lower()} for host in survey.hosts}
     addresses |= {off.name: {off.name.lower(), off.address.lower()} for off in survey.powered_off}
     for member in survey.members:
@@ -277,9 +283,10 @@ def _overlap(first: Node, second: Node) -> bool:
 
 
 def _merge(node: Node, voter: Node, *, read: bool) -> Node:
-    """Return ``node`` with the names, IDs and peer URLs of ``voter`` added.
+    """Return a copy of ``node`` that also has the names, IDs and peer URLs of ``voter``.
 
-    Set ``read`` if the node's name and peer URLs come from its etcd configuration, so that they are left unchanged.
+    Pass ``read=True`` if the node's member name and peer URLs were read from its etcd configuration. Those two fields
+    are then left unchanged.
     """
     return replace(
         node,

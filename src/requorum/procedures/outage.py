@@ -39,15 +39,16 @@ def announcement(plan: Plan) -> str:
         [
             *lines,
             f"The recovery takes about {format_duration(estimate_seconds(plan.members))}, plus the time you spend at prompts.",
-            "You will be asked again before any data is moved.",
+            "You will be asked to confirm again before any data is moved.",
         ]
     )
 
 
 def _services_to_fence(plan: Plan, name: str) -> dict[str, bool]:
-    """Return the services that a recovery fences on a host, each mapped to True if it may be running.
+    """For each service that a recovery fences on a host, return whether the service may be running.
 
-    An unfenced static pod is assumed to be running even if kubelet is stopped, because pods outlive kubelet.
+    An unfenced static pod is assumed to be running even if kubelet is stopped, because stopping kubelet does not stop
+    its pods.
     """
     host = plan.host(name)
     services = {pod.program: not pod.fenced_by for pod in host.pods}

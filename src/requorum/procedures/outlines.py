@@ -36,7 +36,7 @@ def all_members(plan: Plan) -> tuple[PlanMember, ...]:
 
 
 def _once_if_several_members(plan: Plan) -> tuple[None, ...]:
-    """Select one cluster-wide step if the plan starts several members, otherwise no step."""
+    """Return the targets of a cluster-wide step that runs once, and only if the plan starts more than one member."""
     return (None,) if len(plan.started) > 1 else ()
 
 
@@ -101,7 +101,7 @@ START: Outline = [
     ("back up the WALs and dbs", "copy aside", _started_members),
     ("run preflight checks", "preflight", _started_members),
     ("get final confirmation (no data has been moved yet)", "the operator's word", None),
-    ("configure and unfence a quorum that has the most up-to-date WAL", "configure", _initial_quorum),
+    ("configure and unfence the initial quorum, which has the most up-to-date WAL", "configure", _initial_quorum),
     ("start the initial quorum", "start", _initial_quorum),
     ("wait for the initial quorum to elect an up-to-date leader", "wait for a leader", None),
     ("configure and unfence the remaining members", "configure", _remaining_members),

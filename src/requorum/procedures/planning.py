@@ -162,8 +162,8 @@ def _require_binaries(members: Sequence[PlanMember], survey: Survey) -> None:
         deployment = member.deployment
         if member.bring_tools and member.role != "leave fenced" and deployment.image and deployment.sealed_by:
             raise Refused(
-                f"{member.host}: the etcd binaries exist only in the image {deployment.image}, and requorum cannot "
-                f"extract them with the container runtime at {deployment.sealed_by}",
+                f"{member.host}: the etcd binaries exist only in the image {deployment.image}, and requorum "
+                f"cannot extract them using this host's container runtime ({deployment.sealed_by})",
                 code="binaries-missing",
                 hint="supply etcd binaries of "
                 f"{f'version {deployment.version}' if deployment.version else 'the same version'} with "

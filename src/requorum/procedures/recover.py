@@ -23,8 +23,8 @@ from requorum.verdict.loss.quorum_proof import start_loss
 from requorum.verdict.model import Source, Verdict
 
 QUOTA_NOTE = (
-    "a db has reached its quota, so etcd rejects all writes; once the members are serving, requorum compacts "
-    "and defragments their dbs, and raises the quota if that is not enough"
+    "a db has reached its quota, so etcd rejects all writes. Once the members are serving, requorum compacts "
+    "and defragments their dbs. If that does not free enough space, it raises the quota"
 )
 
 
@@ -67,9 +67,9 @@ def make_plan(
     plan = _start_or_rebuild_plan(survey, verdict, run, tools, powered_off, source_id, named, unsurveyed)
     if holding_run_id:
         text = (
-            "the members will be rebuilt with a new cluster ID instead of started as is, because run "
-            f"{holding_run_id} is only partly rolled back; with the old ID, a member that was not rolled back "
-            "could rejoin with different data"
+            f"run {holding_run_id} is only partly rolled back, so the members will be rebuilt with a new "
+            "cluster ID instead of being started as is. If the cluster kept its ID, a member that was not "
+            "rolled back could rejoin with different data"
         )
         plan = replace(plan, summary=f"rebuild from {source_id}")
         plan = add_warnings(plan, Reason(code="rebuilt-after-rollback", text=text))
@@ -87,9 +87,9 @@ def make_plan(
 
 
 def _unsurveyed_labels(survey: Survey, verdict: Verdict) -> dict[str, str]:
-    """Map each unsurveyed voter to a display name.
+    """Return a display name for each voter that was not surveyed.
 
-    A member ID is used only if no name is known, because a rebuild changes the IDs.
+    Names are preferred because a rebuild changes the member IDs. The ID is used only if no name is known.
     """
     if not verdict.unsurveyed:
         return {}
@@ -200,18 +200,23 @@ def seen_revision_warning(seen_revision: int, revision: int) -> Reason:
     """Return a warning that the recovery reaches only ``revision``, although the cluster served ``seen_revision``."""
     return Reason(
         code="seen-revision-lost",
-        text=f"{seen_revision - revision} revisions are lost and were not found on any surveyed disk: the "
-        f"cluster once served revision {seen_revision}, but the recovery reaches only revision {revision}",
+        text=f"{seen_revision - revision} revisions are lost: the cluster once served revision {seen_revision}, "
+        f"but the recovery reaches only revision {revision}. The missing revisions were not found on any "
+        "surveyed disk",
     )
 
 
 def unproven_warning(unproven: str) -> tuple[Reason, ...]:
-    """Return a warning that the data loss may be underestimated for the reason ``unproven``, unless it is empty."""
+    """Return a warning that more writes may have been lost than reported.
+
+    ``unproven`` gives the reason. If it is empty, no warning is returned.
+    """
     return (
         (
             Reason(
                 code="loss-unproven",
-                text=f"more writes may have been lost than reported (the loss is not proven): {unproven}",
+                text="the extent of the loss is not proven, so more writes may have been lost than reported: "
+                f"{unproven}",
             ),
         )
         if unproven
@@ -298,7 +303,7 @@ def _rebuild_plan(
         loss_at_most=source.loss.at_most,
         rolled_back_writes=rolled_back.writes_missing_from(survey, source),
         unproven=unproven,
-        proof=(*plan.proof, f"the revision is bumped by {bump}, so that clients never see a revision reused")
+        proof=(*plan.proof, f"the revision is bumped by {bump}, so that clients never see a reused revision number")
         if bump
         else plan.proof,
     )

@@ -56,9 +56,7 @@ def _compare_source(approved: Plan, current: Plan) -> tuple[str, ...]:
     if after.to_index < before.to_index:
         changes.append(f"recovery source {after.id} now ends at entry {after.to_index} instead of {before.to_index}")
     if before.revision_exact and after.revision < before.revision:  # an inexact revision is only a bound
-        changes.append(
-            f"recovery source {after.id} now reaches only revision {after.revision} instead of {before.revision}"
-        )
+        changes.append(f"recovery source {after.id} now ends at revision {after.revision} instead of {before.revision}")
     if before.revision_exact and not after.revision_exact:
         changes.append(f"the exact revision of recovery source {after.id} is no longer known")
     return tuple(changes)
@@ -78,8 +76,8 @@ def _compare_rolled_back(approved: Plan, current: Plan) -> tuple[str, ...]:
     known = {set_aside.run for set_aside in approved.rolled_back_writes}
     return tuple(
         (
-            f"the recovered cluster will not contain {format_writes(set_aside.writes)} that the rollback of run {set_aside.run} "
-            "set aside"
+            f"the recovered cluster will not contain {format_writes(set_aside.writes)} set aside by the "
+            f"rollback of run {set_aside.run}"
         )
         for set_aside in current.rolled_back_writes
         if set_aside.run not in known
@@ -88,7 +86,11 @@ def _compare_rolled_back(approved: Plan, current: Plan) -> tuple[str, ...]:
 
 def _compare_proof(approved: Plan, current: Plan) -> tuple[str, ...]:
     before = approved.unproven or (approved.source.loss.unproven if approved.source else "")
-    return () if before or not current.unproven else (f"the reported loss is no longer proven: {current.unproven}",)
+    return (
+        ()
+        if before or not current.unproven
+        else (f"the reported loss is no longer proven, so more writes may be lost: {current.unproven}",)
+    )
 
 
 def _compare_bump(approved: Plan, current: Plan) -> tuple[str, ...]:
@@ -105,7 +107,10 @@ def _compare_members(approved: Plan, current: Plan) -> tuple[str, ...]:
         if member.role == "leave fenced" and member.name in started
     ]
     names = {member.name for member in current.members}
-    return (*changes, *(f"{name} would no longer be a member" for name in sorted(started - names)))
+    return (
+        *changes,
+        *(f"{name} would no longer be a member of the recovered cluster" for name in sorted(started - names)),
+    )
 
 
 def _new_warnings(approved: Plan, current: Plan) -> tuple[str, ...]:

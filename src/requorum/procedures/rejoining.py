@@ -1,4 +1,7 @@
-"""Choose the damaged members that rejoin with an empty data dir after the others have started on their own data."""
+"""Choose which damaged members will rejoin the cluster with an empty data dir.
+
+They rejoin after the other members have started with their existing data.
+"""
 
 from requorum.evidence.model import DiskLayout, Survey
 from requorum.verdict.cluster.identity import recorded_peers

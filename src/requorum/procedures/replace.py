@@ -49,8 +49,8 @@ def replace_plan(
         if member.name == name and (reason := reason_to_keep_disk(survey, member)):
             stop_first = (
                 (
-                    f"{name} is running, so it may appear to be ahead of the other members only because it was "
-                    "queried later. Stop it and rerun the command. If the command is refused again, "
+                    f"{name} is running. It may only appear to be ahead because it was queried after the other "
+                    "members. Stop it and rerun the command. If the command is refused again, "
                 )
                 if is_running(member)
                 else ""
@@ -58,9 +58,9 @@ def replace_plan(
             raise Refused(
                 f"cannot replace {name}: {reason}",
                 code="stopped-disk-ahead",
-                hint=f"{stop_first}keep the disk until you know whether it or the live cluster has the correct "
-                "data. To abandon the disk, move its data dir aside and rerun the command. Alternatively, "
-                f"{gates.fence_hint(verdict)} (planning reads every disk in full)",
+                hint=f"{stop_first}keep the disk until you know which has the correct data: the disk or the "
+                "live cluster. To abandon the disk, move its data dir aside and rerun the command. "
+                f"Alternatively, {gates.fence_hint(verdict)} (planning reads every disk in full)",
             )
     listed = _member_list(live)
     unreachable_ids = {
@@ -166,7 +166,8 @@ def _removal_plan(plan: Plan, name: str, old: Peer | None, listed: Sequence[Peer
     )
     if old is None:
         raise Refused(
-            f"cannot replace {name}: it is not a member of the cluster, and only kubeadm can set up its host",
+            f"cannot replace {name}: it is not a member of the cluster, and the new member's host must be set "
+            "up with kubeadm",
             code="not-a-member",
             hint=join_hint,
         )
@@ -211,7 +212,7 @@ def _initial_cluster_warning(name: str, new_host: str, target: MemberEvidence) -
         Reason(
             code="initial-cluster-outdated",
             subject=name,
-            text=f"{text}; replace {name} with {target.name} the next time you edit that setting",
+            text=f"{text}; replace {name} with {target.name} the next time you edit initial-cluster",
         ),
     )
 
@@ -234,7 +235,7 @@ def _new_member_needing_binaries(plan: Plan) -> tuple[PlanMember, ...]:
 
 
 def _once_if_listed(plan: Plan) -> tuple[None, ...]:
-    """Select one cluster-wide step if the cluster still lists the old member, otherwise no step."""
+    """Return the targets for a step that runs once, and only if the old member is still in the member list."""
     return (None,) if plan.replaces else ()
 
 
@@ -295,10 +296,10 @@ def _find_target(survey: Survey, name: str, new_host: str) -> MemberEvidence:
 
 
 def _find_by_peer_url(survey: Survey, listed: Sequence[Peer], target: MemberEvidence, name: str) -> Peer | None:
-    """Find the member to replace by its peer URL, in case it was renamed, or was added but never started.
+    """Look up the member that is being replaced, using its peer URL.
 
-    Other surveyed members are never returned. Otherwise, a configuration file that was copied from one of them would
-    select the wrong member for removal.
+    This finds a member that was renamed, or that was added but never started. Other surveyed members are excluded, so
+    that a configuration file copied from one of them cannot cause that member to be removed.
     """
     others = [member for member in survey.members if member.name != name]
     taken = {member.name for member in others}
@@ -310,7 +311,10 @@ def _find_by_peer_url(survey: Survey, listed: Sequence[Peer], target: MemberEvid
 
 
 def _check_identity(listed: Sequence[Peer], old: Peer | None, target: MemberEvidence, name: str) -> None:
-    """Raise Refused if the target host is configured as another member, whose data the run must not set aside."""
+    """Raise Refused if the target host's configuration has the name or a peer URL of another member.
+
+    This prevents the replacement from setting that member's data aside.
+    """
     if target.known_config is None:
         return
     for peer in listed:
@@ -319,10 +323,11 @@ def _check_identity(listed: Sequence[Peer], old: Peer | None, target: MemberEvid
         ):
             other = peer.name or f"{peer.id:x}"
             raise Refused(
-                f"{target.host} cannot replace {name}: its configuration has the name or peer URL of the member {other}",
+                f"{target.host} cannot replace {name}: the host's etcd configuration has the name or peer URL "
+                f"of another member ({other})",
                 code="target-is-member",
-                hint=f"choose another host with `--with HOST`; or, if {target.host} is not {other}'s host, "
-                "correct the name and peer URL in its etcd configuration",
+                hint=f"choose another host with `--with HOST`. If {other} does not belong on {target.host}, you "
+                "can instead correct the name and peer URL in that host's etcd configuration",
             )
 
 
@@ -451,7 +456,7 @@ REPLACE: Outline = [
     ("remove the old member from the cluster", "remove member", _once_if_listed),
     ("set the old data aside", "set aside", _new_member),
     ("add the new member as a non-voting learner", "add learner", None),
-    ("configure the current member list and lift the fence", "configure", _new_member),
+    ("update the member list in the configuration and lift the fence", "configure", _new_member),
     ("start the new member with an empty data dir", "start", _new_member),
     ("wait for the learner to catch up, then promote it", "promote", None),
     ("verify the cluster", "prove", None),

@@ -65,8 +65,8 @@ def find_risks(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -
             yield Reason(
                 code="no-space",
                 subject=member.host,
-                text=f"{member.host} lacks the free space next to {member.data_dir} for a snapshot plus a "
-                f"{SPARE_BYTES >> 20} MiB reserve",
+                text=f"{member.host} does not have enough free space to save a snapshot next to "
+                f"{member.data_dir} and keep {SPARE_BYTES >> 20} MiB free",
             )
     for name, urls in identify_members(survey).moved.items():
         yield Reason(
@@ -104,7 +104,7 @@ def check_other_clusters(others: Mapping[str, Sequence[str]], power: PowerSettin
         Reason(
             code="cluster-not-stopped",
             subject=name,
-            text=f"cluster {name} is also on {', '.join(hosts)} and may still be running; "
+            text=f"cluster {name} also has members on {', '.join(hosts)} and may still be running; "
             + (
                 "powering off the hosts will stop that cluster without writing a shutdown record"
                 if power.poweroff and power.force
@@ -167,12 +167,15 @@ def expiry_warnings(certificates: Mapping[str, Sequence[Certificate]], before: f
 
 
 def default_expiry_cutoff(now: float) -> float:
-    """Return the Unix time until which certificates should stay valid if the length of the outage is not given."""
+    """Return the Unix time that certificate expiry dates are checked against when no outage length is given."""
     return now + EXPIRES_SOON_DAYS * 86400
 
 
 def pending_changes(survey: Survey) -> Iterator[Reason]:
-    """Yield a warning for each pending etcd change that a shutdown would interrupt or that the restart would apply."""
+    """Yield a warning for each pending change to etcd, such as a membership change or an edited configuration.
+
+    A shutdown would interrupt such a change, or the restart would put it into effect.
+    """
     for member in survey.members:
         if member.status and member.status.next_at:
             yield Reason(
@@ -196,7 +199,10 @@ def pending_changes(survey: Survey) -> Iterator[Reason]:
 
 
 def is_shut_down(survey: Survey, power: PowerSettings) -> bool:
-    """Return whether the cluster is already shut down in the way that ``power`` requests, and has not run since."""
+    """Return whether the cluster was already shut down and has not run since.
+
+    If ``power.hold`` is set, the earlier shutdown must also have used ``--hold``.
+    """
     record = shutdown_record.active_record(survey.members)
     if record is None or (power.hold and not record.held):
         return False
@@ -275,9 +281,8 @@ def shutdown_plan(
             f"shutdown refused: {'; '.join(abridged_warnings(risks)) or 'no member was found'}",
             code="shutdown-unsafe",
             changed="nothing was changed",
-            hint="run `requorum check` for advice. If a host is already off, add `--powered-off HOST`. To shut "
-            "down anyway, as far as possible, add `--force`; the cluster may then fail to restart on its "
-            "own",
+            hint="run `requorum check` for advice. If a host is already off, add `--powered-off HOST`. For a "
+            "best-effort shutdown, add `--force`; the cluster may then fail to restart on its own",
         )
     last = shutdown_record.latest_record(survey.members)
     snapshot = any(map(is_serving_voter, survey.members)) and all(map(has_snapshot_space, survey.members))
@@ -321,9 +326,14 @@ def record_caveats(survey: Survey, verdict: Verdict) -> Iterator[str]:
     if verdict.start is None:
         yield f"cannot confirm that the members can start as is: {verdict.summary}"
     else:
-        yield from (f"{left.member} must not start as is: {left.why}" for left in verdict.start.left_behind)
+        yield from (
+            f"{left.member} must not be started on its existing data: {left.why}" for left in verdict.start.left_behind
+        )
     if len({(disk.term, disk.index) for disk in disks}) > 1:
-        yield f"the WALs end at different entries ({', '.join(f'{disk.member} {disk.index}' for disk in disks)})"
+        yield (
+            "the WALs end at different entries (last index: "
+            f"{', '.join(f'{disk.member} {disk.index}' for disk in disks)})"
+        )
     yield from (f"{disk.member}'s db was not read in full" for disk in disks if not disk.db_hash)
     yield from (f"{name}'s disk was not read" for name in verdict.unsurveyed)
 
@@ -405,6 +415,6 @@ SHUTDOWN: outlines.Outline = [
     ("fence the stopped services so that they do not start at boot", "stop services", _hosts_to_fence),
     ("wait until all members have the same index and hash", "settle", None),
     ("stop etcd on the followers, then on the leader", "stop etcd", None),
-    ("read every disk in full and write the shutdown record", "certify", None),
+    ("read each member's data in full and write the shutdown record", "certify", None),
     ("release the locks", "unlock", outlines.all_members),
 ]

@@ -43,10 +43,9 @@ def _choose_substitutes(plan: Plan, hosts: Collection[str]) -> dict[str, str]:
 
 
 def _with_spares(plan: Plan, hosts: Collection[str]) -> Plan:
-    """Return the plan with other members substituted for the skipped members of the initial quorum.
+    """Return a plan in which a spare member takes the place of each skipped member in the initial quorum.
 
-    Each skipped member and its substitute swap places in the start order. Step IDs are kept, so the journal stays
-    valid.
+    The two members swap places in the start order. Step IDs are kept, so the journal stays valid.
     """
     substitutes = _choose_substitutes(plan, hosts)
     if not substitutes:
@@ -104,7 +103,10 @@ def skip_blocker(plan: Plan, hosts: Collection[str], *, moved: bool, established
         return f"{plan.replaced.name} is the member being replaced"
     lost_first = [member.name for member in participants if member.name in plan.first and member not in remaining]
     if plan.kind == "start as is" and moved and lost_first and not established and not _choose_substitutes(plan, hosts):
-        return f"{', '.join(lost_first)} may have the most up-to-date WAL, and the other members have not joined yet"
+        return (
+            f"the most up-to-date WAL may be on {', '.join(lost_first)}, and the other members have not joined the "
+            "cluster yet"
+        )
     return ""
 
 

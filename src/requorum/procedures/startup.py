@@ -93,9 +93,9 @@ def decide(survey: Survey, verdict: Verdict, *, interrupted: bool, forced: bool)
     if undisturbed and all_can_start and (interrupted or forced):
         return Decision(action="start", reason="the members can start as is", start=all_names)
     record_problem = (
-        "the shutdown record is not sufficient to verify the current state of the disks"
+        "the disks cannot be verified from the shutdown record alone"
         if record
-        else "any shutdown record is ignored because of `--force`"
+        else "`--force` ignores the shutdown record (if there is one)"
         if forced
         else "no shutdown record was found"
     )
@@ -133,7 +133,7 @@ def _join_blocker(survey: Survey, member: MemberEvidence) -> str:
     }
     wal = member.wal
     if listed and wal is not None and (wal.cluster_id, wal.member_id, member.name) not in listed:
-        return "the cluster ID or member ID in the member's WAL does not match the live cluster's member list"
+        return "the cluster ID or member ID in the member's WAL does not match what the live cluster reports"
     # An earlier startup that skipped this member closed the shutdown record, but the disk must still match it.
     record = shutdown_record.latest_record(survey.members)
     recorded = record.disk(member.name) if record else None
@@ -184,13 +184,14 @@ def wrong_clocks(survey: Survey) -> dict[str, str]:
         recorded = record and record.disk(member.name)
         if recorded and member.clock and (seconds_back := recorded.clock - member.clock) > MAX_CLOCK_ERROR_SECONDS:
             wrong[member.host] = (
-                f"the clock has gone back: it shows a time {format_duration(seconds_back)} before the shutdown"
+                f"the clock has moved backward: it is {format_duration(seconds_back)} behind the time recorded "
+                "at shutdown"
             )
     return wrong
 
 
 def start_blockers(survey: Survey, names: Collection[str]) -> Iterator[str]:
-    """Yield the problems, other than disk contents, that would make starting the named members fail or cause harm."""
+    """Yield the reasons why the named members cannot be started safely. Problems with their data are not included."""
     members = [member for member in survey.members if member.name in names]
     for reason, hint in (
         (settings.refusal(survey, members), versions.refusal(survey, members, as_is=True)) if members else ()
@@ -296,7 +297,11 @@ STARTUP: outlines.Outline = [
     ("keep the control plane stopped until etcd is verified", "stop services", _stacked_hosts),
     ("copy etcd binaries to the hosts that lack them", "bring tools", _members_needing_binaries),
     ("start a quorum with the most up-to-date WAL", "switch on", _initial_quorum),
-    ("wait for the initial quorum to elect a leader", "wait for a leader", lambda plan: (None,) * bool(plan.first)),
+    (
+        "wait for the members started so far to elect a leader",
+        "wait for a leader",
+        lambda plan: (None,) * bool(plan.first),
+    ),
     ("start etcd", "switch on", _remaining_members),
     ("verify that revisions and hashes match and no data is missing", "prove return", None),
     ("start the API servers, controller managers, schedulers and kubelets", "start services", _hosts_with_services),

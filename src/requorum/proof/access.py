@@ -62,9 +62,9 @@ def check_for_recovery(plan: Plan, survey: Survey, connections: Connections) -> 
             problem.text,
             code="auth-failed",
             changed="nothing was changed",
-            hint="correct the credentials; note that a backup has the passwords that were valid when it was "
-            "taken. To recover without comparing the members' hashes, omit the credentials and unset "
-            "ETCDCTL_USER and ETCDCTL_PASSWORD",
+            hint="correct the credentials. If you are restoring a backup, use the password that was valid when "
+            "the backup was taken. To recover without comparing the members' hashes, omit the credentials "
+            "and unset ETCDCTL_USER and ETCDCTL_PASSWORD",
         )
     blocked_actions = ["compare the members' hashes", "save a snapshot"]
     blocked_actions += ["clear the NOSPACE alarm"] if plan.full else []

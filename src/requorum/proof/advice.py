@@ -42,8 +42,8 @@ def quorum_findings(survey: Survey, verdict: Verdict, fault: str) -> tuple[Findi
         verdict.kind == model.START_AS_IS and not serving and (record := shutdown_record.active_record(survey.members))
     ):
         text = (
-            f"no member is serving, and no startup has run since the shutdown of {shutdown_record.format_time(record)}; run "
-            "`requorum startup` to start the cluster"
+            "no member is serving, and no startup has run since the shutdown on "
+            f"{shutdown_record.format_time(record)}; run `requorum startup` to start the cluster"
         )
         findings.append(Finding(code="shut-down", level="danger", subject="cluster", text=text))
     elif verdict.kind != model.HEALTHY:

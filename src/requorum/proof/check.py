@@ -25,10 +25,10 @@ _FINDING_CODES: dict[WarningCode, FindingCode] = {
     "member-behind": "member-behind",
     "peer-url-changed": "peer-url-changed",
 }
-"""The finding code under which ``requorum check`` reports each warning from verifying the cluster."""
+"""Maps warning codes from cluster verification to the finding codes that ``requorum check`` reports."""
 STATE_NEW_WARNING = (
-    "initial-cluster-state is 'new', so a member whose data dir is wiped or not mounted may bootstrap an empty "
-    "cluster instead of refusing to start; run `requorum harden` to set it to 'existing'"
+    "initial-cluster-state is 'new': if a member's data dir is wiped or not mounted, etcd may bootstrap an "
+    "empty cluster instead of refusing to start; run `requorum harden` to change the setting to 'existing'"
 )
 
 

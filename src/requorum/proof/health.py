@@ -34,9 +34,11 @@ def findings(survey: Survey, verdict: Verdict | None = None) -> Iterator[Finding
         yield Finding(code="member-not-surveyed", level="warning", subject=peer.name, text=text)
     yield _tolerance_finding(listed, _serving_ids(survey), {peer.id for peer in unchecked})
     for peer in (peer for peer in listed if not peer.name):
-        role = "a learner" if peer.learner else "a voter, so it counts toward the quorum size"
+        role = "a learner" if peer.learner else "a voter, so etcd counts it when calculating the quorum size"
         hint = _unstarted_hint(survey, verdict or decide(survey), peer)
-        text = f"member {peer.id:x} ({', '.join(peer.peer_urls)}) was added but has never started; it is {role}; {hint}"
+        text = (
+            f"member {peer.id:x} ({', '.join(peer.peer_urls)}) was added but has never started (it is {role}); {hint}"
+        )
         yield _cluster_finding("member-unstarted", "warning", "unstarted", text)
     for member in survey.members:
         if text := _membership_mismatch(member, listed):
@@ -65,7 +67,7 @@ def _unstarted_hint(survey: Survey, verdict: Verdict, peer: Peer) -> str:
     member = next((member for member in survey.members if member.host == host), None)
     if not host or (member is not None and is_serving_voter(member)):
         return (
-            "no host in the inventory is configured for this member; start the member manually, or run "
+            "no host in the inventory is configured to run this member; start the member manually, or run "
             f"`etcdctl member remove {peer.id:x}` to remove it"
         )
     if member is None or not member.reachable:
@@ -103,7 +105,7 @@ def _tolerance_finding(listed: Sequence[Peer], serving: set[int], not_checked: s
     voters = {peer.id for peer in listed if not peer.learner}
     margin = len(voters & serving) - majority(len(voters))
     tolerated = f"{margin if margin > 0 else 'no'} failure{'' if margin == 1 else 's'}"
-    text = f"{len(voters & serving)} of {len(voters)} voters confirmed serving; can tolerate {tolerated}"
+    text = f"{len(voters & serving)} of {len(voters)} voters confirmed serving; the cluster can tolerate {tolerated}"
     if margin > 0 or len(voters) == 1:
         return _cluster_finding("quorum-margin", "info", "quorum-margin", text)
     if voters & not_checked:
@@ -132,8 +134,8 @@ def _membership_mismatch(member: MemberEvidence, listed: Sequence[Peer]) -> str:
     status, disk_id = member.status, member.wal.member_id if member.wal else 0
     if status and disk_id and status.member_id != disk_id:
         return (
-            f"a different member ({status.member_id:x}) responds at this endpoint, while the disk belongs to "
-            f"member {disk_id:x}; run `ss -tlnp` on the host to see which process is listening"
+            f"the data on disk belongs to member {disk_id:x}, but a different member ({status.member_id:x}) "
+            "responds at this endpoint; run `ss -tlnp` on the host to see which process is listening"
         )
     if disk_id and disk_id not in ids and is_running(member):
         return (
@@ -143,8 +145,8 @@ def _membership_mismatch(member: MemberEvidence, listed: Sequence[Peer]) -> str:
     if status and status.leader and member.readable_db:
         for peer in (peer for peer in member.readable_db.peers if peer.id not in ids):
             return (
-                f"the db still lists the removed member {peer.name} ({peer.id:x}), which an upgrade to etcd 3.6 "
-                "would bring back; upgrade to the latest 3.5 release first, then rerun `requorum check`"
+                f"the db still lists the removed member {peer.name} ({peer.id:x}), which would reappear after "
+                "an upgrade to etcd 3.6; upgrade to the latest 3.5 release first, then rerun `requorum check`"
             )
     return ""
 

@@ -236,13 +236,13 @@ def _query_status(member: Endpoint, *, log_in: bool = True) -> dict[str, Any]:
 
 
 def hash_at(member: Endpoint, revision: int, size: int, *, try_latest: bool = False) -> tuple[int, int]:
-    """Return the member's KV hash at ``revision``, and its compact revision.
+    """Return the member's KV hash at ``revision``, and the member's compact revision.
 
     - ``size``: the db size in bytes, which determines the timeout.
     - ``try_latest``: whether to hash the latest revision first, and use that hash if the member is at ``revision``.
 
-    ``try_latest`` avoids requesting the compact revision by number. Older etcd versions were seen to reject such a
-    request, and newer ones to return a stale hash until restarted.
+    ``try_latest`` matters when ``revision`` equals the compact revision. If that revision is passed to ``--rev``, older
+    etcd versions may reject the request, and newer ones may return a stale hash until they are restarted.
     """
     response = etcdctl_json(
         member, ["endpoint", "hashkv", f"--rev={0 if try_latest else revision}"], timeout_for_size(size)
@@ -274,7 +274,7 @@ def wait_healthy(member: Endpoint, exit_reason: ExitReason, seconds: float = HEA
             return
     raise NotHealthy(
         f"{member.name} ({config.endpoint}) is not healthy after {seconds:.0f} s: {reason}",
-        hint="check the member's server log, then continue with the command shown below",
+        hint="check the member's server log, then run the command shown below to continue",
     )
 
 
@@ -377,15 +377,16 @@ def _wait_for_revision(
                 )
                 raise DataMismatch(
                     f"the members have different data: {member.name} is at revision "
-                    f"{int(status['header']['revision'])} after entry {applied}, but another member reached "
-                    f"revision {target} by entry {entry} (revisions: {details})",
+                    f"{int(status['header']['revision'])} after entry {applied}, but another member had already "
+                    f"reached revision {target} by entry {entry} (revision of each member: {details})",
                     hint=KEEP_DISKS_HINT,
                 )
     return statuses, tuple(
         Reason(
             code="member-behind",
             subject=member.name,
-            text=f"{member.name} is lagging: it has applied entry {int(status.get('raftAppliedIndex', 0))} of {entry}",
+            text=f"{member.name} is lagging: its applied index is {int(status.get('raftAppliedIndex', 0))}, but "
+            f"another member has reached {entry}",
         )
         for member, status in lagging
     )

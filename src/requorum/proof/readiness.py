@@ -63,7 +63,9 @@ CheckResult = tuple[CheckName, Level, str]
 def setup_problem(member: MemberEvidence) -> str:
     """Return why the member's configuration, deployment or layout is unknown, or an empty string if all are known."""
     unknown = [part for part in (member.config, member.deployment, member.place) if isinstance(part, Unknown)]
-    return unknown[0].unknown or "cannot inspect the member's setup" if unknown else ""
+    return (
+        unknown[0].unknown or "cannot inspect the member's configuration, deployment or disk layout" if unknown else ""
+    )
 
 
 def check_host(survey: Survey, host: HostEvidence, *, local_binaries: bool) -> Iterator[CheckResult]:
@@ -98,14 +100,14 @@ def _check_binaries(survey: Survey, member: MemberEvidence, *, local_binaries: b
     if member.known_deployment.image:
         only_in_image = member.binaries is None or member.binaries.in_container
         if only_in_image and member.known_deployment.sealed_by and not local_binaries:
-            fault = "the etcd binaries cannot be extracted from the image with this container runtime"
+            fault = "requorum cannot use this container runtime to extract the etcd binaries from the image"
     elif isinstance(member.tools, Unknown) and not local_binaries:
         fault = member.tools.unknown
     on_other_host = not member.known_deployment.image and any(other.binaries for other in survey.members)
     yield (
         "programs",
         "warning" if on_other_host else "danger",
-        fault and f"{fault}; keep a copy of the binaries to supply with `--etcd-dir DIR`",
+        fault and f"{fault}; keep a copy of the binaries so that you can supply them with `--etcd-dir DIR`",
     )
 
 
@@ -157,7 +159,7 @@ def cluster_findings(survey: Survey, verdict: Verdict, powered_off: Sequence[str
 
 
 def loss_by_disaster(survey: Survey, verdict: Verdict) -> dict[str, str]:
-    """Describe the data that each kind of disaster would lose. The result's keys appear in the JSON output."""
+    """Describe the data that would be lost in each kind of disaster. The result's keys appear in the JSON output."""
     if verdict.kind not in (model.HEALTHY, model.REPLACE_MEMBERS):
         return {
             "as it stands": f"{verdict.summary} (based on a quick survey; run `requorum survey --verify` for a full one)"
@@ -173,7 +175,10 @@ def loss_by_disaster(survey: Survey, verdict: Verdict) -> dict[str, str]:
 
 
 def _loss_since_backup(survey: Survey) -> str:
-    """Describe the data loss if all disks fail, based on the cluster's newest backup outside the etcd hosts."""
+    """Describe the data that would be lost if every member's disk failed.
+
+    The estimate uses the cluster's newest backup that is not stored on an etcd host.
+    """
     dbs = [member.readable_db for member in survey.members if member.readable_db]
     ids, hosts = {peer.id for db in dbs for peer in db.peers}, {member.host for member in survey.members}
     if any(host.address.local and host.name in hosts for host in survey.hosts):
@@ -186,7 +191,8 @@ def _loss_since_backup(survey: Survey) -> str:
     ]
     if not backups:
         return (
-            "all data, unless you have a backup; the inventory lists no backup of this cluster outside the etcd hosts"
+            "all data, unless you have a backup; the inventory lists no backup of this cluster that is stored "
+            "outside the etcd hosts"
         )
     newest = max(backups, key=lambda db: db.revision)
     lost_revisions = max(db.revision for db in dbs) - newest.revision

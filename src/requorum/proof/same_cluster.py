@@ -43,8 +43,8 @@ def check_ids(members: Sequence[QueriedMember], statuses: Sequence[Mapping[str, 
         )
         raise RequorumError(
             f"{names} report the same member ID ({duplicates[0]:x}), so they do not form one cluster",
-            hint="writes are not replicated between these members: either each is a separate cluster, or a "
-            "data dir was copied. Stop all but one of them, and do not wipe any disk",
+            hint="writes are not replicated between these members: either they are separate clusters, or a "
+            "data dir was copied. Stop all but one of these members, and do not wipe any disk",
         )
 
 
@@ -81,7 +81,10 @@ def _unlisted_names(members: Sequence[QueriedMember], ids: Sequence[int], listed
 def not_serving_warning(
     statuses: Sequence[Mapping[str, Any]], member_lists: MemberLists, joining_later: Collection[int] = ()
 ) -> tuple[Reason, ...]:
-    """Return a warning about cluster members that are missing from ``statuses``, except the IDs in ``joining_later``."""
+    """Return a warning that lists the cluster members missing from ``statuses``.
+
+    Members whose IDs are in ``joining_later`` are ignored.
+    """
     ids = {int(status["header"]["member_id"]) for status in statuses}
     missing = sorted(
         {
@@ -118,10 +121,10 @@ def peer_url_warnings(
             Reason(
                 code="peer-url-changed",
                 subject=member.name,
-                text=f"the cluster lists {member.name} with peer URL {', '.join(peer.peer_urls)}, but it is "
-                f"configured with {', '.join(configured)}; run "
-                f"`etcdctl member update {member_id:x} --peer-urls={quote(','.join(configured))}` to update the "
-                "list",
+                text=f"the cluster lists {member.name} with peer URL {', '.join(peer.peer_urls)}, but the "
+                f"member is configured with {', '.join(configured)}; run "
+                f"`etcdctl member update {member_id:x} --peer-urls={quote(','.join(configured))}` to "
+                "update the member list",
             )
         )
     return tuple(warnings)

@@ -1,4 +1,7 @@
-"""Record each member's db size and its host's clock readings at every check, to detect db growth and host suspension."""
+"""Record each member's db size and its host's clock readings at every check.
+
+Comparing these samples shows whether a db is growing or a host was suspended.
+"""
 
 import contextlib
 import time

@@ -18,8 +18,8 @@ MIN_PAUSE_SECONDS = 10.0
 """The shortest host pause to report, in seconds. Shorter gaps usually come from a slow disk or a clock adjustment."""
 SUSPEND_ADVICE = (
     "Suspending hosts can trigger elections and expire leases, which restarts Kubernetes controllers. If a "
-    "host fails to resume, the effect is that of a power failure. Run `requorum shutdown --suspend` before you "
-    "suspend the hosts"
+    "host fails to resume, the effect is the same as a power failure. Run `requorum shutdown --suspend` before "
+    "you suspend the hosts"
 )
 _UNITS = {"h": 3600, "m": 60, "s": 1}
 _PLAIN_LOG_LINE = re.compile(r"^(\S+ \S+) W \| .*(?:heartbeat on time \(exceeded the \S+ timeout for ([\w.]+))")

@@ -102,7 +102,9 @@ def _check_final_state(
             surfaced += 1
             lost |= {operation for operation in acked if operation.revision > stored.mod_revision}
         else:
-            violations.append(f"{key} has a value that no client wrote at revision {stored.mod_revision}")
+            violations.append(
+                f"{key} was modified at revision {stored.mod_revision}, but no client write matches that change"
+            )
     violations += [
         f"{key} exists, but no client wrote it" for key in state.keys() - acknowledged.keys() - unacknowledged.keys()
     ]

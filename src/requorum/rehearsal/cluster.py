@@ -68,10 +68,11 @@ def free_ports(count: int) -> list[int]:
 
 
 def _reserve(port: int) -> bool:
-    """Reserve a port against other rehearsals until this process exits. Return False if it is already reserved.
+    """Reserve a port so that other rehearsals do not use it. Return False if it is already reserved.
 
-    The reservation is an abstract socket named after the port (see unix(7)). On systems without abstract sockets,
-    nothing is reserved and the result is True.
+    The reservation is an abstract socket named after the port (see unix(7)). It lasts until this process exits, but
+    only the latest ``MAX_RESERVED_PORTS`` reservations are kept. On systems without abstract sockets, nothing is
+    reserved and the result is True.
     """
     reservation = socket.socket(socket.AF_UNIX)
     try:
@@ -160,7 +161,10 @@ def start(members: Sequence[Member], etcd_dir: Path) -> list["subprocess.Popen[b
 
 
 def wait_ready(member: Member, deadline: float) -> None:
-    """Wait until the member serves a read, or rejects it as a learner. ``deadline`` is a ``time.monotonic()`` value."""
+    """Wait until the member serves a read request, or replies that learners cannot serve it.
+
+    ``deadline`` is a ``time.monotonic()`` value.
+    """
     for _ in attempts(deadline - time.monotonic(), 0.05):
         gateway = Gateway(member.client_url)
         try:

@@ -151,7 +151,7 @@ def tail_flipped(data_dir: Path, rng: Random, exclude: Collection[int] = ()) -> 
     records = [record for record in _entries(data_dir) if waldir.entry_index(record.data) > applied_index]
     records = [record for record in records[:-1] if waldir.entry_index(record.data) not in exclude]
     if not records:
-        raise NotApplicable("the WAL has no unapplied entry available to corrupt")
+        raise NotApplicable("cannot corrupt an unapplied entry because the WAL has no suitable one")
     target = rng.choice(records)
     _flip(target, rng)
     return waldir.entry_index(target.data)

@@ -128,7 +128,7 @@ class Load:
             if not waiting:
                 return
             progress(f"{len(waiting)} of {self.writers} writers are waiting for a response")
-        raise TimeoutError(f"{len(waiting)} writers got no response in {seconds:.0f} s")
+        raise TimeoutError(f"{len(waiting)} of the test clients had no write acknowledged within {seconds:.0f} s")
 
     def stop(self) -> None:
         """Stop the writers, waiting for each one's current request to finish or fail."""

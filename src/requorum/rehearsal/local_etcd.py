@@ -104,7 +104,10 @@ def from_wheel(work: Path) -> Path:
 
 
 def _pip_command(work: Path) -> list[str]:
-    """Return a command that runs pip, even if this Python lacks it, as in a uv environment or requorum's deb and rpm."""
+    """Return a command that runs pip, even if the current interpreter has no pip module.
+
+    The module is missing from uv environments and from requorum's deb and rpm packages.
+    """
     if importlib.util.find_spec("pip"):
         return [sys.executable, "-m", "pip"]
     if on_path := shutil.which("pip3") or shutil.which("pip"):

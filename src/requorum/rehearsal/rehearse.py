@@ -143,7 +143,8 @@ def _set_up(root: Path, scenario: Scenario, count: int, seed: int, etcd_dir: Pat
     cluster.kill_at_once(running)
     load.stop()
     context.report(
-        f"killed the cluster under load: {load.acknowledged} writes acknowledged, {in_flight} requests in flight"
+        f"killed the cluster under load, with {load.acknowledged} writes acknowledged and {in_flight} requests "
+        "in flight"
     )
     if not in_flight:
         raise Inconclusive("no request was in flight when the members were killed")
@@ -265,7 +266,7 @@ def _check_expectations(
     if scenario.loss_unprovable and not any(
         reason["code"] == "loss-unproven" for reason in report.get("warning_reasons", ())
     ):
-        problems.append("requorum did not warn that its estimate of the lost writes is unproven")
+        problems.append("requorum did not warn that it could not prove how many writes were lost")
     if predicted is not None and len(audited.lost) > predicted and not scenario.loss_unprovable:
         problems.append(
             f"{len(audited.lost)} acknowledged writes were lost, but requorum predicted at most {predicted}"

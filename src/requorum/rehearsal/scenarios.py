@@ -95,7 +95,7 @@ def _delete_wals(members: list[Member], rng: Random) -> None:
 
 
 def _diverge_one(members: list[Member], rng: Random) -> None:
-    """Corrupt a db value on one member. Pick the one with the least up-to-date WAL, so the rest can start without it."""
+    """Corrupt a db value on the member with the least up-to-date WAL. The other members can start without that member."""
     disks = {member.name: wreck.read_position(member) for member in members}
     lowest = min(members, key=lambda member: (disks[member.name].last_term, disks[member.name].last_index))
     damage.value_flipped(lowest.data_dir, rng)
@@ -129,7 +129,8 @@ def _corrupt_dbs(members: list[Member], rng: Random) -> None:
 SCENARIOS = (
     Scenario(
         name="every-member-broken-differently",
-        description="one member has a zeroed db page, one a flipped WAL bit, and one a truncated WAL",
+        description="one member has a zeroed db page, another has a flipped bit in its WAL, and a third has a "
+        "truncated WAL",
         inflict=_damage_each_differently,
         verdict="rebuild",
         nothing_lost=True,
@@ -181,7 +182,7 @@ SCENARIOS = (
     ),
     Scenario(
         name="mixed-terms",
-        description="the leader changes and the new one is isolated, then a bit flips near the end of every WAL",
+        description="a new leader is elected and then isolated; later, a bit flips near the end of every WAL",
         inflict=_corrupt_wal_tails,
         verdict="rebuild",
         nothing_lost=True,

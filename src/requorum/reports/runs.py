@@ -136,8 +136,8 @@ class RollbackPreview:
     """The result of a rollback dry run.
 
     - ``cluster``: the cluster's current name
-    - ``set_aside_writes``: the writes that would be reverted; -1 if unknown, None if refused before
-      counting
+    - ``set_aside_writes``: the number of writes that would be reverted; -1 if unknown, or None if the rollback was
+      refused before they were counted
     - ``left``: the hosts that would be skipped
     """
 

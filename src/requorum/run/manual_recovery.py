@@ -52,13 +52,13 @@ def runbook(
                 line("sha256sum", f"{work_dir_of(member, run)}/chosen.db", note="copy the file to this path first")
             ]
         ),
-        "Restore the file next to the old data; continue only if this succeeds on every host": per_host(
-            lambda member: _restore_commands(member, run, cluster, bump=bump)
-        ),
+        (
+            "Restore the chosen file into a new directory next to the old data; continue only if this succeeds on "
+            "every host"
+        ): per_host(lambda member: _restore_commands(member, run, cluster, bump=bump)),
         "Set the old data aside and move the new data into place": per_host(lambda member: _swap_commands(member, run)),
         (
-            "Update etcd's configuration line by line as the comments describe, and remove any "
-            "force-new-cluster setting"
+            "Edit etcd's configuration as described in the comments below, and remove any force-new-cluster setting"
         ): per_host(lambda member: _configure_commands(member, run, cluster)),
         "Start etcd on all hosts": per_host(
             lambda member: kinds.manual_commands_for(member.deployment).start(member.deployment)
@@ -66,7 +66,7 @@ def runbook(
         "Check that all members are healthy and report the same hash": per_host(
             lambda member: [*log_in, *_health_commands(member)]
         ),
-        "Start the stopped services, then restart kubelet on all other nodes": {
+        "Start the services that you stopped earlier, then restart kubelet on all other nodes": {
             host.name: _restart_commands(host, run) for host in hosts
         },
     }

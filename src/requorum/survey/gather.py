@@ -436,7 +436,7 @@ def read_dir(
         config=config
         or Unknown(code="skipped", unknown="the configuration is not available when only a data dir is surveyed"),
         deployment=deployment
-        or Unknown(code="skipped", unknown="the deployment is not known when only a data dir is surveyed"),
+        or Unknown(code="skipped", unknown="cannot determine how etcd is deployed when only a data dir is surveyed"),
         place=connection.call(disk_layout.read_layout, layout),
         process=process,
         live=live,

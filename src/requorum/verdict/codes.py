@@ -160,7 +160,7 @@ FindingCode = Literal[
 FINDINGS: Final[Mapping[FindingCode, str]] = {
     "host-unreachable": "The host could not be reached.",
     "host-not-inspected": "The host responds, but its services could not be listed.",
-    "no-python": "The host has no usable Python, so its db cannot be fully checked until a recovery is run.",
+    "no-python": "The host has no usable Python, so the member's db can be fully checked only during a recovery.",
     "clock-skew": "The hosts' clocks differ enough to affect leases and certificates.",
     "known-etcd-bugs": "This etcd version has known bugs that affect data.",
     "minor-upgrade": "The next start would upgrade the data to a newer minor version of etcd.",
@@ -181,19 +181,19 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "db-not-read": "The member's db could not be read.",
     "db-damaged": "The member's db has damaged pages.",
     "disk-io-errors": "The member's disk returns I/O errors.",
-    "must-not-start": "The member must not be started on its current files.",
+    "must-not-start": "The member must not be started with its current data files.",
     "db-ahead-of-wal": "The db is ahead of its WAL, so etcd would skip new entries as already applied.",
     "db-contradicted": "The db is internally inconsistent, or contradicts its WAL or the other members.",
     "data-diverged": "The member's data differs from the majority's.",
     "data-not-compared": "The WAL shares no entry with the other members' WALs, and the dbs could not be compared.",
     "writes-not-confirmed": (
-        "A lagging member's newest writes were not found on the other members. Either the affected keys were "
-        "later changed or deleted, or the other members' disks were reverted to an older state."
+        "A lagging member's newest writes were not found on the other members. Either the keys were changed or "
+        "deleted later, or the other members' disks were reverted to an older state."
     ),
     "torn-tail": "The last WAL entries are damaged, but they never reached a quorum and so were never acknowledged.",
     "divergent-timeline": "The WAL diverges from the timeline that the verdict is based on.",
     "wal-recreated": "The WAL was re-created or restored, so it cannot show which writes were acknowledged.",
-    "disk-rolled-back": "The disk lacks entries that the member once had, so it cannot show which writes were acknowledged.",
+    "disk-rolled-back": "The disk lacks entries that the member once had, so it is not a reliable record of acknowledged writes.",
     "same-disk": "Two members use the same files.",
     "copied-disk": "The disk has another member's ID.",
     "peer-url-changed": "The member's configured peer URL differs from the one in the cluster's member list.",
@@ -201,26 +201,26 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "learner": "The member is a learner and does not vote.",
     "other-cluster": "The WAL belongs to another cluster.",
     "lone-member": "The only WAL left belongs to a one-member cluster, but more members are expected.",
-    "false-quorum": "The running members lack, or may lack, writes that exist elsewhere.",
-    "live-data-differs": "The running members contradict each other or their own disks.",
-    "commit-ahead": "A server log or shutdown record shows a committed entry that no disk has.",
+    "false-quorum": "Some writes that exist elsewhere are, or may be, missing from the running members.",
+    "live-data-differs": "The running members' data is inconsistent, either between members or with their own disks.",
+    "commit-ahead": "A server log or shutdown record shows that an entry was committed, but no disk has that entry.",
     "revision-ahead": "The cluster once served a higher revision than any disk or snapshot contains.",
     "db-ahead-of-repair": "A db contains writes that etcd's automatic repair truncated from the WAL.",
     "snapshot-ahead": "A snapshot has newer data than every member's disk.",
     "snapshot-unconfirmed": (
-        "A snapshot has writes that no member's db has. The WALs may lack them too, because a disk was wiped "
-        "or reverted to an older state."
+        "A snapshot has writes that are missing from every member's db. A disk was wiped or reverted to an "
+        "older state, so the WALs may also lack those writes."
     ),
     "snapshot-other-incarnation": (
-        "A snapshot and the disks have, or may have, different histories because the cluster was restored or "
-        "re-created."
+        "A snapshot's history differs, or may differ, from that of the members' disks because the cluster was "
+        "restored or re-created."
     ),
     "snapshot-other-cluster": "A snapshot was rejected because it is from a cluster with different members.",
     "snapshot-unreadable": "A snapshot cannot be read.",
     "snapshot-damaged": "A snapshot is too damaged to use.",
     "snapshot-bad-checksum": "A snapshot can be read, but its checksum is wrong.",
     "snapshot-no-checksum": "A snapshot is a plain copy of a db and may be incomplete.",
-    "hazardous-setting": "A setting is unsafe for the next start of etcd. The finding's `name` field identifies the problem.",
+    "hazardous-setting": "A setting makes it unsafe to start or restart etcd. The finding's `name` field identifies the problem.",
     "unknown-flag": "etcd does not recognize a configured flag and would refuse to start.",
     "ignored-setting": "etcd ignores an environment variable or configuration key that it does not recognize.",
     "unresolved-name": "A host name in the member's configuration does not resolve.",
@@ -230,21 +230,21 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "member-dir-renamed": "The `member` directory was renamed, so etcd would start without its data.",
     "open-files-displaced": "A running etcd uses files that were moved or deleted.",
     "run-unfinished": "A recovery, replacement or rollback has not finished.",
-    "writes-rolled-back": "A rollback set aside data with writes that are in none of the available recovery sources.",
-    "run-keeps-data": "Data that a finished run set aside stays on disk until you run `requorum cleanup RUN`.",
+    "writes-rolled-back": "A rollback set aside writes that no available recovery source contains.",
+    "run-keeps-data": "A finished run has set data aside. The data stays on disk until you run `requorum cleanup RUN`.",
     "data-moved": "The data dir is empty, but a leftover directory contains data.",
     "leftover-ahead": "A leftover directory has newer etcd data than the data dir.",
-    "leftover-directory": "A leftover directory contains etcd data that is not ahead of the data dir.",
-    "neighbor-cluster": "A nearby directory belongs to another cluster on the same host.",
+    "leftover-directory": "A leftover directory contains etcd data that is no newer than the data in the data dir.",
+    "neighbor-cluster": "A directory near the data dir belongs to another cluster on the same host.",
     "leftover-wal": "etcd repaired the WAL and kept the original file.",
     "leftover-received-db": "The data dir contains a db snapshot received from a leader.",
-    "leftover-db": "A snapshot or a copy of a db is in or next to the data dir.",
+    "leftover-db": "A snapshot or a copy of a db was found inside the data dir or next to it.",
     "foreign-files": "The data dir contains files that do not belong to etcd.",
     "leftovers-not-read": (
         "Some files in or next to the data dir could not be read, so they were not checked for recoverable data."
     ),
     "server-log-not-read": "etcd's server log could not be read, so it was not checked for signs of lost writes.",
-    "v2-keys": "The cluster has v2 keys, which no db or snapshot contains.",
+    "v2-keys": "The cluster has v2 keys. These are not stored in any db or snapshot.",
     "shutdown-mismatch": "The member's data differs from what `requorum shutdown` recorded.",
     "disks-swapped": "Disks were swapped between members.",
     "shutdown-covers-truncation": (
@@ -268,7 +268,7 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "no-revision-bump": "This etcd version cannot bump the revision during a restore.",
     "quorum-margin": "The number of additional voter failures that the cluster can tolerate.",
     "member-unstarted": "A member was added and has never started.",
-    "unlisted-member": "A running etcd, its files and the cluster's member list do not all agree on the member IDs.",
+    "unlisted-member": "The member IDs are inconsistent between a running etcd process, its files and the cluster's member list.",
     "nodes-cordoned": "Nodes are still cordoned from a shutdown.",
     "last-shutdown": "The time of the last `requorum shutdown`, if one is recorded.",
     "last-backup": "The time of the last backup, if any.",
@@ -281,22 +281,22 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "cron-misconfigured": "A job in the user's crontab would not find the requorum executable.",
     "probe-failed": "A check could not be performed. The message gives the reason.",
     "lesser-etcd-bug": (
-        "This etcd version has a minor known bug, which either affects only a single member or is not triggered by "
-        "Kubernetes."
+        "This etcd version has a known low-severity bug. Either the bug affects only one member, or Kubernetes "
+        "does not trigger it."
     ),
     "images-at-risk": "The container runtime may delete its images after a power cut.",
     "state-dir-unwritable": "A run would be unable to write its journal on this machine.",
     "not-root": "Stopping the host's systemd units requires root.",
     "sudo-unresolved": "sudo cannot resolve the host's own name, so each sudo call may wait for DNS.",
-    "settings-unusable": "The member's configuration cannot be read, changed or used to start etcd.",
-    "data-not-recoverable": "The member's data cannot be read, moved or recovered in its current state.",
+    "settings-unusable": "The member's configuration is unreadable, cannot be changed, or cannot be used to start etcd.",
+    "data-not-recoverable": "In its current state, the member's data is unreadable, cannot be moved, or cannot be recovered.",
     "certificate-problem": "A TLS certificate is unreadable, expired, about to expire or not valid yet.",
     "image-missing": "A container image is missing, or the container runtime cannot be queried.",
     "disk-pressure": "kubelet may delete images because the disk is nearly full.",
-    "member-not-surveyed": "A voting member is missing from the inventory, or no member was checked.",
+    "member-not-surveyed": "A voting member is missing from the inventory, or none of the members were checked.",
     "auth-enabled": "Authentication is enabled, and the credentials are missing, wrong or could not be checked.",
     "no-control-plane": "The inventory names no control-plane host.",
-    "hosts-not-checked": "Hosts that were declared powered off were not checked.",
+    "hosts-not-checked": "Some hosts were not checked because the operator declared them powered off.",
     "backup-unusable": "A backup listed in the inventory cannot be used for recovery.",
 }
 
@@ -312,8 +312,8 @@ RefusalCode = Literal[
 
 REFUSALS: Final[Mapping[RefusalCode, str]] = {
     "auth-enabled": "Authentication is enabled. This code appears only in reports saved by earlier versions.",
-    "open-files-displaced": "Stopping a running etcd could lose files that were moved or deleted.",
-    "hazardous-setting": "A setting is unsafe for the next start of etcd.",
+    "open-files-displaced": "Files that etcd still has open were moved or deleted. Stopping etcd could lose them.",
+    "hazardous-setting": "A setting makes it unsafe to start etcd.",
     "unknown-flag": "etcd does not recognize a configured flag and would refuse to start.",
     "version-mismatch": "The minor version of the available etcd binaries is incompatible with the data.",
 }
@@ -366,53 +366,56 @@ DoubtCode = Literal[
 
 DOUBTS: Final[Mapping[DoubtCode, str]] = {
     "no-voter-set": "No WAL or db shows which members vote.",
-    "too-few-wals": "Too few voters' WALs were read to the end to prove that they contain every acknowledged write.",
-    "no-wal": "No WAL is left to show what was written after the dbs were saved.",
-    "no-disk": "No disk is left to show what was written after the snapshot.",
-    "committed-on-other-timeline": "Some voters that must have stored a committed entry now have WALs from a different timeline.",
-    "applied-beyond-wals": "A db has applied entries that a quorum must once have stored, but too few WALs still contain them.",
-    "commit-beyond-wals": "A WAL records a commit index that is beyond the end of every WAL.",
+    "too-few-wals": "Too few voters' WALs were read to the end, so there is no proof that they contain every acknowledged write.",
+    "no-wal": "No WAL remains, so any writes made after the dbs were saved are unknown.",
+    "no-disk": "No member's disk remains, so any writes made after the snapshot are unknown.",
+    "committed-on-other-timeline": "An entry was committed, but some voters that must have stored it now have "
+    "WALs from a different timeline.",
+    "applied-beyond-wals": (
+        "Too few WALs still contain entries that a db has applied. A quorum must have stored those entries at some "
+        "point."
+    ),
+    "commit-beyond-wals": "A WAL records an entry as committed, but every WAL ends before that entry.",
     "commit-ahead": "A server log or shutdown record shows a committed entry that no disk has.",
     "removed-member-ahead": "The db of a removed member has a higher revision than any remaining member.",
     "revision-ahead": "The cluster once served a higher revision than any disk or snapshot contains.",
     "forced-member": (
-        "A member was started with `--force-new-cluster` and may have discarded writes or acknowledged new ones on "
-        "its own."
+        "A member was started with `--force-new-cluster`. It may have discarded writes, or acknowledged new "
+        "writes without the other members."
     ),
     "quorum-rolled-back": (
-        "The cluster kept running after being reverted or restored to an older state. A member that appears to "
-        "be lagging still has writes that the others lost."
+        "The cluster kept running after being reverted or restored to an older state. A member appears to be "
+        "lagging, but it has writes that the others lost."
     ),
     "data-diverged": "Members applied the same WAL with different results.",
-    "restored-alone": "One member was restored from a snapshot whose data the other members lack.",
+    "restored-alone": "One member was restored from a snapshot, and the other members lack that snapshot's data.",
     "restored-member-joined": (
-        "A member ran in the cluster with restored or copied data, and may have acknowledged writes that the "
-        "others lack."
+        "A member ran in the cluster after its data was restored or copied. It may have acknowledged writes "
+        "that the other members lack."
     ),
-    "other-timeline-unreadable": "The WAL of another timeline or cluster cannot be read to the end.",
-    "data-before-restore": "A leftover directory from before a restore may contain writes that the data dirs lack.",
+    "other-timeline-unreadable": "A WAL that has diverged, or belongs to another cluster, cannot be read to the end.",
+    "data-before-restore": "A leftover directory predates a restore and may contain writes that are missing from the data dirs.",
     "db-ahead-of-repair": "A db contains writes that etcd's automatic repair truncated from the WAL.",
-    "db-beyond-wals": "A member has no WAL. Its db differs from the other members' dbs and is ahead of all their WALs.",
+    "db-beyond-wals": "A member without a WAL has a db that differs from the other members' dbs and is ahead of all their WALs.",
     "db-other-incarnation": (
-        "A db and the WALs have, or may have, different histories because the cluster was restored or re-created."
+        "The history of a db differs, or may differ, from that of the WALs because the cluster was restored or "
+        "re-created."
     ),
     "db-contradicted": "The db chosen for the rebuild is internally inconsistent, or contradicts its WAL or the other members.",
     "db-altered": "The db chosen for the rebuild has a key-value record that does not match the WAL.",
-    "merge-unproven": "A gap in a WAL was filled from another member's WAL, and the entry used may differ from the missing one.",
+    "merge-unproven": "An entry missing from one WAL was taken from another member's WAL. It may differ from the original entry.",
     "snapshot-ahead": "A snapshot has newer data than every member's disk.",
     "snapshot-unconfirmed": (
-        "A snapshot has writes that no member's db has. The WALs may lack them too, because a disk was wiped "
-        "or reverted to an older state."
+        "A snapshot has writes that are missing from every member's db. A disk was wiped or reverted to an "
+        "older state, so the WALs may also lack those writes."
     ),
     "snapshot-other-incarnation": (
-        "The snapshot and the disks have, or may have, different histories because the cluster was restored or "
-        "re-created."
+        "The snapshot's history differs, or may differ, from that of the disks because the cluster was "
+        "restored or re-created."
     ),
     "snapshot-bad-checksum": "The snapshot's checksum is wrong.",
     "snapshot-no-checksum": "The snapshot is a plain copy of a db and may be incomplete.",
-    "not-counted": (
-        "The disk to rebuild from was excluded, for example because it belongs to another cluster or a removed member."
-    ),
+    "not-counted": ("This source uses an excluded disk, such as a disk from another cluster or from a removed member."),
     "ambiguous": "It is unclear which cluster, timeline or version of the data to recover.",
     "cross-check-disagrees": "An independent check found more lost writes than were first calculated.",
 }
@@ -436,17 +439,17 @@ ExcludedCode = Literal[
 EXCLUSIONS: Final[Mapping[ExcludedCode, str]] = {
     "re-bootstrapped": "The WAL contains only its bootstrap entries, while other WALs contain more.",
     "rejoined": (
-        "The member was wiped and then rejoined: it is one of the initial members, but its WAL was created after "
-        "term 1."
+        "The member rejoined after its disk was wiped. It is one of the initial members, but its WAL was "
+        "created after term 1."
     ),
-    "restored": "The disk was restored from a snapshot while the others were not.",
-    "db-not-from-wal": "Replaying this WAL cannot produce the member's db.",
+    "restored": "This member's data was restored from a snapshot, but the other members' data was not.",
+    "db-not-from-wal": "The member's db cannot be the result of applying this WAL's entries.",
     "copied-disk": "Two disks have the same member ID.",
     "unsafe-no-fsync": "The member runs with `unsafe-no-fsync`.",
     "copy-ahead": "Another member's disk has this member's ID and a more up-to-date WAL.",
     "leftover-ahead": "A leftover directory contains a longer copy of this WAL.",
     "contradicts-quorum": (
-        "The WAL lacks entries that a quorum must have stored, or is inconsistent with the result of a leader election."
+        "The WAL lacks entries that a quorum must have stored, or it contradicts the result of a leader election."
     ),
 }
 
@@ -509,20 +512,20 @@ NoStartCode = Literal[
 
 NO_START: Final[Mapping[NoStartCode, str]] = {
     "no-member-fit": "No member can start.",
-    "no-voter-set": "No WAL shows which members vote.",
+    "no-voter-set": "The voting members cannot be determined from any WAL.",
     "no-quorum": "Too few voters can start to form a quorum.",
     "peer-urls-changed": "The members would try to reach each other at outdated peer URLs.",
     "newest-wal-unfit": "The member with the most up-to-date WAL cannot start.",
-    "damaged-beyond-end": "A WAL has damaged entries beyond the end of the other WALs.",
-    "no-electable-voter": "None of the startable members is a voter according to its own WAL.",
+    "damaged-beyond-end": "One WAL continues past the end of the others, and its extra part has damaged entries.",
+    "no-electable-voter": "Of the members that can start, none is listed as a voter in its own WAL.",
     "learner-ahead": "The newest entries exist only on a member that cannot become leader, such as a learner.",
     "commit-beyond-wals": "A committed entry is missing from the WALs of all startable members.",
-    "unproven": "It is not proven that the disks contain every acknowledged write.",
-    "writes-elsewhere": "Another timeline or a leftover directory contains writes that would be lost.",
+    "unproven": "requorum cannot prove that the disks contain every acknowledged write.",
+    "writes-elsewhere": "Starting as is would lose writes that are on another timeline or in a leftover directory.",
     "snapshot-ahead": "A snapshot has newer data than every member's disk.",
     "snapshot-unconfirmed": (
-        "A snapshot has writes that no member's db has. The WALs may lack them too, because a disk was wiped "
-        "or reverted to an older state."
+        "A snapshot has writes that are missing from every member's db. A disk was wiped or reverted to an "
+        "older state, so the WALs may also lack those writes."
     ),
     "revision-ahead": "The cluster once served a higher revision than any disk or snapshot contains.",
 }

@@ -50,7 +50,7 @@ _TIMELINES_DIVERGE = (
     "the WALs have diverged, and each timeline has writes that the others lack; you must choose which to keep"
 )
 _WITHOUT_PROOF = ("snapshot", "moved", "no db")
-"""The values of ``Facts.histories`` for which the verdict omits its proof that the WALs have every write."""
+"""If ``Facts.histories`` has one of these values, the verdict omits the proof that the WALs contain every write."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -151,7 +151,7 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
     clusters = cluster.ambiguous
     if clusters is None and not cluster.tie and uncounted and not any(other.sources for other in cases):
         clusters = Reason("uncounted", _ONLY_UNCOUNTED_DISKS)
-    tie = cluster.tie and f"the members' data differs, and no version has a majority: {cluster.tie}"
+    tie = cluster.tie and f"the members' data differs, and no majority of them agrees: {cluster.tie}"
     ambiguous = text_of(cluster.ambiguous) or tie
     if ambiguous or ((clusters or question) and len(cases) > 1):
         sources = all_sources(cases, ambiguous or describe_missing_db(case, cases))

@@ -106,15 +106,14 @@ RULES = (
         letter="A",
         code="clusters-equal",
         outcome=model.UNDECIDED,
-        why="the disks belong to several clusters, and there is a tie for the most disks",
+        why="the disks belong to several clusters, and no single cluster has the most disks",
         clusters="equal",
     ),
     Rule(
         letter="A",
         code="minority-cluster-ahead",
         outcome=model.UNDECIDED,
-        why="a disk from another cluster with the same members may have newer data than the cluster with the "
-        "most disks",
+        why="one cluster has the most disks, but a disk from another cluster with the same members may have newer data",
         clusters="minority ahead",
     ),
     Rule(
@@ -208,7 +207,7 @@ RULES = (
         letter="C",
         code="live-data-differs",
         outcome=model.UNDECIDED,
-        why="members are serving different data, and any repair keeps only one version",
+        why="members are serving different data, and a repair can keep only one version of that data",
         clusters="one",
         alive=_HAS_LEADER,
         conflict="different data",
@@ -235,8 +234,8 @@ RULES = (
         letter="E",
         code="quorum-running",
         outcome=model.REPLACE_MEMBERS,
-        why="a restore would discard live data: the cluster has quorum and no stopped member is known to have "
-        "newer data",
+        why="a restore would discard live data: the cluster has quorum, and none of the stopped members is "
+        "known to have newer data",
         clusters="one",
         alive="quorum",
         conflict="none",
@@ -255,7 +254,7 @@ RULES = (
         letter="G",
         code="data-tie",
         outcome=model.UNDECIDED,
-        why="members that applied the same WAL have different data, and no version has a majority",
+        why="members that applied the same WAL have different data, and no majority agrees",
         clusters="one",
         alive="none",
         data="tie",
@@ -264,8 +263,8 @@ RULES = (
         letter="H",
         code="given-snapshot-unverified",
         outcome=model.UNDECIDED,
-        why="your snapshot has a higher revision than the disks, but its checksum is wrong or its history may "
-        "differ from theirs",
+        why="your snapshot has a higher revision than the disks, but it has a bad checksum or may have a "
+        "different history",
         clusters="one",
         alive="none",
         data="same",
@@ -345,7 +344,8 @@ RULES = (
         letter="I",
         code="start-as-is",
         outcome=model.START_AS_IS,
-        why="a quorum can restart on its existing data, and one of its WALs is proven to have every acknowledged write",
+        why="a quorum of members can restart on their existing data, and one of their WALs is proven to have "
+        "every acknowledged write",
         clusters="one",
         alive="none",
         data="same",
@@ -409,7 +409,7 @@ RULES = (
         letter="L",
         code="leftovers-not-read",
         outcome=model.UNDECIDED,
-        why="no usable data was found, but unreadable leftover files may have some",
+        why="no usable data was found, but some leftover files could not be read and may contain data",
         clusters="one",
         alive="none",
         data="same",
@@ -422,7 +422,7 @@ RULES = (
         letter="M",
         code="start-cross-check-failed",
         outcome=model.UNDECIDED,
-        why="the members could start, but an independent check found writes that they lack",
+        why="the members could start, but an independent check found that they are missing writes",
         clusters="one",
         alive="none",
         data="same",
@@ -448,15 +448,15 @@ RULES = (
 _FACT_DESCRIPTIONS = {
     "clusters": {
         "one": "the disks belong to one cluster",
-        "equal": "two or more clusters are tied for the most disks",
+        "equal": "the disks belong to several clusters, and no single cluster has the most disks",
         "minority ahead": "a disk from another cluster may have the newest data",
-        "lone member": "the only WAL left belongs to a one-member cluster",
+        "lone member": "the only remaining WAL belongs to a one-member cluster",
         "uncounted": "every disk with data was excluded from the recovery",
     },
     "alive": {
         "none": "no member reports a leader",
-        "led": "some members report a leader, but fewer than a quorum",
-        "quorum": "a quorum reports a leader",
+        "led": "some members report a leader, but too few to form a quorum",
+        "quorum": "a quorum of members reports having a leader",
         "all": "every member reports a leader",
         _HAS_LEADER: "at least one member reports a leader",
     },
@@ -478,7 +478,7 @@ _FACT_DESCRIPTIONS = {
         "tie": "the members' data differs, and no majority agrees",
     },
     "histories": {
-        "one|decided": "the timeline to recover is unambiguous",
+        "one|decided": "it is clear which timeline to recover",
         "snapshot": "your snapshot has a higher revision than the disks but cannot be verified",
         "restored alone": "only one member was restored from a snapshot",
         "lagging diverged": "a lagging member has writes that the others lack",
@@ -489,10 +489,10 @@ _FACT_DESCRIPTIONS = {
         "open": "the WALs have diverged into several timelines",
     },
     "start": {"can": "the cluster can start as is", "cannot": "the cluster cannot start as is"},
-    "sources": {"some": "a rebuild source is available", "none": "no rebuild source was found"},
+    "sources": {"some": "a rebuild source is available", "none": "nothing was found to rebuild from"},
     "audit": {
         "agrees": "an independent check found no additional lost writes",
-        "disagrees": "an independent check found additional lost writes",
+        "disagrees": "an independent check found more lost writes than were first counted",
     },
     "read": {
         "all": "all files could be read",

@@ -97,15 +97,15 @@ def choose_timeline(
 def manual_choice_reason(
     survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], *, can_start: bool
 ) -> Reason[TimelineState] | None:
-    """Return the first reason, other than diverging WALs, why the operator must choose the data to keep."""
+    """Return the first reason why the operator must choose which data to keep. Diverging WALs are not checked here."""
     if snapshot := _describe_untrusted_snapshot(survey, case):
         return Reason("snapshot", f"{snapshot}; {_YOU_CHOOSE}")
     for name, reason in case.cluster.db_checks.restored_alone.items():
         return Reason("restored alone", f"{name}: {reason}; {_YOU_CHOOSE}")
     if names := case.cluster.with_unique_writes or _other_incarnation_members(survey, case):
         text = (
-            f"{join_names(names)}: the db and the WALs are from different incarnations of the cluster, and "
-            f"each may have writes that the other lacks; {_YOU_CHOOSE}"
+            f"{join_names(names)}: the db and the WALs are from different incarnations of the cluster, and each "
+            f"may have writes that the other lacks; {_YOU_CHOOSE}"
         )
         return Reason("lagging diverged" if case.cluster.with_unique_writes else "other incarnation", text)
     if not can_start and (altered := _describe_altered_db(case)):
@@ -127,12 +127,15 @@ def _describe_untrusted_snapshot(survey: Survey, case: TimelineCase) -> str:
     ahead = [
         source for source in case.sources if source.last_resort and source.id in supplied and source.revision > reached
     ]
-    comparison = " is ahead of the disks" if reached else ""
+    comparison = " has a higher revision than the disks" if reached else ""
     return f"{ahead[0].id}{comparison}: {ahead[0].loss.why[0]}" if ahead else ""
 
 
 def describe_missing_db(case: TimelineCase, cases: Sequence[TimelineCase]) -> str:
-    """Return a message if this timeline has nothing to rebuild from but another one does, or else an empty string."""
+    """Return a message if the timeline in ``case`` has no rebuild source but another timeline has one.
+
+    Otherwise, return an empty string.
+    """
     if case.sources or not any(other.sources for other in cases):
         return ""
     holder = f" (on {case.cluster.head.name})" if case.cluster.head else ""
@@ -155,10 +158,10 @@ def all_sources(cases: Sequence[TimelineCase], ambiguity: str) -> tuple[Source, 
 
 
 def _other_incarnation_members(survey: Survey, case: TimelineCase) -> tuple[str, ...]:
-    """Return the members whose dbs may have a different history than the WALs because of a restore or re-bootstrap.
+    """Return the members whose dbs may not share the WALs' history, because of a restore or re-bootstrap.
 
-    The result is empty if a rebuild without these dbs has a known maximum loss. It is also empty for a quick survey,
-    which cannot distinguish such a db from a damaged one.
+    The result is empty if the cluster can be rebuilt without these dbs and the loss has a known upper bound. It is also
+    empty for a quick survey, which cannot distinguish such a db from a damaged one.
     """
     other_incarnations = other_incarnation_dbs(case.cluster, case.baseline)
     others = [
@@ -185,7 +188,7 @@ def _describe_altered_db(case: TimelineCase) -> str:
         if reason and best is not None and best.loss.at_most > 0 and source.revision > best.revision:
             return (
                 f"{source.member}: {reason}; this db reaches revision {source.revision}, but the best "
-                f"recovery source without it ({best.id}) ends at revision {best.revision}"
+                f"alternative ({best.id}) ends at revision {best.revision}"
             )
     return ""
 
@@ -197,7 +200,7 @@ def uncounted_sources(survey: Survey, cases: Sequence[TimelineCase]) -> tuple[So
     recovery source, every intact db is returned.
     """
     counted = {member.name for case in cases if case.sources for member in case.cluster.counted}
-    doubt: Doubt = Reason("not-counted", "the disk is not a trusted copy of this cluster's data")
+    doubt: Doubt = Reason("not-counted", "the disk cannot be trusted to contain this cluster's data")
     sources = [
         last_resort_source(member, doubt) for member in survey.members if member.sound_db and member.name not in counted
     ]

@@ -48,9 +48,12 @@ class Audit:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PrecomputedDigests:
-    """Digests of the members' dbs at the revisions in ``marks``, computed while the snapshot is still being built.
+    """Digests of the members' dbs, computed while the snapshot is still being built.
 
-    ``key`` is the hash key. ``digests`` is indexed by member name and file metadata, so a changed db is read again.
+    - ``key``: the hash key.
+    - ``marks``: the revisions at which the digests were taken.
+    - ``digests``: the digests, by member name and file metadata. Including the metadata ensures that a db is read again
+      if it changes.
     """
 
     key: str
@@ -59,9 +62,10 @@ class PrecomputedDigests:
 
 
 def read_ahead(members: Sequence[Db], revision: int) -> PrecomputedDigests | None:
-    """Compute the digests of fenced members' dbs in advance, for the audit of a snapshot expected at ``revision``.
+    """Precompute the digests of the fenced members' dbs, for use in the snapshot audit.
 
-    Unreadable dbs are skipped. The audit retries them and reports the error.
+    ``revision`` is the snapshot's expected revision. Unreadable dbs are skipped. The audit retries them and reports the
+    error.
     """
     key = secrets.token_hex(32)
     try:
@@ -106,7 +110,9 @@ def audit(
         if isinstance(digests, str):
             not_compared.append(f"{db.name}: {digests}")
         elif max(built_digests.compacted, digests.compacted) > min(built_digests.revision, digests.revision):
-            not_compared.append(f"{db.name}: the db and the built snapshot have no revision in common after compaction")
+            not_compared.append(
+                f"{db.name}: compaction left no revision at which the db can be compared with the built snapshot"
+            )
         elif mismatch := difference(built_digests, digests):
             differ.append(f"{db.name}'s db: {mismatch}")
         else:
@@ -115,11 +121,11 @@ def audit(
 
 
 def _marks(dbs: Sequence[Db], *revisions: int) -> tuple[int, ...]:
-    """Choose the revisions at which to take digests, including the last revision of each db and all ``revisions``."""
+    """Choose the revisions at which to compute digests. They include ``revisions`` and each db's last revision."""
     try:
         facts = parallel_map(lambda db: db.host.call(dbfile.read_facts, db.path), dbs)
     except EtcdFileError as err:
-        raise RequorumError(f"one of the dbs to audit can no longer be read: {err}") from err
+        raise RequorumError(f"one of the dbs being compared can no longer be read: {err}") from err
     compacted = [max(fact.compact_revision, 0) for fact in facts]
     return choose_checkpoints([*revisions, *(fact.revision for fact in facts)], [0, *compacted], BLOCKS)
 
@@ -135,9 +141,10 @@ def _reader(key: str, marks: tuple[int, ...]) -> Callable[[Db], Digests | str]:
 
 
 def difference(built: Digests, other: Digests) -> str:
-    """Describe the first difference between two dbs up to the lower of their revisions, or return an empty string.
+    """Describe the first difference between two dbs, or return an empty string if none is found.
 
-    Both sets of digests must have been taken at the same revisions and with the same hash key.
+    The comparison stops at the lower of the two dbs' revisions. Both sets of digests must have been taken at the same
+    revisions and with the same hash key.
     """
     low, high = max(built.compacted, other.compacted), min(built.revision, other.revision)
     positions = {mark: position for position, mark in enumerate(built.checkpoints)}
@@ -145,7 +152,7 @@ def difference(built: Digests, other: Digests) -> str:
     assert low in positions
     assert high in positions
     if built.live[positions[low]] != other.live[positions[low]]:
-        return f"the keys or values at revision {low} differ from the built snapshot"
+        return f"the keys or values at revision {low} differ from those in the snapshot that requorum built"
     marks = [mark for mark in built.checkpoints if low <= mark <= high]
     for before, after in itertools.pairwise(marks):
         in_built, in_other = (
@@ -154,11 +161,11 @@ def difference(built: Digests, other: Digests) -> str:
         if in_built != in_other:
             return (
                 (
-                    f"revisions {before + 1} to {after} have {in_other[1]} records in the db, but {in_built[1]} in the "
-                    "built snapshot"
+                    f"for revisions {before + 1} to {after}, the db has {in_other[1]} records, but the built "
+                    f"snapshot has {in_built[1]}"
                 )
                 if in_built[1] != in_other[1]
-                else f"the records of revisions {before + 1} to {after} differ from the built snapshot"
+                else f"the records of revisions {before + 1} to {after} differ from those in the built snapshot"
             )
     return ""
 

@@ -167,10 +167,10 @@ def _restore(recipe: Recipe, build_dir: Path, binaries: Binaries) -> Path:
 
 
 def _copy_past_bad_sectors(db: str, copy: Path) -> bool:
-    """Copy a db that has bad sectors only in unused pages, and return whether a usable copy was made.
+    """Copy a db, skipping bad sectors in its unused pages. Return whether the copy should be used.
 
-    ``etcdutl snapshot restore`` would fail on the original. Return False if the db has no bad sectors or has other
-    damage.
+    The copy is needed because ``etcdutl snapshot restore`` fails on bad sectors. Return False if the db has no bad
+    sectors, has other damage, or cannot be copied.
     """
     bad = BadBlocks()
     try:
@@ -334,7 +334,7 @@ def _apply(last: int, data_dir: Path, build_dir: Path, binaries: Binaries) -> No
 
 
 def unclean_exit_error() -> RequorumError:
-    """Return the error for a temporary etcd that did not shut down cleanly in any attempt."""
+    """Return the error to raise when every attempt to shut down the temporary etcd cleanly has failed."""
     return RequorumError(
         f"the temporary etcd did not shut down cleanly in any of {MAX_STARTS} attempts", hint="try again"
     )
@@ -435,7 +435,7 @@ def verify_snapshot(path: Path) -> tuple[str, int]:
         raise RequorumError(f"the built snapshot cannot be read: {err}") from err
     if not verified.sound:
         problem = verified.damage[0].detail if verified.damage else f"revisions {verified.gaps[:1]} are missing"
-        raise RequorumError(f"the built snapshot is damaged: {problem}")
+        raise RequorumError(f"the newly built snapshot is damaged: {problem}")
     return f"{verified.hash:x}", verified.total_keys
 
 
@@ -453,8 +453,8 @@ def check_revision(recipe: Recipe, revision: int) -> None:
     if revision != recipe.revision and (recipe.exact or revision > recipe.revision):
         qualifier = "" if recipe.exact else "at most "
         raise RequorumError(
-            f"the recovery source reached revision {revision} in the temporary etcd, but "
-            f"{qualifier}{recipe.revision} was predicted",
+            f"the temporary etcd reached revision {revision} from the recovery source, but the predicted "
+            f"revision was {qualifier}{recipe.revision}",
             hint="the cause of the revision mismatch is unknown, so keep the recovery source's files; use "
             "`--source ID` to try another source",
         )

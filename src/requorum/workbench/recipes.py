@@ -1,4 +1,7 @@
-"""Determine the db, WAL entries and expected revision for building a snapshot from a recovery source."""
+"""Determine how to build a snapshot from a recovery source.
+
+A recipe specifies the db to start from, the WAL entries to replay and the expected revision.
+"""
 
 from requorum.verdict.model import Source
 from requorum.workbench.build import Recipe, WalPart

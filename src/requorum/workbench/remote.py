@@ -76,7 +76,7 @@ def _restore(host: Connection, recipe: Recipe, build_dir: Path, binaries: Binari
 
 
 def _append_entries(mirror: Mirror, entries: list[Entry], wal_dir: Path) -> None:
-    """Rewrite the restored WAL on the host to include the entries to replay, streaming them from memory."""
+    """Add ``entries`` to the restored WAL on the host. The new WAL is streamed from memory and replaces the old one."""
     if not entries:
         return
     mirror.copy_directory(str(wal_dir))

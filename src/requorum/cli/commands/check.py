@@ -29,8 +29,8 @@ PAGE_FORMATS = ("md", "html")
     "--ready",
     "readiness",
     is_flag=True,
-    help="Check the prerequisites of a recovery from this machine instead of the cluster's health. Works even if "
-    "etcd is down.",
+    help="Instead of checking the cluster's health, check the prerequisites for running a recovery from this "
+    "machine. Works even if etcd is down.",
 )
 @click.option(
     "--nagios",

@@ -22,16 +22,16 @@ if TYPE_CHECKING:
     "--lift",
     is_flag=True,
     help="Lift the fences set by `requorum fence`, and restart the services that systemd or kubelet was "
-    "running. Also remove leftover locks and Kubernetes fences from runs that have ended. An etcd that "
-    "such a run fenced stays fenced.",
+    "running. Also remove leftover locks and Kubernetes fences from runs that have ended. If one of those "
+    "runs fenced etcd, that fence stays in place.",
 )
 @click.option(
     "--run",
     default="",
     metavar="RUN",
-    help="With --lift, remove only this run's lock, its fences on kubelet and the control plane, and its "
-    "protection of container images from garbage collection. Works even if no member has a record of the "
-    "run. Refused if the run is unfinished or belongs to another cluster in the inventory.",
+    help="With --lift, act only on this run: release its lock, lift its fences on kubelet and the control "
+    "plane, and unpin its container images. Works even if no member has a record of the run. Refused if "
+    "the run is unfinished or belongs to another cluster in the inventory.",
 )
 @options.powered_off
 @cli_confirm.options
@@ -71,8 +71,7 @@ def fence(
         if kept := [row for row in report.hosts if row.kept_by]:
             changes = [f"released {', '.join(row.released)} on {row.host}" for row in kept if row.released]
             raise RequorumError(
-                "the fences were not fully lifted on any host; etcd stays fenced on "
-                f"{', '.join(row.host for row in kept)}",
+                f"no host was fully unfenced; etcd stays fenced on {', '.join(row.host for row in kept)}",
                 changed="; ".join(changes),
                 hint=f"run `{kept[0].command}` to return the member to service",
             )

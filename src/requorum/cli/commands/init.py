@@ -23,7 +23,11 @@ DEFAULT_FILE = "requorum.yaml"
 
 @click.command()
 @options.host_selection
-@click.option("--cluster", default="", help="The cluster name to write (default: the name from the given inventory).")
+@click.option(
+    "--cluster",
+    default="",
+    help="The cluster name for the new inventory (default: the name in the inventory that you supplied).",
+)
 @click.option(
     "--save",
     type=click.Path(path_type=Path, dir_okay=False),

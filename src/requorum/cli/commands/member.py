@@ -31,7 +31,7 @@ def member() -> None:
     help="Create the new member on this etcd host from the inventory instead of on the old member's host.",
 )
 @options.powered_off
-@click.option("--dry-run", is_flag=True, help="Print the plan with all its commands without changing anything.")
+@click.option("--dry-run", is_flag=True, help="Print the plan, including all its commands, but do not change anything.")
 @cli_confirm.options
 @options.output("name")
 def replace_member(

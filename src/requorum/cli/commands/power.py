@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 _kubeconfig = click.option(
     "--kubeconfig",
     type=click.Path(exists=True, dir_okay=False, resolve_path=True),
-    help="Run kubectl on this machine with this kubeconfig. By default, kubectl runs on a host with "
-    "admin.conf, and your own kubectl is the fallback.",
+    help="Run kubectl on this machine with this kubeconfig. By default, requorum runs kubectl on a host that "
+    "has admin.conf, and falls back to kubectl on this machine.",
 )
 _take_over = click.option(
     "--take-over",
@@ -43,23 +43,24 @@ _take_over = click.option(
     "--back-by",
     type=click.DateTime(["%Y-%m-%d"]),
     metavar="DATE",
-    help="The last day on which the cluster may be off, as YYYY-MM-DD. The shutdown is refused if an etcd, "
-    "control plane or kubelet certificate expires before the end of that day. If you also pass --within, "
-    "certificates on worker nodes are not checked.",
+    help="The last day on which you plan to keep the cluster shut down, as YYYY-MM-DD. The shutdown is refused "
+    "if an etcd, control plane or kubelet certificate expires before the end of that day. If you also "
+    "pass --within, certificates on worker nodes are not checked.",
 )
 @click.option(
     "--drain",
     is_flag=True,
-    help="Evict pods before stopping the cluster, which deletes their emptyDir volumes. Disruption budgets are "
-    "respected, and pods without a controller are not evicted.",
+    help="Evict pods before stopping the cluster. Evicting a pod deletes its emptyDir volumes. Disruption "
+    "budgets are respected, and pods without a controller are not evicted.",
 )
 @options.duration("--drain-timeout", "2m", "The time limit for evicting pods with --drain (default: 2m).")
 @_kubeconfig
 @click.option(
     "--hold",
     is_flag=True,
-    help="Fence etcd, the control plane and its kubelets, so that they stay stopped across reboots until you "
-    "run `requorum startup`. Required if etcd runs as a plain process and a supervisor would restart it.",
+    help="Fence etcd, the control plane and its kubelets. They stay stopped, even after a reboot, until you "
+    "run `requorum startup`. This option is required if etcd runs as a plain process that a supervisor "
+    "would restart.",
 )
 @click.option(
     "--poweroff",
@@ -75,9 +76,9 @@ _take_over = click.option(
 @options.duration(
     "--within",
     None,
-    "The time limit for the shutdown, for example on UPS power (90s, 5m). Steps are skipped to meet the limit, "
-    "but stopping etcd is never skipped, even if it takes longer. Implies --force, requires --yes, and ignores "
-    "SIGHUP and SIGTERM.",
+    "The time limit for the shutdown, such as 90s or 5m. Useful when running on UPS power. Steps are skipped "
+    "to meet the limit, but stopping etcd is never skipped, even if that exceeds the limit. Implies --force "
+    "and requires --yes. With this option, requorum ignores SIGHUP and SIGTERM.",
 )
 @click.option(
     "--force",
@@ -137,7 +138,10 @@ def shutdown(
             hint="pass `--yes --confirm NAME`, and omit --wait",
         )
     if day and day < datetime.datetime.now().astimezone().date():
-        raise UsageError(f"--back-by {day} is in the past", hint="specify the last day on which the cluster may be off")
+        raise UsageError(
+            f"--back-by {day} is in the past",
+            hint="specify the latest date on which you expect to start the cluster again",
+        )
     settings = PowerSettings(
         drain=max(drain_timeout, 1.0) * drain,
         hold=hold,
@@ -183,9 +187,9 @@ def shutdown(
     "--wake",
     default="",
     metavar="COMMAND",
-    help="A local command that powers on a host; {host} and {address} are substituted. It runs for each host "
-    "that does not respond, without a shell and before any confirmation. Changes the default of --wait to "
-    "10m.",
+    help="A local command that powers on a host. It may contain the placeholders {host} and {address}. The "
+    "command runs for each unresponsive host before you are asked to confirm anything. No shell is used. "
+    "This option changes the default of --wait to 10m.",
 )
 @options.duration(
     "--ready-timeout",

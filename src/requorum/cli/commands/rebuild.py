@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     "wal_dirs",
     multiple=True,
     type=click.Path(path_type=Path),
-    help="The separate WAL directory of a data dir. Repeat the option in the same order as DIRS.",
+    help="The WAL directory, if it is separate from the data dir. Repeat the option for each data dir, in the "
+    "same order as DIRS.",
 )
 @options.source
 @options.snapshots
@@ -106,8 +107,8 @@ def _print_report(rebuilt: RebuildResult) -> None:
     if rebuilt.report.audit.agree:
         names = ", ".join(rebuilt.report.audit.agree)
         screen.print(
-            f"the snapshot was compared with the dbs of {names}, and contains all of their records up to the "
-            "snapshot's revision"
+            f"the snapshot was compared with the dbs of {names}: up to the snapshot's revision, every record in "
+            "those dbs is also in the snapshot"
         )
     if source.bump:
         screen.print(

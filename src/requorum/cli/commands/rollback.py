@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     type=int,
     default=0,
     metavar="N",
-    help="With --yes, allow the rollback to set aside up to N writes accepted since the recovery (default: 0). If "
-    "there are more, the command exits with 4.",
+    help="With --yes, allow the rollback to set aside up to N writes that the cluster accepted after the "
+    "recovery (default: 0). If there are more, the rollback is refused with exit code 4.",
 )
 @click.option(
     "--take-over",
@@ -42,9 +42,9 @@ if TYPE_CHECKING:
 @click.option(
     "--undo",
     is_flag=True,
-    help="Undo the rollback of RUN, by recovering the cluster from the data that the rollback set aside. If "
-    "the cluster is serving, run `requorum fence` first. Writes accepted after the rollback are set "
-    "aside, not merged.",
+    help="Undo the rollback of RUN. This recovers the cluster from the data that the rollback set aside. If "
+    "the cluster is serving, run `requorum fence` first. Any writes that the cluster accepted after the "
+    "rollback are set aside, not merged into the recovered data.",
 )
 @options.powered_off
 @options.output()

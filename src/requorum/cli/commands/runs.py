@@ -71,8 +71,8 @@ def runs(run: str, where: HostSelection, output: str) -> None:
 @click.option(
     "--take-over",
     is_flag=True,
-    help="Remove the lock of an unfinished run that a later run has superseded. Use this only if you are sure that "
-    "the process holding it has exited.",
+    help="Remove the lock of an unfinished run that a later run has superseded. Use this only if you are sure "
+    "that the process that took the lock has exited.",
 )
 @cli_confirm.options
 @options.output()

@@ -26,7 +26,8 @@ if TYPE_CHECKING:
     "wal_dirs",
     multiple=True,
     type=click.Path(path_type=Path),
-    help="The separate WAL directory of a data dir. Repeat the option in the same order as DIRS.",
+    help="The WAL directory, if it is separate from the data dir. Repeat the option for each data dir, in the "
+    "same order as DIRS.",
 )
 @click.option("--from", "saved", type=click.Path(path_type=Path), help="Evaluate a survey that was saved with -o json.")
 @click.option("--verify", is_flag=True, help="Read every file in full, and verify hashes, records and checksums.")
@@ -72,7 +73,7 @@ def survey(
                 "rebuild", *map(str, dirs), *options.selection_args(where), *source_options, "-o", "rebuilt.db"
             )
         elif report.verdict.start:
-            command = "requorum recover --hosts A,B,C   # the hosts that these dirs came from"
+            command = "requorum recover --hosts A,B,C   # replace A,B,C with the hosts that these data dirs came from"
     else:
         with hosts.open_cluster(where, powered_off) as access:
             report = operation.assess(

@@ -33,7 +33,7 @@ def print_check(result: CheckResult, *, wide: bool) -> None:
         when = f"{report.ready_at[:10]}, {format_ago(report.ready_at, result.judged.survey.at)}"
         screen.print(f"the last readiness check ran on {when}: {READINESS_LABELS[report.ready_state]}")
     else:
-        screen.print("recovery readiness has never been checked from this machine; add --ready to check it")
+        screen.print("recovery readiness has never been checked from this machine; add --ready to run that check")
     screen.print(
         console.styled((report.state, _COLORS[report.state]), f": {_RESULTS.get(report.state, report.summary)}")
     )
@@ -65,7 +65,8 @@ def _print_findings(findings: Sequence[Finding], accepted: Sequence[Accepted]) -
     finding_groups.print_findings(console.console(), named)
     if any(finding.name and finding.level == "warning" for finding in findings):
         console.console().print(
-            "to silence a warning, list its [name] under `accepted` in the inventory; see `requorum help inventory`"
+            "to silence a warning, list its name (shown in brackets) under `accepted` in the inventory; see "
+            "`requorum help inventory`"
         )
     for warning in accepted:
         console.console().print(

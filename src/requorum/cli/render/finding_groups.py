@@ -49,7 +49,8 @@ def generalize_paths(survey: Survey, findings: Sequence[Finding]) -> list[Findin
 def shorten(findings: Sequence[Finding], *, only_damage: bool) -> list[Finding]:
     """Replace the text of each non-essential finding with a generic description, if that saves space.
 
-    With ``only_damage``, shorten only reports of file damage that affects several members and differs in its details.
+    With ``only_damage``, shorten findings only if several members have the same kind of file damage and their messages
+    differ.
     """
     shortened: list[Finding] = []
     for group in _group_by(findings, lambda finding: (finding.level, finding.code)):

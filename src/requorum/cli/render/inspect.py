@@ -34,7 +34,8 @@ def print_inspection(report: dict[str, Any], *, verify: bool) -> None:
     if not report["damage"]:
         fully_read = verify or "db" not in report
         screen.print(
-            "no damage found" + ("" if fully_read else " in the pages that were read; use --verify to read every page"),
+            "no damage found"
+            + ("" if fully_read else " in the pages that were read; use `--verify` to read every page of the db"),
             style="green",
         )
 
@@ -109,7 +110,9 @@ def _db_rows(db: DbEvidence) -> list[tuple[str, str]]:
         rows.append(("authentication", "enabled"))
     if db.status:
         rows.append(("hash", db.status.hash))
-        rows.append(("keys", f"{db.status.live_keys} live, {db.status.total_keys} records in all buckets"))
+        rows.append(
+            ("keys", f"{db.status.live_keys} live ({db.status.total_keys} records in total across all buckets)")
+        )
     return rows
 
 

@@ -70,7 +70,7 @@ def _gauges(checked: CheckResult | None) -> list[tuple[str, str, str, Mapping[st
         ),
         ("db_size_bytes", "Size of the member's db.", "member", sizes),
         ("db_quota_bytes", "The member's db quota, above which etcd rejects writes.", "member", quotas),
-        ("disk_free_bytes", "Free space on the member's data file system.", "member", free),
+        ("disk_free_bytes", "Free space on the file system that holds the member's data.", "member", free),
         (
             "certificate_expiry_timestamp_seconds",
             "Earliest expiry of the member's TLS certificates, as Unix time.",

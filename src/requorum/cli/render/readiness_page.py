@@ -96,9 +96,9 @@ def _blocks(report: Ready, host_args: Sequence[str]) -> Iterator[str]:
         return
     yield (
         "Use this procedure only if quorum is permanently lost. It restores a db without its WAL, so it "
-        "**loses the most recent writes**, which requorum would keep. Run the commands as root, and finish "
-        "each step on every host before starting the next. The commands can be used only once, and only for "
-        "the members listed above."
+        "**loses the most recent writes**. A recovery with requorum would keep them. Run the commands as root, "
+        "and finish each step on every host before starting the next. The commands can be used only once, and "
+        "only for the members listed above."
     )
     for number, section in enumerate(report.runbook, 1):
         yield f"### {number}. {section.title}"

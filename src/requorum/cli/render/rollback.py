@@ -29,10 +29,14 @@ def print_rollback(report: Rollback, host_args: Sequence[str]) -> None:
         console.print_lines(f"etcd is not running on {', '.join(report.stopped)}")
     if report.restart_clients:
         console.print_lines(
-            "once etcd is serving, restart all clients that log in with a password; their tokens are no longer valid"
+            "once etcd is serving, restart all clients that log in with a password, because their auth tokens "
+            "are no longer valid"
         )
     if report.fenced_by_hand:
-        console.print_lines(f"the rollback restored the earlier manual fence on {', '.join(report.fenced_by_hand)}")
+        console.print_lines(
+            f"etcd on {', '.join(report.fenced_by_hand)} was fenced manually before the run, and the rollback "
+            "restored that fence"
+        )
         if not report.left:
             console.print_lines("to lift the fence, run:", f"  {shellwords.requorum('fence', '--lift', *host_args)}")
     if report.removed and not report.left:
@@ -63,13 +67,13 @@ def print_preview(report: RollbackPreview) -> None:
 def _print_still_fenced(report: Rollback) -> None:
     hosts = ", ".join(skipped.host for skipped in report.left)
     console.print_lines(
-        f"etcd stays fenced on {', '.join(report.held)} until the rollback finishes, because the member on "
-        f"{hosts} could rejoin with newer data and make the cluster inconsistent"
+        f"etcd stays fenced on {', '.join(report.held)} until the rollback finishes; without the fence, the "
+        f"member on {hosts} could rejoin with newer data and make the cluster inconsistent"
     )
     if report.go_on:
         console.print_lines(
-            f"if you are sure that etcd is off on {hosts}, you can rebuild the other members now with a new "
-            "cluster ID:",
+            f"if you are sure that etcd is not running on {hosts}, you can rebuild the other members now with a "
+            "new cluster ID:",
             f"  {report.go_on}",
         )
 

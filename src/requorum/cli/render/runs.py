@@ -27,7 +27,7 @@ def print_runs(report: Runs, *, detailed: bool, host_args: Sequence[str] = ()) -
         for row in report.runs:
             table.add_row(row.run, row.cluster, row.verdict, _state(row), _steps(row))
         screen.print(table)
-        screen.print("run `requorum runs RUN` to see who performed a run, when, and its predicted data loss")
+        screen.print("run `requorum runs RUN` to see a run's operator, time and predicted data loss")
     local_runs = {row.run for row in report.runs}
     for remote in report.on_hosts:
         if remote.run not in local_runs:
@@ -48,7 +48,7 @@ def print_cleanup(report: Cleaned, host_args: Sequence[str]) -> None:
             f"run {report.run} is cleaned up: its remaining files on {', '.join(report.only_on)} were deleted"
         )
     else:
-        console.print_lines(f"run {report.run} is cleaned up: {deleted} and the run's snapshots were deleted")
+        console.print_lines(f"run {report.run} is cleaned up: {deleted} was deleted, along with the run's snapshots")
     if report.newer is not None:
         console.print_lines(f"the deleted data may have contained writes that the cluster lacks: {report.newer.why}")
         console.print_lines(*(f"  {location}" for location in report.newer.locations))

@@ -31,7 +31,7 @@ def without_redundant(sources: Sequence[Source]) -> list[Source]:
 
 
 def needs_reason(verdict: Verdict, source: Source) -> bool:
-    """Return whether the data loss of ``source`` is unknown for a reason that the verdict's summary omits."""
+    """Return True if the source's data loss is unknown and the verdict's summary does not already give the reason."""
     return not source.loss.known and any(reason not in verdict.summary for reason in source.loss.why[:1])
 
 

@@ -67,5 +67,5 @@ def _advice(item: Item) -> str:
     if item.command.startswith(f"requorum resume {item.run}") and not is_power_run(item.run):
         # Not every run can be rolled back, and the preview reports any refusal.
         rollback = item.command.replace("resume", "rollback", 1)
-        return f"run `{item.command}` to continue, or `{rollback} --dry-run` to preview a rollback"
+        return f"run `{item.command}` to continue the run, or `{rollback} --dry-run` to preview a rollback"
     return f"run `{item.command}`"

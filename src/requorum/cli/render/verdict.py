@@ -159,11 +159,11 @@ class _VerdictPage:
     def _print_unfinished(self, item: Item) -> None:
         text = f"run {item.run} {item.what}"
         if danger := self._finding_about(item):
-            text = f"{danger.subject}: {text} and has set data aside in {set_aside_paths(self.survey, item.run)}"
+            text = f"{danger.subject}: {text}; the run has set data aside in {set_aside_paths(self.survey, item.run)}"
         if not item.command:
             advice = "wait for the run to finish"
         elif item.command == self.command and not self.verdict.refusal:
-            advice = "finish the run with the command marked 'next'"
+            advice = "finish the run with the command on the line labeled 'next'"
         else:
             advice = f"finish the run with `{item.command}`"
         if danger and item.command.startswith("requorum resume "):

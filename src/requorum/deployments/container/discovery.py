@@ -78,8 +78,8 @@ def _build_deployment(
     engine = os.path.basename(run.engine[0])
     if unit.user != "root" or any(variables.get(name) for name in _REMOTE_ENGINE_VARIABLES):
         raise RequorumError(
-            f"{location}: cannot map the container's paths and users to the host, because {unit.unit} runs "
-            f"{engine} as a non-root user or sets a variable such as DOCKER_HOST",
+            f"{location}: cannot map the container's paths and users to those on the host; {unit.unit} either "
+            f"runs {engine} as a non-root user or sets an environment variable such as DOCKER_HOST",
             hint=command.DATA_DIRS_HINT,
         )
     restarts.refuse_socket_activation(host, engine, location)
@@ -87,8 +87,7 @@ def _build_deployment(
     user = (run.last("user") or str(image.get("User") or "")).partition(":")[0] or "root"
     if user != "root" and not user.isdigit():
         raise RequorumError(
-            f"{location}: the container runs as user {user}, and requorum cannot look up that name's user ID in "
-            "the image",
+            f"{location}: the container runs as user {user}, but requorum cannot resolve user names inside the image",
             hint=f"pass the numeric user ID to `{engine} run --user`",
         )
     entrypoint = [run.last("entrypoint")] if run.all("entrypoint") else list(image.get("Entrypoint") or ())

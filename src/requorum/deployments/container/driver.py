@@ -118,7 +118,7 @@ def clear_temporary_settings(host: Connection, deployment: ContainerDeployment) 
 def restore_config(host: Connection, deployment: ContainerDeployment, run: str, holder: str = "") -> None:
     """Restore the original configuration and lift the fence, without starting the unit.
 
-    If the run ID ``holder`` is given, transfer the fence to that ID instead of lifting it.
+    If ``holder`` is given, the unit stays fenced under that run ID instead.
     """
     systemd.restore_config(host, deployment.service, run, holder)
 

@@ -45,7 +45,10 @@ def _line_problem(raw_line: str, line: str, engine: str) -> str:
 
 
 def resolve(line: str, engine: str, inherited: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables that a line or an ``--env`` option sets, given the engine's own environment."""
+    """Return the variables set by one line of an env file or by one ``--env`` option.
+
+    A name without ``=`` takes its value from ``inherited``, the container engine's environment.
+    """
     name, equals, value = line.partition("=")
     if equals:
         return {name: value}

@@ -77,7 +77,7 @@ def remove_container(host: Connection, run: RunCommand) -> None:
         if "no such container" not in err.detail.lower():
             raise RequorumError(
                 f"{host.name}: cannot remove container {name}: {err}",
-                hint=f"{os.path.basename(engine[0])} may restart the container until it is removed; start the "
+                hint=f"as long as the container exists, {os.path.basename(engine[0])} may restart it; start the "
                 "container engine if it is down, or remove the container manually",
             ) from err
 

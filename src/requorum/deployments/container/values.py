@@ -112,4 +112,4 @@ class ContainerDeployment:
         return from_image(self.image)
 
     def upgrade(self, version: str, host: str) -> str:
-        return f"change the image in {self.run_at} on {host} to etcd {version}"
+        return f"edit {self.run_at} on {host} to use an etcd {version} image"

@@ -102,9 +102,10 @@ def fence(host: Connection, deployment: ProcessDeployment, run: str) -> None:
 
 
 def verify_fence(host: Connection, deployment: ProcessDeployment, etcd: Path, directories: Sequence[Path]) -> str:
-    """Check that etcd refuses to start with the invalid config file that fences it, and return etcd's error message.
+    """Check that the fence prevents etcd from starting, and return etcd's error message.
 
-    Raises RequorumError if etcd does not reject the file, or if a process is using ``directories``.
+    The fence is a deliberately invalid config file. Raises RequorumError if etcd does not reject that file, or if a
+    process is using ``directories``.
     """
     try:
         host.call(commands.run, [etcd, "--config-file", deployment.config_file], seconds=FENCE_CHECK_SECONDS, cwd="/")
@@ -113,12 +114,15 @@ def verify_fence(host: Connection, deployment: ProcessDeployment, etcd: Path, di
     except commands.ProgramError as err:
         raise RequorumError(f"cannot verify the fence in {deployment.config_file}: {err}") from err
     else:
-        raise RequorumError(f"the fence in {deployment.config_file} is not effective: etcd exited without an error")
+        raise RequorumError(
+            f"the fence in {deployment.config_file} is not effective: etcd should have rejected the file, but "
+            "exited without an error"
+        )
     running = host.call(processes.find_holders, list(directories))
     if running:
         raise RequorumError(
             f"the fence is not effective: {running[0].command!r} (pid {running[0].pid}) is using the member's files",
-            hint="find and stop whatever starts etcd without its config file",
+            hint="find and stop whatever is starting etcd in a way that bypasses the fenced config file",
         )
     return reason
 
@@ -126,9 +130,9 @@ def verify_fence(host: Connection, deployment: ProcessDeployment, etcd: Path, di
 def lift_fence(
     host: Connection, deployment: ProcessDeployment, run: str, changes: Mapping[str, str], _: Mapping[str, str]
 ) -> None:
-    """Replace the fence with a copy of the original config file that has ``changes`` applied.
+    """Lift the fence by writing the original configuration back to the config file, with ``changes`` applied.
 
-    Comments are preserved, and the original stays set aside for a rollback.
+    Comments are preserved. The set-aside original is kept for a rollback.
     """
     aside = set_aside_path(deployment, run)
     raw = configfile.edit(hostfile.read(host, aside), changes, str(aside))
@@ -147,7 +151,7 @@ def clear_temporary_settings(_: Connection, __: ProcessDeployment) -> None:
 
 
 def restore_config(host: Connection, deployment: ProcessDeployment, run: str, holder: str = "") -> None:
-    """Restore the original config file. If the run ID ``holder`` is given, fence the member again with that ID."""
+    """Restore the original config file. If ``holder`` names a run, fence the member again on behalf of that run."""
     host.call(files.remove_created, files.partial_path(deployment.config_file))
     host.call(files.restore_original, deployment.config_file, run)
     _remove_log_offset(host, deployment)

@@ -116,7 +116,11 @@ def _same_data_dir(pod: manifest.EtcdPod, other: manifest.EtcdPod) -> bool:
 
 
 def _may_be_member(summary: manifest.PodSummary, name: str, data_dir: str) -> bool:
-    """Return whether a pod with an unsupported manifest has the same name as the member's pod or mounts its data dir."""
+    """Return whether a pod with an unsupported manifest might be running this etcd member.
+
+    This is true if it has the same name as the member's pod, or if one of its host paths contains the member's data
+    dir.
+    """
     return summary.name == name or any(
         data_dir == directory.rstrip("/") or data_dir.startswith(directory.rstrip("/") + "/")
         for directory in summary.host_paths
@@ -224,7 +228,7 @@ def verify_fence(host: Connection, deployment: StaticPodDeployment, _: Path, dir
     for url in (config.endpoint, *config.peer_urls):
         if host.call(net.probe_port, url):
             raise RequorumError(
-                f"the fence is not effective: a process is listening at {url}",
+                f"the fence is not effective: a process is listening on the member's URL {url}",
                 hint="find the process that is listening on that port and stop it",
             )
     return state
@@ -304,13 +308,13 @@ def change_settings(host: Connection, deployment: StaticPodDeployment, run: str,
 
 
 def clear_temporary_settings(_: Connection, __: StaticPodDeployment) -> None:
-    """Do nothing. A static pod has no temporary settings, because removing them would restart the pod."""
+    """Do nothing. Static pods are never given temporary settings, because removing a setting would restart the pod."""
 
 
 def restore_config(host: Connection, deployment: StaticPodDeployment, run: str, holder: str = "") -> None:
     """Restore the original manifests and lift this run's fence on kubelet.
 
-    If the run ID ``holder`` is given, kubelet stays fenced, and the fences on the manifests are transferred to that ID.
+    If ``holder`` is given, transfer the fences on the manifests to that run ID instead, and leave kubelet fenced.
     """
     for path in (Path(name) for name in deployment.manifests):
         parked_manifests.transfer_fence(host, path, run, holder) if holder else parked_manifests.release(

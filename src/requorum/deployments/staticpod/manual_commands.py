@@ -53,7 +53,7 @@ def lift_fence(
         line("mv", parked_manifests.fenced_path(manifest, run), original),
         line("cp", "-a", original, changed),
         *(comment(f"in {changed}, set --{key}={value} in the container's command") for key, value in changes.items()),
-        line("mv", changed, manifest, note="only after the data is in place"),
+        line("mv", changed, manifest, note="run this only after the data is in place"),
     )
 
 

@@ -186,7 +186,7 @@ def _config_files(deployment: SystemdDeployment) -> list[Path]:
 def restore_config(host: Connection, deployment: SystemdDeployment, run: str, holder: str = "") -> None:
     """Restore the original configuration and lift the fence, without starting the unit.
 
-    If the run ID ``holder`` is given, transfer the fence to that ID instead of lifting it.
+    If ``holder`` is given, the unit stays fenced instead, and the run with that ID becomes the owner of the fence.
     """
     for path in _config_files(deployment):
         host.call(files.restore_original, path, run)
@@ -251,7 +251,7 @@ def remove_set_aside(host: Connection, deployment: SystemdDeployment, run: str) 
 
 
 def supervisor_problem(_: Connection, __: SystemdDeployment) -> str:
-    """Return an empty string. Units need no separate supervisor check, because their journal shows failures."""
+    """Return an empty string. systemd itself needs no check, because a unit's failures appear in the systemd journal."""
     return ""
 
 

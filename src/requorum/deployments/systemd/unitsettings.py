@@ -130,7 +130,7 @@ def _reject_script(host: Connection, path: str, deployment: SystemdDeployment) -
     raise (command.InContainer if engine else RequorumError)(
         f"{deployment.exec_at}: {path} is a script ({script.splitlines()[0]}), not the etcd binary{engine_note}",
         hint="change the unit to start etcd directly; if etcd runs in a container, run "
-        "`requorum survey DIR DIR DIR` on its data dirs",
+        "`requorum survey DIR DIR DIR`, where each DIR is a member's data dir",
     )
 
 

@@ -254,7 +254,7 @@ def branch_items(page: Page) -> List[Tuple[bytes, int]]:
 
 
 def branch_columns(page: Page) -> Tuple[List[bytes], List[int]]:
-    """Return the first keys of a branch's children, and their page ids."""
+    """Return two lists for a branch page: the first key of each child, and the page ID of each child."""
     data, limit, offset = page.data, len(page.data), HEADER_SIZE
     keys, pgids = [], []
     for pos, ksize, pgid in BRANCH_ELEMENT.iter_unpack(data[offset : offset + page.elements * ELEMENT_SIZE]):

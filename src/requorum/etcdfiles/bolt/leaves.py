@@ -13,7 +13,7 @@ from requorum.etcdfiles.bolt.bbolt import ELEMENT_SIZE, HEADER, HEADER_SIZE, LEA
 WINDOW_BYTES = 256 << 10
 """The approximate maximum size of one read, chosen so that the data stays in the CPU cache until it is hashed."""
 GAP_PAGES = 3
-"""The maximum gap, in pages, between two leaves in one read. For a larger gap, a second read is cheaper."""
+"""Leaves are read together only if at most this many pages lie between them. Otherwise, two reads are cheaper."""
 
 Items = List[Tuple[bytes, int, int]]
 """Leaf items as (key, value start offset, value end offset). In the buffer, each key directly precedes its value."""

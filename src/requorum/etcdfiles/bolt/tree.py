@@ -114,7 +114,7 @@ class Tree:
                 raise BadPage(bucket.root, "the leaf pages are not all at the same depth")
             level = [child for page, subtree in pages for child in self.children(page, subtree)]
         if len(level) < parts or self.damage:
-            raise BadPage(bucket.root, "the page tree is damaged or too small to split")
+            raise BadPage(bucket.root, "the page tree cannot be split into subtrees because it is damaged or too small")
         ends = [len(level) * part // parts for part in range(parts + 1)]
         return [level[begin:end] for begin, end in zip(ends, ends[1:])]
 

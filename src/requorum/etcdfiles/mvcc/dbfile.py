@@ -102,7 +102,10 @@ def parse_revision(key: Buffer) -> Tuple[int, int, bool]:
 
 
 def has_trailer(file_size: int) -> bool:
-    """Return whether a file of this size ends in the SHA-256 added by ``snapshot save`` (v3_snapshot.go, hasChecksum)."""
+    """Return whether a file's size indicates that ``snapshot save`` appended a SHA-256 to it.
+
+    See hasChecksum in etcd's v3_snapshot.go.
+    """
     return file_size % 512 == TRAILER
 
 

@@ -18,7 +18,10 @@ from requorum.etcdfiles.protowire import WireError
 _MASK = (1 << 128) - 1
 _DIGEST_BYTES = 16
 _BLOCK = 64
-"""The SHA-256 block size in bytes. The hash key is padded to this size so that it only has to be hashed once."""
+"""The SHA-256 block size in bytes.
+
+The key of the keyed hash is padded to a full block, so that the block can be hashed once and the state reused.
+"""
 _KEY_FIELD, _LONG = 0x0A, 0x80
 """The protobuf tag of ``KeyValue.key``, and the smallest length that needs a multi-byte varint."""
 _KEY_ID_MASK = (1 << 56) - 1

@@ -45,7 +45,7 @@ class KeyTable:
     def replace(self, touched: "KeyTable", current: "KeyTable") -> Iterator[Tuple[int, int]]:
         """Remove the keys in ``touched``, and then insert those in ``current``.
 
-        Yields (value in ``touched``, old value in this table) for each key that was removed.
+        For each removed key, yield a pair: its value in ``touched``, and the value that it had in this table.
         """
         if not len(self):
             self._copy(current)

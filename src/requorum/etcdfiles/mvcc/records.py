@@ -55,7 +55,7 @@ class KeyFilter:
         return other.keys <= self.keys and set(other.ranges) <= set(self.ranges) and other.leases <= self.leases
 
     def union(self, other: "KeyFilter") -> "KeyFilter":
-        """Return a filter that selects the keys of both filters."""
+        """Return a filter that matches a key if this filter or ``other`` does."""
         return KeyFilter(
             self.keys | other.keys, tuple(sorted({*self.ranges, *other.ranges})), self.leases | other.leases
         )
@@ -116,7 +116,7 @@ class Records:
         """The number of old digests that were discarded to limit memory use."""
 
     def read(self, leaves: Leaves, report: Callable[[int, str, str], None]) -> None:
-        """Scan the next leaves, and call ``report(pgid, kind, detail)`` for each damaged record."""
+        """Scan the next batch of leaf pages, and call ``report(pgid, kind, detail)`` for each damaged record."""
         raw = leaves.data
         data = memoryview(raw)
         if len(self._batch_touched) >= BATCH_KEYS and 8 * len(self._batch_touched) >= len(self.live_checksums):

@@ -68,7 +68,7 @@ def describe_mismatch(path: str, snapshot: str, *, bump: int) -> str:
         if new.meta.page_size != old.meta.page_size:
             return f"the db's page size is {new.meta.page_size} bytes, but the snapshot's is {old.meta.page_size}"
         if new.meta.size > new.file_size:
-            return f"the file is truncated to {new.file_size} of {new.meta.size} bytes"
+            return f"the file is truncated: it has {new.file_size} bytes, but should have at least {new.meta.size}"
         changed = _ChangedPages(new, old)
         try:
             new_buckets, old_buckets = _buckets(new), _buckets(old)

@@ -138,7 +138,9 @@ def _align(facts: DbFacts, wal: _Entries) -> Optional[WalAlignment]:
         return None  # no entry wrote the marker record from --bump-revision
     match = _Matcher(records, wal.near, wal.begin).match_from(min(index, last), missing)
     if not missing and not match.contradiction and _too_few_entries(wal, facts.revision, index):
-        match = _Match(contradiction=f"{index} WAL entries are too few to reach revision {facts.revision}")
+        match = _Match(
+            contradiction=f"the db cannot have reached revision {facts.revision} with only {index} WAL entries"
+        )
     elif match.contradiction and _may_reject_writes(facts, wal):
         match = _Matcher(records, wal.near, wal.begin, may_reject=True).match_from(min(index, last), missing)
     if match.contradiction:
@@ -152,7 +154,7 @@ def _align(facts: DbFacts, wal: _Entries) -> Optional[WalAlignment]:
         indexes = _search(wal, records) if missing and wal.begins_empty else []
         if not indexes:
             return None
-        why = f"the db's latest revisions were written at or before entry {last}, where the WAL ends"
+        why = f"the db's latest revisions were written no later than entry {last}, the last entry in the WAL"
         return WalAlignment(MOVED if len(indexes) == 1 else UNCLEAR, indexes[0], why=why)
     if not missing and match.matched < MIN_MATCHES:
         # A short match is weak: conditions and leases make writes uncertain, and all deletes of a key look alike.
@@ -379,7 +381,10 @@ def _branch_could_write(branch: Sequence[requests.Op], write: Write) -> bool:
 
 
 def _search(wal: _Entries, records: List[_Record]) -> List[int]:
-    """Search the whole WAL, and return the indexes of the entries at which the db's data could end, if any."""
+    """Search the whole WAL for entries that could have written the db's newest record.
+
+    Return the indexes of the best matches, or an empty list if none matches well enough.
+    """
     newest = records[0].write
     if newest is None:
         return []

@@ -12,7 +12,7 @@ _CHANGES = frozenset((_ENABLE, 1011, 1100, 1101, 1103, 1104, 1105, 1201))
 
 
 def last_changes(entries: Sequence[Entry]) -> Tuple[int, int]:
-    """Return the indexes of the last entry that enables authentication and the last that changes who can log in.
+    """Return two indexes: the last entry that enables authentication, and the last entry that changes who can log in.
 
     An index is 0 if there is no such entry. An entry counts even if etcd denied its request.
     """

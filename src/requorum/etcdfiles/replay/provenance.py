@@ -31,7 +31,10 @@ MAX_WAL_BYTES = 1 << 29
 MIN_MATCHES = 5
 """The number of revisions that must match WAL entries, in order, to rule out a chance match."""
 MAX_MISSES = 1000
-"""The number of consecutive db records that may match no WAL entry before older ones are assumed to predate the WAL."""
+"""The maximum number of consecutive db records without a matching WAL entry.
+
+Beyond this limit, the search stops and assumes that the older records predate the WAL.
+"""
 MAX_LOOKBACK = 20_000
 """The maximum number of db records to search backward for a key's previous version."""
 
@@ -116,9 +119,10 @@ def check_provenance(
 
 
 def matches_wal_since(facts: DbFacts, wal: Log, revision: int) -> bool:
-    """Return whether each db record after ``revision`` matches a WAL entry and is the next version of its key.
+    """Return whether all db records after ``revision`` are consistent with the WAL.
 
-    Return False if the db cannot be read. Use :func:`check_provenance` to distinguish that from a mismatch.
+    Each record must match a WAL entry and be the next version of its key. The result is also False if the db cannot be
+    read. Use :func:`check_provenance` to tell a read error from a mismatch.
     """
     try:
         puts: Set[int] = set()
@@ -251,7 +255,7 @@ def _summarize_writes(
 
 
 def _deleted_keys(deletes: Iterable[Union[requests.DeleteRange, requests.Revoke]]) -> KeyFilter:
-    """Return a filter for the keys that the given deletes and lease revocations target."""
+    """Return a filter that matches the keys targeted by the given delete requests and lease revocations."""
     wanted = KeyFilter()
     ranges = set()
     for delete in deletes:
@@ -340,8 +344,8 @@ def _check_records(facts: DbFacts, written: _WalWrites, gap_start: int, gap_end:
             bad_revision = _first_unmatched_delete(written, entry_index, until, pending_deletes)
             why = why or (
                 (
-                    f"revision {bad_revision} in the db is a delete that matches no WAL entry between the "
-                    "surrounding writes"
+                    f"revision {bad_revision} in the db is a delete that matches no WAL entry at that point in "
+                    "the history"
                 )
                 if bad_revision
                 else ""
@@ -352,7 +356,10 @@ def _check_records(facts: DbFacts, written: _WalWrites, gap_start: int, gap_end:
             unmatched += 1
             why = why or f"revision {main} in the db is a write that matches no WAL entry"
         elif sub and kv.key not in written.later_puts:
-            why = why or f"a write at revision {main} has sub revision {sub} in the db, but 0 according to the WAL"
+            why = (
+                why
+                or f"a write at revision {main} has sub revision {sub} in the db, but the WAL implies sub revision 0"
+            )
     for version in newer.values():
         if version.revision > facts.compact_revision and not _follows(version, None):
             why = why or f"revision {version.revision} in the db changes a key that was never created"
@@ -360,7 +367,10 @@ def _check_records(facts: DbFacts, written: _WalWrites, gap_start: int, gap_end:
 
 
 def _first_unmatched_delete(written: _WalWrites, first: int, last: int, deletes: Sequence[Tuple[int, bytes]]) -> int:
-    """Return the revision of the first delete that no entry from ``first`` to ``last`` could have performed, or 0."""
+    """Return the revision of the first deletion that the WAL cannot account for, or 0 if there is none.
+
+    Only entries ``first`` to ``last`` are considered.
+    """
     if not deletes:
         return 0
     window = slice(bisect_left(written.delete_indexes, first), bisect_right(written.delete_indexes, last))

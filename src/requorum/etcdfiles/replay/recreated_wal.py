@@ -22,9 +22,10 @@ QUICK_CHECK_RECORDS = 10_000
 
 
 def is_recreated_wal(facts: DbFacts, wal: Log, *, in_full: bool) -> bool:
-    """Return whether a WAL starts at index 1, ends before the db's consistent index, and has no write that is in the db.
+    """Return whether the WAL appears to have been recreated next to an existing db.
 
-    A WAL that merely lost its tail does not qualify, because its first writes match the db's oldest records.
+    Such a WAL starts at index 1, ends before the db's consistent index, and has no writes in common with the db. A WAL
+    that merely lost its tail does not qualify, because its first writes match the db's oldest records.
     """
     end = max([wal.last[1], *(last for _, last in wal.unreadable.ranges)])
     if facts.damage or not wal.runs or wal.runs[0].first != 1 or end >= facts.consistent_index:

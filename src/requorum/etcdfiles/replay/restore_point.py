@@ -19,9 +19,10 @@ Change = Tuple[bytes, Optional[bytes]]
 
 
 def min_restore_revision(db: str, revision: int, applied: Sequence[Entry]) -> int:
-    """Return a lower bound on the revision that a db had before the entries in ``applied`` brought it to ``revision``.
+    """Return a lower bound on a db's revision before it applied the entries in ``applied``.
 
-    Records after ``revision`` are ignored. Returns 0 if a running etcd overwrote the db's pages during the read.
+    ``revision`` is the db's revision after those entries. Later records are ignored. Returns 0 if a running etcd
+    overwrote the db's pages during the read.
     """
     writes = set(simulate.possible_writes(applied))
     with Bolt(db) as bolt:

@@ -33,7 +33,7 @@ from requorum.etcdfiles.replay.requests import (
 )
 
 NO_END = b"\0"
-AUTH_DOUBT = "upper bound: etcd's permission checks may have denied some of the writes in the WAL"
+AUTH_DOUBT = "the result is an upper bound: etcd's permission checks may have denied some of the writes in the WAL"
 MAX_LEASE_TTL = 9_000_000_000
 """The longest lease TTL that etcd accepts, in seconds (lease/lessor.go)."""
 
@@ -214,7 +214,7 @@ class Store:
             if request.revision <= self.revision:
                 self.compact_revision = max(self.compact_revision, request.revision)
         elif isinstance(request, AlarmChange):
-            self.add_doubt("the WAL raises or disarms an alarm, so etcd may have rejected some writes")
+            self.add_doubt("a WAL entry raises or disarms an alarm, so etcd may have rejected some writes")
         elif isinstance(request, requests.Other) and request.kind == "auth":
             self.add_doubt(AUTH_DOUBT)
 

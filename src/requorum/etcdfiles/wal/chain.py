@@ -35,7 +35,7 @@ _HEADER_BYTES = 40
 _ORDER = (1 << 31) - 1
 """The period of CRC-32C: shifting a CRC by this many bits leaves it unchanged."""
 _CACHE_SEED_AFTER = 4
-_TOO_MANY_CANDIDATES = "the data after the damage has too many possible WAL records to identify the real ones"
+_TOO_MANY_CANDIDATES = "there are too many possible WAL records after the damaged region to tell which ones are real"
 
 
 def read_budget(size: int) -> int:
@@ -208,7 +208,10 @@ class Chains:
         return 3 + len(protowire.varint(self.crcs[number])) + 1 + len(protowire.varint(self.sizes[number]))
 
     def _link(self) -> None:
-        """Mark the candidate WAL records whose CRC chain reaches the end of the segment, working backward."""
+        """Mark each candidate WAL record that starts a CRC chain leading to the end of the segment.
+
+        The candidates are checked from last to first.
+        """
         following = -1
         for number in range(len(self.offsets) - 1, -1, -1):
             if self.budget < 0:
@@ -235,7 +238,10 @@ class Chains:
         return number if number < len(self.offsets) and self.offsets[number] == offset else -1
 
     def _crc_continues(self, number: int, following: int) -> bool:
-        """Return whether the CRC of the candidate WAL record ``following`` continues from that of candidate ``number``."""
+        """Return whether the CRC chain is unbroken between two candidate WAL records.
+
+        ``number`` identifies the earlier candidate, and ``following`` the later one.
+        """
         crc = self.crcs[number]
         if self.kinds[following] == CRC:
             return self.crcs[following] == crc

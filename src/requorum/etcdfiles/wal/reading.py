@@ -167,7 +167,7 @@ class WalReader:
     salvaged: List[List[int]] = field(default_factory=list)
     unchecked: List[int] = field(default_factory=list)
     conflicts: List[Tuple[int, int]] = field(default_factory=list)
-    """A (snapshot index, last entry index) pair for each snapshot from the leader that conflicted with this log."""
+    """The leader's snapshots that conflicted with this log, as (snapshot index, last entry index) pairs."""
     damage: List[Damage] = field(default_factory=list)
     end: str = CLEAN
     growing: bool = False
@@ -346,9 +346,10 @@ class WalReader:
                 self.conf_changes.append(entry)
 
     def insert_entry(self, index: int, term: int) -> None:
-        """Add an entry to the log after a gap, damage or a term change, or in place of earlier entries.
+        """Add an entry that does not simply extend the current range of entries.
 
-        Raises WireError if the entry's index or term is inconsistent with the log read so far.
+        The entry may overwrite earlier entries, start a new term, or follow a gap or a damaged region. Raises WireError
+        if its index or term is inconsistent with the log read so far.
         """
         ranges = self.ranges
         if index <= self.known_commit:
@@ -358,7 +359,7 @@ class WalReader:
             and self.position
             and index > max(self.position, ranges[-1][1] if ranges else 0) + MAX_JUMP
         ):
-            raise WireError(f"entry {index} (term {term}) is too far ahead of the previous entry")
+            raise WireError(f"the index of entry {index} (term {term}) is too far ahead of the previous entry's index")
         if self.max_hidden and (self.term_at(self.committed) or 0) > term:
             raise WireError(f"entry {index} has term {term}, which is older than the term of a committed entry")
         if ranges and index <= ranges[-1][1]:
@@ -417,9 +418,7 @@ class WalReader:
             self.hashes.truncate(index)
 
     def superseded(self) -> Indexes:
-        """Return the indexes of the obsolete entries that stayed in the WAL after the leader sent a conflicting
-        snapshot.
-        """
+        """Return the indexes of the WAL entries that a conflicting snapshot from the leader made obsolete."""
         commit = self.hard_state.commit if self.hard_state else 0
         ranges: List[Tuple[int, int]] = []
         for snapshot_index, last in self.conflicts:

@@ -152,7 +152,7 @@ class Scan:
                     BROKEN,
                     self.offset,
                     "frames",
-                    "the WAL segment cannot be fully analyzed: too much of its data resembles damaged records",
+                    "the WAL segment cannot be fully analyzed: it appears to contain too many damaged records",
                 )
                 return
             record = self.parse_fast() or self.parse_frame(self.offset)

@@ -15,7 +15,11 @@ UNSUPPORTED_MESSAGE = (
 
 
 def is_v2_only(entries: Iterable[Entry]) -> bool:
-    """Return whether all normal entries are v2 API requests, including at least one that is not about cluster metadata."""
+    """Return whether the entries contain v2 data and no v3 requests.
+
+    Every non-empty normal entry must be a v2 API request. At least one must concern something other than cluster
+    metadata.
+    """
     has_v2_data = False
     for entry in entries:
         if entry.type != messages.ENTRY_NORMAL or not entry.data:

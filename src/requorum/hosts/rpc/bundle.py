@@ -59,9 +59,9 @@ LIBRARY = "requorum/libcrc32c.so"
 Any Python version on the same platform can load the extension as a C library.
 """
 SUFFIX = "requorum/libcrc32c.suffix"
-"""The path, within the archive, of a file that records the ABI suffix of the bundled ``crc32c`` extension.
+"""The file in the archive that records the ABI suffix of the bundled ``crc32c`` extension.
 
-A host's Python can import the extension if its own suffix matches.
+A host's Python can import the extension if it uses the same ABI suffix.
 """
 
 

@@ -27,7 +27,7 @@ MARK = "#requorum"
 Anything before it is skipped, such as a password that sudo did not ask for or the output of shell startup files.
 """
 MAX_BANNER_BYTES = 1 << 20
-"""The maximum number of bytes to skip before a command's output starts."""
+"""The maximum number of bytes to skip, such as a login banner, before the command's own output starts."""
 TAG = "REQUORUM_SESSION"
 _ANY_SHELL = """sh -c 'IFS= read -r c; eval "exec $(printf %b "$c")"'"""
 """A wrapper command that reads the real command from the first line of input and runs it with ``sh``.

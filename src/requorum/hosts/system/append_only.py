@@ -82,7 +82,7 @@ def _open_for_append(path: Path) -> int:
 def _drop_partial_line(fd: int) -> int:
     """Remove an incomplete last line, and return the resulting file size.
 
-    A file that ends with a newline is not truncated, because that would release its reserved space.
+    A file that ends with a newline is left alone, because truncating it would release its reserved disk space.
     """
     size = os.fstat(fd).st_size
     if not size or os.pread(fd, 1, size - 1) == b"\n":

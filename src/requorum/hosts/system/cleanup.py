@@ -46,7 +46,10 @@ def remove_run(directory: Path, data_dir: Path, wal_dir: Path) -> tuple[str, ...
 
 
 def _prune_tree(tree: Path, current_dir: Path, *, in_wal_dir: bool) -> list[str]:
-    """Delete etcd's files, duplicates of files in ``current_dir``, and empty directories. Return the remaining files."""
+    """Delete etcd's files from ``tree``, and return the paths of the files that remain.
+
+    Also delete empty directories, and any file that has a duplicate at the same relative path in ``current_dir``.
+    """
     kept = []
     for directory, subdirectories, names in os.walk(tree, topdown=False):
         links = [name for name in subdirectories if os.path.islink(os.path.join(directory, name))]

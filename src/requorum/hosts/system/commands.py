@@ -205,7 +205,10 @@ def die_with_parent() -> None:
 
 
 def tied_command(argv: list[str]) -> list[str]:
-    """Return ``argv``, wrapped in util-linux's ``setpriv`` if that is needed to make the program die with this process."""
+    """Return the command line for a program that should be killed when this process exits.
+
+    If ``prctl`` is unavailable, ``argv`` is wrapped in util-linux's ``setpriv`` where possible.
+    """
     if _PRCTL is not None:
         return argv
     setpriv, program = (find_executable(name, PATH.split(":")) for name in ("setpriv", argv[0]))

@@ -66,8 +66,9 @@ def find_data_dir(pid: int) -> str:
 
 
 def _path_through_proc(pid: int, path: str) -> str:
-    """Translate a path used by another process, which may have a different root, into a path that this process can
-    open.
+    """Return a path under ``/proc`` to the file that process ``pid`` sees at ``path``.
+
+    That process may have a different root or working directory.
     """
     return f"/proc/{pid}/root{path}" if path.startswith("/") else f"/proc/{pid}/cwd/{path}"
 

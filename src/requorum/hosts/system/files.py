@@ -234,7 +234,10 @@ def copy_durably(source: Path, target: Path, mode: int = 0o600) -> None:
 
 
 def xattr_names(path: Path) -> list[str]:
-    """Return the names of a file's extended attributes, without following symlinks. Outside Linux, return none."""
+    """Return the names of a file's extended attributes, without following symlinks.
+
+    On systems other than Linux, return an empty list.
+    """
     return os.listxattr(path, follow_symlinks=False) if hasattr(os, "listxattr") else []
 
 

@@ -88,12 +88,14 @@ def wait(host: str, try_acquire: Callable[[], LockHolder | None], notify: Callab
             )
         if not notified:
             until = time.strftime("%H:%M", time.localtime(time.time() + WAIT_SECONDS))
-            notify(f"{host}: waiting until {until} for a process from an earlier connection: {holder}; {kill_hint}")
+            notify(
+                f"{host}: waiting until {until} for a process from an earlier connection to exit: {holder}; {kill_hint}"
+            )
         notified = True
 
 
 def _describe_holder(fd: int) -> LockHolder:
-    """Describe the process that holds the lock or, if it is running a child process, that child."""
+    """Describe the process that holds the lock. If that process has a child, describe the child instead."""
     try:
         pid = int(os.pread(fd, 20, 0) or 0)
     except ValueError:

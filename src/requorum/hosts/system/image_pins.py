@@ -134,7 +134,10 @@ def _spares_ctr(socket: str, run: str) -> list[str]:
 
 
 def _restore_spares(socket: str, spares: Sequence[str]) -> list[str]:
-    """Restore deleted images from a namespace of spare copies, and return the names of all images in that namespace."""
+    """Restore deleted images from their spare copies, and return the names of all spare copies.
+
+    ``spares`` is the command prefix for the containerd namespace that holds the copies.
+    """
     spare_names = cri.query(socket, [*spares, "images", "list", "--quiet"]).split()
     present = _labels(socket) if spare_names else {}
     for name in spare_names:

@@ -123,10 +123,10 @@ def _copy_file(path: Path, target: Path) -> None:
 
 
 def _make_matching_dir(directory: Path, reference: Path, work: Path, names: Sequence[str] = ()) -> None:
-    """Create a directory atomically, with the metadata of the directory ``reference`` and copies of its files
-    ``names``.
+    """Atomically create ``directory`` with the same metadata as ``reference``, unless it already exists.
 
-    Each missing parent is created with the metadata of the corresponding parent of ``reference``.
+    ``names`` lists the files to copy from ``reference``. Each missing parent is created with the metadata of the
+    corresponding parent of ``reference``.
     """
     if directory.is_dir():
         return
@@ -245,7 +245,11 @@ def probe_set_aside(directory: Path, aside_dir: Path, size: int) -> str:
 
 
 def _link_probe(directory: Path, probe: Path) -> None:
-    """Test whether files in ``directory`` can be renamed to ``probe``, by linking an ``O_TMPFILE`` file to that path."""
+    """Test whether a file can be renamed from ``directory`` to ``probe``.
+
+    The test creates an unnamed file (``O_TMPFILE``) in ``directory`` and hard-links it to ``probe``. If unnamed files
+    are not supported, it renames an empty file instead.
+    """
     try:
         # Without the flag, opening a directory for writing fails with EISDIR.
         fd = os.open(directory, getattr(os, "O_TMPFILE", 0) | os.O_WRONLY | os.O_CLOEXEC, 0o600)

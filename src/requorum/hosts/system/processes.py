@@ -65,7 +65,7 @@ def find_holders(directories: list[Path]) -> tuple[Holder, ...]:
 
 
 def _was_started_on(pid: int, directories: list[Path]) -> bool:
-    """Return whether a process is an etcd that uses one of ``directories``, even if its files there are gone."""
+    """Return whether ``pid`` is an etcd process that uses one of ``directories``, even if its files were deleted."""
     if not etcd_cmdline.is_etcd(pid):
         return False
     if etcd_cmdline.uses_data_dir(pid, directories):

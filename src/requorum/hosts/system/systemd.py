@@ -271,11 +271,13 @@ def _reload() -> None:
 @composite
 @time_limit(STOP_SECONDS * 6)
 def fence(names: Sequence[str], run: str, *, shared: bool = False) -> tuple[Unit, ...]:
-    """Fence units, then stop them in order, and return their previous states. The function is idempotent.
+    """Fence the units, stop them in order, and return their previous states.
 
-    Units that are not installed are skipped. Pass ``shared=True`` for units that several clusters use, such as kubelet,
-    to keep the fences of other runs. By default, each unit is treated as an etcd member: any existing fence is
-    replaced, and :func:`prepare` is called.
+    The function is idempotent, and skips units that are not installed.
+
+    By default, each unit is treated as an etcd member: any existing fence is replaced, and :func:`prepare` is called.
+    With ``shared=True``, the fences of other runs are kept. Use that for units that several clusters share, such as
+    kubelet.
     """
     units = [unit for unit in show_units(names) if unit.installed]
     needs_reload = False
@@ -316,7 +318,7 @@ def verify_fence(name: str) -> str:
         _systemctl("start", name, seconds=20.0)
     (unit,) = show_units([name])
     if unit.active in ("active", "activating", "reloading") or unit.main_pid:
-        raise RequorumError(f"the fence is not effective: {name} is {unit.active} ({unit.sub})")
+        raise RequorumError(f"the fence did not keep the unit stopped: {name} is {unit.active} ({unit.sub})")
     return (
         f"{name} is {unit.active}; its start condition prevented it from starting"
         if not unit.condition
@@ -400,7 +402,10 @@ def release(names: Sequence[str], temporary_env: str = "") -> None:
 
 @composite
 def clear_overrides(name: str) -> None:
-    """Remove the drop-in from :func:`prepare` and the variables from :func:`release`. Any fence stays in effect."""
+    """Remove the drop-in written by :func:`prepare` and the variables set by :func:`release`.
+
+    Any fence stays in effect.
+    """
     drop_in, env = _runtime_paths(name)
     for path in (env, _invocation_path(name)):  # remove these first, or a later drop-in could reactivate stale settings
         if files.check_exists(path):

@@ -46,7 +46,10 @@ class Lister:
         return sorted(names, key=os.fsencode)
 
     def reserve(self, paths: Iterable[Path]) -> list[Path]:
-        """Count files toward the inventory's total size limit. Skip and return any that exceed the per-file limit."""
+        """Add the sizes of ``paths`` to the inventory's total size, which is limited.
+
+        Return the files that exceed the per-file limit. They do not count toward the total.
+        """
         oversized = []
         for path in paths:
             with contextlib.suppress(OSError):  # reported when the file is read

@@ -66,13 +66,13 @@ def read(
         raise UsageError(f"{path}: cannot parse the output of `{NAME} --list`", hint=hint) from err
     unparsed = re.findall(r"Unable to parse (.+?) as an inventory source", " ".join(result.err.split()))
     if os.path.abspath(path) in unparsed:  # Ansible exits with 0 if it could parse the group source
-        raise UsageError(f"{path}: {NAME} could not parse any file", hint=hint)
+        raise UsageError(f"{path}: {NAME} could not parse any file at this path", hint=hint)
     return hosts, [f"Ansible could not fully parse {name}" for name in unparsed]
 
 
 @contextlib.contextmanager
 def _group_source(derived: DerivedGroups) -> Iterator[list[str]]:
-    """Yield the ``-i`` arguments for a temporary inventory that makes Ansible populate the groups in ``derived``."""
+    """Write a temporary Ansible inventory that defines the ``derived`` groups, and yield its ``-i`` arguments."""
     if not derived:
         yield []
         return

@@ -9,7 +9,7 @@ from requorum.input_files import Malformed
 
 Reader = Literal["ansible-inventory", "own reader"]
 DerivedGroups = Mapping[str, Sequence[str]]
-"""The groups that a playbook creates with ``group_by``, each mapped to the groups that supply its hosts."""
+"""Maps each group that a playbook creates with ``group_by`` to the groups that its hosts come from."""
 VAULT_HEADER = b"$ANSIBLE_VAULT;"
 
 

@@ -42,7 +42,7 @@ def unwritable_hosts(plan: Plan, failures: Sequence[tuple[Step, Exception]]) -> 
 
 
 def has_changed(journal: Journal) -> bool:
-    """Return whether a run has gone beyond locking its members and has not been rolled back."""
+    """Return whether a run has begun any step other than locking. The result is False for a rolled-back run."""
     begun_steps = [step for phase in journal.plan.phases for step in phase.steps if step.id in journal.begun]
     return journal.state != journals.ROLLED_BACK and any(step.kind != "lock" for step in begun_steps)
 
@@ -58,8 +58,8 @@ def describe_changes(journal: Journal) -> str:
         )
         blocked_note = (
             (
-                "; remote clients may still be blocked from any running etcd (run `ip rule del pref 7` on its host "
-                "to unblock them)"
+                "; remote clients may still be blocked on hosts where etcd is running (run "
+                "`ip rule del pref 7` on each of those hosts to remove the block)"
             )
             if quiesce_started
             else ""
@@ -79,7 +79,10 @@ def describe_changes(journal: Journal) -> str:
 
 
 def _describe_fences(journal: Journal) -> str:
-    """Describe each member's fence according to the journal. A step that has not finished may have taken effect."""
+    """Describe the state of each member's fence according to the journal.
+
+    If a step started but did not finish, its effect on the fence is reported as uncertain.
+    """
     steps = [step for phase in journal.plan.phases for step in phase.steps]
     if not any(step.kind == "fence" and step.id in journal.begun for step in steps):
         return "this run has not fenced etcd yet"
@@ -108,8 +111,8 @@ def skip_blocker(journal: Journal, hosts: Collection[str]) -> str:
     begun_steps = [step for phase in plan.phases for step in phase.steps if step.id in journal.begun]
     if not moved and staging.lacks_record(journal, hosts):
         return (
-            "the record of the built snapshot exists only on the host that built it and on the machine that "
-            "started the run"
+            "the details of the recovery snapshot are recorded only on the host that built the snapshot and on "
+            "the machine that started the run"
         )
     had_leader = any(step.kind in ("wait for a leader", "promote") and step.id in journal.done for step in begun_steps)
     # The outcome of a promotion may be unknown. Resuming without the new member will determine it.
@@ -132,9 +135,9 @@ def hint_after_promotion(journal: Journal, unavailable: Collection[str] = ()) ->
 
 
 def hint_before_changes(plan: Plan, unavailable: Collection[str]) -> str:
-    """Return the hint for a run that lost access to hosts before it changed anything.
+    """Return the hint to show if hosts become unavailable before a run has changed anything.
 
-    For a recovery, the hint is empty if too few hosts remain.
+    Return an empty string for a recovery that cannot continue without those hosts.
     """
     flags = "".join(f" --powered-off {quote(host)}" for host in unavailable)
     verb = "is" if len(unavailable) == 1 else "are"
@@ -159,7 +162,7 @@ def hint(journal: Journal, unavailable: Collection[str] = (), unwritable: Collec
     run, names = journal.plan.run, ", ".join(unavailable)
     hooks_left = journal.state == journals.FINISHED and not journal.successor and hooks_journal.pending(journal)
     hooks = (
-        f"use `requorum hooks {run}` to run the hooks that this machine has not yet run successfully; "
+        (f"use `requorum hooks {run}` to run the remaining hooks (this machine has no record that they succeeded); ")
         if hooks_left
         else ""
     )
@@ -171,8 +174,8 @@ def hint(journal: Journal, unavailable: Collection[str] = (), unwritable: Collec
         return f"{hooks}run `requorum cleanup {run}` to delete the run's snapshot and any set-aside data"
     if journal.state == journals.FINISHED:
         return (
-            f"{hooks}run `requorum rollback {run}` to undo all changes, or `requorum cleanup {run}` to delete the "
-            "old data"
+            f"{hooks}run `requorum rollback {run}` to undo the run, or `requorum cleanup {run}` to keep its "
+            "result and delete the old data"
         )
     if journal.state == journals.ROLLED_BACK and journal.discarded:
         return (
@@ -209,8 +212,8 @@ def hint(journal: Journal, unavailable: Collection[str] = (), unwritable: Collec
             f" --{'without' if host in unwritable else 'powered-off'} {quote(host)}" for host in unavailable
         )
         return (
-            f"{resume_later}; otherwise, run {partial_rollback}, "
-            f"then `requorum recover{flags}` to start over with the available hosts"
+            f"{resume_later}; otherwise, run {partial_rollback}, then run `requorum recover{flags}` to "
+            "start over with the available hosts"
         )
     return f"{resume_later}; otherwise, run {partial_rollback}"
 

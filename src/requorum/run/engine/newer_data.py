@@ -1,10 +1,10 @@
 """Check whether a run's set-aside data or snapshots may contain writes that the current cluster lacks.
 
 Deleting such data could lose writes permanently. Comparing revisions is not enough, because the cluster's history may
-have diverged from the saved data. The check also requires that:
+have diverged from the saved data. Two more conditions must hold before the data is considered redundant:
 
-- every later run preserved the history up to the saved data's revision
-- the last of those runs started the current cluster
+- Every later run preserved the history up to the saved data's revision.
+- The last of those runs started the current cluster.
 """
 
 from collections.abc import Sequence
@@ -55,9 +55,10 @@ def kept_data(context: Context) -> tuple[Location, ...]:
 
 
 def find(context: Context, current: Sequence[DataExtent], later: Sequence[LaterRun]) -> NewerData | None:
-    """Return the run's set-aside data and snapshots that may contain writes missing from the cluster, or None.
+    """Find any set-aside data or snapshots from this run that may contain writes that the cluster lacks.
 
-    ``current`` describes the members' current data, and ``later`` lists the runs that came after this one.
+    Return None if there are none. ``current`` describes the members' current data, and ``later`` lists the runs that
+    came after this one.
     """
     journal, plan, kept = context.journal, context.plan, kept_data(context)
     if not kept:
@@ -109,9 +110,9 @@ def _newer_after_rollback(
             return None
         locations = data_extent.locations(context, (data_extent.ROLLED_BACK,), members)
         if counted.writes == writes.UNKNOWN:
-            reason = "the rollback set aside data that contains an unknown number of new writes"
+            reason = "the data set aside by the rollback contains an unknown number of new writes"
             return NewerData(cause="undetermined", why=reason, locations=locations)
-        reason = f"the rollback set aside data that contains {counted} made after the recovery"
+        reason = f"the data set aside by the rollback contains {counted} made after the recovery"
         return NewerData(cause="rolled-back-writes", why=reason, locations=locations, writes=counted.writes)
     # Nothing was written, so the kept data is a copy of the old data or a backup. It matters only if the original is
     # gone.
@@ -141,29 +142,27 @@ def _unrecovered_data(context: Context) -> NewerData | None:
 def _missing_from_cluster(
     kept: tuple[Location, ...], cluster_id: int, revision: int, current: Sequence[DataExtent], later: Sequence[LaterRun]
 ) -> NewerData | None:
-    """Return why the current cluster may lack the data at the ``kept`` locations, or None if it has that data.
+    """Return why the current cluster may lack the data that a run saved, or None if the cluster has that data.
 
-    ``cluster_id`` and ``revision`` are the cluster ID and the latest revision of that data.
+    The saved data is described by ``kept`` (its locations), ``cluster_id`` and ``revision`` (its latest revision).
     """
     current_id = data_extent.dominant_cluster_id(current)
     reached = _current_revision(current_id, current)
     if not revision:
-        reason = "cannot read the revision of the data that this run saved"
+        reason = "this run saved data whose revision cannot be read"
     elif not reached:
         reason = (
-            "no member is serving or has a readable db and WAL, so the data that this run saved may be the only "
-            "usable copy"
+            "the data that this run saved may be the only usable copy: no member is serving, and none has both "
+            "a readable db and a readable WAL"
         )
     elif _trace_revision(cluster_id, revision, later) != current_id:
         replaced_by = f"run {later[0].run}" if later else "a restore that requorum has no record of"
         reason = (
-            f"the cluster's data has since been replaced by {replaced_by}, and may no longer include the data "
-            "that this run saved"
+            f"the cluster's data has since been replaced by {replaced_by}, so the cluster may no longer have "
+            "the data that this run saved"
         )
     elif reached < revision:
-        reason = (
-            f"the data that this run saved is at revision {revision}, but the cluster is only at revision {reached}"
-        )
+        reason = f"this run saved data up to revision {revision}, but the cluster is only at revision {reached}"
         return NewerData(cause="cluster-behind", why=reason, locations=kept)
     else:
         return None

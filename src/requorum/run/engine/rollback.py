@@ -147,9 +147,9 @@ def _available_members(journal: Journal, skipped: dict[str, str]) -> list[PlanMe
 
 
 def _lock(context: Context, member: PlanMember, skipped: dict[str, str]) -> bool:
-    """Lock a member for the rollback.
+    """Lock a member for the rollback, and return whether its disk was found to be unwritable.
 
-    If the disk is not writable, rely on the run's existing lock file and return True. Otherwise return False.
+    On an unwritable disk, the rollback relies on the run's existing lock file.
     """
     host, inherited = context.host(member), False
     try:
@@ -191,7 +191,7 @@ def _require_strays_stopped(context: Context, skipped: dict[str, str]) -> None:
     if url := live_guard.responding_url(context, not_rolled_back):
         raise StoppedMidway(
             f"a member that could not be rolled back is still responding at {url} ({'; '.join(skipped.values())})",
-            changed="the other members have their old data back and remain fenced",
+            changed="the other members were reverted to their original data and remain fenced",
             hint=f"stop that member's etcd or power off its host, then run `requorum rollback {journal.plan.run}`",
         )
 

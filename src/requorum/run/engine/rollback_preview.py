@@ -105,7 +105,7 @@ def _unfence_actions(context: Context, member: PlanMember) -> Iterator[Action]:
         or strays.on_hosts(context.journal, context.journal.absent)
         or (removed and kinds.driver_for(member.deployment).STARTS_WHEN_UNFENCED)
     ):
-        yield Action(host=member.host, action="restore", what="etcd's configuration; etcd stays fenced")
+        yield Action(host=member.host, action="restore", what="etcd's configuration (etcd stays fenced)")
         return
     yield Action(host=member.host, action="restore", what="etcd's configuration")
     if member.was_running and not removed:

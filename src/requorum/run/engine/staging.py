@@ -31,10 +31,10 @@ def lacks_record(journal: Journal, hosts: Collection[str]) -> bool:
 
 
 def is_stale(journal: Journal, step: Step) -> bool:
-    """Return whether a completed staging step must be repeated because its host has taken over building the snapshot.
+    """Return whether a completed staging step must be repeated.
 
-    Staging creates a restored db only on the host that builds the snapshot. If a host takes over that role after its
-    own staging step, it has no restored db yet.
+    Staging creates a restored db only on the host that builds the snapshot. If another host takes over the build after
+    completing its own staging step, it must repeat the step to create that db.
     """
     if step.kind != "restore beside" or step.member != journal.plan.source_on:
         return False

@@ -23,7 +23,7 @@ from requorum.run.steps.common import fence
 from requorum.run.support.context import Context
 
 HOLD = "hold"
-"""The step ID under which the journal records that a partial rollback keeps the rolled-back members fenced."""
+"""The step ID that a partial rollback writes to the journal when it keeps the rolled-back members fenced."""
 _UNFENCING = ("configure", "join anew")
 
 
@@ -70,10 +70,10 @@ def begin_hold(journal: Journal) -> None:
 
 
 def members_on_hold(journal: Journal) -> list[PlanMember]:
-    """Return the members that a partial rollback may have left fenced, and that completing the rollback should unfence.
+    """Return the members to unfence when a partial rollback is completed.
 
-    The list is empty if another recovery has finished since this run, because unfencing the members could then create a
-    second cluster.
+    The partial rollback may have left these members fenced. The list is empty if another recovery has finished since
+    this run, because unfencing them could then create a second cluster.
     """
     if HOLD not in journal.begun or run_order.later_runs(journal):
         return []

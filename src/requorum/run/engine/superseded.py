@@ -43,9 +43,10 @@ def by_run(context: Context, later: Sequence[LaterRun]) -> Superseded | None:
 
 
 def by_data(context: Context, current: Sequence[DataExtent]) -> Superseded | None:
-    """Detect from the current cluster and member IDs whether the run was superseded. Return the details, or None.
+    """Check whether the cluster ID or a member ID shows that the run was superseded. Return the details, or None.
 
-    This finds changes that no journal records, such as a newer run whose journal requorum 0.2.0 deleted during cleanup.
+    This detects changes that are not recorded in any journal. For example, a cleanup by requorum 0.2.0 may have deleted
+    the journal of a newer run.
     """
     journal, current_id = context.journal, data_extent.dominant_cluster_id(current)
     if current_id not in (0, context.plan.cluster_id, writes.cluster_id_after(journal)):

@@ -72,7 +72,10 @@ def read_current(context: Context, *, verify: bool = False) -> list[DataExtent]:
 
 
 def read_kept(context: Context, name: str, members: Sequence[PlanMember], *, verify: bool = False) -> list[DataExtent]:
-    """Return the IDs and revision of the data in the run's subdirectory ``name``, for each member that has any."""
+    """Return the IDs and revision of the data that the run kept for each member.
+
+    ``name`` is the run's subdirectory that holds the data. Members with no data there are omitted.
+    """
 
     def read(member: PlanMember) -> DataExtent:
         (data_dir, _), *_ = stored_trees(member, context.plan.run, name)
@@ -83,7 +86,10 @@ def read_kept(context: Context, name: str, members: Sequence[PlanMember], *, ver
 
 
 def locations(context: Context, names: Sequence[str], members: Sequence[PlanMember]) -> tuple[Location, ...]:
-    """Return the run's subdirectories among ``names`` that contain a db or a WAL, or that cannot be listed."""
+    """Check the run's subdirectories given by ``names``, and return those that contain a db or a WAL.
+
+    A directory that cannot be listed is also returned.
+    """
     nonempty = []
     for member in members:
         for name in names:

@@ -77,9 +77,9 @@ def newest_first(plans: Sequence[Plan]) -> list[Plan]:
 
 
 def later_runs(journal: Journal) -> list[LaterRun]:
-    """Return the finished recoveries and replacements that came after this run.
+    """Return the finished recoveries and replacements that came after this run, newest first.
 
-    The newest is first. Runs whose plans are gone are at the end.
+    Runs whose plans are no longer available are listed last.
     """
     own_plan = journal.plan
     finished = [other for other in _other_runs(journal) if other.finished and not is_power_run(other.run)]
@@ -128,7 +128,7 @@ def _summary(journal: Journal) -> LaterRun:
 
 
 def _restored_run(snapshot: str) -> str:
-    """Return the ID of the run whose rollback set aside the data at the path ``snapshot``, or an empty string."""
+    """Return the run ID in the path ``snapshot`` if it points to data that a rollback set aside, or an empty string."""
     for end in (f"/{REPLAYED_SNAPSHOT}", f"/{data_extent.ROLLED_BACK}/member/snap/db"):
         if snapshot.endswith(end):
             return Path(snapshot.removesuffix(end)).name

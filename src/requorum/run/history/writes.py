@@ -54,7 +54,7 @@ def quorum(plan: Plan) -> int:
 
 
 def may_have_served(context: Context) -> bool:
-    """Return whether clients may have made writes that exist only in the data that this run put into service."""
+    """Return whether the members may have accepted client writes that a rollback of this run would revert."""
     if context.plan.kind == "replace member":
         return False  # a rollback removes only a learner, and the other members have every write
     return any(step.kind in ("configure", "start") for step in context.begun_steps())  # lifting a fence may start etcd

@@ -23,7 +23,7 @@ _UNCOUNTED: tuple[WarningCode, ...] = (
     "seen-revision-lost",
     "v2-keys-dropped",
 )
-"""The warning codes that mean that more writes may be lost than the plan's ``loss_at_most`` says."""
+"""Warning codes indicating that the number of lost writes may exceed the plan's ``loss_at_most``."""
 
 
 def environment(journal: Journal, hook: str) -> dict[str, str]:

@@ -1,7 +1,7 @@
 """Record a run's hooks in its journal, and store their output separately.
 
-Hook lines are written and read only on the operator's machine, so that a host cannot cause a hook to be skipped. They
-contain the hook's name and a digest of its command, never the command or its output.
+Journal lines about hooks are written and read only on the operator's machine, so that a host cannot cause a hook to be
+skipped. These lines contain the hook's name and a digest of its command, but never the command or its output.
 """
 
 import contextlib
@@ -43,8 +43,8 @@ def pending(journal: Journal) -> tuple[str, ...]:
 def due(journal: Journal) -> set[str]:
     """Return the names of the hooks that this machine is responsible for.
 
-    A machine that finished the run or attempted any hook is responsible for every planned or attempted hook. On any
-    other machine the result is empty, because that machine cannot know whether the hooks ran elsewhere.
+    If this machine finished the run or attempted a hook, return all planned or attempted hooks. Otherwise return an
+    empty set, because the hooks may have run on another machine.
     """
     lines = list(_lines(journal))
     tried = {str(line.get("hook")) for line in lines if line.get("event") == BEGIN}
@@ -59,7 +59,7 @@ def outstanding(journal: Journal) -> set[str]:
 
 
 def _successes(journal: Journal) -> dict[str, str]:
-    """Return the digest of each hook whose last attempt succeeded, by name."""
+    """Return a mapping from hook name to digest, for the hooks whose last attempt succeeded."""
     digests: dict[str, str] = {}
     for line in _lines(journal):
         with contextlib.suppress(LookupError, TypeError):

@@ -123,15 +123,19 @@ class Journal:
         self._apply(line)
 
     def record_takeover(self, earlier: str, member: PlanMember) -> None:
-        """Mark the interrupted shutdown or startup ``earlier`` as finished, with this run as its successor.
+        """Mark the run ``earlier`` as finished, and record that this run took over from it.
 
-        Every host gets an identical journal line, because a line is trusted only if a majority of the copies match.
+        ``earlier`` is an interrupted shutdown or startup. Every host gets an identical journal line, because a line is
+        trusted only if a majority of the copies match.
         """
         line = {"at": self.plan.made, "event": FINISHED, "step": "", "member": "", "successor": self.plan.run}
         self._append_to_run(earlier, [member], line)
 
     def supersede(self, earlier: Plan, facts: Any) -> None:
-        """Append ``facts``, a summary of this run, to every copy of the journal of the run ``earlier``."""
+        """Record that this run supersedes an earlier run.
+
+        ``facts`` is a summary of this run. It is appended to every reachable copy of the earlier run's journal.
+        """
         line = {"at": earlier.made, "event": SUPERSEDED, "step": "", "member": "", "run": self.plan.run, "facts": facts}
         self._append_to_run(earlier.run, self.plan.members, line)
 
@@ -222,7 +226,9 @@ class Journal:
 
     @property
     def decision(self) -> Decision | None:
-        """The changes that the survey after fencing made to the plan, or None if the journal has no record of them."""
+        """How the plan changed when the fenced members were surveyed again, or None if the journal does not record
+        this.
+        """
         resurvey = self.result("look again", "", ResurveyResult)
         return resurvey.decision if resurvey is not None else None
 

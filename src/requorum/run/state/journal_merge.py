@@ -52,7 +52,10 @@ def _is_about_member(line: Line, name: str, host: str) -> bool:
 
 
 def _needs_majority(line: Line, hosts: Mapping[str, str]) -> bool:
-    """Return whether a line is about the whole cluster, or about a host that has no etcd member."""
+    """Return whether a journal line is accepted only if a majority of the members recorded it.
+
+    This applies to lines about the whole cluster, and to lines about a host that has no etcd member.
+    """
     return not line.get("member") and str(line["step"]).partition("/")[2] not in hosts.values()
 
 

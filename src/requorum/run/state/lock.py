@@ -106,7 +106,11 @@ def _is_visible(lock: dict[str, Any]) -> bool:
 
 
 def is_live(host: Connection, path: Path, lock: dict[str, Any]) -> bool:
-    """Return whether the holder of the lock at ``path`` is running locally, or has an open connection to the host."""
+    """Return whether the process that holds the lock at ``path`` is still active.
+
+    A process that is visible from this machine is checked directly. Any other process counts as active if it has an
+    open connection to the host.
+    """
     if _is_visible(lock):
         return not _holder_is_dead(lock)
     return bool(host.call(processes.find_holders, [path.parent]))
@@ -217,9 +221,9 @@ def require_acquirable(host: Connection, member: PlanMember, run: str, *, take_o
 
 
 def claim_if_abandoned(host: Connection, member: PlanMember, lock: dict[str, Any]) -> bool:
-    """Return whether a lock's holder is dead or has no connection to the host.
+    """Return whether the process that holds a lock is dead or has disconnected from the host.
 
-    If the holder has no connection, this connection claims exclusive access to the host as a side effect.
+    If it has disconnected, also claim exclusive access to the host.
     """
     disconnected = host.has_python and host.call(flock.acquire, _busy_path(member)) is None
     if disconnected:
@@ -248,12 +252,15 @@ def locked_error(host: Connection, member: PlanMember, lock: dict[str, Any]) -> 
 
 
 def claim_host(host: Connection, member: PlanMember) -> None:
-    """Wait for any work that an earlier connection left running on the host, then block other connections."""
+    """Claim the member's host for this connection, so that other connections cannot claim it.
+
+    If an earlier connection left work running on the host, wait for that work to finish first.
+    """
     host.hold(_busy_path(member))
 
 
 def _require_holder_dead(lock: dict[str, Any], run: str, *, take_over: bool, command: str) -> None:
-    """Raise Locked if another process of the same run may still be alive, unless ``take_over`` is set."""
+    """Raise Locked if another process that may still be alive holds this run's lock. ``take_over`` skips this check."""
     if needs_take_over(lock) and not take_over:
         raise Locked(
             f"run {run} is locked by {lock.get('holder')} (pid {lock.get('pid')}, epoch {lock.get('epoch')})",
@@ -269,8 +276,9 @@ def _unlock_hint(host: Connection, member: PlanMember, run: str) -> str:
             shellwords.join(("rm", str(path_of(member)))),
         )
         return (
-            f"{member.host} has the run's lock file but not its plan; try `{resume} INVENTORY`. If no host has "
-            f"a record of the run and its process has exited, run `{remove}` on {member.host}"
+            f"{member.host} has the run's lock file but not its plan; try `{resume} INVENTORY`. If the run's "
+            f"process has exited and no host has a record of the run, delete the lock file with `{remove}` on "
+            f"{member.host}"
         )
     if is_power_run(run):
         return (

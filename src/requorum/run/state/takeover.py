@@ -44,10 +44,10 @@ class HostReport:
 
 
 def fetch(run: str, inventory: Inventory, connections: Connections, binaries_dir: str = "") -> None:
-    """Fetch a run's plan, but not its journal, from the hosts and store it on this machine.
+    """Fetch a run's plan from the hosts and store it on this machine. The journal is not fetched.
 
     ``binaries_dir`` is the local directory of the etcd binaries. Raises UsageError if no host has the plan. Raises
-    Refused if no majority has the same plan, or if the plan does not match these hosts.
+    Refused unless a majority agrees on the plan and the plan matches these hosts.
     """
     if not journals.is_run_name(run):
         raise UsageError(f"{run!r} is not a valid run ID")
@@ -91,14 +91,14 @@ def _no_majority_error(
         replaced = next((member.name for member in plan.members if member.role == "replace"), "")
         retry_command = f"requorum member replace {operand(replaced)}" if replaced else "requorum recover"
         remove_commands = ", ".join(f"`rm {quote(str(locks[host]))}` on {host}" for host in locked_hosts)
-        hint = "this usually means that the run crashed while locking its members and changed nothing; " + (
-            f"if its process has exited, run {remove_commands}, then `{retry_command}`"
+        hint = "this usually means that the run crashed while locking its members, before it changed anything; " + (
+            f"if that requorum process has exited, run {remove_commands}, then `{retry_command}`"
             if locked_hosts
             else f"run `{retry_command}` to start over"
         )
     elif {host.name for host in plan.hosts} <= {*names}:
         hint = (
-            f"the run involves only {', '.join(names)}; pass the inventory together with "
+            f"the run involves only {', '.join(names)}; specify the inventory and add "
             f"`--hosts {quote(','.join(names))}`"
         )
     else:
@@ -169,7 +169,8 @@ def _reconcile_member(plan: Plan, member: PlanMember, report: HostReport, binari
             f"{member.place.data_dir}, and {report.host} reports {report.layout.data_dir}",
             code="plan-member-differs",
             changed="nothing was changed",
-            hint="continue from the machine that started the run, or check what has changed on the host since then",
+            hint="continue from the machine that started the run, or check what has changed on the member's "
+            "host since the run started",
         )
     if isinstance(report.binaries, Binaries) and not member.bring_tools:
         return replace(member, tools=report.binaries)
@@ -179,16 +180,16 @@ def _reconcile_member(plan: Plan, member: PlanMember, report: HostReport, binari
 
 
 def _paths(layout: DiskLayout, deployment: Deployment) -> tuple[object, ...]:
-    """Return the directories and deployment details that a run acts on, for comparison."""
+    """Return the directories and deployment details that a run acts on, as a tuple that can be compared."""
     dirs = layout.data_dir, layout.wal_dir, layout.work, layout.wal_work
     return *dirs, deployment.kind, deployment.units, deployment.files[:1]
 
 
 def list_runs(inventory: Inventory, connections: Connections) -> list[dict[str, Any]]:
-    """Return the ID, hosts and state of every run that is stored on any host.
+    """Return the ID, hosts and state of every run that is stored on any etcd host.
 
-    The state is the most advanced one that any host recorded. It is empty if the run has neither finished nor started
-    to roll back.
+    If the hosts disagree about a run's state, the one that comes last in ``STATE_ORDER`` is used. The state is empty if
+    the run has neither finished nor started to roll back.
     """
     hosts = [host for host in inventory.hosts if "etcd" in host.roles]
     runs: dict[str, dict[str, Any]] = {}

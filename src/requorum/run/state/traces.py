@@ -132,7 +132,7 @@ def _read_lock(connection: Connection, layout: DiskLayout) -> Lock | None:
 def read_status(
     connections: Connections, members: Sequence[tuple[str, DiskLayout]], run: str, *, total: int
 ) -> RunStatus:
-    """Query ``members`` for the status of a run. ``total`` is the number of all members, including unreachable ones."""
+    """Query ``members`` for the status of a run. ``total`` is the cluster size, including unreachable members."""
 
     def state_at(member: tuple[str, DiskLayout]) -> str | None:
         connection, directory = connections[member[0]], Path(member[1].work, run)

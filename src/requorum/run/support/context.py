@@ -71,7 +71,10 @@ class Context:
 
     @property
     def source(self) -> Source:
-        """The recovery source, as updated by the survey after fencing. Raises RequorumError if the plan has none."""
+        """The plan's recovery source. Raises RequorumError if the plan has none.
+
+        The members are surveyed again after they are fenced, which may update the source.
+        """
         if self.plan.source is None:
             raise RequorumError("this plan has no recovery source")
         return self.plan.source
@@ -176,9 +179,8 @@ def require_fenced(context: Context, member: PlanMember) -> None:
     fence = kinds.driver_for(member.deployment).fenced_by(context.host(member), member.deployment)
     if fence != context.plan.run:
         raise RequorumError(
-            f"{member.name}: the fence is gone "
-            f"({kinds.manual_commands_for(member.deployment).fence_location(member.deployment)} "
-            "was replaced)",
+            f"{member.name}: this run's fence is no longer in place "
+            f"({kinds.manual_commands_for(member.deployment).fence_location(member.deployment)} was replaced)",
             hint="a person or a configuration management tool overwrote the file; prevent further changes, "
             "then resume the run",
         )
@@ -186,7 +188,10 @@ def require_fenced(context: Context, member: PlanMember) -> None:
 
 
 def parts(context: Context, member: PlanMember, name: str) -> tuple[DirPair, DirPair]:
-    """Return a member's WAL and db directories, each paired with its location in the run's subdirectory ``name``."""
+    """Return a member's WAL and db directories.
+
+    Each is paired with the corresponding path under ``name``, a subdirectory of the run's work directory.
+    """
     return dir_pairs(member, context.plan.run, name)
 
 

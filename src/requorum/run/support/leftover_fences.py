@@ -1,4 +1,4 @@
-"""Find and remove the fences that a finished run left on a host, because the host was down when the run ended."""
+"""Find and remove fences that are still in place because their host was down when the run finished."""
 
 import contextlib
 from collections.abc import Callable, Iterable, Sequence
@@ -17,30 +17,33 @@ IsFinished = Callable[[str], bool]
 
 
 def finished_on(connections: Connections, layouts: Sequence[tuple[str, DiskLayout]]) -> IsFinished:
-    """Return a predicate that checks whether a majority of members report a recovery or replacement as finished.
+    """Return a function that checks whether a recovery or replacement has finished, according to a majority of members.
 
-    ``layouts`` gives each member's host and disk layout. The predicate is false for the runs of another cluster on the
-    same hosts, which keeps that cluster's fences from being lifted.
+    ``layouts`` gives each member's host and disk layout. If another cluster shares these hosts, the function returns
+    False for that cluster's runs, so their fences are not lifted.
     """
 
     return lambda run: not is_power_run(run) and takeover.majority_state(connections, layouts, run) == journal.FINISHED
 
 
 def finished_in(survey: Survey, connections: Connections) -> IsFinished:
-    """Return a predicate that checks whether most surveyed members report a recovery or replacement as finished."""
+    """Return a function that tests whether a recovery or member replacement has finished.
+
+    A run counts as finished if most surveyed members report that it has.
+    """
     return finished_on(connections, traces.member_layouts(survey))
 
 
 def runs_fencing(fenced: Iterable[Service | ControlPod], is_finished: IsFinished) -> list[str]:
-    """Return the finished runs that still fence any of these units and pods."""
+    """Return the IDs of finished runs that left a fence on any of the given units or pods."""
     return sorted(filter(is_finished, {run for program in fenced for run in program.fences}))
 
 
 def release(connection: Connection, is_finished: IsFinished) -> list[str]:
-    """Lift the fences that finished runs left on kubelet and the control plane, and return the services' names.
+    """Lift leftover fences on kubelet and the control plane, and return the names of the affected services.
 
-    Services that were running before they were fenced are started, even if the host's etcd member is not serving. The
-    fence on etcd itself is not lifted.
+    Only fences from finished runs are lifted, and never the fence on etcd itself. Services that were running before
+    they were fenced are started, even if the host's etcd member is not serving.
     """
     services, pods = gather.services_of(connection), gather.pods_of(connection)
     runs = runs_fencing([*services, *pods], is_finished)

@@ -42,8 +42,8 @@ def refuse_if_live(context: Context, members: Sequence[PlanMember], changed: str
             f"{describe_serving(alive)}; refusing to stop a live cluster for a recovery",
             code="cluster-live",
             changed=changed or "nothing was stopped or changed",
-            hint="run `requorum check` to inspect the live cluster. To recover anyway and give up its current "
-            f"state, stop it with `requorum fence` and make a new plan{rollback_hint}",
+            hint="run `requorum check` to inspect the live cluster. To abandon its current state and recover "
+            f"anyway, stop the cluster with `requorum fence`, then make a new plan{rollback_hint}",
         )
 
 
@@ -62,7 +62,10 @@ def responding_url(context: Context, members: Sequence[PlanMember]) -> str:
 
 
 def refuse_if_responding(plan: Plan, peers: Sequence[Peer], hosts: Sequence[Connection]) -> None:
-    """Raise Refused if the plan removes a lost member whose peer URL is still reachable from any of ``hosts``."""
+    """Check that a lost member is really down before the plan removes it.
+
+    Raises Refused if any of ``hosts`` can still reach the member's peer URL.
+    """
     urls = {url for peer in peers if plan.lost and peer.id == plan.replaces for url in peer.peer_urls}
     probes = [(host, url) for url in sorted(urls) for host in hosts]
     for (host, url), responded in zip(probes, _probe_urls(probes), strict=True):
@@ -76,9 +79,10 @@ def refuse_if_responding(plan: Plan, peers: Sequence[Peer], hosts: Sequence[Conn
 
 
 def _probe_urls(probes: Sequence[tuple[Connection, str]]) -> list[bool]:
-    """Probe each URL from the paired host, and return whether each responded.
+    """For each (host, URL) pair, return whether the URL responds when probed from that host.
 
-    Raises RequorumError if no host could probe a URL, because the member behind it may still be running.
+    Raises RequorumError if a URL could not be probed from any host, because the member at that URL may still be
+    running.
     """
     probed: set[str] = set()
     failures: dict[str, str] = {}

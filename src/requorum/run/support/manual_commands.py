@@ -15,7 +15,8 @@ LOGIN_COMMENT = comment(
 )
 """The runbook comment that explains how to supply the etcd password.
 
-etcdctl's own prompt is avoided, because with a background command the typed password would go to the shell.
+The runbook does not use etcdctl's password prompt. If etcdctl ran in the background, the operator would type the
+password into the shell instead.
 """
 
 
@@ -40,9 +41,9 @@ def work_path(plan: Plan, member: PlanMember, name: str) -> str:
 
 
 def move_commands(parts: Sequence[DirPair], *, back: bool = False) -> tuple[Line, ...]:
-    """Return the commands that move a member's etcd files to the run's work directory, or from it if ``back`` is set.
+    """Return the commands that move a member's etcd files to the run's work directory.
 
-    The directories themselves stay in place.
+    ``back`` reverses the direction. Only the files are moved, not the directories that contain them.
     """
     lines = []
     for part in parts:

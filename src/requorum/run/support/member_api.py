@@ -28,7 +28,7 @@ etcd rejects changes until it considers the members to have been connected for 5
 
 
 _REFUSALS = output.LEARNER_BEHIND, output.NOT_A_LEARNER, output.UNHEALTHY_CLUSTER
-"""The etcdctl errors that originate from the leader, and would be the same through any other member."""
+"""The etcdctl errors that come from the leader. Sending the request to another member would give the same error."""
 
 
 class QuorumLost(RequorumError):
@@ -57,7 +57,7 @@ def require_quorum(context: Context, members: Sequence[PlanMember]) -> None:
 
 
 def require_root(context: Context) -> None:
-    """Raise Refused if a run changes the membership of a serving cluster, and that cluster denies root access."""
+    """Raise Refused if the run replaces a member, authentication is enabled, and etcd denies root access."""
     if context.plan.auth_enabled and context.plan.kind == "replace member":
         reachable = [member for member in kept_members(context) if member.host not in context.journal.absent]
         access.require_root(map(context.client_of, reachable))

@@ -36,41 +36,47 @@ def remove(plan: Plan) -> None:
 
 
 def builds_locally(plan: Plan) -> bool:
-    """Return whether this machine builds the recovery snapshot, because the host with the data has no Python."""
+    """Return whether the snapshot is built on this machine. That happens if the recovery source's host has no Python."""
     return bool(plan.source_on) and plan.member(plan.source_on).host in plan.without_python
 
 
 def note(plan: Plan) -> str:
-    """Return the notice that informs the operator about the local copies, or an empty string if the plan makes none."""
+    """Return a notice that dbs and WALs will be copied to this machine, or an empty string if none will be."""
     if not plan.without_python:
         return ""
     return (
-        f"No usable Python on {', '.join(plan.without_python)}. The dbs and WALs, which contain every Secret, "
-        f"will be copied to {directory(plan)} (mode 0700) on this machine and read in full. The copies are "
-        "deleted before any data is moved. If you resume the run from another machine, that machine's state "
-        f"directory is used. {builder_note(plan)}"
+        f"No usable Python on {', '.join(plan.without_python)}. The dbs and WALs will be copied from there to "
+        f"{directory(plan)} (mode 0700) on this machine and read in full. The copies contain every Secret. They "
+        "are deleted before any member's data is moved. If you resume the run from another machine, the copies "
+        f"go to that machine's state directory. {builder_note(plan)}"
     ).strip()
 
 
 def builder_note(plan: Plan) -> str:
-    """Return a notice that this machine builds the recovery snapshot, or an empty string if a host builds it."""
+    """Return a note for the operator if the recovery snapshot is built on this machine, or else an empty string."""
     if not builds_locally(plan):
         return ""
     return (
-        "This machine builds and checks the recovery snapshot, using a temporary etcd on "
-        f"{plan.member(plan.source_on).host}."
+        "The recovery snapshot is built and checked on this machine, but the temporary etcd used for the build "
+        f"runs on {plan.member(plan.source_on).host}."
     )
 
 
 def replan_hint(plan: Plan, verdict: Verdict) -> str:
-    """Return the hint for a plan that proved wrong once the data of hosts without Python was copied and read in full.
+    """Return the hint to show when a full read of the copied dbs and WALs contradicts the plan.
 
-    Planning cannot read those hosts' dbs in full, so simply planning again would produce the same plan.
+    The files were copied from hosts without Python. Planning cannot read those hosts' dbs in full, so simply planning
+    again would produce the same plan.
     """
     rollback_hint = f"run `requorum rollback {plan.run}` to lift the fences"
-    python_hint = f"install python3 on {', '.join(plan.without_python)} so that a new plan can read the dbs in full"
+    python_hint = (
+        f"install python3 on {', '.join(plan.without_python)} so that requorum can read the dbs in full when it "
+        "makes a new plan"
+    )
     choices = " or ".join(f"`requorum recover --source {quote(source.id)}`" for source in verdict.sources[:3])
-    return f"{rollback_hint}; then {python_hint}" + (f", or choose the data to keep with {choices}" if choices else "")
+    return f"{rollback_hint}; then {python_hint}" + (
+        f", or run {choices} to choose which data to keep" if choices else ""
+    )
 
 
 def mirror_of(context: Context, host: str) -> Mirror | None:

@@ -31,7 +31,10 @@ T = TypeVar("T")
 RESERVED_SECONDS = 30.0
 """Seconds of a shutdown's time limit that are reserved for stopping Kubernetes and etcd."""
 RESTART_SECONDS = 2.0
-"""Seconds to watch for etcd being restarted by an undetected supervisor. runit and supervisord take one second."""
+"""How long to watch a stopped etcd in case an undetected supervisor restarts it.
+
+runit and supervisord restart a process after one second.
+"""
 GRACE_SECONDS = 5.0
 """Seconds that an API server gets to exit before it is killed.
 
@@ -68,9 +71,10 @@ def spare_seconds(context: Context) -> float:
 
 
 def run_optional(context: Context, omitted: Reason, action: Callable[[], Outcome], share: float = 1.0) -> Outcome:
-    """Run an optional shutdown action, allowing it the fraction ``share`` of the time left for optional steps.
+    """Run an optional shutdown action with a time limit.
 
-    ``omitted`` is the warning to report if no time is left, or if the action fails during a forced shutdown.
+    - ``omitted``: the warning to report if no time is left, or if the action fails during a forced shutdown
+    - ``share``: the time limit, as a fraction of the time left for optional steps
     """
     try:
         if (seconds := share * spare_seconds(context)) < 1:
@@ -166,7 +170,8 @@ def stop_member(host: Connection, plan: Plan, member: PlanMember) -> None:
 def require_no_restart(host: Connection, plan: Plan, member: PlanMember, deadline: float) -> None:
     """Raise RequorumError if a stopped member is running again.
 
-    If etcd is unfenced and has no known supervisor, wait briefly first, in case an undetected one restarts it.
+    If etcd is unfenced and has no known supervisor, wait briefly before checking. This gives any undetected supervisor
+    time to restart etcd.
     """
     if not member.deployment.supervised and not plan.power.hold:
         time.sleep(max(min(RESTART_SECONDS, (deadline - time.monotonic()) / 2), 0))

@@ -33,8 +33,9 @@ def require_space(plan: Plan, survey: Survey) -> None:
     needed = space_for_copies(survey, plan.without_python, built=db_size if mirrors.builds_locally(plan) else 0)
     if (free := files.measure_free_space(directory)) < needed:
         raise RequorumError(
-            f"not enough disk space on this machine to copy the data from {', '.join(plan.without_python)} (no "
-            f"usable Python): {needed >> 20} MiB needed, {free >> 20} MiB free in {directory}",
+            "not enough disk space on this machine to copy the data from the hosts that have no usable Python "
+            f"({', '.join(plan.without_python)}): {needed >> 20} MiB needed, {free >> 20} MiB free in "
+            f"{directory}",
             code="no-space",
             changed="nothing was changed",
             hint=f"{NO_SPACE_HINT}, or install python3 on those hosts; then rerun the command",
@@ -42,9 +43,10 @@ def require_space(plan: Plan, survey: Survey) -> None:
 
 
 def space_for_copies(survey: Survey, hosts: tuple[str, ...], *, built: int) -> int:
-    """Return the local disk space, in bytes, needed to copy the files of ``hosts``.
+    """Return the disk space, in bytes, needed to copy the etcd files from ``hosts`` to this machine.
 
-    This includes space for a locally built snapshot of ``built`` bytes and for its restored db.
+    ``built`` is the size of the snapshot to be built locally. The total includes that snapshot and the db restored from
+    it.
     """
     needed = 2 * built + disk_probe.WAL_FILE_BYTES
     for member in survey.members:

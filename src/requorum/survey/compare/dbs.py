@@ -42,7 +42,7 @@ _UNCORRECTED_ALIGNMENTS = ("records", "start", "beyond", "refuted")
 _Pair = tuple[DbFile, DbFile, int]
 """Two dbs, and the revision up to which they are compared."""
 _State = tuple[int, int] | None
-"""The digests of a db's live keys and of all its records at one revision, or None if they are unknown."""
+"""A db's state at one revision, as (digest of live keys, digest of all records), or None if it is unknown."""
 
 
 def compare_all(
@@ -109,7 +109,7 @@ def _may_share_timeline(
 ) -> bool:
     """Return whether the WAL of ``other`` can be used to check the db of ``member``.
 
-    It cannot if the two dbs have different records and the two WALs share no entry.
+    The result is False if the members' dbs have different records and their WALs also have no entry in common.
     """
     return (
         other is member
@@ -123,7 +123,7 @@ def _may_share_timeline(
 
 
 def _was_removed(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
-    """Return whether a more up-to-date WAL of the same cluster omits this member from its last configuration."""
+    """Return whether this member is missing from the latest membership in a more up-to-date WAL of the same cluster."""
     own_wal = member.wal
     if own_wal is None:
         return False
@@ -177,7 +177,7 @@ def _check_against_wals(
             db, footing=WalAlignment(kind="altered", index=db.consistent_index, why=provenance.why)
         )
     elif wal is not None and provenance.extra_revisions and provenance.records and not provenance.why:
-        why = f"the db has {provenance.extra_revisions} more revisions than its WAL entries account for"
+        why = f"the db has {provenance.extra_revisions} more revisions than the entries in the member's WAL account for"
         alignment = WalAlignment(kind="unclear", index=wal.last_index + provenance.extra_revisions, why=why)
         db = dataclasses.replace(db, footing=alignment, applied_index=alignment.index)
         member = dataclasses.replace(
@@ -280,7 +280,10 @@ def _compare_records(members: Sequence[MemberEvidence], connection_of: Connectio
 def _snapshot_pairs(
     members: Sequence[MemberEvidence], connection_of: ConnectionOf, snapshot: SnapshotEvidence, host: Connection
 ) -> list[_Pair]:
-    """Pair each member's db with a snapshot at the lower of their revisions, starting with the newest db."""
+    """Pair each member's db with the snapshot, newest db first.
+
+    Each pair is to be compared up to the lower of its two revisions.
+    """
     db = snapshot.sound_db
     if db is None or not host.has_python:
         return []
@@ -290,7 +293,10 @@ def _snapshot_pairs(
 
 
 def _restore_pairs(members: Sequence[MemberEvidence], connection_of: ConnectionOf) -> Iterator[_Pair]:
-    """Yield the db pairs needed to check whether a member was restored from a snapshot of another surveyed cluster."""
+    """Pair each restored member's db with the dbs of the other surveyed clusters.
+
+    Comparing a pair checks whether the member was restored from a snapshot of that other cluster.
+    """
     initial_members = count_bootstrap_entries(members)
     for restored in members:
         db, wal, host = restored.readable_db, restored.wal, connection_of(restored)
@@ -311,8 +317,8 @@ def _db_files(members: Sequence[MemberEvidence], connection_of: ConnectionOf) ->
 def _compare_snapshot(pairs: Sequence[_Pair]) -> list[Comparison]:
     """Compare one snapshot with the members' dbs by digest.
 
-    If the snapshot is newer than every db and no digests can be compared, look instead for a db that has all of the
-    snapshot's records up to that db's revision.
+    If no digests can be compared and the snapshot is newer than every db, compare the records instead. A db matches if
+    it has all of the snapshot's records up to the db's own revision. The search stops at the first match.
     """
     results = [result for pair in pairs for result in pairwise.compare(*pair, "digest")]
     if results or not pairs or any(file.db.revision >= snapshot.db.revision for file, snapshot, _ in pairs):
@@ -393,7 +399,7 @@ def _revision_after(
 
 
 def _index_is_trusted(db: DbEvidence) -> bool:
-    """Return whether no evidence contradicts the db's consistent index."""
+    """Return True unless there is evidence that the db's consistent index is wrong."""
     kind = db.alignment.kind if db.alignment else ""
     return db.applied_index == db.consistent_index and kind in ("", "records", "start")
 

@@ -17,9 +17,10 @@ from requorum.survey.compare.wals import ConnectionOf
 def compare_all(
     members: Sequence[MemberEvidence], connection_of: ConnectionOf, forks: Sequence[Fork], *, live: bool
 ) -> tuple[Comparison, ...]:
-    """Compare the db that has the highest revision with each other db, if their members' WALs do not overlap.
+    """Compare the dbs of members whose WALs do not overlap.
 
-    With ``live``, compare the running voter that has the highest revision with the stopped members.
+    Each db is compared with the one that has the highest revision. If ``live`` is set, stopped members are instead
+    compared with the running voter that has the highest revision.
     """
     pairs = _live_pairs(members, connection_of, forks) if live else _stopped_pairs(members, connection_of, forks)
     return tuple(result for a, b in pairs for result in pairwise.compare(a, b, a.db.revision, "fork-point"))
@@ -28,7 +29,10 @@ def compare_all(
 def _live_pairs(
     members: Sequence[MemberEvidence], connection_of: ConnectionOf, forks: Sequence[Fork]
 ) -> Iterator[tuple[DbFile, DbFile | LiveDb]]:
-    """Pair each stopped member's db with the most up-to-date running voter, unless their WALs show a shared history."""
+    """Pair each stopped member's db with the db of the most up-to-date running voter.
+
+    Skip a member if its WAL and the voter's WAL already show a shared history.
+    """
     serving = [
         (status.revision, member.name, member)
         for member in members
@@ -50,7 +54,11 @@ def _live_pairs(
 def _stopped_pairs(
     members: Sequence[MemberEvidence], connection_of: ConnectionOf, forks: Sequence[Fork]
 ) -> Iterator[tuple[DbFile, DbFile | LiveDb]]:
-    """Pair each db with the db that has the highest revision, unless the WALs already show how the two are related."""
+    """Yield the pairs of dbs to compare.
+
+    Each db is paired with the one that has the highest revision. A pair is skipped if the WALs already show how the two
+    dbs are related.
+    """
     files = [(member, DbFile(member.name, connection_of(member), db)) for member in members if (db := member.sound_db)]
     readable = [(member, file) for member, file in files if file.host.has_python]
     if len(readable) < 2:

@@ -1,7 +1,8 @@
-"""Merge the WALs of several members, and simulate replaying the result onto one member's db, on that member's host.
+"""Merge the WALs of several members, and simulate replaying the merged WAL onto one member's db.
 
-:mod:`requorum.evidence.merge_plan` decides which entries come from which WAL. Entries contain cluster data, so they
-pass only between members, through this process's memory, and are not written to disk.
+The simulation runs on that member's host. :mod:`requorum.evidence.merge_plan` decides which entries come from which
+WAL. Entries contain cluster data, so this process only relays them between members in memory. They are not written to
+disk.
 """
 
 import contextlib
@@ -32,7 +33,7 @@ MAX_REPLAY_BYTES = 256 << 20
 Above this limit, the simulation is skipped and only an upper bound on the resulting revision is computed.
 """
 MAX_PREFETCH_BYTES = 1 << 20
-"""The maximum bytes of WAL entries that :func:`_announce_replay` sends to a host in advance."""
+"""The maximum total size of the WAL entries that :func:`_announce_replay` sends to a host before a replay."""
 MAX_PEER_WAL_BYTES = 6 * (64 << 20)
 """The maximum size, in bytes, of another member's WAL that is transferred to check a db.
 
@@ -157,7 +158,10 @@ def _announce_replay(route: MergePlan, locate_wal: WalLocator) -> None:
 
 
 def _estimate_replay(route: MergePlan, members: Sequence[MemberEvidence]) -> ReplayResult:
-    """Return an upper bound on the result of replaying a merged WAL, assuming that every possible write succeeds."""
+    """Estimate the result of replaying a merged WAL.
+
+    Every possible write is assumed to succeed, so the revision and the number of writes are upper bounds.
+    """
     writes = union()
     for wal_slice in route.slices:
         member_wal = _find_member(members, wal_slice.member).wal

@@ -22,9 +22,9 @@ MAX_ENTRIES = 50_000
 def add_writes_since_restore(
     members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvidence], Connection]
 ) -> Sequence[MemberEvidence]:
-    """Return the members, adding the writes that each restored member has made since its restore.
+    """Find the writes that each restored member has made since its restore, and return the updated evidence.
 
-    If all disks belong to the same cluster, return the members unchanged.
+    If all disks belong to the same cluster, return ``members`` unchanged.
     """
     clusters = {member.wal.cluster_id for member in members if member.wal}
     return [_add_writes(member, connection_of(member)) for member in members] if len(clusters - {0}) > 1 else members

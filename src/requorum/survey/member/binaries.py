@@ -25,8 +25,8 @@ def find(connection: Connection, deployment: Deployment, config: MemberConfig) -
         etcd_binaries = connection.call(binaries.find, [*own_directories, *commands.PATH.split(":")])
         if deployment.image and not _matches_image(etcd_binaries, deployment):
             raise RequorumError(
-                f"etcd in {etcd_binaries.folder} is version {etcd_binaries.version}, but the member's image has "
-                f"{deployment.version}"
+                f"etcd in {etcd_binaries.folder} is version {etcd_binaries.version}, but the member's container "
+                f"image has version {deployment.version}"
             )
         return etcd_binaries
     except Unreachable:

@@ -46,7 +46,7 @@ _LIST_SECONDS = 60.0
 
 
 class Unreadable(RequorumError):
-    """A file is missing or unreadable on the host itself, as opposed to a failed transfer."""
+    """A file is missing or unreadable on its host. This exception does not indicate a failed transfer."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,7 +129,7 @@ class Mirror:
 
     @contextlib.contextmanager
     def unnamed_file(self) -> Iterator[tuple[IO[bytes], str]]:
-        """Yield an empty, private temporary file and a path that opens it."""
+        """Yield an empty, private temporary file and a path through which it can be opened."""
         with _private_file(self._root) as file:
             yield file, _path_of(file)
 
@@ -188,15 +188,19 @@ class Mirror:
         file.flush()
 
     def _require_readable(self, path: str, size: int) -> None:
-        """Raise Unreadable if the host itself cannot read the file, to tell a failing disk from a failed transfer."""
+        """Raise Unreadable if the file cannot be read on the host itself.
+
+        This distinguishes a failing disk from a failed transfer.
+        """
         try:
             self.host.call(commands.run, ["cksum", "--", path], seconds=timeouts.timeout_for_size(size))
         except commands.ProgramError as err:
             raise Unreadable(f"{self.name}: {path} cannot be read: {err}") from err
 
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Call ``function`` locally on the copied files if it only reads etcd's files, and on the host otherwise.
+        """Call ``function``, either on this machine or on the host.
 
+        A function that only reads etcd's files runs here, on the local copies. Any other function runs on the host.
         Results and errors contain the host's paths, not the local ones.
         """
         is_reader = function.__module__ in _READERS or function is commands.read_file_stamp

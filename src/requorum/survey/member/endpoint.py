@@ -1,8 +1,8 @@
 """Send requests to a running member. All etcdctl calls to members go through this module.
 
-A request is first sent with the member's own TLS files, and is retried with the operator's credentials only if etcd
-denies it. This keeps the credentials from clusters that do not need them. It also avoids needless password logins,
-which require quorum, add a raft entry and fail on a learner.
+A request is first sent with the member's own TLS files. Only if etcd denies it is it retried with the operator's
+credentials, so they are not sent to clusters that do not need them. This also avoids unnecessary password logins. Such
+a login requires quorum, adds a raft entry and fails on a learner.
 """
 
 from collections.abc import Callable, Sequence
@@ -85,9 +85,10 @@ class Endpoint:
             raise Denied(text, hint=CREDENTIALS_HINT, code="auth-failed") from err
 
     def _certificate_fault(self, login: Credentials) -> str:
-        """Return an explanation if the member's certificate can connect but the operator's cannot, or an empty string.
+        """Return an explanation if the operator's certificate is why etcdctl cannot connect, or an empty string.
 
-        etcdctl itself reports only a timeout in this case.
+        The certificate is blamed only if etcdctl can connect with the member's own certificate. etcdctl itself reports
+        only a timeout in this case.
         """
         if login.password or not (fault := self._connection_fault(login)) or self._connection_fault(None):
             return ""

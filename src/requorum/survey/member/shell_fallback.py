@@ -65,7 +65,10 @@ def read_member(
     key: bytes = b"",
     live: bool = False,
 ) -> tuple[DbEvidence | Unknown, LogEvidence | Unknown, ReplayResult | Unknown]:
-    """Return a member's db, its WAL and an upper bound on the result of replaying the WAL, using only shell commands."""
+    """Read a member's db and WAL, running only shell commands on its host.
+
+    Return the evidence for each, and an estimate of the result of replaying the WAL. The estimate is an upper bound.
+    """
     remote = datadir.layout_of(data_dir, wal_dir, inner)
     temp_dir = Path(tempfile.mkdtemp(prefix="requorum-read-"))
     try:
@@ -88,7 +91,10 @@ def read_member(
 
 
 def _estimate_replay(db: DbEvidence | Unknown, wal: LogEvidence | Unknown) -> ReplayResult | Unknown:
-    """Return an upper bound on the result of replaying a WAL onto a db, assuming that every possible write succeeds."""
+    """Estimate the result of replaying a WAL onto a db.
+
+    The estimate assumes that every possible write succeeds, so its revision is an upper bound.
+    """
     if not isinstance(db, DbEvidence) or not db.sound or not isinstance(wal, LogEvidence):
         return Unknown(code="undetermined", unknown="the db or the WAL cannot be read")
     start = db.applied_index
@@ -172,7 +178,7 @@ def _read_db(host: Shell, path: str, local: Path, *, in_full: bool) -> DbEvidenc
         file.truncate(size)
     fetched: set[int] = set()
     if not _fetch_range(host, path, local, 0, 2 * META_PAGE_BYTES) and size:
-        return Unknown(code="io-error", unknown=f"{path}: cannot be read at byte 0")
+        return Unknown(code="io-error", unknown=f"{path}: the start of the file cannot be read")
     for _ in range(MAX_FETCH_ROUNDS):
         try:
             with bbolt.Bolt(str(local)) as bolt:
@@ -214,7 +220,7 @@ def read_user(host: Shell, path: str, name: str) -> users.User | None:
                 if not isinstance(err.__cause__, bbolt.BadPage):
                     break
                 _fetch_range(host, path, copy, err.__cause__.pgid * page_size, PAGES_PER_FETCH * page_size)
-    raise EtcdFileError(path, "the users in the db cannot be read", "failed")
+    raise EtcdFileError(path, "etcd's user accounts cannot be read from the db", "failed")
 
 
 def _changed_during_fetch(host: Shell, path: str, local: Path, facts: dbfile.DbFacts) -> bool:

@@ -65,9 +65,9 @@ def save(host: Connection, layout: DiskLayout, config: MemberConfig, record: Shu
 
 
 def close(host: Connection, layout: DiskLayout, config: MemberConfig, run: str, *, again: bool = False) -> None:
-    """Mark a member's shutdown record as closed, because ``run`` has restarted the cluster.
+    """Close a member's shutdown record, so that surveys no longer compare the disk with it.
 
-    Surveys do not check the disk against a closed record. With ``again``, update a record even if it is already closed.
+    ``run`` is the run that restarted the cluster. A record that is already closed is updated only if ``again`` is set.
     Write errors are ignored, because a stale record can only make a verdict more cautious.
     """
     for copy in _locations(host, layout, config):
@@ -77,7 +77,10 @@ def close(host: Connection, layout: DiskLayout, config: MemberConfig, run: str, 
 
 
 def reopen(host: Connection, layout: DiskLayout, config: MemberConfig, run: str) -> None:
-    """Make a member's shutdown record valid again after rolling back ``run``, the run that restarted the cluster."""
+    """Make a member's shutdown record valid again, if ``run`` closed it when restarting the cluster.
+
+    Call this when ``run`` is rolled back.
+    """
     for copy in _locations(host, layout, config):
         if isinstance(record := _read(*copy), ShutdownRecord) and record.closed_by == run:
             with contextlib.suppress(OSError):  # a rollback must finish even on a full disk

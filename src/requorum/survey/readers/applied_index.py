@@ -56,9 +56,10 @@ def applied_index(facts: DbFacts, wal: Log, verified: DbScan | None, aligned: al
 def _index_before_missing_write(
     facts: DbFacts, entries: Mapping[int, Entry], verified: DbScan | None, last_write: int
 ) -> int:
-    """Return the index before the first entry whose write is missing from the db, or the consistent index if none is.
+    """Find the first WAL entry whose write is missing from the db, and return the preceding index.
 
-    ``last_write`` is the index of the entry that wrote the db's last revision. Only later entries are checked.
+    Return the db's consistent index if no write is known to be missing. ``last_write`` is the index of the entry that
+    wrote the db's last revision. Only later entries are checked.
     """
     between = [entries[index] for index in range(last_write + 1, facts.consistent_index + 1)]
     if not simulate.possible_writes(between) or verified is None:
@@ -101,7 +102,10 @@ def store_of(facts: DbFacts, verified: DbScan) -> simulate.Store:
 def align_with_entries(
     facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool
 ) -> alignment.WalAlignment | None:
-    """Find the entry in another member's WAL at which a db's data ends. It may precede the db's consistent index."""
+    """Use another member's WAL to find the last entry that was applied to a db.
+
+    That entry's index may be lower than the db's consistent index.
+    """
     aligned = alignment.align_with_entries(facts, entries, begins_empty=begins_empty)
     by_index = {entry.index: entry for entry in entries}
     if aligned is None or aligned.kind != alignment.RECORDS or facts.consistent_index not in by_index:

@@ -8,14 +8,14 @@ from requorum.etcdfiles.mvcc.records import KeyFilter
 from requorum.etcdfiles.mvcc.verify import NO_KEYS, DbScan
 
 MAX_RESULTS = 2
-"""The maximum number of cached results per db: one for replaying its own WAL and one for a merged WAL."""
+"""The maximum number of cached scans per db. One is used to replay the member's own WAL, the other a merged WAL."""
 _RESULTS: dict[str, tuple[Fingerprint, list[tuple[KeyFilter, DbScan]]]] = {}
 _EXPECTED: dict[str, KeyFilter] = {}
-"""For each db path, the extra etcd keys whose state the next full read should collect for a WAL replay."""
+"""The extra etcd keys that a later WAL replay needs, by db path. The next full read of the db collects their state."""
 
 
 def expect(path: str, wanted: KeyFilter) -> None:
-    """Make the next full read of a db collect the state of the etcd keys in ``wanted``, for a later WAL replay."""
+    """Register the etcd keys that a later WAL replay will need. The next full read of the db collects their state."""
     _EXPECTED[path] = wanted
 
 

@@ -95,7 +95,10 @@ class Configuration:
         )
 
     def is_extra_learner(self, change: ConfChange) -> bool:
-        """Return whether the change adds a learner while another exists, with no evidence that etcd accepted it."""
+        """Return whether the change adds a learner to a cluster that already has one.
+
+        Return False if there is evidence that etcd accepted the new learner.
+        """
         return change.type == messages.ADD_LEARNER_NODE and bool(self.learners) and change.node_id not in self.confirmed
 
     def url_is_taken(self, member_id: int, context: dict[str, Any]) -> bool:

@@ -43,11 +43,11 @@ from requorum.survey.readers import wal as wal_reader
 VERSION_WITHOUT_TERM = "3.4."
 """The etcd version that does not save the raft term in its db. If such a db has a term, a newer etcdutl wrote it."""
 UPPER_BOUND_DOUBT = (
-    "this is an upper bound: without a full read of the db, it is unknown which transactions, deletes and "
-    "lease operations added a revision"
+    "this is an upper bound: the db was not read in full, so requorum cannot tell which transactions, deletes "
+    "and lease operations incremented the revision"
 )
 _STATES: dict[str, RevisionDigests] = {}
-"""The digests at the latest revisions of each db that was read in full, by path."""
+"""Maps the path of each fully read db to the digests of its latest revisions."""
 _HASHES: dict[str, EntryHashes] = {}
 """The entry hashes of each WAL that was read with a hash key, by directory."""
 _FULL_READS: dict[tuple[str, str], tuple[Any, Any]] = {}
@@ -169,21 +169,24 @@ def hash_sums(wal_dir: str, ranges: tuple[tuple[int, int], ...]) -> tuple[int | 
 
 
 def rename_hashes(wal_dir: str, name: str) -> None:
-    """Store a WAL's cached entry hashes under the directory ``name`` instead of ``wal_dir``."""
+    """Change the cache key of a WAL's entry hashes from ``wal_dir`` to ``name``."""
     _HASHES.pop(name, None)
     if wal_dir in _HASHES:
         _HASHES[name] = _HASHES.pop(wal_dir)
 
 
 def states_at(db: str, revisions: tuple[int, ...]) -> tuple[tuple[int, int] | None, ...]:
-    """Return a db's digests at each of ``revisions``, or None for a revision that its last full read did not cache."""
+    """Return the digests that the last full read of ``db`` cached for each of ``revisions``.
+
+    The result contains None for each revision that is not in the cache.
+    """
     states = _STATES.get(db)
     return tuple(states.at(revision) if states is not None else None for revision in revisions)
 
 
 @time_limit(600.0)
 def surviving_hashes(db: str, revision: int, key: str) -> bytes | None:
-    """Return keyed hashes of the records up to ``revision`` that the db still has, or None if it is unreadable."""
+    """Return keyed hashes of the db's remaining records up to ``revision``, or None if the db is unreadable."""
     try:
         return surviving_keys.hash_survivors(db, revision, key)
     except EtcdFileError:
@@ -192,7 +195,10 @@ def surviving_hashes(db: str, revision: int, key: str) -> bytes | None:
 
 @time_limit(600.0)
 def match_surviving(db: str, revision: int, key: str, hashes: bytes, *, whole: bool = False) -> SurvivorMatch | None:
-    """Compare ``db`` at ``revision`` with another db's :func:`surviving_hashes`. Return None if ``db`` is unreadable."""
+    """Compare the keys of ``db`` at ``revision`` with those of another db. Return None if ``db`` is unreadable.
+
+    ``hashes`` is the result of :func:`surviving_hashes` for the other db.
+    """
     try:
         return surviving_keys.match_survivors(db, revision, key, hashes, complete=whole)
     except EtcdFileError:
@@ -275,9 +281,10 @@ def provenance_of(
 
 @time_limit(600.0)
 def align_with_entries(db: str, peer_entries: tuple[bytes, ...], *, begins_empty: bool) -> WalAlignment | Unknown:
-    """Find where a db's data ends in ``peer_entries``, the encoded, contiguous tail of another member's WAL.
+    """Find the last entry in ``peer_entries`` that was applied to a db.
 
-    Set ``begins_empty`` if the store was empty before that WAL's first entry.
+    ``peer_entries`` are consecutive, encoded entries from the end of another member's WAL. Set ``begins_empty`` if the
+    store was empty before that WAL's first entry.
     """
     facts, failure = _read_facts(db)
     if facts is None:
@@ -342,7 +349,10 @@ def _is_blank(facts: DbFacts) -> bool:
 def db_evidence(
     facts: DbFacts, verified: DbScan | None, applied: int, aligned: alignment.WalAlignment | None = None
 ) -> DbEvidence:
-    """Build a :class:`DbEvidence` from a db's metadata, plus the results of a full scan and a WAL comparison, if any."""
+    """Build a :class:`DbEvidence` from a db's metadata.
+
+    The results of a full scan and of a comparison with the WAL are included if they are available.
+    """
     checked: DbStatus | Unknown = Unknown(
         code="skipped", unknown="only the db's metadata was read; use `--verify` to read the whole db"
     )
@@ -414,7 +424,10 @@ def _replay_own_wal(facts: DbFacts, wal: Log, verified: DbScan | None, applied_t
 
 @time_limit(600.0)
 def expect_replay(db: str, peer_entries: tuple[bytes, ...]) -> None:
-    """Make the next full read of a db collect the etcd keys that ``peer_entries`` use, for a later :func:`replay`."""
+    """Prepare for a later :func:`replay` of ``peer_entries``, which are WAL entries from other members.
+
+    The next full read of the db will also collect the etcd keys that those entries use.
+    """
     with contextlib.suppress(WireError):
         cache.expect(db, simulate.required_keys([messages.decode_entry(raw) for raw in peer_entries]))
 

@@ -144,8 +144,7 @@ def _find_obstacle(directories: list[str], etcd_files: list[str]) -> Obstacle:
         if path in mount_points:
             return Obstacle(
                 why=f"{path} is a mount point",
-                remedy=f"run `umount {quote(path)}` and copy the file that was mounted there to that path; then "
-                "rerun requorum",
+                remedy=f"run `umount {quote(path)}`, copy the mount's source file to that path, then rerun requorum",
             )
     for path in [directory for directory in directories if os.path.isdir(directory)]:
         if os.statvfs(path).f_flag & os.ST_RDONLY:

@@ -50,7 +50,7 @@ MAX_DBS = 8
 MAX_DIRECTORIES = 8
 MAX_REPORTED = 100
 MAX_WAL_BYTES = 1 << 30
-"""The maximum size, in bytes, of a leftover WAL that is read to find its last entry."""
+"""The size limit, in bytes, for reading a leftover WAL to find its last entry."""
 HEADER_RECORDS = 8
 """The number of records at the start of a WAL to search for the member id."""
 SCAN_SECONDS = 20.0
@@ -113,7 +113,10 @@ class _Scanner:
             )
 
     def scan_data_dir(self, directory: str, relative: str = "", depth: int = 0, *, foreign: bool = False) -> None:
-        """Scan the data dir recursively. For a subdirectory that is not etcd's, report the directory and any dbs in it."""
+        """Scan the data dir recursively for leftover files.
+
+        A subdirectory that does not belong to etcd is reported as one item, and any dbs inside it are reported too.
+        """
         for entry in self.entries(directory):
             path = f"{relative}{entry.name}"
             if entry.name in IGNORED_NAMES or os.path.realpath(entry.path) in self.others - {self.data_dir}:
@@ -295,7 +298,7 @@ def _modified_time(info: os.stat_result) -> str:
 
 
 def _db_fields(path: str) -> dict[str, Any]:
-    """Return a db's metadata as fields of a leftover file or directory. ``note`` describes any read error or damage."""
+    """Read a leftover db's metadata and return it as a dict. The ``note`` key describes any read error or damage."""
     try:
         facts = dbfile.read_facts(path)
     except EtcdFileError as err:
@@ -310,7 +313,7 @@ def _db_fields(path: str) -> dict[str, Any]:
 
 
 def _describe_files(scanner: _Scanner) -> Iterator[LeftoverFile]:
-    """Yield the leftover files, adding metadata to the newest dbs among them."""
+    """Yield the leftover files. Read db metadata only for the ``MAX_DBS`` most recently modified dbs."""
     dbs = sorted((file for file in scanner.files if file.kind in (DB, RECEIVED_DB)), key=lambda file: file.modified)
     newest = {file.path for file in dbs[-MAX_DBS:]}
     for file in scanner.files:
@@ -332,7 +335,8 @@ def _describe_files(scanner: _Scanner) -> Iterator[LeftoverFile]:
 def _describe_directories(scanner: _Scanner, member_id: int, urls: set[str]) -> Iterator[LeftoverDir]:
     """Yield the leftover directories with their metadata.
 
-    A sibling whose name does not resemble the data dir's is included only if its files match ``member_id`` or ``urls``.
+    A directory next to the data dir may have an unrelated name. Such a directory is included only if its files match
+    ``member_id`` or ``urls``.
     """
     for number, directory in enumerate(scanner.directories.values()):
         if number >= MAX_DIRECTORIES:
@@ -348,7 +352,10 @@ def _describe_directories(scanner: _Scanner, member_id: int, urls: set[str]) -> 
 
 
 def _belongs_to_member(path: str, member_id: int, urls: set[str]) -> bool:
-    """Return whether a directory holds this member's data, judging by member ID or (as restores change IDs) peer URL."""
+    """Return whether a directory holds this member's data.
+
+    Either the member ID or a peer URL must match. Peer URLs are checked because a restore can change the member ID.
+    """
     owner_id = _wal_member_id(path)
     return (owner_id == member_id and owner_id > 0) or bool(urls & _urls_of(_layout(path).db, owner_id))
 

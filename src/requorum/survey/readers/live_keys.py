@@ -35,8 +35,8 @@ def surviving_hashes(
 ) -> tuple[bytes, bool]:
     """Return hashes of the etcd keys that a running member had at ``revision``, and whether the list is complete.
 
-    If the revision has been compacted, use the current keys that already existed then. Values are not hashed. ``key``
-    is the secret for the hash function (see :mod:`requorum.etcdfiles.mvcc.surviving_keys`).
+    If the revision has been compacted, fall back to the current keys, omitting those created after ``revision``. Values
+    are not hashed. ``key`` is the secret for the hash function (see :mod:`requorum.etcdfiles.mvcc.surviving_keys`).
     """
     try:
         rows, complete = _list_keys(binaries, flags, [f"--rev={revision}"], login)

@@ -114,7 +114,8 @@ def read(
     refusals = _refusals(wal, start, consistent, has_db=facts is not None)
     if before is not None:
         message = (
-            f"etcd has truncated the WAL; {os.path.basename(wal_dir)} contains the removed entries, up to entry {index}"
+            f"etcd has truncated the WAL; the removed entries (up to entry {index}) are still in "
+            f"{os.path.basename(wal_dir)}"
         )
         refusals = {"wal-truncated-by-etcd": message, **refusals}
     enabled_at, users_changed_at = auth.last_changes(loaded)
@@ -263,7 +264,10 @@ def shared_changes(entries: list[Entry]) -> tuple[int, ...]:
 
 
 def compactions(entries: list[Entry]) -> tuple[int, ...]:
-    """Return the target revisions of the compactions in ``entries``, sorted, keeping the ``MAX_COMPACTIONS`` highest."""
+    """Return the target revisions of the compactions in ``entries``, in ascending order.
+
+    Only the last ``MAX_COMPACTIONS`` revisions are returned.
+    """
     revisions = []
     for entry in entries:
         with contextlib.suppress(WireError):
@@ -274,11 +278,13 @@ def compactions(entries: list[Entry]) -> tuple[int, ...]:
 
 
 def _snap_index_ahead_of_wal(layout: datadir.Layout, wal: Log, snaps: tuple[SnapFile, ...]) -> int:
-    """Return the index of the newest .snap file if it shows that the WAL has lost its last entries, or else 0.
+    """Detect a truncated WAL by comparing it with the newest .snap file.
 
-    A member writes a .snap file after the entries that it covers, so the WAL should reach that index. The exception is
-    a snapshot from the leader, which is saved first (``SaveSnap`` in etcdserver/storage.go). Such a snapshot has a
-    ``.snap.db`` file next to it until it is applied.
+    Return that file's index if the WAL has lost its last entries, and 0 otherwise.
+
+    A member normally writes entries to the WAL before it writes the .snap file that covers them. The exception is a
+    snapshot received from the leader, whose .snap file is saved first (``SaveSnap`` in etcdserver/storage.go). Such a
+    snapshot can be recognized by its ``.snap.db`` file, which exists until the snapshot is applied.
     """
     index = snaps[0].index if snaps else 0
     received_db = os.path.join(layout.snap_dir, f"{index:016x}.snap.db")

@@ -196,7 +196,7 @@ def _check_directory(member: MemberEvidence, directory: LeftoverDir) -> tuple[Fi
     else:
         ahead = directory.last_index > (wal.last_index if wal else 0) or directory.revision > revision
     if ahead:
-        return "leftover-ahead", "danger", f"{text} and is ahead of the data dir; {advice}"
+        return "leftover-ahead", "danger", f"{text}; that directory is ahead of the data dir; {advice}"
     return "leftover-directory", "info", f"{text}; {advice}"
 
 
@@ -205,8 +205,8 @@ def _unfinished_run_findings(survey: Survey) -> Iterator[Finding]:
     for name, records in _runs_holding_data(survey).items():
         subject = ", ".join(dict.fromkeys(member.name for member, _ in records))
         text = (
-            f"run {name} has not finished and has set data aside in {set_aside_paths(survey, name)}; "
-            f"{_unfinished_run_hint(name, records)}"
+            f"run {name} has not finished, and the data that it set aside is in "
+            f"{set_aside_paths(survey, name)}; {_unfinished_run_hint(name, records)}"
         )
         yield Finding(code="run-unfinished", level="danger", subject=subject, text=text)
 
@@ -245,9 +245,9 @@ def describe_moved_data(survey: Survey) -> str:
         return ""
     locations = ", ".join(f"{name}: {directory.path}" for name, directory in newest_dirs)
     return (
-        f"the data dirs are empty, but data was found nearby ({locations}); move the data back into the data "
-        "dirs and rerun the command; do not restore from a db file alone, because the newest writes may exist "
-        "only in the WAL files"
+        f"the data dirs are empty, but data was found in other directories ({locations}); move the data back "
+        "into the data dirs and rerun the command; do not restore from a db file alone, because the newest "
+        "writes may exist only in the WAL files"
     )
 
 
@@ -258,7 +258,7 @@ def unread_data_reason(survey: Survey) -> Reason[ReadState] | None:
     if any(has_unread_files(member) for member in survey.members):
         return Reason(
             "not leftovers",
-            "no usable data was found, but unreadable leftover files may have some (see the warnings)",
+            "no usable data was found, but some leftover files are unreadable and may contain data (see the warnings)",
         )
     return None
 
@@ -287,13 +287,16 @@ def _unfinished_runs(survey: Survey) -> dict[str, list[tuple[MemberEvidence, Lef
 
 
 def _runs_holding_data(survey: Survey) -> dict[str, list[tuple[MemberEvidence, LeftoverRun]]]:
-    """Return the members' work directories for each unfinished run that has set data aside, keyed by run ID."""
+    """Find the unfinished runs that have set data aside. Map each run ID to its (member, work directory) pairs."""
     holding = {name: [pair for pair in records if pair[1].holds] for name, records in _unfinished_runs(survey).items()}
     return {name: records for name, records in holding.items() if records}
 
 
 def _interrupted_runs(survey: Survey) -> dict[str, list[tuple[MemberEvidence, LeftoverRun]]]:
-    """Return the recoveries and replacements that most members record as unfinished, even if no data was moved yet."""
+    """Return the recoveries and member replacements that are unfinished according to a majority of members.
+
+    This includes runs that have not moved any data yet.
+    """
     return {
         name: records
         for name, records in _unfinished_runs(survey).items()
@@ -303,7 +306,10 @@ def _interrupted_runs(survey: Survey) -> dict[str, list[tuple[MemberEvidence, Le
 
 
 def mention_unfinished_runs(make_plan: Callable[Concatenate[Survey, P], T]) -> Callable[Concatenate[Survey, P], T]:
-    """Decorate a planning function so that its refusals first explain how to resume or roll back any unfinished run."""
+    """Decorate a planning function so that its refusals mention any unfinished runs.
+
+    Instructions for resuming or rolling back those runs are added to the start of the refusal's hint.
+    """
 
     @functools.wraps(make_plan)
     def wrapper(survey: Survey, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -342,15 +348,16 @@ def _describe_displaced_files(member: MemberEvidence, leftovers: Leftovers) -> s
     if moved:
         directory = moved[0].partition("/member/")[0] or moved[0].rpartition("/")[0]
         return (
-            f"etcd (pid {pid}) is using files that were moved from its data dir {member.data_dir} to {directory}, "
-            "so it would restart empty. Stop etcd, prevent it from restarting, and move the files back. To "
-            f"build a snapshot from them once etcd has stopped, run `requorum rebuild {quote(directory)} -o FILE`"
+            f"etcd (pid {pid}) is using files that were moved from its data dir {member.data_dir} to "
+            f"{directory}, so it would restart with no data. Stop etcd, prevent it from restarting, and move "
+            "the files back. To build a snapshot from the files, run "
+            f"`requorum rebuild {quote(directory)} -o FILE` after etcd has stopped"
         )
     deleted = _join_abridged([file.path for file in leftovers.held])
     return (
-        f"etcd (pid {pid}) is using deleted files ({deleted}), which will be lost permanently when it stops. If "
-        f"the snap or wal directory is gone, etcd will exit within {PURGE_SECONDS} seconds. Save the files now, "
-        f"as root: {_rescue_instructions(member, leftovers)}"
+        f"etcd (pid {pid}) is using deleted files ({deleted}). They will be lost permanently when etcd stops. "
+        f"If the snap or wal directory is gone, etcd will exit within {PURGE_SECONDS} seconds. Save the files "
+        f"now, as root: {_rescue_instructions(member, leftovers)}"
     )
 
 
@@ -387,19 +394,25 @@ def _rescue_instructions(member: MemberEvidence, leftovers: Leftovers) -> str:
 
 
 def refusal(survey: Survey) -> str:
-    """Return a refusal message if stopping etcd could lose moved or deleted files, or else an empty string."""
+    """Return a refusal message if etcd has open files that were moved or deleted, or an empty string otherwise.
+
+    Stopping etcd could lose those files.
+    """
     holding = [member for member in survey.members if member.leftovers and member.leftovers.held]
     if not holding:
         return ""
     return (
         f"{', '.join(member.name for member in holding)}: etcd has open files that are no longer in its data "
-        "dir, and stopping it could lose them; run `requorum survey` to see how to save them, then stop etcd "
-        "yourself"
+        "dir and could be lost if etcd stops; save the files (run `requorum survey` to see how), then stop "
+        "etcd yourself"
     )
 
 
 def describe_v2_keys(survey: Survey) -> str:
-    """Describe the v2 keys of the member that has the most, or return an empty string if there are none."""
+    """Return a count and examples of v2 API keys, or an empty string if no member has any.
+
+    Both come from the member with the most v2 keys.
+    """
     largest = max(
         (member.leftovers for member in survey.members if member.leftovers),
         key=lambda leftovers: leftovers.v2_keys,
@@ -414,9 +427,9 @@ def describe_v2_keys(survey: Survey) -> str:
 
 
 def v2_refusal(survey: Survey) -> tuple[str, str]:
-    """Return the message and hint for refusing a rebuild that would drop v2 keys.
+    """Return an error message and a hint for a rebuild that would drop v2 keys.
 
-    Both are empty if there are no v2 keys. The operator overrides this refusal with ``--source``.
+    Both are empty if there are no v2 keys. The operator can pass ``--source`` to rebuild anyway.
     """
     keys = describe_v2_keys(survey)
     if not keys:

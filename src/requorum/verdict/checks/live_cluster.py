@@ -86,9 +86,9 @@ def check_live_cluster(survey: Survey, cluster: ClusterView, snapshots: Sequence
     if borrower := next((member.name for member in serving if member.name in disk_owners), ""):
         owner = disk_owners[borrower]
         text = (
-            f"{borrower} is running on {owner}'s disk with {owner}'s identity, so changing either member "
-            f"affects both. Stop etcd on {borrower} so that {owner} can open the data. Then give {borrower} a "
-            "separate data dir"
+            f"{borrower} is running on {owner}'s disk with {owner}'s identity. A change to either member "
+            f"affects both. Stop etcd on {borrower} so that {owner} can open its data dir. Then give {borrower} "
+            "a separate data dir"
         )
         return LiveState(serving=tuple(serving), alive=alive, conflict="shared disk", text=text)
     stopped = [member for member in members if member not in serving]
@@ -132,8 +132,8 @@ def _describe_other_cluster(foreign: Sequence[MemberEvidence], cluster: ClusterV
     size = max(1, *(len(_status_of(member).members) for member in foreign))
     return (
         f"{join_names(names)} {'is' if len(names) == 1 else 'are'} serving cluster "
-        f"{_status_of(foreign[0]).cluster_id:x} ({size} {'member' if size == 1 else 'members'}), which was restored or "
-        f"bootstrapped separately; most disks belong to cluster {cluster.cluster_id:x}"
+        f"{_status_of(foreign[0]).cluster_id:x} ({size} {'member' if size == 1 else 'members'}), but most disks "
+        f"belong to cluster {cluster.cluster_id:x}; the serving cluster was restored or bootstrapped separately"
     )
 
 
@@ -154,7 +154,10 @@ def _status_of(member: MemberEvidence) -> LiveEvidence:
 
 
 def _find_data_conflict(serving: Sequence[MemberEvidence]) -> Reason[Conflict] | None:
-    """Return how the serving members contradict each other or their own disks, or None if no conflict is found."""
+    """Describe an inconsistency among the serving members, or between one of them and its own disk.
+
+    Return None if no inconsistency is found.
+    """
     for member in serving:
         db, wal = member.readable_db, member.wal
         if wal and db and db.alignment:
@@ -225,7 +228,7 @@ def _check_missing_writes(
         if snapshot.revision > served + MAX_IN_FLIGHT:
             text = (
                 f"{snapshot.db} is at revision {snapshot.revision}, but the live cluster ({names}) is only at "
-                f"{served} (if you restored older data on purpose, move that file elsewhere)"
+                f"revision {served} (if you restored older data on purpose, move this newer snapshot elsewhere)"
             )
             return replace(live, conflict="snapshot ahead", text=text)
     if survey.seen_revision > served and live.alive != "led":  # a minority may merely lag

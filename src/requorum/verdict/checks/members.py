@@ -23,8 +23,8 @@ from requorum.verdict.recovery.start_as_is import disk_start_blocker
 
 EXPIRES_SOON_DAYS = 14
 NOT_COMPARED_WARNING = (
-    "this member's data could not be compared with the other members' (their WALs no longer overlap); back it "
-    "up before you start or replace the member"
+    "this member's data could not be compared with that of the other members (the WALs no longer overlap); "
+    "back up its data before you start or replace it"
 )
 _CHECK_CLOCK_HINT = "; check the host's clock"
 _NOT_READ: dict[str, FindingCode] = {"WAL": "wal-not-read", "db": "db-not-read"}
@@ -137,8 +137,8 @@ def _host_findings(survey: Survey) -> list[Finding]:
             code="no-python",
             level="info",
             subject=host.name,
-            text=f"{host.why_bare or 'Python is not installed'}, so the db cannot be fully checked until you "
-            "run a recovery; install python3",
+            text=f"{host.why_bare or 'Python is not installed'}, so the db can be fully checked only during a "
+            "recovery; install python3 to check it sooner",
         )
         for host in survey.hosts
         if not host.python
@@ -187,8 +187,8 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
             )
         if member.known_deployment and member.known_deployment.fenced_by.startswith(MANUAL_FENCE_PREFIX):
             text = (
-                "etcd is fenced and cannot start; a recovery takes over the fence, so run `requorum fence --lift` "
-                "only if you want to continue without a recovery"
+                "etcd is fenced and cannot start; a recovery works with the fence in place, so run "
+                "`requorum fence --lift` only if you want to continue without a recovery"
             )
             findings.append(Finding(code="fenced", level="warning", subject=member.name, text=text))
         if member.hindrance:

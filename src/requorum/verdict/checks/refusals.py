@@ -13,7 +13,7 @@ from requorum.verdict.codes import Refusal
 
 
 def find_refusals(survey: Survey, cluster: ClusterView, kind: str) -> tuple[Refusal, Refusal]:
-    """Return a pair of refusals: one for the recommended recovery and one for a rebuild.
+    """Return the reason to refuse the recommended recovery, and the reason to refuse a rebuild.
 
     An empty :class:`Refusal` means that the action is allowed. Both are empty if the cluster needs no recovery.
     """

@@ -107,7 +107,7 @@ def is_unknown_to(setting: Setting, version: str) -> bool:
 
 
 def _release_that_added(setting: Setting, version: str) -> str:
-    """Return the later patch release of etcd ``version`` that added ``setting``.
+    """Return the etcd release that added ``setting``, if it is newer than ``version`` and has the same minor version.
 
     Return an empty string if there is no such release, or if ``version`` has no patch number.
     """
@@ -177,7 +177,8 @@ def _check_quota(member: MemberEvidence, config: MemberConfig) -> list[Finding]:
     usage = f"the db uses {db.total_size // _MIB} MiB of its {config.quota // _MIB} MiB quota ({origin})"
     if db.total_size >= config.quota:
         text = (
-            f"{usage}, so etcd will raise NOSPACE at the first write and reject writes; raise the quota or defragment"
+            f"{usage}, so etcd will raise NOSPACE on the next write and then reject writes; increase the quota "
+            "or defragment"
         )
         return [Finding(code="quota-exceeded", level="danger", subject=member.name, text=text)]
     return [Finding(code="quota-nearly-full", level="warning", subject=member.name, text=f"{usage} and is nearly full")]
@@ -195,7 +196,7 @@ def _check_bootstrap(member: MemberEvidence, config: MemberConfig, survey: Surve
     origin = origins[-1] if origins else "etcd's default"
     peers = "on its own" if alone else "with any other empty member"
     text = (
-        f"if started, this member would bootstrap a new cluster {peers}: {config.data_dir} is empty and "
-        f"initial-cluster-state is 'new' ({origin}); the existing data is on {', '.join(others)}"
+        f"if started, this member would bootstrap a new cluster {peers}, because {config.data_dir} is empty and "
+        f"initial-cluster-state is 'new' ({origin}). The existing data is on {', '.join(others)}"
     )
     return [Finding(code="would-bootstrap", level="danger" if alone else "warning", subject=member.name, text=text)]

@@ -61,7 +61,7 @@ class _LiveCluster:
 
     @property
     def recorded_restore(self) -> int:
-        """The revision from which requorum rebuilt this cluster, or 0 if any serving member has no record of it."""
+        """The revision from which requorum rebuilt this cluster, or 0 unless every serving member recorded the rebuild."""
         clusters = {status.cluster_id for status in self.statuses} - {0}
         runs_by_member = [member.leftovers.runs if member.leftovers else () for member in self.members]
         return min(
@@ -135,22 +135,26 @@ def _is_from_other_cluster(member: MemberEvidence, running: _LiveCluster) -> boo
 def _check_divergence(
     survey: Survey, member: MemberEvidence, running: _LiveCluster, writes_since_restore: int = 0
 ) -> DiskAhead | None:
-    """Detect a disk that appears to lag but has writes that the live cluster lost by reverting to older data."""
+    """Detect a disk that seems to be behind the live cluster but has writes that the cluster lacks.
+
+    This can happen if the cluster was reverted to older data and then kept running.
+    """
     writes = max_unique_writes(member, survey.untied)
     if not writes:
         return None
     writes = max(writes, writes_since_restore)
     detail = (
-        f"has {format_max_writes(writes)} that the live cluster ({running.names}) lacks; the cluster kept "
-        "running after being reverted or restored to an older state"
+        f"has {format_max_writes(writes)} that the live cluster ({running.names}) lacks; the cluster was "
+        "reverted or restored to an older state and continued from there"
     )
     return DiskAhead(code="disk ahead", text=f"{member.name}'s disk {detail}", detail=f"the disk {detail}")
 
 
 def _count_writes_since_restore(member: MemberEvidence, running: _LiveCluster) -> int:
-    """Return an upper bound on the disk's writes after the revision at which the live cluster was restored.
+    """Return an upper bound on the number of writes that the member's disk has beyond the restore point.
 
-    Return 0 if none of those writes is committed.
+    The restore point is the revision at which the live cluster was restored. Return 0 if none of those writes is
+    committed.
     """
     restore_revision, db = running.restored_at, member.sound_db
     if not (restore_revision and member.wal and db):
@@ -159,7 +163,10 @@ def _count_writes_since_restore(member: MemberEvidence, running: _LiveCluster) -
 
 
 def _committed_revision(member: MemberEvidence, db: DbEvidence) -> int:
-    """Return the db's revision, plus its committed but unapplied writes if the WAL replay counted them exactly."""
+    """Return the revision that the db would reach after applying the writes known to be committed.
+
+    If the WAL replay did not count those writes exactly, return the db's current revision.
+    """
     if member.replay is None or member.replay.doubts:
         return db.revision
     return db.revision + count(within(member.replay.writes, 0, known_commit(member)))
@@ -177,9 +184,8 @@ def _check_other_cluster(member: MemberEvidence, running: _LiveCluster, writes_s
             member,
             "disk may be ahead",
             (
-                f"the disk may have {format_max_writes(writes_since_restore)} that the live "
-                "cluster lacks; that cluster was restored at "
-                f"revision {running.restored_at}"
+                f"the disk may have {format_max_writes(writes_since_restore)} that the live cluster lacks; the "
+                f"live cluster was restored at revision {running.restored_at}"
             )
             + ("" if running.recorded_restore else " or later (the exact revision is unknown)"),
         )
@@ -189,8 +195,9 @@ def _check_other_cluster(member: MemberEvidence, running: _LiveCluster, writes_s
     return _possibly_ahead(
         member,
         "disk may be ahead",
-        f"the disk belongs to another cluster{id_note} and is at revision {revision}, but the live cluster is only "
-        f"at {running.revision} and may have been restored from older data or bootstrapped separately",
+        f"the disk belongs to another cluster{id_note} and is at revision {revision}, but the live cluster is "
+        f"only at {running.revision}. The live cluster may have been restored from older data or bootstrapped "
+        "separately",
     )
 
 
@@ -201,14 +208,17 @@ def _exact_revision(member: MemberEvidence) -> int:
 
 
 def _check_forced_fork(member: MemberEvidence, running: _LiveCluster, forks: Sequence[int]) -> DiskAhead | None:
-    """Detect ``--force-new-cluster``: the member's WAL has diverged and lists more voters than the live cluster has."""
+    """Check whether the live cluster may have been started with ``--force-new-cluster``.
+
+    This is suspected if the stopped member's WAL has diverged and lists more voters than the live cluster has members.
+    """
     wal, live_size = member.wal, max(len(status.members) for status in running.statuses)
     if not (forks and wal and wal.voter_sets and len(wal.voter_sets[-1].voters) > live_size > 0):
         return None
     text = (
         f"the live {len(running.ids)}-member cluster ({running.names}) may have been started with "
-        f"--force-new-cluster: {member.name}'s WAL lists more members and diverges at entry {min(forks)}, with "
-        f"at most {format_count(_max_writes_from(member, min(forks)), 'write')} from that entry on"
+        f"--force-new-cluster: {member.name}'s WAL lists more members and diverges at entry {min(forks)}. That "
+        f"WAL has at most {format_count(_max_writes_from(member, min(forks)), 'write')} from that entry on"
     )
     return DiskAhead(code="forced", text=text, detail=text)
 
@@ -223,14 +233,14 @@ def _check_commit(member: MemberEvidence, running: _LiveCluster, forks: Sequence
     entries = f"entries {first} to {committed}" if committed > first else f"entry {committed}"
     return DiskAhead(
         code="disk ahead",
-        text=f"{member.name} is ahead of the live cluster ({running.names}), which has lost committed {entries} "
-        f"(at most {format_count(_max_writes_from(member, first), 'write')})",
+        text=f"{member.name} is ahead of the live cluster ({running.names}): the cluster has lost committed "
+        f"{entries} (at most {format_count(_max_writes_from(member, first), 'write')})",
         detail=f"the disk records entry {committed} as committed, but the live cluster lacks entry {first}",
     )
 
 
 def _check_revision(member: MemberEvidence, running: _LiveCluster) -> DiskAhead | None:
-    """Detect a trusted db that is further ahead of the live cluster than in-flight writes can explain."""
+    """Detect a trusted db that is more than ``MAX_IN_FLIGHT`` revisions ahead of the live cluster."""
     db = member.sound_db
     if db is None or db.revision <= running.revision + MAX_IN_FLIGHT:
         return None
@@ -257,9 +267,10 @@ def _describe_higher_revision(revision: int, running: _LiveCluster) -> str:
 
 
 def _check_weak_evidence(member: MemberEvidence, running: _LiveCluster, forks: Sequence[int]) -> DiskAhead | None:
-    """Check whether a stopped member records a higher index or revision than the live cluster, even in a damaged file.
+    """Check whether a stopped member's disk shows a higher index or revision than the live cluster has.
 
-    A running member is skipped, because it may have received writes after the other members were queried.
+    Values from damaged files count too. A running member is skipped, because it may have received writes after the
+    other members were queried.
     """
     if is_running(member):
         return None
@@ -285,10 +296,10 @@ def _check_weak_evidence(member: MemberEvidence, running: _LiveCluster, forks: S
 
 
 def _in_running_wal(member: MemberEvidence, index: int, running: _LiveCluster) -> bool:
-    """Return whether the live cluster's most up-to-date WAL has the member's entry ``index``, with the same term.
+    """Return whether entry ``index`` has the same term in the member's WAL and the live cluster's most up-to-date WAL.
 
-    Followers learn of a commit after the leader does. A leader that has just crashed can therefore have a higher commit
-    index than they report, even though they have all of its committed entries.
+    Followers learn of a commit after the leader does. Just after a leader crashes, its followers may therefore report a
+    lower commit index, even though they have every entry that it committed.
     """
     newest = max(running.wals, key=lambda wal: wal.last, default=None)
     if newest is None or member.wal is None:
@@ -302,8 +313,10 @@ def _in_running_wal(member: MemberEvidence, index: int, running: _LiveCluster) -
 def _check_membership(member: MemberEvidence, running: _LiveCluster) -> DiskAhead | None:
     """Check whether the live cluster may have split off from this member's cluster.
 
-    A split is suspected if the live cluster lacks this member and has at most half of the voters listed in the member's
-    WAL.
+    A split is suspected if both of these are true:
+
+    - This member is a voter according to its WAL, but is not in the live cluster.
+    - At most half of the voters listed in that WAL are in the live cluster.
     """
     wal, live_ids = member.wal, running.ids
     if is_running(member) or wal is None or not live_ids or not wal.voter_sets:

@@ -62,18 +62,19 @@ def upgrade_findings(survey: Survey, members: Sequence[MemberEvidence]) -> list[
             )
             if data_version == "3.5":
                 text += (
-                    "; etcd 3.6 does not start if the v2 store still has data, and members removed under 3.5 "
-                    "releases before 3.5.26 may reappear (etcd#20967)"
+                    "; etcd 3.6 does not start if the v2 store still has data. Members that were removed on a "
+                    "3.5 release older than 3.5.26 may reappear (etcd#20967)"
                 )
             findings.append(Finding(code="minor-upgrade", level="warning", subject=member.name, text=text))
     return findings
 
 
 def refusal(survey: Survey, members: Sequence[MemberEvidence], *, as_is: bool) -> tuple[str, str]:
-    """Return the message and hint for refusing incompatible etcd binaries, or two empty strings if they are compatible.
+    """Return an error message and a hint if the etcd binaries are incompatible with the data, or else two empty
+    strings.
 
-    Binaries must match the minor version that wrote the data, or be one minor version newer. For a rebuild (``as_is``
-    is false), at least one member must have matching binaries.
+    Binaries must have the minor version that wrote the data, or the next minor version. For a rebuild (``as_is`` is
+    false), at least one member must have binaries of the minor version that wrote the data.
     """
     data_version = data_minor(members)
     usable = [member for member in members if member.layout and not member.layout.obstacle]

@@ -65,7 +65,7 @@ def choose_cluster(
         findings.append(Finding(code="other-cluster", level="danger", subject=name, text=text))
     if len(leading) > 1:
         ids = join_names(f"{cluster_id:x}" for cluster_id in leading)
-        reason = f"the disks belong to different clusters, and {ids} are tied for the most disks"
+        reason = f"the disks belong to different clusters, and clusters {ids} are tied for the most disks"
         return leading[0], Reason("equal", reason), tuple(leading[1:])
     if ahead := _minority_member_ahead(survey, members, leading[0]):
         origin = (
@@ -74,9 +74,9 @@ def choose_cluster(
             else "which has no WAL and lists different members"
         )
         reason = (
-            f"the disks belong to different clusters: most belong to {leading[0]:x}, but {ahead.name}'s disk "
-            f"({origin}) may have newer data, up to revision {highest_revision(ahead)}; check whether a backup "
-            "was restored or the cluster was re-bootstrapped"
+            f"the disks belong to different clusters: most belong to cluster {leading[0]:x}, but {ahead.name}'s "
+            f"disk ({origin}) may have newer data, up to revision {highest_revision(ahead)}; check whether a "
+            "backup was restored or the cluster was re-bootstrapped"
         )
         return leading[0], Reason("minority ahead", reason), (cluster_id_of(ahead),) if cluster_id_of(ahead) else ()
     if leading[0] in lone_clusters and expected > 1:
@@ -158,7 +158,10 @@ def _was_restored(member: MemberEvidence) -> bool:
 
 
 def _peer_urls(member: MemberEvidence, cluster: int) -> set[str]:
-    """Return the member's configured peer URLs, plus all peer URLs in its db if its disk belongs to ``cluster``."""
+    """Return the member's configured peer URLs.
+
+    If the member's disk belongs to ``cluster``, also include the peer URLs of every member listed in its db.
+    """
     urls = set(member.known_config.peer_urls) if member.known_config else set()
     if cluster_id_of(member) == cluster and member.readable_db:
         urls |= {url for peer in member.readable_db.peers for url in peer.peer_urls}
@@ -166,7 +169,10 @@ def _peer_urls(member: MemberEvidence, cluster: int) -> set[str]:
 
 
 def _certain_revision(member: MemberEvidence) -> int:
-    """Return the revision that the member's disk is certain to reach, from its db or from an exact WAL replay."""
+    """Return the highest revision confirmed by the member's db or by an exact replay of its WAL.
+
+    Return 0 if the member has no intact db.
+    """
     db, replay = member.sound_db, member.replay
     if db is None:
         return 0
@@ -180,7 +186,7 @@ def _configured_size(member: MemberEvidence) -> int:
 
 
 def _was_always_alone(wal: LogEvidence) -> bool:
-    """Return whether the WAL shows only a one-member cluster, consisting of the member that wrote the WAL."""
+    """Return whether the member that wrote this WAL was the cluster's only member throughout the WAL."""
     return bool(wal.voter_sets) and all(
         len(voter_set.voters) == 1 and not voter_set.learners and wal.member_id in voter_set.voters
         for voter_set in wal.voter_sets

@@ -39,21 +39,24 @@ class DbChecks:
 
     @property
     def unbounded(self) -> Doubt | None:
-        """The reason why a member whose db failed a check may have acknowledged writes that the others lack, or None."""
+        """The reason why the loss cannot be bounded, or None.
+
+        A member whose db failed a check may have acknowledged writes that the other members lack.
+        """
         for name, reason in self.restored_alone.items():
             return Reason("restored-alone", f"{name}: {reason}")
         if self.restored_and_joined:
             # A conditional write may have succeeded on this member only, and every Kubernetes write is conditional.
             return Reason(
                 "restored-member-joined",
-                f"{join_names(self.restored_and_joined)} ran in the cluster on copied or restored data, and may have "
-                "acknowledged writes that the other members lack",
+                f"{join_names(self.restored_and_joined)} used copied or restored data while running in the "
+                "cluster, and may have acknowledged writes that the other members lack",
             )
         if self.forced:
             return Reason(
                 "forced-member",
                 f"{join_names(self.forced)} removed all other members (possibly with `--force-new-cluster`), "
-                "and may since have acknowledged writes that the WAL does not show",
+                "and may have acknowledged later writes that the WAL does not show",
             )
         return None
 
@@ -94,13 +97,13 @@ def check_dbs(
         elif alignment is not None and alignment.kind == "moved":
             direction = "behind" if db.consistent_index < alignment.index else "ahead of"
             unstartable[member.name] = (
-                f"the db's consistent index {db.consistent_index} is {direction} its data, which ends at entry "
-                f"{alignment.index} ({alignment.why})"
+                f"the db's consistent index {db.consistent_index} is {direction} its data: the data actually "
+                f"ends at entry {alignment.index} ({alignment.why})"
             )
         elif alignment is not None and alignment.kind == "unclear":
             unstartable[member.name] = (
-                f"the db's consistent index {db.consistent_index} does not match its data, which ends at entry "
-                f"{alignment.index} or at a later entry that wrote the same values ({alignment.why})"
+                f"the db's consistent index {db.consistent_index} does not match its data; the data ends either "
+                f"at entry {alignment.index} or at a later entry that wrote the same values ({alignment.why})"
             )
         elif not (alignment is not None and alignment.kind in ("records", "start")):
             reason = _check_index_beyond_wals(member, db, members)
@@ -154,10 +157,11 @@ def check_dbs(
 
 
 def _was_forced(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
-    """Return whether a member without a complete WAL appears to have run with ``--force-new-cluster``.
+    """Return whether the member lacks a complete WAL and appears to have run with ``--force-new-cluster``.
 
-    This is suspected if its db lists a voter as removed while the other members' most up-to-date WAL still includes
-    that voter. The member's last acknowledged writes are then unknown, because a db is flushed only periodically.
+    The evidence is a peer that this member's db lists as removed, but that is still a voter in the most up-to-date WAL
+    among the other members. A db is flushed only periodically, so without a complete WAL the member's last acknowledged
+    writes are unknown.
     """
     db, wal = member.readable_db, member.wal
     others = [other.wal for other in members if other is not member and other.wal]
@@ -168,9 +172,10 @@ def _was_forced(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bo
 
 
 def _joined_after_restore(member: MemberEvidence, members: Sequence[MemberEvidence], reason: str) -> bool:
-    """Return whether a member received raft entries while running on a restored or copied db that its peers lacked.
+    """Return whether a member received raft entries after it was started on a restored or copied db.
 
-    Bootstrap entries are ignored, because they are not client writes.
+    This applies only if its peers did not have the same db. Bootstrap entries are ignored, because they are not client
+    writes.
     """
     wal, db = member.wal, member.sound_db
     if wal:
@@ -208,8 +213,8 @@ def _check_restored_alone(
         )
     if others_empty:
         return (
-            "the db was restored from a snapshot, but the other members started with empty data dirs and their "
-            "dbs still contain no keys"
+            "the db was restored from a snapshot, but the other members started with empty data dirs and still "
+            "have no keys in their dbs"
         )
     names = {other.name for other in others}
     for comparison in compared:
@@ -222,8 +227,8 @@ def _check_restored_alone(
             and own_values[0] not in other_values
         ):
             return (
-                "the db was restored from a snapshot, but the other members started with empty data dirs and "
-                f"have different records up to revision {comparison.records_up_to}"
+                "the db was restored from a snapshot, but the other members started with empty data dirs; "
+                f"their records up to revision {comparison.records_up_to} do not match this db"
             )
     return ""
 
@@ -235,7 +240,7 @@ def _unbumped_revision(member: MemberEvidence) -> int:
 
 
 def _is_redundant(name: str, db: DbEvidence, compared: Sequence[Comparison], others: Collection[str]) -> bool:
-    """Return whether one of ``others`` has the same records as ``db`` up to that db's revision."""
+    """Return whether any member in ``others`` has the same records as ``db``, up to ``db.revision``."""
     for comparison in compared:
         values = {result.member: result.value for result in comparison.stands}
         if name in values and comparison.records_up_to == db.revision:
@@ -257,8 +262,8 @@ def describe_separate_restore(wal: LogEvidence | Unknown, others: Sequence[LogEv
         for other in others
     ):
         return (
-            f"the member was restored from a snapshot at entry {wal.restored_at}, but other members' WALs start "
-            "from an empty store"
+            f"the member was restored from a snapshot at entry {wal.restored_at}, but other members' WALs show "
+            "that they started with no data"
         )
     return ""
 
@@ -269,14 +274,17 @@ def _check_separate_restore(member: MemberEvidence, members: Sequence[MemberEvid
     if member.wal or not member_restore_revision(member, count_bootstrap_entries(members)):
         return describe_separate_restore(member.log, others)
     if any(other.restored_at == 0 for other in others):
-        return "the member was restored from a snapshot, but other members' WALs start from an empty store"
+        return "the member was restored from a snapshot, but other members' WALs show that they started with no data"
     return ""
 
 
 def _check_index_beyond_wals(member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence]) -> str:
     """Return a message if the db's consistent index is implausibly high, or else an empty string.
 
-    The index is implausible if it is past the end of every WAL although another member reaches the db's revision.
+    The index is implausible if both of the following are true:
+
+    - It is past the end of every WAL.
+    - Another member reaches the db's revision at an index that is not past the end of every WAL.
     """
     ends = [max(other.wal.end_index, other.wal.commit) for other in members if other.wal]
     if not ends or db.consistent_index <= max(ends):
@@ -294,8 +302,8 @@ def _check_index_beyond_wals(member: MemberEvidence, db: DbEvidence, members: Se
     if not revisions or db.revision > max(revisions):
         return ""
     return (
-        f"the db's consistent index {db.consistent_index} is past the end of every WAL (entry {max(ends)}), "
-        f"but its revision {db.revision} is not ahead of the other members"
+        f"the db's consistent index {db.consistent_index} is past the end of every WAL (highest entry: "
+        f"{max(ends)}), but another member reaches at least this db's revision ({db.revision})"
     )
 
 
@@ -388,7 +396,7 @@ def _compaction_outliers(members: Sequence[MemberEvidence]) -> list[tuple[str, s
         if any(_compactions_conflict(db, other, wal_compactions, wals) for other in others):
             revision = others[0].compact_revision
             outliers.append(
-                (name, f"the db's compact revision is {db.compact_revision}, but other members have {revision}")
+                (name, f"the db's compact revision is {db.compact_revision}, but it is {revision} on other members")
             )
     return outliers
 
@@ -456,9 +464,10 @@ def _metadata_outliers(members: Sequence[MemberEvidence]) -> list[tuple[str, str
 
 
 def _lists_extra_members(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
-    """Return whether the db is ahead of every WAL and lists all members of the most up-to-date WAL, plus others.
+    """Return whether the db is ahead of every WAL and lists extra members.
 
-    This happens if wiping or reverting disks destroyed the entries that added the extra members.
+    The db's member list must be a strict superset of the list in the most up-to-date WAL. This happens if the entries
+    that added the extra members were lost when disks were wiped or reverted.
     """
     wals = [other.wal for other in members if other.wal and other.wal.voter_sets]
     if member.readable_db is None or not wals:

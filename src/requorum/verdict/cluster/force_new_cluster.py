@@ -44,7 +44,7 @@ def find_forced_split(member: MemberEvidence, others: Iterable[MemberEvidence]) 
         removed = "the other voter" if len(former_voters) == 2 else f"the other {len(former_voters) - 1} voters at once"
         return ForcedSplit(
             former_voters=former_voters,
-            description=f"removed {removed} at entry {index}, as `--force-new-cluster` does",
+            description=f"removed {removed} at entry {index}, which is what `--force-new-cluster` does",
             index=index,
         )
     first_set = wal.voter_sets[0]
@@ -59,7 +59,7 @@ def find_forced_split(member: MemberEvidence, others: Iterable[MemberEvidence]) 
                 and len(voters) > 1
                 and other_wal.last_index < first_set.index
             ):
-                since = f"since before its oldest WAL entry ({first_set.index})"
+                since = f"since before entry {first_set.index} (the oldest in its WAL)"
                 return ForcedSplit(
                     former_voters=voters,
                     description=f"has been the only voter {since}, but {other.name} has no record of that change",
@@ -70,11 +70,11 @@ def find_forced_split(member: MemberEvidence, others: Iterable[MemberEvidence]) 
 def find_forced_removals(wal: LogEvidence) -> tuple[int, tuple[int, ...]]:
     """Find the member removals that ``--force-new-cluster`` appended to a WAL.
 
-    Return the index of the first removal and the former voters' IDs, or (0, ()) if there are none.
+    Return the index of the first removal and the former voters' IDs, or (0, ()) if there are no such removals.
 
-    The flag removes all other voters in consecutive entries at the end of a term. Learners may remain. Manual removals
-    look the same only if the remaining member is restarted before any further write. See restartAsStandaloneNode and
-    createConfChangeEnts in etcd's etcdserver/raft.go.
+    The flag removes all other voters in consecutive entries at the end of a term. Learners may remain. Removing members
+    manually can leave the same pattern, but only if the last voter is restarted before the next write. See
+    restartAsStandaloneNode and createConfChangeEnts in etcd's etcdserver/raft.go.
     """
     sets = wal.voter_sets
     if len(sets) < 2 or sets[-1].voters != (wal.member_id,):
@@ -95,9 +95,10 @@ def find_forced_removals(wal: LogEvidence) -> tuple[int, tuple[int, ...]]:
 def voters_with_complete_wals(
     members: Iterable[MemberEvidence], voters: Sequence[int], initial_members: Iterable[int]
 ) -> set[int]:
-    """Return the IDs of the ``voters`` whose WALs show everything that they ever acknowledged.
+    """Return the IDs of the ``voters`` whose WALs account for every entry that the voter acknowledged.
 
-    Such a WAL was read to the end, and was not re-created, restored separately or truncated by ``--force-new-cluster``.
+    A WAL qualifies only if it was read to the end. It must not have been re-created, restored separately from the other
+    members, or truncated by ``--force-new-cluster``.
     """
     initial_ids = set(initial_members)
     members = tuple(members)
@@ -121,7 +122,10 @@ def initial_member_ids(members: Iterable[MemberEvidence]) -> set[int]:
 
 
 def _continues_after_split(member: MemberEvidence, split: ForcedSplit, head: MemberEvidence) -> bool:
-    """Return whether ``member`` is a former voter that has entries from ``split.index`` on that ``head`` lacks."""
+    """Return whether ``member`` is a former voter with entries that are missing from the WAL of ``head``.
+
+    Only entries at or after ``split.index`` count.
+    """
     wal, head_wal = member.wal, head.wal
     if wal is None or head_wal is None or wal.member_id not in split.former_voters:
         return False
@@ -164,8 +168,8 @@ def check_forced_head(cluster: ClusterView, members: Sequence[MemberEvidence]) -
     if len(split.former_voters) - len(lacking) < majority(len(split.former_voters)):
         return Reason(
             "forced-member",
-            f"{head.name} {split.description}; some former voters lost an unknown amount of data: a quorum once "
-            f"had entry {committed}, but it is now missing from the WAL on {join_names(lacking)}",
+            f"{head.name} {split.description}; some former voters lost an unknown amount of data: entry "
+            f"{committed} was stored by a quorum, but is now missing from the WAL on {join_names(lacking)}",
         )
     complete = voters_with_complete_wals(others, split.former_voters, initial_member_ids(members))
     ahead = [member for member in others if split.index and _continues_after_split(member, split, head)]
@@ -174,7 +178,7 @@ def check_forced_head(cluster: ClusterView, members: Sequence[MemberEvidence]) -
         return Reason(
             "forced-member",
             f"{head.name} {split.description}; {head.name} then became leader without a quorum of the former "
-            "voters, and never received the newer entries on "
+            "voters. It never received the newer entries stored on "
             f"{join_names(sorted(member.name for member in ahead))}",
         )
     required = read_quorum(len(split.former_voters))
@@ -182,8 +186,8 @@ def check_forced_head(cluster: ClusterView, members: Sequence[MemberEvidence]) -
         return None
     return Reason(
         "forced-member",
-        f"{head.name} {split.description}; this may have discarded acknowledged writes, and too few former "
-        f"voters have a complete WAL to rule that out ({len(complete)} found, {required} needed)",
+        f"{head.name} {split.description}; this may have discarded acknowledged writes, and there are too few "
+        f"complete WALs from former voters to rule that out ({len(complete)} found, {required} needed)",
     )
 
 
@@ -199,8 +203,8 @@ def describe_forced_live_member(stopped: Sequence[MemberEvidence], serving: Sequ
         others = [other for other in stopped if other.wal is None or other.wal.member_id in split.former_voters]
         if others:
             return (
-                f"{member.name} is serving alone and may have been forcibly split from the cluster: it "
-                f"{split.description}; {join_names(other.name for other in others)} may have writes that "
-                f"{member.name} lacks"
+                f"{member.name} is serving alone and may have been forcibly split from the cluster: "
+                f"{member.name} {split.description}; {join_names(other.name for other in others)} may have "
+                f"writes that {member.name} lacks"
             )
     return ""

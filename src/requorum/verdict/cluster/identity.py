@@ -14,12 +14,12 @@ from requorum.verdict.model import Finding
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Identities:
-    """The members whose disk, ID or address is duplicated or has changed, by name.
+    """Duplicate disks, duplicate member IDs and changed peer URLs. Members are identified by name.
 
-    - ``same_disk``: members that use another member's files, each with that member's name.
+    - ``same_disk``: maps a member to the other member whose files it uses.
     - ``copies``: members whose disk has another member's ID, each with an explanation. They must never be started.
     - ``extra_copies``: the copies that the quorum proof ignores, because it uses at most one disk per member ID.
-    - ``moved``: members whose configured peer URLs differ from the registered ones, each with the registered URLs.
+    - ``moved``: maps a member to its registered peer URLs, if they differ from the configured ones.
     """
 
     same_disk: dict[str, str]
@@ -84,9 +84,10 @@ def _normalize_peer(peer: Peer) -> Peer:
 
 
 def _find_shared_disks(members: Sequence[MemberEvidence], findings: list[Finding]) -> dict[str, str]:
-    """Map the name of each member that uses another member's files to the owner's name, and append a finding.
+    """Find the members that use another member's files, and append a finding for each.
 
-    The owner is the member whose ID is stored in the files.
+    Return a map from each such member's name to the name of the files' owner. The owner is the member whose ID is
+    stored in the files.
     """
     same_disk: dict[str, str] = {}
     file_owners: dict[str, MemberEvidence] = {}
@@ -108,7 +109,10 @@ def _find_shared_disks(members: Sequence[MemberEvidence], findings: list[Finding
 
 
 def _owns_disk(member: MemberEvidence, peers: dict[int, Peer]) -> bool:
-    """Return whether the member is configured with a peer URL that is registered for the member ID on its disk."""
+    """Return whether the member ID in the WAL belongs to this member.
+
+    It does if the member list's entry for that ID includes one of this member's configured peer URLs.
+    """
     peer = peers.get(member.wal.member_id) if member.wal else None
     return (
         member.known_config is not None
@@ -122,8 +126,9 @@ def _find_copies(
 ) -> tuple[dict[str, str], frozenset[str]]:
     """Find the disks that have another member's ID, and append a finding for each.
 
-    Return an explanation for each such member, and the names of those to ignore when counting a quorum. Only the disk
-    of the ID's owner is counted. If the owner is unknown, the disk with the most up-to-date WAL is counted instead.
+    Return an explanation for each affected member, and the names of the members to ignore when counting a quorum. If
+    several disks share an ID, only the member that the ID belongs to is counted. If that member is unknown, the one
+    with the most up-to-date WAL is counted.
     """
     holders: dict[tuple[int, int], list[MemberEvidence]] = defaultdict(list)
     for member in members:

@@ -103,9 +103,9 @@ def is_unchanged(member: MemberEvidence, record: ShutdownRecord) -> bool:
 
 
 def describe_mismatch(member: MemberEvidence, record: ShutdownRecord) -> str:
-    """Describe how the member contradicts the shutdown record.
+    """Describe how the member's state conflicts with the state recorded at shutdown.
 
-    Return an empty string if it is unchanged, or if etcd has only advanced from the recorded state.
+    Return an empty string if the member is unchanged, or has only advanced from the recorded state.
     """
     recorded, status, wal, db = record.disk(member.name), member.status, member.wal, member.readable_db
     if recorded is None or not member.reachable:
@@ -127,7 +127,7 @@ def describe_mismatch(member: MemberEvidence, record: ShutdownRecord) -> str:
     if wal.last_term < recorded.term and wal.last_index >= recorded.index:
         return f"the WAL ends in term {wal.last_term}, but ended in term {recorded.term} at shutdown"
     if wal.last < (recorded.term, recorded.index) or wal.last_index < recorded.commit:
-        return f"the WAL ends at entry {wal.last_index}, but ended at entry {recorded.index} at shutdown"
+        return f"the WAL ends at entry {wal.last_index}, but at shutdown it ended at entry {recorded.index}"
     if db.revision < recorded.revision:
         return f"the db is at revision {db.revision}, but was at revision {recorded.revision} at shutdown"
     return "" if recorded.damaged else _describe_damage(wal, db)
@@ -160,8 +160,8 @@ def swapped_disks_hint(survey: Survey) -> str:
         return ""
     swaps = ", ".join(f"{name} has {owner}'s disk" for name, owner in swapped.items())
     return (
-        f"disks were swapped ({swaps}); return each disk to its member, then try `requorum startup` before "
-        "resorting to a recovery"
+        f"disks were swapped ({swaps}); return each disk to its original member, then try `requorum startup` "
+        "before resorting to a recovery"
     )
 
 

@@ -133,7 +133,7 @@ def _build_view(
     ambiguous: Ambiguity | None,
     earlier_findings: Sequence[Finding],
 ) -> ClusterView:
-    """Build the view of the cluster along the timeline that ends with the WAL of ``head``."""
+    """Build a :class:`ClusterView` that treats the WAL of member ``head`` as the cluster's history."""
     findings = list(earlier_findings)
     counted = [member for member in cluster_members if head is None or is_on_timeline(member, head, survey.forks)]
     rivals = [member for member in cluster_members if member not in counted]
@@ -158,7 +158,7 @@ def _build_view(
             code="data-diverged",
             level="danger",
             subject=name,
-            text=f"the data differs from the majority's in {difference}",
+            text=f"this member's data differs from that of the majority in {difference}",
         )
         for name, difference in minority.items()
     ]
@@ -192,10 +192,10 @@ def _build_view(
 def _members_in_other_clusters(
     survey: Survey, cluster_members: Sequence[MemberEvidence], voters: Collection[int]
 ) -> dict[int, str]:
-    """Map the original ID to the name of each member whose disk now has another cluster's WAL.
+    """Find the members whose disks now have another cluster's WAL, and return their names by original member ID.
 
-    A manual snapshot restore leaves such a disk. The original ID is looked up by peer URL. A member with an unknown
-    configuration is assumed to be one of the voters whose disks are missing.
+    This happens after a manual snapshot restore. The original ID is looked up by peer URL. If a member's configuration
+    is unknown, the member is assumed to be one of the voters whose disks are missing.
     """
     peers = recorded_peers(cluster_members)
     clusters = {cluster_id_of(member) for member in cluster_members}
@@ -225,25 +225,27 @@ def _with_verified_dbs(members: Sequence[MemberEvidence]) -> list[MemberEvidence
 
 
 def _rolled_back_doubt(names: Sequence[str]) -> Doubt | None:
-    """Explain that the loss is unknown because the members in ``names`` have writes that the others lack.
+    """Return a Doubt stating that the members in ``names`` have writes that the other members lack.
 
-    Return None if ``names`` is empty.
+    In that case, more acknowledged writes may be missing. Return None if ``names`` is empty.
     """
     if not names:
         return None
     return Reason(
         "quorum-rolled-back",
         f"{join_names(names)} {'has' if len(names) == 1 else 'have'} writes that the other members lack; the "
-        "others kept running on reverted or restored disks, so more acknowledged writes may be missing",
+        "others kept running after their disks were reverted or restored, so more acknowledged writes may be "
+        "missing",
     )
 
 
 def _divergence_doubt(
     compared: Sequence[Comparison], minority: Sequence[str], counted: Sequence[MemberEvidence]
 ) -> Doubt | None:
-    """Return why the loss is unknown if members applied the same WAL with different results, or None.
+    """Check whether members applied the same WAL but got different results (see etcd#13766 and etcd#17780).
 
-    See etcd#13766 and etcd#17780. Differences caused only by later damage to a db are ignored.
+    If so, the loss cannot be determined, and the reason is returned. Otherwise, the result is None. Differences caused
+    only by later damage to a db are ignored.
     """
     verified = {member.name for member in counted if member.readable_db and member.readable_db.of_its_log}
     for comparison in compared:
@@ -255,8 +257,8 @@ def _divergence_doubt(
         if names:
             return Reason(
                 "data-diverged",
-                f"{join_names(names)} may have acknowledged writes that the other members lack: applying the "
-                f"same WAL gave different results for {comparison.what}",
+                f"{join_names(names)} may have acknowledged writes that the other members lack: the members "
+                f"applied the same WAL but disagree on {comparison.what}",
             )
     return None
 
@@ -266,8 +268,8 @@ def _unsurveyed_voters(
 ) -> tuple[str, ...]:
     """Return the voters that match no surveyed host, by name if it is known and otherwise by hexadecimal ID.
 
-    Only the host must be known, so that etcd can be fenced there. Its disk need not be usable. For an initial member
-    whose disk was wiped, the ID is derived from the host's peer URLs and the cluster token.
+    A voter counts as surveyed even if its disk is unusable, because knowing the host is enough to fence etcd. If an
+    initial member's disk was wiped, its ID is derived from the host's peer URLs and the cluster token.
     """
     if not sets:
         return ()

@@ -13,9 +13,10 @@ from requorum.verdict.model import Finding
 def resolve_membership(
     counted: Sequence[MemberEvidence], head: MemberEvidence | None, wal_checks: WalChecks, findings: list[Finding]
 ) -> tuple[list[MemberEvidence], tuple[VoterSet, ...]]:
-    """Return the members that were not removed, and every voter set from the lowest known commit index on.
+    """Return the members that were not removed, and the voter sets to consider.
 
-    Append a finding to ``findings`` for each removed member and each learner.
+    These are the sets that were in effect at or after the lowest known commit index. Append a finding to ``findings``
+    for each removed member and each learner.
     """
     wals = {member.name: member.wal for member in counted if member.wal and member.wal.voter_sets}
     live_set = _live_voter_set(counted)
@@ -89,7 +90,10 @@ def _was_ever_member(peer_id: int, counted: Sequence[MemberEvidence]) -> bool:
 
 
 def _earlier_voter_sets(wals: Sequence[LogEvidence], applicable: Sequence[VoterSet]) -> list[VoterSet]:
-    """Return the voter sets older than ``applicable`` that a member with an outdated commit index would start with."""
+    """Return the voter sets that predate ``applicable`` but could still take effect.
+
+    A member would start with one of these sets if its commit index is out of date.
+    """
     # The most up-to-date WAL can lack these sets. Without a .snap file, its first voter set is taken from the db, whose
     # member list can be newer than its consistent index.
     by_voters: dict[tuple[int, ...], VoterSet] = {}
@@ -105,7 +109,7 @@ def _earlier_voter_sets(wals: Sequence[LogEvidence], applicable: Sequence[VoterS
 
 
 def _change_from_db(member: MemberEvidence) -> tuple[VoterSet, ...]:
-    """Use the db's member list to recover a voter change whose WAL entry is unreadable.
+    """Infer a change of voters from the db's member list, if the WAL entry for the change is unreadable.
 
     Return a tuple with the new voter set, or an empty tuple if there is no such change. Only entries after the WAL's
     last readable membership change are considered.

@@ -79,9 +79,10 @@ def check_wals(
     identities: Identities,
     in_other_cluster: Mapping[int, str],
 ) -> WalChecks:
-    """Find the WALs on the timeline of ``head`` that cannot be trusted to show which writes were acknowledged.
+    """Find the WALs that cannot be trusted to show which writes were acknowledged.
 
-    ``in_other_cluster`` maps member IDs to names for the members whose disks now have another cluster's WAL.
+    The check covers the members on the same timeline as ``head``. ``in_other_cluster`` has the names, keyed by member
+    ID, of the members whose disks now contain another cluster's WAL.
     """
     findings: list[Finding] = []
     excluded: dict[str, Exclusion] = {}
@@ -97,7 +98,7 @@ def check_wals(
                     code="wal-recreated",
                     level="warning",
                     subject=member.name,
-                    text=f"the WAL cannot prove which writes were acknowledged: {exclusion}",
+                    text=f"the WAL cannot be used to prove which writes were acknowledged: {exclusion}",
                 )
             )
         elif member.name in identities.extra_copies:
@@ -121,12 +122,12 @@ def check_wals(
                     code="disk-rolled-back",
                     level="danger",
                     subject=member.name,
-                    text=f"the WAL cannot prove which writes were acknowledged: {exclusion}",
+                    text=f"the WAL is not reliable evidence of which writes were acknowledged: {exclusion}",
                 )
             )
         elif longer_copy := _dir_with_longer_copy(member):  # the leftover checks report this finding
             exclusion = Reason(
-                "leftover-ahead", f"{longer_copy} has a longer copy of this member's WAL than the data dir"
+                "leftover-ahead", f"{longer_copy} has a longer copy of this member's WAL than the data dir does"
             )
         if exclusion:
             excluded[member.name] = exclusion
@@ -146,7 +147,7 @@ def check_wals(
     findings += [Finding(code="disk-rolled-back", level="danger", subject=name, text=text) for name in suspects]
     for name in suspects:
         excluded[name] = Reason(
-            "contradicts-quorum", "the WAL is inconsistent with the entries that a quorum must have had"
+            "contradicts-quorum", "the WAL is inconsistent with evidence of which entries reached a quorum"
         )
     return WalChecks(excluded=excluded, suspects=suspects, findings=tuple(findings))
 
@@ -161,14 +162,14 @@ def _check_recreated(
     if wal.blank and any(not other.blank and other.last_index > wal.last_index for other in others):
         return Reason(
             "re-bootstrapped",
-            "the disk may have been wiped and re-bootstrapped, since it has only bootstrap entries while other "
-            "members have more",
+            "the disk may have been wiped and re-bootstrapped: its WAL has only bootstrap entries, but other "
+            "members have later entries",
         )
     if wal.born_term > 1 and member_id(member) in initial_ids:
         return Reason(
             "rejoined",
-            "the member was wiped and rejoined under its old ID (it has been a member since bootstrap, but its "
-            f"WAL was created in term {wal.born_term})",
+            "the member was wiped and rejoined under its old ID (it is one of the initial members, but its WAL "
+            f"was not created until term {wal.born_term})",
         )
     return None
 
@@ -256,8 +257,8 @@ def _check_lost_commit(
     if torn and len(voters) - len(lacking_ids - {member_id(member) for member in torn}) >= majority(len(voters)):
         names = sorted(member.name for member in torn)
         return tuple(names), (
-            f"{premise} {_format_wals_end(names)} before that entry; this looks like a torn write, but may be "
-            "later damage that destroyed more entries"
+            f"{premise} {_format_wals_end(names)} before that entry; this looks like a torn write, but the "
+            "damage may have occurred later and destroyed more entries"
         )
     suspects = sorted(complete)
     if not suspects:
@@ -269,8 +270,8 @@ def _check_lost_commit(
     if others:
         return tuple(suspects), (
             f"{premise} {_format_wals_end(suspects)} earlier; the data on {join_names(others)} was re-created, "
-            f"truncated or restored; {join_names(suspects)} may have lost entries rather than lagged, and so "
-            "cannot prove which writes were acknowledged"
+            f"truncated or restored; {join_names(suspects)} may have lost entries instead of just lagging "
+            "behind, and so cannot prove which writes were acknowledged"
         )
     return tuple(suspects), (
         f"{premise} {_format_wals_end(suspects)} earlier; these disks were reverted to an older state or "
@@ -316,9 +317,9 @@ def _check_elections(
             continue
         return tuple(sorted(set(ineligible.values()) & {member.name for member in candidates})), (
             "a disk was wiped or reverted, and writes may have been acknowledged on two timelines: the leader "
-            f"of term {entries.term} needed votes from {join_names(sorted(ineligible.values()))}; those voters "
-            f"were ineligible: their WALs have a later term than {head.name}'s entry {previous.last} "
-            f"or were re-created in term {entries.term} or later"
+            f"of term {entries.term} needed votes from {join_names(sorted(ineligible.values()))}; they could "
+            f"not have cast valid votes, because their WALs have a later term than {head.name}'s entry "
+            f"{previous.last} or were re-created in term {entries.term} or later"
         )
     return (), ""
 

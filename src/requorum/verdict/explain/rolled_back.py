@@ -14,17 +14,19 @@ from requorum.verdict.model import Finding, RolledBackWrites, Source
 
 
 def writes_by_run(survey: Survey) -> dict[str, int]:
-    """Return the number of writes that each rolled-back run set aside, with -1 for an unknown number.
+    """Map each rolled-back run to the number of writes that its rollback set aside, or to -1 if that is unknown.
 
-    A run is omitted if its data was supplied to this survey as a snapshot, or was restored by a finished rebuild.
+    A run is omitted if the set-aside data was supplied to this survey as a snapshot, or if a finished rebuild restored
+    that data.
     """
     return _unrestored_writes(survey, [snapshot.path for snapshot in survey.snapshots if not snapshot.found])
 
 
 def writes_missing_from(survey: Survey, source: Source | None) -> tuple[RolledBackWrites, ...]:
-    """Return the writes that ``requorum rollback`` set aside and a rebuild from ``source`` would not restore.
+    """Return the rolled-back writes that a rebuild from ``source`` would not restore.
 
-    ``source`` is None if the cluster is restarted on its existing data instead.
+    These writes are in data that ``requorum rollback`` set aside. ``source`` is None if the cluster is restarted on its
+    existing data instead of being rebuilt.
     """
     lacking = _unrestored_writes(survey, [source.db] if source else [])
     for run in records_of(survey, source.db) if source else ():
@@ -93,8 +95,8 @@ def findings(survey: Survey) -> list[Finding]:
             code="writes-rolled-back",
             level="warning",
             subject="cluster",
-            text=f"the rollback of run {run} set aside {format_writes(count)} that no recovery source includes; "
-            f"to restore that data, run `requorum rollback {quote(run)} --undo`",
+            text=f"the rollback of run {run} set aside {format_writes(count)}. No recovery source includes that "
+            f"data; to restore it, run `requorum rollback {quote(run)} --undo`",
         )
         for run, count in writes_by_run(survey).items()
     ]

@@ -63,9 +63,10 @@ def summarize(survey: Survey, verdict: Verdict, named: Source | None = None) -> 
 
 
 def describe_tie(survey: Survey, verdict: Verdict) -> str:
-    """Name the other members that have a source with the same loss as the recommended one, or return an empty string.
+    """Return a note that lists the members whose data ties with the recommended source, or an empty string.
 
-    Equal upper bounds are not a tie, because the actual losses may differ.
+    Two sources tie if they have the same revision and the same predicted loss. Equal upper bounds are not enough,
+    because the actual losses may differ.
     """
     best = verdict.source
     if verdict.kind != model.REBUILD or best is None or not (best.loss.exact or best.loss.at_most == 0):
@@ -80,7 +81,7 @@ def describe_tie(survey: Survey, verdict: Verdict) -> str:
         and source.revision == best.revision
         and rolled_back.full_loss_text(survey, source) == rolled_back.full_loss_text(survey, best)
     }
-    return f"the same loss is predicted for the data on {join_names(sorted(tied))}" if tied else ""
+    return f"recovering from the data on {join_names(sorted(tied))} has the same predicted loss" if tied else ""
 
 
 def _summarize_recovery(

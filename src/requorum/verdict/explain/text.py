@@ -75,12 +75,12 @@ def explain_quorum_proof(proof: QuorumProof | None) -> tuple[str, ...]:
         scope = "write acknowledged on this timeline" if proof.elsewhere else "acknowledged write"
         lines.append(
             f"{proof.read} of {proof.voters} voters' WALs were read to the end, so every {scope} is in at least "
-            f"one of them, and the most up-to-date WAL has them all ({proof.assumption})"
+            f"one of them; the most up-to-date WAL has all of these writes ({proof.assumption})"
         )
     elif proof.voters:
         lines.append(
             f"{proof.read} of {proof.voters} voters' WALs were read to the end, but "
-            f"{format_needed(proof.needed)} to rule out additional writes on the other voters"
+            f"{format_needed(proof.needed)} to rule out acknowledged writes that only the other voters have"
         )
     if proof.may_surface:
         lines.append(
@@ -106,14 +106,14 @@ def explain_start(start: StartAsIs, proof: QuorumProof | None) -> tuple[str, ...
         *unproven,
         *(f"lost: {text}" for text in (proof.elsewhere if proof is not None else ())),
         (
-            "the members being started form a quorum in every raft configuration that may apply, and one of "
-            "them has the most up-to-date WAL"
+            "the members being started form a quorum in every raft configuration that could be in effect; one "
+            "of these members has the most up-to-date WAL"
         ),
         (
-            f"starting {', '.join(start.first)} first ensures that no leader is elected without the most up-to-date "
-            "member's vote"
+            f"starting {', '.join(start.first)} first ensures that any leader needs the vote of the most "
+            "up-to-date member"
         ),
-        f"revision after the start: at least {start.revision}",
+        f"the cluster will start at revision {start.revision} or later",
     )
 
 

@@ -150,8 +150,8 @@ def compute_baseline(survey: Survey, cluster: ClusterView, merged_wals: tuple[Me
     if head_wal and committed > last:
         unproven = rolled_back = Reason(
             "commit-ahead",
-            f"the disks were reverted or lost their last entries: they end at entry {last}, but {origin} shows "
-            f"that entry {committed} was committed",
+            f"the data on disk ends at entry {last}, but {origin} shows that entry {committed} was committed; "
+            "the disks were reverted or lost their last entries",
         )
     rolled_back = rolled_back or proof_gaps.check_commit_beyond_wals(cluster, best.index)
     ahead_of_repair = proof_gaps.check_db_ahead_of_repair(cluster, trusted_revision)
@@ -205,7 +205,7 @@ def _has_auth(member: MemberEvidence) -> bool:
 
 
 def state_after(replay: ReplayResult, db: DbEvidence, index: int) -> StoreState:
-    """Return the state of ``db`` after replaying up to entry ``index``, or to the end of the replay if that is earlier."""
+    """Return the state of ``db`` after entry ``index`` is replayed. If the replay ends sooner, return its final state."""
     if index >= replay.to_index:
         return StoreState(
             index=replay.to_index, revision=replay.revision, doubts=replay.doubts, min_revision=db.revision
@@ -219,10 +219,10 @@ def state_after(replay: ReplayResult, db: DbEvidence, index: int) -> StoreState:
 
 
 def last_matching_index(member: MemberEvidence, baseline: LossBaseline, to_index: int) -> int:
-    """Return the last index, at most ``to_index``, up to which the member's WAL matches the most up-to-date WAL.
+    """Return the last index at which the member's WAL matches the most up-to-date WAL, capped at ``to_index``.
 
-    If the two disagree on a term, or the member's WAL is longer, this is the last index at which both have the same
-    term.
+    The result is ``to_index`` unless the WALs disagree on a term, or the most up-to-date WAL ends before ``to_index``.
+    In those cases, it is the last index at which both have the same term.
     """
     wal, head_wal = member.wal, baseline.wal
     if head_wal is None or wal is None or wal is head_wal:
@@ -257,12 +257,12 @@ def count_writes_after(baseline: LossBaseline, index: int) -> tuple[int, tuple[s
     reasons = []
     if unreadable:
         reasons.append(
-            f"each entry that is unreadable on every disk is assumed to be one lost write ({unreadable} in total)"
+            f"if an entry cannot be read from any disk, it is assumed to be one lost write ({unreadable} in total)"
         )
     if count(possible_writes) > count(minus(later_entries, intact)):
         reasons.append(
-            "the number of writes after a damaged entry is an upper bound: some transactions, deletes and "
-            "lease operations may have changed no keys"
+            "the write count for entries that follow a damaged entry is an upper bound: some transactions, "
+            "deletes and lease operations may not have changed any keys"
         )
     return count(possible_writes) + count(baseline.unreadable_tails), tuple(reasons)
 
@@ -279,9 +279,12 @@ def _uncontradicted_entries(wal: LogEvidence, head_wal: LogEvidence) -> IndexSet
 
 
 def compute_loss(source: StoreState, shared_index: int, baseline: LossBaseline) -> Loss:
-    """Return the loss of recovering to state ``source``, which matches ``baseline`` up to entry ``shared_index``."""
+    """Compute how many writes would be lost by recovering from ``source``.
+
+    ``source`` and ``baseline`` have the same history up to entry ``shared_index``.
+    """
     if baseline.wal is None:
-        text = "no WAL is left to show what was written after the dbs were last saved"
+        text = "no WAL is left, so any writes made after the dbs were last saved are unknown"
         return (
             Loss(at_most=0, exact=False, why=(), unproven="").doubted(baseline.doubt).unbounded(Reason("no-wal", text))
         )
@@ -303,9 +306,14 @@ def compute_loss(source: StoreState, shared_index: int, baseline: LossBaseline) 
         span = lost
         lost = revision_bumps.writes_between(baseline.state.revision - span, baseline.state.revision, baseline.rebuild)
         if lost < span:
-            caveats += ("the number of lost writes excludes the revisions that a revision bump skipped",)
+            caveats += ("revisions skipped by a revision bump are not counted as lost writes",)
         if lost > baseline.state.index or revision_bumps.may_include_bump(lost):  # an entry adds at most one revision
-            caveats += ("the loss is computed from revision numbers, so an unrecorded revision bump would inflate it",)
+            caveats += (
+                (
+                    "the loss is computed from revision numbers, so it is overestimated if there was an unrecorded "
+                    "revision bump"
+                ),
+            )
     later_writes, reasons = count_writes_after(baseline, counted_to)
     lost += later_writes
     for divergent in baseline.divergent:

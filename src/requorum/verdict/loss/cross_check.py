@@ -52,13 +52,14 @@ class _Choice:
 def cross_check_source(survey: Survey, source: Source, cluster: int = 0) -> str:
     """Return a message if a rebuild from ``source`` would lose more than ``source.loss``, or else an empty string.
 
-    A snapshot has no cluster ID, so ``cluster`` selects the disks to compare it with. 0 selects all disks.
+    A snapshot has no cluster ID of its own, so it is compared with the disks whose cluster ID is ``cluster``. If
+    ``cluster`` is 0, it is compared with all disks.
     """
     return _check_source(survey, source, cluster)[1]
 
 
 def count_missed_writes(survey: Survey, source: Source, cluster: int = 0) -> int:
-    """Independently recount the writes that ``source`` would lose, and return the excess over ``source.loss``."""
+    """Return the number of lost writes that ``source.loss`` fails to report, according to an independent recount."""
     count = _check_source(survey, source, cluster)[0]
     return max(count - source.loss.at_most, 0)
 
@@ -88,7 +89,11 @@ def _check_source(survey: Survey, source: Source, cluster: int = 0) -> tuple[int
 
 
 def _check_snapshot(survey: Survey, source: Source, cluster: int) -> tuple[int, str]:
-    """Count the writes that a snapshot lacks, starting from the trustworthy db with the highest revision."""
+    """Count the writes that are on the disks but not in a snapshot.
+
+    The count is based on the trusted db with the highest revision, plus the later writes in the WALs. Return the count
+    and a description, or (0, "") if the count does not exceed the predicted loss.
+    """
     dbs = [
         (member, member.sound_db)
         for member in survey.members
@@ -109,8 +114,9 @@ def _check_snapshot(survey: Survey, source: Source, cluster: int) -> tuple[int, 
     if count <= source.loss.at_most:
         return 0, ""
     return count, (
-        f"{source.id} was expected to lose at most {format_count(source.loss.at_most, 'write')}, but the disks have {count} "
-        f"writes after revision {shared}"
+        f"a recovery from {source.id} was expected to lose at most "
+        f"{format_count(source.loss.at_most, 'write')}, but the disks have {count} writes after revision "
+        f"{shared}"
     )
 
 
@@ -146,7 +152,10 @@ def _clip_terms(wal: LogEvidence, first: int, last: int) -> list[tuple[int, int,
 
 
 def _missing_writes(survey: Survey, choice: _Choice) -> tuple[dict[int, list[_Span]], set[str]]:
-    """Return the possible writes that the proposed recovery lacks, by term, and the members whose WALs have them."""
+    """Find the WAL entries that may be writes and that the proposed recovery would lose.
+
+    Return their index ranges, keyed by term, and the names of the members that have those entries.
+    """
     wals = [(member.name, member.wal) for member in survey.members if member.wal]
     base = next((wal for name, wal in wals if name == choice.base), None)
     cluster_wals = [wal for _, wal in wals if choice.cluster in (0, wal.cluster_id)]
@@ -170,25 +179,25 @@ def _missing_writes(survey: Survey, choice: _Choice) -> tuple[dict[int, list[_Sp
 def _check_choice(survey: Survey, choice: _Choice) -> tuple[int, str]:
     """Check the proposed recovery against every WAL and db.
 
-    Return the number of missing writes and a description, or (0, "") if the stated loss covers them.
+    Return the number of missing writes and a description, or (0, "") if that number does not exceed the predicted loss.
     """
     lacking, names = _missing_writes(survey, choice)
     count = sum(_count_indexes(spans) for spans in lacking.values())
     if count > choice.at_most:
         index = min(first for spans in lacking.values() for first, _ in spans)
         return count, (
-            f"{choice.name} was expected to lose at most {format_count(choice.at_most, 'write')}, "
-            f"but lacks {format_count(count, 'entry', 'entries')} "
-            f"found on {join_names(sorted(names))}, starting at entry {index}"
+            f"{choice.name} was expected to lose at most {format_count(choice.at_most, 'write')}, but lacks "
+            f"{format_count(count, 'entry', 'entries')} found on {join_names(sorted(names))} (the first is "
+            f"entry {index})"
         )
     return _check_revisions(survey, choice)
 
 
 def _no_op_indexes(name: str, survey: Survey) -> list[int]:
-    """Return the indexes in a member's WAL that wrote nothing, such as transactions whose condition failed.
+    """Return the indexes of a member's WAL entries that wrote nothing, such as transactions whose condition failed.
 
-    An entry is returned only if every exact replay of it onto a trusted db wrote nothing. Replays of other members'
-    WALs are also used, for the entries that those WALs share with this one.
+    Only exact replays onto trusted dbs count as evidence, and all that cover an entry must agree that it wrote nothing.
+    A replay of another member's WAL also counts for the entries that the two WALs share.
     """
     trusted = {
         member.name for member in survey.members if not (_is_contradicted(member) or _is_outvoted(member, survey))
@@ -259,8 +268,11 @@ def _missing_spans(
 ) -> Iterable[tuple[int, int, int]]:
     """Yield (first, last, term) for each range of entries in ``wal`` whose writes the recovery may lose.
 
-    Entries are skipped if they are superseded by a later term, at or before ``covered_to``, or at or after a nonzero
-    ``unacknowledged_from``.
+    These entries are skipped:
+
+    - entries that a later term has superseded
+    - entries up to and including index ``covered_to``
+    - entries from index ``unacknowledged_from`` onward, unless that argument is 0
     """
     edges = {1, choice.floor + 1, fork_index, wal.commit + 1, unacknowledged_from, covered_to + 1}
     for first, last, _ in choice.spans:
@@ -388,9 +400,10 @@ def _fork_index(name: str, other: str, forks: Sequence[Fork]) -> int:
 
 
 def _check_revisions(survey: Survey, choice: _Choice) -> tuple[int, str]:
-    """Check that no db has more than ``choice.at_most`` writes that the proposed recovery lacks.
+    """Check the proposed recovery against the revisions in the members' dbs.
 
-    Return the number of missing writes and a description if one does, or else (0, "").
+    If a db shows that more than ``choice.at_most`` writes would be lost, return their number and a description.
+    Otherwise return (0, "").
     """
     if not choice.revision:
         return 0, ""
@@ -410,15 +423,16 @@ def _check_revisions(survey: Survey, choice: _Choice) -> tuple[int, str]:
         )
         if differ and differing > choice.at_most:
             return differing, (
-                f"{choice.name} was expected to lose at most {format_count(choice.at_most, 'write')}, but {member.name}'s db "
-                f"has different records from revision {agreed + 1} to {db.last_revision}"
+                f"{choice.name} was expected to lose at most {format_count(choice.at_most, 'write')}, but "
+                f"{member.name}'s db has different records in revisions {agreed + 1} to {db.last_revision}"
             )
         newer = db.last_revision - choice.revision
         newer -= _count_bumped_revisions(survey, member, choice.revision, db.last_revision, choice.cluster)
         if newer > choice.at_most:
             return newer, (
-                f"{choice.name} reaches revision {choice.revision} and was expected to lose at most "
-                f"{format_count(choice.at_most, 'write')}, but {member.name}'s db has records up to revision {db.last_revision}"
+                f"{choice.name} was expected to lose at most {format_count(choice.at_most, 'write')}, but it "
+                f"reaches only revision {choice.revision}; {member.name}'s db has records up to revision "
+                f"{db.last_revision}"
             )
     return 0, ""
 

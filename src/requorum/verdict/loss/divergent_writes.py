@@ -44,7 +44,7 @@ class DivergentWrites:
 
     @property
     def text(self) -> str:
-        """A sentence that says where the writes are and how many there can be."""
+        """A sentence that gives the location of the divergent writes and an upper bound on their number."""
         return (
             f"{join_names(self.names)} {self.description} (from entry {self.fork}, "
             f"{revision_bumps.format_max_writes(self.writes)})"
@@ -151,9 +151,10 @@ def _first_overwritten_index(member: MemberEvidence, directory: LeftoverDir, clu
 def writes_on_other_timelines(
     cluster: ClusterView, forks: Sequence[Fork], compared: Sequence[Comparison], *, deposed: bool
 ) -> tuple[DivergentWrites, ...]:
-    """Return the writes on each of the other timelines, using the highest count among that timeline's members.
+    """Count the writes on each timeline that diverges from the cluster's.
 
-    With ``deposed``, also include the entries that exist only in the WALs of deposed leaders.
+    If a timeline has several members, the highest count is used. If ``deposed`` is true, entries that exist only in the
+    WALs of deposed leaders are included too.
     """
     head = cluster.head
     if head is None:
@@ -248,7 +249,11 @@ def _db_writes_after(member: MemberEvidence, cluster: ClusterView, end: int) -> 
 def check_unreadable_timelines(
     cluster: ClusterView, forks: Sequence[Fork], members: Sequence[MemberEvidence]
 ) -> Doubt | None:
-    """Return why the loss is unknown if a diverged or split-off member's WAL cannot be read to the end, or None."""
+    """Check the WALs of the members that diverged or formed a separate cluster.
+
+    If one cannot be read to the end, the number of lost writes is unknown. Return the reason in that case, and None
+    otherwise.
+    """
     for member in successor_members(cluster, members):
         if member.wal is None or not member.wal.end_is_read:
             return Reason(
@@ -261,8 +266,8 @@ def check_unreadable_timelines(
             fork = find_fork_point(member, cluster.head, forks)
             return Reason(
                 "other-timeline-unreadable",
-                f"{member.name} may have acknowledged more writes: its WAL follows a different timeline from "
-                f"entry {fork} on and cannot be read to the end",
+                f"{member.name} may have acknowledged more writes: its WAL follows a different timeline "
+                f"starting at entry {fork}, and cannot be read to the end",
             )
     return None
 
@@ -376,7 +381,10 @@ def predecessor_members(
 
 
 def _is_successor_db(member: MemberEvidence, known_ids: Collection[int], stopped_at: str) -> bool:
-    """Return whether the member has no WAL and its db belongs to a later one-member cluster."""
+    """Return whether the member has no WAL and its db appears to come from a newer single-member cluster.
+
+    Such a db was modified after ``stopped_at``, and its only member is not in ``known_ids``.
+    """
     db = member.sound_db
     if member.wal or db is None or not known_ids:
         return False

@@ -1,4 +1,7 @@
-"""Find dbs that may be from another incarnation of the cluster, and so may have writes that the WALs lack."""
+"""Find dbs that may not share the WALs' history, and so may contain writes that the WALs lack.
+
+Such a db may come from another incarnation of the cluster, for example from before a restore.
+"""
 
 from requorum.evidence.model import MemberEvidence
 from requorum.verdict.cluster.view import ClusterView
@@ -6,12 +9,13 @@ from requorum.verdict.loss.baseline import LossBaseline
 
 
 def other_incarnation_dbs(cluster: ClusterView, baseline: LossBaseline) -> dict[str, str]:
-    """Return the members whose dbs may have writes that are in no WAL, each with the reason.
+    """Find the dbs that may have writes that no WAL contains. Return a map from member name to reason.
 
-    Such a db failed a consistency check, disagrees with the most up-to-date WAL on a term, or matches no WAL.
+    A db is suspect if it failed a consistency check, if its raft term conflicts with the most up-to-date WAL, or if it
+    cannot be matched to a WAL.
 
-    :class:`DbChecks` already reports members that were restored separately or ran with ``--force-new-cluster``. They
-    are repeated here only if ``baseline.unproven`` is set.
+    Members that were restored separately or ran with ``--force-new-cluster`` are included only if ``baseline.unproven``
+    is set, because :class:`DbChecks` already reports them.
     """
     reasons = {}
     accounted_for = {*cluster.db_checks.redundant}
@@ -30,11 +34,13 @@ def other_incarnation_dbs(cluster: ClusterView, baseline: LossBaseline) -> dict[
             and baseline.wal is not None
             and db.consistent_index > baseline.wal.last_index
         ):
-            reasons[member.name] = f"{member.name}'s db is ahead of every WAL and cannot be matched to any of them"
+            reasons[member.name] = (
+                f"{member.name}'s db is ahead of every WAL, and no WAL can be shown to share its history"
+            )
         elif rejoined := _rejoined_member_ahead(member, cluster):
             reasons[member.name] = (
-                f"{member.name}'s db is ahead of its own WAL and cannot be matched to the WAL of {rejoined}, "
-                "which rejoined with an empty disk"
+                f"{member.name}'s db is ahead of its own WAL and cannot be matched to the WAL of {rejoined}; "
+                f"{rejoined} rejoined the cluster with an empty disk"
             )
     for rival in cluster.rivals:
         if rival.readable_db and rival.readable_db.alignment and rival.readable_db.alignment.kind == "refuted":
@@ -47,10 +53,11 @@ def _describe_untrusted_db(member: MemberEvidence, reason: str) -> str:
 
 
 def _rejoined_member_ahead(member: MemberEvidence, cluster: ClusterView) -> str:
-    """Return the name of a wiped and rejoined member whose WAL is longer than that of ``member``, or an empty string.
+    """Find another member that rejoined after being wiped and now has a longer WAL than ``member``.
 
-    This is checked only if the db of ``member`` has applied entries that are missing from its own WAL. The longer WAL
-    cannot be trusted to have those same entries, because the wiped member may have voted for a different leader.
+    Return its name, or an empty string. The check applies only if the db of ``member`` is ahead of its own WAL. The
+    longer WAL may not contain the entries that this db applied, because the wiped member may have voted for a different
+    leader.
     """
     wal, db = member.wal, member.readable_db
     if wal is None or db is None or db.consistent_index <= wal.last_index:
@@ -69,7 +76,8 @@ def _rejoined_member_ahead(member: MemberEvidence, cluster: ClusterView) -> str:
 def describe_term_mismatch(member: MemberEvidence, baseline: LossBaseline) -> str:
     """Describe a term mismatch between the member's db and the most up-to-date WAL, or return an empty string.
 
-    A mismatch puts the db on another timeline. The check is skipped if the member's own WAL has the db's last entry.
+    A mismatch means that the db is from another timeline. The check is skipped if the member's own WAL has an entry at
+    the db's consistent index.
     """
     db, head_wal, wal = member.readable_db, baseline.wal, member.wal
     if head_wal is None or db is None:

@@ -1,7 +1,8 @@
-"""Find reasons why there may be acknowledged writes that no surveyed disk shows.
+"""Find reasons why the survey may have missed acknowledged writes.
 
-Every acknowledged write was in the WALs of a majority of voters, so reading at least half of the voters' WALs finds it.
-This argument fails if too few WALs were read, or if other evidence shows that a disk has lost data.
+A write is acknowledged only after a majority of voters have it in their WALs. If the survey reads at least half of the
+voters' WALs, one of them must therefore contain the write. This guarantee does not hold if too few WALs were read, or
+if other evidence shows that a disk has lost data.
 """
 
 from collections.abc import Sequence
@@ -39,8 +40,8 @@ def find_proof_gap(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt | None:
             return Reason(
                 "too-few-wals",
                 f"{len(read_ids)} of {len(voter_set.voters)} voters' WALs were read to the end, but "
-                f"{format_needed(read_quorum(len(voter_set.voters)))} to rule out more writes on the other "
-                "voters",
+                f"{format_needed(read_quorum(len(voter_set.voters)))} to rule out additional writes on the "
+                "other voters",
             )
     return _check_committed_entries(cluster, forks) or _check_applied_entries(cluster)
 
@@ -67,8 +68,8 @@ def _check_applied_entries(cluster: ClusterView) -> Doubt | None:
             return Reason(
                 "committed-on-other-timeline",
                 f"entries were committed on two timelines, so more writes may have been lost: {holder.name}'s "
-                f"db is at entry {db.applied_index} in term {db.term}, but the most up-to-date WAL is in a "
-                f"later term from entry {next_term_index} on",
+                f"db is at entry {db.applied_index} in term {db.term}, but the most up-to-date WAL has a later "
+                f"term starting at entry {next_term_index}",
             )
         lacking = {
             member_id(member): member.name
@@ -82,7 +83,7 @@ def _check_applied_entries(cluster: ClusterView) -> Doubt | None:
             return Reason(
                 "applied-beyond-wals",
                 f"some disks have lost data: {holder.name}'s db has applied entry {db.applied_index}, so a "
-                "quorum once had that entry, but it is now missing from the WAL on "
+                "quorum once had that entry; the entry is now missing from the WAL on "
                 f"{join_names(sorted(lacking.values()))}",
             )
     return None
@@ -113,10 +114,11 @@ def _removed_voters_read(cluster: ClusterView, voter_set: VoterSet) -> set[int]:
 
 
 def _check_committed_entries(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt | None:
-    """Report a committed entry whose quorum must have included voters that are now wiped or on another timeline.
+    """Report an entry that was committed, but that too few voters still have.
 
-    Those voters have lost an unknown amount of data. A member started with ``--force-new-cluster`` is not reported,
-    because that flag explains why its last entries are gone.
+    Some voters that acknowledged the entry must have been wiped or moved to another timeline, so they have lost an
+    unknown amount of data. A member started with ``--force-new-cluster`` is not reported, because that flag explains
+    why its last entries are gone.
     """
     members = (*cluster.counted, *cluster.rivals)
     for holder in members:
@@ -142,8 +144,8 @@ def _check_committed_entries(cluster: ClusterView, forks: Sequence[Fork]) -> Dou
             return Reason(
                 "committed-on-other-timeline",
                 f"some disks lost an unknown amount of data: {holder.name} records entry {commit} as committed, "
-                f"but too few voters still have it; the WAL on {join_names(sorted(lacking.values()))} now "
-                "follows a different timeline",
+                "but too few voters still have that entry, because the WAL on "
+                f"{join_names(sorted(lacking.values()))} now follows a different timeline",
             )
     return None
 
@@ -158,9 +160,9 @@ def _lacks_committed_entry(member: MemberEvidence, holder: MemberEvidence, forks
 
 
 def _pre_fork_voter_sets(cluster: ClusterView, forks: Sequence[Fork]) -> tuple[VoterSet, ...]:
-    """Return the voter set that applied just before each fork point.
+    """Return the voter set that was in effect just before each point at which the WALs diverged.
 
-    Voter sets that a timeline created after the fork prove nothing about the other timelines.
+    Later voter sets belong to only one timeline, so they prove nothing about the other timelines.
     """
     if cluster.head is None or cluster.head.wal is None:
         return ()
@@ -173,7 +175,10 @@ def _pre_fork_voter_sets(cluster: ClusterView, forks: Sequence[Fork]) -> tuple[V
 
 
 def has_pre_fork_majority(cluster: ClusterView, forks: Sequence[Fork]) -> bool:
-    """Return whether a majority of the voters from before each fork point follow this timeline."""
+    """Return whether the fully read WALs on the cluster's timeline cover a majority of each pre-fork voter set.
+
+    Return False if no such voter set is known.
+    """
     pre_fork_sets = _pre_fork_voter_sets(cluster, forks)
     return bool(pre_fork_sets) and all(
         len(cluster.fully_read_voters(voter_set.voters)) >= majority(len(voter_set.voters))
@@ -182,9 +187,10 @@ def has_pre_fork_majority(cluster: ClusterView, forks: Sequence[Fork]) -> bool:
 
 
 def check_commit_beyond_wals(cluster: ClusterView, reached: int) -> Doubt | None:
-    """Report a commit index that lies beyond the end of every WAL, even allowing for unreadable tails.
+    """Report a commit index that is past the end of every WAL.
 
-    Commit indexes up to ``reached``, the last index for which data is known to exist, are not reported.
+    Nothing is reported if the entry could be in the unreadable end of a WAL, or if the index is at most ``reached``.
+    ``reached`` is the last index for which data is known to exist.
     """
     wals = [(member, member.wal) for member in cluster.counted if member.wal]
     end = max([reached, *(wal.end_index for _, wal in wals)])
@@ -193,17 +199,17 @@ def check_commit_beyond_wals(cluster: ClusterView, reached: int) -> Doubt | None
         if commit > end and not any(may_have_reached(other, commit) for other in cluster.counted):
             return Reason(
                 "commit-beyond-wals",
-                f"the WALs lost their last entries, so later writes are unknown: {member.name} records entry "
-                f"{commit} as committed, but every WAL ends before it",
+                f"the WALs lost their last entries, so the latest writes are unknown: {member.name} records "
+                f"entry {commit} as committed, but every WAL ends before that entry",
             )
     return None
 
 
 def check_db_ahead_of_repair(cluster: ClusterView, trusted_revision: int) -> tuple[int, Doubt | None]:
-    """Find a db with writes that etcd's automatic repair removed from the member's WAL.
+    """Find a db that still has writes that etcd's automatic WAL repair discarded.
 
-    Return the db's revision and an explanation. Return (0, None) if no such db exceeds ``trusted_revision``, the
-    highest revision from all other evidence.
+    Return the db's revision and an explanation, or (0, None) if no such db has a revision above ``trusted_revision``.
+    ``trusted_revision`` is the highest revision found in all other evidence.
     """
     candidates = [
         (member.readable_db.last_revision, member.name)
@@ -218,15 +224,15 @@ def check_db_ahead_of_repair(cluster: ClusterView, trusted_revision: int) -> tup
         return 0, None
     return revision, Reason(
         "db-ahead-of-repair",
-        f"etcd truncated {name}'s WAL, and the db has newer data, up to revision {revision}; the truncated "
-        "entries may have included further writes",
+        f"etcd truncated {name}'s WAL, and that member's db has newer data (up to revision {revision}); the "
+        "truncated entries may have included writes that the db lacks",
     )
 
 
 def check_removed_member_ahead(cluster: ClusterView, max_revision: int) -> Doubt | None:
     """Report a removed member whose db is ahead of ``max_revision``, the highest revision of the remaining members.
 
-    This cannot follow from a normal removal, so such a member was forced out or ran on different data.
+    A normal removal cannot cause this. The member was either removed by force or running with different data.
     """
     for member in cluster.former_members:
         if (db := member.sound_db) and db.last_revision > max_revision:
@@ -239,10 +245,10 @@ def check_removed_member_ahead(cluster: ClusterView, max_revision: int) -> Doubt
 
 
 def check_db_beyond_wals(cluster: ClusterView, last: int, max_revision: int) -> Doubt | None:
-    """Report a member that has no WAL and whose diverged db is newer than the rest of the cluster's data.
+    """Report a member without a WAL if its db has diverged and is ahead of the rest of the cluster.
 
-    The db's index must exceed ``last``, and its revision must exceed ``max_revision``. This happens if the member
-    served clients from a db that was copied from elsewhere.
+    The db is ahead if its consistent index exceeds ``last`` and its revision exceeds ``max_revision``. This happens if
+    the member served clients from a db that was copied from elsewhere.
     """
     for member in cluster.counted:
         db = member.sound_db
@@ -261,10 +267,10 @@ def check_db_beyond_wals(cluster: ClusterView, last: int, max_revision: int) -> 
 def check_data_before_restore(
     cluster: ClusterView, members: Sequence[MemberEvidence], max_revision: int
 ) -> Doubt | None:
-    """Report a leftover directory from before a restore that may be ahead of ``max_revision``.
+    """Report a leftover directory that predates a restore and may contain revisions above ``max_revision``.
 
-    A restore assigns new IDs and restarts the raft log, so the directory is matched by peer URL and compared by
-    revision.
+    A restore assigns new IDs and restarts the raft log, so IDs and indexes cannot be compared. This check uses peer
+    URLs and revisions instead.
     """
     if not any(member.wal and member.wal.restored_at for member in cluster.counted):
         return None
@@ -292,7 +298,7 @@ def check_data_before_restore(
         return None
     return Reason(
         "data-before-restore",
-        f"{path} on {name} contains this cluster's data from before a restore, possibly up to revision "
+        f"{path} on {name} contains this cluster's data from before a restore; that data may reach revision "
         f"{revision}, but the data dirs end at revision {max_revision}",
     )
 

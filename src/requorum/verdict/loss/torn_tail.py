@@ -38,9 +38,9 @@ def drop_torn_tails(survey: Survey, cluster: ClusterView) -> tuple[Survey, tuple
 
 
 def _index_before_torn_tail(holder: MemberEvidence, wal: LogEvidence, cluster: ClusterView) -> int:
-    """Return the index after which ``wal`` is damaged and was never acknowledged, or 0 if that cannot be shown.
+    """Return the last index before a damaged, unacknowledged tail of ``wal``, or 0 if no such tail is proven.
 
-    The index is the last entry of the most up-to-date WAL among the other members.
+    This is the index at which the most up-to-date of the other members' WALs ends.
     """
     others = [
         member.wal

@@ -12,9 +12,9 @@ FALLBACK_BUMP = 1_000_000_000
 
 
 def bump_for(loss: Loss, index: int, baseline: LossBaseline, cluster: ClusterView) -> int:
-    """Return the revision bump that prevents reuse of revisions when restoring data that ends at raft index ``index``.
+    """Return how much to bump the revision so that no revision number is reused after a restore.
 
-    Return 0 if it is proven that no write is lost.
+    ``index`` is the last raft index of the restored data. Return 0 if it is proven that no write is lost.
     """
     if loss.proven_none:
         return 0
@@ -29,9 +29,9 @@ def bump_for(loss: Loss, index: int, baseline: LossBaseline, cluster: ClusterVie
 
 
 def cover_earlier_bumps(source: Source, baseline: LossBaseline) -> Source:
-    """Increase the revision bump of a recovery source that predates an earlier bump of the cluster's revision.
+    """Increase a recovery source's revision bump if the cluster's revision was bumped after the source was written.
 
-    :func:`bump_for` cannot account for the earlier bump, because it counts WAL entries and a bump writes none.
+    :func:`bump_for` misses such a bump, because it counts WAL entries and a bump does not write any.
     """
     gap = baseline.state.revision - source.revision
     return replace(source, bump=source.bump + gap) if source.bump and gap >= MIN_BUMP else source

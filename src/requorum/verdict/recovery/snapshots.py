@@ -29,13 +29,13 @@ A member with such a disk may have voted twice in one raft term.
 def evaluate_snapshots(
     survey: Survey, baseline: LossBaseline, cluster: ClusterView, findings: list[Finding]
 ) -> tuple[int, int, int, list[Source]]:
-    """Evaluate the survey's snapshots, append any problems to ``findings``, and return four values.
+    """Evaluate the survey's snapshots, append any problems to ``findings``, and return four values in this order.
 
-    1. The number of revisions by which the newest snapshot is ahead of every disk.
-    2. The number of its writes that the disks may lack. This includes revisions that the disks have only in their
-       WALs, because those cannot be compared with the snapshot.
-    3. The number of writes that the disks may lack from snapshots that are not ahead.
-    4. The usable snapshots, as sources.
+    - The number of revisions by which the newest snapshot is ahead of every disk.
+    - The number of writes in that snapshot that may be missing from the disks. Revisions that the disks have only in
+      their WALs are counted too, because they cannot be compared with the snapshot.
+    - The number of possibly missing writes in the snapshots that are not ahead of the disks.
+    - The usable snapshots, as recovery sources.
     """
     ahead, lacking, unconfirmed, sources = 0, 0, 0, []
     for snapshot in survey.snapshots:
@@ -82,8 +82,8 @@ def evaluate_snapshots(
         elif double_voter := _possible_double_voter(db, survey, cluster, baseline):
             count = db.revision - max(shared_revision, 1)
             text = (
-                f"the snapshot has {rolled_back.format_writes(count)} not found in any db; the WALs may lack "
-                f"that data too, because {double_voter}'s disk was wiped or reverted to an older state"
+                f"the snapshot has {rolled_back.format_writes(count)} not found in any db; {double_voter}'s "
+                "disk was wiped or reverted to an older state, so the WALs may lack that data too"
             )
             findings.append(Finding(code="snapshot-unconfirmed", level="danger", subject=snapshot.path, text=text))
             unconfirmed = max(unconfirmed, count)
@@ -92,8 +92,8 @@ def evaluate_snapshots(
             if lead > 0:
                 reason = (
                     (
-                        f"the disks were rolled back to their state before run {run}, so they do not show what was "
-                        "written since"
+                        f"the disks were rolled back to their state before run {run}, so they have no record of "
+                        "later writes"
                     )
                     if run
                     else "the snapshot is ahead of every disk"
@@ -128,8 +128,8 @@ def _ahead_finding(snapshot: SnapshotEvidence, revisions: str, run: str) -> Find
     """
     if run:
         text = (
-            f"this snapshot contains newer data, which was set aside when run {run} was rolled back; rebuild "
-            "from the snapshot to restore that data"
+            f"this snapshot contains newer data than the disks; the data was set aside when run {run} was "
+            "rolled back; rebuild from the snapshot to restore it"
         )
         return Finding(code="snapshot-ahead", level="info", subject=snapshot.path, text=text)
     text = (
@@ -199,38 +199,40 @@ def _describe_record_mismatch(snapshot: SnapshotEvidence, survey: Survey, cluste
         return ""
     if any(result.value == NO_COMPARABLE_RECORDS for result in comparisons[0].stands):
         return (
-            "the snapshot may be incomplete or from another incarnation of the cluster: almost none of its "
-            "records are old enough to compare with the disks"
+            "the snapshot may be incomplete or from another incarnation of the cluster: it has too little in "
+            "common with the members' dbs to be compared"
         )
     return (
-        f"the snapshot is from another incarnation of the cluster: {comparisons[0].what} differ from those on the disks"
+        f"the snapshot is from another incarnation of the cluster (a different history): {comparisons[0].what} "
+        "differ from those on the disks"
     )
 
 
 def _describe_index_mismatch(db: DbEvidence, baseline: LossBaseline, shared_revision: int) -> str:
-    """Return why a snapshot's index, term and revision are inconsistent with the WALs, or else an empty string.
+    """Check a snapshot's index, term and revision against the WALs, and describe any mismatch.
 
-    This check covers snapshots that are newer than ``shared_revision``, the last revision compared with a db.
+    Return an empty string if none is found. ``shared_revision`` is the last revision at which the snapshot was compared
+    with a db. The check applies only if the snapshot is newer than that.
     """
     point, term_ranges = baseline.state, baseline.wal.runs if baseline.wal else ()
     if not 0 < shared_revision < db.revision <= point.revision or point.doubts:
         return ""
     if db.revision < point.revision and db.applied_index >= point.index:
         return (
-            "the snapshot is from another incarnation of the cluster: it has a lower revision than the disks at "
-            "the same or a higher index"
+            "the snapshot is from another incarnation of the cluster: it has a lower revision than the disks, "
+            "although its raft index is the same or higher"
         )
     if db.applied_index > baseline.last_index:
         return (
-            "the snapshot may be from another incarnation of the cluster: it has the same revision as the disks, "
-            "but at an index beyond their WALs"
+            "the snapshot may be from another incarnation of the cluster: it has the same revision as the "
+            "disks, but its index is past the end of their WALs"
         )
     if any(
         entries.first <= db.consistent_index <= entries.last and 0 < db.term != entries.term for entries in term_ranges
     ):
         return (
-            "the snapshot is from another incarnation of the cluster: the WALs have a different term at entry "
-            f"{db.consistent_index}"
+            "the snapshot is from another incarnation of the cluster: the snapshot and the WALs disagree on "
+            f"the term of entry {db.consistent_index}"
         )
     return ""
 

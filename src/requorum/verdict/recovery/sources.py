@@ -48,8 +48,8 @@ def rank_sources(
         shortfall, verb = served_revision - baseline.reached_revision, "may be up to" if baseline.maybe_denied else "is"
         attribution = f" according to {origin}" if logged_revision > survey.seen_revision else ""
         text = (
-            f"the cluster once reached revision {served_revision}{attribution}, but the usable data on the "
-            f"disks {verb} {format_count(shortfall, 'revision')} behind"
+            f"the cluster previously reached revision {served_revision}{attribution}, but the usable data on "
+            f"the disks {verb} {format_count(shortfall, 'revision')} behind"
         )
         doubt: Doubt = Reason("revision-ahead", text)
         sources = [_add_loss(source, max(shortfall, lacking), doubt) for source in sources]
@@ -62,11 +62,14 @@ def rank_sources(
         findings.append(Finding(code="revision-ahead", level="danger", subject="cluster", text=text))
     elif ahead:
         text = (
-            f"a snapshot is {format_count(ahead, 'revision')} ahead of every disk, so the disks "
+            f"a snapshot is {format_count(ahead, 'revision')} ahead of every disk, which means that the disks "
             "have reverted to an older state"
         )
         if baseline.maybe_denied:
-            text = f"a snapshot has later entries than every disk and is up to {format_count(ahead, 'revision')} ahead"
+            text = (
+                "a snapshot has a higher raft index than every disk, and is ahead by up to "
+                f"{format_count(ahead, 'revision')}"
+            )
         doubt = Reason("snapshot-ahead", text)
         # These writes are already included in each loss.
         leftover_writes = max((leftover.writes for leftover in baseline.leftover_dirs), default=0)
@@ -83,8 +86,8 @@ def rank_sources(
         ]
     if unconfirmed > lacking:
         text = (
-            f"a snapshot has {format_count(unconfirmed, 'write')} not found in any db; the WALs may lack them "
-            "because a disk was wiped or reverted"
+            f"a snapshot has {format_count(unconfirmed, 'write')} not found in any db; that data may also be "
+            "missing from the WALs because a disk was wiped or reverted"
         )
         doubt = Reason("snapshot-unconfirmed", text)
         sources, snapshots = (
@@ -117,7 +120,7 @@ def rank_sources(
 
 
 def _remove_bound(loss: Loss, doubt: Doubt) -> Loss:
-    """Mark ``loss`` as unknown for the reason ``doubt``. A loss that is already unknown keeps its original reason."""
+    """Mark ``loss`` as unknown, with ``doubt`` as the reason. If it is already unknown, keep the original reason."""
     return loss.unbounded(doubt) if loss.known else loss
 
 
@@ -152,9 +155,9 @@ def _demote_if_altered(source: Source, cluster: ClusterView) -> Source:
 
 
 def _account_for_incarnations(source: Source, other_incarnations: Mapping[str, str]) -> Source:
-    """Change a recovery source's loss from unproven to unknown if any db may be from another cluster incarnation.
+    """Mark a recovery source's loss as unknown if any db may be from another incarnation of the cluster.
 
-    Such a db may contain any number of acknowledged writes that are in no WAL.
+    Such a db may contain any number of acknowledged writes that are in no WAL. A proven loss is left unchanged.
     """
     loss = source.loss
     db_owner = source.member if source.db else ""

@@ -109,8 +109,8 @@ def start_as_is(
             Reason(
                 "newest-wal-unfit",
                 f"{holder} has the most up-to-date WAL (term {highest[0]}, index {highest[1]}) but cannot "
-                f"start; the members that can start only reach term {best[0]}, index {best[1]}, and would "
-                "overwrite the newer entries",
+                f"start; the members that can start have nothing after term {best[0]}, index {best[1]}, and "
+                "would overwrite the newer entries",
             )
         )
     damaged_tails = [member.name for member in with_wals if has_unreadable_after(member, best[1])]
@@ -125,8 +125,7 @@ def start_as_is(
     if max(_last_entry(member) for member in startable if member_id(member) in reachable_ids) < highest:
         return None, Reason(
             "peer-urls-changed",
-            f"{holder} has the most up-to-date WAL, but the other members would try to reach it at an outdated "
-            "peer URL",
+            f"{holder} has the most up-to-date WAL, but the other members have an outdated peer URL for that member",
         )
     if learner := _check_electable(startable, cluster):
         return None, learner
@@ -171,10 +170,10 @@ def start_as_is(
 
 
 def _pending_voter_sets(startable: Sequence[MemberEvidence], cluster: ClusterView) -> list[VoterSet]:
-    """Return the voter sets in the startable members' WALs that are newer than those in ``cluster.voter_sets``.
+    """Return the voter sets that are in the WALs of ``startable`` and are newer than ``cluster.voter_sets``.
 
-    These membership changes take effect if they are replicated after the start. One example is a WAL that ends with its
-    own member's removal.
+    These membership changes take effect if they are replicated after the members start. For example, a member's WAL may
+    end with an entry that removes that member.
     """
     last = cluster.voter_sets[-1]
     return [
@@ -196,7 +195,7 @@ def _check_electable(startable: Sequence[MemberEvidence], cluster: ClusterView) 
         member for member in startable if member_id(member) in cluster.voters and not _considers_itself_learner(member)
     ]
     if not voters:
-        return Reason("no-electable-voter", "none of the startable members is a voter according to its own WAL")
+        return Reason("no-electable-voter", "none of the members that can start is a voter according to its own WAL")
     voters_end = max(_last_entry(member) for member in voters)
     learner = max((member for member in startable if member not in voters), key=_last_entry, default=None)
     if learner is None or _last_entry(learner) <= voters_end:
@@ -205,13 +204,16 @@ def _check_electable(startable: Sequence[MemberEvidence], cluster: ClusterView) 
     torn_note = f"; the WAL of {join_names(torn)} appears to end in a torn write before those entries" if torn else ""
     return Reason(
         "learner-ahead",
-        f"{learner.name} has entries from index {voters_end[1] + 1} onward that no voter has, and would discard them "
-        f"because it cannot be elected{torn_note}",
+        f"{learner.name} has entries that no voter has (index {voters_end[1] + 1} onward); it cannot be elected "
+        f"leader, so it would discard them{torn_note}",
     )
 
 
 def _considers_itself_learner(member: MemberEvidence) -> bool:
-    """Return whether a member's own committed entries still list it as a learner, so that it will not campaign."""
+    """Return whether the member is still a learner according to the committed entries in its own WAL.
+
+    Such a member will not start an election.
+    """
     if member.wal is None:
         return False
     committed = [voter_set for voter_set in member.wal.voter_sets if voter_set.index <= member.wal.commit]
@@ -233,10 +235,11 @@ def _rank_voters(startable: list[MemberEvidence], cluster: ClusterView) -> list[
 
 
 def _first_to_start(startable: list[MemberEvidence], cluster: ClusterView) -> list[MemberEvidence]:
-    """Return the members to start first: a minimal majority of every voter set, including the most up-to-date WAL.
+    """Return the members to start first.
 
-    If no group is a minimal majority of all voter sets at once, return all startable voters. A member whose peer URL
-    has changed starts later, once a leader can record the new URL.
+    They form a minimal majority of every voter set, and one of them has the most up-to-date WAL. If no such group
+    exists, return all startable voters. A member whose peer URL has changed starts later, once a leader can record the
+    new URL.
     """
     if len(cluster.voter_sets) == 1:
         return _rank_voters(startable, cluster)[: majority(len(cluster.voters))]
@@ -284,7 +287,8 @@ def start_blocker(member: MemberEvidence, cluster: ClusterView) -> StartBlocker 
         committed = [voter_set for voter_set in member.wal.voter_sets if voter_set.index <= member.wal.commit]
         if committed and member_id(member) not in (*committed[-1].voters, *committed[-1].learners):
             return Reason(
-                "member-removed", "the member has committed its own removal from the cluster, so its etcd would exit"
+                "member-removed",
+                "a committed entry in the member's own WAL removes it from the cluster, so its etcd would exit",
             )
     if member.name in cluster.db_checks.rejected:
         return Reason(
@@ -297,7 +301,7 @@ def start_blocker(member: MemberEvidence, cluster: ClusterView) -> StartBlocker 
 
 
 def disk_start_blocker_text(member: MemberEvidence) -> str:
-    """Return a message on why the member's own files prevent it from starting, or an empty string if they do not."""
+    """Explain why the member cannot start from its own files. Return an empty string if they do not prevent a start."""
     return text_of(disk_start_blocker(member))
 
 

@@ -72,8 +72,9 @@ def do(context: Context, _: None) -> SnapshotStarted:
 def finish_saving(context: Context, result: Callable[[], None]) -> str:
     """Call ``result`` to finish saving the snapshot, and return an empty string on success.
 
-    In a recovery, return the error message if access is denied or the disk is full or read-only. Raise any other error.
-    In a member replacement, raise every error, because the snapshot must exist before anything is changed.
+    A recovery can continue if access is denied or the disk is full or read-only, so these errors are returned as text.
+    Other errors are raised. A member replacement needs the snapshot before it changes anything, so it raises every
+    error.
     """
     try:
         result()

@@ -44,10 +44,10 @@ def do(context: Context, member: PlanMember) -> Configured:
 
 
 def undo(context: Context, member: PlanMember) -> None:
-    """Fence the member again and stop its etcd, which may have been running since this step started.
+    """Fence the member again and stop its etcd, which may have started once this step lifted the fence.
 
-    For a replaced member, also set aside the files that the new etcd wrote. In a rebuild, undoing the install step sets
-    such files aside, but a replacement has no install step.
+    In a member replacement, also set aside the files that the new etcd wrote. A rebuild does that when it undoes the
+    install step, but a replacement has no install step.
     """
     driver, host = kinds.driver_for(member.deployment), context.host(member)
     driver.fence(host, member.deployment, context.plan.run)

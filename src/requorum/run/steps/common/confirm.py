@@ -60,8 +60,9 @@ def prompt_text(context: Context) -> str:
     if plan.kind == "replace member":
         return (
             f"All checks are complete, and a snapshot has been saved. {plan.replaced.name} "
-            f"({plan.replaced.why}) will be removed and will rejoin with an empty data dir. Its old data will "
-            "be set aside and kept until cleanup. No write is lost, and the cluster keeps quorum throughout."
+            f"({plan.replaced.why}) will be removed from the cluster and will rejoin with an empty data dir. "
+            "Its old data will be set aside and kept until cleanup. No write will be lost, and the cluster "
+            "will keep quorum throughout."
         )
     names = ", ".join(member.name for member in plan.started)
     preamble = (
@@ -76,15 +77,18 @@ def prompt_text(context: Context) -> str:
             loss = f"the number of lost writes cannot be determined{exception}: {plan.unproven}"
         elif plan.unproven:
             loss = (
-                f"no write that is still on the disks is lost{exception}; other writes may have been lost: "
+                f"every write that is still on the disks is kept{exception}; other writes may have been lost: "
                 f"{plan.unproven}"
             )
         elif plan.loss_at_most:
             loss = (
-                "the writes that another cluster accepted in the meantime will be lost, "
+                "another cluster accepted writes in the meantime, and they will be lost: "
                 f"{format_max_writes(plan.loss_at_most)}{exception}"
             )
-        return f"{preamble}All checks are complete. {names} will be started on the existing data (copies are kept): {loss}."
+        return (
+            f"{preamble}All checks are complete. {names} will be started on the existing data (copies of the WALs "
+            f"and dbs are kept): {loss}."
+        )
     built, audit = built_in(context), audit_of(context.journal)
     modified = (
         f" The recovery source's db file was last modified {context.source.modified}."
@@ -92,7 +96,10 @@ def prompt_text(context: Context) -> str:
         else ""
     )
     agreement = (
-        f" Up to that revision, the recovery source contains every db record from {', '.join(audit.agree)}."
+        (
+            " Up to that revision, the recovery source contains every key-value record in the db of "
+            f"{', '.join(audit.agree)}."
+        )
         if audit.agree
         else ""
     )
@@ -107,8 +114,8 @@ def prompt_text(context: Context) -> str:
     )
     return (
         f"{preamble}All checks are complete. The recovery source ({describe_source(context.source)}) reached "
-        f"revision {built.revision} in a temporary etcd.{agreement}{modified}{mismatches}\n"
-        f"The data of {names} will now be set aside (kept until cleanup) and replaced: "
+        f"revision {built.revision} in a temporary etcd.{agreement}{modified}{mismatches}\nThe data of {names} "
+        "will now be set aside (kept until cleanup) and replaced. Expected result: "
         f"{loss_text(context.source.loss)}{exception}.{bump_note}"
     )
 
@@ -118,8 +125,8 @@ def _local_copies_note(plan: Plan) -> str:
         return ""
     built = " and built the recovery snapshot" if mirrors.builds_locally(plan) else ""
     return (
-        f"No usable Python on {', '.join(plan.without_python)}, so this machine read the data{built}. The local "
-        f"copies in {mirrors.directory(plan)} have been removed.\n"
+        f"No usable Python was found on {', '.join(plan.without_python)}, so requorum read the data{built} on "
+        f"this machine. The local copies in {mirrors.directory(plan)} have been removed.\n"
     )
 
 
@@ -129,7 +136,10 @@ def _regressions_note(context: Context) -> str:
     if decision is None or not decision.weaker:
         return ""
     lines = "\n".join(f"  - {sentence}" for sentence in decision.weaker)
-    return f"The disks were read again after fencing, and the result is worse than the plan you were shown:\n{lines}\n"
+    return (
+        "The disks were read again after fencing. The expected outcome is now worse than in the plan you were "
+        f"shown:\n{lines}\n"
+    )
 
 
 STEP = StepType(

@@ -1,4 +1,7 @@
-"""Copy etcd binaries to a host that lacks the required minor version, from this machine, another host or an image."""
+"""Copy etcd binaries to a host that lacks the required minor version.
+
+The binaries come from this machine, another host or a container image.
+"""
 
 from dataclasses import dataclass
 from pathlib import Path

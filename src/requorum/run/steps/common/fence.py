@@ -17,7 +17,11 @@ from requorum.shellwords import Line
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fenced:
-    """The result of fencing: ``stopped`` lists the terminated PIDs, and ``refused`` is the outcome of the test start."""
+    """The result of fencing a member.
+
+    - ``stopped``: the PIDs of the processes that were terminated
+    - ``refused``: the outcome of the check that etcd can no longer be started
+    """
 
     stopped: tuple[int, ...] = ()
     refused: str = ""
@@ -77,7 +81,8 @@ def restore_config(context: Context, member: PlanMember, fence: str) -> None:
 
 STEP = StepType(
     kind="fence",
-    description="prevents a member's etcd from starting, stops it, and tests the fence with a start attempt",
+    description="prevents a member's etcd from starting and stops it, then tries to start it to check that the "
+    "fence works",
     runbook_lines=runbook_lines,
     do=do,
     result=Fenced,

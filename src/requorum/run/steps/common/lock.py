@@ -95,7 +95,10 @@ def require_binaries_and_image(context: Context, member: PlanMember) -> None:
 
 
 def _require_image(context: Context, member: PlanMember) -> None:
-    """Raise Refused if a member's pod image is missing from its host, since the registry may be down with the cluster."""
+    """Raise Refused if a member's pod image is missing from its host.
+
+    Pulling the image later could fail, because the registry may be unavailable while the cluster is down.
+    """
     if not member.pod_image or member.role in ("keep", "leave fenced"):
         return
     if reason := kubelet.missing_image_problem(context.host(member), member.pod_image):
@@ -108,7 +111,10 @@ def _require_image(context: Context, member: PlanMember) -> None:
 
 
 def _require_binaries(context: Context, member: PlanMember) -> None:
-    """Raise Refused if the recovery snapshot would be built with operator-supplied binaries of the wrong minor version."""
+    """Raise Refused if the etcd binaries that the operator supplied have the wrong minor version.
+
+    The check applies only if they would be used to build the recovery snapshot.
+    """
     supplied, opens_source = context.local_binaries, member.name == context.plan.source_on and member.bring_tools
     if supplied and opens_source and member.deployment.sealed_by and supplied.minor != member.tools.minor:
         raise Refused(
@@ -121,7 +127,7 @@ def _require_binaries(context: Context, member: PlanMember) -> None:
 
 STEP = StepType(
     kind="lock",
-    description="locks a member and stores the plan next to its data",
+    description="locks a member and stores the plan next to the member's data",
     runbook_lines=runbook_lines,
     do=do,
     result=Locked,

@@ -88,8 +88,8 @@ def warnings(journal: Journal) -> list[Reason]:
             + (
                 (
                     "the images of the stopped pods are pinned until you run "
-                    f"`requorum cleanup {journal.plan.run}`. Old containerd versions ignore pins, so a spare "
-                    "copy is kept of each image whose layers are still on disk"
+                    f"`requorum cleanup {journal.plan.run}`. Old containerd versions ignore pins, so requorum "
+                    "also keeps a spare copy of each image if its layers are still on disk"
                 )
                 if pinned.images
                 else "the images of the stopped pods could not be pinned and may have to be pulled again"

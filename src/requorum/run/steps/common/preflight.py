@@ -27,7 +27,8 @@ def runbook_lines(_: Plan, member: PlanMember) -> tuple[Line, ...]:
     return (
         line("df", member.place.data_dir),
         comment(
-            "check the data dir's owner, mode and free space; its files must be renamable and not open in any process"
+            "check the data dir's owner, mode and free space; make sure that its files can be renamed and that "
+            "no process has them open"
         ),
     )
 

@@ -42,8 +42,8 @@ def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
 def do(context: Context, _: None) -> ResurveyResult:
     """Survey the fenced members' disks again, and return the resulting updates to the plan.
 
-    Raises Refused if recovery is no longer possible, or if the updated plan is worse than the approved one and the
-    operator cannot be asked because of ``--yes``.
+    Raises Refused if recovery is no longer possible. With ``--yes``, also raises Refused if the updated plan is worse
+    than the approved one, because the operator cannot be asked.
     """
     agreed = skip_hosts(context.journal.agreed, context.journal.left_out)
     readers = mirrors.survey_readers(context)
@@ -57,8 +57,8 @@ def do(context: Context, _: None) -> ResurveyResult:
     )
     if flags := "".join(f" --powered-off {quote(host)}" for host in context.journal.left_out):
         hint = (
-            f"run `requorum rollback {agreed.run}` to lift the fences, then `requorum recover{flags}` to start over "
-            "with the other hosts"
+            f"run `requorum rollback {agreed.run}` to lift the fences, then `requorum recover{flags}` to start "
+            "over without the skipped hosts"
         )
     elif agreed.without_python:
         hint = mirrors.replan_hint(agreed, verdict)
@@ -84,12 +84,12 @@ def do(context: Context, _: None) -> ResurveyResult:
         )
     if regressions and context.yes:
         raise Refused(
-            "the disks were read again in full, and the result is worse than the approved plan: "
-            f"{'; '.join(regressions)}",
+            "the disks were read again in full, and the outcome would be worse than the approved plan "
+            f"predicted: {'; '.join(regressions)}",
             code="plan-weaker",
             changed=changed,
-            hint=f"{hint}; or run `requorum resume {agreed.run}` in a terminal, without --yes, to review and "
-            "confirm the result",
+            hint=f"{hint}. Alternatively, run `requorum resume {agreed.run}` in a terminal, without --yes, to "
+            "review and confirm the updated plan",
         )
     return ResurveyResult(
         verdict=verdict.kind,
@@ -149,7 +149,10 @@ def replan(agreed: Plan, survey: Survey, verdict: Verdict) -> Plan:
 
 
 def _has_better_option(verdict: Verdict, source: Source) -> bool:
-    """Return whether starting as is, or rebuilding from the best source, loses fewer writes than ``source``."""
+    """Return whether another way to recover would lose fewer writes than rebuilding from ``source``.
+
+    The alternatives are to restart the members on their existing data, or to rebuild from the highest-ranked source.
+    """
     if verdict.start is not None:
         return source.loss.at_most != 0
     best = verdict.sources[0].loss
@@ -227,12 +230,15 @@ def describe_plan_change(agreed: Plan, current: Plan) -> str:
     if [(member.name, member.role) for member in current.members] != [
         (member.name, member.role) for member in agreed.members
     ]:
-        return f"the members to start are now {', '.join(member.name for member in current.started)}"
+        return (
+            "the members or their roles have changed; the recovery would now start "
+            f"{', '.join(member.name for member in current.started)}"
+        )
     if current.first != agreed.first:
-        return f"the members to start first are now {', '.join(current.first)}"
+        return f"the plan now starts these members first: {', '.join(current.first)}"
     before, after = agreed.source, current.source
     if before and after and (before.id, before.to_index, before.revision) != (after.id, after.to_index, after.revision):
-        return f"recovery source {after.id} now ends at entry {after.to_index}, revision {after.revision}"
+        return f"the data to recover from ({after.id}) now ends at entry {after.to_index}, revision {after.revision}"
     return ""
 
 

@@ -25,10 +25,10 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
 
 
 def do(context: Context, member: PlanMember) -> SetAside:
-    """Move etcd's files to the run's work directories, leaving the original directories and any other files in place.
+    """Move etcd's files to the run's work directories. The original directories stay in place.
 
-    The exception is a member that is being replaced. Its other files are moved too, because an etcd that starts without
-    data clears its WAL directory (wal.Create).
+    Non-etcd files are moved only if the member is being replaced. Such a member starts without data, so etcd would
+    delete everything in its WAL directory (wal.Create).
     """
     require_fenced(context, member)
     host, data_dir = context.host(member), Path(member.place.data_dir)
@@ -54,8 +54,8 @@ def undo(context: Context, member: PlanMember) -> None:
     ]
     if missing := sorted(set(recorded.files if recorded else ()) - set(present)):
         raise RequorumError(
-            f"{member.name}: the set-aside file {missing[0].split()[0]} was not restored (files affected: "
-            f"{len(missing)})",
+            f"{member.name}: the set-aside file {missing[0].split()[0]} was not restored (total files not "
+            f"restored: {len(missing)})",
             hint=f"look for the file under {context.work_dir(member)}; nothing in that directory is deleted until "
             f"you run `requorum cleanup {context.plan.run}`",
         )

@@ -1,4 +1,7 @@
-"""Restart a host's Kubernetes services once quorum is verified, if they were running or enabled before the run."""
+"""Restart a host's Kubernetes services once quorum is verified.
+
+This applies to services that were running or enabled before the run.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -86,7 +89,8 @@ def _reloads_at_unlock(context: Context, host: PlanHost) -> bool:
 def _units_to_start(plan: Plan, host: PlanHost) -> list[str]:
     """Return the systemd units to start, in order.
 
-    A recovery reverses the order in which they were stopped. A startup begins with the API server.
+    During a recovery, this is the reverse of the order in which they were stopped. During ``requorum startup``, the API
+    server comes first.
     """
     return [service.unit for service in host.services[:: 1 if plan.switches else -1] if service.wanted]
 

@@ -29,7 +29,16 @@ class Stopped:
 def runbook_lines(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
     names = [service.unit for service in host.services]
     lines = [fence_pod(pod, plan.run) for pod in host.pods]
-    lines += [line(*systemctl("stop", *names), note="also fence each unit in the same way as etcd")] if names else []
+    lines += (
+        [
+            line(
+                *systemctl("stop", *names),
+                note="also fence each unit so that it cannot restart, using the same method as for etcd",
+            )
+        ]
+        if names
+        else []
+    )
     return (*lines, *map(stop_pod, host.pods))
 
 
@@ -42,7 +51,7 @@ def do(context: Context, host: PlanHost) -> Stopped:
     refuse_if_live(
         context,
         context.members,
-        "etcd is still running and was not changed; the services that write to it may have been stopped",
+        "etcd is still running and was not changed, but the services that write to it may have been stopped",
     )
     for member in _members_to_fence(context, host):
         kinds.driver_for(member.deployment).prepare_fence(context.host(member), member.deployment)
@@ -70,7 +79,10 @@ def fence(connection: Connection, host: PlanHost, run: str, grace: float = contr
 
 
 def undo(context: Context, host: PlanHost) -> None:
-    """Return the host's services to their state before the run, restoring any earlier fence that the run lifted."""
+    """Restore the host's services to the state they were in before this run.
+
+    If this run lifted a fence that an earlier run had set, set that fence again.
+    """
     connection, inherited = context.connections[host.name], inherited_fences(context.plan)
     for member in _members_to_fence(context, host):
         kinds.driver_for(member.deployment).clear_temporary_settings(connection, member.deployment)
@@ -88,7 +100,10 @@ def undo(context: Context, host: PlanHost) -> None:
 
 
 def fences_of(service: Service | ControlPod) -> tuple[str, ...]:
-    """Return the runs that were fencing a unit or pod when it was surveyed. Older versions recorded at most one."""
+    """Return the runs that had a fence on a unit or pod at the time of the survey.
+
+    Older versions of requorum recorded at most one run, in ``fenced_by``.
+    """
     return service.fences or ((service.fenced_by,) if service.fenced_by else ())
 
 
@@ -121,7 +136,7 @@ def keep_stopped(context: Context, host: PlanHost) -> None:
 
 STEP = StepType(
     kind="stop services",
-    description="stops the services on a host that write to etcd, and fences them so that a reboot cannot restart them",
+    description="stops a host's services that write to etcd, and fences them so that they stay stopped after a reboot",
     runbook_lines=runbook_lines,
     do=do,
     result=Stopped,

@@ -41,7 +41,7 @@ def do(context: Context, host: PlanHost) -> Unpinned:
 
 STEP = StepType(
     kind="unpin images",
-    description="unpins the container images once their pods are no longer fenced",
+    description="unpins the container images once the pods that use them are no longer fenced",
     runbook_lines=runbook_lines,
     do=do,
     result=Unpinned,

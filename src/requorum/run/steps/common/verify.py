@@ -20,14 +20,14 @@ JOIN_SECONDS = 15.0
 
 MISMATCH_HINT = (
     "do not wipe any disk; run `requorum fence` to stop all members, then `requorum recover`. The recovery "
-    "reads every disk in full. If it cannot determine which one has the correct data, it asks you to choose"
+    "reads every disk in full, and asks you to choose if it cannot determine which disk has the correct data"
 )
 
 
 def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
     etcdctl, hash_note = (
         etcdctl_argv(plan.started),
-        f"the hash must match on all members, at revision {plan.least_revision} or later",
+        f"all members must report the same hash, at revision {plan.least_revision} or later",
     )
     lines = [
         line(*etcdctl, "endpoint", "health"),
@@ -63,8 +63,8 @@ def _nospace_commands(plan: Plan) -> tuple[Line, ...]:
 def do(context: Context, _: None) -> Proof:
     """Verify the cluster, and raise RequorumError for the first check that fails.
 
-    A resumed run repeats the checks, because the power may have failed in the meantime. It still returns the original
-    result, whose revision a rollback uses to count new writes.
+    A resumed run repeats the checks, because the power may have failed in the meantime. If they pass, the result of the
+    first verification is returned, because a rollback counts new writes from the revision in that result.
     """
     url_warnings = _update_peer_urls(context)
     rejoining = [member.rejoins for member in context.plan.members if member.rejoins]
@@ -126,8 +126,9 @@ def _update_peer_urls(context: Context) -> list[Reason]:
                     Reason(
                         code="peer-url-updated",
                         subject=client.name,
-                        text=f"{peer.name} did not join under its old peer URL {', '.join(peer.peer_urls)}, so "
-                        f"the URL was changed to {', '.join(urls)} with `etcdctl member update`",
+                        text=f"{peer.name} did not join while registered with its old peer URL "
+                        f"{', '.join(peer.peer_urls)}, so requorum changed the URL to {', '.join(urls)} "
+                        "with `etcdctl member update`",
                     )
                 )
     return warnings

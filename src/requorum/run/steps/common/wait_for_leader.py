@@ -33,7 +33,7 @@ def do(context: Context, _: None) -> LeaderElected:
 
 STEP = StepType(
     kind="wait for a leader",
-    description="waits for the members that were started first to elect a leader before the others join",
+    description="waits until the first group of members has elected a leader, before the others join",
     runbook_lines=runbook_lines,
     do=do,
     result=LeaderElected,

@@ -44,7 +44,10 @@ class Quiesced:
 def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
     rule = join(["ip", "rule", "add", *machine.blocking_rule(port_of(plan.speaker.config.endpoint))])
     return (
-        comment(f"to block remaining clients, keep this rule on each host until etcd has stopped: {rule}"),
+        comment(
+            "to block any remaining clients, add this routing rule on each host and keep it until etcd has "
+            f"stopped: {rule}"
+        ),
         line(
             *etcdctl_argv(plan.started),
             "endpoint",
@@ -151,7 +154,7 @@ def _is_quiet(members: Sequence[Endpoint], plan: Plan) -> bool:
 
 STEP = StepType(
     kind="settle",
-    description="blocks the remaining clients and waits for all members to reach the same index and hash",
+    description="blocks the remaining clients and waits until all members report the same raft index and data hash",
     runbook_lines=runbook_lines,
     do=do,
     result=Quiesced,

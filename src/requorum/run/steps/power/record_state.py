@@ -32,7 +32,7 @@ def runbook_lines(_: Plan, __: None) -> tuple[Line, ...]:
             "requorum",
             "survey",
             "--verify",
-            note="all WALs must end at the same entry, and the verdict must be: start as is",
+            note="check that all WALs end at the same entry and that the verdict is 'start as is'",
         ),
     )
 
@@ -65,7 +65,10 @@ def do(context: Context, _: None) -> ShutdownRecord:
 
 
 def _allows_pruning(warning: Reason) -> bool:
-    """Return whether a shutdown warning is unrelated to etcd's data, so that older snapshots can still be deleted."""
+    """Return whether older snapshots may be deleted despite this shutdown warning.
+
+    Deletion is allowed only if the warning is unrelated to etcd's data.
+    """
     return warning.code in _UNRELATED_TO_DATA or (warning.code, warning.subject) == ("upgrade-in-progress", "kubelet")
 
 

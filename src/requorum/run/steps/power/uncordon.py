@@ -103,7 +103,7 @@ def _describe_pods(kubectl: Kubectl, name: str) -> str:
     try:
         pods = nodes.pods_on(kubectl, name)
     except RequorumError as err:
-        return f", and its pods could not be listed ({err.message})"
+        return f", and the node's pods could not be listed ({err.message})"
     return f", so its pods are also unavailable ({abbreviate_names(pods)})" if pods else ""
 
 

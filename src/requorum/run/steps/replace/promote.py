@@ -28,7 +28,7 @@ class Promoted:
 
 
 def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
-    note = "replace ID with the ID of the new member; retry until it has caught up"
+    note = "replace ID with the ID of the new member; retry until that member has caught up"
     return (line(*etcdctl_argv((plan.speaker,)), "member", "promote", "ID", note=note),)
 
 
@@ -42,7 +42,8 @@ def do(context: Context, _: None) -> Promoted:
             while (peer := member_api.find_new_member(context)) and peer.learner:
                 if learner.role == "left out":
                     raise StoppedMidway(
-                        f"{learner.name} was excluded from the run and is not a voter yet",
+                        f"{learner.name} is still a learner, and cannot be promoted because it was excluded "
+                        "from the run",
                         changed="the other members are serving; the old data is kept",
                         hint=f"run `requorum rollback {context.plan.run}` to remove the new member from the cluster",
                     )
@@ -71,7 +72,7 @@ def do(context: Context, _: None) -> Promoted:
 
 
 def _report_progress(context: Context) -> None:
-    """Report the learner's catch-up progress as its applied index and the applied index of an existing member."""
+    """Report the applied indexes of the learner and an existing member, to show how far behind the learner is."""
     learner = context.plan.replaced
     applied = []
     for member in (learner, context.plan.speaker):

@@ -148,8 +148,8 @@ def _with_current_members(context: Context) -> Context:
 
 STEP = StepType(
     kind="join anew",
-    description="removes a member that has damaged data, sets the data aside, and adds the member again to sync from "
-    "the others",
+    description="removes a member whose data is damaged, sets that data aside, and re-adds the member so that "
+    "it syncs from the others",
     runbook_lines=runbook_lines,
     do=do,
     result=Rejoined,

@@ -56,15 +56,15 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
         restore.append("--skip-hash-check")
     notes = [
         (
-            f"append entries {wal_slice.first} to {wal_slice.last} from the WAL of {wal_slice.member} to the WAL of the "
-            "temporary etcd"
+            f"take entries {wal_slice.first} to {wal_slice.last} from the WAL of {wal_slice.member}, and append "
+            "them to the WAL of the temporary etcd"
         )
         for wal_slice in source.pieces
     ]
     if source.to_index > source.from_index and not source.pieces:
         notes.append(
             f"append entries {source.from_index + 1} to {source.to_index} from {source.wal_dir} to the WAL of "
-            "the temporary etcd (to do this manually, use: requorum rebuild DIR -o FILE)"
+            "the temporary etcd (in a manual recovery, run `requorum rebuild DIR -o FILE` for this step)"
         )
     return (
         *([comment(mirrors.builder_note(plan))] if mirrors.builds_locally(plan) else []),
@@ -125,7 +125,7 @@ def _build(context: Context, member: PlanMember, recipe: Recipe) -> BuiltSnapsho
 
 
 def reference_dbs(context: Context) -> list[audit.Db]:
-    """Return the members' dbs whose key-value records the built snapshot must contain."""
+    """Return the dbs to check the built snapshot against. It must contain their key-value records up to its revision."""
     decision, plan = context.journal.decision, context.plan
     names = decision.witnesses if decision is not None else ()
 
@@ -195,8 +195,7 @@ def _fetch(context: Context, wal_slice: WalSlice) -> Iterator[tuple[bytes, ...]]
 
 STEP = StepType(
     kind="build source",
-    description="builds the snapshot that every member is restored from, by replaying the recovery source in a "
-    "temporary etcd",
+    description="replays the recovery source in a temporary etcd to build the snapshot used to restore every member",
     runbook_lines=runbook_lines,
     do=do,
     result=BuiltSource,

@@ -66,9 +66,10 @@ def verify_copies(context: Context, member: PlanMember) -> None:
 
 
 def undo(context: Context, member: PlanMember) -> None:
-    """Set aside the files that etcd modified, and move the copies into place. Do nothing if etcd was never unfenced.
+    """Set aside the files that etcd modified, and replace them with the backup copies.
 
-    The WAL and the db are each swapped only if their copy still exists, so this can be interrupted and repeated.
+    Do nothing if the run never began to unfence this member. It is safe to retry after an interruption, because the WAL
+    or db is skipped once its copy has been moved into place.
     """
     if not any(step.kind == "configure" and step.member == member.name for step in context.begun_steps()):
         return

@@ -1,4 +1,4 @@
-"""Copy the restored db to all other members in parallel, so that all have identical bytes synced to disk."""
+"""Copy the restored db to all other members in parallel and sync it to disk, so that every member has an identical db."""
 
 from dataclasses import dataclass
 from urllib.parse import urlsplit
@@ -41,7 +41,7 @@ def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
 
     return (
         *(line(*cat(source), PIPE, *cat(member, INTO)) for member in others),
-        comment("check that sha256sum gives the same result on every host"),
+        comment("run sha256sum on every copy of the db, including the original, and check that the checksums match"),
     )
 
 
@@ -92,7 +92,8 @@ def _require_same_wal_start(context: Context, owner: PlanMember) -> None:
         snap = _staging_result(context, member).snap
         if snap != expected:
             raise RequorumError(
-                f"etcdutl created {snap} on {member.name} but {expected} on {owner.name}; the file names must match",
+                f"etcdutl created {snap} on {member.name} but {expected} on {owner.name}; the file names must "
+                "match, because they encode the raft term and index",
                 hint="check that both hosts have the same etcdutl version",
             )
 

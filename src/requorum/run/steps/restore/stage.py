@@ -54,18 +54,21 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     snapshot = f"{source.host}:{work_dir_of(source, plan.run)}/source.db"
     return (
         comment(
-            f"for empty.db, use any etcd db, such as {quote(snapshot)}; the next step replaces it with the restored db"
+            f"any etcd db can serve as empty.db, for example {quote(snapshot)}; the next step replaces this "
+            "placeholder with the restored db"
         ),
         restore,
     )
 
 
 def restore_command(etcdutl: str, plan: Plan, member: PlanMember) -> list[str]:
-    """Return the ``etcdutl snapshot restore`` command that stages a member's data next to its old data.
+    """Return the ``etcdutl snapshot restore`` command that stages a member's new data next to its old data.
 
-    The host that built the snapshot restores it. Other hosts restore an empty db, only to create their own WAL.
-    etcdutl's hash check is skipped, because the run has just computed that hash, and compares the restored db with the
-    snapshot anyway.
+    Only the host that built the snapshot restores it. The other hosts restore an empty db, just to create their own
+    WALs.
+
+    The command skips etcdutl's hash check, because the run has just computed that hash. The run also compares the
+    restored db with the snapshot.
     """
     work, is_builder = work_dir_of(member, plan.run), member.name == plan.source_on
     (staged_dir, _), *wal_trees = stored_trees(member, plan.run, "new")
@@ -130,9 +133,11 @@ def audit_of(journal: Journal) -> Audit:
 def _audit_snapshot(context: Context, member: PlanMember, built: Path) -> Audit:
     """Check the integrity of the built snapshot, and compare it with the members' dbs.
 
-    If the snapshot was built from an already verified db on the same host, the snapshot's pages are compared with that
-    db's instead of being checked from scratch. Raises Refused if a db has key-value records that the snapshot lacks,
-    unless the operator chose the recovery source explicitly.
+    The snapshot may have been built from a db on the same host that has already been verified. In that case, its pages
+    are compared with the pages of that db rather than checked from scratch.
+
+    Raises Refused if a db has key-value records that the snapshot lacks, unless the operator chose the recovery source
+    explicitly.
     """
     plan, member_dbs = context.plan, build_snapshot.reference_dbs(context)
     host = _reader(context, member, built)
@@ -227,7 +232,8 @@ def chown_and_sync(context: Context, member: PlanMember) -> None:
 
 STEP = StepType(
     kind="restore beside",
-    description="restores the snapshot next to the old data on the build host, and creates a new WAL on each other member",
+    description="restores the snapshot next to the old data on the host that built the snapshot, and creates a "
+    "new WAL for every other member",
     runbook_lines=runbook_lines,
     do=do,
     result=Restored,
