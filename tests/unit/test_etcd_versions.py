@@ -4,11 +4,15 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.etcd.versions import KNOWN_BUGS, can_bump, fixed_in, known_bugs, minor_bugs, serious_bugs
+from requorum.etcd.versions import KNOWN_BUGS, can_bump, fixed_in, minor_bugs, serious_bugs
 from requorum.proof import check
 from requorum.verdict.decide import decide
 
 from .evidence import alive, sound, survey
+
+
+def known_bugs(version):
+    return (*serious_bugs(version), *minor_bugs(version))
 
 
 @pytest.mark.parametrize(

@@ -160,7 +160,7 @@ def _ask_about_unfinished_runs(answers: _Answers) -> list[str]:
     for run in reversed(unfinished):
         _print(f"Run {run.run} is unfinished. Check whether a colleague is still working on it.")
         if is_power_run(run.run):
-            if _ask_yes_no("The unfinished run is a shutdown or startup. Start the cluster?"):
+            if _ask_yes_no("A shutdown or startup did not finish. Start the cluster?"):
                 return ["startup", *options.selection_args(where)]
             continue
         if not run.state and _ask_yes_no("Resume the run?"):

@@ -110,11 +110,6 @@ def may_save_index_early(version: str) -> bool:
     return _EARLY_INDEX[0] <= parse(version) <= _EARLY_INDEX[1]
 
 
-def known_bugs(version: str) -> tuple[str, ...]:
-    """Return descriptions of a version's known bugs, most severe first. An invalid version has none."""
-    return tuple(bug.description for bug in _bugs_of(version))
-
-
 def _bugs_of(version: str) -> list[KnownBug]:
     parsed = parse(version)
     return [bug for bug in KNOWN_BUGS if any(first <= parsed <= last for first, last in bug.versions)]

@@ -140,8 +140,8 @@ def _find_newer_data(
     if not data:
         return None
     reason = (
-        "requorum cannot compare the run's remaining data with the cluster's data, because the other members "
-        "no longer have a record of the run"
+        "requorum cannot compare the run's remaining data with the cluster's data: that requires the run's "
+        "journal, which the cluster's other hosts no longer have"
     )
     with contextlib.suppress(RequorumError, OSError):
         access = blockers.world

@@ -100,9 +100,8 @@ def _describe_gap(context: Context, best: DataExtent, set_aside: Sequence[DataEx
     # Raft guarantees that a log has every committed entry if it is at least as up to date as a majority of the logs.
     if covered < writes.quorum(context.plan):
         return (
-            f"writes after entry {last} may be missing: requorum cannot confirm that {name}'s set-aside WAL has "
-            "every committed entry. To prove that, it must be at least as up to date as a majority of the "
-            "members' set-aside WALs"
+            f"writes after entry {last} may be missing: requorum cannot confirm that {name}'s set-aside WAL is "
+            "at least as up to date as those of a majority of the members"
         )
     return ""
 

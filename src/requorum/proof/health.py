@@ -119,7 +119,7 @@ def _tolerance_finding(listed: Sequence[Peer], serving: set[int], not_checked: s
         if voters - serving
         else "promote the learner"
         if len(listed) > len(voters)
-        else "run `requorum member replace NAME` to add a third member"
+        else "run `requorum member replace NAME` to add a third member, where NAME is the member to add"
     )
     return _cluster_finding("quorum-margin", "warning", "quorum-margin", f"{text}; {hint}")
 

@@ -117,7 +117,7 @@ def write_configs(
         )
         member.directory.mkdir(parents=True)
         member.config.write_text(
-            f"# etcd {member.name}, as its operator wrote it\n"
+            f"# Original configuration of {member.name}\n"
             f"name: {member.name}\n"
             f"data-dir: {member.data_dir}\n"
             f"listen-peer-urls: {member.peer_url}\n"

@@ -9,7 +9,7 @@ from requorum.shellwords import Line, line, quote
 
 
 def with_commands(plan: Plan) -> Plan:
-    """Return the plan with each step's runbook commands filled in. Read-only steps may have only comments."""
+    """Return the plan with each step's runbook commands filled in. Some read-only steps have only comments."""
     phases = tuple(
         replace(phase, steps=tuple(replace(step, commands=_commands(plan, step)) for step in phase.steps))
         for phase in plan.phases

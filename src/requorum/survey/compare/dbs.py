@@ -38,7 +38,7 @@ from requorum.survey.compare.wals import ConnectionOf
 from requorum.survey.readers import data_dir
 
 _UNCORRECTED_ALIGNMENTS = ("records", "start", "beyond", "refuted")
-"""The outcomes of comparing a db with its WAL that do not indicate a wrong consistent index or altered records."""
+"""Results of the db/WAL comparison that show neither a wrong consistent index nor altered records."""
 _Pair = tuple[DbFile, DbFile, int]
 """Two dbs, and the revision up to which they are compared."""
 _State = tuple[int, int] | None

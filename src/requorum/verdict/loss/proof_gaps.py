@@ -175,9 +175,9 @@ def _pre_fork_voter_sets(cluster: ClusterView, forks: Sequence[Fork]) -> tuple[V
 
 
 def has_pre_fork_majority(cluster: ClusterView, forks: Sequence[Fork]) -> bool:
-    """Return whether the fully read WALs on the cluster's timeline cover a majority of each pre-fork voter set.
+    """Return whether a majority of the voters from before the WALs diverged have a fully read WAL in ``cluster``.
 
-    Return False if no such voter set is known.
+    This must hold for each voter set that applied at that point. Return False if no such set is known.
     """
     pre_fork_sets = _pre_fork_voter_sets(cluster, forks)
     return bool(pre_fork_sets) and all(

@@ -99,7 +99,7 @@ def do(context: Context, _: None) -> Proof:
 
 
 def _update_peer_urls(context: Context) -> list[Reason]:
-    """Update the peer URLs of members that have changed address and do not join on their own.
+    """Update the peer URL of each member that fails to join the cluster because its address has changed.
 
     The update is automatic because the run cannot finish without it. Return a warning for each update. Repeated calls
     change nothing.
