@@ -116,9 +116,7 @@ def test_every_entry_point_rejects_an_old_python_in_one_line(tmp_path: Path) -> 
         ):
             result = run(system.argv(*args), check=False)
             assert result.returncode == 2
-            assert re.fullmatch(
-                r"requorum needs Python 3\.11 or newer(; this is|, but found) 3\.9\.\d+; .+\n", result.stderr
-            )
+            assert re.fullmatch(r"requorum needs Python 3\.11 or newer, but found 3\.9\.\d+; .+\n", result.stderr)
 
 
 def test_image_runs_in_podman_and_recovers_the_lab(up: Callable[..., World], tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from .evidence import alive, sound, survey
 
 
 def known_bugs(version):
-    return (*serious_bugs(version), *minor_bugs(version))
+    return (*serious_bugs(version), *(description for description, _ in minor_bugs(version)))
 
 
 @pytest.mark.parametrize(

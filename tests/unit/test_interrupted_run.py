@@ -73,7 +73,7 @@ def test_preview_restores_a_manual_fence_and_starts_nothing():
         *rollback_preview._service_actions(plan, PlanHost(name="h1", services=(kubelet,)), start=True),
     ]
     assert [f"{action.action} {action.what}" for action in actions] == [
-        "restore etcd's configuration; etcd stays fenced",
+        "restore etcd's configuration (etcd stays fenced)",
         "restore the earlier fence on kubelet.service",
     ]
 

@@ -70,7 +70,7 @@ REGRESSIONS: dict[str, tuple[Plan, Callable[[Plan], Plan], str]] = {
     "source": (REBUILD, lambda plan: with_source(plan, id="m2: bare db"), "m2: bare db"),
     "file": (REBUILD, lambda plan: with_source(plan, db="/other/db"), "now uses the file /other/db"),
     "entry": (REBUILD, lambda plan: with_source(plan, to_index=99), "now ends at entry 99"),
-    "revision": (REBUILD, lambda plan: with_source(plan, revision=99), "reaches only revision 99"),
+    "revision": (REBUILD, lambda plan: with_source(plan, revision=99), "ends at revision 99"),
     "exact": (REBUILD, lambda plan: with_source(plan, revision_exact=False), "is no longer known"),
     "loss": (
         REBUILD,

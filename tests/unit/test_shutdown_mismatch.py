@@ -14,8 +14,8 @@ from tests.property.lives.history import generate_cluster
     ("term", "index", "expected"),
     [
         (3, 20, ""),
-        (3, 19, "the WAL ends at entry 19, but ended at entry 20 at shutdown"),
-        (2, 19, "the WAL ends at entry 19, but ended at entry 20 at shutdown"),
+        (3, 19, "the WAL ends at entry 19, but at shutdown it ended at entry 20"),
+        (2, 19, "the WAL ends at entry 19, but at shutdown it ended at entry 20"),
         (2, 20, "the WAL ends in term 2, but ended in term 3 at shutdown"),
         (2, 21, "the WAL ends in term 2, but ended in term 3 at shutdown"),
     ],

@@ -553,7 +553,7 @@ class TestLoss:
         assert rebuild_source(verdict).revision == 94
         assert (loss.at_most, loss.exact, loss.unproven) == (6, False, "")
         assert len(loss.why) == 2
-        assert "unreadable on every disk is assumed to be one lost write (1 in total)" in loss.why[0]
+        assert "cannot be read from any disk, it is assumed to be one lost write (1 in total)" in loss.why[0]
         assert loss_text(loss) == "at most 6 writes lost"
 
     def test_damaged_last_entry_counts_as_lost_if_committed(self) -> None:

@@ -200,7 +200,7 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "member-removed": "The member was removed from the cluster.",
     "learner": "The member is a learner and does not vote.",
     "other-cluster": "The WAL belongs to another cluster.",
-    "lone-member": "The only WAL left belongs to a one-member cluster, but more members are expected.",
+    "lone-member": "The remaining WAL data belongs to a one-member cluster, but more members are expected.",
     "false-quorum": "Some writes that exist elsewhere are, or may be, missing from the running members.",
     "live-data-differs": "The running members' data is inconsistent, either between members or with their own disks.",
     "commit-ahead": "A server log or shutdown record shows that an entry was committed, but no disk has that entry.",

@@ -120,7 +120,7 @@ RULES = (
         letter="A",
         code="lone-member",
         outcome=model.UNDECIDED,
-        why="the only WAL left belongs to a one-member cluster, but more members are expected",
+        why="the remaining WAL data belongs to a one-member cluster, but more members are expected",
         clusters="lone member",
     ),
     Rule(
@@ -450,7 +450,7 @@ _FACT_DESCRIPTIONS = {
         "one": "the disks belong to one cluster",
         "equal": "the disks belong to several clusters, and no single cluster has the most disks",
         "minority ahead": "a disk from another cluster may have the newest data",
-        "lone member": "the only remaining WAL belongs to a one-member cluster",
+        "lone member": "the remaining WAL data belongs to a one-member cluster",
         "uncounted": "every disk with data was excluded from the recovery",
     },
     "alive": {

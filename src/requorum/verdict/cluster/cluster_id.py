@@ -93,7 +93,7 @@ def choose_cluster(
             )
         )
         reason = (
-            f"the only remaining WAL belongs to a one-member cluster (ID {leading[0]:x}), but {expected} members "
+            f"the remaining WAL data belongs to a one-member cluster (ID {leading[0]:x}), but {expected} members "
             "are expected"
         )
         return leading[0], Reason("lone member", reason), ()

@@ -187,8 +187,8 @@ def _check_choice(survey: Survey, choice: _Choice) -> tuple[int, str]:
         index = min(first for spans in lacking.values() for first, _ in spans)
         return count, (
             f"{choice.name} was expected to lose at most {format_count(choice.at_most, 'write')}, but lacks "
-            f"{format_count(count, 'entry', 'entries')} found on {join_names(sorted(names))} (the first is "
-            f"entry {index})"
+            f"{format_count(count, 'entry', 'entries')} found on {join_names(sorted(names))}, "
+            f"starting at entry {index}"
         )
     return _check_revisions(survey, choice)
 
