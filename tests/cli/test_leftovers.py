@@ -434,7 +434,7 @@ def test_v2_keys_block_a_rebuild_unless_the_source_is_chosen(
     one.kill()
     report = survey(requorum, "-i", one.inventory)
     (danger,) = finding_texts(report, "v2-keys", "danger")
-    assert danger.startswith("2 v2 API keys (/coreos.com/network/a, /coreos.com/network/b)")
+    assert danger.startswith("found 2 v2 API keys (/coreos.com/network/a, /coreos.com/network/b)")
     assert report["verdict"]["kind"] == "start as is"
     requorum("plan", "-i", one.inventory, code=0)
     out = tmp_path / "out.db"

@@ -155,7 +155,7 @@ def test_check_reports_suspension_growth_and_an_unstarted_member(requorum: Requo
     reported = findings(requorum, live, "unshare", "--time", "--boottime=7200", "--fork")
     assert reported["suspended"].startswith("warning: the host was suspended for")
     assert "will reach its quota in about 3 days" in reported["growth"]
-    assert "has never started; it is a learner" in reported["unstarted"]
+    assert "has never started (it is a learner)" in reported["unstarted"]
     assert "1 of 1 voters" in reported["quorum-margin"]
 
 
@@ -195,5 +195,7 @@ def test_check_reports_an_unlisted_member(stranger: str, requorum: Requorum, mad
         live.running[2].send_signal(signal.SIGSTOP)
         change_members(live, live.first, "not found", "remove", id_of(last))
     assert findings(requorum, live)["strangers"].startswith(
-        "warning: a different member" if stranger == "an impostor" else "warning: etcd is running as member"
+        "warning: the data on disk belongs to member"
+        if stranger == "an impostor"
+        else "warning: etcd is running as member"
     )

@@ -351,7 +351,7 @@ def _describe_displaced_files(member: MemberEvidence, leftovers: Leftovers) -> s
             f"etcd (pid {pid}) is using files that were moved from its data dir {member.data_dir} to "
             f"{directory}, so it would restart with no data. Stop etcd, prevent it from restarting, and move "
             "the files back. To build a snapshot from the files, run "
-            f"`requorum rebuild {quote(directory)} -o FILE` after etcd has stopped"
+            f"`requorum rebuild {quote(directory)} -o FILE` after etcd exits"
         )
     deleted = _join_abridged([file.path for file in leftovers.held])
     return (
