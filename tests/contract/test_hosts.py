@@ -400,12 +400,12 @@ def test_shell_waits_only_for_scripts_of_other_connections(directory: Path) -> N
     second.wait_for_others("second")
     assert marker.exists(), "the second connection did not wait"
     assert orphan.end() == 0
-    own_script = opener("second")("echo; exec sleep 300", [])
+    own_script = opener("second")("echo; exec cat", [])
     assert own_script.stdout.readline(), "the script did not start"
     second.wait_for_others("second")
     assert own_script.process.poll() is None, "the connection waited for its own script"
-    own_script.process.kill()
-    own_script.end()
+    own_script.stdin.close()  # killing the outer shell would leave the script running, and block other tests
+    assert own_script.end() == 0
 
 
 def test_timed_out_command_is_killed_with_its_children(host: Connection, directory: Path) -> None:
