@@ -15,7 +15,7 @@ from requorum.evidence.model import SHORT_END, DbEvidence, MemberEvidence, Surve
 from requorum.reports.status import Item
 from requorum.shellwords import quote
 from requorum.verdict import model
-from requorum.verdict.checks.leftovers import set_aside_paths
+from requorum.verdict.checks.leftovers import set_aside_paths, unfinished_run_findings
 from requorum.verdict.checks.members import describe_unusable, is_inaccessible
 from requorum.verdict.explain.summary import Headline, describe_tie, summarize
 from requorum.verdict.model import Finding, Source, Verdict
@@ -153,8 +153,7 @@ class _VerdictPage:
             self.screen.print()
 
     def _finding_about(self, item: Item) -> Finding | None:
-        findings = (finding for finding in self.verdict.findings if finding.code == "run-unfinished")
-        return next((finding for finding in findings if finding.text.startswith(f"run {item.run} ")), None)
+        return unfinished_run_findings(self.survey).get(item.run)
 
     def _print_unfinished(self, item: Item) -> None:
         text = f"run {item.run} {item.what}"

@@ -39,7 +39,7 @@ NO_USABLE_DATA = "no disk or snapshot contains usable data"
 
 def findings(survey: Survey) -> list[Finding]:
     """Return the findings about leftover files, earlier runs and v2 keys for all members."""
-    results = [*_unfinished_run_findings(survey), *rolled_back.findings(survey)]
+    results = [*unfinished_run_findings(survey).values(), *rolled_back.findings(survey)]
     for member in survey.members:
         leftovers = member.leftovers
         if renamed_dir := renamed_member_dir(member):
@@ -200,15 +200,17 @@ def _check_directory(member: MemberEvidence, directory: LeftoverDir) -> tuple[Fi
     return "leftover-directory", "info", f"{text}; {advice}"
 
 
-def _unfinished_run_findings(survey: Survey) -> Iterator[Finding]:
-    """Yield a finding for each run that has set data aside and was neither finished nor rolled back."""
+def unfinished_run_findings(survey: Survey) -> dict[str, Finding]:
+    """Return a finding, by run ID, for each run that has set data aside and was neither finished nor rolled back."""
+    findings = {}
     for name, records in _runs_holding_data(survey).items():
         subject = ", ".join(dict.fromkeys(member.name for member, _ in records))
         text = (
             f"run {name} has not finished, and the data that it set aside is in "
             f"{set_aside_paths(survey, name)}; {_unfinished_run_hint(name, records)}"
         )
-        yield Finding(code="run-unfinished", level="danger", subject=subject, text=text)
+        findings[name] = Finding(code="run-unfinished", level="danger", subject=subject, text=text)
+    return findings
 
 
 def set_aside_paths(survey: Survey, run: str) -> str:
