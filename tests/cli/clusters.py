@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from requorum.etcdfiles import datadir
+from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import scan, waldir
 from requorum.rehearsal import cluster, wreck
@@ -272,3 +273,11 @@ def corrupt_wal(member: Member) -> None:
         byte = file.read(1)[0]
         file.seek(-1, 1)
         file.write(bytes([byte ^ 0x10]))
+
+
+def db_revision(member: Member) -> int:
+    """Return the revision of a live db file, or 0 if a concurrent write makes it unreadable."""
+    try:
+        return dbfile.read_facts(str(member.data_dir / "member/snap/db")).revision
+    except EtcdFileError:
+        return 0

@@ -12,6 +12,7 @@ from requorum.etcdfiles.wal import scan, waldir
 from requorum.rehearsal import cluster
 
 from . import secured
+from .clusters import db_revision
 from .process import finding_codes, wait_until, warning_codes
 from .secured import APP, MARK, PASSWORD
 from .terminal import dialogue
@@ -69,6 +70,8 @@ OWN_WAL_SOURCE = ("--source", "m1: db + own log")
 @VERSIONS
 def test_rebuild_keeps_denied_writes_denied(requorum, make, version):
     live = make(version, 1)
+    # Until etcd 3.4 flushes a later write, the db's index predates `auth enable`, so no password can be ruled out.
+    wait_until(lambda: db_revision(live.first) >= max(live.acknowledged.values()), "the db has every write")
     crash_with_old_dbs(live)
     before, recover = live.disks(), live.command("recover", *OWN_WAL_SOURCE)
     requorum.fails("auth-failed", *recover, *live.password_file("wrong"))

@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.rehearsal import cluster
 from requorum.rehearsal.cluster import Member
@@ -18,7 +17,7 @@ from requorum.rehearsal.gateway import b64
 from requorum.rehearsal.load import Load
 from tests.limits import scaled_timeout
 
-from .clusters import Cluster
+from .clusters import Cluster, db_revision
 from .process import Requorum, wait_until
 from .wording import lacks
 
@@ -38,14 +37,6 @@ def _write(three: Cluster, members: int, prefix: str, count: int) -> None:
         load.stop()
 
 
-def _revision_of(member: Member) -> int:
-    """Return the revision of a live db file, or 0 if a concurrent write makes it unreadable."""
-    try:
-        return dbfile.read_facts(str(member.data_dir / "member/snap/db")).revision
-    except EtcdFileError:
-        return 0
-
-
 def _verdict(requorum: Requorum, three: Cluster, *words: str) -> dict[str, Any]:
     report = json.loads(requorum("survey", "-i", three.inventory, "-o", "json", *words, code=0, answers=True).out)
     verdict: dict[str, Any] = report["verdict"]
@@ -62,7 +53,7 @@ def test_stopped_db_shows_whether_it_lags_or_the_quorum_was_reverted(
         shutil.copytree(member.data_dir, member.directory / "image")
     _write(three, 3, "later/", LOST)
     written = three.revision()
-    wait_until(lambda: _revision_of(last) >= written, "the db has every acknowledged write")
+    wait_until(lambda: db_revision(last) >= written, "the db has every acknowledged write")
     three.kill()
     for member in first if forgotten else ():
         shutil.rmtree(member.data_dir)
