@@ -495,12 +495,14 @@ class SnapshotEvidence:
 
     - ``host``: the host that has the file, or empty for the operator's machine.
     - ``found``: true if the survey discovered it near a data dir, false if the operator supplied it.
+    - ``wal_dir``: the WAL that accompanies the db, if the backup is a copy of a data dir.
     """
 
     path: str
     host: str
     db: DbEvidence | Unknown
     found: bool = False
+    wal_dir: str = ""
 
     @property
     def readable_db(self) -> DbEvidence | None:
