@@ -19,7 +19,8 @@ from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import Gateway, RequestFailed, b64
 from requorum.survey import gather
-from requorum.survey.compare import dbs, merge
+from requorum.survey.compare import dbs
+from requorum.survey.compare.combine import combine
 from requorum.survey.readers import leftovers
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Verdict
@@ -70,7 +71,7 @@ def read_and_check(member: Member) -> MemberEvidence:
 
 def verdict_on(member: MemberEvidence) -> Verdict:
     """Return the verdict for a single member, using its merged WAL."""
-    merged = merge.merge([member], lambda _: LocalConnection(), in_full=True)
+    merged = combine([member], (), lambda *_: LocalConnection(), in_full=True).merged
     return decide(
         Survey(cluster="alone", at="2026-01-01T00:00:00+00:00", verified=True, members=(member,), merged=merged)
     )

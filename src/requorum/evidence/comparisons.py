@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Literal
 
 from requorum.evidence.codes import ComparisonKind
 
@@ -66,3 +67,40 @@ class Fork:
     index: int
     term: int
     groups: tuple[tuple[str, ...], ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BaseFit:
+    """Whether the db named ``base`` shares a timeline with the WAL named ``follows``.
+
+    ``index`` is the entry at which the db's data ends, and ``why`` gives the evidence. ``kind`` is one of:
+
+    - "proven": the WAL's entries wrote the db's latest records.
+    - "likely": nothing contradicts a shared timeline, and there is indirect evidence for it.
+    - "unconfirmed": only the IDs, index and term agree. A restore with the same token reuses all three.
+    - "mismatch": the db is not the result of this WAL's entries.
+    """
+
+    base: str
+    follows: str
+    kind: Literal["proven", "likely", "unconfirmed", "mismatch"]
+    index: int
+    why: str
+
+    @property
+    def confirmed(self) -> bool:
+        """Whether there is enough evidence to replay the WAL onto the db without asking."""
+        return self.kind in ("proven", "likely")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SnapshotTimeline:
+    """A group of snapshots, of which the first continues all the others.
+
+    - ``shared_revision``: the last revision that the first snapshot is known to share with every other group.
+    - ``examples``: a few of the keys that the first snapshot wrote after that revision.
+    """
+
+    snapshots: tuple[str, ...]
+    shared_revision: int = 0
+    examples: tuple[str, ...] = ()

@@ -22,9 +22,11 @@ from requorum.deployments.values import Deployment as Deployment
 from requorum.etcd.binaries import Binaries as Binaries
 from requorum.etcdfiles.wal import waldir
 from requorum.evidence.codes import LogRefusalCode, UnknownCode
+from requorum.evidence.comparisons import BaseFit as BaseFit
 from requorum.evidence.comparisons import Comparison as Comparison
 from requorum.evidence.comparisons import Fork as Fork
 from requorum.evidence.comparisons import MemberValue as MemberValue
+from requorum.evidence.comparisons import SnapshotTimeline as SnapshotTimeline
 from requorum.evidence.host import Certificate as Certificate
 from requorum.evidence.host import DiskLayout as DiskLayout
 from requorum.evidence.host import HostEvidence as HostEvidence
@@ -330,12 +332,14 @@ SHORT_END = "short"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WalSlice:
-    """A range of entries that one member contributes to a merged WAL.
+    """A range of entries that one WAL contributes to a merged WAL.
 
+    - ``member``: the member that has the entries or, if ``from_copy`` is true, the name of a :class:`WalCopy`.
     - ``first``, ``last``: the inclusive bounds of the range.
     - ``why``: the evidence that the most up-to-date WAL had the same entries.
     - ``proven``: whether there is any such evidence.
     - ``wal_dir``: the path to read the entries from, if it is not the member's WAL directory.
+    - ``host``: the host of a WAL copy, or empty for the operator's machine.
     """
 
     member: str
@@ -344,15 +348,45 @@ class WalSlice:
     why: str
     proven: bool = True
     wal_dir: str = ""
+    from_copy: bool = False
+    host: str = ""
+
+    @property
+    def entries(self) -> str:
+        """The range in words, such as "entries 5 to 9"."""
+        return f"entry {self.first}" if self.first == self.last else f"entries {self.first} to {self.last}"
+
+    @property
+    def origin(self) -> str:
+        """A name for the slice's WAL in messages."""
+        return self.member if self.from_copy else f"{self.member}'s WAL"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WalCopy:
+    """A WAL that no member uses: set-aside data, a ``.wal.broken`` file, or a part of a backup.
+
+    ``agrees_with`` names the members and copies whose entries overlap this WAL's and have the same contents.
+    """
+
+    host: str
+    path: str
+    wal: LogEvidence
+    agrees_with: tuple[str, ...] = ()
+
+    @property
+    def name(self) -> str:
+        """The location of the copy."""
+        return f"{self.host}:{self.path}" if self.host else self.path
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MergedWal:
-    """A WAL assembled from several members' WALs, and the result of replaying it.
+    """A WAL assembled from slices, and the result of replaying it.
 
-    - ``follows``: the member with the most up-to-date WAL. The merge reconstructs that WAL.
-    - ``base``: the member whose db is the starting point of the replay. Empty if the merged WAL starts at entry 1 and
-      needs no db.
+    - ``follows``: the member or copy with the most up-to-date WAL. The merge reconstructs that WAL.
+    - ``base``: the member or snapshot whose db is the starting point of the replay. Empty if the merged WAL starts at
+      entry 1 and needs no db.
     - ``pieces``: contiguous WAL slices that cover entries ``tail.from_index + 1`` to ``tail.to_index``.
     - ``tail``: the result of the replay.
     """
@@ -550,3 +584,10 @@ class Survey:
     seen_revision: int = 0
     untied: tuple[Comparison, ...] = ()
     powered_off: tuple[OffHost, ...] = ()
+    wal_copies: tuple[WalCopy, ...] = ()
+    fits: tuple[BaseFit, ...] = ()
+    snapshot_timelines: tuple[SnapshotTimeline, ...] = ()
+
+    def fit_of(self, base: str, follows: str) -> BaseFit | None:
+        """Return the comparison of a db with a WAL, or None if the survey did not make it."""
+        return next((fit for fit in self.fits if (fit.base, fit.follows) == (base, follows)), None)

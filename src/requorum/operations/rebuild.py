@@ -19,6 +19,8 @@ from requorum.reasons import Reason, with_warnings
 from requorum.reports.rebuild import Rebuild, RebuildResult
 from requorum.run.steps.common.resurvey import reference_members
 from requorum.shellwords import quote
+from requorum.survey.compare import merge
+from requorum.survey.snapshots import access
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers
 from requorum.verdict.model import Source, Verdict
@@ -63,7 +65,10 @@ def rebuild(
     directory = Path(tempfile.mkdtemp(prefix=".requorum-", dir=target.parent))
     try:
         built = build.build(
-            recipe_of(chosen, _wal_parts(chosen, survey)), directory / target.name, directory / "bench", binaries
+            recipe_of(chosen, _wal_parts(chosen, survey, directory)),
+            directory / target.name,
+            directory / "bench",
+            binaries,
         )
         audit_result = _audit_snapshot(survey, verdict, directory / target.name)
         if audit_result.differ and not source:
@@ -156,12 +161,19 @@ def _warnings(
     )
 
 
-def _wal_parts(source: Source, survey: Survey) -> tuple[WalPart, ...]:
+def _wal_parts(source: Source, survey: Survey, directory: Path) -> tuple[WalPart, ...]:
+    """Return the entries to replay as files. Those of a WAL copy, which may be in an archive, go to ``directory``."""
     wal_dirs = {member.name: member.wal_dir for member in survey.members}
-    return tuple(
-        WalPart(wal_dir=wal_slice.wal_dir or wal_dirs[wal_slice.member], first=wal_slice.first, last=wal_slice.last)
-        for wal_slice in source.pieces
-    )
+    locate_copy = merge.locator(survey.wal_copies, lambda _, path: access.reader(LocalConnection(), path))
+    parts: list[WalPart] = []
+    for wal_slice in source.pieces:
+        if wal_slice.from_copy:
+            for batch in merge.fetch_batches([wal_slice], locate_copy):
+                parts.append(build.write_entries(directory / f".slice-{len(parts)}", batch))
+        else:
+            wal_dir = wal_slice.wal_dir or wal_dirs[wal_slice.member]
+            parts.append(WalPart(wal_dir=wal_dir, first=wal_slice.first, last=wal_slice.last))
+    return tuple(parts)
 
 
 def _choose_source(survey: Survey, verdict: Verdict, source_id: str) -> Source:

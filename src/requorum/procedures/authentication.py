@@ -42,9 +42,11 @@ def user_store(survey: Survey, source: Source | None = None) -> UserStore:
         if source is None or (holder.host, holder.sound_db.path) == (source.host, source.db)
     ]
     host, db = max(dbs, key=lambda pair: pair[1].applied_index) if dbs else ("", None)
-    index = db.applied_index if db else 0
+    index = source.from_index if source and source.pieces else db.applied_index if db else 0
     replays = source is None or source.to_index > source.from_index
     wals = [member.wal for member in survey.members if replays and member.wal]
+    suppliers = {wal_slice.member for wal_slice in source.pieces} if source else set()
+    wals += [copy.wal for copy in survey.wal_copies if copy.name in suppliers]
     # A merged WAL may reach further back than the entries that the survey has classified.
     merged = source is not None and source.kind == "merged log"
     enabled = (

@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
+from requorum.grammar import format_duration
 from requorum.procedures.model import Plan, PlanMember
-from requorum.verdict.explain.summary import format_duration
 
 FIXED_SECONDS, POD_SECONDS, BYTES_PER_SECOND = 15, 30, 25e6
 """Conservative inputs for estimating a recovery's duration, based on measurements with ``./dev bench lab``."""

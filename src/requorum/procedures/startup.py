@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.evidence.model import MANUAL_FENCE_PREFIX, MemberEvidence, Survey, is_power_run
+from requorum.grammar import format_duration
 from requorum.procedures import gates, outlines, shutdown
 from requorum.procedures.model import Plan, PlanHost, PlanMember, PowerSettings
 from requorum.reasons import Reason, with_warnings
@@ -16,7 +17,6 @@ from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.identity import identify_members
 from requorum.verdict.cluster.wal_checks import is_running, majority
-from requorum.verdict.explain.summary import format_duration
 from requorum.verdict.model import Verdict
 from requorum.verdict.recovery.start_as_is import disk_start_blocker_text
 

@@ -8,8 +8,8 @@ import re
 from collections.abc import Iterator, Sequence
 
 from requorum.etcd import output
+from requorum.grammar import format_duration
 from requorum.proof.samples import HOUR, History, Sample
-from requorum.verdict.explain.summary import format_duration
 from requorum.verdict.model import Finding
 
 DAY = 86400

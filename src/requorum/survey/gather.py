@@ -19,7 +19,6 @@ from requorum.etcd import versions
 from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.evidence import majority
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.model import (
     Certificate,
@@ -30,9 +29,9 @@ from requorum.evidence.model import (
     LiveEvidence,
     LogEvidence,
     MemberEvidence,
-    MergedWal,
     Service,
     SnapshotEvidence,
+    SnapshotTimeline,
     Survey,
     Unknown,
 )
@@ -42,11 +41,13 @@ from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import net, systemd
 from requorum.inventory.inventory import Host, Inventory
 from requorum.shellwords import quote
-from requorum.survey.compare import db_ahead_of_wal, dbs, disjoint_wals, merge, restores, wals
+from requorum.survey.compare import db_ahead_of_wal, dbs, disjoint_wals, restores, snapshot_timelines, wals
+from requorum.survey.compare.combine import Combinations, combine
 from requorum.survey.member import binaries as member_binaries
 from requorum.survey.member import leftovers, shell_fallback, shutdown_record, status
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import causes, data_dir, disk_layout
+from requorum.survey.snapshots import access
 
 T = TypeVar("T")
 
@@ -175,7 +176,8 @@ class _ComparisonResults:
 
     members: Sequence[MemberEvidence]
     compared: tuple[Comparison, ...] = ()
-    merged: tuple[MergedWal, ...] = ()
+    combinations: Combinations = dataclasses.field(default_factory=Combinations)
+    snapshot_timelines: tuple[SnapshotTimeline, ...] = ()
     forks: tuple[Fork, ...] = ()
     disjoint: tuple[Comparison, ...] = ()
 
@@ -197,19 +199,34 @@ def _compare_members(
     def connection_of(evidence: MemberEvidence | SnapshotEvidence) -> Connection:
         return connections[evidence.host] if evidence.host and connections is not None else LocalConnection()
 
+    def open_path(host: str, path: str) -> Connection:
+        return access.reader(connections[host] if host and connections is not None else LocalConnection(), path)
+
     members = restores.add_writes_since_restore(members, connection_of)
     forks = wals.find_forks(members, connection_of)
     if any(member.status for member in members):
         disjoint = disjoint_wals.compare_all(members, connection_of, forks, live=True)
-        return _ComparisonResults(members=members, forks=forks, disjoint=disjoint)
+        timelines = snapshot_timelines.group(snapshots, open_path, needed=False)
+        return _ComparisonResults(members=members, forks=forks, disjoint=disjoint, snapshot_timelines=timelines)
     members = db_ahead_of_wal.align_dbs_ahead_of_wal(members, connection_of, forks)
     comparisons = dbs.compare_all(members, connection_of, snapshots, connection_of, in_full=in_full)
     if in_full:
         members = dbs.with_provenance(members, comparisons, connection_of, forks)
-    outvoted, _ = majority.find_outvoted(comparisons)
-    merged = merge.merge(members, connection_of, in_full=in_full, without=tuple(outvoted), forks=forks)
+    combinations = combine(
+        members, snapshots, open_path, in_full=in_full, compared=comparisons, forks=forks, hash_key=WAL_HASH_KEY
+    )
+    timelines = snapshot_timelines.group(
+        snapshots, open_path, needed=bool(combinations.fits) or not combinations.members_suffice
+    )
     disjoint = disjoint_wals.compare_all(members, connection_of, forks, live=False) if in_full else ()
-    return _ComparisonResults(members=members, compared=comparisons, merged=merged, forks=forks, disjoint=disjoint)
+    return _ComparisonResults(
+        members=members,
+        compared=comparisons,
+        combinations=combinations,
+        snapshot_timelines=timelines,
+        forks=forks,
+        disjoint=disjoint,
+    )
 
 
 def _short_names(dirs: Sequence[Path]) -> list[str]:
@@ -259,7 +276,10 @@ def _assemble_survey(
         etcdutl_can_bump=all(map(versions.can_bump, etcd_versions)),
         hosts=tuple(hosts),
         compared=results.compared,
-        merged=results.merged,
+        merged=results.combinations.merged,
+        wal_copies=results.combinations.copies,
+        fits=results.combinations.fits,
+        snapshot_timelines=results.snapshot_timelines,
         forks=results.forks,
         logs_compared=True,
         untied=results.disjoint,

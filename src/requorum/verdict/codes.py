@@ -77,6 +77,8 @@ FindingCode = Literal[
     "snapshot-ahead",
     "snapshot-unconfirmed",
     "snapshot-other-incarnation",
+    "snapshot-superseded",
+    "snapshot-not-replayed",
     "snapshot-other-cluster",
     "snapshot-unreadable",
     "snapshot-damaged",
@@ -215,6 +217,8 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
         "A snapshot's history differs, or may differ, from that of the members' disks because the cluster was "
         "restored or re-created."
     ),
+    "snapshot-superseded": "A snapshot appears to predate a restore, and another snapshot to follow that restore.",
+    "snapshot-not-replayed": "The WAL cannot be replayed to its end onto a snapshot, because of a gap or a mismatch.",
     "snapshot-other-cluster": "A snapshot was rejected because it is from a cluster with different members.",
     "snapshot-unreadable": "A snapshot cannot be read.",
     "snapshot-damaged": "A snapshot is too damaged to use.",
@@ -353,6 +357,10 @@ DoubtCode = Literal[
     "db-contradicted",
     "db-altered",
     "merge-unproven",
+    "replay-unproven",
+    "replay-unconfirmed",
+    "wal-copy-ahead",
+    "snapshot-superseded",
     "snapshot-ahead",
     "snapshot-unconfirmed",
     "snapshot-other-incarnation",
@@ -413,6 +421,10 @@ DOUBTS: Final[Mapping[DoubtCode, str]] = {
         "The snapshot's history differs, or may differ, from that of the disks because the cluster was "
         "restored or re-created."
     ),
+    "snapshot-superseded": "A snapshot appears to predate a restore, and another snapshot to follow that restore.",
+    "replay-unproven": "There is only indirect evidence that the snapshot and the WAL share a timeline.",
+    "replay-unconfirmed": "The snapshot and the WAL agree only on IDs, index and term, which a restore can reuse.",
+    "wal-copy-ahead": "A WAL in set-aside data or in a backup is ahead of every member's WAL.",
     "snapshot-bad-checksum": "The snapshot's checksum is wrong.",
     "snapshot-no-checksum": "The snapshot is a plain copy of a db and may be incomplete.",
     "not-counted": ("This source uses an excluded disk, such as a disk from another cluster or from a removed member."),
@@ -551,6 +563,8 @@ RuleCode = Literal[
     "leader-without-quorum",
     "data-tie",
     "given-snapshot-unverified",
+    "snapshots-diverge",
+    "replay-unconfirmed",
     "restored-on-one-member",
     "lagging-disk-diverged",
     "db-other-incarnation",

@@ -109,11 +109,13 @@ class RolledBackWrites:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Source:
-    """Data from which the cluster can be rebuilt.
+    """Data from which the cluster can be rebuilt: a base, plus the WAL slices to replay onto it.
 
     - ``id``: the value to pass to ``--source``.
-    - ``kind``: "own log" (a db and its own WAL), "merged log" (a WAL assembled from the members' WALs), "bare db" (a
-      db alone) or "snapshot".
+    - ``kind``: "own log" (a db and its own WAL), "merged log" (any base, and slices of any WALs), "bare db" (a
+      db alone) or "snapshot" (a snapshot alone).
+    - ``base``: the name of the member or snapshot that supplies the db. Empty for an empty store, and in old plans.
+    - ``member``: the member whose disk has the db, or the WAL if there is no db. Empty for any other location.
     - ``db``: the path of the db. Empty if a merged WAL is replayed onto an empty store.
     - ``from_index``: the index after which WAL replay starts.
     - ``to_index``: the last index to replay.
@@ -141,6 +143,20 @@ class Source:
     alarms: tuple[str, ...]
     pieces: tuple[WalSlice, ...] = ()
     last_resort: bool = False
+    base: str = ""
+
+    @property
+    def from_snapshot(self) -> bool:
+        """Whether the base is a snapshot or another db that no member uses."""
+        return bool(self.db) and not self.member
+
+    @property
+    def slices(self) -> tuple[WalSlice, ...]:
+        """The ranges of entries to replay, in order."""
+        if self.pieces or self.to_index <= self.from_index:
+            return self.pieces
+        first, why = self.from_index + 1, "from the member's own WAL"
+        return (WalSlice(member=self.member, wal_dir=self.wal_dir, first=first, last=self.to_index, why=why),)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,7 +15,8 @@ from requorum.verdict.loss.baseline import LossBaseline, compute_baseline
 from requorum.verdict.loss.incarnations import other_incarnation_dbs
 from requorum.verdict.loss.proof_gaps import has_pre_fork_majority
 from requorum.verdict.model import Finding, Loss, Source
-from requorum.verdict.recovery.sources import last_resort_source, loss_order, rank_sources, usable_merged_wals
+from requorum.verdict.recovery import backup_timelines, replays
+from requorum.verdict.recovery.sources import last_resort_source, loss_order, rank_sources
 from requorum.verdict.rules import TimelineState
 
 MAX_EARLY_FORK_INDEX = 32
@@ -45,7 +46,7 @@ class TimelineCase:
 
 def evaluate_timeline(survey: Survey, cluster: ClusterView) -> TimelineCase:
     """Rank the recovery sources of one timeline, and report the members that diverge from it."""
-    merged_wals = usable_merged_wals(survey, cluster)
+    merged_wals = replays.trusted_merges(survey, cluster)
     baseline = compute_baseline(survey, cluster, merged_wals)
     sources, findings = rank_sources(survey, cluster, merged_wals, baseline)
     divergent = tuple(
@@ -112,6 +113,10 @@ def manual_choice_reason(
         return Reason("altered db", f"{altered}; {_YOU_CHOOSE}")
     if moved := leftovers.describe_moved_data(survey):
         return Reason("moved", moved)
+    if not can_start and (candidates := backup_timelines.describe_choice(survey, case.cluster, case.sources)):
+        return Reason("snapshots diverge", f"{candidates}; {_YOU_CHOOSE}")
+    if not can_start and (replay := _describe_unconfirmed_replay(case)):
+        return Reason("unconfirmed replay", f"{replay}; {_YOU_CHOOSE}")
     if missing_db := describe_missing_db(case, cases):
         return Reason("no db", f"{missing_db}; choosing another timeline may lose writes; {_YOU_CHOOSE}")
     return None
@@ -124,11 +129,27 @@ def _describe_untrusted_snapshot(survey: Survey, case: TimelineCase) -> str:
     """
     supplied = {snapshot.name for snapshot in survey.snapshots if not snapshot.found}
     reached = case.baseline.state.revision
+    trusted = reached or max((source.revision for source in case.sources if not source.last_resort), default=0)
     ahead = [
-        source for source in case.sources if source.last_resort and source.id in supplied and source.revision > reached
+        source
+        for source in case.sources
+        if source.last_resort and source.id in supplied and source.revision > trusted
+        if source.loss.unknown_code != "snapshot-superseded"
     ]
     comparison = " has a higher revision than the disks" if reached else ""
     return f"{ahead[0].id}{comparison}: {ahead[0].loss.why[0]}" if ahead else ""
+
+
+def _describe_unconfirmed_replay(case: TimelineCase) -> str:
+    """Describe a replay that would save writes but may mix two timelines, or return an empty string."""
+    for source in case.sources:
+        best = case.sources[0]
+        if source.loss.unknown_code == "replay-unconfirmed" and best.loss.at_most and source.revision > best.revision:
+            return (
+                f"replaying the WAL onto {source.base} would reach revision {source.revision}, but would corrupt "
+                f"the data if a restore came between the two: {source.loss.why[0]}"
+            )
+    return ""
 
 
 def describe_missing_db(case: TimelineCase, cases: Sequence[TimelineCase]) -> str:

@@ -7,10 +7,11 @@ from requorum import labels
 from requorum.cli.render import common as render
 from requorum.cli.render import finding_groups
 from requorum.cli.terminal import console
+from requorum.grammar import format_duration
 from requorum.inventory.inventory import Accepted
 from requorum.operations.check import CheckResult
 from requorum.reports.ready import Ready
-from requorum.verdict.explain.summary import format_ago, format_duration
+from requorum.verdict.explain.summary import format_ago
 from requorum.verdict.model import Finding
 
 _COLORS = {"ok": "green", "warning": "yellow", "critical": "bold red"}

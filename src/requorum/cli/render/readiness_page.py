@@ -10,8 +10,8 @@ from requorum.abridge import group_subjects
 from requorum.cli import next_command
 from requorum.cli.render.check import READINESS_LABELS
 from requorum.cli.terminal import console, wrapping
+from requorum.grammar import format_duration
 from requorum.reports.ready import Ready, ReadyHost
-from requorum.verdict.explain.summary import format_duration
 
 COLUMNS = 88
 """The maximum line length for commands printed on A4 or Letter paper."""

@@ -5,8 +5,8 @@ from collections.abc import Sequence
 from requorum import labels, shellwords
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
+from requorum.grammar import format_duration
 from requorum.reports.runs import Cleaned, Cleanup, RunOnHosts, RunRow, Runs
-from requorum.verdict.explain.summary import format_duration
 
 
 def print_runs(report: Runs, *, detailed: bool, host_args: Sequence[str] = ()) -> None:

@@ -6,8 +6,8 @@ from requorum.abridge import group_subjects
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
 from requorum.deployments.run_names import is_power_run
+from requorum.grammar import format_duration
 from requorum.reports.status import Item, Status
-from requorum.verdict.explain.summary import format_duration
 
 _STYLES = {"unfinished-run": "bold red", "fence": "bold red", "lock": "yellow", "hook": "yellow"}
 

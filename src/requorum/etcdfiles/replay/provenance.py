@@ -226,7 +226,7 @@ def _summarize_writes(
     for entry in chain(peer_entries, waldir.entries_of(wal) if wal is not None else ()):
         request = requests.request_of(entry)
         may_reject = may_reject or simulate.may_reject_writes(request)
-        deletes += [(entry.index, delete) for delete in _deletes(request)]
+        deletes += [(entry.index, delete) for delete in deletes_of(request)]
         for put, is_first in puts_of(request):
             if put.ignore_value or put.ignore_lease:
                 partial_puts.add(put.key)
@@ -281,7 +281,7 @@ def puts_of(request: Union[requests.Request, requests.Op]) -> Iterator[Tuple[req
                 is_first = is_first and isinstance(operation, requests.Range)
 
 
-def _deletes(
+def deletes_of(
     request: Union[requests.Request, requests.Op],
 ) -> Iterator[Union[requests.DeleteRange, requests.Revoke]]:
     """Yield each delete or lease revocation that a request may perform."""
@@ -289,7 +289,7 @@ def _deletes(
         yield request
     elif isinstance(request, requests.Txn):
         for operation in (*request.success, *request.failure):
-            yield from _deletes(operation)
+            yield from deletes_of(operation)
 
 
 def _records_newest_first(facts: DbFacts) -> Iterator[Tuple[int, int, bool, KeyValue]]:

@@ -107,7 +107,7 @@ def mark_earlier_runs(journal: Journal) -> None:
 
 def _summary(journal: Journal) -> LaterRun:
     plan, source = journal.plan, journal.plan.source
-    restores = _restored_run(source.db) if source and source.kind == "snapshot" else ""
+    restores = _restored_run(source.db) if source and source.from_snapshot else ""
     same_timeline = (
         plan.loss_at_most >= 0
         and not (source and source.last_resort)

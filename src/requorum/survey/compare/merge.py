@@ -1,8 +1,7 @@
-"""Merge the WALs of several members, and simulate replaying the merged WAL onto one member's db.
+"""Fetch the slices of a merged WAL, and simulate replaying them onto a base.
 
-The simulation runs on that member's host. :mod:`requorum.evidence.merge_plan` decides which entries come from which
-WAL. Entries contain cluster data, so this process only relays them between members in memory. They are not written to
-disk.
+The simulation runs on the base's host. Entries contain cluster data, so this process only relays them between hosts in
+memory. They are not written to disk.
 """
 
 import contextlib
@@ -10,18 +9,16 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from requorum.errors import RequorumError
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.evidence import merge_plan
 from requorum.evidence.merge_plan import MergePlan
 from requorum.evidence.model import (
-    Fork,
     IndexRange,
-    MemberEvidence,
     MergedWal,
     ReplayResult,
     Unknown,
     WalSlice,
 )
 from requorum.evidence.ranges import count, minus, union, within
+from requorum.evidence.wal_timeline import Disk
 from requorum.hosts.connection import Connection
 from requorum.survey.readers import data_dir, wal
 
@@ -41,43 +38,38 @@ etcd keeps five 64 MB segments (``--max-wals``) plus the current one, so a WAL t
 """
 
 WalLocator = Callable[[str], tuple[Connection, str]]
-"""A function that maps a member's name to its host and its WAL directory."""
+"""A function that maps the name of a member or WAL copy to its host and its WAL directory."""
+OpenPath = Callable[[str, str], Connection]
+"""A function that takes a host's name and a path, and returns a connection that can read that path."""
 
 
-def merge(
-    members: Sequence[MemberEvidence],
-    connection_of: Callable[[MemberEvidence], Connection],
-    *,
-    in_full: bool,
-    without: Sequence[str] = (),
-    forks: Sequence[Fork] = (),
-) -> tuple[MergedWal, ...]:
-    """Return a merged WAL for each timeline that needs one, with the predicted result of replaying it.
-
-    Without ``in_full``, the predicted revision is only an upper bound. Entries are never replayed onto the dbs of the
-    members named in ``without``.
-    """
-    merged = []
+def locator(disks: Sequence[Disk], open_path: OpenPath) -> WalLocator:
+    """Return a function that locates the WALs of ``disks``."""
 
     def locate_wal(name: str) -> tuple[Connection, str]:
-        member = _find_member(members, name)
-        return connection_of(member), member.wal.wal_dir if member.wal else member.wal_dir
+        disk = _find_disk(disks, name)
+        wal_dir = disk.wal.wal_dir if disk.wal else ""
+        return open_path(disk.host, wal_dir), wal_dir
 
-    for route in merge_plan.plan_merges(members, without, forks):
-        replay = None
-        if in_full:
-            replay = _simulate_replay(route, members, locate_wal)
-        else:
-            _announce_replay(route, locate_wal)
-        merged.append(
-            MergedWal(
-                follows=route.follows,
-                base=route.base.name if route.base else "",
-                pieces=route.slices,
-                tail=replay or _estimate_replay(route, members),
-            )
-        )
-    return tuple(merged)
+    return locate_wal
+
+
+def predict(plan: MergePlan, disks: Sequence[Disk], open_path: OpenPath, *, in_full: bool) -> MergedWal:
+    """Return a plan's merged WAL, with the predicted result of replaying it.
+
+    Without ``in_full``, the revision that a member's db or an empty store would reach is only an upper bound.
+    """
+    replay, locate_wal = None, locator(disks, open_path)
+    if in_full or (plan.base and not plan.base.member):
+        replay = _simulate_replay(plan, locate_wal, open_path)
+    else:
+        _announce_replay(plan, locate_wal)
+    return MergedWal(
+        follows=plan.follows,
+        base=plan.base.name if plan.base else "",
+        pieces=plan.slices,
+        tail=replay or _estimate_replay(plan, disks),
+    )
 
 
 def fetch_batches(slices: Iterable[WalSlice], locate_wal: WalLocator) -> Iterator[tuple[bytes, ...]]:
@@ -112,59 +104,57 @@ def fetch_entries(slices: Iterable[WalSlice], locate_wal: WalLocator, max_bytes:
     return tuple(entries)
 
 
-def _find_member(members: Sequence[MemberEvidence], name: str) -> MemberEvidence:
-    return next(member for member in members if member.name == name)
+def _find_disk(disks: Sequence[Disk], name: str) -> Disk:
+    return next(disk for disk in disks if disk.name == name)
 
 
-def _simulate_replay(
-    route: MergePlan, members: Sequence[MemberEvidence], locate_wal: WalLocator
-) -> ReplayResult | None:
+def _simulate_replay(plan: MergePlan, locate_wal: WalLocator, open_path: OpenPath) -> ReplayResult | None:
     """Simulate replaying a merged WAL, on the host that has the db. Return None if the simulation cannot run."""
-    base = route.base or _find_member(members, route.follows)
-    if route.base is not None and not (base.readable_db and base.readable_db.status):
+    base = plan.base
+    if base and base.member and not base.db.status:
         return None
-    host, wal_dir = locate_wal(base.name)
-    if not host.has_python:
-        return None
-    own_ranges = tuple((wal_slice.first, wal_slice.last) for wal_slice in route.slices if wal_slice.member == base.name)
-    db = base.readable_db.path if route.base is not None and base.readable_db else ""
+    local = base.member if base else plan.follows
+    own_ranges = tuple((wal_slice.first, wal_slice.last) for wal_slice in plan.slices if wal_slice.member == local)
     try:
+        host, wal_dir = (open_path(base.host, base.db.path), "") if base and not local else locate_wal(local)
+        if not host.has_python:
+            return None
         fetched = fetch_entries(
-            [wal_slice for wal_slice in route.slices if wal_slice.member != base.name], locate_wal, MAX_REPLAY_BYTES
+            [wal_slice for wal_slice in plan.slices if wal_slice.member != local], locate_wal, MAX_REPLAY_BYTES
         )
         if fetched is None:
             return None
-        replay = host.call(data_dir.replay, db, wal_dir, own_ranges, fetched, route.from_index)
+        replay = host.call(data_dir.replay, base.db.path if base else "", wal_dir, own_ranges, fetched, plan.from_index)
     except RequorumError:
         return None
-    return None if isinstance(replay, Unknown) or replay.to_index != route.to_index else replay
+    return None if isinstance(replay, Unknown) or replay.to_index != plan.to_index else replay
 
 
-def _announce_replay(route: MergePlan, locate_wal: WalLocator) -> None:
+def _announce_replay(plan: MergePlan, locate_wal: WalLocator) -> None:
     """Tell a db's host in advance which WAL entries will be replayed onto the db.
 
     The host then collects the keys that those entries use during its next full read of the db, which saves a second
     read.
     """
     peer_slices = [
-        wal_slice for wal_slice in route.slices if route.base is not None and wal_slice.member != route.base.name
+        wal_slice for wal_slice in plan.slices if plan.base is not None and wal_slice.member != plan.base.name
     ]
-    if route.base is None or not peer_slices or route.base.readable_db is None:
+    if plan.base is None or not peer_slices:
         return
-    host, _ = locate_wal(route.base.name)
+    host, _ = locate_wal(plan.base.name)
     with contextlib.suppress(RequorumError):
         if host.has_python and (entries := fetch_entries(peer_slices, locate_wal, MAX_PREFETCH_BYTES)) is not None:
-            host.call(data_dir.expect_replay, route.base.readable_db.path, entries)
+            host.call(data_dir.expect_replay, plan.base.db.path, entries)
 
 
-def _estimate_replay(route: MergePlan, members: Sequence[MemberEvidence]) -> ReplayResult:
+def _estimate_replay(plan: MergePlan, disks: Sequence[Disk]) -> ReplayResult:
     """Estimate the result of replaying a merged WAL.
 
     Every possible write is assumed to succeed, so the revision and the number of writes are upper bounds.
     """
     writes = union()
-    for wal_slice in route.slices:
-        member_wal = _find_member(members, wal_slice.member).wal
+    for wal_slice in plan.slices:
+        member_wal = _find_disk(disks, wal_slice.member).wal
         assert member_wal
         classified = within(member_wal.possible_writes, wal_slice.first, wal_slice.last)
         unclassified = within(
@@ -173,11 +163,11 @@ def _estimate_replay(route: MergePlan, members: Sequence[MemberEvidence]) -> Rep
             min(wal_slice.last, member_wal.classified_above),
         )
         writes = union(writes, classified, minus(unclassified, classified))
-    base = route.base.readable_db if route.base else None
+    base = plan.base.db if plan.base else None
     return ReplayResult(
-        from_index=route.from_index,
-        to_index=route.to_index,
-        to_term=route.to_term,
+        from_index=plan.from_index,
+        to_index=plan.to_index,
+        to_term=plan.to_term,
         revision=(base.revision if base else 1) + count(writes),
         writes=writes,
         doubts=(data_dir.UPPER_BOUND_DOUBT,),

@@ -35,6 +35,7 @@ NO_SPACE_HINT = "free up space on this machine, or set REQUORUM_STATE_DIR to a d
 _READERS = (
     "requorum.survey.readers.data_dir",
     "requorum.survey.readers.wal",
+    "requorum.survey.readers.bases",
     "requorum.survey.readers.since_restore",
     "requorum.etcdfiles.mvcc.dbfile",
     "requorum.workbench.build",

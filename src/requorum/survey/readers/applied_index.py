@@ -41,7 +41,7 @@ def applied_index(facts: DbFacts, wal: Log, verified: DbScan | None, aligned: al
         except WireError:
             return consistent
         if any(set(outcome) == stored for outcome in simulate.possible_changes(request)):
-            return _index_before_missing_write(facts, wal.entries, verified, index)
+            return index_before_missing_write(facts, wal.entries, verified, index)
         if simulate.possible_writes([entry]) and not simulate.possible_changes(request):
             break
     if (
@@ -49,11 +49,11 @@ def applied_index(facts: DbFacts, wal: Log, verified: DbScan | None, aligned: al
         and aligned.kind == alignment.RECORDS
         and all(index in wal.entries for index in range(aligned.index + 1, consistent + 1))
     ):
-        return _index_before_missing_write(facts, wal.entries, verified, aligned.index)
+        return index_before_missing_write(facts, wal.entries, verified, aligned.index)
     return consistent
 
 
-def _index_before_missing_write(
+def index_before_missing_write(
     facts: DbFacts, entries: Mapping[int, Entry], verified: DbScan | None, last_write: int
 ) -> int:
     """Find the first WAL entry whose write is missing from the db, and return the preceding index.
@@ -115,7 +115,7 @@ def align_with_entries(
         verified = cache.read(facts.path, simulate.required_keys(between)) if between else None
     except EtcdFileError:
         return aligned
-    last_applied = _index_before_missing_write(facts, by_index, verified, aligned.index)
+    last_applied = index_before_missing_write(facts, by_index, verified, aligned.index)
     if last_applied == facts.consistent_index:
         return aligned
     return alignment.WalAlignment(

@@ -99,8 +99,7 @@ def _read_member(
 ) -> tuple[DbEvidence | Unknown, LogEvidence | Unknown, ReplayResult | Unknown]:
     facts, db_failure = _read_facts(layout.db)
     wal, wal_evidence = wal_reader.read(layout, facts, in_full=in_full, key=key, live=live)
-    if wal is not None and wal.hashes is not None and isinstance(wal_evidence, LogEvidence):
-        _HASHES[wal_evidence.wal_dir] = wal.hashes
+    remember_hashes(wal, wal_evidence)
     if facts is None:
         return (
             db_failure,
@@ -157,6 +156,12 @@ def _read_member(
             Unknown(code="undetermined", unknown="the db's last applied entry is uncertain"),
         )
     return db, wal_evidence, _replay_own_wal(facts, wal, verified, applied_to)
+
+
+def remember_hashes(wal: Log | None, evidence: LogEvidence | Unknown) -> None:
+    """Keep a WAL's entry hashes for :func:`hash_sums`."""
+    if wal is not None and wal.hashes is not None and isinstance(evidence, LogEvidence):
+        _HASHES[evidence.wal_dir] = wal.hashes
 
 
 def hash_sums(wal_dir: str, ranges: tuple[tuple[int, int], ...]) -> tuple[int | None, ...]:

@@ -88,6 +88,7 @@ def read(
     with contextlib.suppress(EtcdFileError):  # the db's evidence already reports a missing directory
         snaps, snap_damage = snapfile.read_snaps(layout.snap_dir)
     try:
+        in_full = in_full or facts is None or bool(facts.damage)  # an older base may need the earlier entries
         newest = min(snaps[0].index, consistent or snaps[0].index) if snaps and not in_full else 0
         read_wal, wal_dir = functools.partial(waldir.read_log, key=key, live=live), layout.wal_dir
         wal = read_wal(wal_dir, from_index=newest, keep_after=keep_after)

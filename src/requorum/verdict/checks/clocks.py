@@ -1,7 +1,7 @@
 """Detect hosts whose clocks are wrong."""
 
 from requorum.evidence.model import Survey
-from requorum.verdict.explain.summary import format_duration
+from requorum.grammar import format_duration
 from requorum.verdict.model import Finding
 
 MAX_SKEW_SECONDS = 2.0

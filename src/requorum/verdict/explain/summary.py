@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from requorum.evidence.model import Survey
-from requorum.grammar import join_names
+from requorum.grammar import format_duration, join_names
 from requorum.verdict import model
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import describe_source, loss_text
@@ -128,11 +128,3 @@ def format_ago(then: str, now: str) -> str:
     except (ValueError, TypeError):
         return ""
     return f"{format_duration(max(seconds, 0))} ago" if seconds > -60 else ""
-
-
-def format_duration(seconds: float) -> str:
-    """Format a duration in the largest unit that gives a value of at least 2, such as "90 min" or "3 days"."""
-    unit, size = next(
-        (pair for pair in (("days", 86400), ("h", 3600), ("min", 60)) if seconds >= 2 * pair[1]), ("s", 1)
-    )
-    return f"{seconds / size:.0f} {unit}"

@@ -26,10 +26,14 @@ def describe_source(source: Source) -> str:
         return f"the WAL entries of {', '.join(dict.fromkeys(wal_slice.member for wal_slice in source.pieces))}"
     return {
         model.OWN_LOG: f"{source.member}'s db and WAL",
-        model.MERGED_LOG: f"{source.member}'s db and the merged WAL",
+        model.MERGED_LOG: f"{_describe_base(source)} and the {'' if source.from_snapshot else 'merged '}WAL",
         model.BARE_DB: f"{source.member}'s db alone",
         model.SNAPSHOT: source.id,
     }[source.kind]
+
+
+def _describe_base(source: Source) -> str:
+    return source.base if source.from_snapshot else f"{source.member}'s db"
 
 
 def loss_text(loss: Loss) -> str:
@@ -122,19 +126,15 @@ def explain_source(source: Source, loss_caveat: str = "") -> tuple[str, ...]:
     action = {
         model.OWN_LOG: f"replay entries {source.from_index + 1} to {source.to_index} of {source.member}'s WAL onto its db",
         model.MERGED_LOG: f"replay entries {source.from_index + 1} to {source.to_index} "
-        + (f"onto {source.member}'s db" if source.db else "onto an empty store (the WAL starts at the first entry)"),
+        + (
+            f"onto {_describe_base(source)}" if source.db else "onto an empty store (the WAL starts at the first entry)"
+        ),
         model.BARE_DB: f"use {source.member}'s db without WAL replay",
         model.SNAPSHOT: f"restore {source.db}",
     }[source.kind]
     precision = "exactly" if source.revision_exact else "at most"
     lines = [f"{action}; the resulting revision is {precision} {source.revision}"]
-    for wal_slice in source.pieces:
-        entries = (
-            f"entry {wal_slice.first}"
-            if wal_slice.first == wal_slice.last
-            else f"entries {wal_slice.first} to {wal_slice.last}"
-        )
-        lines.append(f"  {entries} from {wal_slice.member}'s WAL: {wal_slice.why}")
+    lines += [f"  {wal_slice.entries} from {wal_slice.origin}: {wal_slice.why}" for wal_slice in source.pieces]
     if source.modified:
         lines.append(f"the db file was last modified {source.modified}; a crash-looping etcd also updates this time")
     if not source.loss.known:

@@ -15,6 +15,7 @@ deposed leader has, because they may have been acknowledged.
 from dataclasses import dataclass, replace
 
 from requorum.evidence import revision_bumps
+from requorum.evidence.bases import find_base
 from requorum.evidence.leftovers import LeftoverRun
 from requorum.evidence.model import (
     DbEvidence,
@@ -136,7 +137,10 @@ def compute_baseline(survey: Survey, cluster: ClusterView, merged_wals: tuple[Me
             )
             states.append((point, merged.base in cluster.db_checks.altered))
     best, _ = max(states, key=lambda state: (state[0].index, not state[0].doubts, not state[1], state[0].revision))
-    with_auth = survey.verified and any(map(_has_auth, cluster.counted))
+    bases = [find_base(survey, merged.base) for merged in merged_wals]
+    with_auth = survey.verified and (
+        any(map(_has_auth, cluster.counted)) or any(base and base.db.auth_enabled for base in bases)
+    )
     trusted_revision = max(
         point.min_revision if with_auth and point.doubts else point.revision for point, altered in states if not altered
     )

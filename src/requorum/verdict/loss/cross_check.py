@@ -5,13 +5,14 @@ the recovery includes each intact entry on any disk. A missing entry must be cov
 superseded: the log continued without it in a later term, and its own WAL does not mark it as committed. Each db's
 records are checked against the predicted revision in the same way.
 
-Snapshots are compared by revision, because their raft index may predate a restore or re-bootstrap. A snapshot's loss is
-the writes that the newest db has and the snapshot lacks, plus the WAL writes that this db has not applied.
+A snapshot's raft index may predate a restore or re-bootstrap, so it is used only if the survey matched the snapshot with
+a WAL. The loss of any other snapshot is the writes that the newest db has and the snapshot lacks, plus the WAL writes
+that this db has not applied.
 """
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from requorum.evidence.model import Fork, LogEvidence, MemberEvidence, Survey
 from requorum.grammar import format_count, join_names
@@ -24,8 +25,9 @@ _Span = tuple[int, int]
 class _Choice:
     """The data that a proposed recovery would keep.
 
-    The db of member ``base`` covers the entries up to index ``floor``. ``spans`` lists the later entries as (first,
-    last, term). ``at_most`` is the claimed maximum number of lost writes, which is being checked.
+    The db named ``base`` covers the entries up to index ``floor``. ``spans`` lists the later entries as (first,
+    last, term). ``at_most`` is the claimed maximum number of lost writes, which is being checked. If the base is a
+    snapshot, ``follows`` names the WAL that it was matched with.
     """
 
     name: str
@@ -35,6 +37,7 @@ class _Choice:
     spans: tuple[tuple[int, int, int], ...]
     revision: int
     at_most: int
+    follows: str = ""
 
     @property
     def end(self) -> int:
@@ -67,20 +70,33 @@ def count_missed_writes(survey: Survey, source: Source, cluster: int = 0) -> int
 def _check_source(survey: Survey, source: Source, cluster: int = 0) -> tuple[int, str]:
     if source.last_resort or not source.loss.known:
         return 0, ""
-    if source.kind == "snapshot":
-        return _check_snapshot(survey, source, cluster)
     wals = {member.name: member.wal for member in survey.members if member.wal}
+    fits = [fit for fit in survey.fits if fit.base == source.base and fit.kind in ("proven", "likely")]
+    fit = next((fit for fit in fits if fit.follows in wals and cluster in (0, wals[fit.follows].cluster_id)), None)
+    if source.kind == "snapshot" and fit is None:
+        return _check_snapshot(survey, source, cluster)
+    for copy in survey.wal_copies:
+        if any(member.name in copy.agrees_with for member in survey.members):
+            wals[copy.name] = copy.wal
+    if source.db and not source.member and fit is None:  # the replayed WAL is not the members', so only the base counts
+        revision = min(
+            file.sound_db.revision for file in survey.snapshots if file.name == source.base and file.sound_db
+        )
+        if not any(wal_slice.member in wals for wal_slice in source.pieces):
+            return _check_snapshot(survey, replace(source, id=source.base, revision=revision), cluster)
     slices = [(wal_slice.member, wal_slice.first, wal_slice.last) for wal_slice in source.pieces]
     if not slices and source.to_index > source.from_index:
         slices = [(source.member, source.from_index + 1, source.to_index)]
     spans = [span for name, first, last in slices if name in wals for span in _clip_terms(wals[name], first, last)]
     source_members = [name for name, _, _ in slices]
-    base = source.member if source.db else ""
+    base = (source.member or source.base) if source.db else ""
+    follows = fit.follows if fit else ""
     choice = _Choice(
         name=source.id,
-        cluster=next((wals[name].cluster_id for name in (source.member, *source_members) if name in wals), 0),
+        cluster=next((wals[name].cluster_id for name in (source.member, follows, *source_members) if name in wals), 0),
         base=base,
-        floor=source.from_index,
+        follows=follows,
+        floor=fit.index if fit else source.from_index,
         spans=tuple(spans),
         revision=source.revision if source.revision_exact else 0,
         at_most=source.loss.at_most,
@@ -157,7 +173,7 @@ def _missing_writes(survey: Survey, choice: _Choice) -> tuple[dict[int, list[_Sp
     Return their index ranges, keyed by term, and the names of the members that have those entries.
     """
     wals = [(member.name, member.wal) for member in survey.members if member.wal]
-    base = next((wal for name, wal in wals if name == choice.base), None)
+    base = next((wal for name, wal in wals if name == (choice.follows or choice.base)), None)
     cluster_wals = [wal for _, wal in wals if choice.cluster in (0, wal.cluster_id)]
     head_wal = max(cluster_wals, key=lambda wal: (wal.last_term, wal.last_index), default=None)
     lacking: dict[int, list[_Span]] = {}
@@ -166,7 +182,7 @@ def _missing_writes(survey: Survey, choice: _Choice) -> tuple[dict[int, list[_Sp
         if choice.cluster not in (0, wal.cluster_id):
             continue
         no_ops = _no_op_indexes(name, survey)
-        fork_index = _fork_index(name, choice.base, survey.forks)
+        fork_index = _fork_index(name, choice.follows or choice.base, survey.forks)
         covered_to = _index_covered_by_base(survey, name, choice.base)
         for first, last, term in _missing_spans(
             wal, no_ops, base, head_wal, choice, fork_index, _first_unacknowledged_index(wal, cluster_wals), covered_to
@@ -201,7 +217,7 @@ def _no_op_indexes(name: str, survey: Survey) -> list[int]:
     """
     trusted = {
         member.name for member in survey.members if not (_is_contradicted(member) or _is_outvoted(member, survey))
-    } | {""}
+    } | {"", *(fit.base for fit in survey.fits if fit.kind == "proven")}
     replays = [
         (member.replay, [(member.name, 1, member.replay.to_index)])
         for member in survey.members

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from requorum.evidence import revision_bumps
 from requorum.evidence.leftovers import LeftoverDir
 from requorum.evidence.majority import max_unique_writes, writes_after
-from requorum.evidence.model import Comparison, Fork, LogEvidence, MemberEvidence, Survey
+from requorum.evidence.model import Comparison, Fork, LogEvidence, MemberEvidence, Survey, WalCopy
 from requorum.evidence.timelines import (
     cluster_restore_revision,
     find_fork_point,
@@ -73,11 +73,32 @@ def writes_in_leftover_dirs(cluster: ClusterView, last: int, survey: Survey) -> 
                 overwritten.append(
                     _writes_in_dir(member, directory, fork, "has entries that the cluster later overwrote")
                 )
+    ahead += [
+        DivergentWrites(
+            names=(copy.name,),
+            fork=last + 1,
+            last=copy.wal.last_index,
+            writes=writes,
+            description="has newer entries than the data dirs",
+            term=copy.wal.last_term,
+        )
+        for copy in survey.wal_copies
+        if extends_wal(copy, cluster) and (writes := max_writes_from(copy.wal, last + 1))
+        if all((known.term, known.last) != copy.wal.last for known in ahead)
+    ]
     return tuple(
         max(candidates, key=lambda divergent: (divergent.writes, divergent.names))
         for candidates in (ahead, overwritten)
         if candidates
     )
+
+
+def extends_wal(copy: WalCopy, cluster: ClusterView) -> bool:
+    """Return whether a WAL copy continues after the last entry of the members' most up-to-date WAL."""
+    head = cluster.head
+    if head is None or head.wal is None or head.name not in copy.agrees_with or copy.wal.last <= head.wal.last:
+        return False
+    return any(entries.term == head.wal.last_term and entries.last >= head.wal.last_index for entries in copy.wal.runs)
 
 
 def _writes_in_diverged_dir(

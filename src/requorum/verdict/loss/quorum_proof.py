@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.evidence.merge_plan import last_shared_index
 from requorum.evidence.timelines import known_commit
+from requorum.evidence.wal_timeline import last_shared_index
 from requorum.grammar import join_names
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView

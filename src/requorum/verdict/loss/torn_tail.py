@@ -7,8 +7,8 @@ entries are not reported as lost, and do not force a rebuild of a cluster that c
 
 from dataclasses import replace
 
-from requorum.evidence.model import LogEvidence, MemberEvidence, Survey, TermRange
-from requorum.evidence.ranges import within
+from requorum.evidence.model import LogEvidence, MemberEvidence, MergedWal, Survey, TermRange
+from requorum.evidence.ranges import count, within
 from requorum.evidence.timelines import known_commit
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import ClusterView
@@ -32,7 +32,11 @@ def drop_torn_tails(survey: Survey, cluster: ClusterView) -> tuple[Survey, tuple
             )
             findings.append(Finding(code="torn-tail", level="info", subject=member.name, text=text))
             members = tuple(_truncate_evidence(other, last) if other is member else other for other in survey.members)
-            merged = tuple(other for other in survey.merged if other.tail.to_index <= last)
+            merged = tuple(
+                _truncate_merged(other, last, member.wal.term_at(last)) if other.follows == member.name else other
+                for other in survey.merged
+                if other.follows != member.name or other.tail.from_index < last
+            )
             survey = replace(survey, members=members, merged=merged)
     return survey, tuple(findings)
 
@@ -65,6 +69,19 @@ def _index_before_torn_tail(holder: MemberEvidence, wal: LogEvidence, cluster: C
     commit_indexes = [server_log_high_water(cluster, "index")[0], *(other.commit for other in (wal, *others))]
     commit_indexes += [max(known_commit(member), trusted_db_index(member, cluster)) for member in cluster.counted]
     return index if max(commit_indexes) <= index else 0
+
+
+def _truncate_merged(merged: MergedWal, last: int, term: int) -> MergedWal:
+    replay = merged.tail
+    if replay.to_index <= last:
+        return merged
+    writes = within(replay.writes, 0, last)
+    revision = replay.revision - count(replay.writes) + count(writes)
+    return replace(
+        merged,
+        pieces=tuple(replace(piece, last=min(piece.last, last)) for piece in merged.pieces if piece.first <= last),
+        tail=replace(replay, to_index=last, to_term=term, revision=revision, writes=writes),
+    )
 
 
 def _truncate_evidence(member: MemberEvidence, last: int) -> MemberEvidence:

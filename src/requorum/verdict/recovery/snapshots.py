@@ -3,14 +3,17 @@
 from dataclasses import replace
 
 from requorum.evidence import revision_bumps
-from requorum.evidence.model import NO_COMPARABLE_RECORDS, Comparison, DbEvidence, SnapshotEvidence, Survey
+from requorum.evidence.model import NO_COMPARABLE_RECORDS, BaseFit, DbEvidence, SnapshotEvidence, Survey
+from requorum.evidence.wal_timeline import list_timelines
 from requorum.grammar import format_count
 from requorum.verdict.cluster.view import ClusterView
-from requorum.verdict.codes import Reason
+from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_loss, count_writes_after
 from requorum.verdict.loss.divergent_writes import DivergentWrites
 from requorum.verdict.model import Finding, Level, Loss, Source
+from requorum.verdict.recovery import backup_timelines
+from requorum.verdict.recovery.backup_timelines import member_comparisons, wal_fit
 from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP, bump_for
 
 TEMPORARY_MEMBER_NAME = "requorum-workbench"
@@ -47,39 +50,33 @@ def evaluate_snapshots(
             source = _snapshot_source(snapshot, db, unknown, FALLBACK_BUMP)
             sources.append(replace(source, saved_snapshot=False, last_resort=True))
             continue
-        disk_revision = baseline.state.revision + count_writes_after(baseline, baseline.state.index)[0]
-        if db.auth_enabled and baseline.state.doubts and db.applied_index > baseline.last_index:
-            # Denied writes in the WALs must not hide that the snapshot is ahead.
-            disk_revision = baseline.state.min_revision
-        lead = db.revision - disk_revision if baseline.state.revision or baseline.last_index else 0
-        shared_revision = _last_shared_revision(snapshot, survey, cluster, baseline)
+        fit = wal_fit(snapshot, survey, cluster)
+        findings += _replay_findings(snapshot, fit, survey, baseline)
+        disk_revision = _disk_revision(db, fit, baseline)
+        lead = db.revision - disk_revision
+        shared_revision = backup_timelines.shared_revision(snapshot, survey, cluster)
+        if not survey.verified and any(member.sound_db for member in cluster.counted):
+            shared_revision = baseline.state.revision  # a quick survey compares no dbs, and assumes that they match
         records = rolled_back.records_of(survey, snapshot.path)
         run = records[0].run if records else ""
-        if mismatch := _describe_record_mismatch(snapshot, survey, cluster, ahead=lead > 0) or _describe_index_mismatch(
-            db, baseline, shared_revision
-        ):
-            level: Level = "danger" if lead > 0 and not run else "warning"
-            if run:  # expected if that run restored a backup, or lost writes
-                mismatch = (
-                    f"the snapshot was set aside by the rollback of run {run}, and may lack writes that the disks have"
-                )
-            findings.append(
-                Finding(code="snapshot-other-incarnation", level=level, subject=snapshot.path, text=mismatch)
-            )
-            unknown = Loss.unknown(Reason("snapshot-other-incarnation", mismatch))
+        if mismatch := _find_mismatch(snapshot, db, survey, cluster, baseline, shared_revision):
+            findings.append(_mismatch_finding(snapshot, mismatch, run, ahead=lead > 0))
+            unknown = Loss.unknown(Reason(mismatch.code, findings[-1].text))
             sources.append(replace(_snapshot_source(snapshot, db, unknown, FALLBACK_BUMP), last_resort=True))
             continue
         if lead > 0:
             revisions = format_count(lead, "revision")
             findings.append(
                 _ahead_finding(
-                    snapshot, f"up to {revisions}" if disk_revision < baseline.state.revision else revisions, run
+                    snapshot,
+                    f"up to {revisions}" if not 0 < baseline.state.revision <= disk_revision else revisions,
+                    run,
                 )
             )
             ahead = max(ahead, lead)
             shared = shared_revision or (1 if survey.verified else disk_revision)  # an empty store is at revision 1
             lacking = max(lacking, revision_bumps.writes_between(min(disk_revision, shared), db.revision, records))
-        elif double_voter := _possible_double_voter(db, survey, cluster, baseline):
+        elif shared_revision < db.revision and (double_voter := _possible_double_voter(db, survey, cluster, baseline)):
             count = db.revision - max(shared_revision, 1)
             text = (
                 f"the snapshot has {rolled_back.format_writes(count)} not found in any db; {double_voter}'s "
@@ -88,7 +85,7 @@ def evaluate_snapshots(
             findings.append(Finding(code="snapshot-unconfirmed", level="danger", subject=snapshot.path, text=text))
             unconfirmed = max(unconfirmed, count)
         if baseline.state.revision or baseline.last_index:
-            loss = _snapshot_loss(db, baseline, shared_revision)
+            loss = _snapshot_loss(db, fit, baseline, shared_revision)
             if lead > 0:
                 reason = (
                     (
@@ -109,16 +106,106 @@ def evaluate_snapshots(
         else:
             reason = f"no disk is left to show what was written after the snapshot (revision {db.revision})"
             loss = Loss.unknown(Reason("no-disk", reason))
-        if _may_be_torn(snapshot, db, survey, cluster):
+        if _may_be_torn(snapshot, survey, cluster):
             findings.append(
                 Finding(code="snapshot-no-checksum", level="warning", subject=snapshot.path, text=NO_CHECKSUM)
             )
-            loss = replace(loss, why=(*loss.why, NO_CHECKSUM)).doubted(Reason("snapshot-no-checksum", NO_CHECKSUM))
+            loss = add_checksum_doubt(loss, snapshot, survey, cluster)
         # If the snapshot is ahead of the disks, no WAL shows how many revisions followed it.
         sources.append(
             _snapshot_source(snapshot, db, loss, FALLBACK_BUMP if lead > 0 else bump_for(loss, 0, baseline, cluster))
         )
     return ahead, lacking, unconfirmed, sources
+
+
+def is_proven_base(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> bool:
+    """Return whether the cluster's WAL wrote a snapshot's latest records, and no trusted db contradicts the snapshot."""
+    fit = wal_fit(snapshot, survey, cluster)
+    return bool(fit and fit.kind == "proven" and not _describe_record_mismatch(snapshot, survey, cluster, ahead=False))
+
+
+def add_fit_doubt(loss: Loss, fit: BaseFit | None) -> Loss:
+    """Mark a loss as unproven if it relies on indirect evidence that a db and a WAL share a timeline."""
+    if fit is None or fit.kind == "proven":
+        return loss
+    text = f"the db and the WAL have too few records in common to prove that they share a history, although {fit.why}"
+    return replace(loss, exact=False).doubted(Reason("replay-unproven", text))
+
+
+def add_checksum_doubt(loss: Loss, snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> Loss:
+    """Mark a loss as unproven if the snapshot may be an inconsistent copy of a db."""
+    if not _may_be_torn(snapshot, survey, cluster):
+        return loss
+    return replace(loss, why=(*loss.why, NO_CHECKSUM)).doubted(Reason("snapshot-no-checksum", NO_CHECKSUM))
+
+
+def _disk_revision(db: DbEvidence, fit: BaseFit | None, baseline: LossBaseline) -> int:
+    """Return the highest revision that the disks may have, or the snapshot's own if they cannot be compared."""
+    if not baseline.state.revision and (fit or not baseline.last_index):
+        # Without a db, only the indexes of one timeline show which side is ahead.
+        beyond = fit.index - baseline.last_index if fit and fit.kind != "mismatch" else 0
+        return max(db.revision - max(beyond, 0), 1)
+    if db.auth_enabled and baseline.state.doubts and db.applied_index > baseline.last_index:
+        return baseline.state.min_revision  # denied writes in the WALs must not hide that the snapshot is ahead
+    return baseline.state.revision + count_writes_after(baseline, baseline.state.index)[0]
+
+
+def _replay_findings(
+    snapshot: SnapshotEvidence, fit: BaseFit | None, survey: Survey, baseline: LossBaseline
+) -> list[Finding]:
+    """Explain why the WAL is not replayed to its end onto a snapshot, unless some other base gets there."""
+    if fit is None or baseline.wal is None or baseline.state.index >= baseline.wal.last_index:
+        return []
+    reason = fit.why
+    if fit.kind != "mismatch":
+        timelines = list_timelines(survey.members, survey.forks, survey.wal_copies)
+        slices = next((line.slices_after(fit.index) for line in timelines if line.head.name == fit.follows), None)
+        last = slices[-1].last if slices else fit.index
+        if slices is None or last >= baseline.wal.last_index:
+            return []
+        reason = (
+            f"the snapshot ends at entry {fit.index}, and there is a gap: entry {last + 1} was not found in any WAL"
+        )
+    text = f"the WAL's latest entries cannot be replayed onto this snapshot: {reason}"
+    return [Finding(code="snapshot-not-replayed", level="warning", subject=snapshot.path, text=text)]
+
+
+def _find_mismatch(
+    snapshot: SnapshotEvidence,
+    db: DbEvidence,
+    survey: Survey,
+    cluster: ClusterView,
+    baseline: LossBaseline,
+    shared_revision: int,
+) -> Doubt | None:
+    """Return evidence that a snapshot is from a different timeline than the usable data, or None."""
+    if conflict := backup_timelines.find_conflict(snapshot, survey, cluster):
+        return conflict
+    fit = wal_fit(snapshot, survey, cluster)
+    text = _describe_record_mismatch(snapshot, survey, cluster, ahead=db.revision > _disk_revision(db, fit, baseline))
+    text = text or _describe_index_mismatch(db, baseline, shared_revision)
+    # A snapshot of an earlier or later incarnation does not fit the WAL either, but it may share the data.
+    related = shared_revision >= min(db.revision, baseline.state.revision)
+    if (
+        not text
+        and fit
+        and fit.kind == "mismatch"
+        and not related
+        and not rolled_back.records_of(survey, snapshot.path)
+    ):
+        text = f"the snapshot may be from another incarnation of the cluster: {fit.why}"
+    return Reason("snapshot-other-incarnation", text) if text else None
+
+
+def _mismatch_finding(snapshot: SnapshotEvidence, mismatch: Doubt, run: str, *, ahead: bool) -> Finding:
+    """Return the finding for a snapshot of another timeline. ``run`` is the run whose rollback set it aside, if any."""
+    if mismatch.code == "snapshot-superseded":
+        return Finding(code="snapshot-superseded", level="info", subject=snapshot.path, text=mismatch.text)
+    level: Level = "danger" if ahead and not run else "warning"
+    text = mismatch.text
+    if run:  # expected if that run restored a backup, or lost writes
+        text = f"the snapshot was set aside by the rollback of run {run}, and may lack writes that the disks have"
+    return Finding(code="snapshot-other-incarnation", level=level, subject=snapshot.path, text=text)
 
 
 def _ahead_finding(snapshot: SnapshotEvidence, revisions: str, run: str) -> Finding:
@@ -159,14 +246,15 @@ def _possible_double_voter(db: DbEvidence, survey: Survey, cluster: ClusterView,
     )
 
 
-def _may_be_torn(snapshot: SnapshotEvidence, db: DbEvidence, survey: Survey, cluster: ClusterView) -> bool:
+def _may_be_torn(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> bool:
     """Return whether a snapshot may be an inconsistent copy of a db that was in use.
 
     Pages copied at different times can form a valid tree that lacks most records. A file is trusted if it has a
     checksum, was found next to a data dir, or matches a member's db.
     """
-    has_checksum = db.status is not None and db.status.trailer
-    matches_member = any(comparison.agreed for comparison in _member_comparisons(snapshot, survey, cluster))
+    db = snapshot.readable_db
+    has_checksum = db is not None and db.status is not None and db.status.trailer
+    matches_member = any(comparison.agreed for comparison in member_comparisons(snapshot, survey, cluster))
     return survey.verified and not has_checksum and not snapshot.found and not matches_member
 
 
@@ -185,7 +273,7 @@ def _describe_record_mismatch(snapshot: SnapshotEvidence, survey: Survey, cluste
     Revisions alone prove nothing, because a re-bootstrapped cluster reuses them. Dbs that failed a consistency check
     may themselves be wrong, so a mismatch with one is ignored unless the snapshot is ``ahead`` of the disks.
     """
-    comparisons = _member_comparisons(snapshot, survey, cluster)
+    comparisons = member_comparisons(snapshot, survey, cluster)
     if any(comparison.agreed for comparison in comparisons):
         return ""
     if not ahead:
@@ -198,6 +286,8 @@ def _describe_record_mismatch(snapshot: SnapshotEvidence, survey: Survey, cluste
     if not comparisons:
         return ""
     if any(result.value == NO_COMPARABLE_RECORDS for result in comparisons[0].stands):
+        if (fit := wal_fit(snapshot, survey, cluster)) and fit.kind == "proven":
+            return ""
         return (
             "the snapshot may be incomplete or from another incarnation of the cluster: it has too little in "
             "common with the members' dbs to be compared"
@@ -235,17 +325,6 @@ def _describe_index_mismatch(db: DbEvidence, baseline: LossBaseline, shared_revi
             f"the term of entry {db.consistent_index}"
         )
     return ""
-
-
-def _member_comparisons(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> list[Comparison]:
-    """Return the comparisons between a snapshot and this cluster's members, excluding members whose data diverged."""
-    names = {snapshot.name, *(member.name for member in cluster.counted)} - set(cluster.diverged)
-    comparisons = [
-        replace(comparison, stands=tuple(result for result in comparison.stands if result.member in names))
-        for comparison in survey.compared
-        if any(result.member == snapshot.name for result in comparison.stands)
-    ]
-    return [comparison for comparison in comparisons if len(comparison.stands) > 1]
 
 
 def _usable_db(
@@ -296,6 +375,7 @@ def _snapshot_source(snapshot: SnapshotEvidence, db: DbEvidence, loss: Loss, bum
     return Source(
         id=snapshot.name,
         kind="snapshot",
+        base=snapshot.name,
         member="",
         host=snapshot.host,
         db=snapshot.path,
@@ -313,30 +393,14 @@ def _snapshot_source(snapshot: SnapshotEvidence, db: DbEvidence, loss: Loss, bum
     )
 
 
-def _last_shared_revision(
-    snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView, baseline: LossBaseline
-) -> int:
-    """Return the highest revision up to which a snapshot matches a member's db, or 0 if that is unknown.
+def _snapshot_loss(db: DbEvidence, fit: BaseFit | None, baseline: LossBaseline, shared_revision: int) -> Loss:
+    """Return the loss of restoring a snapshot that matches the disks up to ``shared_revision``.
 
-    A quick survey compares no records, so it assumes that the snapshot matches.
+    The snapshot's index may be from another incarnation of the cluster, so it is used only if ``fit`` confirms it.
     """
-    if not survey.verified:
-        return baseline.state.revision
-    return max(
-        (
-            comparison.records_up_to
-            for comparison in _member_comparisons(snapshot, survey, cluster)
-            if comparison.agreed
-        ),
-        default=0,
-    )
-
-
-def _snapshot_loss(db: DbEvidence, baseline: LossBaseline, shared_revision: int) -> Loss:
-    """Return the loss of restoring a snapshot that matches a member's db up to ``shared_revision``.
-
-    Only revisions are compared, because the snapshot's index may be from another incarnation of the cluster.
-    """
+    if fit and (fit.kind == "proven" or (fit.confirmed and shared_revision < db.revision)):
+        state = StoreState(index=fit.index, revision=db.revision, doubts=())
+        return add_fit_doubt(compute_loss(state, fit.index, baseline), fit)
     if baseline.state.revision and db.revision > baseline.state.revision and shared_revision > 1:
         loss = compute_loss(
             StoreState(index=0, revision=shared_revision, doubts=()), baseline.state.index - 1, baseline
@@ -346,6 +410,10 @@ def _snapshot_loss(db: DbEvidence, baseline: LossBaseline, shared_revision: int)
         return compute_loss(
             StoreState(index=0, revision=db.revision, doubts=()), min(0, baseline.state.index - 1), baseline
         )
+    if baseline.wal and baseline.wal.restored_at != 0 and (fit or baseline.wal.restored_at):
+        # The cluster may have been restored from data that neither the WAL nor the snapshot contains.
+        text = "no db is left, and the WAL does not show how many writes followed the snapshot"
+        return Loss.unknown(Reason("snapshot-other-incarnation", text))
     no_db = ("no db is left to compare the snapshot with, so every write in the WALs is assumed to be lost",)
     lost, reasons = count_writes_after(baseline, 0)
     return Loss(at_most=lost, exact=False, why=(*no_db, *reasons), unproven="").doubted(baseline.doubt)

@@ -11,6 +11,7 @@ from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_los
 from requorum.verdict.loss.incarnations import describe_term_mismatch, other_incarnation_dbs
 from requorum.verdict.loss.proof_gaps import server_log_high_water
 from requorum.verdict.model import BARE_DB, MERGED_LOG, OWN_LOG, SNAPSHOT, Finding, Loss, Source
+from requorum.verdict.recovery import backup_timelines, replays
 from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP, bump_for, cover_earlier_bumps
 from requorum.verdict.recovery.snapshots import evaluate_snapshots
 
@@ -28,7 +29,9 @@ def rank_sources(
     sources = [source for member in cluster.counted for source in _member_sources(member, baseline, cluster)]
     sources = [_demote_if_altered(source, cluster) for source in sources]
     smallest_loss = min((loss_order(source.loss) for source in sources), default=None)
-    merged = [_demote_if_altered(_merged_source(merged, baseline, cluster), cluster) for merged in merged_wals]
+    merged = [
+        _demote_if_altered(replays.merged_source(merged, survey, cluster, baseline), cluster) for merged in merged_wals
+    ]
     sources += [source for source in merged if smallest_loss is None or loss_order(source.loss) < smallest_loss]
     if not sources and baseline.wal is not None:
         # A removed member's db is usable as a fallback, because all of its records match the cluster's WAL.
@@ -38,13 +41,19 @@ def rank_sources(
             for source in _member_sources(member, baseline, cluster)
         ]
     ahead, lacking, unconfirmed, snapshots = evaluate_snapshots(survey, baseline, cluster, findings)
+    unproven = [
+        _demote_if_altered(source, cluster)
+        for source in replays.unproven_sources(survey, cluster, baseline, [*sources, *snapshots])
+    ]
+    snapshots += unproven  # the baseline includes neither group, so each source is judged by its own revision
+    replayed = [source.revision for source in unproven if source.revision_exact and source.loss.at_most == 0]
     if baseline.wal is not None and server_log_high_water(cluster, "index")[0] > baseline.last_index:
         findings.append(
             Finding(code="commit-ahead", level="danger", subject="cluster", text=text_of(baseline.unproven))
         )
     logged_revision, origin = server_log_high_water(cluster, "revision")
     served_revision = max(survey.seen_revision, logged_revision)
-    if served_revision > baseline.reached_revision + ahead:
+    if served_revision > max([baseline.reached_revision + ahead, *replayed]):
         shortfall, verb = served_revision - baseline.reached_revision, "may be up to" if baseline.maybe_denied else "is"
         attribution = f" according to {origin}" if logged_revision > survey.seen_revision else ""
         text = (
@@ -111,10 +120,12 @@ def rank_sources(
         if member.name in cluster.db_checks.rejected and member.readable_db
     ]
     sources.sort(key=lambda source: _rank(source, source.member in cluster.db_checks.contradicted))
-    if baseline.unbounded:
+    unbounded = baseline.unbounded
+    if backup_timelines.describe_choice(survey, cluster, sources):
+        unbounded = Reason("ambiguous", "the snapshots may be from different timelines")
+    if unbounded:
         sources = [
-            replace(source, loss=_remove_bound(source.loss, baseline.unbounded), bump=FALLBACK_BUMP)
-            for source in sources
+            replace(source, loss=_remove_bound(source.loss, unbounded), bump=FALLBACK_BUMP) for source in sources
         ]
     return tuple(cover_earlier_bumps(source, baseline) for source in sources), tuple(findings)
 
@@ -179,30 +190,23 @@ def loss_order(loss: Loss) -> tuple[bool, int, bool, bool]:
 def _rank(source: Source, contradicted: bool) -> tuple[object, ...]:
     """Return the sort key of a recovery source. Lower is better.
 
-    Sources with an unknown loss are ordered by revision. If two sources end at the same entry, the one whose db passed
-    the consistency checks is preferred.
+    Sources with an unknown loss are ordered by revision, except that untrusted snapshots come last, because they may
+    be from another timeline. If two sources end at the same entry, the one whose db passed the consistency checks is
+    preferred.
     """
     revision_order = 0 if source.loss.known else -source.revision
     return (
         *loss_order(source.loss),
+        source.last_resort and not source.member,
         revision_order,
         _KIND_ORDER[source.kind],
+        -source.revision if source.kind == SNAPSHOT else 0,
         -source.to_term,
         -source.to_index,
         contradicted,
+        -source.from_index if source.from_snapshot else 0,
         source.id,
     )
-
-
-def usable_merged_wals(survey: Survey, cluster: ClusterView) -> tuple[MergedWal, ...]:
-    """Return the merged WALs that belong to this cluster and are not based on an untrusted db."""
-    return tuple(merged for merged in survey.merged if _is_usable(merged, cluster))
-
-
-def _is_usable(merged: MergedWal, cluster: ClusterView) -> bool:
-    names = {member.name for member in (*cluster.counted, *cluster.verified_former_members)}
-    head = next((member for member in cluster.counted if member.name == merged.follows), None)
-    return head is not None and (not merged.base or merged.base in names - set(cluster.diverged))
 
 
 def _member_sources(member: MemberEvidence, baseline: LossBaseline, cluster: ClusterView) -> list[Source]:
@@ -248,6 +252,7 @@ def _db_only_source(member: MemberEvidence, loss: Loss, bump: int) -> Source:
     return Source(
         id=f"{member.name}: bare db",
         kind="bare db",
+        base=member.name,
         member=member.name,
         host=member.host,
         db=db.path,
@@ -263,52 +268,3 @@ def _db_only_source(member: MemberEvidence, loss: Loss, bump: int) -> Source:
         bump=bump,
         alarms=db.alarms,
     )
-
-
-def _merged_source(merged: MergedWal, baseline: LossBaseline, cluster: ClusterView) -> Source:
-    replay = merged.tail
-    base = next(
-        (member for member in (*cluster.counted, *cluster.verified_former_members) if member.name == merged.base), None
-    )
-    holder = base or next(member for member in cluster.counted if member.name == merged.follows)
-    db = base.readable_db if base else None
-    end = StoreState(
-        index=replay.to_index, revision=replay.revision, doubts=replay.doubts, min_revision=db.revision if db else 0
-    )
-    loss = compute_loss(end, replay.to_index, baseline)
-    unproven = [wal_slice for wal_slice in merged.pieces if not wal_slice.proven]
-    if unproven:
-        wal_slice = unproven[0]
-        entries = (
-            f"entry {wal_slice.first}"
-            if wal_slice.first == wal_slice.last
-            else f"entries {wal_slice.first} to {wal_slice.last}"
-        )
-        reason = f"{entries} came from {wal_slice.member}'s WAL: {wal_slice.why}"
-        loss = replace(loss, exact=False).doubted(Reason("merge-unproven", reason))
-    return Source(
-        id=_merged_source_id(merged),
-        kind="merged log",
-        member=holder.name,
-        host=holder.host,
-        db=db.path if db else "",
-        modified=db.modified if db else "",
-        wal_dir=holder.wal_dir,
-        from_index=replay.from_index,
-        to_index=replay.to_index,
-        to_term=replay.to_term,
-        revision=replay.revision,
-        revision_exact=not replay.doubts,
-        saved_snapshot=db.saved_snapshot if db else False,
-        loss=loss,
-        bump=bump_for(loss, db.consistent_index if db else 0, baseline, cluster),
-        alarms=db.alarms if db else (),
-        pieces=merged.pieces,
-    )
-
-
-def _merged_source_id(merged: MergedWal) -> str:
-    if merged.base:
-        return f"merged log on {merged.base}'s db"
-    members = {wal_slice.member for wal_slice in merged.pieces}
-    return f"{members.pop()}: log from its first entry" if len(members) == 1 else "merged log from its first entry"

@@ -21,6 +21,7 @@ from requorum.run.support.disk_probe import min_free_space
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment, line
 from requorum.survey.compare import merge
+from requorum.survey.snapshots import access
 from requorum.verdict.recovery.snapshots import TEMPORARY_MEMBER_NAME
 from requorum.workbench import audit, build, remote
 from requorum.workbench.build import BuiltSnapshot, Recipe, WalPart
@@ -56,7 +57,7 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
         restore.append("--skip-hash-check")
     notes = [
         (
-            f"take entries {wal_slice.first} to {wal_slice.last} from the WAL of {wal_slice.member}, and append "
+            f"take entries {wal_slice.first} to {wal_slice.last} from {wal_slice.origin}, and append "
             "them to the WAL of the temporary etcd"
         )
         for wal_slice in source.pieces
@@ -149,15 +150,15 @@ def _collect_slices(context: Context, member: PlanMember) -> tuple[WalPart, ...]
     parts: list[WalPart] = []
     directory, host = context.work_dir(member) / SLICES_DIRECTORY, context.host(member)
     host.call(files.remove_created, directory)
-    for wal_slice in _wal_slices(context):
-        owner = context.plan.member(wal_slice.member)
-        require_fenced(context, owner)
-        connection = context.host(owner)
-        if connection.name == host.name or (connection.local and host.local):
-            parts.append(
-                WalPart(wal_dir=wal_slice.wal_dir or owner.place.wal_dir, first=wal_slice.first, last=wal_slice.last)
-            )
-            continue
+    for wal_slice in context.source.slices:
+        if not wal_slice.from_copy:
+            owner = context.plan.member(wal_slice.member)
+            require_fenced(context, owner)
+            connection = context.host(owner)
+            if connection.name == host.name or (connection.local and host.local):
+                wal_dir = wal_slice.wal_dir or owner.place.wal_dir
+                parts.append(WalPart(wal_dir=wal_dir, first=wal_slice.first, last=wal_slice.last))
+                continue
         host.call(files.make_dir, directory)
         for batch in _fetch(context, wal_slice):
             parts.append(host.call(build.write_entries, directory / str(len(parts)), batch))
@@ -166,25 +167,18 @@ def _collect_slices(context: Context, member: PlanMember) -> tuple[WalPart, ...]
 
 def _entries(context: Context) -> Iterator[Entry]:
     """Yield every entry to replay, in order."""
-    for wal_slice in _wal_slices(context):
-        require_fenced(context, context.plan.member(wal_slice.member))
+    for wal_slice in context.source.slices:
+        if not wal_slice.from_copy:
+            require_fenced(context, context.plan.member(wal_slice.member))
         for batch in _fetch(context, wal_slice):
             yield from build.decode(batch)
 
 
-def _wal_slices(context: Context) -> tuple[WalSlice, ...]:
-    """Return the ranges of entries to replay, each with the member whose WAL supplies it."""
-    source = context.source
-    if source.pieces or source.to_index <= source.from_index or not source.member:
-        return source.pieces
-    first, last = source.from_index + 1, source.to_index
-    return (
-        WalSlice(member=source.member, wal_dir=source.wal_dir, first=first, last=last, why="from the member's own WAL"),
-    )
-
-
 def _fetch(context: Context, wal_slice: WalSlice) -> Iterator[tuple[bytes, ...]]:
     """Yield the encoded entries of a WAL slice, a few megabytes at a time."""
+    if wal_slice.from_copy:
+        connection = context.connections[wal_slice.host] if wal_slice.host else LocalConnection()
+        return merge.fetch_batches([wal_slice], lambda _: (access.reader(connection, wal_slice.wal_dir), ""))
     owner = context.plan.member(wal_slice.member)
     wal_dir = wal_slice.wal_dir or owner.place.wal_dir
     host = mirrors.reader(

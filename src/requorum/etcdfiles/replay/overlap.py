@@ -1,0 +1,151 @@
+"""Compare a snapshot's records with the WAL entries around its index.
+
+A cluster that is restored with the same token reuses its IDs, indexes and terms. Only the data can show that a snapshot
+and a WAL share a timeline: the entries before the index must have written the snapshot's latest revisions, in order,
+and the entries after it must refer to revisions that a replay produces.
+"""
+
+from collections import defaultdict
+from dataclasses import dataclass
+from typing import Dict, FrozenSet, List, Mapping, Sequence, Set, Tuple
+
+from requorum.etcdfiles import messages
+from requorum.etcdfiles.bolt.bbolt import Bolt
+from requorum.etcdfiles.messages import Entry
+from requorum.etcdfiles.mvcc.dbfile import DbFacts, parse_revision
+from requorum.etcdfiles.replay import provenance, requests, simulate
+from requorum.etcdfiles.replay.alignment import FIRST_REVISION
+
+
+@dataclass(frozen=True)
+class Overlap:
+    """The result of pairing a db's revisions with the entries up to its index.
+
+    - ``matched``: the number of distinct writes that are in both. A repeated write counts once.
+    - ``unmatched``: the number of the oldest entries that may put a key, but match no revision.
+    - ``last_write``: the newest entry that may have written the db's last revision.
+    - ``contradiction``: why the entries cannot have produced the db, or an empty string.
+    """
+
+    matched: int = 0
+    unmatched: int = 0
+    last_write: int = 0
+    contradiction: str = ""
+
+
+@dataclass(frozen=True)
+class References:
+    """Counts of the distinct revisions that the entries after a db's index refer to.
+
+    - ``to_db``: revisions in the db at which a transaction correctly expected a key to have been modified.
+    - ``to_replay``: the same, for the revisions that the replay adds.
+    - ``to_future``: revisions that the replay had not reached when an entry referred to them.
+    """
+
+    to_db: int = 0
+    to_replay: int = 0
+    to_future: int = 0
+
+
+class _Revisions:
+    """An index of a db's latest revisions. In each mask, bit N stands for the Nth revision before the last one."""
+
+    def __init__(self, facts: DbFacts, limit: int) -> None:
+        self.by_put: Dict[int, Dict[FrozenSet[int], List[int]]] = defaultdict(dict)
+        self.deletes = 0
+        count = max(min(limit, facts.revision - FIRST_REVISION + 1), 0)
+        puts: Dict[int, Set[int]] = {}
+        with Bolt(facts.path) as bolt:
+            bucket = bolt.bucket(b"key")
+            for item in bolt.backwards(bucket) if bucket is not None else ():
+                revision, _, tombstone = parse_revision(item.key)
+                position = facts.revision - revision
+                if not 0 <= position < count or not item.value:  # an empty record marks a restore's revision bump
+                    count = max(min(count, position), 0)
+                    break
+                hashes = puts.setdefault(position, set())
+                if not tombstone:
+                    record = messages.decode_key_value(item.value)
+                    hashes.add(hash((record.key, record.value)))
+        self.all = self.compacted = (1 << count) - 1
+        for position, hashes in puts.items():
+            self.compacted &= ~(1 << position)
+            if hashes:
+                self.by_put[min(hashes)].setdefault(frozenset(hashes), []).append(position)
+            else:
+                self.deletes |= 1 << position
+
+    def written_by(self, puts: Set[int]) -> List[Tuple[FrozenSet[int], int]]:
+        """Return each write that consists only of ``puts``, with the mask of the revisions that made it."""
+        return [
+            (write, sum(1 << position for position in positions))
+            for put in puts
+            for write, positions in self.by_put.get(put, {}).items()
+            if write <= puts
+        ]
+
+
+def compare_records(facts: DbFacts, entries: Mapping[int, Entry], index: int, *, begins_empty: bool) -> Overlap:
+    """Pair a db's revisions with ``entries``, working backward from ``index``.
+
+    A conditional or missing entry may or may not have added a revision, so all pairings are tracked at once: bit N of
+    ``paired`` is set if the entries so far can account for exactly N revisions. Set ``begins_empty`` if the store was
+    empty before entry 1. Raises EtcdFileError, BadPage or WireError if the db or an entry cannot be read.
+    """
+    first = min(entries, default=index + 1)
+    revisions = _Revisions(facts, index - first + 1)
+    decoded = {number: requests.request_of(entry) for number, entry in entries.items()}
+    may_reject = bool(facts.alarms) or facts.auth_enabled or any(map(simulate.may_reject_writes, decoded.values()))
+    paired, unmatched, last_write = 1, 0, 0
+    matched: Set[FrozenSet[int]] = set()
+    for number in range(index, first - 1, -1):
+        candidates, must_write = revisions.all, False
+        if number in entries:
+            if not simulate.possible_writes([entries[number]]):
+                continue
+            must_write = not may_reject and simulate.has_only_plain_puts([entries[number]])
+            puts = [put for put, _ in provenance.puts_of(decoded[number])]
+            if not any(put.ignore_value for put in puts):
+                deletes = any(True for _ in provenance.deletes_of(decoded[number]))
+                candidates = revisions.compacted | (revisions.deletes if deletes else 0)
+            for write, mask in revisions.written_by({hash((put.key, put.value)) for put in puts}):
+                candidates |= mask
+                if paired & mask:
+                    matched.add(write)
+            unmatched = 0 if paired & candidates else unmatched + bool(puts)
+        advanced = (paired & candidates) << 1
+        last_write = last_write or (number if advanced else 0)
+        paired = advanced if must_write else paired | advanced
+        if not paired:
+            return Overlap(contradiction=f"the snapshot lacks the write in WAL entry {number}")
+    if begins_empty and first == 1 and not paired >> (facts.revision - 1) & 1:
+        return Overlap(contradiction=f"WAL entries 1 to {index} did not write the snapshot's records")
+    return Overlap(len(matched), unmatched, last_write or first - 1)
+
+
+def expected_revisions(entry: Entry) -> List[requests.Compare]:
+    """Return an entry's conditions that a key was last modified at a given revision, as in each Kubernetes update."""
+    request = requests.request_of(entry)
+    return [
+        compare
+        for compare in (request.compares if isinstance(request, requests.Txn) else ())
+        if compare.target == requests.BY_MOD and compare.result == requests.EQUAL and compare.number and not compare.end
+    ]
+
+
+def count_references(store: simulate.Store, entries: Sequence[Entry]) -> References:
+    """Apply ``entries`` to ``store``, and count the revisions that their conditions refer to."""
+    start = store.revision
+    correct: Set[int] = set()
+    future: Set[int] = set()
+    for entry in entries:
+        if store.doubts:
+            break
+        for compare in expected_revisions(entry):
+            if store.evaluate(compare):
+                correct.add(compare.number)
+            elif compare.number > store.revision:
+                future.add(compare.number)
+        store.apply([entry])
+    in_db = sum(revision <= start for revision in correct)
+    return References(in_db, len(correct) - in_db, len(future))

@@ -1,0 +1,89 @@
+"""Order snapshots in time. Revisions do that only within one timeline, because a restore can set them back."""
+
+from collections.abc import Callable, Sequence
+from datetime import datetime
+
+from requorum.evidence import backup_dates
+from requorum.evidence.model import DbEvidence, SnapshotEvidence, SnapshotTimeline
+
+CLEAR_SECONDS = 3600
+"""How far apart two dates must be to count as a hint. Copying a set of files gives them close dates in any order."""
+
+CompareRecords = Callable[[SnapshotEvidence, SnapshotEvidence], tuple[int, bool]]
+"""A function that returns the last revision that two snapshots are known to share, and whether their records differ."""
+
+
+def db_of(snapshot: SnapshotEvidence) -> DbEvidence:
+    """Return the db of a snapshot that is known to be readable."""
+    assert snapshot.readable_db
+    return snapshot.readable_db
+
+
+def date_of(snapshot: SnapshotEvidence) -> datetime | None:
+    """Return the likely time at which a readable snapshot was taken."""
+    return backup_dates.taken_at(snapshot.path, db_of(snapshot).modified)
+
+
+def by_revision(snapshots: Sequence[SnapshotEvidence]) -> list[SnapshotEvidence]:
+    """Return the sound snapshots, highest revision first."""
+    sound = [snapshot for snapshot in snapshots if snapshot.sound_db]
+    return sorted(sound, key=lambda snapshot: (db_of(snapshot).revision, db_of(snapshot).modified), reverse=True)
+
+
+def is_newer(snapshot: SnapshotEvidence, other: SnapshotEvidence, seconds: int = CLEAR_SECONDS) -> bool:
+    """Return whether ``snapshot`` is dated at least ``seconds`` after ``other``.
+
+    Any difference is enough for two files that the survey found, because those are where they were written.
+    """
+    own_date, other_date = date_of(snapshot), date_of(other)
+    margin = 1 if snapshot.found and other.found else seconds
+    return bool(own_date and other_date and (own_date - other_date).total_seconds() >= margin)
+
+
+def was_restored_since(db: DbEvidence, other: DbEvidence) -> bool:
+    """Return whether ``db`` shows a restore that ``other`` does not show.
+
+    An entry adds at most one revision, so the revision's lead over the index never grows within one incarnation. A
+    restore keeps the revision and restarts the index.
+    """
+    return db.revision - db.consistent_index > max(other.revision - other.consistent_index, 1)
+
+
+def group(ordered: Sequence[SnapshotEvidence], compare: CompareRecords) -> list[SnapshotTimeline]:
+    """Group snapshots, given highest revision first. Each joins the first timeline that continues it."""
+    groups: list[list[SnapshotEvidence]] = []
+    shared: dict[str, int] = {}
+    for snapshot in ordered:
+        forks = {}
+        for members in groups:
+            revision, differ = compare(snapshot, members[0])
+            if not differ and (revision >= db_of(snapshot).revision or _may_continue(members[0], snapshot)):
+                members.append(snapshot)
+                break
+            forks[members[0].name] = revision
+        else:
+            groups.append([snapshot])
+            for other, revision in forks.items():
+                for name in (other, snapshot.name):
+                    shared[name] = min(shared.get(name, revision), revision)
+    return [
+        SnapshotTimeline(
+            snapshots=tuple(snapshot.name for snapshot in members), shared_revision=shared.get(members[0].name, 0)
+        )
+        for members in groups
+    ]
+
+
+def _may_continue(higher: SnapshotEvidence, lower: SnapshotEvidence) -> bool:
+    """Return whether the members, counters and dates of two snapshots are consistent with one incarnation.
+
+    This decides if compaction has removed the records that would show a difference.
+    """
+    later, earlier = db_of(higher), db_of(lower)
+    return (
+        bool({peer.id for peer in later.peers} & {peer.id for peer in earlier.peers})
+        and not 0 < later.term < earlier.term
+        # etcd can save an index one entry early (etcd#13766).
+        and later.revision - earlier.revision <= later.consistent_index - earlier.consistent_index + 1
+        and not is_newer(lower, higher)
+    )

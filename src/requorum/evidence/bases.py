@@ -1,0 +1,49 @@
+"""The bases of recovery sources. A source is a base plus the WAL slices that are replayed onto it."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from requorum.evidence.model import DbEvidence, MemberEvidence, SnapshotEvidence, Survey
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Base:
+    """A db that WAL entries can be replayed onto. An empty store is represented by None instead.
+
+    - ``name``: the name under which the db appears in comparisons and merged WALs.
+    - ``member``: the member that uses the db. Empty for any other db.
+    - ``host``: the host that has the db, or empty for the operator's machine.
+    - ``wal_dir``: the WAL that was written together with the db, if any.
+    """
+
+    name: str
+    member: str
+    host: str
+    db: DbEvidence
+    wal_dir: str
+
+    @property
+    def has_checksum(self) -> bool:
+        """Whether the db is a saved snapshot that ends with its checksum."""
+        return self.db.status.trailer if self.db.status and not self.member else self.db.saved_snapshot
+
+
+def list_bases(members: Sequence[MemberEvidence], snapshots: Sequence[SnapshotEvidence] = ()) -> list[Base]:
+    """Return every readable db as a base."""
+    return [
+        Base(
+            name=holder.name,
+            member=holder.name if isinstance(holder, MemberEvidence) else "",
+            host=holder.host,
+            db=holder.readable_db,
+            wal_dir=holder.wal_dir,
+        )
+        for holders in (members, snapshots)
+        for holder in holders
+        if holder.readable_db
+    ]
+
+
+def find_base(survey: Survey, name: str) -> Base | None:
+    """Return the base with the given name, or None for the empty store."""
+    return next((base for base in list_bases(survey.members, survey.snapshots) if base.name == name), None)

@@ -1,0 +1,154 @@
+"""Decide whether a WAL can be replayed onto a db that was not read together with it, such as a backup."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from requorum.errors import RequorumError
+from requorum.etcdfiles.replay.alignment import CONCLUSIVE_MATCHES, MIN_MATCHES
+from requorum.evidence.bases import Base
+from requorum.evidence.model import BaseFit, Comparison, DbEvidence, MemberEvidence, Unknown, WalCopy
+from requorum.evidence.wal_timeline import Timeline
+from requorum.grammar import format_count
+from requorum.survey.compare import merge
+from requorum.survey.compare.merge import OpenPath
+from requorum.survey.readers import bases
+
+WINDOWS = (5000, 200, 16)
+"""How many entries to compare on each side of a db's index. The first size that fits ``MAX_WINDOW_BYTES`` is used."""
+MAX_WINDOW_BYTES = 64 << 20
+MAX_DISTANCE = 50_000
+"""How many entries a db's index can be past the nearest readable entry for the two to be compared."""
+
+
+def check(
+    base: Base,
+    timeline: Timeline,
+    members: Sequence[MemberEvidence],
+    compared: Sequence[Comparison],
+    open_path: OpenPath,
+) -> BaseFit:
+    """Compare a db's members, term, revision and records with a timeline's WAL."""
+    index = base.db.applied_index
+    fit = BaseFit(
+        base=base.name, follows=timeline.head.name, kind="mismatch", index=index, why=check_header(base.db, timeline)
+    )
+    if not fit.why:
+        fit = _compare_data(fit, base, timeline, open_path, _describe_origin(base, timeline, members, compared))
+        if fit.kind == "mismatch" and index:
+            # etcd can save the index of an entry before it saves that entry's write (etcd#13766).
+            earlier = _compare_data(replace(fit, index=index - 1), base, timeline, open_path)
+            fit = earlier if earlier.kind == "proven" else fit
+    if not fit.confirmed and timeline.restored_at and timeline.restored_at != index:
+        # If the cluster was restored from this snapshot, the whole WAL follows it, whatever its header says.
+        restored = _compare_data(replace(fit, index=timeline.restored_at), base, timeline, open_path)
+        fit = restored if restored.confirmed else fit
+    return fit
+
+
+def check_header(db: DbEvidence, timeline: Timeline) -> str:
+    """Describe how a db's members, term or revision contradict a timeline's WAL, or return an empty string."""
+    index, wal = db.applied_index, timeline.wal
+    listed = {peer.id for peer in db.peers}
+    sets = [(voter_set.index, {*voter_set.voters, *voter_set.learners}) for voter_set in wal.voter_sets]
+    # A db's member list can be slightly ahead of its index, so only members that were never removed must be in it.
+    required = next((ids & sets[-1][1] for start, ids in reversed(sets) if start <= index), set())
+    ever_members = {*wal.founders}.union(*(ids for _, ids in sets))
+    if (ever_members and not listed & ever_members) or (index <= wal.last_index and not required <= listed):
+        return "the snapshot and the WAL list different member IDs"
+    lowest, highest = timeline.term_bounds(index)
+    if db.term and index == db.consistent_index and not lowest <= db.term <= highest:
+        return f"the snapshot has entry {index} in term {db.term}, which the WAL rules out"
+    if timeline.begins_empty and db.revision > index + 1:
+        return f"the WAL starts with an empty store, so it cannot reach revision {db.revision} by entry {index}"
+    return ""
+
+
+def _compare_data(fit: BaseFit, base: Base, timeline: Timeline, open_path: OpenPath, origin: str = "") -> BaseFit:
+    """Return ``fit`` with the result of comparing the db's records with the entries around ``fit.index``.
+
+    ``origin`` is other evidence for a shared timeline. It counts only if the records are inconclusive.
+    """
+    try:
+        host = open_path(base.host, base.db.path)
+        if not host.has_python:
+            raise RequorumError(f"{base.host} has no Python")
+        entries = _fetch_window(timeline, fit.index, open_path)
+        result = host.call(
+            bases.compare_with_entries, base.db.path, fit.index, entries, begins_empty=timeline.begins_empty
+        )
+        if isinstance(result, Unknown):
+            raise RequorumError(result.unknown)
+    except (RequorumError, OSError) as err:
+        return replace(fit, kind="unconfirmed", why=f"the snapshot could not be compared with the WAL ({err})")
+    overlap, references = result
+    if overlap.contradiction:
+        return replace(fit, kind="mismatch", why=overlap.contradiction)
+    if references.to_future >= MIN_MATCHES and not references.to_replay:
+        why = "the WAL's transactions refer to revisions that a replay onto the snapshot does not reach"
+        return replace(fit, kind="unconfirmed" if overlap.matched else "mismatch", why=why)
+    incomplete = overlap.unmatched >= CONCLUSIVE_MATCHES
+    shared = f"the snapshot and the WAL share {format_count(overlap.matched, 'distinct write')}"
+    if overlap.matched >= MIN_MATCHES and not incomplete:
+        return replace(fit, kind="proven", why=f"{shared}, in the same order")
+    if references.to_db and references.to_replay >= MIN_MATCHES:
+        origin = "the WAL's transactions refer to the revisions that a replay onto the snapshot produces"
+    elif incomplete:
+        why = f"{overlap.unmatched} consecutive writes in the WAL match no record in the snapshot"
+        return replace(fit, kind="unconfirmed" if overlap.matched else "mismatch", why=why)
+    if origin:
+        return replace(fit, kind="likely", why=origin)
+    return replace(fit, kind="unconfirmed", why=f"{shared}, which is too few to show that they have the same history")
+
+
+def _fetch_window(timeline: Timeline, index: int, open_path: OpenPath) -> tuple[bytes, ...]:
+    """Return the encoded entries before and after ``index``. Raises RequorumError if they cannot be read."""
+    nearby = timeline.proven_slices(index - MAX_DISTANCE, index)
+    last = nearby[-1].last if nearby else index
+    for size in WINDOWS:
+        slices = timeline.proven_slices(last - size + 1, index)
+        end = index
+        for wal_slice in timeline.proven_slices(index + 1, index + size):
+            if wal_slice.first == end + 1:
+                slices.append(wal_slice)
+                end = wal_slice.last
+        entries = merge.fetch_entries(slices, merge.locator(timeline.disks, open_path), MAX_WINDOW_BYTES)
+        if entries is not None:
+            return entries
+    raise RequorumError("the entries are too large")
+
+
+def _describe_origin(
+    base: Base, timeline: Timeline, members: Sequence[MemberEvidence], compared: Sequence[Comparison]
+) -> str:
+    """Return evidence from outside the WAL that a db belongs to a timeline, or an empty string."""
+    for disk in timeline.disks:
+        if disk.name == base.name or (
+            isinstance(disk, WalCopy) and (disk.host, disk.path) == (base.host, base.wal_dir)
+        ):
+            return "the db and the WAL are from the same data dir"
+        if isinstance(disk, WalCopy):
+            continue
+        received = f"{disk.data_dir}/member/snap/{base.db.consistent_index:016x}.snap.db"
+        if base.db.path == received and base.host in ("", disk.host):
+            return f"{disk.name} received the snapshot from its leader"
+        if _continues_db(base, disk, compared):
+            return f"the snapshot continues {disk.name}'s db"
+    for run in (run for member in members if member.leftovers for run in member.leftovers.runs):
+        if base.db.path.startswith(f"{run.path}/") and run.rebuilt_cluster_id == timeline.wal.cluster_id:
+            return f"the snapshot was saved by run {run.run}, which created this cluster"
+    return ""
+
+
+def _continues_db(base: Base, member: MemberEvidence, compared: Sequence[Comparison]) -> bool:
+    """Return whether a snapshot has all of a member's records, and a revision that its later index can explain."""
+    db = member.sound_db
+    if db is None or (db.alignment and db.alignment.kind not in ("records", "beyond")):
+        return False
+    if member.wal and member.wal.restored_at and db.alignment is None:
+        return False  # a db without writes since its restore also matches backups of the abandoned timeline
+    return 0 <= base.db.revision - db.revision <= base.db.applied_index - db.applied_index and any(
+        comparison.agreed
+        and comparison.records_up_to == db.revision > 1
+        and {result.member for result in comparison.stands} == {base.name, member.name}
+        for comparison in compared
+    )

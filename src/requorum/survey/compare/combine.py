@@ -1,0 +1,85 @@
+"""Combine every base with the WAL entries that follow it, wherever each of them is stored.
+
+Backups and WAL copies are examined only if they may add something, so that a plain power cut is surveyed quickly.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from requorum.evidence import majority, merge_plan
+from requorum.evidence.bases import Base, list_bases
+from requorum.evidence.merge_plan import MergePlan
+from requorum.evidence.model import BaseFit, Comparison, Fork, MemberEvidence, MergedWal, SnapshotEvidence, WalCopy
+from requorum.evidence.wal_timeline import Timeline, list_timelines
+from requorum.survey.compare import base_fit, merge, wal_copies
+from requorum.survey.compare.merge import OpenPath
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Combinations:
+    """The merged WALs and their evidence. ``members_suffice`` is true if the members' files reach every WAL's end."""
+
+    merged: tuple[MergedWal, ...] = ()
+    copies: tuple[WalCopy, ...] = ()
+    fits: tuple[BaseFit, ...] = ()
+    members_suffice: bool = True
+
+
+def combine(
+    members: Sequence[MemberEvidence],
+    snapshots: Sequence[SnapshotEvidence],
+    open_path: OpenPath,
+    *,
+    in_full: bool,
+    compared: Sequence[Comparison] = (),
+    forks: Sequence[Fork] = (),
+    hash_key: bytes = b"",
+) -> Combinations:
+    """Return the merged WALs of each timeline. No WAL is replayed onto a db that disagrees with the majority."""
+    outvoted = tuple(majority.find_outvoted(compared)[0])
+    plans = merge_plan.plan_merges(members, outvoted, forks)
+    timelines = list_timelines(members, forks)
+    complete = {timeline.head.name for timeline in timelines if _is_complete(timeline, plans, outvoted)}
+    members_suffice = 0 < len(complete) == len(timelines)
+    if copies := wal_copies.read_all(members, snapshots, open_path, hash_key, only_ahead=members_suffice):
+        plans = merge_plan.plan_merges(members, outvoted, forks, copies)
+        timelines = list_timelines(members, forks, copies)
+    bases = [base for base in list_bases(members, snapshots) if base.db.sound and base.name not in outvoted]
+    fits: list[BaseFit] = []
+    for timeline in timelines:
+        is_complete = timeline.head.name in complete
+        fitted = [
+            (base, base_fit.check(base, timeline, members, compared, open_path))
+            for base in _bases_to_check(timeline, bases, is_complete)
+        ]
+        fits += [fit for _, fit in fitted]
+        if not is_complete:
+            plans += merge_plan.plan_replays(timeline, fitted)
+    merged = tuple(merge.predict(plan, [*members, *copies], open_path, in_full=in_full) for plan in plans)
+    return Combinations(merged=merged, copies=copies, fits=tuple(fits), members_suffice=members_suffice)
+
+
+def _bases_to_check(timeline: Timeline, bases: Sequence[Base], is_complete: bool) -> list[Base]:
+    """Return the bases to compare with a timeline's WAL. The members' dbs and WALs have been compared already."""
+    if isinstance(timeline.head, WalCopy):
+        return [*bases]
+    covered = max((base.db.revision for base in bases if base.member and is_complete), default=0)
+    return [base for base in bases if not base.member and base.db.revision > covered]
+
+
+def _is_complete(timeline: Timeline, plans: Sequence[MergePlan], outvoted: Sequence[str]) -> bool:
+    """Return whether the timeline's last entry can be reached from an empty store or a db that matches its own WAL."""
+    trusted = {
+        disk.name: disk.replay
+        for disk in timeline.disks
+        if isinstance(disk, MemberEvidence) and disk.name not in outvoted
+        if disk.sound_db and disk.sound_db.alignment and disk.sound_db.alignment.kind == "records"
+    }
+    ends = [(replay.to_term, replay.to_index) for replay in trusted.values() if replay]
+    ends += [
+        (plan.to_term, plan.to_index)
+        for plan in plans
+        if plan.follows == timeline.head.name and plan.proven and (plan.base is None or plan.base.name in trusted)
+    ]
+    wal = timeline.wal
+    return any(term in (0, wal.last_term) and index >= wal.end_index for term, index in ends)

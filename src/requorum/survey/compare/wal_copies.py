@@ -1,0 +1,115 @@
+"""Read the WALs that no member uses, and compare their contents with the other WALs.
+
+To use WALs from another place, add that place to :func:`_locations`.
+"""
+
+import itertools
+import os
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from requorum.errors import RequorumError
+from requorum.evidence.leftovers import CUT_OFF_LOG
+from requorum.evidence.model import MemberEvidence, SnapshotEvidence, WalCopy, known
+from requorum.evidence.wal_timeline import Disk
+from requorum.hosts.parallel import parallel_map
+from requorum.survey.compare.merge import OpenPath
+from requorum.survey.readers import bases, data_dir
+
+MAX_COPIES = 24
+MAX_PARALLEL_READS = 3
+"""A WAL is held in memory while it is read, and all copies may be on one host."""
+_ELECTION_ENTRIES = 3
+"""An allowance for the empty entries of the first leaders. Like bootstrap entries, they recur in every incarnation."""
+
+
+def read_all(
+    members: Sequence[MemberEvidence],
+    snapshots: Sequence[SnapshotEvidence],
+    open_path: OpenPath,
+    key: bytes,
+    *,
+    only_ahead: bool,
+) -> tuple[WalCopy, ...]:
+    """Return the readable WAL copies. With ``only_ahead``, skip those that could only fill gaps.
+
+    ``key`` must be the key with which the members' entries were hashed.
+    """
+
+    def read(location: tuple[str, str]) -> WalCopy | None:
+        host, wal_dir = location
+        try:
+            reader = open_path(host, wal_dir)
+            wal = known(reader.call(bases.read_wal_copy, wal_dir, key)) if reader.has_python else None
+        except (RequorumError, OSError):
+            return None
+        return WalCopy(host=host, path=wal_dir, wal=wal) if wal and wal.runs else None
+
+    in_use = {(_host_of(member), member.wal.wal_dir) for member in members if member.wal}
+    locations = [place for place in dict.fromkeys(_locations(members, snapshots, only_ahead)) if place not in in_use]
+    copies = [*itertools.islice(filter(None, parallel_map(read, locations, limit=MAX_PARALLEL_READS)), MAX_COPIES)]
+    disks: list[Disk] = [*members, *copies]
+    return tuple(
+        replace(
+            copy, agrees_with=tuple(disk.name for disk in disks if disk is not copy and _agree(copy, disk, open_path))
+        )
+        for copy in copies
+    )
+
+
+def _host_of(member: MemberEvidence) -> str:
+    """Return the member's host in the inventory, or an empty string if only its data dir was surveyed."""
+    return member.host if member.known_config else ""
+
+
+def _locations(
+    members: Sequence[MemberEvidence], snapshots: Sequence[SnapshotEvidence], only_ahead: bool
+) -> Iterator[tuple[str, str]]:
+    """Yield the host and path of each place that may have a WAL of this cluster."""
+    for snapshot in snapshots:
+        if snapshot.wal_dir and not (snapshot.found and only_ahead):
+            yield snapshot.host, snapshot.wal_dir
+    wals = [member.wal for member in members if member.wal]
+    last = max((wal.last for wal in wals), default=(0, 0))
+    urls = {url for member in members if member.known_config for url in member.known_config.peer_urls}
+    for member in members:
+        if member.leftovers is None:
+            continue
+        paths = [
+            os.path.join(directory.path, wal_dir)
+            for directory in member.leftovers.folders
+            if (any(wal.cluster_id == directory.cluster_id for wal in wals) if wals else urls & {*directory.urls})
+            if not only_ahead or (directory.last_term, directory.last_index) > last
+            for wal_dir in ("wal", "member/wal")
+        ]
+        if not only_ahead:
+            paths += [file.path for file in member.leftovers.files if file.kind == CUT_OFF_LOG]
+            paths += [
+                os.path.join(run.path, name if name.endswith("-wal") else f"{name}/member/wal")
+                for run in reversed(member.leftovers.runs)
+                for name in run.holds
+                if not (wals and name.startswith("rolled-back"))  # the operator discarded those writes
+            ]
+        yield from ((_host_of(member), path) for path in paths)
+
+
+def _agree(copy: WalCopy, other: Disk, open_path: OpenPath) -> bool:
+    """Return whether two WALs overlap, and have the same contents wherever they have the same index and term."""
+    if other.wal is None or other.wal.cluster_id != copy.wal.cluster_id:
+        return False
+    ranges = tuple(
+        (max(own.first, entries.first), min(own.last, entries.last))
+        for own in copy.wal.runs
+        for entries in other.wal.runs
+        if own.term == entries.term and own.first <= entries.last and entries.first <= own.last
+    )
+    if max((last for _, last in ranges), default=0) <= len(copy.wal.founders) + _ELECTION_ENTRIES:
+        return False
+    try:
+        own_sums, other_sums = (
+            open_path(host, wal.wal_dir).call(data_dir.hash_sums, wal.wal_dir, ranges)
+            for host, wal in ((copy.host, copy.wal), (other.host, other.wal))
+        )
+    except (RequorumError, OSError):
+        return False
+    return own_sums == other_sums and None not in own_sums

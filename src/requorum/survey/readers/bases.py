@@ -1,0 +1,79 @@
+"""Read the parts of a recovery source that are outside the members' data dirs. Runs on the hosts."""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+import os
+
+from requorum.etcdfiles import datadir, messages
+from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
+from requorum.etcdfiles.faults import EtcdFileError
+from requorum.etcdfiles.mvcc import dbfile
+from requorum.etcdfiles.protowire import WireError
+from requorum.etcdfiles.replay import overlap, simulate
+from requorum.etcdfiles.replay.overlap import Overlap, References
+from requorum.etcdfiles.wal import waldir
+from requorum.evidence.model import LogEvidence, Unknown
+from requorum.hosts.timeouts import time_limit
+from requorum.survey.readers import applied_index, cache, causes, data_dir
+from requorum.survey.readers import wal as wal_reader
+
+MAX_EXAMPLES = 3
+MAX_EXAMPLE_RECORDS = 20_000
+MAX_KEY_LENGTH = 60
+
+
+@time_limit(600.0)
+def read_wal_copy(wal_dir: str, key: bytes) -> LogEvidence | Unknown:
+    """Read a whole WAL directory or ``.wal.broken`` file. ``key`` is used to hash the entries."""
+    layout = datadir.layout_of(os.path.dirname(wal_dir), wal_dir, "")
+    # A `.wal.broken` file is read like a live WAL, so that the reader does not look for further copies of it.
+    wal, evidence = wal_reader.read(layout, None, in_full=True, key=key, live=waldir.is_broken_copy(wal_dir))
+    data_dir.remember_hashes(wal, evidence)
+    return evidence
+
+
+@time_limit(1800.0)
+def compare_with_entries(
+    db: str, index: int, encoded: tuple[bytes, ...], *, begins_empty: bool
+) -> tuple[Overlap, References] | Unknown:
+    """Test whether a db's data ends at entry ``index`` of a WAL.
+
+    ``encoded`` are the entries around that index, in order. Only those up to the index may have gaps.
+    """
+    try:
+        facts = dataclasses.replace(dbfile.read_facts(db), consistent_index=index)
+        entries = [messages.decode_entry(raw) for raw in encoded]
+        before = {entry.index: entry for entry in entries if entry.index <= index}
+        result = overlap.compare_records(facts, before, index, begins_empty=begins_empty)
+        after = entries[len(before) :]
+        idle = [entry for entry in before.values() if entry.index > result.last_write]
+        if result.contradiction or not (simulate.possible_writes(idle) or any(map(overlap.expected_revisions, after))):
+            return result, References()
+        scan = cache.read(db, simulate.required_keys([*idle, *after]))
+        if len(idle) == index - result.last_write:
+            applied = applied_index.index_before_missing_write(facts, before, scan, result.last_write)
+            if applied < index:
+                return Overlap(contradiction=f"the snapshot lacks the write in WAL entry {applied + 1}"), References()
+        return result, overlap.count_references(applied_index.store_of(facts, scan), after)
+    except (EtcdFileError, BadPage, WireError) as err:
+        return causes.unknown_of(err)
+
+
+@time_limit(600.0)
+def example_keys(db: str, revision: int) -> tuple[str, ...]:
+    """Return printable names of a few keys that were written after ``revision``, preferring new keys."""
+    existed: dict[bytes, bool] = {}
+    try:
+        with Bolt(db) as bolt:
+            bucket = bolt.bucket(b"key")
+            for item in itertools.islice(bolt.backwards(bucket) if bucket is not None else (), MAX_EXAMPLE_RECORDS):
+                if dbfile.parse_revision(item.key)[0] <= revision:
+                    break
+                if item.value:
+                    record = messages.decode_key_value(item.value)
+                    existed.setdefault(record.key, record.create_revision <= revision)
+    except (EtcdFileError, BadPage, WireError):
+        return ()
+    return tuple(repr(key[:MAX_KEY_LENGTH])[1:] for key in sorted(existed, key=existed.__getitem__)[:MAX_EXAMPLES])

@@ -1,0 +1,127 @@
+"""Relate snapshots to the disks and to each other, so that they are ranked by timeline and not by revision."""
+
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+
+from requorum.evidence import backup_dates, backup_order, revision_bumps
+from requorum.evidence.backup_order import db_of
+from requorum.evidence.model import BaseFit, Comparison, SnapshotEvidence, SnapshotTimeline, Survey
+from requorum.grammar import format_duration
+from requorum.verdict.cluster.view import ClusterView
+from requorum.verdict.codes import Doubt, Reason
+from requorum.verdict.model import Source
+
+
+def wal_fit(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> BaseFit | None:
+    """Return the comparison of a snapshot with the cluster's WAL, or None if the survey did not make it."""
+    members = (*filter(None, [cluster.head]), *cluster.counted)
+    return next(filter(None, (survey.fit_of(snapshot.name, member.name) for member in members)), None)
+
+
+def member_comparisons(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> list[Comparison]:
+    """Return the comparisons between a snapshot and this cluster's members, excluding members whose data diverged."""
+    names = {snapshot.name, *(member.name for member in cluster.counted)} - set(cluster.diverged)
+    comparisons = [
+        replace(comparison, stands=tuple(result for result in comparison.stands if result.member in names))
+        for comparison in survey.compared
+        if any(result.member == snapshot.name for result in comparison.stands)
+    ]
+    return [comparison for comparison in comparisons if len(comparison.stands) > 1]
+
+
+def shared_revision(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> int:
+    """Return the revision up to which a snapshot is known to match the disks, directly or through another snapshot."""
+    own = _timeline_of(snapshot, survey)
+    revisions = [_matched_revision(snapshot, survey, cluster)]
+    for timeline in survey.snapshot_timelines if own else ():
+        matched = _timeline_revision(timeline, survey, cluster)
+        revisions.append(min(matched, own.shared_revision) if own and timeline is not own else matched)
+    return min(max(revisions), db_of(snapshot).revision)
+
+
+def find_conflict(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> Doubt | None:
+    """Return a reason to distrust a snapshot if another snapshot shows that the cluster took a different path.
+
+    A timeline counts as abandoned only if another one shows a later restore, and the dates or the disks agree.
+    """
+    own = _timeline_of(snapshot, survey)
+    if own is None or db_of(snapshot).revision <= own.shared_revision or _is_on_disks(own, survey, cluster):
+        return None
+    tip, conflict = _snapshots_of(own, survey)[0], None
+    for timeline in survey.snapshot_timelines:
+        other, on_disks = _snapshots_of(timeline, survey)[0], _is_on_disks(timeline, survey, cluster)
+        if timeline is own or not (on_disks or _peer_urls(other) & _peer_urls(tip)):
+            continue
+        is_later = backup_order.is_newer(other, tip) or (on_disks and not backup_order.is_newer(tip, other))
+        if is_later and backup_order.was_restored_since(db_of(other), db_of(tip)):
+            return Reason(
+                "snapshot-superseded",
+                f"the snapshot appears to predate a restore, and {other.path} to follow it; that restore may have "
+                f"discarded the snapshot's writes after revision {own.shared_revision}",
+            )
+        if on_disks:
+            conflict = (
+                f"the snapshot may be from another incarnation of the cluster: after revision {own.shared_revision}, "
+                f"it cannot be matched with {other.path}, which matches the disks"
+            )
+    return Reason("snapshot-other-incarnation", conflict) if conflict else None
+
+
+def describe_choice(survey: Survey, cluster: ClusterView, sources: Sequence[Source]) -> str:
+    """Describe the candidates if the best source is one of several conflicting snapshots. Otherwise return ""."""
+    trusted = {source.base for source in sources if not source.last_resort}
+    rivals = [timeline for timeline in survey.snapshot_timelines if _has_own_writes(timeline, survey, trusted)]
+    best = next((timeline for timeline in rivals if sources[0].base in timeline.snapshots), None)
+    if len(rivals) < 2 or best is None or _is_on_disks(best, survey, cluster):
+        return ""
+    return "the snapshots may be from different timelines: " + "; ".join(_describe(rival, survey) for rival in rivals)
+
+
+def _has_own_writes(timeline: SnapshotTimeline, survey: Survey, among: Collection[str]) -> bool:
+    return any(
+        snapshot.name in among and db_of(snapshot).revision > timeline.shared_revision
+        for snapshot in _snapshots_of(timeline, survey)
+    )
+
+
+def _describe(timeline: SnapshotTimeline, survey: Survey) -> str:
+    tip = _snapshots_of(timeline, survey)[0]
+    then, now = backup_order.date_of(tip), backup_dates.parse_time(survey.at)
+    age = f"dated {then:%Y-%m-%d}" if then else "undated"
+    age += f", {format_duration((now - then).total_seconds())} old" if then and now and then <= now else ""
+    writes = revision_bumps.format_max_writes(db_of(tip).revision - timeline.shared_revision)
+    keys = f", to keys such as {', '.join(timeline.examples)}" if timeline.examples else ""
+    return f"{tip.name} ({age}) has {writes} of its own after revision {timeline.shared_revision}{keys}"
+
+
+def _matched_revision(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> int:
+    """Return the revision up to which a snapshot was found to match the WAL or a member's db, or 0."""
+    fit = wal_fit(snapshot, survey, cluster)
+    if fit and fit.kind == "proven":
+        return db_of(snapshot).revision
+    comparisons = member_comparisons(snapshot, survey, cluster)
+    return max((comparison.records_up_to for comparison in comparisons if comparison.agreed), default=0)
+
+
+def _timeline_revision(timeline: SnapshotTimeline, survey: Survey, cluster: ClusterView) -> int:
+    return max(_matched_revision(snapshot, survey, cluster) for snapshot in _snapshots_of(timeline, survey))
+
+
+def _is_on_disks(timeline: SnapshotTimeline, survey: Survey, cluster: ClusterView) -> bool:
+    """Return whether the disks have writes of this timeline that no other timeline of snapshots is known to have."""
+    others = [
+        _timeline_revision(other, survey, cluster) for other in survey.snapshot_timelines if other is not timeline
+    ]
+    return _timeline_revision(timeline, survey, cluster) > max([timeline.shared_revision, *others])
+
+
+def _timeline_of(snapshot: SnapshotEvidence, survey: Survey) -> SnapshotTimeline | None:
+    return next((timeline for timeline in survey.snapshot_timelines if snapshot.name in timeline.snapshots), None)
+
+
+def _snapshots_of(timeline: SnapshotTimeline, survey: Survey) -> list[SnapshotEvidence]:
+    return [snapshot for name in timeline.snapshots for snapshot in survey.snapshots if snapshot.name == name]
+
+
+def _peer_urls(snapshot: SnapshotEvidence) -> set[str]:
+    return {url for peer in db_of(snapshot).peers for url in peer.peer_urls}

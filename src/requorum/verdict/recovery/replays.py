@@ -1,0 +1,143 @@
+"""Turn merged WALs into recovery sources. The loss is counted in the same way for every base and every location."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from requorum.evidence.bases import find_base
+from requorum.evidence.model import MergedWal, Survey, WalCopy
+from requorum.evidence.timelines import max_writes_from
+from requorum.verdict.cluster.view import ClusterView
+from requorum.verdict.codes import Reason
+from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_loss
+from requorum.verdict.loss.divergent_writes import extends_wal
+from requorum.verdict.model import BARE_DB, SNAPSHOT, Loss, Source
+from requorum.verdict.recovery import snapshots
+from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP, bump_for
+
+
+def trusted_merges(survey: Survey, cluster: ClusterView) -> tuple[MergedWal, ...]:
+    """Return the merged WALs that follow this cluster's members, and start from a base that is known to fit."""
+    counted = {member.name for member in cluster.counted}
+    bases = {"", *counted, *(member.name for member in cluster.verified_former_members)} - set(cluster.diverged)
+    bases |= {snapshot.name for snapshot in survey.snapshots if snapshots.is_proven_base(snapshot, survey, cluster)}
+    return tuple(merged for merged in survey.merged if merged.follows in counted and merged.base in bases)
+
+
+def merged_source(merged: MergedWal, survey: Survey, cluster: ClusterView, baseline: LossBaseline) -> Source:
+    """Return the source that replays a merged WAL onto its base. Both must be on the timeline of ``baseline``."""
+    replay, base = merged.tail, find_base(survey, merged.base)
+    end = StoreState(
+        index=replay.to_index,
+        revision=replay.revision,
+        doubts=replay.doubts,
+        min_revision=base.db.revision if base else 0,
+    )
+    loss = compute_loss(end, replay.to_index, baseline)
+    if unproven := next((wal_slice for wal_slice in merged.pieces if not wal_slice.proven), None):
+        reason = f"{unproven.entries} came from {unproven.origin}: {unproven.why}"
+        loss = replace(loss, exact=False).doubted(Reason("merge-unproven", reason))
+    loss = snapshots.add_fit_doubt(loss, survey.fit_of(merged.base, merged.follows))
+    for snapshot in survey.snapshots:
+        if snapshot.name == merged.base:
+            loss = snapshots.add_checksum_doubt(loss, snapshot, survey, cluster)
+    holder_name = base.member if base else merged.follows
+    holder = next((member for member in survey.members if member.name == holder_name), None)
+    return Source(
+        id=_source_id(merged, survey),
+        kind="merged log",
+        base=merged.base,
+        member=holder.name if holder else "",
+        host=base.host if base else holder.host if holder else "",
+        db=base.db.path if base else "",
+        modified=base.db.modified if base else "",
+        wal_dir=holder.wal_dir if holder else "",
+        from_index=replay.from_index,
+        to_index=replay.to_index,
+        to_term=replay.to_term,
+        revision=replay.revision,
+        revision_exact=not replay.doubts,
+        saved_snapshot=base is not None and base.has_checksum,
+        loss=loss,
+        bump=bump_for(loss, min(base.db.consistent_index, replay.from_index) if base else 0, baseline, cluster),
+        alarms=base.db.alarms if base else (),
+        pieces=merged.pieces,
+    )
+
+
+def unproven_sources(
+    survey: Survey, cluster: ClusterView, baseline: LossBaseline, others: Sequence[Source]
+) -> Iterator[Source]:
+    """Yield the sources that follow a WAL copy, or whose base is not proven to fit the members' WAL.
+
+    ``others`` must include every usable base as a source of its own. A replay is trusted no more than its base.
+    """
+    trusted = trusted_merges(survey, cluster)
+    bare_sources = {source.base: source for source in others if source.kind in (BARE_DB, SNAPSHOT)}
+    for merged in survey.merged:
+        bare, fit = bare_sources.get(merged.base), survey.fit_of(merged.base, merged.follows)
+        copy = next((copy for copy in survey.wal_copies if copy.name == merged.follows), None)
+        if merged in trusted or (merged.base and bare is None):
+            continue
+        if copy is None and (fit is None or all(member.name != merged.follows for member in cluster.counted)):
+            continue
+        source = merged_source(merged, survey, cluster, baseline)
+        if bare and bare.last_resort:
+            yield _as_last_resort(source, bare.loss)
+        elif fit and not fit.confirmed:
+            if copy is None or baseline.wal is None:
+                yield _as_last_resort(source, Loss.unknown(Reason("replay-unconfirmed", fit.why)))
+        elif copy is None:
+            yield source
+        elif extends_wal(copy, cluster):
+            source = merged_source(merged, survey, cluster, _continue_into(copy, merged, baseline))
+            yield replace(source, bump=FALLBACK_BUMP)
+        elif bare or baseline.wal is None:
+            yield _separate_source(source, bare, copy, survey, others)
+
+
+def _as_last_resort(source: Source, loss: Loss) -> Source:
+    return replace(source, loss=loss, bump=FALLBACK_BUMP, last_resort=True)
+
+
+def _continue_into(copy: WalCopy, merged: MergedWal, baseline: LossBaseline) -> LossBaseline:
+    """Return the baseline for a source that continues past the members' WALs into ``copy``."""
+    first = max(merged.tail.to_index, baseline.last_index) + 1
+    leftovers = tuple(
+        replace(leftover, fork=first, writes=max_writes_from(copy.wal, first))
+        if (leftover.fork, leftover.term, leftover.last) == (baseline.last_index + 1, *copy.wal.last)
+        else leftover
+        for leftover in baseline.leftover_dirs
+    )
+    text = f"{copy.name} is ahead of every member's WAL, so the members' disks have lost data"
+    return replace(baseline, leftover_dirs=leftovers, unproven=baseline.unproven or Reason("wal-copy-ahead", text))
+
+
+def _separate_source(
+    source: Source, bare: Source | None, copy: WalCopy, survey: Survey, others: Sequence[Source]
+) -> Source:
+    """Set the loss of a source whose WAL does not continue the members' WALs. It loses no more than its base does."""
+    revision = bare.revision if bare else 0
+    for other in others:
+        fit = survey.fit_of(other.base, copy.name)
+        if fit and fit.kind == "mismatch" and not other.last_resort and other.revision > revision:
+            text = f"{copy.name} and {other.id} are from different incarnations of the cluster"
+            return _as_last_resort(source, Loss.unknown(Reason("snapshot-other-incarnation", text)))
+    text = f"no disk is left to show what was written after the last entry in {copy.name}"
+    loss = replace(bare.loss, exact=False) if bare and bare.loss.known else Loss.unknown(Reason("no-disk", text))
+    return replace(source, loss=loss, bump=FALLBACK_BUMP)
+
+
+def _source_id(merged: MergedWal, survey: Survey) -> str:
+    members = {member.name for member in survey.members}
+    suffix = "" if merged.follows in members else f" ({merged.follows})"
+    if merged.base in members:
+        return f"merged log on {merged.base}'s db{suffix}"
+    if merged.base:
+        is_first = merged is next(other for other in survey.merged if other.base == merged.base)
+        return f"{merged.base} + WAL" + ("" if is_first else f" ({merged.follows})")
+    holders = {wal_slice.member for wal_slice in merged.pieces}
+    return (
+        f"{holders.pop()}: log from its first entry"
+        if len(holders) == 1
+        else f"merged log from its first entry{suffix}"
+    )
