@@ -128,7 +128,12 @@ def lift_fence(host: Connection, pods: Sequence[ControlPod], run: str) -> None:
 def ready_url(host: Connection, pod: ControlPod) -> str:
     """Return the URL of an API server's readiness endpoint."""
     component = _read_component(host, Path(pod.manifest))
-    flags = settings.from_flags(component.command) if component else {}
+    return ready_url_from_argv(component.command if component else ())
+
+
+def ready_url_from_argv(argv: Sequence[str]) -> str:
+    """Return the URL of the readiness endpoint of an API server that is started with ``argv``."""
+    flags = settings.from_flags(argv)
     address = flags.get("bind-address", "")
     if not address.strip("0.:"):
         address = "127.0.0.1"  # the server listens on all addresses

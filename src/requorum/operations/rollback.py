@@ -27,7 +27,7 @@ from requorum.run.state import journal as journals
 from requorum.run.state import lock
 from requorum.run.state.journal import Journal
 from requorum.run.support import member_api
-from requorum.run.support.context import Context
+from requorum.run.support.context import Context, is_running
 from requorum.state import state_directory
 
 
@@ -273,8 +273,8 @@ def _report(context: Context, first_revision: int, undone: int, skipped: dict[st
         removed=_removed_member(context),
         set_aside=data_extent.locations(context, (data_extent.ROLLED_BACK,), members) if served else (),
         bring_back=f"requorum rollback {context.plan.run} --undo" if count.writes else "",
-        running=tuple(member.name for member, is_running in zip(members, running, strict=True) if is_running),
-        stopped=tuple(member.name for member, is_running in zip(members, running, strict=True) if is_running is False),
+        running=tuple(member.name for member, up in zip(members, running, strict=True) if up),
+        stopped=tuple(member.name for member, up in zip(members, running, strict=True) if up is False),
         fenced_by_hand=tuple(member.name for member in members if _has_manual_fence(context, member)),
         restart_clients=served and context.plan.auth_enabled,
         held=tuple(member.name for member in still_fenced),
@@ -319,7 +319,7 @@ def _is_unreachable(journal: Journal, member: PlanMember) -> bool:
 
 def _is_running(context: Context, member: PlanMember) -> bool | None:
     try:
-        return data_extent.is_running(context, member)
+        return is_running(context, member)
     except data_extent.READ_ERRORS:
         return None
 

@@ -10,9 +10,9 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.evidence.model import DbEvidence, LogEvidence, ReplayResult, known
 from requorum.evidence.ranges import count, within
 from requorum.hosts.parallel import parallel_map
-from requorum.hosts.system import files, processes
+from requorum.hosts.system import files
 from requorum.procedures.model import Plan, PlanMember, dir_pairs, stored_trees
-from requorum.run.support.context import Context, member_directories
+from requorum.run.support.context import Context, is_running
 from requorum.survey.member import shell_fallback
 from requorum.survey.member import status as member_status
 from requorum.survey.readers import data_dir as data_dir_reader
@@ -112,11 +112,6 @@ def current_name(plan: Plan, extents: Sequence[DataExtent]) -> str:
     """Return the cluster's current name, which changes with every rebuild. Fall back to the name in the plan."""
     cluster_id = dominant_cluster_id(extents)
     return cluster_name(plan.cluster.rpartition("-")[0], cluster_id) if cluster_id else plan.cluster
-
-
-def is_running(context: Context, member: PlanMember) -> bool:
-    """Return whether a process has the member's files open."""
-    return bool(context.host(member).call(processes.find_holders, member_directories(member)))
 
 
 def _has_files(context: Context, member: PlanMember, directory: str) -> bool:

@@ -3,7 +3,7 @@
 import os
 from dataclasses import dataclass
 
-from requorum.deployments import controlplane, settings
+from requorum.deployments import controlplane
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import parallel_map
@@ -83,8 +83,5 @@ def _ready_url_of_process(connection: Connection) -> str:
     """Return the /readyz URL of an API server process on the host network, or an empty string if there is none."""
     for command in connection.call(processes.list_processes):
         if command.on_host and os.path.basename(command.words[0]) == API_SERVER:
-            flags = settings.from_flags(command.words)
-            address = flags.get("bind-address", "")
-            address = "127.0.0.1" if not address.strip("0.:") else f"[{address}]" if ":" in address else address
-            return f"https://{address}:{flags.get('secure-port') or '6443'}/readyz"
+            return controlplane.ready_url_from_argv(command.words)
     return ""

@@ -157,6 +157,11 @@ def member_directories(member: PlanMember) -> list[Path]:
     return [Path(member.place.data_dir), Path(member.place.wal_dir)]
 
 
+def is_running(context: Context, member: PlanMember) -> bool:
+    """Return whether any process has the member's files open."""
+    return bool(context.host(member).call(processes.find_holders, member_directories(member)))
+
+
 def require_stopped(context: Context, member: PlanMember) -> None:
     """Raise RequorumError if any process has the member's files open."""
     running = context.host(member).call(processes.find_holders, member_directories(member))

@@ -123,11 +123,6 @@ def kubectl(context: Context) -> Kubectl | None:
     return poll(context, lambda: kubectl_for(context.client_of(plan.speaker), plan.power.kubeconfig, hosts), seconds)
 
 
-def is_running(context: Context, member: PlanMember) -> bool:
-    """Return whether any process has the member's files open."""
-    return bool(context.host(member).call(processes.find_holders, member_directories(member)))
-
-
 def stop_components(connection: Connection, host: PlanHost, names: Sequence[str]) -> Outcome:
     """Stop the named Kubernetes components until the next boot.
 

@@ -13,7 +13,7 @@ from requorum.procedures.model import Plan
 from requorum.proof import prove
 from requorum.reasons import Reason, add_warnings
 from requorum.run.support import power
-from requorum.run.support.context import Context
+from requorum.run.support.context import Context, is_running
 from requorum.run.support.manual_commands import etcdctl_argv
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment, join, line
@@ -65,7 +65,7 @@ def do(context: Context, _: None) -> Quiesced:
 
     If some members have already stopped, reuse the result of an earlier attempt.
     """
-    running = [member for member in context.members if power.is_running(context, member)]
+    running = [member for member in context.members if is_running(context, member)]
     if len(running) < len(context.members) and (earlier_result := STEP.result_in(context.journal)):
         return earlier_result
     if 2 * len(running) <= len(context.members):

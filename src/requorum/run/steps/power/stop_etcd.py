@@ -11,7 +11,7 @@ from requorum.hosts.parallel import parallel_map
 from requorum.procedures.model import Plan, PlanMember
 from requorum.reasons import Reason, add_warnings
 from requorum.run.support import power
-from requorum.run.support.context import Context
+from requorum.run.support.context import Context, is_running
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment, line
 from requorum.survey.member import health
@@ -42,7 +42,7 @@ def do(context: Context, _: None) -> power.Outcome:
         power.stop_member(context.host(member), context.plan, member)
 
     def is_leader(member: PlanMember) -> bool | Unknown:
-        if not power.is_running(context, member):
+        if not is_running(context, member):
             return False
         return health.is_leader(context.host(member), member.config, lambda: context.client_of(member).binaries)
 
