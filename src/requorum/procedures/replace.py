@@ -16,6 +16,7 @@ from requorum.procedures.planning import new_plan, planned_member
 from requorum.reasons import Reason, with_warnings
 from requorum.shellwords import quote
 from requorum.verdict.checks import leftovers, settings
+from requorum.verdict.checks.leftovers import displaced_refusal
 from requorum.verdict.checks.members import NOT_COMPARED_WARNING
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster.wal_checks import is_running, majority
@@ -86,6 +87,8 @@ def replace_plan(
     _require_quorum(survey, listed, old, name)
     _check_identity(listed, old, target, name)
     _check_can_join(survey, listed, old, target, name, new_host, powered_off)
+    if target.leftovers and target.leftovers.held:  # these files can be neither compared nor set aside
+        raise Refused(displaced_refusal([target.name]), code="open-files-displaced", changed="nothing was changed")
     if refusal := settings.coded_refusal(survey, [target]):
         raise Refused(refusal.text, code=refusal.code, hint=refusal.hint)
     assert target.known_config

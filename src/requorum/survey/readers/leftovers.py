@@ -277,7 +277,7 @@ def scan(
         files=tuple(_describe_files(scanner)),
         folders=tuple(_describe_directories(scanner, member_id, _urls_of(layout.db, member_id))),
         runs=tuple(_find_runs(scanner)),
-        held=_displaced_open_files(layout, pids),
+        held=find_displaced_files(layout, pids),
         v2_keys=keys.count,
         v2_some=keys.examples,
         unread=tuple(scanner.unread),
@@ -513,7 +513,7 @@ def _rebuild_result(lines: Sequence[dict[str, Any]]) -> tuple[int, int, str]:
         return 0, 0, ""
 
 
-def _displaced_open_files(layout: datadir.Layout, pids: Sequence[int]) -> tuple[DisplacedFile, ...]:
+def find_displaced_files(layout: datadir.Layout, pids: Sequence[int]) -> tuple[DisplacedFile, ...]:
     """Return the etcd files that the processes still have open but that were deleted or moved out of the data dir."""
     if not any(pids):
         return ()

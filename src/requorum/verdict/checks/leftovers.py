@@ -400,11 +400,15 @@ def refusal(survey: Survey) -> str:
 
     Stopping etcd could lose those files.
     """
-    holding = [member for member in survey.members if member.leftovers and member.leftovers.held]
-    if not holding:
+    return displaced_refusal([member.name for member in survey.members if member.leftovers and member.leftovers.held])
+
+
+def displaced_refusal(names: Sequence[str]) -> str:
+    """Return the refusal to stop the named members, whose open files were moved or deleted. Empty if there are none."""
+    if not names:
         return ""
     return (
-        f"{', '.join(member.name for member in holding)}: etcd has open files that are no longer in its data "
+        f"{', '.join(names)}: etcd has open files that are no longer in its data "
         "dir and could be lost if etcd stops; save the files (run `requorum survey` to see how), then stop "
         "etcd yourself"
     )
