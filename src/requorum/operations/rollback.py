@@ -1,6 +1,7 @@
 """Roll back a run to restore the cluster's previous state, or preview the rollback."""
 
 import contextlib
+import itertools
 import shutil
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -11,8 +12,9 @@ from requorum import shellwords
 from requorum.deployments import kinds
 from requorum.deployments.values import MANUAL_FENCE_PREFIX
 from requorum.errors import Locked, Refused, RequorumError, UsageError
+from requorum.etcdfiles import datadir
 from requorum.hosts.parallel import parallel_map
-from requorum.hosts.system import files, net
+from requorum.hosts.system import files, net, processes
 from requorum.operations import hosts, recover
 from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
@@ -27,8 +29,10 @@ from requorum.run.state import journal as journals
 from requorum.run.state import lock
 from requorum.run.state.journal import Journal
 from requorum.run.support import member_api
-from requorum.run.support.context import Context, is_running
+from requorum.run.support.context import Context, is_running, member_directories
 from requorum.state import state_directory
+from requorum.survey.readers import leftovers
+from requorum.verdict.checks.leftovers import displaced_refusal
 
 
 def roll_back(
@@ -48,8 +52,9 @@ def roll_back(
     - ``take_over``: take over an existing lock; set this only if its holder is known to be dead
     - ``without``: hosts to skip
 
-    Raises Refused if the run was superseded, ``discard_writes`` is exceeded, or the operator declines. Raises Locked if
-    a lock cannot be taken, and UsageError if the run was already rolled back or is a shutdown or startup.
+    Raises Refused if the run was superseded, ``discard_writes`` is exceeded, etcd has deleted or moved files open, or
+    the operator declines. Raises Locked if a lock cannot be taken, and UsageError if the run was already rolled back or
+    is a shutdown or startup.
     """
     with recover.open_run(run, at, without) as journal, recover.translate_errors(journal):
         recover.require_recovery_run(journal)
@@ -179,6 +184,34 @@ def _check_preconditions(context: Context, current: Sequence[DataExtent]) -> Non
     if any(step.kind == "add learner" for step in context.begun_steps()):
         member_api.require_root(context)
     rollback_run.require_reversible(context)
+    _require_files_in_place(context)
+
+
+def _require_files_in_place(context: Context) -> None:
+    """Raise Refused if writes since the recovery may be in deleted or moved files, which cannot be set aside."""
+    if not writes.may_have_served(context):
+        return
+    pending = rollback_run.pending_members(context.journal)
+    members = [member for member in data_extent.reachable_members(context) if member in pending]
+    displaced = parallel_map(partial(_has_displaced_files, context), members)
+    if names := [member.name for member in itertools.compress(members, displaced)]:
+        raise Refused(
+            displaced_refusal(names),
+            code="open-files-displaced",
+            changed="nothing was changed",
+            hint="rerun the command after etcd has stopped on those members",
+        )
+
+
+def _has_displaced_files(context: Context, member: PlanMember) -> bool:
+    host, layout = context.host(member), datadir.layout_of(member.place.data_dir, member.place.wal_dir)
+    try:
+        if not host.has_python:
+            return False
+        pids = tuple(holder.pid for holder in host.call(processes.find_holders, member_directories(member)))
+        return bool(host.call(leftovers.find_displaced_files, layout, pids))
+    except data_extent.READ_ERRORS:
+        return False  # a failed host must not block the rollback of the others
 
 
 def _check_locks(context: Context) -> None:
