@@ -30,7 +30,13 @@ from tests.unit.test_leftovers import UNFINISHED_RUN, with_leftovers
 ROWS = 23
 """The shell prompt takes the last row."""
 INTERRUPTED = Item(
-    kind="unfinished-run", host="", run="R-1", what="was interrupted", age_seconds=0, command="requorum resume R-1"
+    kind="unfinished-run",
+    host="",
+    run="R-1",
+    what="was interrupted",
+    age_seconds=0,
+    command="requorum resume R-1",
+    rollback_preview="requorum rollback R-1 --dry-run",
 )
 
 

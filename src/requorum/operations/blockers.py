@@ -92,14 +92,16 @@ class Blockers:
             description = "is partially rolled back"
         else:
             description = "was interrupted" + (f" (last active on {holder})" if holder else "")
-        command = self.finishing(run)
+        words = self._finishing_words(run)
+        resumes = words[:1] == ("resume",) and not is_power_run(run)
         return Item(
             kind="unfinished-run",
             host="",
             run=run,
             what=description,
             age_seconds=run_age(run),
-            command=command,
+            command=self.finishing(run),
+            rollback_preview=f"{self.typed('rollback', *words[1:])} --dry-run" if resumes else "",
             live=self.is_live(run),
         )
 
@@ -108,19 +110,23 @@ class Blockers:
 
         Return an empty string if a requorum process is still executing the run.
         """
+        words = self._finishing_words(run)
+        return self.typed(*words) if words else ""
+
+    def _finishing_words(self, run: str) -> tuple[str, ...]:
         if self.is_live(run):
-            return ""
+            return ()
         locks = [lock for lock in self.locks if lock.run == run]
         if is_power_run(run):
             if not locks:
-                return self.typed("rollback" if run.endswith(SHUTDOWN) else "resume", run)
+                return ("rollback" if run.endswith(SHUTDOWN) else "resume", run)
             # A host without Python cannot detect that the lock holder has disconnected.
             unsure = any(lock.needs_take_over and not self.world.connections[lock.host].has_python for lock in locks)
-            return self.typed("startup", *["--take-over"] * unsure)
+            return ("startup", *["--take-over"] * unsure)
         if (member := self.awaited(run)) and self._has_finished_successor(run):
-            return self.typed("member", "replace", member.name)
+            return ("member", "replace", member.name)
         command = "rollback" if self.standing(run).state == journal.ROLLING_BACK else "resume"
-        return self.typed(command, run, *["--take-over"] * any(lock.needs_take_over for lock in locks))
+        return (command, run, *["--take-over"] * any(lock.needs_take_over for lock in locks))
 
     def awaited(self, run: str) -> MemberEvidence | None:
         """Return the member that a partial rollback is waiting for, or None.
@@ -265,6 +271,7 @@ class Blockers:
                 command=shellwords.join(["rm", lock.path])
                 if lock.fault
                 else self.releasing(lock.run, lock.host, etcd_fenced=fenced),
+                on_host=bool(lock.fault),
                 live=lock.live,
                 paths=(lock.path,),
             )

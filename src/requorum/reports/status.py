@@ -19,6 +19,9 @@ class Item:
     - ``size``: the size in bytes, or None if unknown or not applicable
     - ``command``: a requorum command that clears the item, or a shell command to run as root on ``host``
     - ``live``: whether the run is still in progress, in which case there is nothing to clear
+    - ``on_host``: whether ``command`` is a shell command to run as root on ``host``
+    - ``rollback_preview``: for an unfinished recovery or replacement that ``command`` resumes, the command that
+      previews a rollback instead
     """
 
     kind: ItemKind
@@ -30,6 +33,8 @@ class Item:
     command: str
     live: bool = False
     paths: tuple[str, ...] = ()
+    on_host: bool = False
+    rollback_preview: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -165,7 +165,7 @@ class _VerdictPage:
             advice = "finish the run with the command on the line labeled 'next'"
         else:
             advice = f"finish the run with `{item.command}`"
-        if danger and item.command.split()[1:2] == ["resume"]:
+        if danger and item.rollback_preview:
             advice += f", or put the data back with `requorum rollback {quote(item.run)}`"
         label = ("danger: ", finding_groups.LEVEL_STYLES["danger"]) if danger else "unfinished: "
         self.screen.print(console.styled(label, f"{text}; before you act on the verdict below, {advice}"))
