@@ -14,6 +14,7 @@ from requorum.run.engine import hints, rollback_preview
 from requorum.run.state.journal import FINISHED, ROLLING_BACK
 from requorum.run.state.traces import Lock, RunStatus
 
+from . import evidence
 from .test_plan import rebuild
 from .test_replacement_hints import context_for
 
@@ -58,10 +59,20 @@ def test_manual_fence_waits_for_an_unfinished_run(monkeypatch, state, host, comm
 
 
 def test_status_prints_a_command_once_and_offers_a_rollback(capsys):
+    blockers = object.__new__(Blockers)
+    blockers.options, blockers._neighbours, blockers.locks, blockers.survey = (), {}, [], evidence.survey()
+    blockers._standings = {"r1": RunStatus(state="", hosts=("h1",), forgotten=False, agreed=False)}
     lock = Item(kind="lock", host="h1", run="r1", what="locked", age_seconds=1, command="requorum resume r1")
-    print_status(Status(cluster="c", items=(lock, replace(lock, kind="fence")), unreachable=()), wide=False)
+    print_status(Status(cluster="c", items=(blockers.unfinished("r1"), lock), unreachable=()), wide=False)
     output = capsys.readouterr().out
     assert output.count("requorum resume r1") == output.count("requorum rollback r1") == 1
+
+
+@pytest.mark.parametrize("on_host", [False, True])
+def test_status_advice_does_not_depend_on_the_command_text(capsys, on_host):
+    item = Item(kind="lock", host="h1", run="r1", what="locked", age_seconds=1, command="clear", on_host=on_host)
+    print_status(Status(cluster="c", items=(item,), unreachable=()), wide=False)
+    assert ("as root" in capsys.readouterr().out) == on_host
 
 
 def test_preview_restores_a_manual_fence_and_starts_nothing():

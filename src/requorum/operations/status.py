@@ -133,7 +133,7 @@ def _unpin_command(blockers: Blockers, run: str, host: str) -> str:
         return blockers.releasing(run, host)
     if blockers.standing(run).forgotten and not blockers.is_live(run):
         return _unfence_command(blockers, run, host) or blockers.typed("fence", "--lift", "--run", run)
-    return _unfence_command(blockers, run, host) or _cleanup_command(blockers, run, host, [])
+    return _unfence_command(blockers, run, host) or _cleanup_command(blockers, run, host) or ""
 
 
 def _pin_items(blockers: Blockers, listing: _HostListing) -> Iterator[Item]:
@@ -168,6 +168,8 @@ def _file_items(blockers: Blockers, listing: _HostListing) -> Iterator[Item]:
             if count and group[0].path.name.removesuffix("-wal") == "rolled-back":
                 description += f", with {rolled_back.format_writes(count)} that the cluster lacks"
             forgotten = bool(run) and blockers.standing(run).forgotten and not blockers.is_live(run)
+            command = _unfence_command(blockers, run, listing.host) or _cleanup_command(blockers, run, listing.host)
+            removal = shellwords.join(["rm", "-r", *(run_paths if run else paths)])
             yield Item(
                 kind=kind,
                 host=listing.host,
@@ -179,8 +181,8 @@ def _file_items(blockers: Blockers, listing: _HostListing) -> Iterator[Item]:
                 ),
                 age_seconds=run_age(run) if run else max(int(time.time()) - group[0].modified, 0),
                 size=sum(entry.size for entry in group),
-                command=_unfence_command(blockers, run, listing.host)
-                or _cleanup_command(blockers, run, listing.host, run_paths if run else paths),
+                command=removal if command is None else command,
+                on_host=command is None,
                 live=blockers.is_live(run),
                 paths=tuple(paths),
             )
@@ -206,8 +208,8 @@ def _classify(entry: Entry) -> tuple[ItemKind, str]:
     return "run-files", "plan, journal and working files"
 
 
-def _cleanup_command(blockers: Blockers, run: str, host: str, paths: Sequence[str]) -> str:
-    """Return the next command to run in order to delete a run's files."""
+def _cleanup_command(blockers: Blockers, run: str, host: str) -> str | None:
+    """Return the next requorum command toward deleting a run's files, or None if they must be deleted manually."""
     if blockers.is_unfinished(run) or blockers.is_live(run):
         return blockers.finishing(run)
     if run in rolled_back.writes_by_run(blockers.survey) and not blockers.standing(run).forgotten:
@@ -220,4 +222,4 @@ def _cleanup_command(blockers: Blockers, run: str, host: str, paths: Sequence[st
     if run and host in blockers.standing(run).hosts:
         return blockers.typed("cleanup", run)  # this host missed the run's cleanup
     # These files belong to no run, or a cleanup kept them because requorum did not create them.
-    return shellwords.join(["rm", "-r", *paths])
+    return None

@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from requorum.abridge import group_subjects
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
-from requorum.deployments.run_names import is_power_run
 from requorum.grammar import format_duration
 from requorum.reports.status import Item, Status
 
@@ -62,10 +61,9 @@ def _describe_group(group: Sequence[Item]) -> str:
 def _advice(item: Item) -> str:
     if not item.command:
         return "wait for the run to finish"
-    if not item.command.startswith("requorum "):
+    if item.on_host:
         return f"run as root on the host: {item.command}"
-    if item.command.startswith(f"requorum resume {item.run}") and not is_power_run(item.run):
+    if item.rollback_preview:
         # Not every run can be rolled back, and the preview reports any refusal.
-        rollback = item.command.replace("resume", "rollback", 1)
-        return f"run `{item.command}` to continue the run, or `{rollback} --dry-run` to preview a rollback"
+        return f"run `{item.command}` to continue the run, or `{item.rollback_preview}` to preview a rollback"
     return f"run `{item.command}`"
