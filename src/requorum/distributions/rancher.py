@@ -1,0 +1,48 @@
+"""Restore k3s or RKE2, which share their etcd code and take a plain snapshot.
+
+Sources: docs/cli/etcd-snapshot.md in k3s-io/docs, and docs/datastore/backup_restore.md in rancher/rke2-docs.
+"""
+
+from requorum.distributions.shell import require, require_intact, set_aside
+from requorum.distributions.values import Output, RestoreStep
+from requorum.shellwords import chain, line, quote
+
+
+def steps(program: str, unit: str, output: Output) -> tuple[RestoreStep, ...]:
+    """Return the restore steps for ``program``, which runs as ``unit``."""
+    server, config = f"{output.root}/server", f"/etc/rancher/{program}/config.yaml"
+    stop, start = line("systemctl", "stop", unit), line("systemctl", "start", unit)
+    if program == "rke2":  # stopping the unit leaves etcd's container running
+        stop = chain(stop, line("rke2-killall.sh"))
+    setting = quote(f'^ *"?server"?:.*https|^[^#]*(--server|{program.upper()}_URL=.?https)')
+    service = f"/etc/systemd/system/{unit}.service"
+    joins = f"grep -Eqs {setting} {config} {config}.d/*.yaml {service} {service}.env"
+    has_token = require(line("test", "-s", f"{server}/token"), f"{server}/token is missing")
+    reset = ("--cluster-reset", f"--cluster-reset-restore-path={output.file}", "--etcd-s3=false")
+    return (
+        RestoreStep(f"On every server, stop {program}{' and all its pods' if program == 'rke2' else ''}.", (stop,)),
+        RestoreStep(
+            "On one server that has no `server:` setting, restore the snapshot. Copy it to the same path there first. "
+            "If the unit passes flags to the server, such as --node-ip, add them.",
+            (
+                require_intact(output),
+                has_token,
+                require(f"! {joins}", "remove the server URL from the configuration first"),
+                stop,
+                set_aside(f"{server}/db/etcd"),  # a damaged db can block the restore (rke2#3719)
+                line(program, "server", *reset, f"--data-dir={output.root}"),
+                start,
+            ),
+        ),
+        RestoreStep(
+            f"On each other server in turn, move the old data aside and rejoin. `server:` in {config} must lead to "
+            "the restored server, because a server without it starts a new, empty cluster.",
+            (
+                has_token,
+                require(joins, f"set server: in {config} first, unless this is the restored server"),
+                stop,
+                set_aside(f"{server}/db/etcd"),  # as after a member removal; db/ may be a mount point
+                start,
+            ),
+        ),
+    )
