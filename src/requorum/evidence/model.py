@@ -439,6 +439,7 @@ class MemberEvidence:
     - ``still_at``: its registered peer URLs that differ from the configured ones but still resolve to its host.
     - ``power_off``: the record that ``requorum shutdown`` left on its host.
     - ``power_off_here``: the shutdown record on the operator's machine.
+    - ``distribution``: ``k3s``, ``rke2`` or ``k0s`` if one of them runs this etcd, with its data in ``distribution_data``.
     """
 
     name: str
@@ -465,6 +466,8 @@ class MemberEvidence:
     around: Leftovers | Unknown = Unknown(code="skipped", unknown="not checked in this survey")
     power_off: ShutdownRecord | Unknown = Unknown(code="absent", unknown="")
     power_off_here: ShutdownRecord | Unknown = Unknown(code="absent", unknown="")
+    distribution: str = ""
+    distribution_data: str = ""
 
     @property
     def wal(self) -> LogEvidence | None:

@@ -46,6 +46,7 @@ MODULES = (
     "plan",
     "ready",
     "rebuild",
+    "rebuild_for",
     "records",
     "recover",
     "replace",

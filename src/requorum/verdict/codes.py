@@ -307,6 +307,7 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
 RefusalCode = Literal[
     "",
     "auth-enabled",
+    "distribution-managed",
     "open-files-displaced",
     "hazardous-setting",
     "unknown-flag",
@@ -316,6 +317,7 @@ RefusalCode = Literal[
 
 REFUSALS: Final[Mapping[RefusalCode, str]] = {
     "auth-enabled": "Authentication is enabled. This code appears only in reports saved by earlier versions.",
+    "distribution-managed": "k3s, RKE2 or k0s runs this etcd, so it must be restored with that distribution's own tools.",
     "open-files-displaced": "Files that etcd still has open were moved or deleted. Stopping etcd could lose them.",
     "hazardous-setting": "A setting makes it unsafe to start etcd.",
     "unknown-flag": "etcd does not recognize a configured flag and would refuse to start.",
@@ -336,6 +338,7 @@ DoubtCode = Literal[
     "",
     "no-voter-set",
     "too-few-wals",
+    "only-set-aside-data",
     "no-wal",
     "no-disk",
     "committed-on-other-timeline",
@@ -375,6 +378,7 @@ DoubtCode = Literal[
 DOUBTS: Final[Mapping[DoubtCode, str]] = {
     "no-voter-set": "No WAL or db shows which members vote.",
     "too-few-wals": "Too few voters' WALs were read to the end, so there is no proof that they contain every acknowledged write.",
+    "only-set-aside-data": "Only data that a distribution set aside remains, so any later writes are unknown.",
     "no-wal": "No WAL remains, so any writes made after the dbs were saved are unknown.",
     "no-disk": "No member's disk remains, so any writes made after the snapshot are unknown.",
     "committed-on-other-timeline": "An entry was committed, but some voters that must have stored it now have "

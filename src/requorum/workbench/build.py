@@ -110,7 +110,7 @@ def build(recipe: Recipe, target: Path, build_dir: Path, binaries: Binaries, *, 
         last = _append_entries(recipe, data_dir)
         _apply(last, data_dir, build_dir, binaries)
         os.replace(data_dir / "member" / "snap" / "db", partial_file)
-        built = _check(recipe, partial_file, target, in_full=in_full)
+        built = finish(recipe, partial_file, target, in_full=in_full)
         os.chmod(partial_file, 0o600)
         os.replace(partial_file, target)
         _sync(target)
@@ -460,7 +460,7 @@ def check_revision(recipe: Recipe, revision: int) -> None:
         )
 
 
-def _check(recipe: Recipe, partial_file: Path, target: Path, *, in_full: bool) -> BuiltSnapshot:
+def finish(recipe: Recipe, partial_file: Path, target: Path, *, in_full: bool) -> BuiltSnapshot:
     """Check that a built db has the expected revision. With ``in_full``, also verify it and append a checksum."""
     sha256, digest, total_keys = "", "", 0
     try:
