@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.distributions import copies
 from requorum.errors import Refused, Unreachable
 from requorum.etcd.binaries import Binaries
 from requorum.evidence import codec
@@ -69,7 +70,7 @@ def survey_dirs(
     in_full: bool,
     programs: Binaries | None = None,
 ) -> Survey:
-    """Survey data dirs on this machine. Raises UsageError if a snapshot file is missing.
+    """Survey local data dirs or a distribution's directories. Raises UsageError if a snapshot file is missing.
 
     - ``snapshots``: extra snapshot files to consider as recovery sources
     - ``wal_dirs``: WAL directories that are stored separately from ``dirs``
@@ -77,7 +78,17 @@ def survey_dirs(
     - ``programs``: the etcd binaries on this machine, if any
     """
     paths = [Path(path) for path in hosts.absolute_snapshots(snapshots, ())]
-    return gather.survey_dirs(tuple(dirs), in_full=in_full, snapshots=paths, wal_dirs=wal_dirs, binaries=programs)
+    contents = copies.expand(dirs)
+    found = [path for path in contents.backups if path not in paths]
+    survey = gather.survey_dirs(
+        dirs if wal_dirs else contents.paths,  # WAL directories are matched by position
+        in_full=in_full,
+        snapshots=[*paths, *found],
+        wal_dirs=wal_dirs,
+        binaries=programs,
+    )
+    marked = (replace(item, found=True) if Path(item.path) in found else item for item in survey.snapshots)
+    return replace(survey, snapshots=tuple(marked))
 
 
 def survey_hosts(

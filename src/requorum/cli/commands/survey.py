@@ -54,6 +54,7 @@ def survey(
     from requorum.cli.render import status as render_status
     from requorum.cli.render.verdict import print_verdict
     from requorum.cli.terminal import console
+    from requorum.distributions import copies
     from requorum.operations import hosts
     from requorum.operations import survey as operation
     from requorum.operations.blockers import Blockers
@@ -67,7 +68,9 @@ def survey(
         if where.hosts or (where.inventory_path and where.typed):
             raise UsageError("pass either data dirs or an inventory, not both")
         report = operation.assess(operation.survey_dirs(dirs, snapshots, wal_dirs, in_full=verify), seen_revision)
-        if report.verdict.kind == "rebuild":
+        distribution = copies.identify(dirs)
+        if report.verdict.kind == "rebuild" or (distribution and report.verdict.start):
+            source_options += ["--for", distribution] if distribution else []
             source_options += [word for path in wal_dirs for word in ("--wal-dir", str(path))]
             command = next_command.format_command(
                 "rebuild", *map(str, dirs), *options.selection_args(where), *source_options, "-o", "rebuilt.db"

@@ -69,6 +69,7 @@ class _Scanner:
         self.others = {os.path.realpath(path) for path in others} | {self.data_dir}
         if os.path.realpath(layout.wal_dir) != os.path.join(self.data_dir, "member", "wal"):
             self.others.add(os.path.realpath(layout.wal_dir))
+        self.others |= _distribution_files(self.data_dir, layout.db)
         self.files: list[LeftoverFile] = []
         self.directories: dict[str, LeftoverDir] = {}
         self.unrelated: set[str] = set()
@@ -231,6 +232,17 @@ class _Scanner:
                 self.skip(entry.path, err.strerror or str(err))
             return False
         return int.from_bytes(head[16:20], "little") == bbolt.MAGIC
+
+
+def _distribution_files(data_dir: str, db: str) -> set[str]:
+    """Return the paths that k3s and RKE2 keep in and next to a data dir, which are not leftovers.
+
+    ``etcd-tmp`` is the copy that they make at every start. It matters only if the member's own db is unusable.
+    """
+    own = {f"{data_dir}/name", f"{data_dir}/config"}
+    if not data_dir.endswith("/server/db/etcd") and not all(map(os.path.isfile, own)):
+        return set()
+    return own if _db_fields(db)["note"] else {*own, f"{data_dir}-tmp"}
 
 
 @time_limit(120.0)
