@@ -7,10 +7,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from requorum.distributions import copies
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.evidence.model import Survey
 from requorum.hosts.connection import LocalConnection
 from requorum.operations import plan as plans
+from requorum.operations import rebuild_for
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import find_binaries
 from requorum.procedures import gates
@@ -21,9 +23,10 @@ from requorum.run.steps.common.resurvey import reference_members
 from requorum.shellwords import quote
 from requorum.survey.compare import merge
 from requorum.survey.snapshots import access
-from requorum.verdict import model
+from requorum.verdict import codes, model
 from requorum.verdict.checks import leftovers
 from requorum.verdict.model import Source, Verdict
+from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP
 from requorum.workbench import audit, build
 from requorum.workbench.audit import Audit
 from requorum.workbench.build import WalPart
@@ -39,38 +42,55 @@ def rebuild(
     source: str = "",
     snapshots: Sequence[str] = (),
     seen_revision: int = 0,
+    distribution: str = "",
+    distribution_dir: str = "",
 ) -> RebuildResult:
     """Build the most complete snapshot possible from copied data dirs, using a temporary etcd to replay the WAL.
 
-    - ``dirs``, ``wal_dirs``: the data dirs and any separate WAL directories, which are only read
+    - ``dirs``, ``wal_dirs``: the data dirs (or a distribution's directories) and any separate WAL directories, which
+      are only read
     - ``target``: the snapshot file to create
     - ``etcd_dir``: the directory of the etcd binaries, or None to search PATH
     - ``source``: the ID of the recovery source, as listed by the survey; empty to follow the verdict
     - ``snapshots``: extra snapshot files to consider as recovery sources
     - ``seen_revision``: a revision that the cluster is known to have served, or 0
+    - ``distribution``: ``k3s``, ``rke2``, ``k0s``, ``talos`` or ``openshift``, to write ``target`` in that distribution's
+      backup format with the revision bump built in
+    - ``distribution_dir``: the distribution's top directory on the servers, if it was moved
 
     Raises UsageError if ``target`` exists or is inside an input, and NoSource if no data is usable. Raises Refused if a
     safety check fails, for example if the result lacks data from other disks and ``source`` was not given.
     """
     target = target.absolute()
+    if not dirs and not snapshots:
+        raise UsageError("no data dir or snapshot was specified", hint="run `requorum rebuild DIR... -o FILE`")
     _check_target(target, (*dirs, *wal_dirs))
+    request = rebuild_for.check_request(distribution, distribution_dir, dirs, target)
     binaries = find_binaries(etcd_dir, None)
+    contents = copies.expand(dirs)
+    if contents.fallback:
+        backups = (file for file in (*contents.paths, *contents.backups) if not file.is_dir())
+        dirs = (*contents.fallback, *(file for file in backups if set(contents.fallback).isdisjoint(file.parents)))
     assessment = surveys.assess(
         surveys.survey_dirs(dirs, snapshots, wal_dirs, in_full=True, programs=binaries), seen_revision
     )
+    if contents.fallback:
+        assessment = replace(assessment, verdict=_without_loss_bound(assessment.verdict, contents.fallback))
     survey, verdict = assessment.survey, assessment.verdict
     _require_stopped(survey)
     _require_rebuildable(survey, verdict, explicit_source=bool(source))
     chosen = _choose_source(survey, verdict, surveys.resolve_source(survey, source))
+    if request:
+        rebuild_for.require_same_version(survey, chosen, binaries)
     directory = Path(tempfile.mkdtemp(prefix=".requorum-", dir=target.parent))
     try:
         built = build.build(
             recipe_of(chosen, _wal_parts(chosen, survey, directory)),
-            directory / target.name,
+            directory / "snapshot.db",
             directory / "bench",
             binaries,
         )
-        audit_result = _audit_snapshot(survey, verdict, directory / target.name)
+        audit_result = _audit_snapshot(survey, verdict, Path(built.path))
         if audit_result.differ and not source:
             raise Refused(
                 f"the snapshot built from {chosen.id} does not match the data on other disks: "
@@ -79,22 +99,41 @@ def rebuild(
                 changed="nothing was written",
                 hint=f"do not wipe any member's disk; to build this snapshot anyway, add `--source {quote(chosen.id)}`",
             )
-        os.replace(directory / target.name, target)
+        if request:
+            built, restore = rebuild_for.write(request, built, chosen, survey, binaries)
+        else:
+            os.replace(built.path, target)
+            built, restore = replace(built, path=str(target)), None
     except OSError as err:
         raise RequorumError(f"{err.filename or target}: {err.strerror}", changed="nothing was written") from err
     finally:
         shutil.rmtree(directory, ignore_errors=True)
     report = with_warnings(
         Rebuild(
-            snapshot=replace(built, path=str(target)),
+            snapshot=built,
             source=chosen,
             proof=verdict.proof,
             warnings=(),
             audit=audit_result,
+            restore=restore,
         ),
-        _warnings(survey, verdict, chosen, audit_result, explicit_source=bool(source)),
+        _warnings(survey, verdict, chosen, audit_result, explicit_source=bool(source))
+        + rebuild_for.warnings(restore, binaries),
     )
     return RebuildResult(judged=assessment, report=report)
+
+
+def _without_loss_bound(verdict: Verdict, old_dirs: Sequence[Path]) -> Verdict:
+    """Correct a verdict on data dirs that a distribution set aside, because the cluster may have run since."""
+    text = f"only set-aside data remains ({', '.join(map(str, old_dirs))}), so any later writes are unknown"
+    doubt: codes.Doubt = codes.Reason("only-set-aside-data", text)
+    sources = tuple(
+        replace(source, loss=source.loss.unbounded(doubt), bump=max(source.bump, FALLBACK_BUMP))
+        for source in verdict.sources
+    )
+    if verdict.kind in (model.START_AS_IS, model.REBUILD):
+        verdict = replace(verdict, kind=model.REBUILD, summary=text, start=None, rule="J", rule_code="rebuild")
+    return replace(verdict, sources=sources, proof=(text,), basis=None)
 
 
 def _check_target(target: Path, inputs: Sequence[Path]) -> None:

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+from requorum.distributions.values import RestoreStep
 from requorum.reasons import Reason
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.verdict.model import Source
@@ -10,10 +11,24 @@ from requorum.workbench.build import BuiltSnapshot
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class DistributionRestore:
+    """How to restore the file or directory ``path`` with a distribution's own tools.
+
+    ``bump`` is the revision bump that the snapshot already contains.
+    """
+
+    distribution: str
+    path: str
+    bump: int
+    steps: tuple[RestoreStep, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Rebuild:
     """A rebuilt snapshot, with its recovery source and any warnings about data loss.
 
     ``proof`` explains how the loss was determined. ``audit`` is the comparison of the snapshot with the members' dbs.
+    ``restore`` is set by ``--for``. For k0s, the snapshot's path, size and SHA-256 are those of the archive.
     """
 
     schema: str = "requorum/Rebuild/v1"
@@ -23,6 +38,7 @@ class Rebuild:
     warnings: tuple[str, ...]
     warning_reasons: tuple[Reason, ...] = ()
     audit: Audit
+    restore: DistributionRestore | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

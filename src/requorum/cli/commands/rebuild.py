@@ -9,20 +9,35 @@ import click
 
 from requorum import errors
 from requorum.cli import options
+from requorum.distributions.values import TITLES
 
 if TYPE_CHECKING:
-    from requorum.reports.rebuild import RebuildResult
+    from requorum.reports.rebuild import DistributionRestore, RebuildResult
 
 
 @click.command()
-@click.argument("dirs", nargs=-1, required=True, type=click.Path(path_type=Path))
+@click.argument("dirs", nargs=-1, type=click.Path(path_type=Path))
 @click.option(
     "-o",
     "--output",
     "target",
     required=True,
     type=click.Path(path_type=Path),
-    help="Write the snapshot to this file, which must not exist yet.",
+    help="Write the snapshot to this file, which must not exist yet. For OpenShift, it is a directory.",
+)
+@click.option(
+    "--for",
+    "distribution",
+    type=click.Choice([*TITLES], case_sensitive=False),
+    help="Write the snapshot in this distribution's backup format, with the revision bump built in, and print the "
+    "commands that restore it.",
+)
+@click.option(
+    "--distribution-dir",
+    default="",
+    metavar="DIR",
+    help="The top directory of k3s, RKE2 or k0s on the servers, for the printed commands (default: the one recorded in "
+    "the data, or else the standard one).",
 )
 @click.option(
     "--wal-dir",
@@ -46,6 +61,8 @@ if TYPE_CHECKING:
 def rebuild(
     dirs: tuple[Path, ...],
     target: Path,
+    distribution: str | None,
+    distribution_dir: str,
     wal_dirs: tuple[Path, ...],
     source: str,
     snapshots: tuple[str, ...],
@@ -57,6 +74,8 @@ def rebuild(
 
     A temporary etcd replays the WAL onto a copy of the db; DIRS are not modified. Restore the result with `etcdutl
     snapshot restore`, adding any flags that the report shows. The snapshot passes etcdutl's hash check.
+
+    DIRS can also be backups, or copies of the top directory of k3s, RKE2 or k0s.
 
     Exits with 3 if more writes may be lost than the report states, or if you chose a recovery source other than the
     best one. Without --source, exits with 4 and writes nothing if the snapshot would lack key-value records that are in
@@ -73,6 +92,8 @@ def rebuild(
         source=source,
         snapshots=snapshots,
         seen_revision=seen_revision,
+        distribution=distribution or "",
+        distribution_dir=distribution_dir,
     )
     if how != "table":
         render.print_data(rebuilt.report, how)
@@ -110,7 +131,8 @@ def _print_report(rebuilt: RebuildResult) -> None:
             f"the snapshot was compared with the dbs of {names}: up to the snapshot's revision, every record in "
             "those dbs is also in the snapshot"
         )
-    if source.bump:
+    restore = rebuilt.report.restore
+    if source.bump and not restore:
         screen.print(
             f"restore the snapshot with `--bump-revision {source.bump} --mark-compacted`, because clients may "
             "have seen revisions that are not in the snapshot"
@@ -119,3 +141,25 @@ def _print_report(rebuilt: RebuildResult) -> None:
         screen.print(f"note: {authentication.RESTART_CLIENTS.text}", soft_wrap=True)
     for warning in grouped_warnings(reasons_of(rebuilt.report)):
         screen.print(f"warning: {warning}", soft_wrap=True)
+    if restore:
+        _print_restore(restore)
+
+
+def _print_restore(restore: DistributionRestore) -> None:
+    """Print the restore steps. Their text is printed as shell comments, so that pasting it runs nothing."""
+    import textwrap
+
+    from requorum.cli.terminal import console
+    from requorum.shellwords import comment
+
+    if restore.bump:
+        console.print_lines(f"the snapshot includes a revision bump of {restore.bump}; older revisions are compacted")
+    console.print_lines(
+        "",
+        f"to restore {restore.path} with {TITLES[restore.distribution]}, run one step at a time in bash, as root on "
+        "the servers, and stop if a step fails:",
+    )
+    for number, step in enumerate(restore.steps, 1):
+        text = textwrap.wrap(f"{number}. {step.text}", 74, break_long_words=False, break_on_hyphens=False)
+        commands = " &&\n".join(step.commands).split("\n")
+        console.print_lines("", *(f"    {line}" for line in (*map(comment, text), *commands)))
