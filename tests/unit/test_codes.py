@@ -370,6 +370,7 @@ CASES = [
     ("quota-nearly-full", m1(config={"quota": 20481})),
     ("would-bootstrap", with_sound_peers(changed(lost(1), place={"used": 0}))),
     ("member-dir-renamed", m1(db={"path": "/var/lib/m1/member.old/snap/db"})),
+    ("refusal:distribution-managed", with_sound_peers(replace(sound(1), distribution="k3s"))),
     (
         "open-files-displaced refusal:open-files-displaced",
         with_leftovers(held=(DisplacedFile(pid=7, fd=9, path="/d/0.wal", deleted=True),)),
@@ -498,6 +499,7 @@ def test_every_code_of_the_verdict_has_a_case():
     tested = {code for expected, _ in CASES for code in expected.split()}
     assert used - tested == {
         "doubt:cross-check-disagrees",
-        "refusal:auth-enabled",
-    }  # only stored reports have the second
+        "doubt:only-set-aside-data",  # set by `rebuild`
+        "refusal:auth-enabled",  # only in stored reports
+    }
     assert tested - used <= {f"rule:{rule.code}" for rule in RULES}

@@ -25,7 +25,7 @@ from requorum.run.state import lock
 from requorum.run.support.context import member_directories
 from requorum.survey.member import binaries, health
 from requorum.verdict import model
-from requorum.verdict.checks import settings
+from requorum.verdict.checks import distributions, settings
 
 RESTART_LOCK = "/run/requorum-harden.lock"
 """The lock held on every host during pod restarts, so that two operators cannot take down two members at once."""
@@ -91,6 +91,7 @@ def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -
 
 def _require_healthy(access: ClusterAccess, changed: str = "nothing was changed") -> SurveyAndVerdict:
     assessment = surveys.assess(surveys.survey_hosts(access, in_full=False))
+    distributions.require_none(assessment.survey)
     if assessment.verdict.kind != model.HEALTHY or assessment.verdict.unsurveyed:
         raise Refused(
             f"cannot confirm that every member is serving: {assessment.verdict.summary}",

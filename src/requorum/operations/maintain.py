@@ -43,6 +43,7 @@ from requorum.survey.member import binaries, health
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import data_dir
 from requorum.verdict import model
+from requorum.verdict.checks import distributions
 from requorum.verdict.recovery.start_as_is import disk_start_blocker_text
 
 UNCHANGED = "no data was changed"
@@ -72,6 +73,7 @@ def maintain(
     """
     assessment = surveys.assess(surveys.survey_hosts(world, in_full=False))
     survey, cluster = assessment.survey, assessment.verdict.cluster
+    distributions.require_none(survey)
     previous_runs.read(survey, world.connections, take_over=False)
     check.require_root(world, survey)
     _refuse_if_corrupt(world, survey)

@@ -38,6 +38,7 @@ from requorum.run.steps.restore import stage
 from requorum.run.support import live_guard, member_api, space
 from requorum.run.support.context import Context
 from requorum.state import state_directory
+from requorum.verdict.checks import distributions
 from requorum.verdict.decide import decide
 
 
@@ -294,6 +295,7 @@ def _require_plan_current(plan: Plan, connections: Connections, binaries: Binari
     whether to continue. In unattended mode, raise Refused instead of asking.
     """
     survey = resurvey.survey_again(plan, connections, binaries)
+    distributions.require_none(survey)
     verdict = decide(survey)
     try:
         current_plan = resurvey.replan(plan, survey, verdict)

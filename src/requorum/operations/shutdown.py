@@ -31,6 +31,7 @@ from requorum.run.state.journal import Journal
 from requorum.run.steps.power import record_state
 from requorum.run.support import power
 from requorum.survey import gather
+from requorum.verdict.checks import distributions
 from requorum.verdict.cluster import shutdown_record
 
 CONNECT_SHARE, CHECKS_SHARE, EMERGENCY_STOP_SHARE, POWER_OFF_SHARE = 0.15, 0.15, 0.25, 0.2
@@ -107,6 +108,7 @@ def _plan(
     only_cluster: bool,
 ) -> PlanReport:
     survey, unresponsive = _survey_within(access, powered_off, time_limit)
+    distributions.require_none(survey)
     if not options.force:  # a forced shutdown only warns, because the power may be about to fail
         surveys.require_files_in_place(survey)
     verdict, absent = surveys.assess(survey).verdict, (*powered_off, *unresponsive)

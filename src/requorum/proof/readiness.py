@@ -8,7 +8,7 @@ from requorum.grammar import format_count
 from requorum.proof.access import Problem
 from requorum.survey.member.endpoint import CREDENTIALS_HINT
 from requorum.verdict import model
-from requorum.verdict.checks import leftovers, settings, versions
+from requorum.verdict.checks import distributions, leftovers, settings, versions
 from requorum.verdict.checks.members import certificate_faults
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding, Level, Verdict
@@ -61,7 +61,9 @@ CheckResult = tuple[CheckName, Level, str]
 
 
 def setup_problem(member: MemberEvidence) -> str:
-    """Return why the member's configuration, deployment or layout is unknown, or an empty string if all are known."""
+    """Return why the member's configuration, deployment or layout is unknown or unsupported, or an empty string."""
+    if managed := distributions.refusal([member]):
+        return f"{managed.text}; {managed.hint}"
     unknown = [part for part in (member.config, member.deployment, member.place) if isinstance(part, Unknown)]
     return (
         unknown[0].unknown or "cannot inspect the member's configuration, deployment or disk layout" if unknown else ""

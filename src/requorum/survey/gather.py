@@ -44,7 +44,7 @@ from requorum.shellwords import quote
 from requorum.survey.compare import db_ahead_of_wal, dbs, disjoint_wals, restores, snapshot_timelines, wals
 from requorum.survey.compare.combine import Combinations, combine
 from requorum.survey.member import binaries as member_binaries
-from requorum.survey.member import leftovers, shell_fallback, shutdown_record, status
+from requorum.survey.member import distribution, leftovers, shell_fallback, shutdown_record, status
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import causes, data_dir, disk_layout
 from requorum.survey.snapshots import access
@@ -90,6 +90,7 @@ def survey_hosts(
         partial(read_snapshot, str(path), readers, in_full=in_full) for path in (*inventory.snapshots, *snapshots)
     ]
     members, host_evidence, snapshot_evidence = _run_together(member_jobs, host_jobs, snapshot_jobs)
+    members = distribution.recognize(members, hosts, connections)
     assumed = {host.name for host in hosts if host.assumed}
     etcd_optional = {host.name for host in host_evidence if host.name in assumed and _has_api_server(host)}
     members = [member for member in members if not (member.absent and member.host in etcd_optional)]

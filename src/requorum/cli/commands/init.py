@@ -49,6 +49,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
     from requorum.inventory.inventory import SCHEMA, from_tree
     from requorum.operations.hosts import open_cluster
     from requorum.operations.survey import survey_hosts
+    from requorum.verdict.checks import distributions
 
     if save.exists():
         raise UsageError(f"{save} already exists", hint="choose another file name with `--save FILE`")
@@ -58,6 +59,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
         )
     with open_cluster(where) as access:
         survey = survey_hosts(access, in_full=False)
+        distributions.require_none(survey)
         members = {member.host: member for member in survey.members}
         surveyed = {host.name: host for host in survey.hosts}
         hosts = {

@@ -40,7 +40,8 @@ def is_inaccessible(survey: Survey, member: MemberEvidence) -> bool:
     unreachable_hosts = {host.name for host in survey.hosts if host.unreachable}
     denied = isinstance(member.db, Unknown) and member.db.code == "denied"
     config_unknown = member.known_config is None and not member.data_dir and member.known_deployment is not None
-    return not member.reachable or member.host in unreachable_hosts or denied or config_unknown
+    unread = bool(member.distribution) and not member.data_dir
+    return not member.reachable or member.host in unreachable_hosts or denied or config_unknown or unread
 
 
 def describe_unusable(part: str, evidence: Unknown) -> str:

@@ -7,7 +7,7 @@ from requorum.evidence.model import (
     Survey,
 )
 from requorum.verdict import model
-from requorum.verdict.checks import leftovers, settings, versions
+from requorum.verdict.checks import distributions, leftovers, settings, versions
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Refusal
 
@@ -15,8 +15,11 @@ from requorum.verdict.codes import Refusal
 def find_refusals(survey: Survey, cluster: ClusterView, kind: str) -> tuple[Refusal, Refusal]:
     """Return the reason to refuse the recommended recovery, and the reason to refuse a rebuild.
 
-    An empty :class:`Refusal` means that the action is allowed. Both are empty if the cluster needs no recovery.
+    An empty :class:`Refusal` means that the action is allowed. Both are empty if the cluster needs no recovery,
+    unless a distribution runs it.
     """
+    if managed := distributions.refusal(survey.members):
+        return managed, managed
     if kind in (model.HEALTHY, model.REPLACE_MEMBERS):
         return Refusal(), Refusal()
     trusted = [member for member in cluster.counted if member.name not in cluster.db_checks.contradicted]
