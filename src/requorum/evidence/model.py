@@ -531,8 +531,9 @@ class SnapshotEvidence:
     """A snapshot or backup file.
 
     - ``host``: the host that has the file, or empty for the operator's machine.
-    - ``found``: true if the survey discovered it near a data dir, false if the operator supplied it.
+    - ``found``: true if the survey discovered it, false if the operator supplied it.
     - ``wal_dir``: the WAL that accompanies the db, if the backup is a copy of a data dir.
+    - ``ambiguous``: whether a supplied snapshot on another host has the same path.
     """
 
     path: str
@@ -540,6 +541,7 @@ class SnapshotEvidence:
     db: DbEvidence | Unknown
     found: bool = False
     wal_dir: str = ""
+    ambiguous: bool = False
 
     @property
     def readable_db(self) -> DbEvidence | None:
@@ -555,7 +557,7 @@ class SnapshotEvidence:
     @property
     def name(self) -> str:
         """The ID that identifies this snapshot as a recovery source and in db comparisons."""
-        prefix = f"{self.host}:" if self.found and self.host else ""
+        prefix = f"{self.host}:" if self.host and (self.found or self.ambiguous) else ""
         return f"snapshot {prefix}{self.path}"
 
 
@@ -568,6 +570,7 @@ class Survey:
     - ``seen_revision``: a revision that the cluster is known to have served.
     - ``untied``: the db comparisons for members whose WAL shares no entry with the other WALs. Each lists the member
       first, followed by the live cluster or the most advanced db. Its kind may be ``not-compared``.
+    - ``other_backups``: the number of backups that were seen but not chosen for ``snapshots``.
     """
 
     schema: Literal["requorum/Survey/v1"] = "requorum/Survey/v1"
@@ -587,6 +590,7 @@ class Survey:
     seen_revision: int = 0
     untied: tuple[Comparison, ...] = ()
     powered_off: tuple[OffHost, ...] = ()
+    other_backups: int = 0
     wal_copies: tuple[WalCopy, ...] = ()
     fits: tuple[BaseFit, ...] = ()
     snapshot_timelines: tuple[SnapshotTimeline, ...] = ()
