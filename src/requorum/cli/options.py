@@ -288,8 +288,8 @@ def snapshots(func: F) -> F:
         "snapshots",
         metavar="FILE",
         multiple=True,
-        help="A snapshot to consider as a recovery source: a file on this machine, or HOST:/PATH for a host in "
-        "the inventory. Can be repeated.",
+        help="A backup to consider as a recovery source: a file, a directory or a quoted glob on this machine, or "
+        "HOST:/PATH for a host in the inventory. Can be repeated.",
     )(func)
 
 

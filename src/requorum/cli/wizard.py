@@ -292,7 +292,7 @@ def _ask_for_backup(answers: _Answers, judged: SurveyAndVerdict) -> SurveyAndVer
     while judged.verdict.start is None and not (
         judged.verdict.source and (answers.snapshots or judged.verdict.source.loss.proven_none)
     ):
-        answer = _ask("Your newest backup, as a local path or HOST:/path (Enter to skip)")
+        answer = _ask("Your newest backup or its directory, local or HOST:/path (Enter to skip)")
         if not answer and judged.verdict.kind == model.NOTHING:
             raise NoSource(judged.verdict.summary, changed="nothing was changed")
         if not answer:

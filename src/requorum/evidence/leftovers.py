@@ -147,6 +147,8 @@ class Leftovers:
     - ``held``: files that were moved or deleted while etcd has them open.
     - ``v2_keys``: the number of v2 API keys, which are not stored in any db. ``v2_some`` lists a few examples.
     - ``written``: the highest commit index and revision in the server log.
+    - ``created``: the Unix time at which the ``member`` directory last changed, or 0 if it is unknown. etcd changes
+      that directory only when it bootstraps, joins or is restored.
     """
 
     files: tuple[LeftoverFile, ...] = ()
@@ -157,3 +159,4 @@ class Leftovers:
     v2_some: tuple[str, ...] = ()
     unread: tuple[UnreadPath, ...] = ()
     written: ServerLogMarks = ServerLogMarks()
+    created: float = 0.0

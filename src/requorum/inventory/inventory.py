@@ -219,7 +219,7 @@ def _path(entry: Field, directory: Path) -> Path:
 
 
 def _snapshot(entry: Field, hosts: Collection[str], directory: Path) -> str:
-    """Return the location of a snapshot, either as a local path or as ``HOST:PATH``."""
+    """Return the location of a snapshot file, directory or glob, either as a local path or as ``HOST:PATH``."""
     snapshot = parse_location(entry.name(), hosts)
     return str(snapshot if snapshot.host and snapshot.is_absolute else _path(entry, directory))
 

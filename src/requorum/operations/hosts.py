@@ -186,19 +186,22 @@ def find_binaries(named: Path | None, of: Inventory | None) -> Binaries:
 
 
 def absolute_snapshots(named: Sequence[str], hosts: Sequence[str]) -> tuple[str, ...]:
-    """Convert the snapshot locations in ``named`` (``PATH`` or ``HOST:PATH``) to absolute form.
+    """Convert the snapshot locations in ``named`` (``PATH`` or ``HOST:PATH``) to absolute form. Globs are not expanded.
 
     Raises UsageError if a local file is missing, a remote path is relative, or a host is not in ``hosts``.
     """
+    from requorum.survey.readers import backups  # imported late, so that connecting to the hosts can start sooner
+
     paths = []
-    for snapshot in (parse_location(text, hosts) for text in named):
+    for snapshot in (parse_location(os.path.expanduser(text), hosts) for text in named):
         if snapshot.host and not snapshot.is_absolute:
             raise UsageError(f"{snapshot}: a path on a remote host must be absolute")
-        if not snapshot.host and not Path(snapshot.path).exists():
+        if not snapshot.host and not os.path.exists(snapshot.path):
             host, colon, path = snapshot.path.partition(":")
             if colon and path.startswith("/") and "/" not in host:
                 raise UsageError(f"{snapshot}: unknown host {host}", hint=f"known hosts: {', '.join(hosts)}")
-            raise UsageError(f"{snapshot}: no such file")
+            if not backups.is_glob(snapshot.path):
+                raise UsageError(f"{snapshot}: no such file")
         paths.append(str(snapshot) if snapshot.host else str(Path(snapshot.path).absolute()))
     return tuple(paths)
 

@@ -5,16 +5,19 @@ from dataclasses import replace
 from pathlib import Path
 
 from requorum.distributions import copies
-from requorum.errors import Refused, Unreachable
+from requorum.errors import Refused, Unreachable, UsageError
 from requorum.etcd.binaries import Binaries
 from requorum.evidence import codec
-from requorum.evidence.model import OffHost, Survey
+from requorum.evidence.model import OffHost, Survey, Unknown
+from requorum.hosts.location import Location
 from requorum.hosts.ssh import client
 from requorum.operations import hosts
 from requorum.operations.hosts import ClusterAccess
 from requorum.procedures import names
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.survey import gather
+from requorum.survey.readers import backups
+from requorum.survey.snapshots import selection
 from requorum.verdict.checks import leftovers
 from requorum.verdict.decide import decide
 
@@ -41,20 +44,36 @@ def require_files_in_place(survey: Survey) -> None:
 def resolve_source(survey: Survey, source: str) -> str:
     """Convert ``snapshot FILE`` to that snapshot's source ID, where FILE is a relative path or ``HOST:PATH``.
 
-    Return ``source`` unchanged unless it identifies exactly one surveyed snapshot.
+    A trailing ``+ WAL`` is kept. Return ``source`` unchanged unless it identifies exactly one surveyed snapshot.
     """
-    kind, _, location = source.partition(" ")
+    location = selection.file_of(source)
     ids = [snapshot.name for snapshot in survey.snapshots]
-    if kind != "snapshot" or source in ids:
+    if not location or f"snapshot {location}" in ids:
         return source
     for snapshot in survey.snapshots:
         if snapshot.host:
             matches = location == f"{snapshot.host}:{snapshot.path}"
         else:
             matches = Path(location).absolute() == Path(snapshot.path)
-        if matches and ids.count(snapshot.name) == 1:  # the same path on two hosts has the same ID
-            return snapshot.name
+        if matches and ids.count(snapshot.name) == 1:  # a survey saved by an earlier release can repeat an ID
+            return snapshot.name + source.removeprefix(f"snapshot {location}")
     return source
+
+
+def _require_matches(survey: Survey, patterns: Sequence[str]) -> None:
+    """Raise UsageError if one of the files, directories or globs in ``patterns`` holds no backup.
+
+    A plain path on a host causes only a warning, because that host may have lost the disk.
+    """
+    for snapshot in survey.snapshots:
+        if snapshot.host and not backups.is_glob(snapshot.path):
+            continue
+        location = str(Location(snapshot.host, snapshot.path))
+        if location in patterns and isinstance(snapshot.db, Unknown) and snapshot.db.code == "absent":
+            raise UsageError(
+                f"{location}: {snapshot.db.unknown.removeprefix(f'{snapshot.path}: ')}",
+                hint="pass a backup, a directory of backups or a quoted glob to `--snapshot`",
+            )
 
 
 def load(path: Path) -> Survey:
@@ -69,13 +88,15 @@ def survey_dirs(
     *,
     in_full: bool,
     programs: Binaries | None = None,
+    source: str = "",
 ) -> Survey:
     """Survey local data dirs or a distribution's directories. Raises UsageError if a snapshot file is missing.
 
-    - ``snapshots``: extra snapshot files to consider as recovery sources
+    - ``snapshots``: extra snapshot files, directories or globs to consider as recovery sources
     - ``wal_dirs``: WAL directories that are stored separately from ``dirs``
     - ``in_full``: read and verify every file completely
     - ``programs``: the etcd binaries on this machine, if any
+    - ``source``: a source ID; if it names a backup, that file is always read
     """
     paths = [Path(path) for path in hosts.absolute_snapshots(snapshots, ())]
     contents = copies.expand(dirs)
@@ -86,23 +107,37 @@ def survey_dirs(
         snapshots=[*paths, *found],
         wal_dirs=wal_dirs,
         binaries=programs,
+        source=source,
     )
+    _require_matches(survey, [str(path) for path in paths])
     marked = (replace(item, found=True) if Path(item.path) in found else item for item in survey.snapshots)
     return replace(survey, snapshots=tuple(marked))
 
 
 def survey_hosts(
-    world: ClusterAccess, snapshots: Sequence[str] = (), powered_off: Sequence[str] = (), *, in_full: bool
+    world: ClusterAccess,
+    snapshots: Sequence[str] = (),
+    powered_off: Sequence[str] = (),
+    *,
+    in_full: bool,
+    source: str = "",
 ) -> Survey:
     """Survey a cluster's hosts. Raises Unreachable if none of them responds.
 
-    - ``snapshots``: extra snapshots to consider as recovery sources, each a local path or ``HOST:PATH``
+    - ``snapshots``: extra files, directories or globs, each local or ``HOST:PATH``
     - ``powered_off``: hosts or members that are known to be powered off
     - ``in_full``: read and verify every file completely
+    - ``source``: a source ID; if it names a backup, that file is always read
     """
     paths = hosts.absolute_snapshots(snapshots, world.connections.names())
     survey = gather.survey_hosts(
-        world.inventory, world.connections, world.programs, in_full=in_full, snapshots=paths, powered_off=powered_off
+        world.inventory,
+        world.connections,
+        world.programs,
+        in_full=in_full,
+        snapshots=paths,
+        powered_off=powered_off,
+        source=source,
     )
     unreachable = [host for host in survey.hosts if host.unreachable]
     if unreachable and len(unreachable) == len(survey.hosts):
@@ -111,6 +146,7 @@ def survey_hosts(
             f"no host can be reached: {'; '.join(host.unreachable for host in unreachable)}",
             hint=client.error_hint(address, unreachable[0].unreachable),
         )
+    _require_matches(survey, paths)
     return without_powered_off(world, survey, powered_off)
 
 

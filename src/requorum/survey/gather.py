@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlsplit
 
 from requorum.deployments import controlplane, kinds, kubelet, name_resolution
@@ -36,7 +36,6 @@ from requorum.evidence.model import (
     Unknown,
 )
 from requorum.hosts.connection import Connection, Connections, LocalConnection
-from requorum.hosts.location import parse_location
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import net, systemd
 from requorum.inventory.inventory import Host, Inventory
@@ -47,9 +46,11 @@ from requorum.survey.member import binaries as member_binaries
 from requorum.survey.member import distribution, leftovers, shell_fallback, shutdown_record, status
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import causes, data_dir, disk_layout
-from requorum.survey.snapshots import access
-
-T = TypeVar("T")
+from requorum.survey.snapshots import access, supplied
+from requorum.survey.snapshots.candidates import BackupReader
+from requorum.survey.snapshots.disks import Disks
+from requorum.survey.snapshots.selection import Selection
+from requorum.survey.snapshots.supplied import Supplied
 
 MAX_PARALLEL_READS = 40
 
@@ -72,11 +73,14 @@ def survey_hosts(
     snapshots: Sequence[str | Path] = (),
     powered_off: Sequence[str] = (),
     readers: Connections | None = None,
+    source: str = "",
+    own_run: str = "",
 ) -> Survey:
     """Survey an inventory's hosts, members and snapshots, plus the extra ``snapshots``.
 
     Hosts in ``powered_off`` are skipped. ``binaries`` are used for members that run as plain processes. If ``readers``
     is given, it replaces ``connections`` for reading etcd's files (see :mod:`requorum.survey.member.copies`).
+    The backup that the source ID ``source`` names is always read. The backups that ``own_run`` wrote are ignored.
     """
     readers = readers or connections
     hosts = [host for host in inventory.hosts if host.name not in powered_off]
@@ -86,23 +90,19 @@ def survey_hosts(
         if "etcd" in host.roles
     ]
     host_jobs = [partial(survey_host, host, connections[host.name]) for host in hosts]
-    snapshot_jobs = [
-        partial(read_snapshot, str(path), readers, in_full=in_full) for path in (*inventory.snapshots, *snapshots)
-    ]
-    members, host_evidence, snapshot_evidence = _run_together(member_jobs, host_jobs, snapshot_jobs)
+    backups = BackupReader(connections=readers, in_full=in_full)
+    snapshot_job = partial(supplied.expand, (*inventory.snapshots, *snapshots), backups)
+    members, host_evidence, given = _run_together(member_jobs, host_jobs, snapshot_job)
     members = distribution.recognize(members, hosts, connections)
     assumed = {host.name for host in hosts if host.assumed}
     etcd_optional = {host.name for host in host_evidence if host.name in assumed and _has_api_server(host)}
     members = [member for member in members if not (member.absent and member.host in etcd_optional)]
     members = leftovers.drop_member_dirs(members)
-    leftover_jobs = leftovers.snapshot_jobs(
-        members, snapshot_evidence, lambda member: connections[member.host], lambda member: member.host, in_full=in_full
-    )
-    snapshot_evidence += _run_jobs(leftover_jobs)
     members = status.with_hashes(members, lambda member: connections[member.host])
-    results = _compare_members(members, snapshot_evidence, readers, in_full=in_full)
+    selection = Selection(members, given, backups, own_run)
+    results = _compare_with_backups(members, selection, source, readers, in_full=in_full)
     return _assemble_survey(
-        inventory.cluster, results, snapshot_evidence, in_full=in_full, binaries=binaries, hosts=host_evidence
+        inventory.cluster, results, selection, in_full=in_full, binaries=binaries, hosts=host_evidence
     )
 
 
@@ -125,8 +125,9 @@ def survey_dirs(
     snapshots: Sequence[Path] = (),
     wal_dirs: Sequence[Path] = (),
     binaries: Binaries | None = None,
+    source: str = "",
 ) -> Survey:
-    """Survey local data dirs, such as copies from the hosts, and snapshot files."""
+    """Survey local data dirs, such as copies from the hosts, and snapshots, including one that ``source`` names."""
     data_dirs, snapshot_paths = [], [path.absolute() for path in snapshots]
     inner: dict[Path, str] = {}
     for path in (path.absolute() for path in dirs):
@@ -162,13 +163,11 @@ def survey_dirs(
         )
         for number, path in enumerate(data_dirs)
     ]
-    snapshot_jobs = [partial(read_snapshot, str(path), None, in_full=in_full) for path in snapshot_paths]
-    members, _, snapshot_evidence = _run_together(member_jobs, [], snapshot_jobs)
-    snapshot_evidence += _run_jobs(
-        leftovers.snapshot_jobs(members, snapshot_evidence, lambda _: LocalConnection(), lambda _: "", in_full=in_full)
-    )
-    results = _compare_members(members, snapshot_evidence, None, in_full=in_full)
-    return _assemble_survey("", results, snapshot_evidence, in_full=in_full, binaries=binaries)
+    backups = BackupReader(connections=None, in_full=in_full)
+    members, _, given = _run_together(member_jobs, [], partial(supplied.expand, snapshot_paths, backups))
+    selection = Selection(members, given, backups, "")
+    results = _compare_with_backups(members, selection, source, None, in_full=in_full)
+    return _assemble_survey("", results, selection, in_full=in_full, binaries=binaries)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -181,6 +180,28 @@ class _ComparisonResults:
     snapshot_timelines: tuple[SnapshotTimeline, ...] = ()
     forks: tuple[Fork, ...] = ()
     disjoint: tuple[Comparison, ...] = ()
+
+
+def _compare_with_backups(
+    members: Sequence[MemberEvidence],
+    selection: Selection,
+    source: str,
+    connections: Connections | None,
+    *,
+    in_full: bool,
+) -> _ComparisonResults:
+    """Compare the members and snapshots. If that shows a need for more backups, add them and compare again.
+
+    The file that ``source`` names is added last, so that naming a source never hides another backup.
+    """
+    snapshots = selection.snapshots
+    results = _compare_members(members, snapshots, connections, in_full=in_full)
+    if not Disks.of(results.members).suffice(results.combinations.trusted, results.compared):
+        selection.add_fallbacks()
+    selection.add_source(source)
+    if selection.snapshots == snapshots:
+        return results
+    return _compare_members(members, selection.snapshots, connections, in_full=in_full)
 
 
 def _compare_members(
@@ -240,25 +261,21 @@ def _short_names(dirs: Sequence[Path]) -> list[str]:
     return [str(path) for path in dirs]
 
 
-def _run_jobs(jobs: Sequence[Callable[[], T]]) -> list[T]:
-    return parallel_map(lambda job: job(), jobs, limit=MAX_PARALLEL_READS, abandon=True)
-
-
 def _run_together(
     members: Sequence[Callable[[], MemberEvidence]],
     hosts: Sequence[Callable[[], HostEvidence]],
-    snapshots: Sequence[Callable[[], SnapshotEvidence]],
-) -> tuple[list[MemberEvidence], list[HostEvidence], list[SnapshotEvidence]]:
-    """Survey the members, hosts and snapshots in one thread pool, and return the three lists of results."""
-    jobs: list[Callable[[], Any]] = [*members, *hosts, *snapshots]
-    results = iter(_run_jobs(jobs))
-    return [next(results) for _ in members], [next(results) for _ in hosts], [next(results) for _ in snapshots]
+    snapshots: Callable[[], Supplied],
+) -> tuple[list[MemberEvidence], list[HostEvidence], Supplied]:
+    """Survey the members, hosts and snapshots in one thread pool, and return the results of each."""
+    jobs: list[Callable[[], Any]] = [*members, *hosts, snapshots]
+    results = iter(parallel_map(lambda job: job(), jobs, limit=MAX_PARALLEL_READS, abandon=True))
+    return [next(results) for _ in members], [next(results) for _ in hosts], next(results)
 
 
 def _assemble_survey(
     cluster: str,
     results: _ComparisonResults,
-    snapshots: Sequence[SnapshotEvidence],
+    selection: Selection,
     *,
     in_full: bool,
     binaries: Binaries | None,
@@ -272,7 +289,8 @@ def _assemble_survey(
         at=datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
         verified=in_full,
         members=tuple(members),
-        snapshots=tuple(snapshots),
+        snapshots=tuple(selection.snapshots),
+        other_backups=selection.passed_over,
         etcd_version=max(etcd_versions, key=versions.parse),
         etcdutl_can_bump=all(map(versions.can_bump, etcd_versions)),
         hosts=tuple(hosts),
@@ -475,14 +493,3 @@ def _port_of(url: str) -> int:
         return urlsplit(url).port or 0
     except ValueError:
         return 0
-
-
-def read_snapshot(name: str, connections: Connections | None, *, in_full: bool) -> SnapshotEvidence:
-    """Read a snapshot file, given as a local path or as ``HOST:PATH`` on a host of the inventory."""
-    source = parse_location(name, connections.names() if connections is not None else ())
-    if connections is not None and source.host and source.is_absolute:
-        try:
-            return connections[source.host].call(data_dir.read_snapshot, source.path, source.host, in_full=in_full)
-        except Unreachable as err:
-            return SnapshotEvidence(path=source.path, host=source.host, db=causes.unknown_of(err))
-    return data_dir.read_snapshot(name, "", in_full=in_full)

@@ -24,6 +24,12 @@ class Combinations:
     fits: tuple[BaseFit, ...] = ()
     members_suffice: bool = True
 
+    @property
+    def trusted(self) -> list[MergedWal]:
+        """The merged WALs, except those whose base is not proven to fit."""
+        doubtful = {(fit.base, fit.follows) for fit in self.fits if fit.kind != "proven"}
+        return [merged for merged in self.merged if (merged.base, merged.follows) not in doubtful]
+
 
 def combine(
     members: Sequence[MemberEvidence],

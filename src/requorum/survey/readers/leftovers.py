@@ -91,7 +91,15 @@ def scan(
         v2_some=keys.examples,
         unread=tuple(scanner.unread),
         written=server_log.read(log_of),
+        created=_member_dir_time(layout),
     )
+
+
+def _member_dir_time(layout: datadir.Layout) -> float:
+    try:
+        return os.stat(os.path.dirname(layout.snap_dir)).st_mtime
+    except OSError:
+        return 0.0
 
 
 def _db_fields(path: str) -> dict[str, Any]:

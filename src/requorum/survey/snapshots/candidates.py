@@ -1,0 +1,143 @@
+"""List the files that may be backups, with one call per host, and read them."""
+
+import contextlib
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from pathlib import Path
+
+from requorum.errors import RequorumError
+from requorum.evidence import backup_dates
+from requorum.evidence.model import DbEvidence, SnapshotEvidence
+from requorum.hosts.connection import Connection, Connections, LocalConnection
+from requorum.hosts.location import Location
+from requorum.hosts.parallel import parallel_map
+from requorum.hosts.system import files
+from requorum.survey.member.copies import Mirror, Unreadable
+from requorum.survey.readers import backups, causes
+from requorum.survey.readers.backups import ListedFile, Listing
+from requorum.survey.snapshots import access, shell_listing
+from requorum.survey.snapshots.places import Role
+
+MAX_PARALLEL_READS = 40
+_MAX_TIME = 1e11
+
+shell_listing.register()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Candidate:
+    """A file that may be a backup.
+
+    - ``taken``: the likely Unix time of the backup.
+    - ``header``: the db's metadata, or None if the file must be opened to get it.
+    - ``origin``: the directory or glob that the operator supplied.
+    - ``own``: whether requorum wrote the file for this cluster. ``run`` is the run that did, if any.
+    - ``wal_dir``: where the db's WAL would be, if not next to its directory.
+    - ``in_use``: whether a running etcd may be writing to the file.
+    """
+
+    location: Location
+    modified: str = ""
+    taken: float = 0.0
+    header: DbEvidence | None = None
+    origin: str = ""
+    found: bool = False
+    role: Role = "backup"
+    own: bool = False
+    run: str = ""
+    wal_dir: str = ""
+    in_use: bool = False
+
+
+Read = Callable[[Sequence[Candidate]], list[SnapshotEvidence]]
+
+
+def from_file(host: str, file: ListedFile) -> Candidate:
+    """Return the candidate for a listed file."""
+    seconds = file.modified if 0 < file.modified < _MAX_TIME else 0.0
+    modified = datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+    taken = backup_dates.taken_at(file.path, modified)
+    if taken and taken != backup_dates.parse_time(modified):  # otherwise keep the fraction of a second
+        seconds = taken.timestamp()
+    return Candidate(location=Location(host, file.path), modified=modified, taken=seconds, header=file.header)
+
+
+def location_of(snapshot: SnapshotEvidence) -> Location:
+    """Return a snapshot's host and path."""
+    return Location(snapshot.host, snapshot.path)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupReader:
+    """Access to the backups on this machine and on the hosts. ``connections`` is None in a survey of local data dirs."""
+
+    connections: Connections | None
+    in_full: bool
+
+    @property
+    def hosts(self) -> list[str]:
+        """The names of the hosts."""
+        return [] if self.connections is None else self.connections.names()
+
+    def _connection(self, host: str) -> Connection:
+        return self.connections[host] if host and self.connections is not None else LocalConnection()
+
+    def canonical(self, location: Location) -> Location:
+        """Return a location without its host if that host is this machine."""
+        return Location("", location.path) if self._connection(location.host).local else location
+
+    def search(self, patterns: Sequence[Location]) -> dict[Location, Listing]:
+        """List the backups that each path or glob stands for. A failure is reported in the listing."""
+
+        def on_host(host: str) -> dict[Location, Listing]:
+            wanted = [pattern for pattern in dict.fromkeys(patterns) if pattern.host == host]
+            try:
+                listings = self._connection(host).call(backups.list_backups, [pattern.path for pattern in wanted])
+                if len(listings) != len(wanted):
+                    raise RequorumError(f"{host}: the list of backups is incomplete")
+            except (RequorumError, OSError) as err:
+                return dict.fromkeys(wanted, Listing(problem=causes.unknown_of(err)))
+            return dict(zip(wanted, listings, strict=True))
+
+        hosts = sorted({pattern.host for pattern in patterns})
+        results = dict(zip(hosts, parallel_map(on_host, hosts, limit=MAX_PARALLEL_READS, abandon=True), strict=True))
+        return {pattern: results[pattern.host][pattern] for pattern in patterns}
+
+    def read(self, candidates: Sequence[Candidate]) -> list[SnapshotEvidence]:
+        """Read candidates in parallel. An unreadable file is reported in its result."""
+        return parallel_map(self._read, candidates, limit=MAX_PARALLEL_READS, abandon=True)
+
+    def _read(self, candidate: Candidate) -> SnapshotEvidence:
+        host, path = candidate.location.host, candidate.location.path
+        connection = self._connection(host)
+        wal_dir = _existing_wal_dir(connection, candidate)
+        if isinstance(connection, Mirror):
+            connection = _with_copies(connection, path, wal_dir)
+        snapshot = access.read(connection, path, host, in_full=self.in_full and not candidate.in_use)
+        if snapshot.readable_db and candidate.modified and not connection.has_python:
+            # The header was read from a partial local copy, which has the current time.
+            snapshot = replace(snapshot, db=replace(snapshot.readable_db, modified=candidate.modified))
+        return replace(snapshot, host=host, found=candidate.found, wal_dir=snapshot.wal_dir or wal_dir)
+
+
+def _existing_wal_dir(connection: Connection, candidate: Candidate) -> str:
+    path = candidate.location.path
+    if path.endswith("/snap/db"):
+        for wal_dir in filter(None, (candidate.wal_dir, f"{path.removesuffix('/snap/db')}/wal")):
+            with contextlib.suppress(RequorumError, OSError):  # reading the db reports the failure
+                if connection.call(files.check_exists, Path(wal_dir)):
+                    return wal_dir
+    return ""
+
+
+def _with_copies(mirror: Mirror, path: str, wal_dir: str) -> Connection:
+    """Copy a backup from a host without Python. If it is unreadable, return the host itself, which can say why."""
+    try:
+        mirror.copy_file(path)
+    except Unreadable:
+        return mirror.host
+    if wal_dir:
+        with contextlib.suppress(Unreadable):
+            mirror.copy_directory(wal_dir)
+    return mirror

@@ -1,0 +1,124 @@
+"""Judge from the members' evidence whether a backup belongs to the cluster, and whether it is needed."""
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from requorum.evidence import backup_dates, majority
+from requorum.evidence.model import Comparison, DbEvidence, LogEvidence, MemberEvidence, MergedWal
+from requorum.survey.snapshots.candidates import Candidate
+
+_BUILT_BY_REQUORUM = "requorum-workbench"
+"""The name of the only member listed in a snapshot that requorum built."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Disks:
+    """The members of the cluster that most WALs belong to, with its member IDs and its configured peer URLs.
+
+    A db does not store its cluster ID, so a backup is matched by its member list. A restore changes the member IDs
+    unless it reuses the cluster token.
+    """
+
+    members: tuple[MemberEvidence, ...]
+    ids: frozenset[int]
+    urls: frozenset[str]
+
+    @classmethod
+    def of(cls, members: Sequence[MemberEvidence]) -> "Disks":
+        """Summarize the surveyed members."""
+        clusters = Counter(member.wal.cluster_id for member in members if member.wal and member.wal.cluster_id)
+        cluster_id = clusters.most_common(1)[0][0] if clusters else 0
+        own = tuple(member for member in members if not member.wal or member.wal.cluster_id in (0, cluster_id))
+        ids: set[int] = set()
+        for member in own:
+            if (wal := member.wal) and wal.cluster_id:
+                ids |= {wal.member_id, *(peer.id for peer in wal.peers)}
+                ids |= {member_id for voters in wal.voter_sets for member_id in (*voters.voters, *voters.learners)}
+            if member.readable_db:
+                ids |= member_ids(member.readable_db)
+        urls = {url for member in members if member.known_config for url in member.known_config.peer_urls}
+        return cls(members=own, ids=frozenset(ids - {0}), urls=frozenset(urls))
+
+    @property
+    def wals(self) -> list[LogEvidence]:
+        """The readable WALs."""
+        return [member.wal for member in self.members if member.wal]
+
+    @property
+    def dbs(self) -> list[DbEvidence]:
+        """The undamaged dbs that were ever written to."""
+        return [member.sound_db for member in self.members if member.sound_db and member.sound_db.revision > 1]
+
+    @property
+    def live(self) -> bool:
+        """Whether a member has a leader."""
+        return any(member.status and member.status.leader for member in self.members)
+
+    @property
+    def written(self) -> float:
+        """The Unix time of the last change to an undamaged db, rounded up, or 0 if there is no such db."""
+        times = filter(None, (backup_dates.parse_time(db.modified) for db in self.dbs))
+        return max((time.timestamp() + 1 for time in times), default=0.0)
+
+    def shares_ids(self, db: DbEvidence | None) -> bool:
+        """Return whether a db lists one of the cluster's member IDs."""
+        return db is not None and bool(self.ids & member_ids(db))
+
+    def owns(self, candidate: Candidate, db: DbEvidence) -> bool:
+        """Return whether a db is from any incarnation of this cluster. A supplied one is, unless it shows otherwise."""
+        peers = [peer for member in self.members if member.readable_db for peer in member.readable_db.peers]
+        peers += [peer for wal in self.wals for peer in wal.peers]
+        ours = self.urls | {url for peer in peers for url in peer.peer_urls}
+        theirs = {url for peer in db.peers if peer.name != _BUILT_BY_REQUORUM for url in peer.peer_urls}
+        if ours and theirs:
+            return bool(ours & theirs) or self.shares_ids(db)
+        return candidate.own or not candidate.found or self.shares_ids(db)
+
+    def predate(self, candidate: Candidate) -> bool:
+        """Return whether the data dirs were created before a backup was taken."""
+        times = [member.leftovers.created for member in self.members if member.leftovers and member.wal]
+        return min(filter(None, times), default=self.written) <= candidate.taken
+
+    def are_behind(self, candidate: Candidate) -> bool:
+        """Return whether a backup appears to be from this incarnation and to have writes that every disk lacks."""
+        db = candidate.header
+        if db is None or not self.shares_ids(db):
+            return False
+        indexes = [*(wal.last_index for wal in self.wals), *(own.applied_index for own in self.dbs)]
+        revisions = [member.replay.revision for member in self.members if member.replay and not member.replay.doubts]
+        revisions += [own.revision for own in self.dbs]
+        if db.consistent_index <= max(indexes, default=0) or db.revision <= max(revisions, default=1):
+            return False
+        if self.live:  # a backup that is newer than the dbs was taken during this survey
+            return self.predate(candidate) and candidate.taken < self.written
+        # A restore with the same token reuses the IDs, so only the dates tell its incarnations apart.
+        return self.predate(candidate) or any(wal.restored_at == 0 for wal in self.wals)
+
+    def suffice(self, merged: Sequence[MergedWal], compared: Sequence[Comparison]) -> bool:
+        """Return whether the cluster is live, or most members have a WAL and the newest can be replayed to its end."""
+        if self.live:
+            return True
+        if 2 * len(self.wals) <= len(self.members):
+            return False
+        head = max(self.wals, key=lambda wal: wal.last)
+        names = {member.name for member in self.members}
+        between_members = [item for item in compared if all(result.member in names for result in item.stands)]
+        outvoted, tie = majority.find_outvoted(between_members)
+        if tie or (head.blank and not self.dbs):
+            return False
+        reached = [wal.tail.to_index for wal in merged if wal.follows in names]
+        for member in self.members:
+            db = member.sound_db
+            if (
+                db
+                and member.name not in outvoted
+                and not (db.alignment and db.alignment.kind in ("altered", "refuted"))
+            ):
+                reached.append(member.replay.to_index if member.replay else db.applied_index)
+        return max(reached, default=-1) >= head.last_index
+
+
+def member_ids(db: DbEvidence) -> set[int]:
+    """Return the IDs of the members that a db lists."""
+    return {peer.id for peer in db.peers}

@@ -1,0 +1,121 @@
+"""Find the backups that nobody supplied, and decide which of them a survey should include."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from requorum.evidence.codes import NO_DATA_CODES
+from requorum.evidence.model import MemberEvidence, SnapshotEvidence, Unknown
+from requorum.hosts.location import Location
+from requorum.survey.member import leftovers
+from requorum.survey.snapshots import candidates, places, shortlist
+from requorum.survey.snapshots.candidates import BackupReader, Candidate
+from requorum.survey.snapshots.disks import Disks, member_ids
+
+MAX_NEARBY = 8
+"""The maximum number of dbs in and next to the data dirs that every survey reads."""
+
+
+def locate(member: MemberEvidence, path: str, reader: BackupReader) -> Location:
+    """Return the location of a path on a member's host."""
+    return Location(member.host if reader.hosts else "", path)
+
+
+def nearby(members: Sequence[MemberEvidence], disks: Disks, reader: BackupReader) -> list[Candidate]:
+    """Return this cluster's dbs in and next to the data dirs, newest first.
+
+    Every survey reads them, because one may be a member's real data, which only its records can show.
+    """
+    dbs = {
+        locate(member, path, reader): (db.modified, leftovers.may_be_in_use(member, path))
+        for member in members
+        for path, db in leftovers.dbs(member).items()
+        if not db.note and (disks.ids & set(db.ids) if disks.ids else disks.urls & set(db.urls))
+    }
+    return [
+        Candidate(location=location, found=True, in_use=dbs[location][1])
+        for location in sorted(dbs, key=lambda location: dbs[location][0], reverse=True)
+    ]
+
+
+def search(
+    members: Sequence[MemberEvidence], disks: Disks, reader: BackupReader, own_run: str
+) -> tuple[list[Candidate], list[SnapshotEvidence]]:
+    """Return the backups in the usual places, except those of ``own_run``, and one failed search per host."""
+    wanted = {
+        locate(member, place.pattern, reader): (member, place)
+        for member in members
+        if member.reachable
+        for place in places.around(member)
+    }
+    listed, problems = [], {}
+    for pattern, listing in reader.search([*wanted]).items():
+        member, place = wanted[pattern]
+        if listing.problem:
+            problems[pattern.host] = SnapshotEvidence(
+                path=pattern.path, host=pattern.host, db=listing.problem, found=True
+            )
+        for file in listing.files:
+            run = place.run_of(file.path)
+            candidate = replace(
+                candidates.from_file(pattern.host, file),
+                found=True,
+                role=place.role,
+                own=bool(place.work),
+                run=run,
+                wal_dir=places.separate_wal_dir(member, run, file.path),
+            )
+            if not (run and run == own_run) and (not file.header or disks.owns(candidate, file.header)):
+                listed.append(candidate)
+    return _mark_rolled_back(listed, members), [*problems.values()]
+
+
+def _mark_rolled_back(listed: Sequence[Candidate], members: Sequence[MemberEvidence]) -> list[Candidate]:
+    """Mark every file of a run that was rolled back, including the snapshots that it took."""
+    runs = {candidate.run for candidate in listed if candidate.role == "rolled back"}
+    scans = [member.leftovers for member in members if member.leftovers]
+    runs |= {run.run for scan in scans for run in scan.runs if run.state in ("rolling back", "rolled back")}
+    return [replace(candidate, role="rolled back") if candidate.run in runs else candidate for candidate in listed]
+
+
+def read_ahead(listed: Sequence[Candidate], disks: Disks, reader: BackupReader) -> list[SnapshotEvidence]:
+    """Read the best backups that are ahead of every disk, unless a rollback explains their lead."""
+    given_up = [candidate.header for candidate in listed if candidate.role == "rolled back" and candidate.header]
+    ahead = [
+        candidate
+        for candidate in listed
+        if candidate.role == "backup" and (db := candidate.header) and db.sound and disks.are_behind(candidate)
+        if not any(member_ids(db) & member_ids(other) and db.revision <= other.revision for other in given_up)
+    ]
+    return shortlist.read_best(ahead, disks, reader.read)
+
+
+def read_fallbacks(
+    listed: Sequence[Candidate], chosen: Sequence[SnapshotEvidence], disks: Disks, reader: BackupReader
+) -> list[SnapshotEvidence]:
+    """Read the best backups for a cluster whose disks cannot supply everything. The result may overlap ``chosen``.
+
+    Backups of this incarnation come first. Any other must be more recent than the usable dbs and found backups.
+    Data that was given up on purpose never competes with a member's db or a supplied backup.
+    """
+
+    def is_current(candidate: Candidate) -> bool:
+        if disks.ids:
+            return candidate.role != "rolled back" and disks.shares_ids(candidate.header)
+        return candidate.role == "backup"
+
+    best = shortlist.read_best([*filter(is_current, listed)], disks, reader.read)
+    usable = [snapshot for snapshot in (*chosen, *best) if snapshot.sound_db]
+    locations = set(map(candidates.location_of, usable))
+    newest = max([disks.written, *(candidate.taken for candidate in listed if candidate.location in locations)])
+    has_data = disks.dbs or any(not snapshot.found for snapshot in usable)
+    others = [
+        candidate
+        for candidate in listed
+        if not is_current(candidate) and candidate.taken > newest and (candidate.role == "backup" or not has_data)
+    ]
+    best += shortlist.read_best(others, disks, reader.read)
+    return [
+        snapshot
+        for snapshot in best
+        if not (isinstance(snapshot.db, Unknown) and snapshot.db.code in (*NO_DATA_CODES, "invalid"))
+    ]

@@ -1,0 +1,60 @@
+"""Expand the files, directories and globs that the operator supplied as snapshots."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from requorum.evidence.model import SnapshotEvidence, Unknown
+from requorum.hosts.location import Location, parse_location
+from requorum.survey.readers import backups
+from requorum.survey.snapshots import candidates, shortlist
+from requorum.survey.snapshots.candidates import BackupReader, Candidate
+from requorum.survey.snapshots.disks import Disks
+
+MAX_NAMED = 32
+"""The number of files that are all read if they are named one by one. More are treated like a directory."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Supplied:
+    """The evidence of the named files and failed searches, and the ``listed`` backups that remain to choose from."""
+
+    snapshots: Sequence[SnapshotEvidence]
+    listed: Sequence[Candidate]
+
+
+def locate(name: str | Path, reader: BackupReader) -> Location:
+    """Convert a local path or ``HOST:/PATH`` to an absolute location."""
+    location = parse_location(str(name), reader.hosts)
+    return location if location.host and location.is_absolute else Location("", str(Path(name).absolute()))
+
+
+def expand(names: Sequence[str | Path], reader: BackupReader) -> Supplied:
+    """Read the files that are named one by one, and list the directories and globs."""
+    named, missing, listed, problems = [], [], [], []
+    for pattern, listing in reader.search([locate(name, reader) for name in names]).items():
+        matches = [candidates.from_file(pattern.host, file) for file in listing.files]
+        problem = listing.problem
+        if [match.location for match in matches] == [pattern]:
+            named += matches
+        elif matches:
+            listed += [replace(match, origin=str(pattern)) for match in matches]
+        elif listing.is_directory or backups.is_glob(pattern.path):
+            text = "no backup was found in this directory" if listing.is_directory else "no backup matches this pattern"
+            problem = problem or Unknown(code="absent", unknown=text)
+        elif problem is None:
+            missing.append(Candidate(location=pattern))  # reading it gives the exact reason
+        if problem:
+            problems.append(SnapshotEvidence(path=pattern.path, host=pattern.host, db=problem))
+    if len(named) > MAX_NAMED:
+        named, listed = [], [*named, *listed]
+    return Supplied(snapshots=[*reader.read([*named, *missing]), *problems], listed=listed)
+
+
+def read_best(listed: Sequence[Candidate], disks: Disks, reader: BackupReader) -> list[SnapshotEvidence]:
+    """Read the best of the listed backups. If all belong to other clusters, read the newest, so that it is reported."""
+    if disks.live and not reader.in_full:
+        # A quick survey compares no records, so it would take an abandoned timeline for writes that the cluster lost.
+        listed = [*filter(disks.predate, listed)] or listed
+    best = shortlist.read_best(listed, disks, reader.read)
+    return best or reader.read(sorted(listed, key=lambda candidate: candidate.taken)[-1:])
