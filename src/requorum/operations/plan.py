@@ -52,7 +52,7 @@ def plan_recovery(
     Raises Refused if a recovery is unnecessary or unsafe, NoSource if no data is usable, Unreachable if no host
     responds, and UsageError for an unknown name.
     """
-    survey = surveys.survey_hosts(world, snapshots, powered_off, in_full=True)
+    survey = surveys.survey_hosts(world, snapshots, powered_off, in_full=True, source=source)
     excluded = _resolve_members(survey, without)
     assessment = surveys.assess(resurvey.mark_read_only(survey, excluded), seen_revision)
     planned = plan_from_verdict(world, assessment, powered_off=powered_off, without=excluded, source=source)

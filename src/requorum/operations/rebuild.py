@@ -72,7 +72,7 @@ def rebuild(
         backups = (file for file in (*contents.paths, *contents.backups) if not file.is_dir())
         dirs = (*contents.fallback, *(file for file in backups if set(contents.fallback).isdisjoint(file.parents)))
     assessment = surveys.assess(
-        surveys.survey_dirs(dirs, snapshots, wal_dirs, in_full=True, programs=binaries), seen_revision
+        surveys.survey_dirs(dirs, snapshots, wal_dirs, in_full=True, programs=binaries, source=source), seen_revision
     )
     if contents.fallback:
         assessment = replace(assessment, verdict=_without_loss_bound(assessment.verdict, contents.fallback))

@@ -12,6 +12,7 @@ from requorum.cli.render import finding_groups, repeats, source_list
 from requorum.cli.render.common import new_table
 from requorum.cli.terminal import console
 from requorum.evidence.model import SHORT_END, DbEvidence, MemberEvidence, Survey, Unknown
+from requorum.grammar import format_count
 from requorum.reports.status import Item
 from requorum.shellwords import quote
 from requorum.verdict import model
@@ -217,9 +218,12 @@ class _VerdictPage:
             return [*omitted, "snapshots"]
         for snapshot in survey.snapshots:
             state = snapshot.db.unknown if isinstance(snapshot.db, Unknown) else f"revision {snapshot.db.revision}"
-            location = f"{snapshot.host}:{snapshot.path} (found)" if snapshot.found and snapshot.host else snapshot.path
-            if repeats.should_print(("snapshot", location), state):
-                self.screen.print(f"snapshot {location}: {state}")
+            name = f"{snapshot.name} (found)" if snapshot.found and snapshot.host else snapshot.name
+            if repeats.should_print(("snapshot", name), state):
+                self.screen.print(f"{name}: {state}")
+        if survey.snapshots and survey.other_backups and repeats.should_print(("other backups", survey.other_backups)):
+            others = format_count(survey.other_backups, "other backup")
+            self.screen.print(f"{others} passed over; to use one, recover with `--source 'snapshot FILE'`")
         return omitted
 
     def _print_findings(self, omit: _Detail) -> list[str]:

@@ -27,6 +27,7 @@ PRELOADED = (
     "survey.readers.data_dir",
     "survey.readers.disk_layout",
     "survey.readers.leftovers",
+    "survey.readers.backups",
 )
 """The modules that a survey needs, in order of first use."""
 

@@ -90,13 +90,15 @@ def full_loss_text(survey: Survey, source: Source) -> str:
 
 def findings(survey: Survey) -> list[Finding]:
     """Return a warning for each rollback that set writes aside, with the command that restores them."""
+    offered = {run.run for snapshot in survey.snapshots for run in records_of(survey, snapshot.path)}
     return [
         Finding(
             code="writes-rolled-back",
             level="warning",
             subject="cluster",
-            text=f"the rollback of run {run} set aside {format_writes(count)}. No recovery source includes that "
-            f"data; to restore it, run `requorum rollback {quote(run)} --undo`",
+            text=f"the rollback of run {run} set aside {format_writes(count)}. "
+            + ("That data is not in the data dirs" if run in offered else "No recovery source includes that data")
+            + f"; to restore it, run `requorum rollback {quote(run)} --undo`",
         )
         for run, count in writes_by_run(survey).items()
     ]

@@ -190,7 +190,14 @@ def survey_again(
     cluster = plan.cluster.rsplit("-", 1)[0]
     inventory = Inventory(path=Path("/"), cluster=cluster, hosts=hosts, tools=None, snapshots=())
     survey = gather.survey_hosts(
-        inventory, connections, local_binaries, in_full=True, snapshots=plan.snapshots, readers=readers
+        inventory,
+        connections,
+        local_binaries,
+        in_full=True,
+        snapshots=plan.snapshots,
+        readers=readers,
+        source=plan.source.id if plan.source else "",
+        own_run=plan.run,
     )
     members = tuple(_without_own_files(member, plan.run) for member in survey.members)
     survey = replace(survey, members=members, seen_revision=plan.seen_revision)
