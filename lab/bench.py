@@ -20,6 +20,7 @@ from typing import Any
 import click
 
 from lab import (
+    backups_benchmark,
     files_benchmark,
     filler,
     inventory_benchmark,
@@ -87,6 +88,7 @@ def bench(context: click.Context, output: str, against: Path | None) -> None:
         click.echo(f"{name.replace('_', ' ')}: {numbers}")
 
 
+bench.add_command(backups_benchmark.command)
 bench.add_command(inventory_benchmark.command)
 
 
