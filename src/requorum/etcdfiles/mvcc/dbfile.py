@@ -12,13 +12,15 @@ from requorum.etcdfiles import messages
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
 from requorum.etcdfiles.checksum import Buffer
-from requorum.etcdfiles.faults import Damage, EtcdFileError
+from requorum.etcdfiles.faults import Damage, EtcdFileError, Unreadable
 from requorum.etcdfiles.messages import ConfState
 from requorum.etcdfiles.protowire import WireError, fields
 
 _REVISION = struct.Struct(">qcq")
 TRAILER = 32
 MAX_LIVE_READS = 5
+_MIN_DISTINCT_BYTES = 20
+"""A SHA-256 has about 30 distinct bytes, and the start of a page has far fewer."""
 
 
 @dataclass(frozen=True)
@@ -109,6 +111,37 @@ def has_trailer(file_size: int) -> bool:
     return file_size % 512 == TRAILER
 
 
+def has_displaced_trailer(bolt: Bolt) -> bool:
+    """Return whether the last page is followed by what looks like a SHA-256, and then by text or padding.
+
+    A member's db can have stale pages there, but its size is a whole number of pages. Such a file counts only if its
+    meta pages are equal apart from the transaction id, as in a saved snapshot (bbolt tx.go, WriteTo).
+    """
+    end, page_size = bolt.meta.size, bolt.meta.page_size
+    if bolt.file_size <= end + TRAILER:
+        return False
+    try:
+        tail = bolt.read(end, min(512, bolt.file_size - end))
+        is_saved = bolt.read(16, 48) == bolt.read(page_size + 16, 48)
+    except (Unreadable, EtcdFileError):
+        return False
+    stored, rest = tail[:TRAILER], tail[TRAILER:]
+    if len(set(stored)) < _MIN_DISTINCT_BYTES or stored.isascii():
+        return False
+    if bolt.file_size % page_size in (0, TRAILER):
+        return is_saved and len(set(rest)) == 1
+    return rest.isascii()
+
+
+def is_padded_snapshot(path: str) -> bool:
+    """Return whether a file is a snapshot with extra bytes after its SHA-256."""
+    try:
+        with Bolt(path) as bolt:
+            return has_displaced_trailer(bolt)
+    except EtcdFileError:
+        return False
+
+
 def read_facts(path: str) -> DbFacts:
     """Read a db's metadata without locking the file, which is safe while etcd runs.
 
@@ -167,7 +200,7 @@ def _read_facts_once(bolt: Bolt) -> DbFacts:
         storage_version=values.storage_version,
         alarms=values.alarms,
         auth_enabled=values.auth_enabled,
-        has_trailer=has_trailer(bolt.file_size),
+        has_trailer=has_trailer(bolt.file_size) and not has_displaced_trailer(bolt),
         damage=tuple(damage),
     )
 

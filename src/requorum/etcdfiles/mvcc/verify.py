@@ -220,9 +220,11 @@ class Walk:
     def verify_trailer(self) -> Optional[str]:
         """Verify and return the SHA-256 at the end of a snapshot.
 
-        Return None if the check is disabled, or if the checksum is missing or fails verification.
+        Return None if the check is disabled, or if the checksum is missing or fails verification. A checksum that
+        is followed by other bytes is verified but not returned, because etcdutl cannot find it.
         """
-        size = self.bolt.file_size
+        displaced = dbfile.has_displaced_trailer(self.bolt)
+        size = self.bolt.meta.size + dbfile.TRAILER if displaced else self.bolt.file_size
         if not self.check_trailer or not dbfile.has_trailer(size):
             return None
         digest = hashlib.sha256()
@@ -241,4 +243,4 @@ class Walk:
         if stored != digest.digest():
             self.tree.report_at(end, "trailer", "the snapshot's SHA-256 checksum does not match its contents")
             return None
-        return digest.hexdigest()
+        return None if displaced else digest.hexdigest()

@@ -386,7 +386,7 @@ def _snapshot_source(snapshot: SnapshotEvidence, db: DbEvidence, loss: Loss, bum
         to_term=db.term,
         revision=db.revision,
         revision_exact=True,
-        saved_snapshot=db.status is not None and db.status.trailer,
+        saved_snapshot=db.saved_snapshot,
         loss=loss,
         bump=bump,
         alarms=db.alarms,
