@@ -20,6 +20,14 @@ UnknownCode = Literal[
     "not-running",
     "no-answer",
     "auth-denied",
+    "no-identity",
+    "wrong-identity",
+    "archive-truncated",
+    "archive-damaged",
+    "unsupported-format",
+    "unpack-limit",
+    "no-space",
+    "unpack-failed",
     "skipped",
     "undetermined",
     "failed",
@@ -39,6 +47,14 @@ UNKNOWN: dict[UnknownCode, str] = {
     "not-running": "The member's etcd is not running.",
     "auth-denied": "The member's etcd is running, but denied the request because credentials are missing or wrong.",
     "no-answer": "The member's etcd is running, but returned no usable response.",
+    "no-identity": "The backup is encrypted with age, and no `--identity` was given.",
+    "wrong-identity": "The age identity cannot be read, or does not decrypt the backup.",
+    "archive-truncated": "The compressed or archived backup ends early.",
+    "archive-damaged": "The backup's compression, archive or encryption layer is damaged.",
+    "unsupported-format": "The backup is in a format that another program must unpack first.",
+    "unpack-limit": "The backup exceeds a limit on unpacked size, nesting or number of entries.",
+    "no-space": "This machine has too little free space to unpack the backup.",
+    "unpack-failed": "An operating system error occurred while the backup was being unpacked.",
     "skipped": "The survey did not collect this value.",
     "undetermined": "The value depends on other evidence that is missing or inconclusive.",
     "failed": "An error occurred while reading the value, and none of the other codes applies.",
@@ -50,6 +66,18 @@ UNKNOWN: dict[UnknownCode, str] = {
 
 NO_DATA_CODES: tuple[UnknownCode, ...] = ("absent", "empty")
 """The reason codes that prove that a member's db or WAL is missing or empty, rather than just unreadable."""
+
+NOT_UNPACKED_CODES: tuple[UnknownCode, ...] = (
+    "no-identity",
+    "wrong-identity",
+    "archive-truncated",
+    "archive-damaged",
+    "unsupported-format",
+    "unpack-limit",
+    "no-space",
+    "unpack-failed",
+)
+"""The reason codes of a backup that could not be unpacked. The data inside it may be intact."""
 
 LogRefusalCode = Literal[
     "wal-truncated-by-etcd",

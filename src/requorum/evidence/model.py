@@ -34,6 +34,7 @@ from requorum.evidence.host import OffHost as OffHost
 from requorum.evidence.host import ProcessEvidence as ProcessEvidence
 from requorum.evidence.host import Service as Service
 from requorum.evidence.leftovers import Leftovers as Leftovers
+from requorum.evidence.packing import Packing
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.hosts.ssh.address import HERE as HERE
 from requorum.hosts.ssh.address import Address as Address
@@ -534,6 +535,7 @@ class SnapshotEvidence:
     - ``found``: true if the survey discovered it, false if the operator supplied it.
     - ``wal_dir``: the WAL that accompanies the db, if the backup is a copy of a data dir.
     - ``ambiguous``: whether a supplied snapshot on another host has the same path.
+    - ``packing``: how the file was unpacked or repaired, or None if it was read in place.
     """
 
     path: str
@@ -542,6 +544,7 @@ class SnapshotEvidence:
     found: bool = False
     wal_dir: str = ""
     ambiguous: bool = False
+    packing: Packing | None = None
 
     @property
     def readable_db(self) -> DbEvidence | None:

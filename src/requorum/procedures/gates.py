@@ -9,7 +9,7 @@ from requorum.procedures import names
 from requorum.reasons import Reason
 from requorum.shellwords import operand, quote
 from requorum.verdict import model
-from requorum.verdict.checks import clocks, leftovers, settings
+from requorum.verdict.checks import clocks, leftovers, packing, settings
 from requorum.verdict.checks.members import certificate_findings, is_inaccessible
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster.wal_checks import majority
@@ -38,6 +38,7 @@ def check_all(
     if source_id and verdict.rebuild_refusal:
         raise Refused(verdict.rebuild_refusal, code=verdict.rebuild_refusal_code, hint=verdict.rebuild_hint)
     _refuse_live_cluster(survey, verdict)
+    require_backups_opened(survey, verdict)
     if verdict.kind == model.UNDECIDED and not source_id:
         raise Refused(
             verdict.summary,
@@ -273,6 +274,18 @@ def choose_source(survey: Survey, verdict: Verdict, source_id: str, powered_off:
             return source
     available = "; ".join(source.id for source in verdict.sources)
     raise UsageError(f"unknown source {source_id!r}", hint=f"available sources: {available}")
+
+
+def require_backups_opened(survey: Survey, verdict: Verdict) -> None:
+    """Raise Refused if the only possible recovery source is a backup that could not be unpacked."""
+    disks_read = not any(is_inaccessible(survey, member) for member in survey.members)
+    if verdict.rule_code == "disks-not-read" and disks_read and (reason := packing.unread_reason(survey)):
+        raise Refused(
+            reason.text,
+            code="backup-not-unpacked",
+            hint="keep the file; rerun the command once it can be opened, or supply another with `--snapshot FILE`",
+            changed="nothing was changed",
+        )
 
 
 def raise_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str] = ()) -> None:

@@ -233,6 +233,7 @@ class Plan:
     hooks: tuple[PlanHook, ...] = ()
     earlier_runs: tuple[str, ...] = ()  # the runs that still had files on the members at planning time
     without_python: tuple[str, ...] = ()  # hosts whose dbs and WALs are copied to the operator's machine to be read
+    packed: tuple[str, ...] = ()  # the backups, as PATH or HOST:PATH, that are unpacked on the operator's machine
     # Writes that an earlier rollback set aside. This run does not restore them, and `loss_at_most` excludes them.
     rolled_back_writes: tuple[RolledBackWrites, ...] = ()
     spares: tuple[str, ...] = ()  # members that can substitute for a member of `first` whose host is lost

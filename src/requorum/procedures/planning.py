@@ -55,6 +55,11 @@ def new_plan(
         warnings=(),
         dangers=tuple(f"{finding.subject}: {finding.text}" for finding in dangers),
         danger_findings=dangers,
+        packed=tuple(
+            f"{snapshot.host}:{snapshot.path}" if snapshot.host else snapshot.path
+            for snapshot in survey.snapshots
+            if snapshot.packing
+        ),
         seen_revision=survey.seen_revision,
         full=any(_is_at_quota(member) for member in survey.members),
         auth_enabled=authentication.user_store(survey).enabled,

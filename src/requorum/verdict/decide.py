@@ -9,7 +9,7 @@ from requorum.evidence.model import (
     Unknown,
 )
 from requorum.verdict import model
-from requorum.verdict.checks import leftovers
+from requorum.verdict.checks import leftovers, packing
 from requorum.verdict.checks.live_cluster import LiveState, check_live_cluster, describe_down_members, startable_members
 from requorum.verdict.checks.members import is_inaccessible, member_findings
 from requorum.verdict.checks.refusals import find_refusals
@@ -116,6 +116,7 @@ def decide(survey: Survey) -> Verdict:
             *case.findings,
             *observed.live.findings,
             *member_findings(survey, cluster),
+            *packing.findings(survey),
         ),
         start=observed.start if rule.outcome == model.START_AS_IS else None,
         sources=_apply_cross_check(survey, cluster, cases, observed) if cross_check_failed else observed.sources,
@@ -172,7 +173,7 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
         no_start=no_start,
         sources=sources,
         disagreement=disagreement,
-        unread=_unread_dbs(survey) or leftovers.unread_data_reason(survey),
+        unread=_unread_dbs(survey) or leftovers.unread_data_reason(survey) or packing.unread_reason(survey),
     )
 
 

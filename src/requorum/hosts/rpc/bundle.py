@@ -29,6 +29,7 @@ SENT = (
     "evidence/host.py",
     "evidence/leftovers.py",
     "evidence/model.py",
+    "evidence/packing.py",
     "evidence/shutdown_record.py",
     "hosts/__init__.py",
     "hosts/credentials.py",

@@ -1,0 +1,28 @@
+"""The record of how a backup was unpacked.
+
+Runs on the hosts too: Python 3.8, standard library only.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Packing:
+    """How a backup was unpacked or repaired on the operator's machine.
+
+    - ``layers``: the formats that were removed, outermost first.
+    - ``entry``: the name of the db in its archive, if any.
+    - ``repairs``: the steps that undid a change in transfer. A checksum confirmed their result.
+    - ``others``: the path and entry name of each further db or WAL in the archive.
+    - ``skipped``: the entries that may be backups but could not be opened, each with the reason.
+
+    Only the first db of an archive has ``others`` and ``skipped``.
+    """
+
+    layers: tuple[str, ...] = ()
+    entry: str = ""
+    repairs: tuple[str, ...] = ()
+    others: tuple[tuple[str, str], ...] = ()
+    skipped: tuple[str, ...] = ()
