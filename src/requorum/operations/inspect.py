@@ -1,6 +1,7 @@
 """Inspect etcd's data files offline."""
 
 import itertools
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -13,25 +14,56 @@ from requorum.etcdfiles.raft import snapfile
 from requorum.etcdfiles.wal import waldir
 from requorum.etcdfiles.wal.waldir import Log
 from requorum.evidence.model import DbEvidence, Fault, LogEvidence, Unknown
+from requorum.hosts.connection import LocalConnection
+from requorum.survey.member.copies import map_strings
 from requorum.survey.readers import data_dir, wal
+from requorum.survey.snapshots import access
+from requorum.survey.unpacking import scope
 
 MAX_LISTED = 10_000
 """Maximum number of unreadable WAL entries to list individually. The list of unreadable ranges is never truncated."""
 
 
-def inspect(path: Path, *, verify: bool) -> dict[str, Any]:
+def inspect(path: Path, *, verify: bool, identities: Sequence[Path] = ()) -> dict[str, Any]:
     """Describe the contents of a data dir, db, WAL or .snap file, including any damage.
 
-    If ``verify`` is true, read and check the whole db. Raises RequorumError if ``path`` is unreadable or of another
-    type.
+    If ``verify`` is true, read and check the whole db. A packed backup is unpacked first, and decrypted with the age
+    identity files in ``identities``. Raises RequorumError if ``path`` is unreadable or of another type.
     """
     try:
-        kind = datadir.kind_of(str(path))
-        facts = _INSPECTORS[kind](path, verify)
+        with scope.keeping_backups(identities):
+            facts = _inspect_packed(str(path), verify) or _inspect_plain(path, verify)
     except EtcdFileError as err:
         raise RequorumError(str(err)) from err
     damage = facts.pop("damage")
-    return {"schema": "requorum/Inspection/v1", "path": str(path), "kind": kind, **facts, "damage": damage}
+    return {"schema": "requorum/Inspection/v1", "path": str(path), **facts, "damage": damage}
+
+
+def _inspect_plain(path: Path, verify: bool) -> dict[str, Any]:
+    kind = datadir.kind_of(str(path))
+    return {"kind": kind, **_INSPECTORS[kind](path, verify)}
+
+
+def _inspect_packed(path: str, verify: bool) -> dict[str, Any] | None:
+    """Describe the db or data dir in a packed backup. Return None if ``path`` is not packed."""
+    content = access.contents_of(LocalConnection(), path, refresh=True).get(path)
+    if content is None:
+        return None
+    layout = content.layout
+
+    def as_given(text: str) -> str:
+        return text.replace(layout.db, path).replace(f"{layout.data_dir}/", f"{path}#").replace(layout.data_dir, path)
+
+    kind, local = ("data dir", layout.data_dir) if content.has_wal else ("db", layout.db)
+    try:
+        facts = map_strings(_INSPECTORS[kind](Path(local), verify), as_given)
+    except RequorumError as err:
+        raise RequorumError(as_given(err.message)) from err
+    facts["damage"] += [
+        Fault(path=path, offset=0, kind="unreadable", detail=f"archive entry {entry}")
+        for entry in content.packing.skipped
+    ]
+    return {"kind": kind, "packing": content.packing, **facts}
 
 
 def _inspect_data_dir(path: Path, verify: bool) -> dict[str, Any]:

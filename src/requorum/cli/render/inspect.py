@@ -9,6 +9,7 @@ from requorum import labels
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
 from requorum.evidence.model import DbEvidence, ReplayResult, Unknown
+from requorum.evidence.packing import Packing
 
 MAX_SHOWN = 10
 """The maximum number of faults or term ranges to print. JSON output includes all of them."""
@@ -49,7 +50,7 @@ def _title(report: dict[str, Any]) -> str:
 
 
 def _rows(report: dict[str, Any]) -> list[tuple[str, str]]:
-    rows: list[tuple[str, str]] = []
+    rows = _packing_rows(report.get("packing", Packing()))
     db, wal, replay, snap = (report.get(name) for name in ("db", "log", "tail", "snap"))
     if isinstance(db, DbEvidence):
         rows += _db_rows(db)
@@ -88,6 +89,17 @@ def _rows(report: dict[str, Any]) -> list[tuple[str, str]]:
             )
         )
     return rows
+
+
+def _packing_rows(packing: Packing) -> list[tuple[str, str]]:
+    repairs = ", ".join(packing.repairs)
+    rows = [
+        ("unpacked from", ", then ".join(packing.layers)),
+        ("archive entry", packing.entry),
+        ("altered in transfer", repairs and f"{repairs}; a checksum confirms the repair"),
+        *(("also contains", f"{entry}, as {path}") for path, entry in packing.others),
+    ]
+    return [row for row in rows if row[1]]
 
 
 def _db_rows(db: DbEvidence) -> list[tuple[str, str]]:

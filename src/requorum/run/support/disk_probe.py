@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from requorum.errors import RequorumError
-from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import files, member_files
 from requorum.procedures.model import PlanMember
+from requorum.run.support import mirrors
 from requorum.run.support.context import Context, parts
 from requorum.shellwords import quote
 
@@ -51,9 +51,10 @@ def space_needed(context: Context, member: PlanMember) -> int:
         return member.place.used + START_BYTES
     if plan.source is None or not plan.source.db:
         return START_BYTES
-    owner = context.connections[plan.source.host] if plan.source.host else LocalConnection()
     source_left_out = plan.source.host in context.journal.left_out
-    db_size = member.place.used if source_left_out else owner.call(files.read_size, plan.source.db)
+    db_size = (
+        member.place.used if source_left_out else mirrors.source_reader(context).call(files.read_size, plan.source.db)
+    )
     return space_to_build(db_size) if member.name == plan.source_on else db_size + WAL_FILE_BYTES + START_BYTES
 
 

@@ -1,4 +1,4 @@
-"""Copy files from hosts without Python to this machine, so that a run can read them here.
+"""Copy packed backups and the files of hosts without Python to this machine, so that a run can read them here.
 
 The copies are disposable: any step can recreate them, on any machine.
 """
@@ -7,15 +7,19 @@ import shutil
 from collections.abc import Iterable
 from pathlib import Path
 
+from requorum.abridge import abridged
+from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
-from requorum.hosts.connection import Connection, Connections
-from requorum.hosts.location import parse_location
+from requorum.hosts.connection import Connection, Connections, LocalConnection
+from requorum.hosts.location import Location, parse_location
 from requorum.hosts.parallel import parallel_map
 from requorum.procedures.model import Plan
 from requorum.run.support.context import Context
 from requorum.shellwords import quote
 from requorum.state import state_directory
 from requorum.survey.member.copies import Mirror, MirroredConnections, Unreadable
+from requorum.survey.snapshots import access
+from requorum.survey.unpacking import workspace
 from requorum.verdict.model import Verdict
 
 
@@ -42,6 +46,19 @@ def builds_locally(plan: Plan) -> bool:
 
 def note(plan: Plan) -> str:
     """Return a notice that dbs and WALs will be copied to this machine, or an empty string if none will be."""
+    return f"{_copies_note(plan)} {_unpacking_note(plan)}".strip()
+
+
+def _unpacking_note(plan: Plan) -> str:
+    if not plan.packed:
+        return ""
+    return (
+        f"requorum unpacks {abridged(plan.packed)} in {workspace.directory()} (mode 0700) on this machine. The "
+        "unpacked data contains every Secret, and is deleted when the command ends. A resume unpacks it again."
+    )
+
+
+def _copies_note(plan: Plan) -> str:
     if not plan.without_python:
         return ""
     return (
@@ -110,10 +127,43 @@ def reader(context: Context, host: str, *, files: Iterable[str | Path] = (), dir
     return mirror
 
 
+def source_is_packed(plan: Plan) -> bool:
+    """Return whether the recovery source's db is unpacked on this machine."""
+    return plan.source is not None and str(Location(plan.source.host, plan.source.db)) in plan.packed
+
+
+def source_reader(context: Context) -> Connection:
+    """Return a connection from which the recovery source's db can be read or copied, unpacking it if necessary."""
+    source = context.source
+    if source.member or not source.db:
+        return _connection(context, source.host)
+    _unpack(context, Location(source.host, source.db))
+    return access.reader(_connection(context, source.host), source.db)
+
+
+def _connection(context: Context, host: str) -> Connection:
+    return context.connections[host] if host else LocalConnection()
+
+
+def _unpack(context: Context, backup: Location) -> None:
+    """Unpack a backup unless it is plain. Raises RequorumError, with the advice in its message, on failure."""
+    try:
+        access.contents_of(_connection(context, backup.host), backup.path)
+    except access.NotUnpacked as err:
+        raise RequorumError(f"{backup}: {err.reason.unknown}", code=err.code) from err
+
+
 def survey_readers(context: Context) -> Connections:
-    """Return connections that can read every member and snapshot of the plan in full."""
-    plan = context.plan
-    snapshots = [parse_location(snapshot, context.connections.names()) for snapshot in plan.snapshots]
+    """Return connections that can read every member and snapshot of the plan in full.
+
+    Raises RequorumError if a backup that was unpacked for the plan cannot be unpacked now, as in a resume without
+    `--identity`. The survey would take it for lost.
+    """
+    plan, names = context.plan, context.connections.names()
+    snapshots = [parse_location(snapshot, names) for snapshot in plan.snapshots if snapshot not in plan.packed]
+    for backup in (parse_location(name, names) for name in plan.packed):
+        if backup.host not in context.journal.left_out:
+            _unpack(context, backup)
 
     def copy(host: str) -> Connection:
         disks = [member.place for member in (*plan.members, *plan.only_read) if member.host == host]

@@ -14,6 +14,8 @@ def require_space(plan: Plan, survey: Survey) -> None:
     db_size = _source_size(plan, survey)
     for member in plan.started if plan.source else ():
         needed = disk_probe.min_free_space(db_size, builds=member.name == plan.source_on)
+        if member.name == plan.source_on and mirrors.source_is_packed(plan):
+            needed += db_size  # the unpacked db is sent to the build host
         if member.place.free < needed:
             skip_hint = (
                 f"; or add `--without {quote(member.name)}` to continue without this member"
@@ -53,7 +55,7 @@ def space_for_copies(survey: Survey, hosts: tuple[str, ...], *, built: int) -> i
         if member.host in hosts and member.layout:
             needed += member.layout.used
     for snapshot in survey.snapshots:
-        if snapshot.host in hosts and snapshot.readable_db:
+        if snapshot.host in hosts and snapshot.readable_db and not snapshot.packing:  # otherwise it is already here
             needed += snapshot.readable_db.file_size
     return needed
 

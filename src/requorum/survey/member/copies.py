@@ -131,8 +131,8 @@ class Mirror:
     @contextlib.contextmanager
     def unnamed_file(self) -> Iterator[tuple[IO[bytes], str]]:
         """Yield an empty, private temporary file and a path through which it can be opened."""
-        with _private_file(self._root) as file:
-            yield file, _path_of(file)
+        with private_file(self._root) as file:
+            yield file, path_of(file)
 
     def _list(self, directory: str) -> dict[str, _Stamp]:
         script = shell_scripts.load("survey/member/scripts/list_files.sh")
@@ -162,10 +162,10 @@ class Mirror:
                     hint=NO_SPACE_HINT,
                 )
             with contextlib.ExitStack() as on_error:
-                file = on_error.enter_context(_private_file(self._root))
+                file = on_error.enter_context(private_file(self._root))
                 self._download(path, stamp.size, file)
                 os.utime(file.fileno(), (stamp.modified, stamp.modified))
-                link.symlink_to(_path_of(file))
+                link.symlink_to(path_of(file))
                 on_error.pop_all()
             self._files[link] = stamp, file
 
@@ -208,9 +208,9 @@ class Mirror:
         if not is_reader or timeouts.is_composite(function):
             return self.host.call(function, *args, **kwargs)
         try:
-            result: T = _map_strings(function(*_map_strings(args, self._to_copy), **kwargs), self._to_host)
+            result: T = map_strings(function(*map_strings(args, self._to_copy), **kwargs), self._to_host)
         except Exception as err:
-            codec.raise_error(_map_strings(codec.encode_error(err), self._to_host))
+            codec.raise_error(map_strings(codec.encode_error(err), self._to_host))
         return result
 
     def _to_copy(self, text: str) -> str:
@@ -253,30 +253,31 @@ class MirroredConnections(Connections):
         return self._connections.names()
 
 
-def _private_file(directory: Path) -> IO[bytes]:
+def private_file(directory: Path) -> IO[bytes]:
     """Create a file of mode 0600 that is removed when it is closed."""
     if capabilities.has_proc():
         return tempfile.TemporaryFile(dir=directory)
     return tempfile.NamedTemporaryFile(dir=directory)
 
 
-def _path_of(file: IO[bytes]) -> str:
+def path_of(file: IO[bytes]) -> str:
     """Return a path to the open file that also works in a forked child that has closed its inherited descriptors."""
     return f"/proc/{os.readlink('/proc/self')}/fd/{file.fileno()}" if capabilities.has_proc() else file.name
 
 
-def _map_strings(value: Any, convert: Callable[[str], str]) -> Any:
+def map_strings(value: Any, convert: Callable[[str], str]) -> Any:
     """Return ``value`` with ``convert`` applied recursively to each string and path in it."""
     if isinstance(value, str):
         return convert(value)
     if isinstance(value, Path):
         return Path(convert(str(value)))
     if isinstance(value, list | tuple):
-        return type(value)(_map_strings(item, convert) for item in value)
+        make = getattr(value, "_make", type(value))  # a named tuple takes its items as separate arguments
+        return make(map_strings(item, convert) for item in value)
     if isinstance(value, dict):
-        return {key: _map_strings(item, convert) for key, item in value.items()}
+        return {key: map_strings(item, convert) for key, item in value.items()}
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return type(value)(
-            **_map_strings({item.name: getattr(value, item.name) for item in dataclasses.fields(value)}, convert)
+            **map_strings({item.name: getattr(value, item.name) for item in dataclasses.fields(value)}, convert)
         )
     return value

@@ -1,0 +1,1 @@
+"""Unpack compressed, archived, encrypted and altered backups on the operator's machine."""

@@ -1,0 +1,52 @@
+"""The reasons why a backup cannot be unpacked."""
+
+from requorum.evidence.codes import UnknownCode
+
+SUPPLY_RESULT = "and supply the result instead"
+
+
+class CannotUnpack(Exception):
+    """A file cannot be unpacked. ``problem`` says why, and ``advice`` says what to do next."""
+
+    def __init__(self, code: UnknownCode, problem: str, advice: str) -> None:
+        super().__init__(f"{problem}; {advice}")
+        self.code: UnknownCode = code
+        self.problem = problem
+        self.advice = advice
+
+    @property
+    def fatal(self) -> bool:
+        """Whether a resource ran out, so that no other entry or repair is worth trying."""
+        return self.code in ("unpack-limit", "no-space")
+
+
+def truncated(kind: str, command: str) -> CannotUnpack:
+    """Return the error for data that ends early. ``command`` unpacks the format manually."""
+    return CannotUnpack(
+        "archive-truncated",
+        f"the {kind} data is truncated",
+        f"copy the backup again from its origin, or salvage its start with `{command}`",
+    )
+
+
+def damaged(kind: str, command: str, detail: object) -> CannotUnpack:
+    """Return the error for data that its decoder rejects. ``command`` unpacks the format manually."""
+    return CannotUnpack(
+        "archive-damaged",
+        f"the {kind} data cannot be unpacked ({str(detail)[:200]})",
+        f"copy the backup again in binary mode, or try `{command}`",
+    )
+
+
+def unsupported(what: str, command: str) -> CannotUnpack:
+    """Return the error for a format that only another program can open."""
+    return CannotUnpack("unsupported-format", f"requorum cannot unpack {what}", f"run `{command}` {SUPPLY_RESULT}")
+
+
+def over_limit(problem: str, alternative: str = "") -> CannotUnpack:
+    """Return the error for a file that exceeds a limit."""
+    return CannotUnpack(
+        "unpack-limit",
+        f"unpacking stopped at a limit that guards against decompression bombs: {problem}",
+        f"if you trust the file, {alternative}extract the snapshot yourself {SUPPLY_RESULT}",
+    )
