@@ -219,7 +219,8 @@ def _compare_members(
     """
 
     def connection_of(evidence: MemberEvidence | SnapshotEvidence) -> Connection:
-        return connections[evidence.host] if evidence.host and connections is not None else LocalConnection()
+        host = connections[evidence.host] if evidence.host and connections is not None else LocalConnection()
+        return access.reader(host, evidence.path) if isinstance(evidence, SnapshotEvidence) else host
 
     def open_path(host: str, path: str) -> Connection:
         return access.reader(connections[host] if host and connections is not None else LocalConnection(), path)

@@ -80,12 +80,13 @@ class BackupReader:
         """The names of the hosts."""
         return [] if self.connections is None else self.connections.names()
 
-    def _connection(self, host: str) -> Connection:
+    def connection(self, host: str) -> Connection:
+        """Return the connection to a host, or to this machine if ``host`` is empty."""
         return self.connections[host] if host and self.connections is not None else LocalConnection()
 
     def canonical(self, location: Location) -> Location:
         """Return a location without its host if that host is this machine."""
-        return Location("", location.path) if self._connection(location.host).local else location
+        return Location("", location.path) if self.connection(location.host).local else location
 
     def search(self, patterns: Sequence[Location]) -> dict[Location, Listing]:
         """List the backups that each path or glob stands for. A failure is reported in the listing."""
@@ -93,7 +94,7 @@ class BackupReader:
         def on_host(host: str) -> dict[Location, Listing]:
             wanted = [pattern for pattern in dict.fromkeys(patterns) if pattern.host == host]
             try:
-                listings = self._connection(host).call(backups.list_backups, [pattern.path for pattern in wanted])
+                listings = self.connection(host).call(backups.list_backups, [pattern.path for pattern in wanted])
                 if len(listings) != len(wanted):
                     raise RequorumError(f"{host}: the list of backups is incomplete")
             except (RequorumError, OSError) as err:
@@ -110,7 +111,7 @@ class BackupReader:
 
     def _read(self, candidate: Candidate) -> SnapshotEvidence:
         host, path = candidate.location.host, candidate.location.path
-        connection = self._connection(host)
+        connection = self.connection(host)
         wal_dir = _existing_wal_dir(connection, candidate)
         if isinstance(connection, Mirror):
             connection = _with_copies(connection, path, wal_dir)

@@ -7,7 +7,7 @@ from dataclasses import replace
 from requorum.etcdfiles import datadir
 from requorum.evidence.model import MemberEvidence, SnapshotEvidence
 from requorum.hosts.location import Location
-from requorum.survey.snapshots import candidates, found, supplied
+from requorum.survey.snapshots import access, candidates, found, supplied
 from requorum.survey.snapshots.candidates import BackupReader, Candidate
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.supplied import Supplied
@@ -44,7 +44,7 @@ class Selection:
         self._add(found.read_ahead(self._found, disks, reader))
 
     def _add(self, snapshots: Iterable[SnapshotEvidence]) -> None:
-        for snapshot in snapshots:
+        for snapshot in access.with_other_entries([*snapshots], self._reader.connection, in_full=self._reader.in_full):
             self._read.setdefault(candidates.location_of(snapshot), snapshot)
 
     def _without(self, listed: Sequence[Candidate], locations: Iterable[Location]) -> list[Candidate]:
