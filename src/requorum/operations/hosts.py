@@ -23,6 +23,8 @@ from requorum.inventory import find
 from requorum.inventory.inventory import Inventory
 from requorum.operations.credentials import EtcdAuth, resolve
 from requorum.polling import attempts
+from requorum.survey.unpacking import scope
+from requorum.survey.unpacking.names import without_suffix
 
 if TYPE_CHECKING:  # deferred, so that connecting to the hosts can start sooner
     from requorum.procedures.model import Plan
@@ -47,6 +49,7 @@ class HostSelection:
     - ``accept``: shows unknown host keys and returns whether to trust them; None disables the prompt
     - ``tell``: receives progress messages and warnings
     - ``etcd_auth``: the credentials to use if etcd has authentication enabled
+    - ``identities``: the age identity files that decrypt backups
     """
 
     inventory_path: Path | None = None
@@ -61,6 +64,7 @@ class HostSelection:
     accept: Callable[[str], bool] | None = None
     tell: Callable[[str], object] = str
     etcd_auth: EtcdAuth = field(default_factory=EtcdAuth)
+    identities: tuple[Path, ...] = ()
 
     @property
     def given(self) -> bool:
@@ -196,7 +200,7 @@ def absolute_snapshots(named: Sequence[str], hosts: Sequence[str]) -> tuple[str,
     for snapshot in (parse_location(os.path.expanduser(text), hosts) for text in named):
         if snapshot.host and not snapshot.is_absolute:
             raise UsageError(f"{snapshot}: a path on a remote host must be absolute")
-        if not snapshot.host and not os.path.exists(snapshot.path):
+        if not snapshot.host and not any(map(os.path.exists, (snapshot.path, without_suffix(snapshot.path)))):
             host, colon, path = snapshot.path.partition(":")
             if colon and path.startswith("/") and "/" not in host:
                 raise UsageError(f"{snapshot}: unknown host {host}", hint=f"known hosts: {', '.join(hosts)}")
@@ -225,7 +229,10 @@ def connect(
 
     Wait up to ``where.wait`` seconds for the hosts to respond, except those in ``powered_off``.
     """
-    with Connections(dict(addresses), where.password(), where.tell) as connections:
+    with (
+        scope.keeping_backups(where.identities),
+        Connections(dict(addresses), where.password(), where.tell) as connections,
+    ):
         try:
             credentials = resolve(where.etcd_auth, os.environ)
         except UsageError as err:

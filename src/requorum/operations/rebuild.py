@@ -23,6 +23,7 @@ from requorum.run.steps.common.resurvey import reference_members
 from requorum.shellwords import quote
 from requorum.survey.compare import merge
 from requorum.survey.snapshots import access
+from requorum.survey.unpacking import scope
 from requorum.verdict import codes, model
 from requorum.verdict.checks import leftovers
 from requorum.verdict.model import Source, Verdict
@@ -33,6 +34,7 @@ from requorum.workbench.build import WalPart
 from requorum.workbench.recipes import recipe_of
 
 
+@scope.keeping_backups()
 def rebuild(
     dirs: Sequence[Path],
     target: Path,
@@ -44,6 +46,7 @@ def rebuild(
     seen_revision: int = 0,
     distribution: str = "",
     distribution_dir: str = "",
+    identities: Sequence[Path] = (),
 ) -> RebuildResult:
     """Build the most complete snapshot possible from copied data dirs, using a temporary etcd to replay the WAL.
 
@@ -57,6 +60,7 @@ def rebuild(
     - ``distribution``: ``k3s``, ``rke2``, ``k0s``, ``talos`` or ``openshift``, to write ``target`` in that distribution's
       backup format with the revision bump built in
     - ``distribution_dir``: the distribution's top directory on the servers, if it was moved
+    - ``identities``: the age identity files that decrypt the snapshots
 
     Raises UsageError if ``target`` exists or is inside an input, and NoSource if no data is usable. Raises Refused if a
     safety check fails, for example if the result lacks data from other disks and ``source`` was not given.
@@ -72,7 +76,10 @@ def rebuild(
         backups = (file for file in (*contents.paths, *contents.backups) if not file.is_dir())
         dirs = (*contents.fallback, *(file for file in backups if set(contents.fallback).isdisjoint(file.parents)))
     assessment = surveys.assess(
-        surveys.survey_dirs(dirs, snapshots, wal_dirs, in_full=True, programs=binaries, source=source), seen_revision
+        surveys.survey_dirs(
+            dirs, snapshots, wal_dirs, in_full=True, programs=binaries, source=source, identities=identities
+        ),
+        seen_revision,
     )
     if contents.fallback:
         assessment = replace(assessment, verdict=_without_loss_bound(assessment.verdict, contents.fallback))
@@ -84,12 +91,10 @@ def rebuild(
         rebuild_for.require_same_version(survey, chosen, binaries)
     directory = Path(tempfile.mkdtemp(prefix=".requorum-", dir=target.parent))
     try:
-        built = build.build(
-            recipe_of(chosen, _wal_parts(chosen, survey, directory)),
-            directory / "snapshot.db",
-            directory / "bench",
-            binaries,
-        )
+        recipe = recipe_of(chosen, _wal_parts(chosen, survey, directory))
+        if chosen.from_snapshot:
+            recipe = replace(recipe, db=access.local_path(chosen.db))
+        built = build.build(recipe, directory / "snapshot.db", directory / "bench", binaries)
         audit_result = _audit_snapshot(survey, verdict, Path(built.path))
         if audit_result.differ and not source:
             raise Refused(
@@ -217,6 +222,7 @@ def _wal_parts(source: Source, survey: Survey, directory: Path) -> tuple[WalPart
 
 def _choose_source(survey: Survey, verdict: Verdict, source_id: str) -> Source:
     """Return the recovery source to use. Raises Refused if the verdict is undecided and ``source_id`` is empty."""
+    gates.require_backups_opened(survey, verdict)
     if verdict.kind == model.UNDECIDED and not source_id:
         raise Refused(verdict.summary, code="undecided", hint=gates.undecided_hint(verdict))
     return gates.choose_source(survey, verdict, source_id)

@@ -18,6 +18,7 @@ from requorum.reports.survey import SurveyAndVerdict
 from requorum.survey import gather
 from requorum.survey.readers import backups
 from requorum.survey.snapshots import selection
+from requorum.survey.unpacking import scope
 from requorum.verdict.checks import leftovers
 from requorum.verdict.decide import decide
 
@@ -89,6 +90,7 @@ def survey_dirs(
     in_full: bool,
     programs: Binaries | None = None,
     source: str = "",
+    identities: Sequence[Path] = (),
 ) -> Survey:
     """Survey local data dirs or a distribution's directories. Raises UsageError if a snapshot file is missing.
 
@@ -97,18 +99,20 @@ def survey_dirs(
     - ``in_full``: read and verify every file completely
     - ``programs``: the etcd binaries on this machine, if any
     - ``source``: a source ID; if it names a backup, that file is always read
+    - ``identities``: the age identity files that decrypt the snapshots
     """
     paths = [Path(path) for path in hosts.absolute_snapshots(snapshots, ())]
     contents = copies.expand(dirs)
     found = [path for path in contents.backups if path not in paths]
-    survey = gather.survey_dirs(
-        dirs if wal_dirs else contents.paths,  # WAL directories are matched by position
-        in_full=in_full,
-        snapshots=[*paths, *found],
-        wal_dirs=wal_dirs,
-        binaries=programs,
-        source=source,
-    )
+    with scope.keeping_backups(identities):
+        survey = gather.survey_dirs(
+            dirs if wal_dirs else contents.paths,  # WAL directories are matched by position
+            in_full=in_full,
+            snapshots=[*paths, *found],
+            wal_dirs=wal_dirs,
+            binaries=programs,
+            source=source,
+        )
     _require_matches(survey, [str(path) for path in paths])
     marked = (replace(item, found=True) if Path(item.path) in found else item for item in survey.snapshots)
     return replace(survey, snapshots=tuple(marked))

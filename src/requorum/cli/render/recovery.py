@@ -58,8 +58,8 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
             console.print_lines(line)
     if plan.full:
         screen.print(f"note: {QUOTA_NOTE}")
-    if plan.without_python:
-        screen.print(f"note: {mirrors.note(plan)}", soft_wrap=True)
+    if copies := mirrors.note(plan):
+        screen.print(f"note: {copies}", soft_wrap=True)
     for warning in grouped_warnings(reasons_of(plan)):
         screen.print(f"warning: {warning}")
     if commands and plan.kind != "replace member":  # the runbook has pushed the verdict off the screen

@@ -31,7 +31,7 @@ from requorum.verdict.model import Source, Verdict
 
 
 def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
-    copies = (comment(mirrors.note(plan)),) if plan.without_python else ()
+    copies = (comment(note),) if (note := mirrors.note(plan)) else ()
     return (
         comment("read every disk again in full and check that the verdict is unchanged"),
         *copies,

@@ -11,7 +11,6 @@ from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.wal import waldir
 from requorum.evidence.model import WalSlice
 from requorum.hosts import transfer
-from requorum.hosts.connection import LocalConnection
 from requorum.hosts.parallel import in_background
 from requorum.hosts.system import files
 from requorum.procedures.model import Plan, PlanMember, work_dir_of
@@ -69,6 +68,7 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
         )
     return (
         *([comment(mirrors.builder_note(plan))] if mirrors.builds_locally(plan) else []),
+        *([comment(f"in a manual recovery, unpack {source.db} first")] if mirrors.source_is_packed(plan) else []),
         line(*restore),
         *map(comment, notes),
         line("etcd", "--data-dir", f"{work}/bench/data", "...", note=f"revision must be {source.revision}"),
@@ -85,7 +85,7 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
     work = context.work_dir(member)
     if source.member:
         require_fenced(context, context.plan.member(source.member))
-    connection = context.connections[source.host] if source.host else LocalConnection()
+    connection = mirrors.source_reader(context)
     on_other_host = connection.name != host.name and not (connection.local and host.local)
     size = connection.call(files.read_size, source.db) if source.db else 0
     needed = min_free_space(size, builds=True) + on_other_host * size
