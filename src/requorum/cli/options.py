@@ -134,6 +134,7 @@ def selection_args(where: HostSelection, powered_off: Sequence[str] = ()) -> lis
         *(("--powered-off", name) for name in powered_off),
     )
     args += auth_options.credential_args(where.etcd_auth)
+    args += _nonempty_args(*(("--identity", str(path)) for path in where.identities))
     return [*args, "-K"] if where.password is _prompt_sudo_password else args
 
 
@@ -154,17 +155,19 @@ def _nonempty_args(*pairs: tuple[str, str]) -> list[str]:
 
 
 def cluster_selection(func: F) -> F:
-    """Add the host, cluster and etcd credential options. The command receives a HostSelection as ``where``."""
+    """Add the host, cluster and credential options. The command receives a HostSelection as ``where``."""
 
     @functools.wraps(func)
-    def wrapped(*args: Any, where: HostSelection, cluster: str, **kwargs: Any) -> Any:
+    def wrapped(*args: Any, where: HostSelection, cluster: str, identities: tuple[Path, ...], **kwargs: Any) -> Any:
         from requorum.cli.terminal import host_options
+        from requorum.survey.unpacking import scope
 
-        where = replace(where, cluster=cluster, etcd_auth=auth_options.pop_credentials(kwargs))
+        where = replace(where, cluster=cluster, etcd_auth=auth_options.pop_credentials(kwargs), identities=identities)
         host_options.remember(selection_args(where))
-        return func(*args, where=where, **kwargs)
+        with scope.keeping_backups(identities):
+            return func(*args, where=where, **kwargs)
 
-    command: Any = wrapped
+    command: Any = identities(wrapped)
     for option in reversed(auth_options.OPTIONS):
         command = option(command)
     command = click.option(
@@ -290,6 +293,19 @@ def snapshots(func: F) -> F:
         multiple=True,
         help="A backup to consider as a recovery source: a file, a directory or a quoted glob on this machine, or "
         "HOST:/PATH for a host in the inventory. Can be repeated.",
+    )(func)
+
+
+def identities(func: F) -> F:
+    """Add ``--identity`` to a command."""
+    return click.option(
+        "--identity",
+        "identities",
+        type=click.Path(path_type=Path, readable=False),
+        metavar="FILE",
+        multiple=True,
+        envvar="REQUORUM_IDENTITY",
+        help="The private key that decrypts age-encrypted backups. It never leaves this machine. Can be repeated.",
     )(func)
 
 

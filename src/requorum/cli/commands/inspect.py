@@ -16,12 +16,13 @@ from requorum.cli import options
     help="Read the files in full: compute the hash, count the keys, and check for gaps, invalid records and bad "
     "checksums.",
 )
+@options.identities
 @options.output()
-def inspect(path: Path, verify: bool, output: str) -> int:
+def inspect(path: Path, verify: bool, identities: tuple[Path, ...], output: str) -> int:
     """Describe an etcd file or directory, and report any damage found.
 
-    PATH is a data dir, a db, a saved snapshot, a WAL file or directory, or a .snap file. The command changes nothing
-    and does not need a running etcd.
+    PATH is a data dir, a db, a saved snapshot, a WAL file or directory, or a .snap file. A snapshot or data dir can
+    be compressed, archived or encrypted with age. The command changes nothing and does not need a running etcd.
 
     Exits with 3 if it finds damage.
     """
@@ -29,7 +30,7 @@ def inspect(path: Path, verify: bool, output: str) -> int:
     from requorum.cli.render import inspect as render_inspect
     from requorum.operations import inspect as operation
 
-    report = operation.inspect(path, verify=verify)
+    report = operation.inspect(path, verify=verify, identities=identities)
     if options.is_machine_readable(output):
         render.print_data(report, output)
     else:

@@ -49,6 +49,7 @@ if TYPE_CHECKING:
 )
 @options.source
 @options.snapshots
+@options.identities
 @options.seen_revision
 @options.etcd_dir
 @click.option(
@@ -66,6 +67,7 @@ def rebuild(
     wal_dirs: tuple[Path, ...],
     source: str,
     snapshots: tuple[str, ...],
+    identities: tuple[Path, ...],
     seen_revision: int,
     etcd_dir: Path | None,
     how: str,
@@ -94,6 +96,7 @@ def rebuild(
         seen_revision=seen_revision,
         distribution=distribution or "",
         distribution_dir=distribution_dir,
+        identities=identities,
     )
     if how != "table":
         render.print_data(rebuilt.report, how)

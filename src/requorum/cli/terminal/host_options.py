@@ -48,6 +48,6 @@ def _missing_args(words: Sequence[str]) -> list[str]:
     for option in rest:
         given = [option] if option in ("-K", auth_options.PROMPT_FLAG) else [option, next(rest)]
         needed = needs_credentials if option in auth_options.NAMES else needs_hosts
-        if needed and option not in words and given != ["--cluster", "all"]:
+        if (needed or option == "--identity") and option not in words and given != ["--cluster", "all"]:
             missing += given
     return missing

@@ -11,6 +11,7 @@ from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.wal import waldir
 from requorum.evidence.model import WalSlice
 from requorum.hosts import transfer
+from requorum.hosts.connection import LocalConnection
 from requorum.hosts.parallel import in_background
 from requorum.hosts.system import files
 from requorum.procedures.model import Plan, PlanMember, work_dir_of
