@@ -28,6 +28,7 @@ from lab import (
     memory_benchmark,
     nodes_benchmark,
     power_benchmark,
+    unpack_benchmark,
 )
 from lab import load as loads
 from lab.kubespray import MAIN
@@ -90,6 +91,7 @@ def bench(context: click.Context, output: str, against: Path | None) -> None:
 
 bench.add_command(backups_benchmark.command)
 bench.add_command(inventory_benchmark.command)
+bench.add_command(unpack_benchmark.command)
 
 
 @bench.command("memory")
