@@ -103,8 +103,8 @@ The survey, plan, check, status, runs and inspect commands never change a host.
      then builds the new data next to the old, and tests it in a temporary etcd.
   2. Before it moves any data. You confirm by typing the cluster name.
 
-The recover command never stops a cluster that is serving. The fence, rollback
-and shutdown commands can, but they ask first.
+The recover command never stops a cluster that is serving. The fence, restore,
+rollback and shutdown commands can, but they ask first.
 
 Old data is set aside in DATA-DIR.requorum. Only `requorum cleanup` deletes it.
 

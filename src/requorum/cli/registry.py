@@ -21,6 +21,7 @@ COMMANDS = {
     "Act (CHANGES the hosts)": {
         "on-call": ("on_call", "Walk through a recovery, one question at a time."),
         "recover": ("recover", "Recover the cluster. Asks before it stops or moves anything."),
+        "restore": ("restore", "Go back to a snapshot, and discard every later write."),
         "resume": ("recover", "Continue an interrupted run."),
         "hooks": ("hooks", "Run the after-recovery hooks that failed or never ran."),
         "member replace": ("member", "Replace a broken member while the others still have quorum."),
@@ -55,7 +56,6 @@ _BY_NAME = {
 }
 _SYNONYMS = {
     "doctor": "check --ready",
-    "restore": "recover",
     "replace": "member replace",
     "stop": "shutdown",
     "defrag": "maintain",

@@ -17,7 +17,7 @@ from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
-from requorum.procedures import names, recover
+from requorum.procedures import gates, names, recover, unused_snapshots
 from requorum.procedures.model import Plan
 from requorum.proof import access
 from requorum.reports.plan import PlanReport
@@ -52,11 +52,36 @@ def plan_recovery(
     Raises Refused if a recovery is unnecessary or unsafe, NoSource if no data is usable, Unreachable if no host
     responds, and UsageError for an unknown name.
     """
+    judged, excluded = survey_for_plan(world, snapshots, powered_off, without, seen_revision, source)
+    survey, verdict = judged.survey, judged.verdict
+    try:
+        planned = plan_from_verdict(world, judged, powered_off=powered_off, without=excluded, source=source)
+    except Refused:
+        if not source or gates.members_with_leader(survey):
+            for note in unused_snapshots.notes(
+                snapshots, survey, verdict, unused_snapshots.recommended_source(verdict)
+            ):
+                world.where.tell(note)
+        raise
+    return replace(
+        planned,
+        plan=access.check_for_recovery(planned.plan, survey, world.connections),
+        notes=unused_snapshots.notes(snapshots, survey, verdict, planned.plan.source),
+    )
+
+
+def survey_for_plan(
+    world: ClusterAccess,
+    snapshots: Sequence[str],
+    powered_off: Sequence[str],
+    without: Sequence[str],
+    seen_revision: int,
+    source: str = "",
+) -> tuple[SurveyAndVerdict, tuple[str, ...]]:
+    """Survey the cluster in full. Return the survey with its verdict, and the members that ``without`` names."""
     survey = surveys.survey_hosts(world, snapshots, powered_off, in_full=True, source=source)
     excluded = _resolve_members(survey, without)
-    assessment = surveys.assess(resurvey.mark_read_only(survey, excluded), seen_revision)
-    planned = plan_from_verdict(world, assessment, powered_off=powered_off, without=excluded, source=source)
-    return replace(planned, plan=access.check_for_recovery(planned.plan, planned.survey, world.connections))
+    return surveys.assess(resurvey.mark_read_only(survey, excluded), seen_revision), excluded
 
 
 def plan_from_verdict(
@@ -82,6 +107,11 @@ def plan_from_verdict(
         without=without,
         source_id=surveys.resolve_source(judged.survey, source),
     )
+    return complete(world, judged, plan)
+
+
+def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> PlanReport:
+    """Add the hooks and the manual commands to a new plan. Raises RequorumError if a disk lacks the space for it."""
     plan = origin.with_hooks(plan, world.inventory)
     space.require_space(plan, judged.survey)
     return PlanReport(survey=judged.survey, verdict=judged.verdict, plan=runbook.with_commands(plan))

@@ -13,11 +13,12 @@ from requorum.errors import Refused, RequorumError, StoppedMidway, Unreachable, 
 from requorum.etcd.binaries import Binaries
 from requorum.hosts.connection import Connections
 from requorum.hosts.system import files
-from requorum.operations import after_recovery, hosts, run_hosts
+from requorum.operations import after_recovery, hosts, restore_run, run_hosts
 from requorum.operations import plan as plans
 from requorum.operations.blockers import Blockers
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
+from requorum.procedures import unused_snapshots
 from requorum.procedures.model import Plan
 from requorum.procedures.names import from_plan
 from requorum.procedures.regressions import find_regressions
@@ -63,6 +64,10 @@ def recover(
         world, snapshots=snapshots, source=source, powered_off=powered_off, without=without, seen_revision=seen_revision
     )
     (report,) = after_recovery.run_and_report_all([start_run(planned, world, operator)], world.where, operator, [world])
+    if snapshots and planned.plan.source and report.source != planned.plan.source.id:  # changed after fencing
+        used = journals.load(report.run).plan.source
+        for note in unused_snapshots.notes(snapshots, planned.survey, planned.verdict, used):
+            world.where.tell(note)
     return report
 
 
@@ -75,6 +80,8 @@ def start_run(planned: PlanReport, world: ClusterAccess, operator: Operator, *, 
     if not take_over:
         _require_no_unfinished_run(planned, world)
     operator.show(planned)
+    for note in planned.notes:
+        world.where.tell(note)
     operator.gate_name(planned.plan.cluster)
     confirm_outage(planned.plan, world.connections, world.programs, operator)
     return _require_report(
@@ -110,7 +117,10 @@ def confirm_outage(plan: Plan, connections: Connections, programs: Binaries | No
     """
     if not operator.yes and plan.kind != "replace member":
         precheck.check(plan, connections, programs)
-    operator.gate_outage(plan)
+    if plan.restore:
+        restore_run.confirm(plan, operator)
+    else:
+        operator.gate_outage(plan)
 
 
 def create_run(planned: PlanReport, connections: Connections) -> Journal:
@@ -127,6 +137,8 @@ def recover_saved(plan: Plan, at: HostSelection, operator: Operator) -> Recovery
     Raises Refused if the plan no longer matches the disks or is not confirmed, Locked if another run holds a lock, and
     StoppedMidway if a step fails after a change.
     """
+    if plan.restore:
+        raise UsageError("the plan of a restore cannot be run from a file", hint=f"run `{plan.start_over}`")
     operator.gate_presence()
     operator.gate_name(plan.cluster)
     binaries = hosts.binaries_for_plan(plan, at)
@@ -160,6 +172,7 @@ def resume(
         context = run_hosts.make_context(journal, at)
         member_api.require_root(context)
         access.warn_if_missing(journal.plan, context.connections, at.tell)
+        restore_run.reconfirm(context, operator)
         report = _require_report(execute_run(journal, binaries, operator, take_over=take_over, leaving=leaving))
     return after_recovery.run_and_report(report, at, operator)
 
@@ -410,6 +423,7 @@ def _report(journal: Journal, verification: Proof) -> Recovery:
         unproven=plan.unproven,
         weaker=journal.decision.weaker if journal.decision else (),
         proof=verification,
+        restore=restore_run.result(journal),
         snapshot=Snapshot(host=saved.host, path=saved.path, size=saved.size) if saved and not saved.failed else None,
         warnings=(),
         left_fenced=tuple(

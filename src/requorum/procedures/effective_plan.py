@@ -8,7 +8,7 @@ resumed run uses them too.
 from dataclasses import dataclass, replace
 
 from requorum.procedures import outlines
-from requorum.procedures.model import MemberRole, Phase, Plan, PlanKind
+from requorum.procedures.model import MemberRole, Phase, Plan, PlanKind, Restore
 from requorum.reasons import Reason, merged, reasons_of, with_warnings
 from requorum.verdict.model import Finding, RolledBackWrites, Source
 from requorum.warning_codes import WarningCode
@@ -61,6 +61,7 @@ class Decision:
     rolled_back_writes: tuple[RolledBackWrites, ...] = ()
     spares: tuple[str, ...] = ()
     highest: tuple[str, ...] = ()
+    restore: Restore | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,6 +110,7 @@ def make_decision(
         dangers=current.dangers or (),
         danger_findings=current.danger_findings,
         named=current.named,
+        restore=current.restore,
         weaker=weaker,
         witnesses=witnesses,
     )
@@ -154,6 +156,7 @@ def apply_decision(approved: Plan, decided: Decision) -> Plan:
         dangers=decided.dangers,
         danger_findings=decided.danger_findings,
         named=decided.named,
+        restore=decided.restore,
     )
     plan = with_warnings(plan, reasons_of(decided))
     return replace(plan, phases=_updated_phases(approved, plan))

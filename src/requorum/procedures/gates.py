@@ -4,12 +4,12 @@ from collections.abc import Sequence
 
 from requorum.errors import NoSource, Refused, Unreachable, UsageError
 from requorum.evidence.codes import NO_DATA_CODES
-from requorum.evidence.model import MemberEvidence, Survey, Unknown
+from requorum.evidence.model import DbEvidence, MemberEvidence, Survey, Unknown
 from requorum.procedures import names
 from requorum.reasons import Reason
 from requorum.shellwords import operand, quote
 from requorum.verdict import model
-from requorum.verdict.checks import clocks, leftovers, packing, settings
+from requorum.verdict.checks import clocks, leftovers, packing, refusals, settings
 from requorum.verdict.checks.members import certificate_findings, is_inaccessible
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.cluster.wal_checks import majority
@@ -33,9 +33,13 @@ def check_all(
       or etcd v2 keys would be lost. All other checks still apply.
     - ``without``: members that the run must not touch.
     """
-    if verdict.refusal:
+    snapshot = next((bare_snapshot(survey, source) for source in verdict.sources if source.id == source_id), None)
+    refusal = refusals.for_snapshot(survey, snapshot, without) if snapshot else None
+    if refusal:
+        raise Refused(refusal.text, code=refusal.code, hint=refusal.hint)
+    if verdict.refusal and not (snapshot and verdict.refusal_code == "version-mismatch"):
         raise Refused(verdict.refusal, code=verdict.refusal_code, hint=verdict.refusal_hint)
-    if source_id and verdict.rebuild_refusal:
+    if source_id and verdict.rebuild_refusal and not snapshot:
         raise Refused(verdict.rebuild_refusal, code=verdict.rebuild_refusal_code, hint=verdict.rebuild_hint)
     _refuse_live_cluster(survey, verdict)
     require_backups_opened(survey, verdict)
@@ -48,6 +52,27 @@ def check_all(
     reason, hint = leftovers.v2_refusal(survey)
     if reason and verdict.kind == model.REBUILD and not source_id:
         raise Refused(reason, code="v2-keys", hint=hint)
+    _check_hosts(survey, verdict, powered_off, without)
+
+
+def check_restore(
+    survey: Survey, verdict: Verdict, snapshot: DbEvidence, powered_off: Sequence[str], without: Sequence[str]
+) -> None:
+    """Run the safety checks for a restore, which accepts any verdict. Raises Refused at the first one that fails."""
+    if refusal := refusals.for_snapshot(survey, snapshot, without):
+        raise Refused(refusal.text, code=refusal.code, changed="nothing was changed", hint=refusal.hint)
+    if verdict.refusal and verdict.refusal_code != "version-mismatch":
+        raise Refused(verdict.refusal, code=verdict.refusal_code, hint=verdict.refusal_hint)
+    _check_hosts(survey, verdict, powered_off, without)
+
+
+def bare_snapshot(survey: Survey, source: Source) -> DbEvidence | None:
+    """Return the db of ``source`` if it is a snapshot that takes nothing from the members' disks, or else None."""
+    snapshots = survey.snapshots if source.kind == model.SNAPSHOT else ()
+    return next((file.readable_db for file in snapshots if (file.host, file.path) == (source.host, source.db)), None)
+
+
+def _check_hosts(survey: Survey, verdict: Verdict, powered_off: Sequence[str], without: Sequence[str]) -> None:
     if not survey.members:
         raise UsageError("cannot recover a cluster with no members", hint="list the members in the inventory")
     _check_exclusions(survey, without)

@@ -7,10 +7,12 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Literal
 
+from requorum import shellwords
+from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import HERE, Address, Binaries, ControlPod, Deployment, DiskLayout, MemberConfig, Service
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.reasons import Reason
-from requorum.verdict.model import Finding, RolledBackWrites, Source
+from requorum.verdict.model import Finding, Loss, RolledBackWrites, Source
 
 StepKind = Literal[
     "lock",
@@ -192,6 +194,25 @@ class PlanHook:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Restore:
+    """The plan fields that only ``requorum restore`` uses.
+
+    - ``snapshot``: the snapshot's location, as an absolute path or ``HOST:PATH``.
+    - ``hash``: the hash of its contents, or empty if it has not been read in full yet.
+    - ``discarded``: the cluster's writes that the snapshot lacks.
+    - ``counted_to``: the revision up to which a serving cluster's writes were counted, or 0 once it is stopped.
+    - ``serving``: the members that had a leader when the operator was asked.
+    """
+
+    snapshot: str
+    hash: str
+    lineage: Lineage
+    discarded: Loss
+    counted_to: int = 0
+    serving: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
     """The members, hosts, steps and parameters of a run."""
 
@@ -240,6 +261,17 @@ class Plan:
     highest: tuple[str, ...] = ()  # the members with the most up-to-date WAL; `first` must include one of them
     auth_enabled: bool = False
     """Whether the resulting cluster has authentication enabled. A plan never contains credentials."""
+    restore: Restore | None = None  # set if this rebuild goes back to a snapshot on purpose
+
+    @property
+    def stops_live_cluster(self) -> bool:
+        """Whether the plan is a restore of a cluster that was serving."""
+        return self.restore is not None and bool(self.restore.serving)
+
+    @property
+    def start_over(self) -> str:
+        """The command that plans this recovery or restore again."""
+        return shellwords.requorum(*(("restore", self.restore.snapshot) if self.restore else ("recover",)))
 
     @property
     def switches(self) -> bool:

@@ -27,19 +27,20 @@ def announcement(plan: Plan) -> str:
             if matching := [program for program, may_run in services.items() if may_run == running]:
                 hosts.setdefault(", ".join(matching), []).append(name)
     lines = []
+    verb, noun = ("restore", "restore") if plan.restore else ("recover", "recovery")
     if to_stop:
         lines += [
-            f"To recover {plan.cluster}, requorum will stop these services and keep them from restarting:",
+            f"To {verb} {plan.cluster}, requorum will stop these services and keep them from restarting:",
             *_format_by_host(to_stop),
         ]
     if to_fence:
-        intro = "" if to_stop else f"Nothing needs to be stopped to recover {plan.cluster}. "
+        intro = "" if to_stop else f"Nothing needs to be stopped to {verb} {plan.cluster}. "
         lines += [f"{intro}These services are already down and will be kept from starting:", *_format_by_host(to_fence)]
     return "\n".join(
         [
             *lines,
-            f"The recovery takes about {format_duration(estimate_seconds(plan.members))}, plus the time you spend at prompts.",
-            "You will be asked to confirm again before any data is moved.",
+            f"The {noun} takes about {format_duration(estimate_seconds(plan.members))}, plus the time you spend at prompts.",
+            *([] if plan.restore else ["You will be asked to confirm again before any data is moved."]),
         ]
     )
 

@@ -57,14 +57,12 @@ def make_plan(
         gates.check_all(survey, replace(verdict, kind=model.REBUILD), powered_off, without=without)
         source_id, named = gates.choose_source(survey, verdict, "", powered_off).id, False
     gates.check_all(survey, verdict, powered_off, source_id, without)
-    only_read = tuple(
-        planned_member(member, "leave fenced", _exclusion_reason(member), survey, tools, run)
-        for member in survey.members
-        if member.name in without
-    )
-    unsurveyed = _unsurveyed_labels(survey, verdict)
-    survey = replace(survey, members=tuple(member for member in survey.members if member.name not in without))
-    plan = _start_or_rebuild_plan(survey, verdict, run, tools, powered_off, source_id, named, unsurveyed)
+    as_is = verdict.kind == model.START_AS_IS and not source_id
+    source = None if as_is else gates.choose_source(survey, verdict, source_id, powered_off)
+    plan = plan_from_source(survey, verdict, source, run=run, tools=tools, powered_off=powered_off, without=without)
+    if source and (bool(source_id) if named is None else named):
+        warnings = (*gates.source_choice_warnings(verdict, source), *reasons_of(plan))
+        plan = with_warnings(replace(plan, named=True), warnings)
     if holding_run_id:
         text = (
             f"run {holding_run_id} is only partly rolled back, so the members will be rebuilt with a new "
@@ -73,6 +71,32 @@ def make_plan(
         )
         plan = replace(plan, summary=f"rebuild from {source_id}")
         plan = add_warnings(plan, Reason(code="rebuilt-after-rollback", text=text))
+    return plan
+
+
+def plan_from_source(
+    survey: Survey,
+    verdict: Verdict,
+    source: Source | None,
+    *,
+    run: str,
+    tools: str,
+    powered_off: Sequence[str],
+    without: Sequence[str],
+) -> Plan:
+    """Plan a rebuild from ``source``, or a start as is if it is None. The caller must have run the safety checks."""
+    only_read = tuple(
+        planned_member(member, "leave fenced", _exclusion_reason(member), survey, tools, run)
+        for member in survey.members
+        if member.name in without
+    )
+    unsurveyed = _unsurveyed_labels(survey, verdict)
+    survey = replace(survey, members=tuple(member for member in survey.members if member.name not in without))
+    if source is None:
+        plan = _start_plan(survey, verdict, run, tools, tuple(powered_off), unsurveyed)
+    else:
+        gates.require_separate_data_dirs(survey)
+        plan = _rebuild_plan(survey, verdict, source, run, tools, tuple(powered_off), unsurveyed)
     exclusions = tuple(
         Reason(
             code="member-excluded",
@@ -111,26 +135,6 @@ def _hosts_without_python(survey: Survey, members: Sequence[PlanMember]) -> tupl
 
 def _exclusion_reason(member: MemberEvidence) -> str:
     return member.layout.obstacle if member.layout else ""
-
-
-def _start_or_rebuild_plan(
-    survey: Survey,
-    verdict: Verdict,
-    run: str,
-    tools: str,
-    powered_off: Sequence[str],
-    source_id: str,
-    named: bool | None,
-    unsurveyed: Mapping[str, str],
-) -> Plan:
-    if verdict.kind == model.START_AS_IS and not source_id:
-        return _start_plan(survey, verdict, run, tools, tuple(powered_off), unsurveyed)
-    source = gates.choose_source(survey, verdict, source_id, powered_off)
-    gates.require_separate_data_dirs(survey)
-    plan = _rebuild_plan(survey, verdict, source, run, tools, tuple(powered_off), unsurveyed)
-    if not (bool(source_id) if named is None else named):
-        return plan
-    return with_warnings(replace(plan, named=True), (*gates.source_choice_warnings(verdict, source), *reasons_of(plan)))
 
 
 def _start_plan(
@@ -189,10 +193,10 @@ def _start_plan(
     return with_phases(add_warnings(plan, *warnings), START)
 
 
-def _upgrade_warnings(survey: Survey, members: Sequence[MemberEvidence]) -> tuple[Reason, ...]:
+def _upgrade_warnings(survey: Survey, members: Sequence[MemberEvidence], data_version: str = "") -> tuple[Reason, ...]:
     return tuple(
         Reason(code="minor-upgrade", subject=finding.subject, text=f"{finding.subject}: {finding.text}")
-        for finding in versions.upgrade_findings(survey, members)
+        for finding in versions.upgrade_findings(survey, members, data_version)
     )
 
 
@@ -280,7 +284,11 @@ def _rebuild_plan(
     if source.revision < survey.seen_revision:
         warnings.append(seen_revision_warning(survey.seen_revision, source.revision))
     builder = _choose_builder(survey, members, source)
-    warnings += _upgrade_warnings(survey, survey.members)
+    snapshot = gates.bare_snapshot(survey, source)
+    warnings += _upgrade_warnings(survey, survey.members, versions.snapshot_minor(snapshot) if snapshot else "")
+    if snapshot and (newer := versions.newer_data_minor(survey)):
+        text = f"the data that is set aside was written by etcd {newer}; install etcd {newer} again before a rollback"
+        warnings.append(Reason(code="minor-downgrade", text=text))
     if bump and not (survey.etcdutl_can_bump and builder.tools.can_bump):
         bump = 0
         warnings.append(

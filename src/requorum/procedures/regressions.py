@@ -5,6 +5,7 @@ If there are any, an interactive run asks for confirmation again, and an unatten
 
 from collections import Counter
 
+from requorum.evidence.lineage import Lineage
 from requorum.grammar import format_count
 from requorum.procedures.model import Plan
 from requorum.reasons import reasons_of
@@ -20,6 +21,14 @@ _COMPARED_ELSEWHERE: tuple[WarningCode, ...] = ("loss-unproven", "member-stays-f
 
 def find_regressions(approved: Plan, current: Plan) -> tuple[str, ...]:
     """Return one sentence for each way in which the ``current`` plan is worse than the ``approved`` plan."""
+    if approved.restore and current.restore:
+        # The state of the disks that a restore replaces matters only for the number of discarded writes.
+        return (
+            *_compare_source(approved, current),
+            *_compare_loss(approved, current),
+            *_compare_lineage(approved.restore.lineage, current.restore.lineage),
+            *_compare_members(approved, current),
+        )
     return (
         *_compare_kind(approved, current),
         *_compare_source(approved, current),
@@ -31,6 +40,12 @@ def find_regressions(approved: Plan, current: Plan) -> tuple[str, ...]:
         *_new_warnings(approved, current),
         *_new_dangers(approved, current),
     )
+
+
+def _compare_lineage(approved: Lineage, current: Lineage) -> tuple[str, ...]:
+    if not current.diverged or current.shared >= approved.shared:
+        return ()
+    return (f"the snapshot differs from the cluster's data after revision {current.shared}, so more is discarded",)
 
 
 def _compare_kind(approved: Plan, current: Plan) -> tuple[str, ...]:

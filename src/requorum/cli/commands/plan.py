@@ -73,3 +73,5 @@ def plan(
                 snapshots=snapshots, source=source, without=without, seen_revision=seen_revision
             )
         console.print_lines("", f"run `{next_command.format_command('recover', *args)}` to perform this recovery")
+    for note in planned.notes:
+        where.tell(note)

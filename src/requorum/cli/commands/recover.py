@@ -58,7 +58,8 @@ def recover(
     cleanup`.
 
     The command exits with 4 if any member responds and has a leader. To recover such a cluster anyway, stop it first
-    with `requorum fence`. Run `requorum plan` to preview every step.
+    with `requorum fence`. Run `requorum plan` to preview every step. To go back to a backup on purpose, use
+    `requorum restore FILE`.
     """
     from requorum.operations import hosts
 

@@ -1,4 +1,6 @@
-"""Print the plan and the outcome of a recovery or member replacement."""
+"""Print the plan and the outcome of a recovery, restore or member replacement."""
+
+from dataclasses import replace
 
 from requorum import errors
 from requorum.abridge import grouped_warnings
@@ -7,6 +9,8 @@ from requorum.cli.render import common as render
 from requorum.cli.render import power as render_power
 from requorum.cli.render.verdict import print_outcome, print_verdict
 from requorum.cli.terminal import console
+from requorum.procedures import discarded, restore
+from requorum.procedures.model import Plan
 from requorum.procedures.recover import QUOTA_NOTE
 from requorum.reasons import reasons_of
 from requorum.reports.plan import PlanReport
@@ -22,10 +26,13 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
     if proposal.plan.switches:
         render_power.print_plan(proposal.plan, commands=commands)
         return
+    if proposal.plan.restore:
+        _print_restore_plan(proposal, wide=wide, explain=explain, commands=commands)
+        return
     chosen_source = proposal.plan.source if proposal.plan.named else None
     print_verdict(
         proposal.survey,
-        proposal.verdict,
+        replace(proposal.verdict, refusal="") if chosen_source else proposal.verdict,  # the choice has overcome it
         wide=wide,
         explain=explain or wide or commands,
         excluded_rules=not commands,
@@ -56,15 +63,36 @@ def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = Fals
             screen.print(f"{number:2}. {phase.title}" + (f" ({targets})" if targets else ""))
         for line in runbook.hook_lines(plan):
             console.print_lines(line)
-    if plan.full:
-        screen.print(f"note: {QUOTA_NOTE}")
-    if copies := mirrors.note(plan):
-        screen.print(f"note: {copies}", soft_wrap=True)
+    _print_notes(plan)
     for warning in grouped_warnings(reasons_of(plan)):
         screen.print(f"warning: {warning}")
     if commands and plan.kind != "replace member":  # the runbook has pushed the verdict off the screen
         screen.print()
         print_outcome(screen, proposal.verdict, summarize(proposal.survey, proposal.verdict, chosen_source))
+
+
+def _print_restore_plan(proposal: PlanReport, *, wide: bool, explain: bool, commands: bool) -> None:
+    """Print the plan of a restore. The verdict describes a recovery instead, so it is shown only on request."""
+    screen, plan = console.console(), proposal.plan
+    if wide or explain:
+        screen.print("the cluster's state, and what a recovery would do instead of this restore:")
+        print_verdict(proposal.survey, proposal.verdict, wide=wide)
+        screen.print()
+    screen.print(f"{'plan' if commands else 'run'} {plan.run} for {plan.cluster} (etcd {plan.etcd_version})")
+    for line in runbook.as_text(plan).split("\n") if commands else runbook.hook_lines(plan):
+        console.print_lines(line)
+    _print_notes(plan)
+    if commands:  # otherwise the prompt shows the rest
+        for warning in grouped_warnings(reasons_of(plan)):
+            screen.print(f"warning: {warning}")
+        screen.print("", *restore.statement(plan).split("\n"), "This was a dry run; nothing was changed.", sep="\n")
+
+
+def _print_notes(plan: Plan) -> None:
+    if plan.full:
+        console.console().print(f"note: {QUOTA_NOTE}")
+    if copies := mirrors.note(plan):
+        console.print_lines(f"note: {copies}")
 
 
 def report_recovery(report: Recovery, output: str) -> int:
@@ -90,6 +118,15 @@ def _print_recovery(report: Recovery, *, wide: bool) -> None:
             f"a snapshot {description} is on {snapshot.host}: {snapshot.path} ({render.format_size(snapshot.size)})",
             soft_wrap=True,
         )
+    if restored := report.restore:
+        console.print_lines(f"restored {restored.snapshot}, and discarded {discarded.describe(restored.discarded)}")
+        if not restored.set_aside:
+            console.print_lines(
+                f"run {report.run} is done; the members had no data to set aside",
+                f"  run `requorum cleanup {report.run}` to delete the run's files",
+            )
+            return
+        console.print_lines("the data from before the restore is in:", *(f"  {path}" for path in restored.set_aside))
     retained = "snapshot" if report.removed else "old data"
     lines = [f"run {report.run} is done; the {retained} is still on disk:"]
     if not replaced:

@@ -117,7 +117,7 @@ def _should_run(step: Step, context: Context) -> bool:
     repeat = registry.type_of(step).repeat
     if host_of(context.plan, step) in context.journal.left_out:
         return False
-    if step.kind == "look again" and staging.outlives_builder(context.journal, context.journal.left_out):
+    if step.kind == "look again" and staging.source_is_final(context.journal):
         return False
     return (
         step.id not in context.journal.done
@@ -162,6 +162,9 @@ def _run_phase(context: Context, steps: list[Step], progress: Progress) -> list[
     step_type = registry.type_of(steps[0])
     spacing = start.STAGGER_SECONDS if step_type.staggered and configuration.needs_staggered_start(context.plan) else 0
 
+    # A leader that is stopped together with its followers wastes time on transferring its leadership to them.
+    sequential = step_type.sequential or (step_type.kind == "fence" and context.plan.stops_live_cluster)
+
     def run_spaced(position: int) -> None:
         if not aborted.wait(position * spacing):
             run(steps[position])
@@ -170,7 +173,7 @@ def _run_phase(context: Context, steps: list[Step], progress: Progress) -> list[
         if step_type.interactive:  # Ctrl-C reaches a prompt only on the main thread
             for step in steps:
                 run(step)
-        elif step_type.sequential:
+        elif sequential:
             for step in steps:
                 parallel_map(run, [step], abandon=True)  # in a thread, so that Ctrl-C cannot tear a journal write
                 if failures:

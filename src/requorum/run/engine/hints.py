@@ -148,7 +148,7 @@ def hint_before_changes(plan: Plan, unavailable: Collection[str]) -> str:
     if skip_host.skip_blocker(plan, unavailable, moved=False, established=False):
         return ""
     return (
-        f"if you are sure that {', '.join(unavailable)} {verb} powered off, run `requorum recover{flags}` to continue with "
+        f"if you are sure that {', '.join(unavailable)} {verb} powered off, run `{plan.start_over}{flags}` to continue with "
         "the other hosts"
     )
 
@@ -184,7 +184,7 @@ def hint(journal: Journal, unavailable: Collection[str] = (), unwritable: Collec
         )
     if journal.state == journals.ROLLED_BACK:
         return (
-            f"run `requorum recover` to start a new recovery, or `requorum cleanup {run}` to delete this run's "
+            f"run `{journal.plan.start_over}` to start a new recovery, or `requorum cleanup {run}` to delete this run's "
             "set-aside data"
         )
     if any(step.kind == "promote" and step.id in journal.done for phase in journal.plan.phases for step in phase.steps):
@@ -212,7 +212,7 @@ def hint(journal: Journal, unavailable: Collection[str] = (), unwritable: Collec
             f" --{'without' if host in unwritable else 'powered-off'} {quote(host)}" for host in unavailable
         )
         return (
-            f"{resume_later}; otherwise, run {partial_rollback}, then run `requorum recover{flags}` to "
+            f"{resume_later}; otherwise, run {partial_rollback}, then run `{journal.plan.start_over}{flags}` to "
             "start over with the available hosts"
         )
     return f"{resume_later}; otherwise, run {partial_rollback}"

@@ -22,6 +22,19 @@ def outlives_builder(journal: Journal, hosts: Collection[str]) -> bool:
     return builds_on(journal, hosts) and distribute.STEP.result_in(journal) is not None
 
 
+def source_is_final(journal: Journal) -> bool:
+    """Return whether a resumed run keeps the snapshot that it built, without surveying the disks again.
+
+    A restore has no other source to choose, and its original file may be on the machine that started the run.
+    """
+    if builds_on(journal, journal.left_out):
+        return outlives_builder(journal, journal.left_out)
+    plan = journal.plan
+    if plan.restore is None or (journal.decision and journal.decision.weaker):  # --yes must not accept a weaker plan
+        return False
+    return build_snapshot.STEP.result_in(journal, plan.source_on) is not None
+
+
 def lacks_record(journal: Journal, hosts: Collection[str]) -> bool:
     """Return whether the journal lacks the details of a snapshot that one of ``hosts`` built and distributed.
 

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 from requorum.etcd.versions import minor_of
 from requorum.evidence.model import (
+    DbEvidence,
     MemberEvidence,
     Survey,
 )
@@ -26,9 +27,23 @@ def data_minor(members: Sequence[MemberEvidence]) -> str:
     The cluster version only increases. "3.0" is ignored: it is etcd's placeholder (``MinClusterVersion``) for the few
     seconds after the first start, until the members agree on a version.
     """
-    versions = [minor_of(member.readable_db.cluster_version) for member in members if member.readable_db]
+    return _highest_minor([member.readable_db.cluster_version for member in members if member.readable_db])
+
+
+def snapshot_minor(snapshot: DbEvidence) -> str:
+    """Return the version (major.minor) that wrote a snapshot, or an empty string if it is not recorded."""
+    return _highest_minor([snapshot.cluster_version, snapshot.storage_version])
+
+
+def newer_data_minor(survey: Survey) -> str:
+    """Return the version of the members' data if it is too new for a member's binaries, or else an empty string."""
+    minor = data_minor(survey.members)
+    return minor if any(_minors_ahead(minor, binary_version(member, survey)) < 0 for member in survey.members) else ""
+
+
+def _highest_minor(versions: Sequence[str]) -> str:
     return max(
-        (version for version in versions if version != "3.0" and _parse_minor(version)),
+        (version for version in map(minor_of, versions) if version != "3.0" and _parse_minor(version)),
         key=lambda version: _parse_minor(version) or (0, 0),
         default="",
     )
@@ -49,9 +64,12 @@ def _minors_ahead(data_version: str, version: str) -> int:
     return other_minor - minor if major == other_major else 100
 
 
-def upgrade_findings(survey: Survey, members: Sequence[MemberEvidence]) -> list[Finding]:
-    """Return a warning for each member whose next start would upgrade its data to the next minor version."""
-    data_version = data_minor(members)
+def upgrade_findings(survey: Survey, members: Sequence[MemberEvidence], data_version: str = "") -> list[Finding]:
+    """Return a warning for each member whose next start would upgrade its data to the next minor version.
+
+    ``data_version`` is the version of the data that the members will start with. It defaults to that of their dbs.
+    """
+    data_version = data_version or data_minor(members)
     findings = []
     for member in members:
         version = binary_version(member, survey)
@@ -92,6 +110,17 @@ def refusal(survey: Survey, members: Sequence[MemberEvidence], *, as_is: bool) -
         f"different minor version ({binary_versions}); recovery requires the minor version that wrote the data"
     )
     return text, _install_hint(data_version, incompatible)
+
+
+def snapshot_refusal(survey: Survey, members: Sequence[MemberEvidence], snapshot: DbEvidence) -> tuple[str, str]:
+    """Return an error message and a hint if a snapshot is too new for a member's binaries, or two empty strings."""
+    minor = snapshot_minor(snapshot)
+    older = [member for member in members if _minors_ahead(minor, binary_version(member, survey)) < 0]
+    if not older:
+        return "", ""
+    installed = ", ".join(f"{member.name} {binary_version(member, survey)}" for member in older)
+    text = f"{snapshot.path} was written by etcd {minor}, which is newer than the available binaries ({installed})"
+    return text, f"use a snapshot from before the upgrade, or {_install_hint(minor, older)}"
 
 
 def _install_hint(data_version: str, members: Sequence[MemberEvidence]) -> str:

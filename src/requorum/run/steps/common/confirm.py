@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from requorum.errors import StoppedMidway
 from requorum.evidence.revision_bumps import format_max_writes
+from requorum.procedures import restore
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import QUOTA_NOTE
 from requorum.run.steps.common import pin_images
@@ -31,7 +32,7 @@ def runbook_lines(plan: Plan, _: None) -> tuple[Line, ...]:
 def do(context: Context, _: None) -> Confirmed:
     """Ask for confirmation. If the operator declines, stop the run and leave the fences and staged data in place."""
     warnings = "".join(f"{warning.text}.\n" for warning in pin_images.warnings(context.journal))
-    if not context.ask(warnings + prompt_text(context)):
+    if (warnings or not _already_confirmed(context)) and not context.ask(warnings + prompt_text(context)):
         if context.plan.lost:
             state, undo = f"{context.plan.lost} is still a member", "cancel the removal"
         elif context.plan.adds_member:
@@ -46,6 +47,14 @@ def do(context: Context, _: None) -> Confirmed:
             f"`requorum rollback {context.plan.run}` to {undo}",
         )
     return Confirmed(confirmed=context.plan.cluster)
+
+
+def _already_confirmed(context: Context) -> bool:
+    """Return whether the operator has just confirmed this restore. Asking again would only prolong the outage."""
+    agreed, decision = context.journal.agreed.restore, context.journal.decision
+    if not (context.fresh and agreed and decision and decision.restore):
+        return False
+    return not decision.weaker and (decision.restore.discarded.known or not agreed.discarded.known)
 
 
 def prompt_text(context: Context) -> str:
@@ -70,6 +79,8 @@ def prompt_text(context: Context) -> str:
         + (f"{QUOTA_NOTE[0].upper()}{QUOTA_NOTE[1:]}.\n" if plan.full else "")
         + _local_copies_note(plan)
     )
+    if plan.restore:
+        return f"{preamble}All checks are complete.\n{restore.statement(plan)}"
     exception = rolled_back.format_caveat(plan.rolled_back_writes)
     if plan.kind == "start as is":
         loss = f"no write is lost{exception}"

@@ -51,6 +51,10 @@ def do(context: Context, member: PlanMember) -> Fenced:
 
 
 def undo(context: Context, member: PlanMember) -> None:
+    driver, host = kinds.driver_for(member.deployment), context.host(member)
+    if context.plan.stops_live_cluster and driver.fenced_by(host, member.deployment) == context.plan.run:
+        # An etcd that is still shutting down would be mistaken for one that needs no start.
+        driver.stop(host, member.deployment, member_directories(member))
     restore_config(context, member, context.plan.run)
 
 

@@ -10,10 +10,11 @@ from pathlib import Path
 
 from requorum.errors import Refused, RequorumError, Unreachable
 from requorum.etcd.binaries import Binaries
+from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import MemberEvidence, Survey
 from requorum.hosts.connection import Connections
 from requorum.inventory.inventory import Host, Inventory
-from requorum.procedures import effective_plan, names
+from requorum.procedures import effective_plan, names, restore
 from requorum.procedures.effective_plan import ResurveyResult
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import holding_run, make_plan
@@ -25,6 +26,7 @@ from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment, line, quote
 from requorum.survey import gather
+from requorum.survey.compare import shared_history
 from requorum.verdict import model
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Source, Verdict
@@ -57,16 +59,22 @@ def do(context: Context, _: None) -> ResurveyResult:
     )
     if flags := "".join(f" --powered-off {quote(host)}" for host in context.journal.left_out):
         hint = (
-            f"run `requorum rollback {agreed.run}` to lift the fences, then `requorum recover{flags}` to start "
+            f"run `requorum rollback {agreed.run}` to lift the fences, then `{agreed.start_over}{flags}` to start "
             "over without the skipped hosts"
+        )
+    elif agreed.restore:
+        hint = (
+            f"fix the problem and run `requorum resume {agreed.run}`, or run `requorum rollback {agreed.run}` to lift "
+            "the fences"
         )
     elif agreed.without_python:
         hint = mirrors.replan_hint(agreed, verdict)
     try:
-        current = replan(agreed, survey, verdict)
+        lineage = trace_snapshot(survey, verdict, agreed.restore.snapshot, readers) if agreed.restore else None
+        current = replan(agreed, survey, verdict, lineage)
     except RequorumError as err:
         raise Refused(
-            f"the disks no longer match the plan: {err.message}",
+            f"{'the restore cannot continue' if agreed.restore else 'the disks no longer match the plan'}: {err.message}",
             code="plan-outdated",
             changed=changed,
             hint=hint,
@@ -110,12 +118,20 @@ def require_reachable(survey: Survey) -> None:
         )
 
 
-def replan(agreed: Plan, survey: Survey, verdict: Verdict) -> Plan:
+def trace_snapshot(survey: Survey, verdict: Verdict, location: str, connections: Connections) -> Lineage:
+    """Compare the snapshot of a restore with the cluster's data. Raises RequorumError if it cannot be restored."""
+    snapshot = restore.usable_snapshot(survey, verdict, location)
+    return shared_history.trace(survey, snapshot, reference_members(verdict), connections)
+
+
+def replan(agreed: Plan, survey: Survey, verdict: Verdict, lineage: Lineage | None = None) -> Plan:
     """Return a new plan for the current state of the disks.
 
     The new plan keeps the approved recovery source if that source still exists and no alternative loses fewer writes. A
     source that the operator chose explicitly is kept even if a better one exists. Raises RequorumError if a safety
     check refuses the plan or no source is left.
+
+    A restore keeps its snapshot and its revision bump. ``lineage`` is the result of :func:`trace_snapshot`.
     """
     if verdict.cluster_id != agreed.cluster_id:
         raise Refused(
@@ -126,17 +142,32 @@ def replan(agreed: Plan, survey: Survey, verdict: Verdict) -> Plan:
     keep_source = source is not None and (agreed.named or not _has_better_option(verdict, source))
     excluded = [name for member in agreed.members if member.role == "left out" for name in (member.name, member.host)]
     excluded += names.voters_at(survey, [member for member in agreed.members if member.role == "left out"])
-    current = make_plan(
-        survey,
-        verdict,
-        run=agreed.run,
-        tools=agreed.tools,
-        powered_off=(*agreed.powered_off, *excluded),
-        without=[member.name for member in agreed.only_read],
-        source_id=source_id if keep_source else "",
-        named=agreed.named and keep_source,
-        holding_run_id=holding_run(member.deployment for member in agreed.members),
-    )
+    powered_off, without = (*agreed.powered_off, *excluded), [member.name for member in agreed.only_read]
+    if agreed.restore:
+        current = restore.make_plan(
+            survey,
+            verdict,
+            agreed.restore.snapshot,
+            lineage or Lineage(),
+            run=agreed.run,
+            tools=agreed.tools,
+            powered_off=powered_off,
+            without=without,
+            bump=agreed.bump,
+        )
+        current = restore.update(agreed, current, survey)
+    else:
+        current = make_plan(
+            survey,
+            verdict,
+            run=agreed.run,
+            tools=agreed.tools,
+            powered_off=powered_off,
+            without=without,
+            source_id=source_id if keep_source else "",
+            named=agreed.named and keep_source,
+            holding_run_id=holding_run(member.deployment for member in agreed.members),
+        )
     original_warnings = {
         reason.key: reason for reason in reasons_of(agreed) if reason.code in ("member-off", "member-dropped")
     }

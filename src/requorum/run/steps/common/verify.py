@@ -93,7 +93,8 @@ def do(context: Context, _: None) -> Proof:
     proof = add_warnings(proof, *url_warnings, *quota_warnings)
     plan = context.plan
     reached = proof.revision - plan.bump
-    if reached < plan.seen_revision and not any(reason.code == "seen-revision-lost" for reason in reasons_of(plan)):
+    announced = plan.restore or any(reason.code == "seen-revision-lost" for reason in reasons_of(plan))
+    if reached < plan.seen_revision and not announced:
         proof = add_warnings(proof, seen_revision_warning(plan.seen_revision, reached))
     return proof
 

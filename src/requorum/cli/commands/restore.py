@@ -1,0 +1,75 @@
+"""``requorum restore``: go back to a snapshot on purpose."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import click
+
+from requorum import errors
+from requorum.cli import confirm as cli_confirm
+from requorum.cli import options
+
+if TYPE_CHECKING:
+    from requorum.operations.hosts import HostSelection
+
+
+@click.command(context_settings={"allow_extra_args": True})  # to explain a pattern that the shell has expanded
+@click.argument("snapshot", type=click.Path(readable=False))
+@options.cluster_selection
+@options.powered_off
+@options.without()
+@options.seen_revision
+@click.option("--dry-run", is_flag=True, help="Print the plan, including all its commands, but do not change anything.")
+@options.explain
+@cli_confirm.options
+@options.output("name")
+def restore(
+    snapshot: str,
+    where: HostSelection,
+    powered_off: tuple[str, ...],
+    without: tuple[str, ...],
+    seen_revision: int,
+    dry_run: bool,
+    explain: bool,
+    yes: bool,
+    confirm: str,
+    output: str,
+) -> int:
+    """Take the cluster back to SNAPSHOT, and discard every later write.
+
+    SNAPSHOT is a file on this machine, or HOST:/PATH for a host in the inventory. The cluster may be serving or down.
+    To keep as many writes as possible instead, use `requorum recover`.
+
+    The command verifies the snapshot, states how many writes it will discard, and asks you to type the cluster name.
+    It then fences etcd, kubelet and the control plane, sets the current data aside, and restores the snapshot on every
+    member with a revision bump. Use `requorum rollback RUN` to put the data back.
+
+    To undo an upgrade, install the older etcd, and restore a snapshot from before the upgrade.
+    """
+    from requorum.cli.render import common as render
+    from requorum.cli.render import recovery as render_recovery
+    from requorum.operations import hosts
+    from requorum.operations import restore as operation
+
+    if extra := click.get_current_context().args:
+        raise errors.UsageError(
+            f"{len(extra) + 1} files were named, but a restore needs exactly one snapshot", hint="name one file"
+        )
+    if where.cluster == hosts.ALL:
+        raise errors.UsageError("--cluster all cannot be used, because a snapshot belongs to a single cluster")
+    with hosts.open_cluster(where, powered_off) as access:
+        if not dry_run:
+            operator = cli_confirm.make_operator(yes, confirm, output, explain=explain)
+            report = operation.restore(
+                access, snapshot, operator, powered_off=powered_off, without=without, seen_revision=seen_revision
+            )
+            return render_recovery.report_recovery(report, output)
+        planned = operation.plan_restore(
+            access, snapshot, powered_off=powered_off, without=without, seen_revision=seen_revision
+        )
+    if options.is_machine_readable(output):
+        render.print_data(planned.plan, output, [planned.plan.run])
+    else:
+        render_recovery.print_plan(planned, wide=output == "wide", explain=explain, commands=True)
+    return errors.DONE

@@ -1,0 +1,142 @@
+"""Take a cluster back to a snapshot on purpose, whether or not it is serving."""
+
+import glob
+from collections.abc import Sequence
+from dataclasses import replace
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+from requorum.abridge import abridged
+from requorum.errors import Refused, UsageError
+from requorum.evidence.model import Survey
+from requorum.hosts.connection import Connection, LocalConnection
+from requorum.hosts.location import Location, parse_location
+from requorum.hosts.system import files
+from requorum.operations import after_recovery, hosts, recover
+from requorum.operations import plan as plans
+from requorum.operations.hosts import ClusterAccess
+from requorum.operations.operator import Operator
+from requorum.procedures import restore as procedure
+from requorum.proof import access
+from requorum.reports.plan import PlanReport
+from requorum.reports.runs import Recovery
+from requorum.run.state import journal as journals
+from requorum.run.steps.common import resurvey
+from requorum.shellwords import quote
+
+_CHECKSUM_SUFFIXES = (".sha256", ".md5")
+
+
+def restore(
+    world: ClusterAccess,
+    snapshot: str,
+    operator: Operator,
+    *,
+    powered_off: Sequence[str] = (),
+    without: Sequence[str] = (),
+    seen_revision: int = 0,
+) -> Recovery:
+    """Replace the cluster's data with exactly that of ``snapshot``, and run the after-recovery hooks.
+
+    Nothing is stopped until the operator has confirmed. See :func:`plan_restore` for the arguments and the planning
+    errors. Raises Refused if the operator declines, and Locked if another run holds a lock. Raises StoppedMidway if a
+    step fails after a change; the run can then be resumed or rolled back.
+    """
+    planned = plan_restore(world, snapshot, powered_off=powered_off, without=without, seen_revision=seen_revision)
+    if operator.yes or not operator.attended:  # no prompt will say this
+        for line in procedure.statement(planned.plan).split("\n"):
+            world.where.tell(line)
+    try:
+        operator.gate_presence()
+    except Refused as err:
+        err.changed = procedure.UNCHANGED
+        err.hint = f"add `--yes --confirm {quote(planned.plan.cluster)}` to restore without a prompt"
+        raise
+    recovery = recover.start_run(planned, world, operator)
+    (report,) = after_recovery.run_and_report_all([recovery], world.where, operator, [world])
+    return report
+
+
+def plan_restore(
+    world: ClusterAccess,
+    snapshot: str,
+    *,
+    powered_off: Sequence[str] = (),
+    without: Sequence[str] = (),
+    seen_revision: int = 0,
+) -> PlanReport:
+    """Verify a snapshot, survey the cluster, and return the plan of a restore, without changing anything.
+
+    - ``snapshot``: a local path or ``HOST:PATH``
+    - ``powered_off``: hosts or members that are known to be powered off
+    - ``without``: stopped members to leave unchanged
+    - ``seen_revision``: a revision that the cluster is known to have served, or 0; the bump exceeds it
+
+    Raises UsageError if ``snapshot`` names several files, NoSource if it is damaged, and Refused if a safety check
+    fails.
+    """
+    location = _single_file(world, snapshot)
+    world = replace(world, inventory=replace(world.inventory, snapshots=()))
+    judged, excluded = plans.survey_for_plan(world, [location], powered_off, without, seen_revision)
+    survey, verdict = judged.survey, judged.verdict
+    off = plans.expand_powered_off(world, survey, powered_off)
+    plans.require_powered_off(world, survey, off)
+    plan = procedure.make_plan(
+        survey,
+        verdict,
+        location,
+        resurvey.trace_snapshot(survey, verdict, location, world.connections),
+        run=plans.new_run_id(),
+        tools=world.programs.folder if world.programs else "",
+        powered_off=off,
+        without=excluded,
+        earlier_revision=_earlier_revision(survey),
+    )
+    return plans.complete(world, judged, access.check_for_recovery(plan, survey, world.connections))
+
+
+def _single_file(world: ClusterAccess, text: str) -> str:
+    """Return the absolute location of the one file that ``text`` names. Raises UsageError if it names several."""
+    location = parse_location(text, world.connections.names())
+    if not location.path:
+        raise UsageError("the snapshot's path is empty", hint="name a file on this machine, or HOST:/PATH")
+    if location.is_absolute or not location.host:
+        host = world.connections[location.host] if location.host else LocalConnection()
+        paths = _expand(host, Path(location.path).absolute())
+        while len(paths) == 1 and (entries := _entries(host, paths[0])):
+            paths = entries
+        if len(paths) > 1:
+            raise UsageError(
+                f"{text} matches {len(paths)} paths ({abridged([path.name for path in paths])}), but a restore needs "
+                "exactly one snapshot",
+                changed=procedure.UNCHANGED,
+                hint=f"name one file; run `requorum survey --snapshot {quote(text)}` to compare them",
+            )
+        location = Location(location.host, str(paths[0])) if paths else location
+    return hosts.absolute_snapshots([str(location)], world.connections.names())[0]
+
+
+def _expand(host: Connection, pattern: Path) -> list[Path]:
+    """Return the existing paths that match a shell pattern."""
+    if host.call(files.check_exists, pattern):
+        return [pattern]
+    parents = _expand(host, pattern.parent) if glob.has_magic(str(pattern)) else []
+    return [path for parent in parents for path in _entries(host, parent) if fnmatchcase(path.name, pattern.name)]
+
+
+def _entries(host: Connection, directory: Path) -> list[Path]:
+    names = host.call(files.list_dir, directory)
+    return [directory / name for name in names if not name.startswith(".") and not name.endswith(_CHECKSUM_SUFFIXES)]
+
+
+def _earlier_revision(survey: Survey) -> int:
+    """Return the highest revision of this machine's runs on these members. Its records outlive cleanups and disks."""
+    urls = {url for member in survey.members if member.known_config for url in member.known_config.peer_urls}
+    return max(
+        (
+            journal.plan.least_revision + max(journal.discarded, 0)
+            for journal in journals.all_runs()[0]
+            if any(urls.intersection(member.config.peer_urls) for member in journal.plan.members)
+        ),
+        default=0,
+    )

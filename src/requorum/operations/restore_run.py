@@ -1,0 +1,59 @@
+"""Confirm a new or resumed restore, and report its result."""
+
+from requorum.abridge import grouped_warnings
+from requorum.errors import Refused
+from requorum.hosts.connection import LocalConnection
+from requorum.operations.operator import Operator
+from requorum.procedures import outage, restore
+from requorum.procedures.model import Plan, stored_trees
+from requorum.reasons import reasons_of
+from requorum.reports.runs import RestoreResult
+from requorum.run.engine import hints
+from requorum.run.history.data_extent import Location
+from requorum.run.state.journal import Journal
+from requorum.run.steps.common import fence, set_aside
+from requorum.run.support.context import Context
+from requorum.survey.snapshots import access
+
+
+def confirm(plan: Plan, operator: Operator) -> None:
+    """State what a restore stops and discards, and ask for the cluster's name. Raises Refused without it."""
+    warnings = [f"warning: {warning}" for warning in grouped_warnings(reasons_of(plan))]
+    operator.gate("\n".join([outage.announcement(plan), *warnings, "", restore.statement(plan)]), plan.cluster)
+
+
+def reconfirm(context: Context, operator: Operator) -> None:
+    """If a resumed restore has yet to stop a serving member, verify the snapshot and ask the operator again."""
+    plan, journal = context.plan, context.journal
+    fenced = all(fence.STEP.result_in(journal, member.name) for member in context.members)
+    if plan.restore is None or not plan.restore.serving or fenced:
+        return
+    source = context.source
+    host = context.connections[source.host] if source.host else LocalConnection()
+    db = access.read(host, source.db, source.host, in_full=True).sound_db
+    if db is None or db.status is None or db.status.hash != plan.restore.hash:
+        raise Refused(
+            f"{plan.restore.snapshot} is missing or has changed since it was verified",
+            code="plan-outdated",
+            changed=hints.describe_changes(journal),
+            hint=f"put the snapshot at that path and {hints.hint(journal)}",
+        )
+    try:
+        confirm(plan, operator)
+    except Refused as err:
+        err.changed, err.hint = hints.describe_changes(journal), hints.hint(journal)
+        raise
+
+
+def result(journal: Journal) -> RestoreResult | None:
+    """Return the result of a finished restore, or None for any other run."""
+    plan = journal.plan
+    if plan.restore is None:
+        return None
+    locations = tuple(
+        Location(host=member.host, path=path)
+        for member in plan.members
+        if (moved := set_aside.STEP.result_in(journal, member.name)) and moved.files
+        for path, _ in stored_trees(member, plan.run, "old")
+    )
+    return RestoreResult(snapshot=plan.restore.snapshot, discarded=plan.restore.discarded, set_aside=locations)

@@ -1,0 +1,95 @@
+"""Count and describe the writes that a restore discards, and find the highest revision that clients may have seen."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from requorum.evidence import revision_bumps
+from requorum.evidence.lineage import Lineage
+from requorum.evidence.model import MemberEvidence, Survey
+from requorum.grammar import format_count
+from requorum.verdict import model
+from requorum.verdict.codes import Reason, RuleCode
+from requorum.verdict.loss.cross_check import count_missed_writes
+from requorum.verdict.model import Loss, Source, Verdict
+
+MAX_PLAUSIBLE_REVISION = 1 << 52
+"""Revisions above this one are taken to be the result of damage."""
+_ONE_LIVE_HISTORY: tuple[RuleCode, ...] = ("healthy", "quorum-running", "snapshot-ahead-of-live")
+
+
+def serving_revision(survey: Survey) -> int:
+    """Return the highest revision that a member with a leader reports, or 0 if there is none."""
+    statuses = [member.status for member in survey.members if member.status and member.status.leader]
+    return max((status.revision for status in statuses), default=0)
+
+
+def count(survey: Survey, verdict: Verdict, snapshot: Source, lineage: Lineage) -> Loss:
+    """Count the cluster's writes that ``snapshot`` lacks. A serving cluster is counted up to its surveyed revision."""
+    unclear = Loss.unknown(Reason("ambiguous", "it is unclear which data is the cluster's latest"))
+    if live := {member.status.cluster_id for member in survey.members if member.status and member.status.leader}:
+        if len(live) > 1 or verdict.rule_code not in _ONE_LIVE_HISTORY or not serving_revision(survey):
+            return unclear
+        return _count_up_to(serving_revision(survey), survey, verdict, snapshot, lineage)
+    if verdict.kind == model.UNDECIDED:
+        return unclear
+    complete = next((source for source in verdict.sources if source.member and source.loss.proven_none), None)
+    if complete and lineage.shared:
+        loss = _count_up_to(complete.revision, survey, verdict, snapshot, lineage)
+        loss = replace(loss, exact=loss.exact and complete.revision_exact)
+    else:
+        loss = next((source.loss for source in verdict.sources if source.id == snapshot.id), unclear)
+        if any(member.sound_db for member in survey.members):  # the verdict may have compared only revision numbers
+            loss = _widen(loss, snapshot.revision - max(lineage.shared, 1), _describe_lineage(lineage))
+    missed = count_missed_writes(survey, replace(snapshot, loss=loss), verdict.cluster_id) if loss.known else 0
+    return _widen(loss, missed, "an independent count found more writes")
+
+
+def _count_up_to(revision: int, survey: Survey, verdict: Verdict, snapshot: Source, lineage: Lineage) -> Loss:
+    shared = max(lineage.shared, 1)  # an empty store is at revision 1
+    rebuild = revision_bumps.cluster_rebuild_records(survey.members, verdict.cluster_id)
+    writes = revision_bumps.writes_between(shared, revision, rebuild)
+    why = [_describe_lineage(lineage)] if shared < min(snapshot.revision, revision) else []
+    compacted = any(member.readable_db and member.readable_db.compact_revision > shared for member in survey.members)
+    if not why and (compacted or writes != max(revision - shared, 0)):
+        why.append("the history since the snapshot was compacted, and a revision bump may have skipped part of it")
+    return Loss(at_most=writes, exact=not why, why=tuple(why), unproven="")
+
+
+def _widen(loss: Loss, writes: int, why: str) -> Loss:
+    if writes <= 0 or not loss.known:
+        return loss
+    return replace(loss, at_most=loss.at_most + writes, exact=False, why=(*loss.why, why))
+
+
+def _describe_lineage(lineage: Lineage) -> str:
+    if not lineage.shared:
+        return "the snapshot could not be compared with the cluster's data, so every write is counted"
+    return f"the snapshot and the cluster are known to share their history only up to revision {lineage.shared}"
+
+
+def describe(loss: Loss) -> str:
+    """Return a phrase such as "3 writes" or "at most 3 writes"."""
+    if not loss.known:
+        return "an unknown number of writes"
+    text = format_count(loss.at_most, "write") if loss.exact else revision_bumps.format_max_writes(loss.at_most)
+    return f"{text} as far as the disks show" if loss.unproven else text
+
+
+def highest_revision(survey: Survey, run: str) -> int:
+    """Return the highest revision of which the survey found any trace, on any timeline. Ignore the files of ``run``."""
+    revisions = [revision for member in survey.members for revision in _revisions_of(member)]
+    revisions += [
+        snapshot.readable_db.revision
+        for snapshot in survey.snapshots
+        if snapshot.readable_db and f"/{run}/" not in snapshot.path
+    ]
+    return max([survey.seen_revision, *(revision for revision in revisions if revision <= MAX_PLAUSIBLE_REVISION)])
+
+
+def _revisions_of(member: MemberEvidence) -> Iterator[int]:
+    yield from (part.revision for part in (member.status, member.readable_db, member.replay) if part)
+    yield from member.wal.compactions if member.wal else ()
+    if leftovers := member.leftovers:
+        yield leftovers.written.revision
+        yield from (directory.revision for directory in leftovers.folders)
+        yield from (run.least_revision + max(run.discarded, 0) for run in leftovers.runs)

@@ -1,0 +1,212 @@
+"""Plan a restore: a rebuild from exactly one snapshot, which may stop a serving cluster and always bumps the revision."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from requorum.abridge import abridged
+from requorum.errors import NoSource, Refused, Unreachable
+from requorum.evidence.backup_dates import taken_at
+from requorum.evidence.lineage import Lineage
+from requorum.evidence.model import DbEvidence, SnapshotEvidence, Survey, Unknown
+from requorum.hosts.location import Location
+from requorum.procedures import discarded, gates, recover
+from requorum.procedures.model import Plan, Restore
+from requorum.reasons import Reason, add_warnings
+from requorum.verdict.checks import leftovers
+from requorum.verdict.explain import rolled_back
+from requorum.verdict.model import Loss, Source, Verdict
+from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP
+
+UNCHANGED = "nothing was changed"
+_NOT_FINAL = Loss(at_most=-1, exact=False, why=("clients can write until etcd is stopped",), unproven="")
+
+
+def usable_snapshot(survey: Survey, verdict: Verdict, location: str) -> SnapshotEvidence:
+    """Return the snapshot that the operator supplied to the survey as ``location``.
+
+    Raises NoSource if it is unreadable or damaged, and Refused if it must not be restored on this cluster.
+    """
+    supplied = [snapshot for snapshot in survey.snapshots if not snapshot.found]
+    hint = "check the path, or name another snapshot"
+    if len(supplied) > 1:  # an archive also supplies its other entries
+        supplied = [snapshot for snapshot in supplied if str(Location(snapshot.host, snapshot.path)) == location]
+    if not supplied:
+        raise NoSource(f"no snapshot was found at {location}", changed=UNCHANGED, hint=hint)
+    snapshot, db = supplied[0], supplied[0].db
+    if isinstance(db, Unknown):
+        down = any(host.unreachable for host in survey.hosts if host.name == snapshot.host)
+        raise (Unreachable if down else NoSource)(f"cannot read {location}: {db.unknown}", changed=UNCHANGED, hint=hint)
+    if not db.sound:
+        damage = db.faults[0].detail if db.faults else "revisions are missing"
+        raise NoSource(f"{location} is damaged: {damage}", changed=UNCHANGED, hint="name another snapshot")
+    for finding in verdict.findings:
+        if (finding.code, finding.subject) == ("snapshot-other-cluster", snapshot.path):
+            hint = "name a snapshot of this cluster"
+            raise Refused(f"{location}: {finding.text}", code="snapshot-other-cluster", changed=UNCHANGED, hint=hint)
+    for member in survey.members:
+        running = member.known_process is not None and member.known_process.running
+        if running and member.readable_db and member.readable_db.path == db.path and snapshot.host in ("", member.host):
+            raise Refused(
+                f"{location} is the db that {member.name} is running on, not a snapshot",
+                code="member-running",
+                changed=UNCHANGED,
+                hint="name a file that `etcdctl snapshot save` wrote",
+            )
+    if db.status is None and gates.members_with_leader(survey):
+        raise Refused(
+            f"cannot verify {location} in full on its host, and a serving cluster is stopped only for a verified snapshot",
+            code="cluster-live",
+            changed=UNCHANGED,
+            hint="copy the snapshot to this machine and name the copy, or install python3 on that host",
+        )
+    return snapshot
+
+
+@leftovers.mention_unfinished_runs
+def make_plan(
+    survey: Survey,
+    verdict: Verdict,
+    location: str,
+    lineage: Lineage,
+    *,
+    run: str,
+    tools: str,
+    powered_off: Sequence[str] = (),
+    without: Sequence[str] = (),
+    earlier_revision: int = 0,
+    bump: int = 0,
+) -> Plan:
+    """Return the plan that restores the snapshot at ``location``. Raises Refused if a safety check fails.
+
+    - ``earlier_revision``: a revision that an earlier run reached, and that the hosts may no longer show.
+    - ``bump``: the revision bump, if it is already fixed.
+    """
+    snapshot = usable_snapshot(survey, verdict, location)
+    db = snapshot.readable_db
+    assert db is not None
+    gates.check_restore(survey, verdict, db, powered_off, without)
+    # etcdutl adds the bump to the revision of the last record. The margin covers writes that left no trace.
+    highest = max(discarded.highest_revision(survey, run), earlier_revision)
+    source = _source(snapshot, db, bump or highest - min(db.revision, db.last_revision) + FALLBACK_BUMP)
+    loss = discarded.count(survey, verdict, source, lineage)
+    plan = recover.plan_from_source(
+        # A restore discards served revisions on purpose, so they need no warning.
+        replace(survey, seen_revision=0),
+        verdict,
+        replace(source, loss=loss),
+        run=run,
+        tools=tools,
+        powered_off=powered_off,
+        without=without,
+    )
+    serving = gates.members_with_leader(survey)
+    plan = replace(
+        plan,
+        summary=f"restore {location}",
+        proof=(),
+        named=True,
+        snapshots=(location,),
+        seen_revision=survey.seen_revision,
+        full=any("NOSPACE" in alarm for alarm in db.alarms),
+        restore=Restore(
+            snapshot=location,
+            hash=db.status.hash if db.status else "",
+            lineage=lineage,
+            discarded=loss,
+            serving=serving,
+            counted_to=discarded.serving_revision(survey),
+        ),
+    )
+    if serving:
+        plan = replace(plan, source=source, loss_at_most=source.loss.at_most)
+    return add_warnings(plan, *_warnings(survey, snapshot, db, lineage))
+
+
+def _source(snapshot: SnapshotEvidence, db: DbEvidence, bump: int) -> Source:
+    return Source(
+        id=snapshot.name,
+        kind="snapshot",
+        member="",
+        host=snapshot.host,
+        db=snapshot.path,
+        modified=db.modified,
+        wal_dir="",
+        from_index=0,
+        to_index=0,
+        to_term=db.term,
+        revision=db.revision,
+        revision_exact=True,
+        saved_snapshot=db.status is not None and db.status.trailer,
+        loss=_NOT_FINAL,
+        bump=bump,
+        alarms=db.alarms,
+    )
+
+
+def _warnings(survey: Survey, snapshot: SnapshotEvidence, db: DbEvidence, lineage: Lineage) -> Iterator[Reason]:
+    if lineage.diverged:
+        yield Reason(
+            code="divergent-writes-lost",
+            subject=snapshot.name,
+            text=f"the snapshot is not an earlier state of the cluster's data: their records differ after revision "
+            f"{lineage.shared}. It is from before a restore or a wipe, or from another cluster with the same peer URLs",
+        )
+    if db.status and not db.status.trailer:
+        text = "the file is a db copy without a checksum; if it was copied while etcd was running, it may lack records"
+        text += ". The WAL that accompanies it is not replayed" if snapshot.wal_dir else ""
+        yield Reason(code="snapshot-without-checksum", subject=snapshot.name, text=text)
+    if not survey.seen_revision and not any(member.readable_db or member.status for member in survey.members):
+        yield Reason(
+            code="last-revision-unknown",
+            text="no db shows the cluster's last revision; if it was bumped after this snapshot was taken, clients may "
+            "have seen a higher one than the restore reaches, which `--seen-revision N` prevents",
+        )
+
+
+def statement(plan: Plan) -> str:
+    """Describe what a restore will do to the data. The text stays true while clients keep writing."""
+    restore, source = plan.restore, plan.source
+    assert restore is not None
+    assert source is not None
+    taken = taken_at(source.db, source.modified)
+    date = f", dated {taken:%Y-%m-%d %H:%M} UTC" if taken else ""
+    writes = discarded.describe(restore.discarded) + rolled_back.format_caveat(plan.rolled_back_writes)
+    lines = [f"{plan.cluster} will go back to {restore.snapshot} (revision {source.revision}{date})."]
+    if restore.counted_to:
+        lines.append(
+            f"The cluster is SERVING. The restore discards {writes} up to revision {restore.counted_to}, and every "
+            "later write until etcd is stopped."
+        )
+    else:
+        lines.append(f"The restore discards {writes}.")
+    if restore.discarded.why and not restore.discarded.exact:
+        lines.append(f"The number is not exact: {restore.discarded.why[0]}.")
+    lines.append(
+        f"The revision will be bumped to {plan.least_revision}."
+        if plan.bump
+        else f"This etcd cannot bump the revision, so it will restart at {source.revision}, and clients may see "
+        "revision numbers reused. Restart every client that watches or caches keys."
+    )
+    places = abridged([*dict.fromkeys(member.place.snap_work or member.place.work for member in plan.started)])
+    lines.append(f"The current data will be set aside in {places}, and a rollback puts it back.")
+    return "\n".join(lines)
+
+
+def update(agreed: Plan, current: Plan, survey: Survey) -> Plan:
+    """Return ``current``, the plan made after fencing, as the continuation of the ``agreed`` restore.
+
+    Raises Refused if the snapshot was replaced in the meantime, or if the agreed bump turns out to be too small.
+    """
+    before, after = agreed.restore, current.restore
+    assert before is not None
+    assert after is not None
+    if after.serving:
+        raise Refused(f"{', '.join(after.serving)} still reports a leader despite the fence", code="cluster-live")
+    if before.hash not in ("", after.hash):
+        raise Refused(f"{before.snapshot} has changed since it was verified", code="plan-outdated")
+    if current.bump and current.least_revision <= (highest := discarded.highest_revision(survey, agreed.run)):
+        raise Refused(
+            f"the cluster reached revision {highest}, so a new restore needs `--seen-revision {highest}`",
+            code="plan-outdated",
+        )
+    return replace(current, restore=replace(after, serving=before.serving))

@@ -1,0 +1,56 @@
+"""Point out the snapshots that the operator named but that a command does not use."""
+
+import os
+from collections.abc import Sequence
+from fnmatch import fnmatchcase
+
+from requorum import shellwords
+from requorum.evidence.model import Survey
+from requorum.hosts.location import Location, parse_location
+from requorum.procedures import gates
+from requorum.verdict import model
+from requorum.verdict.model import Source, Verdict
+
+
+def recommended_source(verdict: Verdict) -> Source | None:
+    """Return the source that a recovery would use by default, or None if it would not rebuild the cluster."""
+    return verdict.source if verdict.kind == model.REBUILD and not verdict.refusal else None
+
+
+def notes(named: Sequence[str], survey: Survey, verdict: Verdict, source: Source | None) -> tuple[str, ...]:
+    """Return a note for each file, directory or pattern in ``named`` that does not supply the base of ``source``."""
+    hosts = [*(host.name for host in survey.hosts), *(host.name for host in survey.powered_off)]
+    locations = [parse_location(text, hosts) for text in dict.fromkeys(named)]
+    return tuple(
+        f"note: {location} is not used{_advice(location, survey, verdict)}"
+        for location in locations
+        if not (source and not source.member and _covers(location, source.host, source.db))
+    )
+
+
+def _covers(location: Location, host: str, path: str) -> bool:
+    """Return whether ``location`` names the file at ``path``, or a directory or archive that contains it."""
+    named = os.path.abspath(os.path.expanduser(location.path)).rstrip("/").split("/")
+    parts = os.path.abspath(path).split("/")
+    return (
+        location.host == host
+        and len(named) <= len(parts)
+        and all(_matches(part, pattern) for part, pattern in zip(parts, named, strict=False))
+    )
+
+
+def _matches(name: str, pattern: str) -> bool:
+    file = name.rpartition("#")[0] or name  # FILE#2 is an entry of an archive
+    return any(text == pattern or fnmatchcase(text, pattern) for text in (name, file))
+
+
+def _advice(location: Location, survey: Survey, verdict: Verdict) -> str:
+    snapshots = [snapshot for snapshot in survey.snapshots if _covers(location, snapshot.host, snapshot.path)]
+    if len(snapshots) == 1:
+        foreign = {finding.subject for finding in verdict.findings if finding.code == "snapshot-other-cluster"}
+        if snapshots[0].sound_db is None or snapshots[0].path in foreign:
+            problem = "from another cluster" if snapshots[0].path in foreign else "damaged or unreadable"
+            return f", because it is {problem}; to go back to another snapshot, run `requorum restore FILE`"
+    target, argument = ("one of its snapshots", "FILE") if len(snapshots) > 1 else ("it", str(location))
+    advice = f"; to go back to {target} and discard later writes, run `{shellwords.requorum('restore', argument)}`"
+    return advice if gates.members_with_leader(survey) else f"{advice}, or choose it with `--source ID`"
