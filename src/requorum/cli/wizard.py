@@ -20,7 +20,7 @@ from requorum.operations import hosts, plan, runs
 from requorum.operations import replace as replacement
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import HostSelection
-from requorum.procedures import gates, names
+from requorum.procedures import gates, names, unused_snapshots
 from requorum.proof import access, advice
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import precheck
@@ -128,6 +128,9 @@ def _survey(answers: _Answers) -> SurveyAndVerdict:
     print_verdict(
         judged.survey, judged.verdict, explain=False, needs=plan.recovery_obstacle(cluster, judged, answers.powered_off)
     )
+    source = unused_snapshots.recommended_source(judged.verdict)
+    for note in unused_snapshots.notes(answers.snapshots, judged.survey, judged.verdict, source):
+        _print(note)
     return judged
 
 

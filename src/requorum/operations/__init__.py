@@ -50,6 +50,8 @@ MODULES = (
     "records",
     "recover",
     "replace",
+    "restore",
+    "restore_run",
     "rollback",
     "run_hosts",
     "runs",

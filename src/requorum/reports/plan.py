@@ -9,8 +9,12 @@ from requorum.verdict.model import Verdict
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlanReport:
-    """A plan, together with the survey and verdict that it is based on."""
+    """A plan, together with the survey and verdict that it is based on.
+
+    ``notes`` point out the snapshots that the operator named but that the plan does not use.
+    """
 
     survey: Survey
     verdict: Verdict
     plan: Plan
+    notes: tuple[str, ...] = ()

@@ -11,7 +11,7 @@ from requorum.reports.hooks import HookResult
 from requorum.run.engine.newer_data import NewerData
 from requorum.run.engine.rollback_preview import Action
 from requorum.run.history.data_extent import Location
-from requorum.verdict.model import RolledBackWrites
+from requorum.verdict.model import Loss, RolledBackWrites
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,8 +32,17 @@ class Snapshot:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreResult:
+    """The snapshot that a restore went back to, its final count of discarded writes, and where the old data is."""
+
+    snapshot: str
+    discarded: Loss
+    set_aside: tuple[Location, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Recovery:
-    """The result of a recovery or a member replacement.
+    """The result of a recovery, a restore or a member replacement.
 
     - ``verdict``: the kind of plan that was executed
     - ``source``: the ID of the recovery source that the cluster was rebuilt from, if any
@@ -64,6 +73,7 @@ class Recovery:
     hooks: tuple[HookResult, ...] = ()
     removed: str = ""
     rolled_back_writes: tuple[RolledBackWrites, ...] = ()
+    restore: RestoreResult | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -84,7 +84,9 @@ def rebuild(
     another trusted db.
     """
     from requorum.cli.render import common as render
+    from requorum.cli.terminal import console
     from requorum.operations import rebuild as operation
+    from requorum.procedures import unused_snapshots
 
     rebuilt = operation.rebuild(
         dirs,
@@ -102,6 +104,9 @@ def rebuild(
         render.print_data(rebuilt.report, how)
     else:
         _print_report(rebuilt)
+    named = [*snapshots, *(str(path) for path in dirs if path.is_file())]
+    for note in unused_snapshots.notes(named, rebuilt.judged.survey, rebuilt.judged.verdict, rebuilt.report.source):
+        console.print_lines(note, err=True)
     return errors.DONE_WITH_WARNINGS if rebuilt.report.warnings else errors.DONE
 
 

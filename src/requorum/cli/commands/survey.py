@@ -58,6 +58,7 @@ def survey(
     from requorum.operations import hosts
     from requorum.operations import survey as operation
     from requorum.operations.blockers import Blockers
+    from requorum.procedures import unused_snapshots
 
     command = obstacle = ""
     unfinished: list[Item] = []
@@ -114,3 +115,7 @@ def survey(
             unfinished=unfinished,
             one_screen=True,
         )
+    named = [*snapshots, *(str(path) for path in dirs if path.is_file())]
+    source = unused_snapshots.recommended_source(report.verdict)
+    for note in unused_snapshots.notes(named, report.survey, report.verdict, source):
+        where.tell(note)

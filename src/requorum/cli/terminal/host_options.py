@@ -12,7 +12,7 @@ from requorum.cli.terminal import suggestions, wrapping
 
 _NEED_HOSTS = {
     *("check", "fence", "harden", "maintain", "member", "on-call"),
-    *("plan", "recover", "shutdown", "startup", "status", "survey"),
+    *("plan", "recover", "restore", "shutdown", "startup", "status", "survey"),
 }
 """The commands that need host options. Commands with a RUN argument read the hosts from that run's plan instead."""
 _NEED_CREDENTIALS = {*_NEED_HOSTS, "cleanup", "resume", "rollback"}

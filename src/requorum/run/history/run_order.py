@@ -116,6 +116,8 @@ def _summary(journal: Journal) -> LaterRun:
     )
     proof = verify.STEP.result_in(journal)
     revision = proof.revision if proof and source is None else writes.source_revision(journal)
+    if plan.restore and not restores:
+        revision = min(revision, plan.restore.lineage.shared)
     return LaterRun(
         run=plan.run,
         before=plan.cluster_id,

@@ -89,7 +89,7 @@ def _no_majority_error(
             host for host, path in locks.items() if lock.read_at(connections[host], path).get("run") == plan.run
         ]
         replaced = next((member.name for member in plan.members if member.role == "replace"), "")
-        retry_command = f"requorum member replace {operand(replaced)}" if replaced else "requorum recover"
+        retry_command = f"requorum member replace {operand(replaced)}" if replaced else plan.start_over
         remove_commands = ", ".join(f"`rm {quote(str(locks[host]))}` on {host}" for host in locked_hosts)
         hint = "this usually means that the run crashed while locking its members, before it changed anything; " + (
             f"if that requorum process has exited, run {remove_commands}, then `{retry_command}`"

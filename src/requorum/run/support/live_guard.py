@@ -1,7 +1,7 @@
 """Prevent a recovery from stopping a live cluster, by checking for a leader before locking, fencing or stopping.
 
 The initial survey is not enough: it may have miscounted the voters, or the cluster may have regained quorum since. To
-stop a live cluster, the operator must run ``requorum fence``.
+stop a live cluster, the operator must run ``requorum fence`` or confirm a restore.
 """
 
 from collections.abc import Sequence
@@ -30,6 +30,8 @@ def refuse_if_live(context: Context, members: Sequence[PlanMember], changed: str
     cluster.
     """
     if context.plan.kind == "replace member" or context.plan.switches or context.data_moved or not members:
+        return
+    if context.plan.stops_live_cluster:  # the operator has confirmed this
         return
     responses = parallel_map(lambda member: _has_leader(context, member), members)
     alive = [member.name for member, response in zip(members, responses, strict=True) if response]
