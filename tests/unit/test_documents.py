@@ -124,7 +124,7 @@ def test_broken_links_and_paths_are_detected(tmp_path):
 @pytest.mark.parametrize(
     "text",
     [
-        "Run `requorum restore`.",
+        "Run `requorum revive`.",
         "运行`requorum survey --deep`。",
         "```console\n$ requorum resume  # needs a run\n```",
         "  ```sh\n  sudo requorum check \\\n    -o pdf > page\n  ```",

@@ -70,4 +70,11 @@ def test_misspelled_command_gets_a_suggestion() -> None:
 
 def test_shell_completion_lists_matching_commands() -> None:
     result = requorum(COMP_WORDS="requorum re", COMP_CWORD="1", _REQUORUM_COMPLETE="bash_complete")
-    assert result.stdout.split() == ["plain,recover", "plain,resume", "plain,rehearse", "plain,rebuild", "imported:"]
+    assert result.stdout.split() == [
+        "plain,recover",
+        "plain,restore",
+        "plain,resume",
+        "plain,rehearse",
+        "plain,rebuild",
+        "imported:",
+    ]
