@@ -252,7 +252,7 @@ def test_password_of_the_snapshot_is_the_one_that_counts(requorum, tmp_path, etc
         assert count(requorum.json(*words(live), "--dry-run", *live.login)) == (1, True)
         live.ctl("user", "passwd", "root", "--interactive=false", given="changed\n")
         yes = "--yes", "--confirm", clusters.confirmation(live.first, "secured")
-        requorum.fails("auth-failed", *words(live), *yes, live.login[0], live.password_file("changed"))
+        requorum.fails("auth-failed", *words(live), *yes, *live.password_file("changed"))
         assert warning_codes(requorum.json(*words(live), *yes, *live.login, code=3)) == ["restart-clients"]
         live.assert_intact()
     finally:
