@@ -16,8 +16,9 @@ from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
 from requorum.operations import survey as surveys
+from requorum.operations import unused_snapshots
 from requorum.operations.hosts import ClusterAccess
-from requorum.procedures import gates, names, recover, unused_snapshots
+from requorum.procedures import gates, names, recover
 from requorum.procedures.model import Plan
 from requorum.proof import access
 from requorum.reports.plan import PlanReport

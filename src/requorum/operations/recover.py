@@ -13,12 +13,11 @@ from requorum.errors import Refused, RequorumError, StoppedMidway, Unreachable, 
 from requorum.etcd.binaries import Binaries
 from requorum.hosts.connection import Connections
 from requorum.hosts.system import files
-from requorum.operations import after_recovery, hosts, restore_run, run_hosts
+from requorum.operations import after_recovery, hosts, restore_run, run_hosts, unused_snapshots
 from requorum.operations import plan as plans
 from requorum.operations.blockers import Blockers
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
-from requorum.procedures import unused_snapshots
 from requorum.procedures.model import Plan
 from requorum.procedures.names import from_plan
 from requorum.procedures.regressions import find_regressions

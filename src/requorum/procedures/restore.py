@@ -8,7 +8,6 @@ from requorum.errors import NoSource, Refused, Unreachable
 from requorum.evidence.backup_dates import taken_at
 from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import DbEvidence, SnapshotEvidence, Survey, Unknown
-from requorum.hosts.location import Location
 from requorum.procedures import discarded, gates, recover
 from requorum.procedures.model import Plan, Restore
 from requorum.reasons import Reason, add_warnings
@@ -29,7 +28,7 @@ def usable_snapshot(survey: Survey, verdict: Verdict, location: str) -> Snapshot
     supplied = [snapshot for snapshot in survey.snapshots if not snapshot.found]
     hint = "check the path, or name another snapshot"
     if len(supplied) > 1:  # an archive also supplies its other entries
-        supplied = [snapshot for snapshot in supplied if str(Location(snapshot.host, snapshot.path)) == location]
+        supplied = [file for file in supplied if location in (file.path, f"{file.host}:{file.path}")]
     if not supplied:
         raise NoSource(f"no snapshot was found at {location}", changed=UNCHANGED, hint=hint)
     snapshot, db = supplied[0], supplied[0].db
