@@ -16,11 +16,11 @@ from requorum.deployments.run_names import is_power_run
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.evidence.model import Survey
 from requorum.inventory import find
-from requorum.operations import hosts, plan, runs
+from requorum.operations import hosts, plan, runs, unused_snapshots
 from requorum.operations import replace as replacement
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import HostSelection
-from requorum.procedures import gates, names, unused_snapshots
+from requorum.procedures import gates, names
 from requorum.proof import access, advice
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run.engine import precheck

@@ -61,6 +61,7 @@ MODULES = (
     "status",
     "survey",
     "undo",
+    "unused_snapshots",
     "ups",
     "workers",
 )

@@ -55,10 +55,9 @@ def survey(
     from requorum.cli.render.verdict import print_verdict
     from requorum.cli.terminal import console
     from requorum.distributions import copies
-    from requorum.operations import hosts
+    from requorum.operations import hosts, unused_snapshots
     from requorum.operations import survey as operation
     from requorum.operations.blockers import Blockers
-    from requorum.procedures import unused_snapshots
 
     command = obstacle = ""
     unfinished: list[Item] = []
