@@ -23,6 +23,7 @@ from requorum.reports.runs import Recovery
 from requorum.run.state import journal as journals
 from requorum.run.steps.common import resurvey
 from requorum.shellwords import quote
+from requorum.verdict.checks import distributions
 
 _CHECKSUM_SUFFIXES = (".sha256", ".md5")
 
@@ -79,6 +80,7 @@ def plan_restore(
     world = replace(world, inventory=replace(world.inventory, snapshots=()))
     judged, excluded = plans.survey_for_plan(world, [location], powered_off, without, seen_revision)
     survey, verdict = judged.survey, judged.verdict
+    distributions.require_none(survey)
     off = plans.expand_powered_off(world, survey, powered_off)
     plans.require_powered_off(world, survey, off)
     plan = procedure.make_plan(

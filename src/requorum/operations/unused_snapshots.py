@@ -32,11 +32,15 @@ def _covers(location: Location, host: str, path: str) -> bool:
     """Return whether ``location`` names the file at ``path``, or a directory or archive that contains it."""
     named = os.path.abspath(os.path.expanduser(location.path)).rstrip("/").split("/")
     parts = os.path.abspath(path).split("/")
-    return (
-        location.host == host
-        and len(named) <= len(parts)
-        and all(_matches(part, pattern) for part, pattern in zip(parts, named, strict=False))
-    )
+    return location.host == host and _starts_with(parts, named)
+
+
+def _starts_with(parts: Sequence[str], patterns: Sequence[str]) -> bool:
+    if not patterns or not parts:
+        return not patterns
+    if patterns[0] == "**":
+        return any(_starts_with(parts[skip:], patterns[1:]) for skip in range(len(parts)))
+    return _matches(parts[0], patterns[0]) and _starts_with(parts[1:], patterns[1:])
 
 
 def _matches(name: str, pattern: str) -> bool:
@@ -51,6 +55,7 @@ def _advice(location: Location, survey: Survey, verdict: Verdict) -> str:
         if snapshots[0].sound_db is None or snapshots[0].path in foreign:
             problem = "from another cluster" if snapshots[0].path in foreign else "damaged or unreadable"
             return f", because it is {problem}; to go back to another snapshot, run `requorum restore FILE`"
-    target, argument = ("one of its snapshots", "FILE") if len(snapshots) > 1 else ("it", str(location))
+    is_set = any(snapshot.path != os.path.abspath(os.path.expanduser(location.path)) for snapshot in snapshots)
+    target, argument = ("one of its snapshots", "FILE") if is_set else ("it", str(location))
     advice = f"; to go back to {target} and discard later writes, run `{shellwords.requorum('restore', argument)}`"
     return advice if gates.members_with_leader(survey) else f"{advice}, or choose it with `--source ID`"

@@ -125,6 +125,7 @@ def _source(snapshot: SnapshotEvidence, db: DbEvidence, bump: int) -> Source:
     return Source(
         id=snapshot.name,
         kind="snapshot",
+        base=snapshot.name,
         member="",
         host=snapshot.host,
         db=snapshot.path,
@@ -135,7 +136,7 @@ def _source(snapshot: SnapshotEvidence, db: DbEvidence, bump: int) -> Source:
         to_term=db.term,
         revision=db.revision,
         revision_exact=True,
-        saved_snapshot=db.status is not None and db.status.trailer,
+        saved_snapshot=db.saved_snapshot,
         loss=_NOT_FINAL,
         bump=bump,
         alarms=db.alarms,

@@ -128,7 +128,7 @@ def _print_report(rebuilt: RebuildResult) -> None:
     screen.print(
         "",
         f"{snapshot.path}: {render.format_size(snapshot.size)}, revision {snapshot.revision}, "
-        f"hash {snapshot.hash}, sha256 {snapshot.sha256}",
+        f"etcdutl hash {snapshot.hash}, sha256 {snapshot.sha256}",
         f"built from {describe_source(source)}: {full_loss_text(rebuilt.judged.survey, source)}",
         sep="\n",
         soft_wrap=True,
@@ -136,8 +136,8 @@ def _print_report(rebuilt: RebuildResult) -> None:
     if rebuilt.report.audit.agree:
         names = ", ".join(rebuilt.report.audit.agree)
         screen.print(
-            f"the snapshot was compared with the dbs of {names}: up to the snapshot's revision, every record in "
-            "those dbs is also in the snapshot"
+            f"the snapshot was compared with the data on {names}: up to the snapshot's revision, every record in "
+            "that data is also in the snapshot"
         )
     restore = rebuilt.report.restore
     if source.bump and not restore:
