@@ -35,10 +35,10 @@ def test_scripted_recovery_logs_json_and_keeps_its_record(requorum: Requorum, on
     requorum("rollback", run, *one.yes, "--discard-writes", 1000, code=0)
     requorum("cleanup", run, *one.yes, "--delete-newer-data", code=0)
     (row,) = json.loads(requorum("runs", "-o", "json", code=0).out)["runs"]
-    assert (row["state"], row["verdict"], row["loss"], row["plan_sha256"]) == (
+    assert (row["state"], row["verdict"], row["loss"].partition(" (")[0], row["plan_sha256"]) == (
         "rolled back",
         "rebuild",
-        "no write lost",
+        "no write lost since this cluster was created at revision 1",
         digest,
     )
     assert row["by"][1:] == [row["cleaned_by"]] == [f"second-shift@{os.uname().nodename}"]

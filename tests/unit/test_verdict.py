@@ -540,7 +540,7 @@ class TestLoss:
         loss = rebuild_source(decide(survey(with_wal_gap(1), with_wal_gap(2), lost(3)))).loss
         assert loss.proven_none
         assert loss.exact
-        assert loss_text(loss) == "no write lost"
+        assert loss_text(loss) == "no write lost since this cluster was created at revision 1"
 
     def test_db_alone_loses_exactly_the_unapplied_writes(self) -> None:
         loss = source_by_id(decide(survey(with_wal_gap(1), with_wal_gap(2), lost(3))), "m1: bare db").loss

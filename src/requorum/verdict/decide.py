@@ -13,6 +13,7 @@ from requorum.verdict.checks import leftovers, packing
 from requorum.verdict.checks.live_cluster import LiveState, check_live_cluster, describe_down_members, startable_members
 from requorum.verdict.checks.members import is_inaccessible, member_findings
 from requorum.verdict.checks.refusals import find_refusals
+from requorum.verdict.cluster.origin import find_origin
 from requorum.verdict.cluster.view import ClusterView, cluster_views
 from requorum.verdict.codes import NoStartCode, Reason, text_of
 from requorum.verdict.explain import rolled_back
@@ -27,7 +28,7 @@ from requorum.verdict.explain.text import (
     start_summary,
 )
 from requorum.verdict.loss.cross_check import count_missed_writes, cross_check_source, cross_check_start
-from requorum.verdict.loss.quorum_proof import build_quorum_proof
+from requorum.verdict.loss.quorum_proof import build_quorum_proof, start_loss
 from requorum.verdict.loss.torn_tail import drop_torn_tails
 from requorum.verdict.model import Finding, QuorumProof, Source, StartAsIs, Verdict
 from requorum.verdict.recovery.start_as_is import start_as_is
@@ -90,7 +91,7 @@ def decide(survey: Survey) -> Verdict:
     if len(views) == 1:
         survey, torn_tails = drop_torn_tails(survey, views[0])
         views = cluster_views(survey) if torn_tails else views
-    cases = [evaluate_timeline(survey, view) for view in views]
+    cases = [_with_origin(evaluate_timeline(survey, view)) for view in views]
     case, choice = choose_timeline(survey, cases)
     cluster = case.cluster
     observed = _observe(survey, case, cases, choice)
@@ -135,7 +136,18 @@ def decide(survey: Survey) -> Verdict:
         no_start_code=observed.no_start.code if observed.no_start and rule.outcome == model.REBUILD else "",
         startable=startable_members(observed.live, survey, cluster) if rule.outcome == model.REPLACE_MEMBERS else (),
         rolled_back_writes=set_aside,
+        since=find_origin(cluster),
     )
+
+
+def _with_origin(case: TimelineCase) -> TimelineCase:
+    """Record in each source's loss how far back it was counted."""
+    origin = find_origin(case.cluster)
+    sources = (
+        replace(source, loss=replace(source.loss, since=origin)) if source.loss.known else source
+        for source in case.sources
+    )
+    return replace(case, sources=tuple(sources))
 
 
 def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], choice: TimelineState) -> _Observed:
@@ -264,7 +276,8 @@ def _explain_rule(
             if member.name in start.members and (name := leftovers.renamed_member_dir(member))
         ]
         rename_hint = f"; first rename {', '.join(renamed_dirs)} to 'member'" if renamed_dirs else ""
-        return start_summary(start, quorum_proof, loss_caveat) + rename_hint, (
+        loss = replace(start_loss(quorum_proof), since=find_origin(cluster))
+        return start_summary(start, loss, loss_caveat) + rename_hint, (
             *explain_quorum_proof(quorum_proof),
             *explain_start(start, quorum_proof),
         )

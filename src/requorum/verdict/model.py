@@ -47,6 +47,21 @@ class Finding:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Origin:
+    """The bootstrap or restore with which the disks begin. They cannot show what was lost before it.
+
+    - ``revision``: the cluster's revision at that point, including any revision bump. It is a lower bound unless
+      ``revision_exact`` is true.
+    - ``started_about``: the approximate time at which etcd first ran afterward, by a member's clock. Empty if unknown.
+    """
+
+    kind: Literal["created", "restored"]
+    revision: int
+    revision_exact: bool
+    started_about: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Loss:
     """The number of writes that a recovery would lose, out of those visible on the surveyed disks.
 
@@ -56,6 +71,7 @@ class Loss:
       reading a majority of the voters' WALs to the end.
     - ``unproven_code``: the code for ``unproven``.
     - ``unknown_code``: the code of the reason why there is no bound.
+    - ``since``: the point from which writes are counted, or None if no WAL reaches back to the cluster's beginning.
     """
 
     at_most: int
@@ -64,6 +80,7 @@ class Loss:
     unproven: str
     unproven_code: DoubtCode = ""
     unknown_code: DoubtCode = ""
+    since: Origin | None = None
 
     @staticmethod
     def unknown(doubt: Doubt) -> "Loss":
@@ -273,6 +290,7 @@ class Verdict:
     - ``startable``: the stopped members with intact disks that can rejoin the running quorum.
     - ``rolled_back_writes``: writes that ``requorum rollback`` set aside. The recommended recovery neither restores
       them nor counts them as lost.
+    - ``since``: how far back the loss is counted, or None if no WAL reaches back to the cluster's beginning.
     """
 
     schema: Literal["requorum/Verdict/v1"] = "requorum/Verdict/v1"
@@ -300,6 +318,7 @@ class Verdict:
     no_start_code: NoStartCode = ""
     startable: tuple[str, ...] = ()
     rolled_back_writes: tuple[RolledBackWrites, ...] = ()
+    since: Origin | None = None
 
     @property
     def source(self) -> Source | None:

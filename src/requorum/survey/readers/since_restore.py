@@ -8,7 +8,7 @@ from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc.dbfile import parse_revision
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import restore_point
+from requorum.etcdfiles.replay import restore_point, simulate
 from requorum.etcdfiles.wal import waldir
 from requorum.evidence.model import DbEvidence, IndexRange
 from requorum.hosts.timeouts import time_limit
@@ -46,6 +46,22 @@ def read_since_restore(wal_dir: str, restored_at: int, db: DbEvidence) -> Change
         bumped=bumped,
         restored_revision=max(revision - bumped, 0),
     )
+
+
+@time_limit(600.0)
+def read_initial_revision(wal_dir: str, restored_at: int, db: DbEvidence) -> tuple[int, bool]:
+    """Return a lower bound on the db's revision right after its restore (0 if unknown), and whether it is exact."""
+    try:
+        entries = waldir.read_log(wal_dir, keep_after=restored_at).entries
+        applied = [entries[index] for index in sorted(entries) if restored_at < index <= db.applied_index]
+        if len(applied) != db.applied_index - restored_at:
+            return 0, False
+        revision = restore_point.min_restore_revision(db.path, db.revision, applied)
+    except (EtcdFileError, BadPage, WireError):
+        return 0, False
+    # A request that failed can match one of the snapshot's records, so a match alone does not make the bound exact.
+    all_wrote = simulate.has_only_plain_puts(applied) and not (db.auth_enabled or db.alarms)
+    return revision, db.revision - revision == (len(simulate.possible_writes(applied)) if all_wrote else 0)
 
 
 def _bump_amount(db: DbEvidence, writes: int) -> int:

@@ -1,7 +1,7 @@
 """Summarize a verdict: the action, the loss, the confidence and the age of the data."""
 
 import datetime
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.evidence.model import Survey
@@ -87,12 +87,13 @@ def describe_tie(survey: Survey, verdict: Verdict) -> str:
 def _summarize_recovery(
     survey: Survey, verdict: Verdict, description: str, source: Source | None, modified: str
 ) -> Headline:
-    loss = source.loss if source else start_loss(verdict.basis)
+    loss = source.loss if source else replace(start_loss(verdict.basis), since=verdict.since)
     confidence, reason = _assess_confidence(verdict, loss)
-    text = loss_text(loss) + rolled_back.format_caveat(rolled_back.writes_missing_from(survey, source))
-    return Headline(
-        description=description, loss=text, confidence=confidence, reason=reason, age=_describe_age(modified, survey.at)
-    )
+    age = _describe_age(modified, survey.at)
+    if loss.since and loss.since.started_about:  # shown here so that the loss fits on one line
+        age += f"; cluster first started about {loss.since.started_about}"
+    text = loss_text(loss, with_time=False) + rolled_back.format_caveat(rolled_back.writes_missing_from(survey, source))
+    return Headline(description=description, loss=text, confidence=confidence, reason=reason, age=age)
 
 
 def _assess_confidence(verdict: Verdict, loss: Loss) -> tuple[Confidence, str]:

@@ -5,8 +5,7 @@ from collections.abc import Sequence
 from requorum.evidence import revision_bumps
 from requorum.verdict import model
 from requorum.verdict.cluster.wal_checks import format_needed
-from requorum.verdict.loss.quorum_proof import start_loss
-from requorum.verdict.model import Loss, QuorumProof, Source, StartAsIs
+from requorum.verdict.model import Loss, Origin, QuorumProof, Source, StartAsIs
 
 
 def cluster_name(name: str, cluster_id: int) -> str:
@@ -36,13 +35,24 @@ def _describe_base(source: Source) -> str:
     return source.base if source.from_snapshot else f"{source.member}'s db"
 
 
-def loss_text(loss: Loss) -> str:
+def format_since(origin: Origin | None, *, with_time: bool = True) -> str:
+    """Return the clause that limits "no write lost", with a leading space, or an empty string if there is none."""
+    if origin is None:
+        return ""
+    text = f" since this cluster was {origin.kind}"
+    if origin.revision_exact or origin.revision > 1:
+        text += f" at revision {origin.revision}{'' if origin.revision_exact else ' or later'}"
+    return text + (f" (first started about {origin.started_about})" if with_time and origin.started_about else "")
+
+
+def loss_text(loss: Loss, *, with_time: bool = True) -> str:
     """Describe a loss, such as "at most 3 writes lost (unproven)"."""
     if not loss.known:
         return f"unknown number of writes lost: {loss.why[0]}" if loss.why else "unknown number of writes lost"
     if loss.at_most == 0:
-        text = "no write lost" if not loss.unproven else "no write lost as far as the disks show"
-    elif loss.exact:
+        text = "no write lost" if not loss.unproven else "no write lost as far as the disks show (unproven)"
+        return text + format_since(loss.since, with_time=with_time)
+    if loss.exact:
         text = f"{loss.at_most} write{'s' if loss.at_most > 1 else ''} lost"
     elif revision_bumps.may_include_bump(loss.at_most):
         text = f"loses {revision_bumps.format_max_writes(loss.at_most)}"
@@ -95,12 +105,11 @@ def explain_quorum_proof(proof: QuorumProof | None) -> tuple[str, ...]:
     return tuple(lines)
 
 
-def start_summary(start: StartAsIs, proof: QuorumProof | None, loss_caveat: str = "") -> str:
+def start_summary(start: StartAsIs, loss: Loss, loss_caveat: str = "") -> str:
     """Return the one-line summary of a "start as is" verdict."""
-    loss = loss_text(start_loss(proof)) + loss_caveat
     fenced = [excluded.member for excluded in start.left_behind]
     excluded = f"; {', '.join(fenced)} {'stays' if len(fenced) == 1 else 'stay'} fenced" if fenced else ""
-    return f"no restore is needed: start {', '.join(start.members)}; {loss}{excluded}"
+    return f"no restore is needed: start {', '.join(start.members)}; {loss_text(loss)}{loss_caveat}{excluded}"
 
 
 def explain_start(start: StartAsIs, proof: QuorumProof | None) -> tuple[str, ...]:

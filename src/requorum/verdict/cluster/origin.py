@@ -1,0 +1,46 @@
+"""Find the bootstrap or restore with which the disks begin. No claim about lost writes reaches further back.
+
+A cluster that was wiped and restarted looks exactly like a young one, so no attempt is made to tell them apart. Run
+journals are not used: a later restore by hand reuses the token in the configuration, and with it the cluster ID.
+"""
+
+from requorum.evidence.model import DbEvidence, IndexRange, LogEvidence
+from requorum.evidence.ranges import count, minus, within
+from requorum.verdict.cluster.view import ClusterView
+from requorum.verdict.model import Origin
+
+
+def find_origin(cluster: ClusterView) -> Origin | None:
+    """Return how the cluster began, or None if no WAL reaches back that far.
+
+    One WAL is enough, because a member that joined later or lost its first WAL file has nothing older.
+    """
+    wals = [member.wal for member in cluster.counted if member.wal and member.wal.restored_at is not None]
+    if not wals:
+        return None
+    created = [wal for wal in wals if not wal.restored_at]  # next to these, a restored member is not trusted
+    started = min((wal.first_start for wal in created or wals if wal.first_start), default="")
+    if created:
+        return Origin(kind="created", revision=1, revision_exact=True, started_about=started)
+    estimates = [
+        _restore_revision(member.wal, member.sound_db)
+        for member in cluster.counted
+        if member.wal and member.wal.restored_at and member.sound_db
+        if member.name not in (*cluster.diverged, *cluster.db_checks.contradicted)
+    ]
+    revisions = [revision for revision, _ in estimates]
+    exact = {revision for revision, is_exact in estimates if is_exact}
+    agreed = exact == {max(revisions, default=0)}
+    revision = max(revisions) if agreed else min(revisions, default=1)
+    return Origin(kind="restored", revision=revision, revision_exact=agreed, started_about=started)
+
+
+def _restore_revision(wal: LogEvidence, db: DbEvidence) -> tuple[int, bool]:
+    """Return a lower bound on a member's revision right after its restore, and whether the bound is exact."""
+    if db.initial_revision:
+        return db.initial_revision, db.initial_revision_exact
+    restored_at = wal.restored_at or 0
+    readable = [IndexRange(first=entries.first, last=entries.last) for entries in wal.runs]
+    decoded = within(readable, max(restored_at, wal.classified_above) + 1, db.applied_index)
+    max_writes = max(db.applied_index - restored_at, 0) - count(minus(decoded, wal.possible_writes))
+    return max(db.revision - max_writes, 1), not max_writes
