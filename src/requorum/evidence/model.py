@@ -150,6 +150,8 @@ class DbEvidence:
     - ``bumped``: the revision bump that a snapshot restore applied, if the survey looked for one (see
       :mod:`requorum.survey.readers.since_restore`).
     - ``restored_revision``: a lower bound on the restored snapshot's revision before any bump, or 0 if unknown.
+    - ``initial_revision``: the revision right after that restore, including any bump, or 0 if unknown. It is a lower
+      bound unless ``initial_revision_exact`` is true.
     """
 
     path: str
@@ -176,6 +178,8 @@ class DbEvidence:
     of_its_log: bool = False
     bumped: int = 0
     restored_revision: int = 0
+    initial_revision: int = 0
+    initial_revision_exact: bool = False
 
     @property
     def status(self) -> DbStatus | None:
@@ -274,6 +278,8 @@ class LogEvidence:
     cut_off: TruncatedEntries | None = None
     behind: int | None = None
     refusal_codes: tuple[LogRefusalCode, ...] = ()
+    first_start: str = ""
+    """The approximate time at which etcd first ran after the bootstrap or restore. Empty if unknown."""
 
     @property
     def last(self) -> tuple[int, int]:

@@ -32,7 +32,7 @@ def summarize(journal: Journal) -> RunRow:
     loss = (
         plan.source.loss
         if plan.source
-        else Loss(at_most=plan.loss_at_most, exact=False, why=(), unproven=plan.unproven)
+        else Loss(at_most=plan.loss_at_most, exact=False, why=(), unproven=plan.unproven, since=plan.since)
     )
     return RunRow(
         run=plan.run,

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from requorum.procedures import outlines
 from requorum.procedures.model import MemberRole, Phase, Plan, PlanKind, Restore
 from requorum.reasons import Reason, merged, reasons_of, with_warnings
-from requorum.verdict.model import Finding, RolledBackWrites, Source
+from requorum.verdict.model import Finding, Origin, RolledBackWrites, Source
 from requorum.warning_codes import WarningCode
 
 _CARRIED_OVER: tuple[WarningCode, ...] = ("control-plane-not-stopped", "unspecified")
@@ -59,6 +59,7 @@ class Decision:
     weaker: tuple[str, ...] = ()
     witnesses: tuple[str, ...] = ()
     rolled_back_writes: tuple[RolledBackWrites, ...] = ()
+    since: Origin | None = None
     spares: tuple[str, ...] = ()
     highest: tuple[str, ...] = ()
     restore: Restore | None = None
@@ -98,6 +99,7 @@ def make_decision(
         least_revision=current.least_revision,
         loss_at_most=current.loss_at_most,
         rolled_back_writes=current.rolled_back_writes,
+        since=current.since,
         unproven=current.unproven,
         first=current.first,
         spares=current.spares,
@@ -149,6 +151,7 @@ def apply_decision(approved: Plan, decided: Decision) -> Plan:
         least_revision=decided.least_revision,
         loss_at_most=decided.loss_at_most,
         rolled_back_writes=decided.rolled_back_writes,
+        since=decided.since,
         unproven=decided.unproven,
         first=decided.first,
         spares=decided.spares,

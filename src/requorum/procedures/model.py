@@ -12,7 +12,7 @@ from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import HERE, Address, Binaries, ControlPod, Deployment, DiskLayout, MemberConfig, Service
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.reasons import Reason
-from requorum.verdict.model import Finding, Loss, RolledBackWrites, Source
+from requorum.verdict.model import Finding, Loss, Origin, RolledBackWrites, Source
 
 StepKind = Literal[
     "lock",
@@ -257,6 +257,7 @@ class Plan:
     packed: tuple[str, ...] = ()  # the backups, as PATH or HOST:PATH, that are unpacked on the operator's machine
     # Writes that an earlier rollback set aside. This run does not restore them, and `loss_at_most` excludes them.
     rolled_back_writes: tuple[RolledBackWrites, ...] = ()
+    since: Origin | None = None  # how far back `loss_at_most` is counted
     spares: tuple[str, ...] = ()  # members that can substitute for a member of `first` whose host is lost
     highest: tuple[str, ...] = ()  # the members with the most up-to-date WAL; `first` must include one of them
     auth_enabled: bool = False

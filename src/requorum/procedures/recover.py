@@ -188,6 +188,7 @@ def _start_plan(
         least_revision=verdict.start.revision,
         loss_at_most=start_loss(verdict.basis).at_most,
         rolled_back_writes=rolled_back.writes_missing_from(survey, None),
+        since=verdict.since,
         unproven=unproven,
     )
     return with_phases(add_warnings(plan, *warnings), START)
@@ -310,6 +311,7 @@ def _rebuild_plan(
         least_revision=_min_revision(survey, source, bump),
         loss_at_most=source.loss.at_most,
         rolled_back_writes=rolled_back.writes_missing_from(survey, source),
+        since=source.loss.since,
         unproven=unproven,
         proof=(*plan.proof, f"the revision is bumped by {bump}, so that clients never see a reused revision number")
         if bump

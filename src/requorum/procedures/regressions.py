@@ -10,7 +10,7 @@ from requorum.grammar import format_count
 from requorum.procedures.model import Plan
 from requorum.reasons import reasons_of
 from requorum.verdict.explain.rolled_back import format_writes
-from requorum.verdict.explain.text import loss_text
+from requorum.verdict.explain.text import format_since, loss_text
 from requorum.verdict.model import Finding
 from requorum.warning_codes import WarningCode
 
@@ -83,7 +83,7 @@ def _compare_loss(approved: Plan, current: Plan) -> tuple[str, ...]:
         return ()
     bound = f"at most {format_count(current.loss_at_most, 'write')} lost" if known else "the loss is unknown"
     loss = loss_text(current.source.loss) if current.source else bound
-    before = loss_text(approved.source.loss) if approved.source else "no write lost"
+    before = loss_text(approved.source.loss) if approved.source else f"no write lost{format_since(approved.since)}"
     return (f"more writes may be lost than you approved (now: {loss}; approved: {before})",)
 
 

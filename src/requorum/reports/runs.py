@@ -11,7 +11,7 @@ from requorum.reports.hooks import HookResult
 from requorum.run.engine.newer_data import NewerData
 from requorum.run.engine.rollback_preview import Action
 from requorum.run.history.data_extent import Location
-from requorum.verdict.model import Loss, RolledBackWrites
+from requorum.verdict.model import Loss, Origin, RolledBackWrites
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,6 +54,7 @@ class Recovery:
     - ``warnings``: all warnings, including those from the verification
     - ``removed``: the member that was removed without a replacement, if any
     - ``rolled_back_writes``: writes that earlier rollbacks set aside; not included in ``predicted_lost_max``
+    - ``since``: the bootstrap or restore from which ``predicted_lost_max`` is counted, if the disks began with one
     """
 
     schema: str = "requorum/Recovery/v1"
@@ -74,6 +75,7 @@ class Recovery:
     removed: str = ""
     rolled_back_writes: tuple[RolledBackWrites, ...] = ()
     restore: RestoreResult | None = None
+    since: Origin | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

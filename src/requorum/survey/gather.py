@@ -232,6 +232,7 @@ def _compare_members(
         timelines = snapshot_timelines.group(snapshots, open_path, needed=False)
         return _ComparisonResults(members=members, forks=forks, disjoint=disjoint, snapshot_timelines=timelines)
     members = db_ahead_of_wal.align_dbs_ahead_of_wal(members, connection_of, forks)
+    members = restores.add_initial_revisions(members, connection_of)
     comparisons = dbs.compare_all(members, connection_of, snapshots, connection_of, in_full=in_full)
     if in_full:
         members = dbs.with_provenance(members, comparisons, connection_of, forks)

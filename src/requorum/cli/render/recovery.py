@@ -19,6 +19,7 @@ from requorum.run.engine import runbook
 from requorum.run.support import mirrors
 from requorum.shellwords import operand
 from requorum.verdict.explain.summary import summarize
+from requorum.verdict.explain.text import format_since
 
 
 def print_plan(proposal: PlanReport, *, wide: bool = False, explain: bool = False, commands: bool = False) -> None:
@@ -110,6 +111,8 @@ def _print_recovery(report: Recovery, *, wide: bool) -> None:
     shown = reasons_of(report.proof)
     for warning in grouped_warnings(reason for reason in reasons_of(report) if reason not in shown):
         screen.print(f"warning: {warning}")
+    if report.since:
+        screen.print(f"note: the stated loss covers only writes{format_since(report.since)}")
     replaced = report.verdict == "replace member"
     if report.snapshot is not None:
         description = "from before the replacement" if replaced else "of the recovered cluster"

@@ -13,10 +13,13 @@ from collections.abc import Callable, Sequence
 from requorum.errors import RequorumError
 from requorum.evidence.model import MemberEvidence
 from requorum.hosts.connection import Connection
+from requorum.hosts.parallel import parallel_map
 from requorum.survey.readers import since_restore
 
 MAX_ENTRIES = 50_000
 """The maximum number of WAL entries since a restore that are decoded to count writes. Longer WALs are skipped."""
+MAX_ENTRIES_FOR_ORIGIN = 10_000
+"""The same limit for :func:`add_initial_revisions`. It is lower because the result only refines a message."""
 
 
 def add_writes_since_restore(
@@ -52,4 +55,26 @@ def _add_writes(member: MemberEvidence, connection: Connection) -> MemberEvidenc
             compactions=changes.compactions,
             shared_changes=changes.shared_changes,
         ),
+    )
+
+
+def add_initial_revisions(
+    members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvidence], Connection]
+) -> Sequence[MemberEvidence]:
+    """Find the revision at which each recently restored member began, and return the updated evidence."""
+    return parallel_map(lambda member: _add_initial_revision(member, connection_of(member)), members)
+
+
+def _add_initial_revision(member: MemberEvidence, connection: Connection) -> MemberEvidence:
+    wal, db = member.wal, member.sound_db
+    if wal is None or db is None or not wal.restored_at or not connection.has_python:
+        return member
+    if wal.last_index - wal.restored_at > MAX_ENTRIES_FOR_ORIGIN:
+        return member
+    try:
+        revision, exact = connection.call(since_restore.read_initial_revision, wal.wal_dir, wal.restored_at, db)
+    except RequorumError:
+        return member
+    return dataclasses.replace(
+        member, db=dataclasses.replace(db, initial_revision=revision, initial_revision_exact=exact)
     )

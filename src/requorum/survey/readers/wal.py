@@ -18,7 +18,7 @@ from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.raft import snapfile
 from requorum.etcdfiles.raft.snapfile import SnapFile
 from requorum.etcdfiles.replay import alignment, auth, requests, simulate
-from requorum.etcdfiles.wal import chain, v2log, waldir
+from requorum.etcdfiles.wal import chain, first_start, v2log, waldir
 from requorum.etcdfiles.wal.waldir import Log
 from requorum.evidence.codes import LogRefusalCode
 from requorum.evidence.model import (
@@ -150,6 +150,7 @@ def read(
         users_changed_at=users_changed_at,
         cut_off=cut_off,
         behind=wal.behind,
+        first_start=first_start.first_start(wal),
     )
 
 

@@ -15,7 +15,7 @@ from requorum.run.support.context import Context
 from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line, comment
 from requorum.verdict.explain import rolled_back
-from requorum.verdict.explain.text import describe_source, loss_text
+from requorum.verdict.explain.text import describe_source, format_since, loss_text
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,7 +83,7 @@ def prompt_text(context: Context) -> str:
         return f"{preamble}All checks are complete.\n{restore.statement(plan)}"
     exception = rolled_back.format_caveat(plan.rolled_back_writes)
     if plan.kind == "start as is":
-        loss = f"no write is lost{exception}"
+        loss = f"no write is lost{format_since(plan.since)}{exception}"
         if plan.loss_at_most < 0:
             loss = f"the number of lost writes cannot be determined{exception}: {plan.unproven}"
         elif plan.unproven:
