@@ -9,7 +9,7 @@ from requorum.evidence.model import Fork, WalAlignment
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
 from requorum.verdict.decide import decide
 
-from .evidence import GONE, THREE, alive, db, log, lost, member, peers, sound, survey
+from .evidence import GONE, THREE, alive, db, finding_codes, log, lost, member, peers, sound, survey
 
 REFUTED = WalAlignment(kind="refuted", index=0, why="no entry wrote it")
 
@@ -53,8 +53,6 @@ MAY_BE_AHEAD = {
     "one revision": member(3, db(90, revision=101), GONE),
     "one entry": member(3, db(101, revision=90), GONE),
     "commit beyond its own WAL": member(3, db(90), log(3, 95, commit=120)),
-    "damaged db": member(3, db(90, revision=300, faults=1), GONE),
-    "refuted db": member(3, replace(db(90, revision=300), footing=REFUTED), log(3, 90)),
     "db of other members next to this WAL": member(3, db(90, revision=300, of=peers(7, 8, 9)), log(3, 90)),
     "other cluster": member(3, db(90), log(3, 101, cluster=0xBAD)),
     "other cluster without a WAL": member(3, db(5, revision=101, of=peers(7, 8, 9)), GONE),
@@ -81,6 +79,29 @@ def test_disk_that_may_be_ahead_is_reported(case):
 def test_overwritten_entries_matter_only_if_committed(commit, expected):
     others = [serving(n, terms=[(1, 2), (95, 3)]) for n in (1, 2)]
     assert rule_code_for(member(3, db(90), log(3, 97, commit=commit)), *others) == expected
+
+
+@pytest.mark.parametrize(
+    ("third", "expected"),
+    [
+        (member(3, db(90, revision=300, faults=1), GONE), "quorum-running"),
+        (member(3, db(300, revision=1, faults=1), GONE), "disk-may-be-ahead-of-live"),
+        (member(3, replace(db(90, revision=300), footing=REFUTED), log(3, 90)), "quorum-running"),
+        (member(3, replace(db(90), revision=300, compact_revision=300), log(3, 90)), "quorum-running"),
+        (member(3, db(300, faults=1), GONE), "disk-may-be-ahead-of-live"),
+        (member(3, db(90, revision=300), log(3, 90)), "disk-may-be-ahead-of-live"),
+    ],
+)
+def test_untrusted_db_never_proves_a_false_quorum(third, expected):
+    assert rule_code_for(third) == expected
+    codes = finding_codes(decide(survey(serving(1), serving(2), third)))
+    assert codes & {"false-quorum", "db-revision-untrusted"} == {"db-revision-untrusted"}
+
+
+def test_wal_next_to_a_damaged_db_still_proves_a_false_quorum():
+    third = member(3, db(300, faults=1), log(3, 300))
+    assert rule_code_for(third) == "disk-ahead-of-live"
+    assert "false-quorum" in finding_codes(decide(survey(serving(1), serving(2), third)))
 
 
 def test_crashed_leader_is_not_ahead_if_a_follower_has_its_entries():

@@ -294,6 +294,7 @@ def _file_state(survey: Survey, member: MemberEvidence) -> str:
             problems.append(f"{name} damaged")
         elif isinstance(file, DbEvidence):
             problems += [] if file.sound else ["db lacks revisions"]
+            problems += ["db fails checks"] if file.alignment and file.alignment.kind == "refuted" else []
         elif file.end == SHORT_END:
             problems.append("WAL truncated")
     return ", ".join(problems) or "intact"

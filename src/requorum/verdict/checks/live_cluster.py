@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 
 from requorum.evidence.model import LiveEvidence, MemberEvidence, Survey
 from requorum.grammar import join_names
+from requorum.shellwords import operand
 from requorum.verdict.checks.members import is_inaccessible
 from requorum.verdict.checks.stopped_disk import MAX_IN_FLIGHT, ahead_of_live
 from requorum.verdict.cluster.db_checks import describe_separate_restore
@@ -34,6 +35,7 @@ class LiveState:
     - ``conflict``: why the served data may be wrong or incomplete, or "none".
     - ``text``: a description of the conflict.
     - ``advice``: how to resolve the conflict.
+    - ``db_untrusted``: whether the only sign of missing writes is a db that may be wrong.
     """
 
     serving: tuple[MemberEvidence, ...]
@@ -41,6 +43,7 @@ class LiveState:
     conflict: Conflict
     text: str
     advice: str = "decide which data to keep; before you recover, stop the cluster with `requorum fence`"
+    db_untrusted: bool = False
 
     @property
     def findings(self) -> tuple[Finding, ...]:
@@ -48,6 +51,8 @@ class LiveState:
         if self.conflict == "none":
             return ()
         code: FindingCode = "live-data-differs" if self.conflict in _DATA_CONFLICTS else "false-quorum"
+        if self.db_untrusted:
+            code = "db-revision-untrusted"
         return (Finding(code=code, level="danger", subject="cluster", text=self.text),)
 
 
@@ -77,7 +82,14 @@ def check_live_cluster(survey: Survey, cluster: ClusterView, snapshots: Sequence
     quorum = len(ids & set(cluster.voters) if cluster.voters else ids) >= majority(len(voters))
     alive: Liveness = "led" if not quorum else "all" if len(serving) == len(survey.members) else "quorum"
     if conflict := _find_data_conflict(serving):
-        return LiveState(serving=tuple(serving), alive=alive, conflict=conflict.code, text=conflict.text)
+        live = LiveState(serving=tuple(serving), alive=alive, conflict=conflict.code, text=conflict.text)
+        if name := _find_outlier(serving, len(voters)):
+            advice = (
+                f"the other members agree and have quorum; to keep their data, stop etcd only on {name}, then run "
+                f"`requorum member replace {operand(name)}`"
+            )
+            return replace(live, advice=advice)
+        return live
     if foreign:
         names = join_names(member.name for member in foreign)
         text = _describe_other_cluster(foreign, cluster)
@@ -153,6 +165,18 @@ def _status_of(member: MemberEvidence) -> LiveEvidence:
     return member.status
 
 
+def _find_outlier(serving: Sequence[MemberEvidence], voters: int) -> str:
+    """Return the one serving member without which the others agree and have quorum, or an empty string."""
+    outliers = []
+    for member in serving:
+        others = [other for other in serving if other is not member]
+        if sum(not _status_of(other).learner for other in others) >= majority(voters) and not _find_data_conflict(
+            others
+        ):
+            outliers.append(member.name)
+    return outliers[0] if len(outliers) == 1 else ""
+
+
 def _find_data_conflict(serving: Sequence[MemberEvidence]) -> Reason[Conflict] | None:
     """Describe an inconsistency among the serving members, or between one of them and its own disk.
 
@@ -219,9 +243,9 @@ def _check_missing_writes(
             return replace(live, conflict=ahead.code, text=ahead.text)
     if text := describe_forced_live_member(stopped, live.serving):
         return replace(live, conflict="forced", text=text)
-    for ahead in disks_ahead:
+    for ahead in sorted(disks_ahead, key=lambda ahead: ahead.db_untrusted):
         advice = f"{live.advice}; alternatively, to discard that member's data, move its data dir aside and replace the member"
-        return replace(live, conflict=ahead.code, text=ahead.text, advice=advice)
+        return replace(live, conflict=ahead.code, text=ahead.text, advice=advice, db_untrusted=ahead.db_untrusted)
     served = max(_status_of(member).revision for member in live.serving)
     names = ", ".join(member.name for member in live.serving)
     for snapshot in snapshots:

@@ -15,6 +15,7 @@ from requorum.evidence.model import (
 from requorum.evidence.revision_bumps import may_include_bump
 from requorum.grammar import format_count
 from requorum.verdict.checks import clocks, leftovers, settings, versions
+from requorum.verdict.checks.stopped_disk import describe_ignored_db
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import FindingCode
@@ -201,6 +202,8 @@ def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
                     text=f"etcd is not running: {member.hindrance}",
                 )
             )
+        if text := describe_ignored_db(survey, member):
+            findings.append(Finding(code="db-revision-untrusted", level="warning", subject=member.name, text=text))
         if could_not_compare(member, survey.untied):
             findings.append(
                 Finding(code="data-not-compared", level="warning", subject=member.name, text=NOT_COMPARED_WARNING)

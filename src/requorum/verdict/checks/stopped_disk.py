@@ -8,15 +8,16 @@ Uncommitted entries are ignored, because a crashed leader normally leaves some a
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
-from requorum.evidence.majority import max_unique_writes, writes_after
-from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Survey
+from requorum.evidence.majority import matches_others, max_unique_writes, writes_after
+from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Survey, Unknown
 from requorum.evidence.ranges import count, within
 from requorum.evidence.revision_bumps import format_max_writes
 from requorum.evidence.timelines import cluster_restore_revision, find_fork_point, known_commit, wals_overlap
 from requorum.grammar import format_count
+from requorum.verdict.cluster.db_checks import check_index_beyond_wals, describe_failed_check, describe_separate_restore
 from requorum.verdict.cluster.wal_checks import is_running
 
 MAX_IN_FLIGHT = 16
@@ -29,11 +30,13 @@ class DiskAhead:
 
     - ``text``: a complete message that names the member.
     - ``detail``: the reason alone, worded to follow "keep NAME's disk: ".
+    - ``db_untrusted``: the only evidence is a db that may be wrong. The disk is kept, but this is no false quorum.
     """
 
     code: Literal["disk ahead", "disk may be ahead", "forced"]
     text: str
     detail: str
+    db_untrusted: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,10 +93,91 @@ def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = Tr
     If ``estimate`` is true, also report a disk with writes after the revision at which the live cluster was restored.
     After ``requorum cleanup``, only a lower bound on that revision is known, so false alarms are possible.
     """
+    running = _live_cluster(survey, member)
+    if running is None:
+        return None
+    ahead = _compare(survey, member, running, estimate=estimate)
+    db, failure = member.readable_db, describe_failed_check(member, survey.members)
+    if ahead is None or db is None:
+        return ahead
+    wrong_index = _describe_wrong_index(survey, member, db)
+    if wrong_index and matches_others(member, db.revision, survey.untied):
+        return None
+    doubt = failure or wrong_index or _describe_different_result(survey, member, db, running)
+    if not doubt:
+        return ahead
+    ignored = Unknown(code="invalid", unknown=doubt)
+    if from_wal := _compare(
+        replace(survey, untied=()), replace(member, db=ignored, tail=ignored), running, estimate=estimate
+    ):
+        return from_wal
+    if failure and not _is_corroborated(survey, member, db, running):
+        return None
+    detail = (
+        f"the db (entry {db.applied_index}, revision {db.revision}) may have writes that the live cluster (entry "
+        f"{running.commit}, revision {running.revision}) lacks, but it cannot prove that: {doubt}"
+    )
+    return replace(_possibly_ahead(member, "disk may be ahead", detail), db_untrusted=True)
+
+
+def describe_ignored_db(survey: Survey, member: MemberEvidence) -> str:
+    """Return why a db that seems to be ahead of the live cluster was ignored, or an empty string if it was not."""
+    running, db = _live_cluster(survey, member), member.readable_db
+    if not (running and db and _compare(survey, member, running, estimate=True)) or ahead_of_live(survey, member):
+        return ""
+    failure = describe_failed_check(member, survey.members) or _describe_wrong_index(survey, member, db)
+    return (
+        f"the db (entry {db.applied_index}, revision {db.revision}) seems to be ahead of the live cluster, but that "
+        f"proves nothing: {failure}; a replacement keeps the db until cleanup"
+    )
+
+
+def _describe_wrong_index(survey: Survey, member: MemberEvidence, db: DbEvidence) -> str:
+    """Return a message if a db without a WAL is ahead in its index only, and has no record that the others lack."""
+    if member.wal or max_unique_writes(member, survey.untied):
+        return ""
+    return check_index_beyond_wals(member, db, survey.members)
+
+
+def _describe_different_result(survey: Survey, member: MemberEvidence, db: DbEvidence, running: _LiveCluster) -> str:
+    """Return a message if the live cluster applied every entry that the db did, so that it cannot have lost one."""
+    same_entries = (
+        not _is_from_other_cluster(member, running)
+        and not max_unique_writes(member, survey.untied)
+        and not _fork_points(survey, member, running)
+        and _in_running_wal(member, db.applied_index, running)
+        and db.applied_index <= running.commit
+    )
+    return "both applied the same entries, with different results" if same_entries else ""
+
+
+def _is_corroborated(survey: Survey, member: MemberEvidence, db: DbEvidence, running: _LiveCluster) -> bool:
+    """Return whether anything besides its revision suggests that a failed db is ahead."""
+    ids = {peer.id for peer in db.peers}
+    return (
+        db.applied_index > running.commit
+        or _is_from_other_cluster(member, running)
+        or bool(ids and running.ids and not ids & running.ids)
+        or bool(describe_separate_restore(member.log, running.wals))
+        or any(index <= db.applied_index for index in _fork_points(survey, member, running))
+        or (db.revision == db.last_revision and max_unique_writes(member, survey.untied) > 0)
+    )
+
+
+def _fork_points(survey: Survey, member: MemberEvidence, running: _LiveCluster) -> list[int]:
+    return [index for other in running.members if (index := find_fork_point(member, other, survey.forks))]
+
+
+def _live_cluster(survey: Survey, member: MemberEvidence) -> _LiveCluster | None:
+    """Return the serving members, or None if there are none or ``member`` is one of them."""
     serving = [(peer, peer.status) for peer in survey.members if peer.status and peer.status.leader]
     if not serving or any(peer.name == member.name for peer, _ in serving):
         return None
-    running = _LiveCluster([peer for peer, _ in serving], [status for _, status in serving])
+    return _LiveCluster([peer for peer, _ in serving], [status for _, status in serving])
+
+
+def _compare(survey: Survey, member: MemberEvidence, running: _LiveCluster, *, estimate: bool) -> DiskAhead | None:
+    """Compare the disk with the live cluster, taking its db at face value."""
     diverged = _check_divergence(survey, member, running)
     if _is_from_other_cluster(member, running):
         writes_since_restore = _count_writes_since_restore(member, running) if estimate else 0
@@ -102,7 +186,7 @@ def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = Tr
         return _check_other_cluster(member, running, writes_since_restore)
     if diverged and not any(wals_overlap(member, other, survey.forks) for other in running.members):
         return diverged  # the fork point is in WAL files that were purged
-    forks = [index for other in running.members if (index := find_fork_point(member, other, survey.forks))]
+    forks = _fork_points(survey, member, running)
     ahead = _check_commit(member, running, forks) or _check_revision(member, running)
     if ahead and is_running(member) and member.status is None and not forks:
         caveat = (
@@ -240,13 +324,11 @@ def _check_commit(member: MemberEvidence, running: _LiveCluster, forks: Sequence
 
 
 def _check_revision(member: MemberEvidence, running: _LiveCluster) -> DiskAhead | None:
-    """Detect a trusted db that is more than ``MAX_IN_FLIGHT`` revisions ahead of the live cluster."""
+    """Detect a sound db that is more than ``MAX_IN_FLIGHT`` revisions ahead of the live cluster."""
     db = member.sound_db
     if db is None or db.revision <= running.revision + MAX_IN_FLIGHT:
         return None
     if running.ids and not running.ids & {peer.id for peer in db.peers}:
-        return None
-    if db.alignment and db.alignment.kind == "refuted":
         return None
     return DiskAhead(
         code="disk ahead",

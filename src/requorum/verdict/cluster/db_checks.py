@@ -27,6 +27,7 @@ class DbChecks:
     - ``restored_alone``: the db was restored from a snapshot whose data the other members lack.
     - ``restored_and_joined``: the member was restored separately, and then received entries from the others.
     - ``forced``: the member ran with ``--force-new-cluster``, and its WAL does not show all writes since then.
+    - ``served_reapplied``: the db applied entries twice, and a later request may have had a different result on it.
     """
 
     rejected: dict[str, str]
@@ -36,6 +37,7 @@ class DbChecks:
     restored_alone: dict[str, str] = field(default_factory=dict)
     restored_and_joined: tuple[str, ...] = ()
     forced: tuple[str, ...] = ()
+    served_reapplied: tuple[str, ...] = ()
 
     @property
     def unbounded(self) -> Doubt | None:
@@ -57,6 +59,12 @@ class DbChecks:
                 "forced-member",
                 f"{join_names(self.forced)} removed all other members (possibly with `--force-new-cluster`), "
                 "and may have acknowledged later writes that the WAL does not show",
+            )
+        if self.served_reapplied:
+            return Reason(
+                "data-diverged",
+                f"{join_names(self.served_reapplied)} applied entries twice, and may then have acknowledged "
+                "conditional writes that failed on the other members",
             )
         return None
 
@@ -106,7 +114,7 @@ def check_dbs(
                 f"at entry {alignment.index} or at a later entry that wrote the same values ({alignment.why})"
             )
         elif not (alignment is not None and alignment.kind in ("records", "start")):
-            reason = _check_index_beyond_wals(member, db, members)
+            reason = check_index_beyond_wals(member, db, members)
             if reason:
                 rejected[member.name] = reason
         if reason := _check_separate_restore(member, members):
@@ -153,7 +161,26 @@ def check_dbs(
             member.name for member in members if _joined_after_restore(member, members, rejected.get(member.name, ""))
         ),
         forced=tuple(member.name for member in members if _was_forced(member, members)),
+        served_reapplied=tuple(
+            member.name
+            for member in members
+            if (db := member.readable_db) and db.reapplied and not db.reapplied.only_puts
+        ),
     )
+
+
+def describe_failed_check(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str:
+    """Return why the revision in the member's db cannot be trusted, or an empty string if no check failed."""
+    db = member.readable_db
+    if db is None:
+        return ""
+    if not db.sound:
+        return "the db is damaged"
+    if db.alignment and db.alignment.kind == "refuted":
+        return db.alignment.why or "replaying the WAL cannot produce the db"
+    # Compaction can remove the last records of a db that lags, so the check is decisive only for one that leads.
+    leads = all(db.revision > other.status.revision for other in members if other.status and other is not member)
+    return _check_compact_revision(member, db, members) if leads else ""
 
 
 def _was_forced(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
@@ -181,7 +208,7 @@ def _joined_after_restore(member: MemberEvidence, members: Sequence[MemberEviden
     if wal:
         others = [other.log for other in members if other is not member]
         return bool(describe_separate_restore(wal, others)) and wal.last_index > (wal.restored_at or 0)
-    if db is None:
+    if db is None or db.reapplied:
         return False
     rejected = db.alignment is not None and db.alignment.kind == "refuted"
     restored = rejected or bool(_check_separate_restore(member, members))
@@ -271,14 +298,15 @@ def describe_separate_restore(wal: LogEvidence | Unknown, others: Sequence[LogEv
 def _check_separate_restore(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str:
     """Return a message if the member was restored from a snapshot while other members began with empty data dirs."""
     others = [other.wal for other in members if other is not member and other.wal]
-    if member.wal or not member_restore_revision(member, count_bootstrap_entries(members)):
+    reapplied = member.readable_db is not None and member.readable_db.reapplied is not None
+    if member.wal or reapplied or not member_restore_revision(member, count_bootstrap_entries(members)):
         return describe_separate_restore(member.log, others)
     if any(other.restored_at == 0 for other in others):
         return "the member was restored from a snapshot, but other members' WALs show that they started with no data"
     return ""
 
 
-def _check_index_beyond_wals(member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence]) -> str:
+def check_index_beyond_wals(member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence]) -> str:
     """Return a message if the db's consistent index is implausibly high, or else an empty string.
 
     The index is implausible if both of the following are true:
