@@ -48,6 +48,13 @@ def could_not_compare(member: MemberEvidence, disjoint: Sequence[Comparison]) ->
     return any(comparison.kind == "not-compared" for comparison in _comparisons_for(member, disjoint))
 
 
+def matches_others(member: MemberEvidence, revision: int, disjoint: Sequence[Comparison]) -> bool:
+    """Return whether a comparison found the member's records up to ``revision`` in the other members' data."""
+    return any(
+        comparison.agreed and comparison.records_up_to >= revision for comparison in _comparisons_for(member, disjoint)
+    )
+
+
 def max_unconfirmed_writes(member: MemberEvidence, disjoint: Sequence[Comparison]) -> int:
     """Return an upper bound on the writes that the member received after its db last matched the other dbs.
 

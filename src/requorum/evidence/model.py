@@ -136,6 +136,17 @@ class WalAlignment:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Reapplied:
+    """Evidence that a db applied WAL entries twice, which added at least ``revisions`` revisions.
+
+    ``only_puts`` is true if every write from those entries on is a plain put, whose result cannot depend on the db.
+    """
+
+    revisions: int
+    only_puts: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class DbEvidence:
     """The metadata and condition of a db file.
 
@@ -180,6 +191,7 @@ class DbEvidence:
     restored_revision: int = 0
     initial_revision: int = 0
     initial_revision_exact: bool = False
+    reapplied: Reapplied | None = None
 
     @property
     def status(self) -> DbStatus | None:

@@ -13,7 +13,7 @@ from requorum.shellwords import operand
 from requorum.verdict import model
 from requorum.verdict.checks import settings, versions
 from requorum.verdict.checks.members import certificate_faults
-from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
+from requorum.verdict.checks.stopped_disk import describe_ignored_db, reason_to_keep_disk
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.identity import identify_members
 from requorum.verdict.cluster.wal_checks import is_running, majority
@@ -141,6 +141,7 @@ def _join_blocker(survey: Survey, member: MemberEvidence) -> str:
     return (
         reason_to_keep_disk(survey, member)
         or disk_start_blocker_text(member)
+        or describe_ignored_db(survey, member)
         or (shutdown_record.describe_mismatch(member, record) if record and same_member else "")
     )
 

@@ -11,7 +11,7 @@ from requorum.procedures import gates
 from requorum.procedures.replace import replace_plan
 from requorum.verdict import model
 from requorum.verdict.checks.members import is_inaccessible
-from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
+from requorum.verdict.checks.stopped_disk import describe_ignored_db, reason_to_keep_disk
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.cluster.wal_checks import majority
 from requorum.verdict.codes import FindingCode
@@ -75,7 +75,7 @@ def members_to_replace(survey: Survey, verdict: Verdict) -> list[str]:
     return [
         member.name
         for member in (survey.members if verdict.kind == model.REPLACE_MEMBERS else ())
-        if disk_start_blocker_text(member)
+        if (disk_start_blocker_text(member) or describe_ignored_db(survey, member))
         and not (member.status and member.status.leader)
         and not (
             is_inaccessible(survey, member)

@@ -40,7 +40,15 @@ from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import net, systemd
 from requorum.inventory.inventory import Host, Inventory
 from requorum.shellwords import quote
-from requorum.survey.compare import db_ahead_of_wal, dbs, disjoint_wals, restores, snapshot_timelines, wals
+from requorum.survey.compare import (
+    db_ahead_of_wal,
+    dbs,
+    disjoint_wals,
+    inflated_dbs,
+    restores,
+    snapshot_timelines,
+    wals,
+)
 from requorum.survey.compare.combine import Combinations, combine
 from requorum.survey.member import binaries as member_binaries
 from requorum.survey.member import distribution, leftovers, shell_fallback, shutdown_record, status
@@ -227,13 +235,17 @@ def _compare_members(
 
     members = restores.add_writes_since_restore(members, connection_of)
     forks = wals.find_forks(members, connection_of)
+    members = inflated_dbs.verify_outliers(members, connection_of)
     if any(member.status for member in members):
-        disjoint = disjoint_wals.compare_all(members, connection_of, forks, live=True)
+        members = inflated_dbs.mark_reapplied(members, connection_of)
+        comparable = inflated_dbs.without_reapplied(members, forks)
+        disjoint = disjoint_wals.compare_all(comparable, connection_of, forks, live=True)
         timelines = snapshot_timelines.group(snapshots, open_path, needed=False)
         return _ComparisonResults(members=members, forks=forks, disjoint=disjoint, snapshot_timelines=timelines)
     members = db_ahead_of_wal.align_dbs_ahead_of_wal(members, connection_of, forks)
     members = restores.add_initial_revisions(members, connection_of)
     comparisons = dbs.compare_all(members, connection_of, snapshots, connection_of, in_full=in_full)
+    members = inflated_dbs.mark_reapplied(members, connection_of, comparisons)
     if in_full:
         members = dbs.with_provenance(members, comparisons, connection_of, forks)
     combinations = combine(
@@ -242,7 +254,8 @@ def _compare_members(
     timelines = snapshot_timelines.group(
         snapshots, open_path, needed=bool(combinations.fits) or not combinations.members_suffice
     )
-    disjoint = disjoint_wals.compare_all(members, connection_of, forks, live=False) if in_full else ()
+    comparable = inflated_dbs.without_reapplied(members, forks)
+    disjoint = disjoint_wals.compare_all(comparable, connection_of, forks, live=False) if in_full else ()
     return _ComparisonResults(
         members=members,
         compared=comparisons,

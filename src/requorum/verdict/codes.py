@@ -57,6 +57,7 @@ FindingCode = Literal[
     "db-contradicted",
     "data-diverged",
     "data-not-compared",
+    "db-revision-untrusted",
     "writes-not-confirmed",
     "torn-tail",
     "divergent-timeline",
@@ -190,6 +191,7 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "db-ahead-of-wal": "The db is ahead of its WAL, so etcd would skip new entries as already applied.",
     "db-contradicted": "The db is internally inconsistent, or contradicts its WAL or the other members.",
     "data-diverged": "The member's data differs from the majority's.",
+    "db-revision-untrusted": "A db seems to be ahead of the running members, but its revision may be wrong.",
     "data-not-compared": "The WAL shares no entry with the other members' WALs, and the dbs could not be compared.",
     "writes-not-confirmed": (
         "A lagging member's newest writes were not found on the other members. Either the keys were changed or "

@@ -15,7 +15,13 @@ _MISSING_FILE_CODES = ("wal-missing", "wal-not-read", "db-missing", "db-not-read
 _DAMAGE_CODES = ("wal-damaged", "wal-truncated", "db-damaged")
 _BROAD_CODES = ("hazardous-setting", "wal-recreated")
 """Finding codes with several possible causes. Their generic description is too vague to replace a finding's text."""
-_DATA_AT_RISK_CODES = ("data-not-compared", "snapshot-ahead", "writes-not-confirmed", "writes-rolled-back")
+_DATA_AT_RISK_CODES = (
+    "data-not-compared",
+    "db-revision-untrusted",
+    "snapshot-ahead",
+    "writes-not-confirmed",
+    "writes-rolled-back",
+)
 
 
 def is_essential(finding: Finding) -> bool:

@@ -26,11 +26,11 @@ def min_restore_revision(db: str, revision: int, applied: Sequence[Entry]) -> in
     """
     writes = set(simulate.possible_writes(applied))
     with Bolt(db) as bolt:
-        records = _records(bolt)
-        current, change = next(records, (0, None))
+        newest_first = records(bolt)
+        current, change = next(newest_first, (0, None))
         for entry in reversed(applied):
             while current > revision:
-                newer, (current, change) = current, next(records, (0, None))
+                newer, (current, change) = current, next(newest_first, (0, None))
                 if current > newer:
                     return 0
             if current == revision and change is None:
@@ -40,7 +40,7 @@ def min_restore_revision(db: str, revision: int, applied: Sequence[Entry]) -> in
     return max(revision, 0)
 
 
-def _records(bolt: Bolt) -> Iterator[Tuple[int, Optional[Change]]]:
+def records(bolt: Bolt) -> Iterator[Tuple[int, Optional[Change]]]:
     """Yield (revision, change) for each db record, newest first. The change is None for a ``--bump-revision`` marker."""
     bucket = bolt.bucket(b"key")
     for item in bolt.backwards(bucket) if bucket is not None else ():

@@ -94,7 +94,7 @@ def with_provenance(
     checked = []
     for member in members:
         db = member.sound_db
-        if db and connection_of(member).has_python:
+        if db and not db.reapplied and connection_of(member).has_python:
             unsettled = member.name in differing or _was_removed(member, members)
             settled = 0 if unsettled else _settled_revision(member, db, comparisons)
             if settled < db.revision and not _wal_wrote_newer_records(member, db, settled, connection_of):
