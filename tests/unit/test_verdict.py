@@ -425,6 +425,11 @@ class TestMembership:
     def test_host_with_a_lost_disk_is_identified_by_its_peer_url(self) -> None:
         assert decide(survey(sound(1), sound(2), lost(3))).unsurveyed == ()
 
+    def test_removed_voter_is_not_asked_for_because_another_member_lags(self) -> None:
+        before = (0, (1, 2, 3, 4))
+        current = [member(n, db(90), log(n, 100, sets=voters(before, (80, (1, 2, 3))))) for n in (1, 2)]
+        assert decide(survey(*current, sound(3, 70, at=60, of=before[1]))).unsurveyed == ()
+
     def test_voter_with_a_possibly_uncommitted_removal_is_unsurveyed(self) -> None:
         sets = voters((0, (1, 2, 3)), (95, (1, 2)))
         members = [member(n, db(90), log(n, 100, commit=94, sets=sets), of=(1, 2)) for n in (1, 2)]

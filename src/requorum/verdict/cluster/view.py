@@ -24,7 +24,7 @@ from requorum.verdict.cluster.cluster_id import Ambiguity, choose_cluster, clust
 from requorum.verdict.cluster.db_checks import DbChecks, check_dbs
 from requorum.verdict.cluster.identity import Identities, identify_members, member_id, recorded_peers
 from requorum.verdict.cluster.voters import drop_replaced_sets, resolve_membership
-from requorum.verdict.cluster.wal_checks import WalChecks, check_wals, was_read_to_end
+from requorum.verdict.cluster.wal_checks import WalChecks, check_wals, majority, was_read_to_end
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.model import Finding
 
@@ -284,11 +284,18 @@ def _unsurveyed_voters(
     peers = {peer.id: peer for peer in sorted(listed_peers, key=lambda peer: bool(peer.name))}
     hosts = {member.name for member in survey.members}
     urls = {url for config in configs for url in config.peer_urls}
-    names = []
+    names = {}
     for voter in sorted({voter for voter_set in sets for voter in voter_set.voters}):
         peer = peers.get(voter)
         has_host = bool(urls & set(peer.peer_urls)) or peer.name in hosts if peer else voter in initial_ids
         if voter in surveyed_ids or has_host:
             continue
-        names.append(peer.name if peer and peer.name else f"{voter:x}")
-    return tuple(sorted(names))
+        names[voter] = peer.name if peer and peer.name else f"{voter:x}"
+    current = {voter for voter_set in drop_replaced_sets(sets, counted) for voter in voter_set.voters}
+    # A member whose removal was committed matters only if the unsurveyed members could form an old quorum, or if a
+    # single voter remains, which may have removed the others with --force-new-cluster.
+    removed_matter = any(
+        len(voter_set.voters) == 1 or len(names.keys() & voter_set.voters) >= majority(len(voter_set.voters))
+        for voter_set in sets
+    )
+    return tuple(sorted(name for voter, name in names.items() if voter in current or removed_matter))
