@@ -50,7 +50,7 @@ def test_wiped_cluster_is_qualified_everywhere(requorum, one, on_terminal):
     assert json.loads(requorum("plan", "-i", one.inventory, "-o", "json", code=0).out)["since"] == since
     rebuilt = requorum("rebuild", one.data, "-o", one.root / "out.db", "--etcd-dir", one.etcd_dir, code=0).out
     assert f"no write lost {CREATED} (first started about {since['started_about']})" in rebuilt
-    code, screen = on_terminal(one.confirm, "recover", "-i", one.inventory)
+    code, screen = on_terminal(f"{one.confirm}\n".encode(), "recover", "-i", one.inventory)
     assert code == 0, screen
     for claim in ("no write is lost", "covers only writes"):
         assert f"{claim} {CREATED}" in " ".join(screen.split())

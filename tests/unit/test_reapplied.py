@@ -33,3 +33,8 @@ def test_entries_applied_twice_are_found_even_after_compaction():
 
 def test_writes_that_no_entry_explains_are_no_surplus():
     assert not _surplus([*range(30)], [*range(40)])
+
+
+def test_interrupted_second_pass_is_found():
+    keys = [*range(30)]
+    assert _surplus(keys, keys + keys[10:18], skipped=5) == 8

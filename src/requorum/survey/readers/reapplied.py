@@ -45,10 +45,16 @@ def read_reapplied(
         if len(applied) != db.consistent_index - first + 1:
             return None
         with Bolt(db.path) as bolt:
-            revisions = (next(group) for _, group in itertools.groupby(restore_point.records(bolt), lambda row: row[0]))
-            surplus, after = count_surplus(revisions, db.last_revision, applied, begins_empty=begins_empty)
-        if not surplus:
-            return None
+            # A db that was saved partway through the second pass also has the writes of later entries.
+            for candidates in (applied, entries):
+                revisions = (
+                    next(rows) for _, rows in itertools.groupby(restore_point.records(bolt), lambda row: row[0])
+                )
+                surplus, after = count_surplus(revisions, db.last_revision, candidates, begins_empty=begins_empty)
+                if surplus:
+                    break
+            else:
+                return None
         later = [entry for entry in entries if entry.index > after]
         return Reapplied(revisions=surplus, only_puts=simulate.has_only_plain_puts(later))
     except (EtcdFileError, BadPage, WireError):

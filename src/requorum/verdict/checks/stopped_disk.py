@@ -114,8 +114,8 @@ def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = Tr
     if failure and not _is_corroborated(survey, member, db, running):
         return None
     detail = (
-        f"the db (entry {db.applied_index}, revision {db.revision}) may have writes that the live cluster (entry "
-        f"{running.commit}, revision {running.revision}) lacks, but it cannot prove that: {doubt}"
+        f"the db is at revision {db.revision} (entry {db.applied_index}) and the live cluster at {running.revision} "
+        f"(entry {running.commit}); the db may have writes that the cluster lacks, but cannot prove it: {doubt}"
     )
     return replace(_possibly_ahead(member, "disk may be ahead", detail), db_untrusted=True)
 
