@@ -430,6 +430,16 @@ class TestMembership:
         current = [member(n, db(90), log(n, 100, sets=voters(before, (80, (1, 2, 3))))) for n in (1, 2)]
         assert decide(survey(*current, sound(3, 70, at=60, of=before[1]))).unsurveyed == ()
 
+    def test_member_forced_after_a_wal_repair_proves_nothing_alone(self) -> None:
+        wal = dataclasses.replace(
+            log(1, 100, hole=60), wal_dir="/d/member/wal/0000000000000000-0000000000000000.wal.broken"
+        )
+        verdict = decide(
+            survey(member(1, dataclasses.replace(db(63, term=3, revision=59, of=peers(1)), removed=(2, 3)), wal))
+        )
+        assert len(verdict.unsurveyed) == 2
+        assert not verdict.sources[0].loss.known
+
     def test_voter_with_a_possibly_uncommitted_removal_is_unsurveyed(self) -> None:
         sets = voters((0, (1, 2, 3)), (95, (1, 2)))
         members = [member(n, db(90), log(n, 100, commit=94, sets=sets), of=(1, 2)) for n in (1, 2)]

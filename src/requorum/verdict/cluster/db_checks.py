@@ -193,6 +193,9 @@ def _was_forced(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bo
     db, wal = member.readable_db, member.wal
     others = [other.wal for other in members if other is not member and other.wal]
     head_wal = max((other for other in others if other.voter_sets), key=lambda other: other.last, default=None)
+    if head_wal is None and db and wal and wal.cut_by_etcd and wal.voter_sets:
+        # The db's index counts entries from after etcd's repair, so it is no position in the original WAL.
+        return bool(set(wal.voter_sets[-1].voters) & set(db.removed))
     if head_wal is None or db is None or not set(head_wal.voter_sets[-1].voters) & set(db.removed):
         return False
     return not (wal and wal.end_is_read and wal.last_index >= db.consistent_index)

@@ -117,6 +117,8 @@ def _change_from_db(member: MemberEvidence) -> tuple[VoterSet, ...]:
     wal, db = member.wal, member.sound_db
     if wal is None or db is None:
         return ()
+    if wal.cut_by_etcd and db.term > wal.last_term:
+        return ()  # the db changed after etcd's repair, for example through --force-new-cluster
     last = wal.voter_sets[-1]
     hidden = [
         entries.last for entries in wal.unreadable if entries.last > last.index and entries.first <= db.applied_index
