@@ -97,4 +97,5 @@ def test_write_that_succeeded_only_on_the_inflated_member_makes_the_loss_unknown
     for words in ((), ("--verify",)):
         verdict = _verdict(requorum, three, *words)
         assert verdict["basis"]["apart_code"] == "data-diverged"
+        assert verdict["kind"] == "start as is", verdict["summary"]
         assert verdict["sources"][0]["member"] != "m3"

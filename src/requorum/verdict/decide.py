@@ -172,6 +172,9 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
         sources = case.sources or uncounted
     if clusters or question:
         sources = _append_uncounted(sources, uncounted)
+    # Unknown losses are ranked by revision, which applying entries twice inflates.
+    inflated = {(member.name, db.path) for member in survey.members if (db := member.readable_db) and db.reapplied}
+    sources = tuple(sorted(sources, key=lambda source: (source.member, source.db) in inflated))
     if start is not None:
         disagreement = cross_check_start(survey, start)
     else:
