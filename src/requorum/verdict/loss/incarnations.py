@@ -22,7 +22,7 @@ def other_incarnation_dbs(cluster: ClusterView, baseline: LossBaseline) -> dict[
     accounted_for |= set() if baseline.unproven else {*cluster.db_checks.restored_and_joined, *cluster.db_checks.forced}
     for member in cluster.counted:
         db = member.sound_db
-        if db is None or member.name in accounted_for:
+        if db is None or db.reapplied or member.name in accounted_for:
             continue
         if reason := cluster.db_checks.rejected.get(member.name, ""):
             reasons[member.name] = _describe_untrusted_db(member, reason)
