@@ -166,7 +166,7 @@ def test_revisions_keep_increasing_after_rebuilds_of_stacked_etcd(up: Callable[.
     assert not must_relist(events)
     assert_scales(world, 4)
     assert len(leaders(world) - old_leaders) == 2
-    assert "requorum" not in world.lab.ssh("node1", "an image pin remains"), "no pin is left"
+    assert "requorum" not in world.lab.ssh("node1", "ctr -n k8s.io images list"), "an image pin remains"
 
     snapshot = f"{report['snapshot']['host']}:{report['snapshot']['path']}"
     world.lab.cut()
