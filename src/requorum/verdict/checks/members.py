@@ -280,7 +280,7 @@ def _file_findings(member: MemberEvidence, *, unseen: bool) -> list[Finding]:
             text = f"{part} damaged: {name} at byte {fault.offset}{entry}: {fault.detail}"
             findings.append(Finding(code=_DAMAGED[part], level="warning", subject=member.name, text=text))
         if len(evidence.faults) > 3:
-            text = f"{part} damaged in {len(evidence.faults) - 3} more places"
+            text = f"{part} damaged in {format_count(len(evidence.faults) - 3, 'more place')}"
             findings.append(Finding(code=_DAMAGED[part], level="warning", subject=member.name, text=text))
         io_errors += [fault for fault in evidence.faults if fault.kind == "unreadable"]
     if io_errors:

@@ -1,0 +1,118 @@
+"""Run the comparisons of a survey in order, once the members and the backups have been read."""
+
+import dataclasses
+import secrets
+from collections.abc import Sequence
+
+from requorum.evidence.model import (
+    Comparison,
+    Fork,
+    MemberEvidence,
+    SnapshotEvidence,
+    SnapshotTimeline,
+)
+from requorum.hosts.connection import Connection, Connections, LocalConnection
+from requorum.survey.compare import (
+    db_ahead_of_wal,
+    dbs,
+    disjoint_wals,
+    inflated_dbs,
+    restores,
+    snapshot_timelines,
+    wals,
+)
+from requorum.survey.compare.combine import Combinations, combine
+from requorum.survey.snapshots import access
+from requorum.survey.snapshots.disks import Disks
+from requorum.survey.snapshots.selection import Selection
+
+WAL_HASH_KEY = secrets.token_bytes(32)
+"""The key for hashing WAL entries. It is random per process, so a client cannot craft values whose hashes collide."""
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class ComparisonResults:
+    """The results of comparing the members, and the members' evidence updated with those results."""
+
+    members: Sequence[MemberEvidence]
+    compared: tuple[Comparison, ...] = ()
+    combinations: Combinations = dataclasses.field(default_factory=Combinations)
+    snapshot_timelines: tuple[SnapshotTimeline, ...] = ()
+    forks: tuple[Fork, ...] = ()
+    disjoint: tuple[Comparison, ...] = ()
+
+
+def compare_with_backups(
+    members: Sequence[MemberEvidence],
+    selection: Selection,
+    source: str,
+    connections: Connections | None,
+    *,
+    in_full: bool,
+) -> ComparisonResults:
+    """Compare the members and snapshots. If that shows a need for more backups, add them and compare again.
+
+    The file that ``source`` names is added last, so that naming a source never hides another backup.
+    """
+    snapshots = selection.snapshots
+    results = _compare_members(members, snapshots, connections, in_full=in_full)
+    if not Disks.of(results.members).suffice(results.combinations.trusted, results.compared):
+        selection.add_fallbacks()
+    selection.add_source(source)
+    if selection.snapshots == snapshots:
+        return results
+    return _compare_members(members, selection.snapshots, connections, in_full=in_full)
+
+
+def _compare_members(
+    members: Sequence[MemberEvidence],
+    snapshots: Sequence[SnapshotEvidence],
+    connections: Connections | None,
+    *,
+    in_full: bool,
+) -> ComparisonResults:
+    """Compare the members' WALs and dbs with each other.
+
+    If any member responds, compare only the dbs of stopped members whose WALs do not overlap the live cluster's. If
+    none responds, compare all dbs and plan how to merge the WALs. A merged WAL is never replayed onto a db that
+    disagrees with the majority.
+    """
+
+    def connection_of(evidence: MemberEvidence | SnapshotEvidence) -> Connection:
+        host = connections[evidence.host] if evidence.host and connections is not None else LocalConnection()
+        return access.reader(host, evidence.path) if isinstance(evidence, SnapshotEvidence) else host
+
+    def open_path(host: str, path: str) -> Connection:
+        return access.reader(connections[host] if host and connections is not None else LocalConnection(), path)
+
+    members = restores.add_writes_since_restore(members, connection_of)
+    forks = wals.find_forks(members, connection_of)
+    members = inflated_dbs.verify_outliers(members, connection_of)
+    if any(member.status for member in members):
+        members = inflated_dbs.mark_reapplied(members, connection_of)
+        comparable = inflated_dbs.without_reapplied(members, forks)
+        disjoint = disjoint_wals.compare_all(comparable, connection_of, forks, live=True)
+        timelines = snapshot_timelines.group(snapshots, open_path, needed=False)
+        return ComparisonResults(members=members, forks=forks, disjoint=disjoint, snapshot_timelines=timelines)
+    members = db_ahead_of_wal.align_dbs_ahead_of_wal(members, connection_of, forks)
+    members = restores.add_initial_revisions(members, connection_of)
+    comparisons = dbs.compare_all(members, connection_of, snapshots, connection_of, in_full=in_full)
+    members = inflated_dbs.mark_reapplied(members, connection_of, comparisons)
+    if in_full:
+        members = dbs.with_provenance(members, comparisons, connection_of, forks)
+    combinations = combine(
+        members, snapshots, open_path, in_full=in_full, compared=comparisons, forks=forks, hash_key=WAL_HASH_KEY
+    )
+    timelines = snapshot_timelines.group(
+        snapshots, open_path, needed=bool(combinations.fits) or not combinations.members_suffice
+    )
+    comparable = inflated_dbs.without_reapplied(members, forks)
+    disjoint = disjoint_wals.compare_all(comparable, connection_of, forks, live=False) if in_full else ()
+    return ComparisonResults(
+        members=members,
+        compared=comparisons,
+        combinations=combinations,
+        snapshot_timelines=timelines,
+        forks=forks,
+        disjoint=disjoint,
+    )
