@@ -50,6 +50,10 @@ class Campaign(Tally):
     """The report of a damage campaign.
 
     - ``lies``: false claims
+    - ``recoverable_writes_lost``: acknowledged writes that a usable base and an unbroken run of entries held, but the
+      recovery dropped; ``recoverable_lost`` lists the cases
+    - ``excused_writes``: other surviving writes that were dropped, by reason; ``excused`` lists the cases
+    - ``sources``: the kinds of source whose results were counted
     - ``needless``: cases in which requorum refused, or called the loss unproven, although a careful expert would not
       have
     - ``unknowable``: cases that lost writes of which no disk has any trace
@@ -63,6 +67,8 @@ class Campaign(Tally):
     recovered: int = 0
     refused: int = 0
     false_claims: int = 0
+    recoverable_writes_lost: int = 0
+    excused_writes: Counter[str] = field(default_factory=Counter)
     needless_refusals: int = 0
     majority_untouched: int = 0
     needless_with_majority: int = 0
@@ -74,24 +80,31 @@ class Campaign(Tally):
     modes: Counter[str] = field(default_factory=Counter)
     pasts: Counter[str] = field(default_factory=Counter)
     damage: Counter[str] = field(default_factory=Counter)
+    backups: Counter[str] = field(default_factory=Counter)
+    sources: Counter[str] = field(default_factory=Counter)
     members: Counter[str] = field(default_factory=Counter)
     versions: Counter[str] = field(default_factory=Counter)
     false_by_past: Counter[str] = field(default_factory=Counter)
     needless_by_past: Counter[str] = field(default_factory=Counter)
     lies: list[dict[str, str]] = field(default_factory=list)
+    recoverable_lost: list[dict[str, str]] = field(default_factory=list)
+    excused: list[dict[str, str]] = field(default_factory=list)
     needless: list[dict[str, str]] = field(default_factory=list)
     changed: list[dict[str, str]] = field(default_factory=list)
     failures: list[dict[str, str]] = field(default_factory=list)
 
     @property
     def failed(self) -> bool:
-        """Whether any case had a false claim, modified original data or an error."""
-        return bool(self.false_claims or self.originals_changed or self.errors)
+        """Whether any case had a false claim, a lost recoverable write, modified original data or an error."""
+        return bool(self.false_claims or self.recoverable_writes_lost or self.originals_changed or self.errors)
 
     @property
     def summary(self) -> str:
         """A one-line summary."""
-        return f"{self.cases} cases, {self.false_claims} false, {self.needless_refusals} needless"
+        return (
+            f"{self.cases} cases, {self.false_claims} false, {self.recoverable_writes_lost} recoverable writes lost, "
+            f"{self.needless_refusals} needless"
+        )
 
     @property
     def found(self) -> list[str]:
@@ -102,6 +115,7 @@ class Campaign(Tally):
                 f"      {false_claim['kind']}: {false_claim['claim']}\n      {false_claim['evidence']}"
                 for false_claim in self.lies
             ),
+            *(f"LOST {finding['seed']} {finding['case']}\n      {finding['why']}" for finding in self.recoverable_lost),
             *(f"NEEDLESS {finding['seed']} {finding['case']}\n      {finding['why']}" for finding in self.needless),
             *(f"DEAD END {finding['seed']} {finding['case']}\n      {finding['why']}" for finding in self.dead_ends),
             *(f"FAILED {finding}" for finding in (*self.changed, *self.failures)),
@@ -118,7 +132,7 @@ def run_case(
 ) -> Campaign:
     """Run one case and return its report."""
     report, rng = Campaign(), Random(seed)
-    drawn = draw.random_case(killed.names, rng, only, meta_bit)
+    drawn = draw.random_case(killed.names, rng, only, meta_bit, [*killed.backups])
     if modes and drawn.mode not in modes:
         report.missed = 1
         return report
@@ -146,6 +160,15 @@ def run_case(
     report.pasts.update(drawn.pasts or ["none"])
     report.damage.update(name for names in drawn.damage.values() for name in names)
     case_info = {"seed": seed, "case": drawn.text() + (f" ({'; '.join(outcome.notes)})" if outcome.notes else "")}
+    report.backups.update(trait for part in (drawn.backups, *drawn.backups.files) for trait in part.traits)
+    report.sources.update([outcome.source_kind] if outcome.source_kind else [])
+    report.recoverable_writes_lost = outcome.dropped
+    if outcome.dropped:
+        report.recoverable_lost.append(
+            {**case_info, "why": outcome.dropped_why, "verdict": "; ".join(outcome.verdicts)}
+        )
+    report.excused_writes.update(outcome.excused)
+    report.excused += [{**case_info, "why": f"{reason}: {count}"} for reason, count in outcome.excused.items()]
     if outcome.lies:
         report.false_claims = 1
         report.false_by_past.update(kinds)

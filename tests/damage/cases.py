@@ -35,11 +35,12 @@ from requorum.workbench import build
 from requorum.workbench.build import Recipe, WalPart
 from requorum.workbench.recipes import recipe_of
 from tests.cli.process import wait_until
+from tests.damage import restores
+from tests.damage.restores import LOAD_SECONDS, Restore, save_snapshot
 from tests.fixtures.killing import kill_with_lagging_dbs
 
 SILENT_DAMAGE = {"last sector zeroed", "last WAL gone", "length zeroed", "last WAL halved"}
 """Damage that can look like the normal end of a WAL, as if the disk had dropped fsynced data."""
-LOAD_SECONDS = 120.0
 _BUILT: dict[object, tuple[tuple[Operation, ...], list[str]]] = {}
 
 
@@ -49,7 +50,7 @@ PADDING_BYTES = 1_200_000
 """The size in bytes of a padding request. etcd accepts up to 1.5 MB."""
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class Killed:
     """A cluster that was killed under load. Its disks are under ``root`` and must not be modified."""
 
@@ -64,7 +65,14 @@ class Killed:
     earlier: Path | None = None
     """Copies of the disks taken halfway through the workload, with one subdirectory per member."""
     saved: tuple[Path, ...] = ()
-    """Snapshots saved with ``etcdctl`` halfway through the workload and at its end."""
+    """Snapshots saved with ``etcdctl`` during the workload, oldest first."""
+    restore: Restore | None = None
+
+    @property
+    def backups(self) -> dict[str, Path]:
+        """The snapshots of all timelines, by name."""
+        before = sorted(self.restore.root.glob("*.db")) if self.restore else []
+        return {path.stem: path for path in (*before, *self.saved)}
 
     @property
     def voters(self) -> list[str]:
@@ -103,13 +111,15 @@ def kill(
     learner: bool = False,
     replaced: bool = False,
     with_past: bool = False,
+    restored: bool = False,
     lagging: bool = False,
     pause: float = 0.0,
     ports: Sequence[int] = (),
 ) -> Killed:
     """Start a cluster, run a workload with the requested events, and kill the cluster.
 
-    - ``with_past``: keep copies of the disks and a snapshot from halfway through the workload
+    - ``with_past``: keep copies of the disks from halfway through the workload, and snapshots of several ages
+    - ``restored``: begin with a restore that reuses the token, so that the WALs do not start at an empty store
     - ``replaced``: add a member and remove the first one
     - ``lagging``: ensure that every db lacks some acknowledged writes
     - ``pause``: the delay in seconds between a writer's requests
@@ -135,18 +145,27 @@ def kill(
         pause=0.05 if with_past else pause,  # keep the WALs short, because every case rereads them
     )
     saved: list[Path] = []
+    restore = None
     try:
+        if restored:
+            restore = restores.run_and_restore(all_members[:members], etcd_dir, root / "before", seed, f"damage-{seed}")
         running = cluster.start(all_members[:members], etcd_dir)
         load.start()
+        if with_past:
+            load.wait_for(writes // 6, LOAD_SECONDS)
+            saved.append(save_snapshot(all_members[members - 1], etcd_dir, root / "early.db"))
         load.wait_for(writes // 2, LOAD_SECONDS)
         if compact:
             _compact(all_members[0])
         if with_past:
-            saved.append(_save_snapshot(all_members[0], etcd_dir, root / "middle.db"))
+            saved.append(save_snapshot(all_members[0], etcd_dir, root / "middle.db"))
             cluster.kill_at_once(running)
             for member in all_members[:members]:
                 _copy_data_dir(member.data_dir, root / "earlier" / member.name)
             running = cluster.start(all_members[:members], etcd_dir)
+        normal_pause = load.pause
+        if with_past:  # the events take seconds, in which the writers would multiply the size of every case
+            load.pause = 0.4
         for _ in range(wal_files - 1):
             # Slow the writers down, or they would add thousands of writes that every case has to read.
             before, load.pause = load.pause, 0.05
@@ -163,9 +182,10 @@ def kill(
             running += cluster.start(all_members[-1:], etcd_dir)
             remove(all_members[-1], all_members[0])
             load.wait_for(load.acknowledged + Random(seed).choice([0, 0, 60]), LOAD_SECONDS)
+        load.pause = normal_pause
         load.wait_for(writes, LOAD_SECONDS)
         if with_past and not cut_off:
-            saved.append(_save_snapshot(all_members[-1 if replaced else 0], etcd_dir, root / "late.db"))
+            saved.append(save_snapshot(all_members[-1 if replaced else 0], etcd_dir, root / "late.db"))
         if cut_off:
             events.isolate_leader(all_members[:members], running)
             load.wait_for(load.acknowledged + 60, LOAD_SECONDS)
@@ -173,37 +193,38 @@ def kill(
             kill_with_lagging_dbs(running, all_members, load, filled=writes * 3 // 4)
         else:
             cluster.kill_at_once(running)
+        load.stop()
+        if restore:
+            ahead = max(operation.revision for operation in load.operations) - restore.revision
+            restore = restores.extend_abandoned(restore, all_members[:members], etcd_dir, seed, ahead)
     finally:
         load.stop()
         cluster.kill_processes_under(root)
     for member in all_members:
         trim(member.data_dir)
+        if restore:
+            trim(restore.root / member.name / "data")
     return Killed(
         root,
         etcd_dir,
         tuple(all_members),
-        tuple(load.operations),
+        (*(restore.kept if restore else ()), *load.operations),
         (all_members[-1].name,) if learner else (),
         removed=all_members[0].name if replaced else "",
         earlier=root / "earlier" if with_past else None,
         saved=tuple(saved),
+        restore=restore,
     )
 
 
-def _save_snapshot(member: Member, etcd_dir: Path, target: Path) -> Path:
-    subprocess.run(
-        [etcd_dir / "etcdctl", f"--endpoints={member.client_url}", "snapshot", "save", target],
-        check=True,
-        capture_output=True,
-        timeout=60,
-        env={"ETCDCTL_API": "3"},
-    )
-    return target
+def copy_tree(source: Path, target: Path) -> None:
+    """Copy a directory with its file times and holes."""
+    subprocess.run(["cp", "-a", "--sparse=always", source, target], check=True, timeout=120)
 
 
 def _copy_data_dir(data_dir: Path, target: Path) -> None:
     target.parent.mkdir(parents=True, exist_ok=True)
-    subprocess.run(["cp", "-a", "--sparse=always", data_dir, target], check=True, timeout=120)
+    copy_tree(data_dir, target)
     trim(target)
 
 

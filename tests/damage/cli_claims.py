@@ -5,7 +5,9 @@ import gc
 import importlib
 import json
 import os
+import pkgutil
 import re
+import select
 import sys
 import time
 from collections.abc import Mapping, Sequence
@@ -13,12 +15,11 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Literal
 
-from requorum import operations
+import requorum
 
 COMMAND_SECONDS = 240.0
 TIMED_OUT = -1
 """The exit code reported for a command that timed out."""
-_MODULES = ("survey", "plan", "recover", "rebuild", "check", "rollback", "member")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,17 +42,11 @@ class CommandResult:
 
 
 def load_modules() -> None:
-    """Import the commands once, so that each forked child starts without a second of imports."""
-    for module in _MODULES:
-        importlib.import_module(f"requorum.cli.commands.{module}")
-    for module in operations.MODULES:
-        getattr(operations, module)
-    for module in (
-        "requorum.cli.main",
-        "requorum.cli.render.progress",
-        "requorum.cli.render.recovery",
-    ):
-        importlib.import_module(module)
+    """Import all of requorum once, so that each forked child starts without a second of imports."""
+    for module in pkgutil.walk_packages(requorum.__path__, "requorum."):
+        if not module.name.endswith("__main__"):
+            importlib.import_module(module.name)
+    gc.freeze()  # otherwise every collection rescans the modules
 
 
 def run(words: Sequence[str | Path], state: Path, log: Path, killed_at: str = "") -> CommandResult:
@@ -114,13 +109,15 @@ def _run_child(argv: Sequence[str], state: Path, out: Path, err: Path) -> None:
 def _wait(child: int, state: Path, killed_at: str) -> int:
     end = time.monotonic() + COMMAND_SECONDS
     mark = f"-{killed_at}/".encode()
-    while time.monotonic() < end:
-        if killed_at and any(mark in path.read_bytes() for path in state.glob("runs/*/journal.jsonl")):
-            os.kill(child, 9)
-        done, status = os.waitpid(child, os.WNOHANG)
-        if done:
-            return os.waitstatus_to_exitcode(status)
-        time.sleep(0.005)
+    exited = os.pidfd_open(child)
+    try:
+        while time.monotonic() < end:
+            if killed_at and any(mark in path.read_bytes() for path in state.glob("runs/*/journal.jsonl")):
+                os.kill(child, 9)
+            if select.select([exited], [], [], 0.005 if killed_at else 1)[0]:
+                return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+    finally:
+        os.close(exited)
     os.kill(child, 9)
     os.waitpid(child, 0)
     return TIMED_OUT

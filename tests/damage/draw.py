@@ -1,12 +1,15 @@
 """Choose random clusters, pasts, damage and modes for the campaign."""
 
+from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 
 from lab import etcds
 from requorum.rehearsal import damage
-from tests.damage import bits, cases, pasts
+from tests.damage import backups, bits, cases, pasts, scattering
 from tests.damage.trial import CaseSpec, Mode
+
+WAL_HOLES = ("last WAL flipped", "4 KiB of the log zeroed", "length zeroed", "last WAL halved", "all WAL gone")
 
 
 def random_cluster(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Killed:
@@ -20,14 +23,15 @@ def random_cluster(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Ki
         etcds.directory_for(rng.choice(versions)),
         rng.randrange(1 << 30),
         members=members,
-        writes=rng.randrange(300, 1200),
-        snapshot_count=rng.choice([100, 250, 1000, 10_000]),
+        writes=rng.randrange(300, 1200) if rng.random() < 0.15 else rng.randrange(150, 400),
+        snapshot_count=rng.choice([50, 100, 250, 10_000]),
         wal_files=rng.choice([1] * 10 + [2, 3]),
         compact=rng.random() < 0.4,
         leaders=rng.choice([0, 0, 1, 2]) if members > 1 else 0,
         cut_off=members > 1 and not replaced and rng.random() < 0.35,
         learner=learner,
         replaced=replaced,
+        restored=rng.random() < 0.5,
         with_past=True,
     )
 
@@ -64,8 +68,24 @@ def random_damage(names: list[str], rng: Random) -> dict[str, tuple[str, ...]]:
     return by_member
 
 
-def random_case(names: list[str], rng: Random, only: tuple[str, ...] = (), meta_bit: int | None = None) -> CaseSpec:
-    """Choose a case's mode, pasts and damage.
+def _scattered_data(names: list[str], rng: Random) -> tuple[list[str], dict[str, tuple[str, ...]]]:
+    """Choose pasts and damage after which the members' own dbs and WALs are rarely enough."""
+    past = rng.choice(["", "", "", *scattering.ALL])
+    chosen_pasts, roll = [past] if past else [], rng.random()
+    if past == "set aside":
+        return chosen_pasts, {}
+    if past == "old dbs":
+        return chosen_pasts, {name: (rng.choice(WAL_HOLES),) for name in names if roll < 0.7}
+    if not past and roll < 0.2:
+        return [], dict.fromkeys(names, ("disk gone",))
+    holes = {name: (rng.choice(WAL_HOLES),) for name in names if roll > 0.6 and rng.random() < 0.8}
+    return chosen_pasts, {name: (*holes.get(name, ()), rng.choice([*damage.DB])) for name in names}
+
+
+def random_case(
+    names: list[str], rng: Random, only: tuple[str, ...] = (), meta_bit: int | None = None, saved: Sequence[str] = ()
+) -> CaseSpec:
+    """Choose a case's mode, pasts and damage, and some of the backups named in ``saved``.
 
     ``only`` restricts the choice of pasts. With ``meta_bit``, the case only flips that bit of a meta bucket.
     """
@@ -77,7 +97,10 @@ def random_case(names: list[str], rng: Random, only: tuple[str, ...] = (), meta_
         return CaseSpec(
             mode="words", pasts=(), damage={names[meta_bit % len(names)]: (bits.META_BIT_NAME.format(meta_bit),)}
         )
-    if roll < 0.05 and not only:
+    scattered = bool(saved) and not only and rng.random() < 0.4
+    if scattered:
+        chosen_pasts, broken = _scattered_data(names, rng)
+    elif roll < 0.05 and not only:
         pass  # only a power failure
     elif roll < 0.25 and not only:
         broken = random_damage(names, rng)
@@ -92,4 +115,6 @@ def random_case(names: list[str], rng: Random, only: tuple[str, ...] = (), meta_
     mode: Mode = "full" if roll < 0.2 else "halfway" if roll < 0.25 else "words"
     if chosen_pasts and chosen_pasts[-1] in pasts.MAY_KEEP_RUNNING and not broken and rng.random() < 0.5:
         mode = "living"
-    return CaseSpec(mode=mode, pasts=tuple(chosen_pasts), damage=broken)
+    with_backups = saved and rng.random() < (0.9 if scattered else 0.25)
+    kept = backups.random_set(saved, rng) if with_backups else backups.BackupSet()
+    return CaseSpec(mode=mode, pasts=tuple(chosen_pasts), damage=broken, backups=kept)

@@ -1,11 +1,12 @@
 """Check requorum's claims against the acknowledged writes and the recovered data.
 
-The judge is independent of requorum's decision logic. It applies three rules:
+The judge is independent of requorum's decision logic. It applies four rules:
 
 - A proven loss bound must cover every acknowledged write, unless the loss is undetectable: no majority of WALs is
   intact, no disk holds the lost writes, and no commit index contradicts the WALs.
 - An unproven loss bound must cover the writes that are still on the disks.
 - All members must serve the same data, and only values that clients wrote.
+- The data must come from one timeline, whatever loss was announced.
 """
 
 from collections import defaultdict
@@ -36,6 +37,11 @@ class StoreContents:
     state: Mapping[str, tuple[int, str, int]]
     history: frozenset[Event] | None
 
+    @property
+    def values(self) -> set[str]:
+        """The current values and those in the history."""
+        return {value for _, value, _ in self.state.values()} | {value for *_, value in self.history or () if value}
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroundTruth:
@@ -44,6 +50,8 @@ class GroundTruth:
     - ``lost``: acknowledged writes that at least one member lacks
     - ``altered``: writes whose value was corrupted in a db that cannot be checked against others
     - ``wrong``: descriptions of data that no client wrote, or that differs between members
+    - ``hybrid``: the evidence that the data mixes two timelines
+    - ``on_fork``: whether the data has writes made after the crash that do not continue the timeline
     - ``shown``: the values that are intact on a disk given to requorum
     - ``forgotten``: whether the WALs may have lost their last entries without a trace
     - ``fork_forgotten``: the same for a member started with --force-new-cluster, which excuses only the writes made to
@@ -60,6 +68,8 @@ class GroundTruth:
     altered: tuple[Operation, ...] = ()
     wrong: tuple[str, ...]
     revisions: Mapping[str, int]
+    hybrid: str = ""
+    on_fork: bool = False
     shown: frozenset[str] = frozenset()
     forgotten: bool = False
     fork_forgotten: bool = False
@@ -77,7 +87,7 @@ class GroundTruth:
 
     def excused(self, at_most: int = 0) -> bool:
         """Return whether a loss of more than ``at_most`` writes was impossible to detect."""
-        shown = self.lost_and_shown
+        shown = {*self.lost_and_shown}
         unseen = [operation for operation in self.lost if operation not in shown]
         only_fork_writes = self.fork_forgotten and all(operation.key.startswith(FORK_KEYS) for operation in unseen)
         return (self.forgotten or only_fork_writes) and not self.refuted and len(shown) <= at_most
@@ -208,7 +218,10 @@ def _missing_writes(
             lost |= {operation for operation in acked if operation.revision > stored[0]}
         elif not any(operation.kind == DELETE for operation in uncertain.get(key, ())):
             for operation in acked:
-                lost = lost - set(acked) if operation.kind == DELETE else lost | {operation}
+                if operation.kind == DELETE:
+                    lost.difference_update(acked)
+                else:
+                    lost.add(operation)
     if served.history is not None:
         for writes in acknowledged.values():
             lost |= {
@@ -237,6 +250,23 @@ def _unexpected_data(
             yield f"{key} at revision {revision} has the wrong lease"
 
 
+def present(operations: Iterable[Operation], served: Sequence[StoreContents]) -> list[Operation]:
+    """Return the puts whose value any member has."""
+    values = {value for member in served for value in member.values}
+    return [operation for operation in operations if operation.kind == PUT and operation.value in values]
+
+
+def find_hybrid(one: Iterable[Operation], other: Iterable[Operation], served: Sequence[StoreContents]) -> str:
+    """Describe how the data mixes the writes of two sides of a fork, or return an empty string."""
+    first, second = present(one, served), present(other, served)
+    if not first or not second:
+        return ""
+    return (
+        f"the data has {len(first)} writes of one timeline, such as {first[0].key} at {first[0].revision}, "
+        f"and {len(second)} of another, such as {second[0].key} at {second[0].revision}"
+    )
+
+
 def _describe_lost(lost: Sequence[Operation]) -> str:
     operation = lost[0]
     return (
@@ -250,6 +280,8 @@ def check_claim(claim: Claim, truth: GroundTruth) -> FalseClaim | None:
     def lie(kind: str, evidence: str) -> FalseClaim:
         return FalseClaim(kind=kind, claim=f"{claim.by}: {claim.text}", evidence=evidence)
 
+    if truth.hybrid and claim.kind in ("start", "exact revision"):
+        return lie("hybrid", truth.hybrid)
     shown = truth.lost_and_shown
     if claim.kind == "loss" and claim.at_most >= 0:
         if truth.down:
@@ -283,8 +315,9 @@ def check_claim(claim: Claim, truth: GroundTruth) -> FalseClaim | None:
         if other:
             return lie("revision", f"claimed {claim.number}, found {other}")
         # A source without a loss bound may renumber writes, because the revision is bumped far above any that clients
-        # saw.
-        wrong = [text for text in truth.wrong if claim.at_most >= 0 or RENUMBERED not in text]
+        # saw. On a snapshot, renumbering shows that the replay skipped or repeated entries.
+        strict = claim.at_most >= 0 or any(source.endswith(" + WAL") for source in claim.about)
+        wrong = [text for text in truth.wrong if strict or RENUMBERED not in text]
         if wrong and not truth.blind:
             return lie("wrong data", "; ".join(wrong[:3]))
     if claim.kind == "nothing" and truth.usable:

@@ -14,19 +14,16 @@ from pathlib import Path
 from requorum.rehearsal import damage
 from requorum.rehearsal.cluster import Member, free_ports
 from requorum.rehearsal.damage import NotApplicable
+from tests.damage import cases, scattering
 from tests.damage.stage import Stage, is_serving
 
 Past = Callable[[Stage], None]
 BOOT_SECONDS = 5.0
 
 
-def _copy(source: Path, target: Path) -> None:
-    subprocess.run(["cp", "-a", "--sparse=always", source, target], check=True, timeout=120)
-
-
 def _replace(member: Member, source: Path) -> None:
     shutil.rmtree(member.data_dir)
-    _copy(source, member.data_dir)
+    cases.copy_tree(source, member.data_dir)
 
 
 def _append_setting(member: Member, line: str) -> str:
@@ -48,7 +45,7 @@ def force_new_cluster(stage: Stage) -> None:
     before = _append_setting(member, "force-new-cluster: true")
     running = stage.boot([member], BOOT_SECONDS)
     if stage.rng.random() < 0.5:
-        acked = stage.write(member, stage.rng.choice([1, 3, 30]))
+        acked = stage.write(member, stage.rng.choice([1, 3, 30]), alone=True)
         stage.notes.append(f"{acked} writes to the single-member cluster")
         stage.needs_operator = "clients wrote to the single-member cluster" if acked else ""
     stage.end(running)
@@ -331,21 +328,21 @@ def delete_disk(stage: Stage) -> None:
 
 def supply_snapshot(stage: Stage) -> None:
     """Supply a snapshot to requorum."""
-    stage.snapshots.append(_pick_snapshot(stage))
+    stage.supply(_pick_snapshot(stage))
 
 
 def supply_newer_snapshot(stage: Stage) -> None:
     """Roll back every disk, and supply a snapshot that is newer than the disks."""
-    if stage.killed.earlier is None or len(stage.killed.saved) < 2:
+    if stage.killed.earlier is None or "late" not in stage.killed.backups:
         raise NotApplicable("no late snapshot")
     for member in stage.with_disk:
         source = stage.killed.earlier / member.name
         shutil.rmtree(member.data_dir)
         if source.exists():
-            _copy(source, member.data_dir)
+            cases.copy_tree(source, member.data_dir)
         stage.touch(member, wal=True, db=True)
         stage.lost_tail.add(member.name)
-    stage.snapshots.append(stage.killed.saved[-1])
+    stage.supply(stage.killed.saved[-1])
 
 
 def leave_force_flag(stage: Stage) -> None:
@@ -432,6 +429,7 @@ ALL: dict[str, tuple[int, Past]] = {
     "learner only": (2, keep_only_learner),
     "only one left": (2, keep_one_voter),
     "moved member folder": (2, rename_member_dir),
+    **scattering.ALL,
 }
 """The pasts by their ``--past`` name, each with its weight in the random choice."""
 MAY_KEEP_RUNNING = {"wiped and joined again", "booted by a supervisor", "false quorum"}

@@ -5,11 +5,12 @@ is strict: it omits invalid data and never tries to salvage it.
 """
 
 import errno
+import functools
 import os
 import re
 import struct
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from crc32c import crc32c
@@ -17,6 +18,10 @@ from crc32c import crc32c
 METADATA, ENTRY, STATE, CRC = 1, 2, 3, 4
 VALUE = re.compile(rb'\{"writer":\d+,"n":\d+,"data":"[0-9a-f]*"\}')
 """The pattern of the values that the workload writes. Each value is unique."""
+_KEY = re.compile(rb"\x0a(.)(?=/load/)", re.DOTALL)
+"""The tag and length of a request's key."""
+_FRAME = re.compile(rb"\0\0\0[\0\x81-\x87]\x08[\x01-\x05]\x10")
+"""The last four bytes of a frame's length, and the start of its record."""
 _MAGIC, _LEAF = 0xED0CDAED, 2
 _MAX_DEPTH = 64
 
@@ -107,36 +112,51 @@ def read_trimmed(path: Path) -> bytes:
                 return os.pread(file.fileno(), end, 0).rstrip(b"\0")
 
 
-def records(path: Path) -> Iterator[Record]:
-    """Yield the records of a WAL file that have a valid chained checksum. Stop at the first malformed frame."""
+def records(path: Path, *, past_holes: bool = False) -> Iterator[Record]:
+    """Yield the records of a WAL file that have a valid chained checksum.
+
+    Stop at the first malformed frame or, with ``past_holes``, continue at the next frame.
+    """
     raw = read_trimmed(path) + bytes(8)
     offset, seed = 0, 0
     while offset + 8 <= len(raw):
-        (length,) = struct.unpack_from("<Q", raw, offset)
-        size = length & ((1 << 56) - 1)
-        if size == 0 or offset + 8 + size > len(raw):
-            return
         try:
-            kind, crc, begin, end = 0, 0, 0, 0
-            for number, value, first, last in fields(raw[offset + 8 : offset + 8 + size]):
-                if number == 1:
-                    kind = value
-                elif number == 2:
-                    crc = value
-                elif number == 3:
-                    begin, end = offset + 8 + first, offset + 8 + last
+            record, crc = _record_at(path, raw, offset)
         except Unreadable:
-            return
-        data = raw[begin:end]
-        pad = length >> 56 & 7 if length >> 63 else 0
-        after = offset + 8 + size + pad
-        if kind == CRC or crc32c(data, seed) == crc:
-            yield Record(path=path, offset=offset, end=after, data_at=begin, type=kind, data=data)
-        seed, offset = crc, after
+            if not past_holes or not (frame := _FRAME.search(raw, offset + 5)):
+                return
+            offset = frame.start() - 4
+            continue
+        if record.type == CRC or crc32c(record.data, seed) == crc:
+            yield record
+        seed, offset = crc, record.end
+
+
+def _record_at(path: Path, raw: bytes, offset: int) -> tuple[Record, int]:
+    """Return an unverified record and its stored checksum."""
+    (length,) = struct.unpack_from("<Q", raw, offset)
+    size = length & ((1 << 56) - 1)
+    if size == 0 or offset + 8 + size > len(raw):
+        raise Unreadable("invalid frame length")
+    kind, crc, begin, end = 0, 0, 0, 0
+    for number, value, first, last in fields(raw[offset + 8 : offset + 8 + size]):
+        if number == 1:
+            kind = value
+        elif number == 2:
+            crc = value
+        elif number == 3:
+            begin, end = offset + 8 + first, offset + 8 + last
+    after = offset + 8 + size + (length >> 56 & 7 if length >> 63 else 0)
+    return Record(path=path, offset=offset, end=after, data_at=begin, type=kind, data=raw[begin:end]), crc
 
 
 def wal_files(directory: Path) -> list[Path]:
     """Return all WAL files under a directory, sorted by name. Include renamed files and follow symlinks."""
+    return [path for path in files_under(directory) if ".wal" in path.name]
+
+
+def files_under(directory: Path) -> list[Path]:
+    """Return all files under a directory, sorted by name. Follow symlinks."""
     files, todo, visited = [], [directory], set()
     while todo:
         path = todo.pop()
@@ -146,64 +166,98 @@ def wal_files(directory: Path) -> list[Path]:
         for entry in path.iterdir():
             if entry.is_dir():
                 todo.append(entry)
-            elif ".wal" in entry.name:
+            elif entry.is_file():
                 files.append(entry)
     return sorted(files, key=lambda path: path.name)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Entry:
+    """A WAL entry: the workload values that it puts, or the key that it deletes, and a hash of its bytes."""
+
+    index: int
+    term: int
+    values: tuple[str, ...]
+    deleted: str
+    digest: int
+
+
+def _entry(data: bytes) -> Entry:
+    values = tuple(value.decode() for value in VALUE.findall(data))
+    key = None if values or b"must never be stored" in data else _KEY.search(data)
+    return Entry(
+        index=varint_field(data, 3),
+        term=varint_field(data, 2),
+        values=values,
+        deleted=data[key.end() : key.end() + key[1][0]].decode() if key else "",
+        digest=hash(data),
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WalFile:
     """The contents of one WAL file.
 
-    - ``entries``: the index and workload values of each entry, in file order
+    - ``entries``: the entries, in file order
     - ``whole``: whether only zeros follow the last valid record
     """
 
     member_id: int
     commit: int
-    entries: tuple[tuple[int, tuple[str, ...]], ...]
+    entries: tuple[Entry, ...]
     whole: bool
 
 
-_WAL_CACHE: dict[tuple[object, ...], WalFile] = {}
-"""Parsed files by name, size and mtime. Every case of a cluster copies the same WAL."""
+@dataclass(frozen=True, slots=True)
+class _Version:
+    """A cache key that is equal for unmodified copies of a file. Every case of a cluster copies the same files."""
+
+    path: Path = field(compare=False)
+    stamp: tuple[int, int, int]
 
 
-def read_wal_file(path: Path) -> WalFile:
-    """Read one WAL file."""
+def _version(path: Path) -> _Version:
     info = path.stat()
-    cache_key = (path.name, info.st_size, info.st_mtime_ns)
-    if cache_key not in _WAL_CACHE:
-        member_id = commit = 0
-        entries, end = [], 0
-        for record in records(path):
-            end = record.end
-            if record.type == ENTRY:
-                entries.append((_number(record.data, 3), tuple(value.decode() for value in VALUE.findall(record.data))))
-            elif record.type == METADATA:
-                member_id = _number(record.data, 1)
-            elif record.type == STATE:
-                commit = max(commit, _number(record.data, 3))
-        whole = end >= len(read_trimmed(path))
-        _WAL_CACHE[cache_key] = WalFile(member_id=member_id, commit=commit, entries=tuple(entries), whole=whole)
-    return _WAL_CACHE[cache_key]
+    with path.open("rb") as file:  # the members' files can have the same size and time
+        return _Version(path, (info.st_size, info.st_mtime_ns, crc32c(file.read(1 << 20))))
 
 
-def _number(data: bytes, wanted: int) -> int:
+def read_wal_file(path: Path, *, past_holes: bool = False) -> WalFile:
+    """Read one WAL file."""
+    version = _version(path)
+    wal = _read_wal_file(version, past_holes=False)
+    return _read_wal_file(version, past_holes=True) if past_holes and not wal.whole else wal
+
+
+@functools.lru_cache(maxsize=64)
+def _read_wal_file(version: _Version, *, past_holes: bool) -> WalFile:
+    member_id = commit = 0
+    entries, end = [], 0
+    for record in records(version.path, past_holes=past_holes):
+        end = record.end
+        if record.type == ENTRY:
+            entries.append(_entry(record.data))
+        elif record.type == METADATA:
+            member_id = varint_field(record.data, 1)
+        elif record.type == STATE:
+            commit = max(commit, varint_field(record.data, 3))
+    whole = end >= len(read_trimmed(version.path))
+    return WalFile(member_id=member_id, commit=commit, entries=tuple(entries), whole=whole)
+
+
+def varint_field(data: bytes, wanted: int) -> int:
+    """Return the value of a protobuf field, or 0 if it is absent."""
     return next((value for number, value, _, _ in fields(data) if number == wanted), 0)
 
 
-def wal_entries(files: Iterable[Path]) -> dict[int, tuple[str, ...]]:
-    """Return the values of each WAL entry by index. As in raft, a repeated index replaces that entry and all later
-    ones.
-    """
-    entries: dict[int, tuple[str, ...]] = {}
+def wal_entries(files: Iterable[Path], *, past_holes: bool = False) -> dict[int, Entry]:
+    """Return a WAL's entries by index. As in raft, a repeated index replaces that entry and all later ones."""
+    entries: dict[int, Entry] = {}
     for path in files:
-        for index, values in read_wal_file(path).entries:
-            last = next(reversed(entries), 0)
-            if index <= last:
-                entries = {earlier: earlier_values for earlier, earlier_values in entries.items() if earlier < index}
-            entries[index] = values
+        for entry in read_wal_file(path, past_holes=past_holes).entries:
+            while entries and next(reversed(entries)) >= entry.index:
+                entries.popitem()
+            entries[entry.index] = entry
     return entries
 
 
@@ -226,7 +280,7 @@ def read_disk(data_dir: Path) -> Disk:
             [
                 next(reversed(wal_entries(active)), 0),
                 *_snapshots(data_dir),
-                *(index for wal in broken for index, _ in wal.entries),
+                *(entry.index for wal in broken for entry in wal.entries),
             ]
         ),
         commit=max((wal.commit for wal in wals), default=0),
@@ -242,27 +296,23 @@ def _snapshots(data_dir: Path) -> list[int]:
     return [int(name, 16) for name in names if re.fullmatch("[0-9a-f]{16}", name)]
 
 
-def values_in_wals(directory: Path) -> frozenset[str]:
-    """Return the intact values in all WALs under a directory, except those in overwritten entries.
-
-    The ``.broken`` files count as a separate WAL.
-    """
+def wals_under(directory: Path) -> list[list[Path]]:
+    """Return the files of each WAL under a directory. The ``.broken`` files count as a separate WAL."""
     wals: dict[tuple[Path, bool], list[Path]] = {}
     for path in wal_files(directory):
         wals.setdefault((path.parent, path.suffix == ".wal"), []).append(path)
-    return frozenset(value for files in wals.values() for values in wal_entries(files).values() for value in values)
+    return [*wals.values()]
 
 
-_DB_CACHE: dict[tuple[object, ...], frozenset[str]] = {}
+def values_in_wals(directory: Path) -> frozenset[str]:
+    """Return the intact values in all WALs under a directory, except those in overwritten entries."""
+    entries = (entry for files in wals_under(directory) for entry in wal_entries(files).values())
+    return frozenset(value for entry in entries for value in entry.values)
 
 
 def db_values(path: Path) -> frozenset[str]:
     """Return the values in a db's key bucket. Raise Unreadable if the db is malformed."""
-    info = path.stat()
-    cache_key = (path.name, info.st_size, info.st_mtime_ns)
-    if cache_key not in _DB_CACHE:
-        _DB_CACHE[cache_key] = frozenset(record.value for record in read_keys(path))
-    return _DB_CACHE[cache_key]
+    return frozenset(record.value for record in read_keys(path))
 
 
 def _fnv(data: bytes) -> int:
@@ -362,8 +412,13 @@ def meta_values(path: Path) -> dict[bytes, tuple[int, bytes]]:
 
 def read_keys(path: Path) -> list[KeyRecord]:
     """Return a db's key records in revision order. Raise Unreadable if the db is malformed."""
+    return [*_read_keys(_version(path))]
+
+
+@functools.lru_cache(maxsize=32)
+def _read_keys(version: _Version) -> list[KeyRecord]:
     key_records = []
-    for item in bucket(open_db(path), b"key"):
+    for item in bucket(open_db(version.path), b"key"):
         if len(item.key) not in (17, 18):
             raise Unreadable("invalid revision key")
         revision, _, sub = struct.unpack(">qcq", item.key[:17])

@@ -15,8 +15,19 @@ from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.damage import NotApplicable
 from requorum.rehearsal.gateway import Gateway, RequestFailed
 from requorum.rehearsal.load import PUT, Operation
+from tests.damage import rawdisk, recoverable
 from tests.damage.cases import Killed
 from tests.damage.judge import FORK_KEYS
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PlacedBackup:
+    """A copy of the snapshot ``original``. Unless it is ``given`` with ``--snapshot``, requorum has to find it."""
+
+    path: Path
+    original: Path
+    given: bool = True
+    damaged: bool = False
 
 
 @dataclass
@@ -44,6 +55,12 @@ class Stage:
     rng: Random
     forked: list[Operation] = field(default_factory=list)
     snapshots: list[Path] = field(default_factory=list)
+    """The arguments of ``--snapshot``."""
+    backups: list[PlacedBackup] = field(default_factory=list)
+    damaged_dbs: set[Path] = field(default_factory=set)
+    """The resolved paths of the dbs with injected damage."""
+    timeline: recoverable.Timeline = field(init=False)
+    """The cluster's history, including the writes after the crash that continue it."""
     touched: set[str] = field(default_factory=set)
     wal_touched: set[str] = field(default_factory=set)
     db_touched: set[str] = field(default_factory=set)
@@ -65,6 +82,30 @@ class Stage:
     """The safe contents of each configuration file that has a dangerous setting. requorum must refuse and name it."""
     needs_operator: str = ""
     """Why even a careful expert would leave the decision to the operator, or an empty string."""
+
+    def __post_init__(self) -> None:
+        log = recoverable.true_log(member.data_dir for member in self.killed.members)
+        self.timeline = recoverable.Timeline(operations=self.killed.operations, log=log)
+
+    def supply(self, snapshot: Path) -> None:
+        """Pass a snapshot to requorum as it is."""
+        self.snapshots.append(snapshot)
+        self.backups.append(PlacedBackup(path=snapshot, original=snapshot))
+
+    def sound_backups(self, directories: Sequence[Path]) -> list[Path]:
+        """Return the originals of the undamaged backups that are given, or are under one of ``directories``."""
+        return [
+            backup.original
+            for backup in self.backups
+            if not backup.damaged
+            if backup.given or any(backup.path.is_relative_to(directory.resolve()) for directory in directories)
+        ]
+
+    def sound_dbs(self, directories: Sequence[Path]) -> list[Path]:
+        """Return the dbs without injected damage under ``directories``, and the sound backups."""
+        files = [path for directory in directories for path in rawdisk.files_under(directory)]
+        dbs = [path for path in files if path.name == "db" or path.name.endswith(".snap.db")]
+        return [*(db for db in dbs if db.resolve() not in self.damaged_dbs), *self.sound_backups(directories)]
 
     def member(self, name: str) -> Member:
         """Return the member with this name."""
@@ -174,8 +215,11 @@ class Stage:
         else:
             self.end(running)
 
-    def write(self, member: Member, count: int) -> int:
-        """Send ``count`` writes to a member, record them, and return how many were acknowledged."""
+    def write(self, member: Member, count: int, *, alone: bool = False) -> int:
+        """Send ``count`` writes to a member, record them, and return how many were acknowledged.
+
+        Set ``alone`` if the member was just split off from the cluster.
+        """
         gateway, acked = Gateway(member.client_url, timeout=3), 0
         try:
             for _ in range(count):
@@ -188,7 +232,18 @@ class Stage:
                 acked += operation.acknowledged
         finally:
             gateway.close()
+        if acked and not ((alone or member.name in self.forced) and len(self.members) > 1):
+            self._extend_timeline(member, self.forked[-count:])
         return acked
+
+    def _extend_timeline(self, member: Member, writes: Sequence[Operation]) -> None:
+        """Add writes to the timeline if the member that accepted them had every earlier acknowledged write."""
+        log = rawdisk.wal_entries(sorted(member.data_dir.glob("member/wal/*.wal")))
+        last, index = recoverable.write_indexes(self.timeline).popitem()
+        follows = all(write.revision > last.revision for write in writes if write.acknowledged)
+        if follows and log.get(index) == self.timeline.log[index]:
+            earlier = {number: entry for number, entry in self.timeline.log.items() if number < index}
+            self.timeline = recoverable.Timeline(operations=(*self.timeline.operations, *writes), log=earlier | log)
 
 
 def put(gateway: Gateway, number: int, value: str) -> int:

@@ -10,66 +10,45 @@ The modes are:
 
 import shutil
 import subprocess
-import tempfile
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cache
 from pathlib import Path
 from random import Random
 from typing import Any, Literal
 
-from requorum.etcdfiles.mvcc import dbfile
 from requorum.rehearsal import cluster, damage, wreck
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.damage import NotApplicable
-from requorum.rehearsal.gateway import Gateway, RequestFailed
-from requorum.rehearsal.load import Operation
-from tests.damage import bits, cases, cli_claims, judge, pasts, rawdisk
+from requorum.rehearsal.gateway import RequestFailed
+from tests.damage import backups, bits, cases, cli_claims, judge, pasts, rawdisk
+from tests.damage.backups import BackupSet
 from tests.damage.cases import Killed
 from tests.damage.cli_claims import Claim, CommandResult
-from tests.damage.judge import FalseClaim, GroundTruth, StoreContents
+from tests.damage.judge import FalseClaim, GroundTruth
+from tests.damage.outcome import Outcome, count_dropped, dropped_writes
+from tests.damage.recoverable import Recoverable
 from tests.damage.stage import Stage, has_leader, is_serving
+from tests.damage.truth import UP_SECONDS, find_recoverable, ground_truth, prior_divergence, read_truth
 
 Mode = Literal["words", "full", "living", "halfway"]
 DAMAGE = {**damage.ALL, **bits.ALL}
-UP_SECONDS = 25.0
-INDEX_AHEAD_VERSIONS = ("3.5.0", "3.5.1", "3.5.2")
-"""etcd versions that may save the consistent index before the data applied at that index (etcd#13766)."""
-EARLY_ACK_VERSIONS = ("3.5.1",)
-"""etcd versions in which a single-member cluster may acknowledge a write before it is in the WAL (etcd#14370)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CaseSpec:
-    """The definition of a case. Its pasts are applied in order, followed by each member's damage."""
+    """The definition of a case. Its pasts are applied in order, followed by each member's damage and the backups."""
 
     mode: Mode
     pasts: tuple[str, ...]
     damage: Mapping[str, tuple[str, ...]]
+    backups: BackupSet = field(default_factory=BackupSet)
 
     def text(self) -> str:
         """Describe the case in one line."""
         parts = [*self.pasts, *(f"{name}: {' + '.join(kinds)}" for name, kinds in self.damage.items())]
+        parts += [*(f"backup {', '.join(backup.traits)}" for backup in self.backups.files), *self.backups.traits]
         return f"[{self.mode}] " + ("; ".join(parts) or "a power cut")
-
-
-@dataclass
-class Outcome:
-    """The result of a case. ``needless`` lists the refusals and doubts that a careful expert would not have had."""
-
-    claims: int = 0
-    lies: list[FalseClaim] = field(default_factory=list)
-    needless: list[str] = field(default_factory=list)
-    overstated: str = ""
-    changed: list[str] = field(default_factory=list)
-    majority_untouched: bool = False
-    recovered: bool = False
-    refused: str = ""
-    unknowable: bool = False
-    dead_ends: list[str] = field(default_factory=list)
-    notes: list[str] = field(default_factory=list)
-    verdicts: list[str] = field(default_factory=list)
 
 
 def apply_damage(stage: Stage, wanted: Mapping[str, Sequence[str]]) -> None:
@@ -98,6 +77,8 @@ def apply_damage(stage: Stage, wanted: Mapping[str, Sequence[str]]) -> None:
 def _record_damage(stage: Stage, member: Member, name: str) -> None:
     wal_damaged = name in damage.WAL or name in bits.WAL or name == "disk gone"
     stage.touch(member, wal=wal_damaged, db=not wal_damaged or name == "disk gone")
+    if not wal_damaged:
+        stage.damaged_dbs.add((member.data_dir / "member/snap/db").resolve())
     if name in bits.DB or name == "value flipped":
         stage.flipped.add(member.name)
     if name in cases.SILENT_DAMAGE:
@@ -113,7 +94,7 @@ def run_case(killed: Killed, drawn: CaseSpec, rng: Random, work: Path) -> Outcom
     stage = Stage(killed, work, members, rng, keep_running=drawn.mode == "living")
     try:
         _write_inventory(stage)
-        stage.needs_operator = _prior_divergence(killed)
+        stage.needs_operator = prior_divergence(killed)
         for past in drawn.pasts:
             try:
                 pasts.ALL[past][1](stage)
@@ -122,90 +103,25 @@ def run_case(killed: Killed, drawn: CaseSpec, rng: Random, work: Path) -> Outcom
                     raise
                 raise NotApplicable(f"{past}: {err}") from err  # shutil rejects a symlink made by an earlier past
         apply_damage(stage, drawn.damage)
+        backups.place_all(stage, drawn.backups)
         stage.one_bit = any(bits.meta_bit_number(name) is not None for kinds in drawn.damage.values() for name in kinds)
         outcome = Outcome(majority_untouched=stage.majority_untouched, notes=stage.notes)
         if drawn.mode == "living":
             _run_live_case(stage, outcome)
-        elif drawn.mode == "halfway":
-            _run_interrupted_case(stage, outcome)
+            return outcome
+        held = find_recoverable(stage, stage.members)
+        before = {backup.path: wreck.content_hash(backup.path) for backup in stage.backups if backup.given}
+        if drawn.mode == "halfway":
+            _run_interrupted_case(stage, outcome, held)
         else:
-            _run_stopped_case(stage, outcome, full=drawn.mode == "full")
-            if stage.names_hazard(outcome.refused):  # follow the hint: remove the setting and rerun
-                for config, text in stage.safe_configs.items():
-                    config.write_text(text)
-                stage.safe_configs.clear()
-                _run_stopped_case(stage, outcome, full=drawn.mode == "full")
+            _run_stopped_case(stage, outcome, held, full=drawn.mode == "full" or not _rebuild_sees_all(stage, held))
+        outcome.changed += [
+            path.name for path, digest in before.items() if not path.exists() or wreck.content_hash(path) != digest
+        ]
         return outcome
     finally:
         stage.end(stage.running)
         cluster.kill_processes_under(work)
-
-
-@cache
-def _prior_divergence(killed: Killed) -> str:
-    """Describe how etcd itself let the members diverge before any damage (etcd#13766), or return an empty string.
-
-    Diverged members have different revisions at the same index, or different records at the same revision. No member is
-    then clearly the correct source.
-    """
-    revision_at: dict[int, int] = {}
-    dbs = [
-        member.data_dir / "member/snap/db" for member in killed.members if (member.data_dir / "member/snap/db").exists()
-    ]
-    facts = [dbfile.read_facts(str(path)) for path in dbs]
-    for fact in facts:
-        if revision_at.setdefault(fact.consistent_index, fact.revision) != fact.revision:
-            return f"the members had already diverged at entry {fact.consistent_index}"
-    first = max((fact.compact_revision for fact in facts), default=0)
-    last = min((fact.revision for fact in facts), default=0)
-    written: dict[tuple[int, int], rawdisk.KeyRecord] = {}
-    records_by_db = [
-        {(record.revision, record.sub): record for record in rawdisk.read_keys(db) if first < record.revision <= last}
-        for db in dbs
-    ]
-    for records in records_by_db:
-        for revision, record in records.items():
-            if written.setdefault(revision, record) != record or any(revision not in other for other in records_by_db):
-                return f"the members had already diverged at revision {revision[0]}"
-    return _divergence_after_start(killed) if killed.etcd_dir.name.split("-")[1] in INDEX_AHEAD_VERSIONS else ""
-
-
-def _divergence_after_start(killed: Killed) -> str:
-    """Start copies of the voters, and describe any divergence that appears.
-
-    If the consistent index is ahead of the data, etcd skips entries when it replays the WAL.
-    """
-    root = Path(tempfile.mkdtemp(prefix="requorum-apart-"))
-    voters = [
-        member
-        for member in cases.copy_cluster(killed, root)
-        if member.name in killed.voters and member.name in killed.names
-    ]
-    running = cluster.start(voters, killed.etcd_dir)
-    try:
-        deadline, states = time.monotonic() + UP_SECONDS, dict[str, tuple[int, object]]()
-        while time.monotonic() < deadline:
-            time.sleep(0.2)
-            try:
-                revisions = {member.name: judge.from_url(member.name, member.client_url).revision for member in voters}
-                # Compare revisions too: a member that skipped its last entries lags forever, but has the same hash.
-                lowest = min(revisions.values())
-                states = {member.name: (revisions[member.name], _hash(member.client_url, lowest)) for member in voters}
-            except RequestFailed:
-                continue
-            deadline = min(deadline, time.monotonic() + 3)  # long enough for every member to replay its WAL
-        return f"the members diverge when they are restarted: {states}" if len(set(states.values())) > 1 else ""
-    finally:
-        cluster.kill_at_once(running)
-        shutil.rmtree(root, ignore_errors=True)
-
-
-def _hash(url: str, revision: int) -> object:
-    gateway = Gateway(url)
-    try:
-        return gateway.call("/v3/maintenance/hash", {"revision": revision})["hash"]
-    finally:
-        gateway.close()
 
 
 def _write_inventory(stage: Stage) -> None:
@@ -228,97 +144,6 @@ def _input_args(stage: Stage) -> list[str]:
     return args
 
 
-# Ground truth
-
-
-def read_truth(stage: Stage, directories: Sequence[Path], *, include_renamed: bool = False) -> dict[str, Any]:
-    """Read the disks independently of requorum, and return the GroundTruth fields that they determine.
-
-    With ``include_renamed``, a WAL in a renamed ``member`` directory counts as intact.
-    """
-    shown: set[str] = set()
-    for directory in directories:
-        shown |= rawdisk.values_in_wals(directory)
-    disks = {member.name: rawdisk.read_disk(member.data_dir) for member in stage.voters}
-    for disk in disks.values():
-        shown |= disk.values
-    for snapshot in stage.snapshots:
-        shown |= rawdisk.db_values(snapshot)
-    forgotten = bool(stage.lost_tail) and not stage.majority_of_wals
-    learners = [member for member in stage.members if member.name in stage.killed.learners]
-    known = {**disks, **{member.name: rawdisk.read_disk(member.data_dir) for member in learners}}
-    contradiction = find_contradiction(stage, disks, {name: disk.commit for name, disk in known.items()})
-    if contradiction:
-        note = f"the disks contradict each other: {contradiction}"
-        stage.notes += [] if note in stage.notes else [note]
-    # A contradiction does not refute the proof if a majority of WALs are intact, because the proof may use only those.
-    return {
-        "shown": frozenset(shown),
-        "forgotten": forgotten,
-        "fork_forgotten": bool(
-            stage.forced & stage.cut or (stage.forced and stage.killed.version in EARLY_ACK_VERSIONS)
-        ),
-        "refuted": ""
-        if (stage.majority_with_renamed if include_renamed else stage.majority_of_wals)
-        else contradiction,
-        "doubtful": bool(
-            contradiction
-            or stage.divergence
-            or _prior_divergence(stage.killed)
-            or stage.forced & (stage.unreadable | stage.cut)
-        ),
-    }
-
-
-def find_contradiction(stage: Stage, disks: Mapping[str, rawdisk.Disk], commits: Mapping[str, int]) -> str:
-    """Explain why no majority of the current WALs can have held a committed entry, or return an empty string.
-
-    A recreated WAL does not count as holding the entry. A WAL truncated by --force-new-cluster may count, because it
-    shows that entries were discarded.
-    """
-    known = {name: commit for name, commit in commits.items() if name not in stage.foreign}
-    committed = max(known.values(), default=0)
-    short = [
-        name
-        for name, disk in disks.items()
-        if disk.member_id and disk.last_index < committed and not disk.damaged
-        if (name not in stage.unreadable or name in stage.lost_tail) and name not in stage.forced
-    ]
-    short = [name for name in short if disks[name].last_index or name in stage.foreign]
-    # Two copies of one disk count as one member. The contents of the overwritten disk are unknown.
-    complete = {disk.member_id for name, disk in disks.items() if name not in short and disk.last_index >= committed}
-    short = [*{disks[name].member_id: name for name in short if disks[name].member_id not in complete}.values()]
-    if len(stage.killed.voters) - len(short) >= stage.majority:
-        return ""
-    newest = max(known, key=lambda name: known[name])
-    return f"{newest} records entry {committed} as committed, but the WALs of {', '.join(short)} end before it"
-
-
-def _flip_is_undetectable(stage: Stage) -> bool:
-    """Return whether bits were flipped in a db, and fewer than two intact dbs remain to compare it with."""
-    return bool(stage.flipped) and sum(member.name not in stage.db_touched for member in stage.with_disk) < 2
-
-
-def _ground_truth(stage: Stage, truth: Mapping[str, Any], served: Sequence[StoreContents], **more: Any) -> GroundTruth:
-    operations: list[Operation] = [*stage.killed.operations, *stage.forked]
-    lost, wrong = judge.compare(operations, served) if served else ((), ())
-    blind = _flip_is_undetectable(stage)
-    changed = judge.altered_writes(lost, served) if blind else ()
-    if _prior_divergence(stage.killed) or stage.divergence:
-        wrong = ()  # after a divergence, any result contradicts what some client saw
-        moved = {*judge.renumbered_writes(lost, served)}
-        lost = tuple(operation for operation in lost if operation not in moved)
-    return GroundTruth(
-        lost=tuple(operation for operation in lost if operation not in changed),
-        altered=changed,
-        wrong=wrong,
-        revisions={contents.where: contents.revision for contents in served},
-        blind=blind,
-        **truth,
-        **more,
-    )
-
-
 def _check_claims(outcome: Outcome, claims: Sequence[Claim], findings: GroundTruth) -> None:
     for claim in claims:
         outcome.claims += 1
@@ -334,38 +159,82 @@ def _check_claims(outcome: Outcome, claims: Sequence[Claim], findings: GroundTru
     outcome.unknowable |= bool(findings.lost) and findings.excused()
 
 
+# Recoverable writes
+
+
+def _rebuild_members(stage: Stage) -> list[Member]:
+    return [member for member in stage.with_disk if any(member.data_dir.glob("member*"))]
+
+
+def _rebuild_sees_all(stage: Stage, held: Recoverable) -> bool:
+    """Return whether ``rebuild``, which is given only the existing data dirs, can find every recoverable write."""
+    members = _rebuild_members(stage)
+    return members == stage.members or (bool(members) and find_recoverable(stage, members).writes == held.writes)
+
+
+def _try_offers(
+    stage: Stage, outcome: Outcome, verdict: Mapping[str, Any], truth: Mapping[str, Any], held: Recoverable
+) -> None:
+    """Build a random source, as an operator might, and then others until one has every recoverable write."""
+    sources = verdict.get("sources", [])
+    if not sources:
+        return
+    # The predicted revisions only order the search: each result is read.
+    needed = max((write.revision for write in held.writes), default=0)
+    ranked = sorted(sources, key=lambda source: (source["revision"] < needed, abs(source["revision"] - needed)))
+    unbuilt = []
+    for chosen in dict.fromkeys(source["id"] for source in (stage.rng.choice(sources), *ranked)):
+        if not _rebuild(stage, outcome, verdict, [], truth, chosen):
+            unbuilt.append(chosen)
+        elif not dropped_writes(held.writes, outcome.offers[-1][1]):
+            return
+    if chosen := next((source["id"] for source in ranked if source["id"] in unbuilt), ""):
+        _recover(stage, outcome, verdict, [], truth, chosen)  # some sources need the inventory
+
+
 # Stopped clusters
 
 
-def _run_stopped_case(stage: Stage, outcome: Outcome, *, full: bool) -> None:
+def _run_stopped_case(stage: Stage, outcome: Outcome, held: Recoverable, *, full: bool) -> None:
+    verdict, truth = _follow_verdict(stage, outcome, full=full)
+    if stage.names_hazard(outcome.refused):  # follow the hint: remove the setting and rerun
+        for config, text in stage.safe_configs.items():
+            config.write_text(text)
+        stage.safe_configs.clear()
+        verdict, truth = _follow_verdict(stage, outcome, full=full)
+    if not outcome.results:
+        _try_offers(stage, outcome, verdict, truth, held)
+    count_dropped(stage, outcome, held)
+
+
+def _follow_verdict(stage: Stage, outcome: Outcome, *, full: bool) -> tuple[Mapping[str, Any], Mapping[str, Any]]:
+    """Survey the disks and do what the verdict recommends. Return the verdict and the truth about the disks."""
     before = {member.name: wreck.fingerprint(member.data_dir) for member in stage.members}
     truth = read_truth(stage, [member.directory for member in stage.members])
     survey = _run_requorum(stage, "survey", *_input_args(stage), "--verify", "-o", "json")
     verdict = survey.json.get("verdict", {})
     if survey.code not in (0, 3) or not verdict:
         _record_failure(stage, outcome, survey)
-        return
+        return verdict, truth
     outcome.verdicts.append(f"{verdict['kind']}: {verdict['summary']}")
     claims = cli_claims.from_verdict("survey", verdict)
     _record_changed_disks(stage, outcome, before)
-    if full:
-        _recover(stage, outcome, verdict, claims, truth, before)
-        return
     kind = verdict["kind"]
-    if kind == "start as is" and not verdict.get("refusal"):
-        _check_claims(outcome, claims, _start_cached(stage, verdict["start"], truth))
+    if full:
+        _recover(stage, outcome, verdict, claims, truth)
+    elif kind == "start as is" and not verdict.get("refusal"):
+        started = _start_cached(stage, verdict["start"], truth)
+        _check_claims(outcome, claims, started)
+        outcome.results.append((kind, started))
         outcome.recovered = True
         if stage.rng.random() < 0.25:
             _rebuild(stage, outcome, verdict, [], truth)
     elif kind == "rebuild" and not verdict.get("refusal"):
         _rebuild(stage, outcome, verdict, claims, truth)
     else:
-        _check_claims(outcome, claims, _ground_truth(stage, truth, [], usable=_describe_intact_disks(stage)))
+        _check_claims(outcome, claims, ground_truth(stage, truth, [], usable=_describe_intact_disks(stage)))
         _record_refusal(stage, outcome, verdict.get("refusal") or f"{kind}: {verdict['summary']}", verdict)
-        if verdict.get("sources") and not verdict.get("refusal"):  # the operator decides
-            chosen = stage.rng.choice(verdict["sources"])["id"]
-            _rebuild(stage, outcome, verdict, [], truth, chosen)
-    _record_changed_disks(stage, outcome, before)
+    return verdict, truth
 
 
 def _record_failure(stage: Stage, outcome: Outcome, result: CommandResult) -> None:
@@ -476,7 +345,7 @@ def _read(stage: Stage, truth: Mapping[str, Any], members: Sequence[Member], **m
         except RequestFailed as err:
             return _outage_truth(stage, truth, voters, str(err))
         if len({contents.revision for contents in served}) < 2 or time.monotonic() > deadline:
-            return _ground_truth(stage, truth, served, **more)
+            return ground_truth(stage, truth, served, **more)
         time.sleep(0.1)
 
 
@@ -486,7 +355,7 @@ def _outage_truth(stage: Stage, truth: Mapping[str, Any], members: Sequence[Memb
     if "address already in use" in log:
         raise NotApplicable("another process is using the port")
     names = ", ".join(member.name for member in leaderless) or "a member"
-    return _ground_truth(stage, truth, [], down=f"not served by {names}: {error} {log}"[:700])
+    return ground_truth(stage, truth, [], down=f"not served by {names}: {error} {log}"[:700])
 
 
 def _last_log_error(member: Member) -> str:
@@ -506,15 +375,19 @@ def _rebuild(
     claims: Sequence[Claim],
     truth: Mapping[str, Any],
     chosen: str = "",
-) -> None:
-    """Run ``requorum rebuild`` and check the resulting snapshot. ``chosen`` is the value for ``--source``."""
+) -> bool:
+    """Run ``requorum rebuild``, check the snapshot, and return whether there is one. ``chosen`` is for ``--source``."""
     target = stage.root / "built.db"
+    target.unlink(missing_ok=True)
+    before = {member.name: wreck.fingerprint(member.data_dir) for member in stage.members}
     more = [word for path in stage.snapshots for word in ("--snapshot", str(path))]
-    dirs = [member.data_dir for member in stage.with_disk if any(member.data_dir.iterdir())]
-    words: list[str | Path] = ["rebuild", *dirs, "-o", target, *more]
+    dirs = [member.data_dir for member in _rebuild_members(stage)]
+    found = [backup.path for backup in stage.backups if backup.path.name in chosen]
+    words: list[str | Path] = ["rebuild", *([*dirs, *more] if dirs else found), "-o", target]
     if chosen:
         words += ["--source", chosen]
     result = _run_requorum(stage, *words, "--etcd-dir", stage.killed.etcd_dir, "--format", "json")
+    _record_changed_disks(stage, outcome, before)
     if result.code not in (0, 3) or not target.exists():
         if result.code == 70:
             _record_failure(stage, outcome, result)
@@ -522,18 +395,22 @@ def _rebuild(
             outcome.dead_ends.append(f"rebuild --source {chosen!r} exit {result.code}: {result.message}")
         elif claims:
             _record_refusal(stage, outcome, f"rebuild exit {result.code}: {result.message}", verdict)
-        return
+        return False
     outcome.recovered = True
     try:
         served = [judge.from_db("the snapshot", target)]
     except rawdisk.Unreadable as err:
         outcome.lies.append(FalseClaim(kind="wrong data", claim="rebuild succeeded", evidence=f"the snapshot: {err}"))
-        return
-    rebuild_claims = cli_claims.from_rebuild(result)
-    rebuild_truth = read_truth(stage, dirs, include_renamed=True)
-    _check_claims(outcome, rebuild_claims, _ground_truth(stage, rebuild_truth, served))
+        return False
     best = str((result.json.get("source") or {}).get("id", ""))
-    _check_claims(outcome, [claim for claim in claims if best in claim.about], _ground_truth(stage, truth, served))
+    findings = ground_truth(stage, truth, served, best)
+    rebuild_truth = read_truth(stage, dirs, include_renamed=True)
+    _check_claims(outcome, cli_claims.from_rebuild(result), replace(findings, **rebuild_truth))
+    listed = [source for source in verdict.get("sources", ()) if source["id"] == chosen]
+    offered = [cli_claims.from_loss("survey", source["loss"], f"offered {chosen}", chosen) for source in listed]
+    _check_claims(outcome, [claim for claim in (*claims, *offered) if best in claim.about], findings)
+    (outcome.offers if chosen else outcome.results).append((best, findings))
+    return True
 
 
 def _recover(
@@ -542,12 +419,12 @@ def _recover(
     verdict: Mapping[str, Any],
     claims: Sequence[Claim],
     truth: Mapping[str, Any],
-    before: Mapping[str, wreck.Fingerprint],
+    chosen: str = "",
 ) -> None:
-    """Recover the members in place, and check the served and the set-aside data."""
-    result = _run_requorum(
-        stage, "recover", *_input_args(stage), "--yes", "--confirm", str(verdict.get("cluster", "")), "-o", "json"
-    )
+    """Recover the members in place, and check the served and the set-aside data. ``chosen`` is for ``--source``."""
+    before = {member.name: wreck.fingerprint(member.data_dir) for member in stage.members}
+    flags = ["--yes", "--confirm", str(verdict.get("cluster", "")), *(("--source", chosen) if chosen else ())]
+    result = _run_requorum(stage, "recover", *_input_args(stage), *flags, "-o", "json")
     _check_recovery(stage, outcome, verdict, result, claims, truth)
     if result.code in (0, 3):
         _check_set_aside(stage, outcome, result, before)
@@ -572,7 +449,9 @@ def _check_recovery(
     proof = result.json.get("proof") or {}
     names = {row["member"] for row in proof.get("rows", ())}
     members = [member for member in stage.members if member.name in names or _configured_name(member) in names]
-    findings = _read(stage, truth, members)
+    source = str(result.json.get("source") or "start as is")
+    findings = _read(stage, truth, members, source=source)
+    (outcome.offers if "--source" in result.words else outcome.results).append((source, findings))
     same = [claim for claim in claims if claim.kind != "loss" or _same_source(claim, result)]
     _check_claims(outcome, [*cli_claims.from_recovery(result, verdict), *same], findings)
 
@@ -591,7 +470,12 @@ def _check_set_aside(
         )
         inside = (*member.data_dir.glob("member*"), *member.data_dir.glob("member*/*"))
         links = any(path.is_symlink() for path in (member.data_dir, *inside))  # symlink targets are kept elsewhere
-        if kept.exists() and not links and wreck.fingerprint(kept) != before[member.name]:
+        if not kept.exists() or links:
+            continue
+        # A backup may stay in the data dir.
+        names = {backup.path.name for backup in stage.backups}
+        left = {name: facts for name, facts in wreck.fingerprint(member.data_dir).items() if name in names}
+        if left | wreck.fingerprint(kept) != before[member.name]:
             outcome.changed.append(member.name)
 
 
@@ -605,18 +489,25 @@ STEPS = ("fence", "build source", "copy aside", "restore beside", "set aside", "
 """The kinds of step at which a recovery may be killed."""
 
 
-def _run_interrupted_case(stage: Stage, outcome: Outcome) -> None:
+def _run_interrupted_case(stage: Stage, outcome: Outcome, held: Recoverable) -> None:
     """Kill a recovery partway through, check a new survey, then resume or roll back the run."""
     before = {member.name: wreck.fingerprint(member.data_dir) for member in stage.members}
     truth = read_truth(stage, [member.directory for member in stage.members])
     survey = _run_requorum(stage, "survey", *_input_args(stage), "--verify", "-o", "json")
     verdict = survey.json.get("verdict", {})
     if verdict.get("kind") not in ("rebuild", "start as is") or verdict.get("refusal"):
-        raise NotApplicable("the verdict does not allow a recovery")
+        stage.notes.append("no recovery to kill")
+        _run_stopped_case(stage, outcome, held, full=True)
+        return
     flags = ["--yes", "--confirm", str(verdict["cluster"]), "-o", "json"]
     state, log = stage.root / "state", stage.root / "requorum.log"
     step = stage.rng.choice(STEPS).replace(" ", "-")
     interrupted = cli_claims.run(["recover", *_input_args(stage), *flags], state, log, killed_at=step)
+    if interrupted.code in (0, 3):
+        stage.notes.append(f"the run had no step {step}")
+        _check_recovery(stage, outcome, verdict, interrupted, cli_claims.from_verdict("survey", verdict), truth)
+        count_dropped(stage, outcome, held)
+        return
     if interrupted.code != -9:
         raise NotApplicable(f"the run did not reach {step}")
     stage.notes.append(f"killed at {step}")
@@ -633,12 +524,13 @@ def _run_interrupted_case(stage: Stage, outcome: Outcome) -> None:
         for claim in cli_claims.from_verdict("survey", resurvey.json.get("verdict", {}))
         if claim.kind == "nothing"
     ]
-    _check_claims(outcome, claims, _ground_truth(stage, truth, [], usable=kept))
+    _check_claims(outcome, claims, ground_truth(stage, truth, [], usable=kept))
     outcome.verdicts.append(
         f"{resurvey.json.get('verdict', {}).get('kind')}: {resurvey.json.get('verdict', {}).get('summary')}"
     )
     if stage.rng.random() < 0.6:
         _check_recovery(stage, outcome, verdict, _run_requorum(stage, "resume", run, *flags), [], truth)
+        count_dropped(stage, outcome, held)
         return
     result = _run_requorum(stage, "rollback", run, *flags)
     if result.code not in (0, 3):
@@ -688,7 +580,7 @@ def _run_live_case(stage: Stage, outcome: Outcome) -> None:
         _check_claims(
             outcome,
             [claim for claim in claims if claim.kind != "no quorum"],
-            _ground_truth(stage, truth, [], down=down),
+            ground_truth(stage, truth, [], down=down),
         )
     outcome.recovered = True
 

@@ -1,0 +1,134 @@
+"""Find the acknowledged writes that a usable base and an unbroken run of WAL entries still hold.
+
+This uses only the clients' records, the undamaged disks and :mod:`tests.damage.rawdisk`. It must not use requorum's
+survey, evidence or verdict. docs/development/testing.md defines the terms.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from requorum.rehearsal.load import PUT, Operation
+from tests.damage import judge, rawdisk
+from tests.damage.rawdisk import Entry
+
+NO_OVERLAP, OVERWRITTEN, FORKED, DIVERGED = "no overlap", "overwritten", "forked", "diverged"
+"""The reasons for which a dropped write is counted separately."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Timeline:
+    """What really happened: the clients' requests, and the cluster's log by index before any damage."""
+
+    operations: Sequence[Operation]
+    log: Mapping[int, Entry]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Base:
+    """A usable store that includes the entries up to ``index``.
+
+    ``in_place`` is true for an empty store and for a db next to its WAL, whose timeline needs no other evidence.
+    """
+
+    name: str
+    revision: int
+    index: int
+    values: frozenset[str] = frozenset()
+    in_place: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Recoverable:
+    """The writes that a recovery must keep, where they are, and the surviving writes that it may drop, by reason."""
+
+    writes: frozenset[Operation]
+    how: str
+    excused: Mapping[str, frozenset[Operation]]
+
+
+def true_log(data_dirs: Iterable[Path]) -> dict[int, Entry]:
+    """Return the most up-to-date of these undamaged WALs, preceded by committed entries that only the others have."""
+    wals = [(rawdisk.wal_entries(rawdisk.wal_files(directory)), directory) for directory in data_dirs]
+    log: dict[int, Entry] = {}
+    for entries, directory in wals:
+        commit = rawdisk.read_disk(directory).commit
+        log |= {index: entry for index, entry in entries.items() if index <= commit}
+    newest = max((entries for entries, _ in wals if entries), key=lambda wal: (wal[max(wal)].term, max(wal)))
+    return dict(sorted((newest | log).items()))
+
+
+def write_indexes(timeline: Timeline) -> dict[Operation, int]:
+    """Return the index of each acknowledged write that is in the log, in revision order."""
+    puts = {value: index for index, entry in timeline.log.items() for value in entry.values}
+    deletes = [(index, entry.deleted) for index, entry in timeline.log.items() if entry.deleted]
+    indexes: dict[Operation, int] = {}
+    previous = 0
+    for write in sorted((write for write in timeline.operations if write.acknowledged), key=lambda w: w.revision):
+        if write.kind == PUT:
+            index = puts.get(write.value, 0)
+        else:
+            index = next((index for index, key in deletes if index > previous and key == write.key), 0)
+        if index:
+            indexes[write] = previous = index
+    return indexes
+
+
+def _base(path: Path, timeline: Timeline, indexes: Mapping[Operation, int]) -> Base | None:
+    """Return a db as a base, or None unless it holds exactly the timeline's writes up to its revision."""
+    try:
+        contents = judge.from_db("", path)
+        stored = int.from_bytes(rawdisk.meta_values(path).get(b"consistent_index", (0, b""))[1], "big")
+    except rawdisk.Unreadable:
+        return None
+    if any(judge.compare([write for write in timeline.operations if write.revision <= contents.revision], [contents])):
+        return None
+    values = rawdisk.db_values(path)
+    # A restore resets the stored index, so trust it only if it falls between the last write and the next.
+    last = max((index for write, index in indexes.items() if write.revision <= contents.revision), default=0)
+    following = min((index for write, index in indexes.items() if write.revision > contents.revision), default=0)
+    return Base(
+        name=str(path),
+        revision=contents.revision,
+        index=stored if last <= stored < following and last else max(last, min(timeline.log) - 1),
+        values=values,
+        in_place=path.name == "db" and any(path.parent.parent.glob("wal/*.wal")),
+    )
+
+
+def find(timeline: Timeline, dbs: Iterable[Path], directories: Iterable[Path]) -> Recoverable:
+    """Return what can be recovered from the undamaged ``dbs`` and the WAL files under ``directories``."""
+    indexes = write_indexes(timeline)
+    acknowledged = [write for write in timeline.operations if write.acknowledged]
+    bases = [base for path in dbs if (base := _base(path, timeline, indexes))]
+    bases.append(Base(name="an empty store", revision=1, index=0, in_place=True))
+    wals = [files for directory in directories for files in rawdisk.wals_under(directory)]
+    current = {entry for files in wals for entry in rawdisk.wal_entries(files, past_holes=True).values()}
+    written = {
+        entry for files in wals for path in files for entry in rawdisk.read_wal_file(path, past_holes=True).entries
+    }
+
+    def reach(base: Base, entries: set[Entry]) -> tuple[frozenset[Operation], str]:
+        end = base.index
+        while timeline.log.get(end + 1) in entries:
+            end += 1
+        # A write that is in neither the base nor the run, such as one from before a restore, is a gap.
+        missing = [w.revision for w in acknowledged if w.revision > base.revision and indexes.get(w, end + 1) > end]
+        gap = min(missing, default=float("inf"))
+        run = f" + entries {base.index + 1} to {end}" if end > base.index else ""
+        return frozenset(w for w in acknowledged if w.revision < gap), f"{base.name} (revision {base.revision}){run}"
+
+    def best(entries: set[Entry], *, need_overlap: bool) -> tuple[frozenset[Operation], str]:
+        values = {value for entry in timeline.log.values() if entry in entries for value in entry.values}
+        results = (
+            reach(base, entries if base.in_place or base.values & values or not need_overlap else set())
+            for base in bases
+        )
+        return max(results, key=lambda result: len(result[0]))
+
+    writes, how = best(current, need_overlap=True)
+    unlinked, _ = best(current, need_overlap=False)
+    overwritten, _ = best(written, need_overlap=False)
+    return Recoverable(
+        writes=writes, how=how, excused={NO_OVERLAP: unlinked - writes, OVERWRITTEN: overwritten - unlinked}
+    )
