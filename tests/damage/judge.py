@@ -52,6 +52,7 @@ class GroundTruth:
     - ``wrong``: descriptions of data that no client wrote, or that differs between members
     - ``hybrid``: the evidence that the data mixes two timelines
     - ``on_fork``: whether the data has writes made after the crash that do not continue the timeline
+    - ``last_put``: the highest revision of a current key, which a revision bump does not change
     - ``shown``: the values that are intact on a disk given to requorum
     - ``forgotten``: whether the WALs may have lost their last entries without a trace
     - ``fork_forgotten``: the same for a member started with --force-new-cluster, which excuses only the writes made to
@@ -70,6 +71,7 @@ class GroundTruth:
     revisions: Mapping[str, int]
     hybrid: str = ""
     on_fork: bool = False
+    last_put: int = 0
     shown: frozenset[str] = frozenset()
     forgotten: bool = False
     fork_forgotten: bool = False

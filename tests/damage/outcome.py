@@ -40,7 +40,12 @@ class Outcome:
 
 def dropped_writes(writes: frozenset[Operation], result: GroundTruth) -> frozenset[Operation]:
     """Return those of ``writes`` that a result lacks or has altered."""
-    return writes if result.down else writes & {*result.lost, *result.altered}
+    if result.down:
+        return writes
+    # A compacted store does not show that it lacks a put and its delete, so count everything after its data ends.
+    end = min((write.revision for write in writes & {*result.lost} if write.revision > result.last_put), default=None)
+    later = {write for write in writes if end is not None and write.revision > end}
+    return writes & {*result.lost, *result.altered, *later}
 
 
 def count_dropped(stage: Stage, outcome: Outcome, held: Recoverable) -> None:

@@ -262,8 +262,9 @@ def wal_entries(files: Iterable[Path], *, past_holes: bool = False) -> dict[int,
 
 
 def read_disk(data_dir: Path) -> Disk:
-    """Summarize a data dir's WAL and db."""
-    active = [path for path in wal_files(data_dir) if path.suffix == ".wal" and path.parent.name == "wal"]
+    """Summarize a data dir's db and its longest WAL, which may have been set aside."""
+    found = [files for files in wals_under(data_dir) if files[0].suffix == ".wal" and files[0].parent.name == "wal"]
+    active = max(found, key=lambda files: max(wal_entries(files), default=0), default=[])
     wals = [read_wal_file(path) for path in active]
     # When etcd repairs a torn WAL file, it keeps the original as .broken.
     broken = [read_wal_file(path) for path in wal_files(data_dir) if path.name.endswith(".wal.broken")]

@@ -8,6 +8,7 @@ The modes are:
 - ``halfway``: kill a recovery partway through, survey again, then resume or roll back
 """
 
+import re
 import shutil
 import subprocess
 import time
@@ -230,7 +231,9 @@ def _follow_verdict(stage: Stage, outcome: Outcome, *, full: bool) -> tuple[Mapp
         if stage.rng.random() < 0.25:
             _rebuild(stage, outcome, verdict, [], truth)
     elif kind == "rebuild" and not verdict.get("refusal"):
-        _rebuild(stage, outcome, verdict, claims, truth)
+        built = _rebuild(stage, outcome, verdict, claims, truth)
+        if not _same_data(built, verdict["sources"][0]):  # without the inventory, rebuild can decide differently
+            _recover(stage, outcome, verdict, claims, truth)
     else:
         _check_claims(outcome, claims, ground_truth(stage, truth, [], usable=_describe_intact_disks(stage)))
         _record_refusal(stage, outcome, verdict.get("refusal") or f"{kind}: {verdict['summary']}", verdict)
@@ -375,8 +378,8 @@ def _rebuild(
     claims: Sequence[Claim],
     truth: Mapping[str, Any],
     chosen: str = "",
-) -> bool:
-    """Run ``requorum rebuild``, check the snapshot, and return whether there is one. ``chosen`` is for ``--source``."""
+) -> Mapping[str, Any]:
+    """Run ``requorum rebuild``, check the snapshot, and return its source, if any. ``chosen`` is for ``--source``."""
     target = stage.root / "built.db"
     target.unlink(missing_ok=True)
     before = {member.name: wreck.fingerprint(member.data_dir) for member in stage.members}
@@ -385,7 +388,7 @@ def _rebuild(
     found = [backup.path for backup in stage.backups if backup.path.name in chosen]
     words: list[str | Path] = ["rebuild", *([*dirs, *more] if dirs else found), "-o", target]
     if chosen:
-        words += ["--source", chosen]
+        words += ["--source", re.sub(r"^snapshot \w+:", "snapshot ", chosen)]  # rebuild knows no hosts
     result = _run_requorum(stage, *words, "--etcd-dir", stage.killed.etcd_dir, "--format", "json")
     _record_changed_disks(stage, outcome, before)
     if result.code not in (0, 3) or not target.exists():
@@ -395,22 +398,28 @@ def _rebuild(
             outcome.dead_ends.append(f"rebuild --source {chosen!r} exit {result.code}: {result.message}")
         elif claims:
             _record_refusal(stage, outcome, f"rebuild exit {result.code}: {result.message}", verdict)
-        return False
+        return {}
     outcome.recovered = True
     try:
         served = [judge.from_db("the snapshot", target)]
     except rawdisk.Unreadable as err:
         outcome.lies.append(FalseClaim(kind="wrong data", claim="rebuild succeeded", evidence=f"the snapshot: {err}"))
-        return False
+        return {}
     best = str((result.json.get("source") or {}).get("id", ""))
     findings = ground_truth(stage, truth, served, best)
     rebuild_truth = read_truth(stage, dirs, include_renamed=True)
     _check_claims(outcome, cli_claims.from_rebuild(result), replace(findings, **rebuild_truth))
-    listed = [source for source in verdict.get("sources", ()) if source["id"] == chosen]
-    offered = [cli_claims.from_loss("survey", source["loss"], f"offered {chosen}", chosen) for source in listed]
-    _check_claims(outcome, [claim for claim in (*claims, *offered) if best in claim.about], findings)
+    listed = [source for source in verdict.get("sources", ()) if _same_data(source, result.json["source"])]
+    for source in listed[:1]:
+        offered = [cli_claims.from_loss("survey", source["loss"], f"offered {chosen}", chosen)] if chosen else []
+        _check_claims(outcome, [claim for claim in (*claims, *offered) if source["id"] in claim.about], findings)
     (outcome.offers if chosen else outcome.results).append((best, findings))
-    return True
+    return result.json["source"]
+
+
+def _same_data(source: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
+    """Return whether two sources are the same. Their IDs depend on whether there was an inventory."""
+    return all(source.get(name) == other.get(name) for name in ("kind", "db", "revision"))
 
 
 def _recover(

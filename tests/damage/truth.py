@@ -195,6 +195,7 @@ def ground_truth(
         wrong=wrong,
         hybrid=hybrid,
         on_fork=bool(fork),
+        last_put=max((revision for contents in served for revision, _, _ in contents.state.values()), default=0),
         revisions={contents.where: contents.revision for contents in served},
         blind=blind,
         **truth,
