@@ -150,6 +150,8 @@ def kill(
         if restored:
             restore = restores.run_and_restore(all_members[:members], etcd_dir, root / "before", seed, f"damage-{seed}")
         running = cluster.start(all_members[:members], etcd_dir)
+        if restore:
+            load.operations += restores.update_restored_keys(restore, all_members[0])
         load.start()
         if with_past:
             load.wait_for(writes // 6, LOAD_SECONDS)

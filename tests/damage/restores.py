@@ -9,7 +9,8 @@ from pathlib import Path
 
 from requorum.rehearsal import cluster
 from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.load import Load, Operation
+from requorum.rehearsal.gateway import Gateway, b64
+from requorum.rehearsal.load import PUT, Load, Operation
 
 DAY_SECONDS = 86400
 LOAD_SECONDS = 120.0
@@ -83,6 +84,23 @@ def run_and_restore(members: Sequence[Member], etcd_dir: Path, root: Path, seed:
         argv = [etcd_dir / "etcdutl", "snapshot", "restore", origin, "--data-dir", member.data_dir, *flags]
         subprocess.run(argv, check=True, capture_output=True, timeout=60)
     return Restore(root=root, kept=kept, abandoned=abandoned)
+
+
+def update_restored_keys(restore: Restore, member: Member) -> list[Operation]:
+    """Update some restored keys as Kubernetes would, so that the new WAL refers to revisions in the old backups."""
+    latest = {write.key: write for write in restore.kept if write.acknowledged}
+    gateway, updates = Gateway(member.client_url, timeout=30), []
+    try:
+        for number, old in enumerate([write for write in latest.values() if write.kind == PUT][::8]):
+            key, value = b64(old.key), f'{{"writer":8000,"n":{number},"data":"{old.revision:016x}"}}'
+            condition = {"key": key, "target": "MOD", "result": "EQUAL", "mod_revision": str(old.revision)}
+            put = {"request_put": {"key": key, "value": b64(value)}}
+            response = gateway.call("/v3/kv/txn", {"compare": [condition], "success": [put]})
+            if response.get("succeeded"):
+                updates.append(replace(old, value=value, lease=0, revision=int(response["header"]["revision"])))
+    finally:
+        gateway.close()
+    return updates
 
 
 def extend_abandoned(restore: Restore, members: Sequence[Member], etcd_dir: Path, seed: int, writes: int) -> Restore:

@@ -481,9 +481,9 @@ def _check_set_aside(
         links = any(path.is_symlink() for path in (member.data_dir, *inside))  # symlink targets are kept elsewhere
         if not kept.exists() or links:
             continue
-        # A backup may stay in the data dir.
-        names = {backup.path.name for backup in stage.backups}
-        left = {name: facts for name, facts in wreck.fingerprint(member.data_dir).items() if name in names}
+        # Files that are not etcd's, such as backups, may stay in the data dir.
+        now = wreck.fingerprint(member.data_dir)
+        left = {name: now.get(name) for name in before[member.name] if Path(name).parts[0] != "member"}
         if left | wreck.fingerprint(kept) != before[member.name]:
             outcome.changed.append(member.name)
 
