@@ -18,14 +18,17 @@ def random_cluster(seed: str, root: Path, versions: tuple[str, ...]) -> cases.Ki
     members = rng.choice([1] + [3] * 8 + [5])
     learner = members == 3 and rng.random() < 0.25
     replaced = members == 3 and not learner and rng.random() < 0.2
+    # A case's cost grows with its WALs, so long loads and full 64 MB files are rare.
+    wal_files = rng.choice([1] * 30 + [2, 3])
+    writes = rng.randrange(300, 1200) if wal_files == 1 and rng.random() < 0.1 else rng.randrange(150, 300)
     return cases.kill(
         root,
         etcds.directory_for(rng.choice(versions)),
         rng.randrange(1 << 30),
         members=members,
-        writes=rng.randrange(300, 1200) if rng.random() < 0.15 else rng.randrange(150, 400),
+        writes=writes,
         snapshot_count=rng.choice([50, 100, 250, 10_000]),
-        wal_files=rng.choice([1] * 10 + [2, 3]),
+        wal_files=wal_files,
         compact=rng.random() < 0.4,
         leaders=rng.choice([0, 0, 1, 2]) if members > 1 else 0,
         cut_off=members > 1 and not replaced and rng.random() < 0.35,
