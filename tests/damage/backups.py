@@ -12,7 +12,7 @@ from typing import Literal
 
 from tests.damage.stage import PlacedBackup, Stage
 
-DIRECTORIES_AND_GZIP = False
+DIRECTORIES_AND_GZIP = True
 """Whether cases pass a directory or gzip files to ``--snapshot``. It changes nothing else that a seed selects."""
 DAMAGE = ("cut", "value flipped", "metas zeroed")
 
