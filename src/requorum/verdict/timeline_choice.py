@@ -16,6 +16,7 @@ from requorum.verdict.loss.incarnations import other_incarnation_dbs
 from requorum.verdict.loss.proof_gaps import has_pre_fork_majority
 from requorum.verdict.model import Finding, Loss, Source
 from requorum.verdict.recovery import backup_timelines, replays
+from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP
 from requorum.verdict.recovery.sources import last_resort_source, loss_order, rank_sources
 from requorum.verdict.rules import TimelineState
 
@@ -115,8 +116,8 @@ def manual_choice_reason(
         return Reason("moved", moved)
     if not can_start and (candidates := backup_timelines.describe_choice(survey, case.cluster, case.sources)):
         return Reason("snapshots diverge", f"{candidates}; {_YOU_CHOOSE}")
-    if not can_start and (replay := _describe_unconfirmed_replay(case)):
-        return Reason("unconfirmed replay", f"{replay}; {_YOU_CHOOSE}")
+    if not can_start and (question := _ask_about_replay(survey, case)):
+        return question
     if missing_db := describe_missing_db(case, cases):
         return Reason("no db", f"{missing_db}; choosing another timeline may lose writes; {_YOU_CHOOSE}")
     return None
@@ -140,16 +141,20 @@ def _describe_untrusted_snapshot(survey: Survey, case: TimelineCase) -> str:
     return f"{ahead[0].id}{comparison}: {ahead[0].loss.why[0]}" if ahead else ""
 
 
-def _describe_unconfirmed_replay(case: TimelineCase) -> str:
-    """Describe a replay that would save writes but may mix two timelines, or return an empty string."""
-    for source in case.sources:
-        best = case.sources[0]
-        if source.loss.unknown_code == "replay-unconfirmed" and best.loss.at_most and source.revision > best.revision:
-            return (
-                f"replaying the WAL onto {source.base} would reach revision {source.revision}, but would corrupt "
-                f"the data if a restore came between the two: {source.loss.why[0]}"
-            )
-    return ""
+def _ask_about_replay(survey: Survey, case: TimelineCase) -> Reason[TimelineState] | None:
+    """Describe a replay that may save writes, but may also mix two timelines or follow an abandoned one."""
+    if source := replays.find_open_replay(survey, case.sources, "replay-unconfirmed"):
+        return Reason(
+            "unconfirmed replay",
+            f"replaying the WAL onto {source.base} would reach revision {source.revision}, but would corrupt "
+            f"the data if a restore came between the two: {source.loss.why[0]}; {_YOU_CHOOSE}",
+        )
+    if source := replays.find_open_replay(survey, case.sources, "snapshot-other-incarnation"):
+        return Reason(
+            "snapshots diverge",
+            f"{source.id} may have writes that the other sources lack: {source.loss.why[0]}; {_YOU_CHOOSE}",
+        )
+    return None
 
 
 def describe_missing_db(case: TimelineCase, cases: Sequence[TimelineCase]) -> str:
@@ -171,10 +176,10 @@ def all_sources(cases: Sequence[TimelineCase], ambiguity: str) -> tuple[Source, 
     by_id: dict[str, Source] = {}
     for case in cases:
         for source in case.sources:
-            loss = source.loss
             if ambiguity:
-                loss = Loss.unknown(Reason("ambiguous", ambiguity))
-            by_id.setdefault(source.id, replace(source, loss=loss))
+                bump = max(source.bump, FALLBACK_BUMP)
+                source = replace(source, loss=Loss.unknown(Reason("ambiguous", ambiguity)), bump=bump)
+            by_id.setdefault(source.id, source)
     return tuple(sorted(by_id.values(), key=lambda source: (loss_order(source.loss), -source.revision, source.id)))
 
 

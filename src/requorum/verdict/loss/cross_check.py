@@ -14,7 +14,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from requorum.evidence.model import Fork, LogEvidence, MemberEvidence, Survey
+from requorum.evidence.model import NO_COMPARABLE_RECORDS, Fork, LogEvidence, MemberEvidence, Survey
 from requorum.grammar import format_count, join_names
 from requorum.verdict.model import Source, StartAsIs
 
@@ -79,9 +79,8 @@ def _check_source(survey: Survey, source: Source, cluster: int = 0) -> tuple[int
         if any(member.name in copy.agrees_with for member in survey.members):
             wals[copy.name] = copy.wal
     if source.db and not source.member and fit is None:  # the replayed WAL is not the members', so only the base counts
-        revision = min(
-            file.sound_db.revision for file in survey.snapshots if file.name == source.base and file.sound_db
-        )
+        dbs = [file.sound_db for file in survey.snapshots if file.name == source.base and file.sound_db]
+        revision = min((db.revision for db in dbs), default=1)
         if not any(wal_slice.member in wals for wal_slice in source.pieces):
             return _check_snapshot(survey, replace(source, id=source.base, revision=revision), cluster)
     slices = [(wal_slice.member, wal_slice.first, wal_slice.last) for wal_slice in source.pieces]
@@ -170,7 +169,7 @@ def _clip_terms(wal: LogEvidence, first: int, last: int) -> list[tuple[int, int,
 def _missing_writes(survey: Survey, choice: _Choice) -> tuple[dict[int, list[_Span]], set[str]]:
     """Find the WAL entries that may be writes and that the proposed recovery would lose.
 
-    Return their index ranges, keyed by term, and the names of the members that have those entries.
+    Return their index ranges, keyed by term, and the names of the members and WAL copies that have those entries.
     """
     wals = [(member.name, member.wal) for member in survey.members if member.wal]
     base = next((wal for name, wal in wals if name == (choice.follows or choice.base)), None)
@@ -189,6 +188,12 @@ def _missing_writes(survey: Survey, choice: _Choice) -> tuple[dict[int, list[_Sp
         ):
             lacking.setdefault(term, []).append((first, last))
             names.add(name)
+    head_name = next((name for name, wal in wals if wal is head_wal), "")
+    for copy in survey.wal_copies:
+        if head_wal and head_name in copy.agrees_with and copy.wal.term_at(head_wal.last_index) == head_wal.last_term:
+            for first, last, term in _missing_spans(copy.wal, (), base, head_wal, choice, 0, 0, head_wal.last_index):
+                lacking.setdefault(term, []).append((first, last))
+                names.add(copy.name)
     return lacking, names
 
 
@@ -393,12 +398,13 @@ def _index_covered_by_base(survey: Survey, name: str, base: str) -> int:
 def _db_agreement(survey: Survey, name: str, other: str) -> tuple[int, bool]:
     """Return the last revision up to which two dbs are known to match, and whether any comparison found a difference."""
     agreed, differ = 0, False
+    fits_wal = any(fit.base == other and fit.kind == "proven" for fit in survey.fits)
     for comparison in survey.compared:
         values = {result.member: result.value for result in comparison.stands}
         if comparison.records_up_to and name in values and other in values:
             if values[name] == values[other]:
                 agreed = max(agreed, comparison.records_up_to)
-            else:
+            elif not (fits_wal and NO_COMPARABLE_RECORDS in values.values()):
                 differ = True
     return agreed, differ
 

@@ -85,6 +85,8 @@ def describe_term_mismatch(member: MemberEvidence, baseline: LossBaseline) -> st
     index = db.consistent_index
     if wal and any(entries.first <= index <= entries.last for entries in wal.runs):
         return ""
+    if wal is head_wal and head_wal.last_index < index <= head_wal.end_index and db.term > head_wal.last_term:
+        return ""  # the db's term began among the unreadable entries
     end_term = head_wal.last_term if index > head_wal.last_index else 0
     term = head_wal.term_at(index) or end_term
     if not term or not db.term or term == db.term:

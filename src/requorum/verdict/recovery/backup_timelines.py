@@ -14,7 +14,7 @@ from requorum.verdict.model import Source
 
 def wal_fit(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> BaseFit | None:
     """Return the comparison of a snapshot with the cluster's WAL, or None if the survey did not make it."""
-    members = (*filter(None, [cluster.head]), *cluster.counted)
+    members = (*filter(None, [cluster.head]), *cluster.counted) if snapshot.sound_db else ()
     return next(filter(None, (survey.fit_of(snapshot.name, member.name) for member in members)), None)
 
 
@@ -33,6 +33,10 @@ def shared_revision(snapshot: SnapshotEvidence, survey: Survey, cluster: Cluster
     """Return the revision up to which a snapshot is known to match the disks, directly or through another snapshot."""
     own = _timeline_of(snapshot, survey)
     revisions = [_matched_revision(snapshot, survey, cluster)]
+    fit = wal_fit(snapshot, survey, cluster)
+    compacted = own and db_of(_snapshots_of(own, survey)[0]).compact_revision > db_of(snapshot).revision
+    if compacted and fit and fit.kind == "mismatch":
+        return revisions[0]  # it may have been grouped by its header alone, which counts for less than the WAL
     for timeline in survey.snapshot_timelines if own else ():
         matched = _timeline_revision(timeline, survey, cluster)
         revisions.append(min(matched, own.shared_revision) if own and timeline is not own else matched)
@@ -49,6 +53,8 @@ def find_conflict(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterVi
         return None
     tip, conflict = _snapshots_of(own, survey)[0], None
     for timeline in survey.snapshot_timelines:
+        if not _snapshots_of(timeline, survey):
+            continue
         other, on_disks = _snapshots_of(timeline, survey)[0], _is_on_disks(timeline, survey, cluster)
         if timeline is own or not (on_disks or _peer_urls(other) & _peer_urls(tip)):
             continue
@@ -104,7 +110,7 @@ def _matched_revision(snapshot: SnapshotEvidence, survey: Survey, cluster: Clust
 
 
 def _timeline_revision(timeline: SnapshotTimeline, survey: Survey, cluster: ClusterView) -> int:
-    return max(_matched_revision(snapshot, survey, cluster) for snapshot in _snapshots_of(timeline, survey))
+    return max((_matched_revision(other, survey, cluster) for other in _snapshots_of(timeline, survey)), default=0)
 
 
 def _is_on_disks(timeline: SnapshotTimeline, survey: Survey, cluster: ClusterView) -> bool:
@@ -120,7 +126,8 @@ def _timeline_of(snapshot: SnapshotEvidence, survey: Survey) -> SnapshotTimeline
 
 
 def _snapshots_of(timeline: SnapshotTimeline, survey: Survey) -> list[SnapshotEvidence]:
-    return [snapshot for name in timeline.snapshots for snapshot in survey.snapshots if snapshot.name == name]
+    sound = {snapshot.name: snapshot for snapshot in survey.snapshots if snapshot.sound_db}
+    return [sound[name] for name in timeline.snapshots if name in sound]
 
 
 def _peer_urls(snapshot: SnapshotEvidence) -> set[str]:

@@ -3,23 +3,27 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from requorum.evidence.bases import find_base
-from requorum.evidence.model import MergedWal, Survey, WalCopy
+from requorum.evidence import backup_order
+from requorum.evidence.bases import find_base, list_bases
+from requorum.evidence.model import BaseFit, MergedWal, Survey, WalCopy
+from requorum.evidence.ranges import count, within
 from requorum.evidence.timelines import max_writes_from
 from requorum.verdict.cluster.view import ClusterView
-from requorum.verdict.codes import Reason
+from requorum.verdict.codes import DoubtCode, Reason
 from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_loss
 from requorum.verdict.loss.divergent_writes import extends_wal
 from requorum.verdict.model import BARE_DB, SNAPSHOT, Loss, Source
-from requorum.verdict.recovery import snapshots
+from requorum.verdict.recovery import base_loss
 from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP, bump_for
+from requorum.verdict.recovery.snapshot_match import is_proven_base
 
 
 def trusted_merges(survey: Survey, cluster: ClusterView) -> tuple[MergedWal, ...]:
     """Return the merged WALs that follow this cluster's members, and start from a base that is known to fit."""
     counted = {member.name for member in cluster.counted}
     bases = {"", *counted, *(member.name for member in cluster.verified_former_members)} - set(cluster.diverged)
-    bases |= {snapshot.name for snapshot in survey.snapshots if snapshots.is_proven_base(snapshot, survey, cluster)}
+    bases |= {snapshot.name for snapshot in survey.snapshots if is_proven_base(snapshot, survey, cluster)}
+    bases &= {"", *(base.name for base in list_bases(survey.members, survey.snapshots))}
     return tuple(merged for merged in survey.merged if merged.follows in counted and merged.base in bases)
 
 
@@ -36,10 +40,10 @@ def merged_source(merged: MergedWal, survey: Survey, cluster: ClusterView, basel
     if unproven := next((wal_slice for wal_slice in merged.pieces if not wal_slice.proven), None):
         reason = f"{unproven.entries} came from {unproven.origin}: {unproven.why}"
         loss = replace(loss, exact=False).doubted(Reason("merge-unproven", reason))
-    loss = snapshots.add_fit_doubt(loss, survey.fit_of(merged.base, merged.follows))
+    loss = base_loss.add_fit_doubt(loss, survey.fit_of(merged.base, merged.follows))
     for snapshot in survey.snapshots:
-        if snapshot.name == merged.base:
-            loss = snapshots.add_checksum_doubt(loss, snapshot, survey, cluster)
+        if snapshot.name == merged.base and base_loss.may_be_torn(snapshot, survey, cluster):
+            loss = base_loss.add_checksum_doubt(loss)
     holder_name = base.member if base else merged.follows
     holder = next((member for member in survey.members if member.name == holder_name), None)
     return Source(
@@ -92,7 +96,40 @@ def unproven_sources(
             source = merged_source(merged, survey, cluster, _continue_into(copy, merged, baseline))
             yield replace(source, bump=FALLBACK_BUMP)
         elif bare or baseline.wal is None:
-            yield _separate_source(source, bare, copy, survey, others)
+            yield _separate_source(source, bare, copy, _find_rival(merged, bare, survey, baseline, others))
+
+
+def find_open_replay(survey: Survey, sources: Sequence[Source], code: DoubtCode) -> Source | None:
+    """Return a replay that is distrusted for the reason ``code``, but may have later writes than the best source."""
+    if not sources or sources[0].loss.at_most == 0:
+        return None
+    best, by_id = sources[0], {_source_id(merged, survey): merged for merged in survey.merged}
+    for source in sources:
+        merged = by_id.get(source.id)
+        if merged is None or not merged.tail.writes or not source.last_resort or source.loss.unknown_code != code:
+            continue
+        if code == "replay-unconfirmed" and source.revision > best.revision:
+            return source
+        # Nothing ties a backup with an unknown loss to the disks, so its higher revision may be of another timeline.
+        if best.from_snapshot and not best.loss.known and not _is_later(best, merged, survey):
+            return source
+    return None
+
+
+def _is_later(source: Source, merged: MergedWal, survey: Survey) -> bool:
+    """Return whether a source may continue a replay, or is clearly newer than the backup that the replay follows."""
+    fit = survey.fit_of(source.base, merged.follows)
+    reaches = fit and fit.kind != "mismatch" and max(fit.index, source.to_index) >= merged.tail.to_index
+    if reaches and source.revision >= merged.tail.revision:
+        return True
+    sound = [snapshot for snapshot in survey.snapshots if snapshot.sound_db]
+    places = {(copy.host, copy.path) for copy in survey.wal_copies if copy.name == merged.follows}
+    return any(
+        backup_order.is_newer(own, other)
+        for own in sound
+        for other in sound
+        if own.name == source.base and (other.host, other.wal_dir) in places
+    )
 
 
 def _as_last_resort(source: Source, loss: Loss) -> Source:
@@ -112,16 +149,36 @@ def _continue_into(copy: WalCopy, merged: MergedWal, baseline: LossBaseline) -> 
     return replace(baseline, leftover_dirs=leftovers, unproven=baseline.unproven or Reason("wal-copy-ahead", text))
 
 
-def _separate_source(
-    source: Source, bare: Source | None, copy: WalCopy, survey: Survey, others: Sequence[Source]
-) -> Source:
-    """Set the loss of a source whose WAL does not continue the members' WALs. It loses no more than its base does."""
-    revision = bare.revision if bare else 0
+def _find_rival(
+    merged: MergedWal, bare: Source | None, survey: Survey, baseline: LossBaseline, others: Sequence[Source]
+) -> str:
+    """Name trusted data that continues a replay's base differently than the WAL copy does, or return an empty string."""
+    head_entries = baseline.wal.runs if baseline.wal and bare and bare.loss.known else ()
+    if any(entries.first <= merged.tail.to_index and merged.tail.from_index < entries.last for entries in head_entries):
+        return "the members' WAL"
     for other in others:
-        fit = survey.fit_of(other.base, copy.name)
-        if fit and fit.kind == "mismatch" and not other.last_resort and other.revision > revision:
-            text = f"{copy.name} and {other.id} are from different incarnations of the cluster"
-            return _as_last_resort(source, Loss.unknown(Reason("snapshot-other-incarnation", text)))
+        fit = survey.fit_of(other.base, merged.follows)
+        lead = other.revision - (bare.revision if bare else 0)
+        is_newer = lead > 0 or (lead == 0 and any(own.base == other.base and own.tail.writes for own in survey.merged))
+        if fit and is_newer and not other.last_resort and _contradicts(fit, other, merged):
+            return other.id
+    return ""
+
+
+def _contradicts(fit: BaseFit, other: Source, merged: MergedWal) -> bool:
+    """Return whether another base has different records than a replay, or a revision that the replay rules out."""
+    replay = merged.tail
+    if fit.kind != "unconfirmed" or other.slices or replay.doubts:
+        return fit.kind == "mismatch"
+    expected = replay.revision - count(within(replay.writes, fit.index + 1, replay.to_index))
+    return not expected <= other.revision <= expected + max(fit.index - replay.to_index, 0)
+
+
+def _separate_source(source: Source, bare: Source | None, copy: WalCopy, rival: str) -> Source:
+    """Set the loss of a source whose WAL does not continue the members' WALs. It loses no more than its base does."""
+    if rival:
+        text = f"{copy.name} and {rival} may be from different incarnations of the cluster"
+        return _as_last_resort(source, Loss.unknown(Reason("snapshot-other-incarnation", text)))
     text = f"no disk is left to show what was written after the last entry in {copy.name}"
     loss = replace(bare.loss, exact=False) if bare and bare.loss.known else Loss.unknown(Reason("no-disk", text))
     return replace(source, loss=loss, bump=FALLBACK_BUMP)

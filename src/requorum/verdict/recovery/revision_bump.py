@@ -28,10 +28,11 @@ def bump_for(loss: Loss, index: int, baseline: LossBaseline, cluster: ClusterVie
     return max(MIN_BUMP, -(-12 * (highest - index) // 10))
 
 
-def cover_earlier_bumps(source: Source, baseline: LossBaseline) -> Source:
+def cover_earlier_bumps(source: Source, highest_revision: int) -> Source:
     """Increase a recovery source's revision bump if the cluster's revision was bumped after the source was written.
 
     :func:`bump_for` misses such a bump, because it counts WAL entries and a bump does not write any.
+    ``highest_revision`` is the highest revision that clients may have seen, on any timeline.
     """
-    gap = baseline.state.revision - source.revision
+    gap = highest_revision - source.revision
     return replace(source, bump=source.bump + gap) if source.bump and gap >= MIN_BUMP else source

@@ -1,45 +1,47 @@
 """Evaluate snapshots as rebuild sources: check that they belong to this cluster, and compute their loss."""
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from requorum.evidence import revision_bumps
-from requorum.evidence.model import NO_COMPARABLE_RECORDS, BaseFit, DbEvidence, SnapshotEvidence, Survey
+from requorum.evidence.model import BaseFit, DbEvidence, SnapshotEvidence, Survey
 from requorum.evidence.wal_timeline import list_timelines
 from requorum.grammar import format_count
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.explain import rolled_back
-from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_loss, count_writes_after
+from requorum.verdict.loss.baseline import LossBaseline
 from requorum.verdict.loss.divergent_writes import DivergentWrites
 from requorum.verdict.model import Finding, Level, Loss, Source
-from requorum.verdict.recovery import backup_timelines
-from requorum.verdict.recovery.backup_timelines import member_comparisons, wal_fit
+from requorum.verdict.recovery import backup_timelines, base_loss
+from requorum.verdict.recovery.backup_timelines import wal_fit
 from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP, bump_for
+from requorum.verdict.recovery.snapshot_match import find_mismatch, possible_double_voter, revision_on_disks
 
 TEMPORARY_MEMBER_NAME = "requorum-workbench"
 """The name of the only member listed in a snapshot that requorum built."""
-NO_CHECKSUM = (
-    "the file is a db copy without a checksum; if it was copied while etcd was running, it may lack most records"
-)
 BAD_CHECKSUM = "the snapshot's checksum is wrong; all records are readable, but some values may be corrupt"
-_LOST_VOTE_CODES = ("rejoined", "re-bootstrapped", "copy-ahead", "leftover-ahead", "contradicts-quorum")
-"""The reason codes for a disk that was wiped or reverted to an older state.
 
-A member with such a disk may have voted twice in one raft term.
-"""
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SnapshotResults:
+    """The usable snapshots as recovery sources, and what they show about the disks.
+
+    - ``ahead``: the number of revisions by which the newest snapshot is ahead of every disk.
+    - ``lacking``: the number of writes in that snapshot that may be missing from the disks. Revisions that the disks
+      have only in their WALs are counted too, unless they were compared with the snapshot.
+    - ``unconfirmed``: the number of possibly missing writes in the snapshots that are not ahead of the disks.
+    """
+
+    sources: tuple[Source, ...]
+    ahead: int
+    lacking: int
+    unconfirmed: int
 
 
 def evaluate_snapshots(
     survey: Survey, baseline: LossBaseline, cluster: ClusterView, findings: list[Finding]
-) -> tuple[int, int, int, list[Source]]:
-    """Evaluate the survey's snapshots, append any problems to ``findings``, and return four values in this order.
-
-    - The number of revisions by which the newest snapshot is ahead of every disk.
-    - The number of writes in that snapshot that may be missing from the disks. Revisions that the disks have only in
-      their WALs are counted too, because they cannot be compared with the snapshot.
-    - The number of possibly missing writes in the snapshots that are not ahead of the disks.
-    - The usable snapshots, as recovery sources.
-    """
+) -> SnapshotResults:
+    """Evaluate the survey's snapshots, and append any problems to ``findings``."""
     ahead, lacking, unconfirmed, sources = 0, 0, 0, []
     for snapshot in survey.snapshots:
         db = _usable_db(snapshot, survey, cluster, findings)
@@ -52,14 +54,14 @@ def evaluate_snapshots(
             continue
         fit = wal_fit(snapshot, survey, cluster)
         findings += _replay_findings(snapshot, fit, survey, baseline)
-        disk_revision = _disk_revision(db, fit, baseline)
+        disk_revision = revision_on_disks(db, fit, baseline)
         lead = db.revision - disk_revision
         shared_revision = backup_timelines.shared_revision(snapshot, survey, cluster)
         if not survey.verified and any(member.sound_db for member in cluster.counted):
             shared_revision = baseline.state.revision  # a quick survey compares no dbs, and assumes that they match
         records = rolled_back.records_of(survey, snapshot.path)
         run = records[0].run if records else ""
-        if mismatch := _find_mismatch(snapshot, db, survey, cluster, baseline, shared_revision):
+        if mismatch := find_mismatch(snapshot, db, survey, cluster, baseline, shared_revision):
             findings.append(_mismatch_finding(snapshot, mismatch, run, ahead=lead > 0))
             unknown = Loss.unknown(Reason(mismatch.code, findings[-1].text))
             sources.append(replace(_snapshot_source(snapshot, db, unknown, FALLBACK_BUMP), last_resort=True))
@@ -76,7 +78,7 @@ def evaluate_snapshots(
             ahead = max(ahead, lead)
             shared = shared_revision or (1 if survey.verified else disk_revision)  # an empty store is at revision 1
             lacking = max(lacking, revision_bumps.writes_between(min(disk_revision, shared), db.revision, records))
-        elif shared_revision < db.revision and (double_voter := _possible_double_voter(db, survey, cluster, baseline)):
+        elif shared_revision < db.revision and (double_voter := possible_double_voter(db, survey, cluster, baseline)):
             count = db.revision - max(shared_revision, 1)
             text = (
                 f"the snapshot has {rolled_back.format_writes(count)} not found in any db; {double_voter}'s "
@@ -84,70 +86,37 @@ def evaluate_snapshots(
             )
             findings.append(Finding(code="snapshot-unconfirmed", level="danger", subject=snapshot.path, text=text))
             unconfirmed = max(unconfirmed, count)
-        if baseline.state.revision or baseline.last_index:
-            loss = _snapshot_loss(db, fit, baseline, shared_revision)
-            if lead > 0:
-                reason = (
-                    (
-                        f"the disks were rolled back to their state before run {run}, so they have no record of "
-                        "later writes"
-                    )
-                    if run
-                    else "the snapshot is ahead of every disk"
-                )
-                loss = loss.doubted(Reason("snapshot-ahead", reason))
-                if loss.known:
-                    included = sum(
-                        min(leftover.writes, lead)
-                        for leftover in baseline.leftover_dirs
-                        if _continues_snapshot(leftover, snapshot, db)
-                    )
-                    loss = replace(loss, at_most=loss.at_most - included)
-        else:
-            reason = f"no disk is left to show what was written after the snapshot (revision {db.revision})"
-            loss = Loss.unknown(Reason("no-disk", reason))
-        if _may_be_torn(snapshot, survey, cluster):
-            findings.append(
-                Finding(code="snapshot-no-checksum", level="warning", subject=snapshot.path, text=NO_CHECKSUM)
-            )
-            loss = add_checksum_doubt(loss, snapshot, survey, cluster)
+        loss = base_loss.snapshot_loss(db, fit, baseline, shared_revision)
+        if lead > 0:
+            loss = _loss_if_ahead(loss, snapshot, db, lead, run, baseline)
+        if base_loss.may_be_torn(snapshot, survey, cluster):
+            text = base_loss.NO_CHECKSUM
+            findings.append(Finding(code="snapshot-no-checksum", level="warning", subject=snapshot.path, text=text))
+            loss = base_loss.add_checksum_doubt(loss)
         # If the snapshot is ahead of the disks, no WAL shows how many revisions followed it.
         sources.append(
             _snapshot_source(snapshot, db, loss, FALLBACK_BUMP if lead > 0 else bump_for(loss, 0, baseline, cluster))
         )
-    return ahead, lacking, unconfirmed, sources
+    return SnapshotResults(sources=tuple(sources), ahead=ahead, lacking=lacking, unconfirmed=unconfirmed)
 
 
-def is_proven_base(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> bool:
-    """Return whether the cluster's WAL wrote a snapshot's latest records, and no trusted db contradicts the snapshot."""
-    fit = wal_fit(snapshot, survey, cluster)
-    return bool(fit and fit.kind == "proven" and not _describe_record_mismatch(snapshot, survey, cluster, ahead=False))
+def _loss_if_ahead(
+    loss: Loss, snapshot: SnapshotEvidence, db: DbEvidence, lead: int, run: str, baseline: LossBaseline
+) -> Loss:
+    """Adjust the loss of a snapshot that is ``lead`` revisions ahead of the disks.
 
-
-def add_fit_doubt(loss: Loss, fit: BaseFit | None) -> Loss:
-    """Mark a loss as unproven if it relies on indirect evidence that a db and a WAL share a timeline."""
-    if fit is None or fit.kind == "proven":
-        return loss
-    text = f"the db and the WAL have too few records in common to prove that they share a history, although {fit.why}"
-    return replace(loss, exact=False).doubted(Reason("replay-unproven", text))
-
-
-def add_checksum_doubt(loss: Loss, snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> Loss:
-    """Mark a loss as unproven if the snapshot may be an inconsistent copy of a db."""
-    if not _may_be_torn(snapshot, survey, cluster):
-        return loss
-    return replace(loss, why=(*loss.why, NO_CHECKSUM)).doubted(Reason("snapshot-no-checksum", NO_CHECKSUM))
-
-
-def _disk_revision(db: DbEvidence, fit: BaseFit | None, baseline: LossBaseline) -> int:
-    """Return the highest revision that the disks may have, or the snapshot's own if they cannot be compared."""
-    if not baseline.state.revision and (fit or not baseline.last_index):
-        # Without a db, only the indexes of one timeline show which side is ahead.
-        beyond = fit.index - baseline.last_index if fit and fit.kind != "mismatch" else 0
-        return max(db.revision - max(beyond, 0), 1)
-    if db.auth_enabled and baseline.state.doubts and db.applied_index > baseline.last_index:
-        return baseline.state.min_revision  # denied writes in the WALs must not hide that the snapshot is ahead
-    return baseline.state.revision + count_writes_after(baseline, baseline.state.index)[0]
+    ``run`` is the run whose rollback set the snapshot aside, if any.
+    """
+    text = "the snapshot is ahead of every disk"
+    if run:
+        text = f"the disks were rolled back to their state before run {run}, so they have no record of later writes"
+    # `lead` may be an upper bound, so the entries after the snapshot's index stay counted.
+    included = sum(
+        min(lead, max(leftover.writes - max(leftover.last - db.consistent_index, 0), 0))
+        for leftover in baseline.leftover_dirs
+        if loss.known and _continues_snapshot(leftover, snapshot, db)
+    )
+    return replace(loss, at_most=loss.at_most - included).doubted(Reason("snapshot-ahead", text))
 
 
 def _replay_findings(
@@ -168,33 +137,6 @@ def _replay_findings(
         )
     text = f"the WAL's latest entries cannot be replayed onto this snapshot: {reason}"
     return [Finding(code="snapshot-not-replayed", level="warning", subject=snapshot.path, text=text)]
-
-
-def _find_mismatch(
-    snapshot: SnapshotEvidence,
-    db: DbEvidence,
-    survey: Survey,
-    cluster: ClusterView,
-    baseline: LossBaseline,
-    shared_revision: int,
-) -> Doubt | None:
-    """Return evidence that a snapshot is from a different timeline than the usable data, or None."""
-    if conflict := backup_timelines.find_conflict(snapshot, survey, cluster):
-        return conflict
-    fit = wal_fit(snapshot, survey, cluster)
-    text = _describe_record_mismatch(snapshot, survey, cluster, ahead=db.revision > _disk_revision(db, fit, baseline))
-    text = text or _describe_index_mismatch(db, baseline, shared_revision)
-    # A snapshot of an earlier or later incarnation does not fit the WAL either, but it may share the data.
-    related = shared_revision >= min(db.revision, baseline.state.revision)
-    if (
-        not text
-        and fit
-        and fit.kind == "mismatch"
-        and not related
-        and not rolled_back.records_of(survey, snapshot.path)
-    ):
-        text = f"the snapshot may be from another incarnation of the cluster: {fit.why}"
-    return Reason("snapshot-other-incarnation", text) if text else None
 
 
 def _mismatch_finding(snapshot: SnapshotEvidence, mismatch: Doubt, run: str, *, ahead: bool) -> Finding:
@@ -227,37 +169,6 @@ def _ahead_finding(snapshot: SnapshotEvidence, revisions: str, run: str) -> Find
     return Finding(code="snapshot-ahead", level="danger", subject=snapshot.path, text=text)
 
 
-def _possible_double_voter(db: DbEvidence, survey: Survey, cluster: ClusterView, baseline: LossBaseline) -> str:
-    """Return the name of a member that may have voted twice in one term, or an empty string.
-
-    This is checked only if the snapshot is newer than every trusted db. Such a snapshot is matched to the WALs by index
-    and term alone, which assumes one leader per term. A member whose disk was wiped or reverted to an older state can
-    break that assumption.
-    """
-    applied = [
-        member.sound_db.revision
-        for member in cluster.counted
-        if member.sound_db and member.name not in cluster.diverged
-    ]
-    if not survey.verified or baseline.wal is None or db.revision <= max(applied, default=1):
-        return ""
-    return min(
-        (name for name, reason in cluster.wal_checks.excluded.items() if reason.code in _LOST_VOTE_CODES), default=""
-    )
-
-
-def _may_be_torn(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> bool:
-    """Return whether a snapshot may be an inconsistent copy of a db that was in use.
-
-    Pages copied at different times can form a valid tree that lacks most records. A file is trusted if it has a
-    checksum, was found next to a data dir, or matches a member's db.
-    """
-    db = snapshot.readable_db
-    has_checksum = db is not None and db.status is not None and db.status.trailer
-    matches_member = any(comparison.agreed for comparison in member_comparisons(snapshot, survey, cluster))
-    return survey.verified and not has_checksum and not snapshot.found and not matches_member
-
-
 def _continues_snapshot(leftover: DivergentWrites, snapshot: SnapshotEvidence, db: DbEvidence) -> bool:
     """Return whether a leftover directory contains all of a snapshot's data.
 
@@ -265,66 +176,6 @@ def _continues_snapshot(leftover: DivergentWrites, snapshot: SnapshotEvidence, d
     in the snapshot's term.
     """
     return leftover.db == snapshot.path or (0 < db.term == leftover.term and db.consistent_index <= leftover.last)
-
-
-def _describe_record_mismatch(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView, *, ahead: bool) -> str:
-    """Return a message if a snapshot's records match no member's db, or else an empty string.
-
-    Revisions alone prove nothing, because a re-bootstrapped cluster reuses them. Dbs that failed a consistency check
-    may themselves be wrong, so a mismatch with one is ignored unless the snapshot is ``ahead`` of the disks.
-    """
-    comparisons = member_comparisons(snapshot, survey, cluster)
-    if any(comparison.agreed for comparison in comparisons):
-        return ""
-    if not ahead:
-        doubtful = cluster.db_checks.contradicted
-        comparisons = [
-            comparison
-            for comparison in comparisons
-            if not any(result.member in doubtful for result in comparison.stands)
-        ]
-    if not comparisons:
-        return ""
-    if any(result.value == NO_COMPARABLE_RECORDS for result in comparisons[0].stands):
-        if (fit := wal_fit(snapshot, survey, cluster)) and fit.kind == "proven":
-            return ""
-        return (
-            "the snapshot may be incomplete or from another incarnation of the cluster: it has too little in "
-            "common with the members' dbs to be compared"
-        )
-    return (
-        f"the snapshot is from another incarnation of the cluster (a different history): {comparisons[0].what} "
-        "differ from those on the disks"
-    )
-
-
-def _describe_index_mismatch(db: DbEvidence, baseline: LossBaseline, shared_revision: int) -> str:
-    """Check a snapshot's index, term and revision against the WALs, and describe any mismatch.
-
-    Return an empty string if none is found. ``shared_revision`` is the last revision at which the snapshot was compared
-    with a db. The check applies only if the snapshot is newer than that.
-    """
-    point, term_ranges = baseline.state, baseline.wal.runs if baseline.wal else ()
-    if not 0 < shared_revision < db.revision <= point.revision or point.doubts:
-        return ""
-    if db.revision < point.revision and db.applied_index >= point.index:
-        return (
-            "the snapshot is from another incarnation of the cluster: it has a lower revision than the disks, "
-            "although its raft index is the same or higher"
-        )
-    if db.applied_index > baseline.last_index:
-        return (
-            "the snapshot may be from another incarnation of the cluster: it has the same revision as the "
-            "disks, but its index is past the end of their WALs"
-        )
-    if any(
-        entries.first <= db.consistent_index <= entries.last and 0 < db.term != entries.term for entries in term_ranges
-    ):
-        return (
-            "the snapshot is from another incarnation of the cluster: the snapshot and the WALs disagree on "
-            f"the term of entry {db.consistent_index}"
-        )
-    return ""
 
 
 def _usable_db(
@@ -391,32 +242,6 @@ def _snapshot_source(snapshot: SnapshotEvidence, db: DbEvidence, loss: Loss, bum
         bump=bump,
         alarms=db.alarms,
     )
-
-
-def _snapshot_loss(db: DbEvidence, fit: BaseFit | None, baseline: LossBaseline, shared_revision: int) -> Loss:
-    """Return the loss of restoring a snapshot that matches the disks up to ``shared_revision``.
-
-    The snapshot's index may be from another incarnation of the cluster, so it is used only if ``fit`` confirms it.
-    """
-    if fit and (fit.kind == "proven" or (fit.confirmed and shared_revision < db.revision)):
-        state = StoreState(index=fit.index, revision=db.revision, doubts=())
-        return add_fit_doubt(compute_loss(state, fit.index, baseline), fit)
-    if baseline.state.revision and db.revision > baseline.state.revision and shared_revision > 1:
-        loss = compute_loss(
-            StoreState(index=0, revision=shared_revision, doubts=()), baseline.state.index - 1, baseline
-        )
-        return replace(loss, exact=loss.exact and not loss.at_most)
-    if baseline.state.revision:
-        return compute_loss(
-            StoreState(index=0, revision=db.revision, doubts=()), min(0, baseline.state.index - 1), baseline
-        )
-    if baseline.wal and baseline.wal.restored_at != 0 and (fit or baseline.wal.restored_at):
-        # The cluster may have been restored from data that neither the WAL nor the snapshot contains.
-        text = "no db is left, and the WAL does not show how many writes followed the snapshot"
-        return Loss.unknown(Reason("snapshot-other-incarnation", text))
-    no_db = ("no db is left to compare the snapshot with, so every write in the WALs is assumed to be lost",)
-    lost, reasons = count_writes_after(baseline, 0)
-    return Loss(at_most=lost, exact=False, why=(*no_db, *reasons), unproven="").doubted(baseline.doubt)
 
 
 def known_peer_urls(survey: Survey, cluster: ClusterView) -> set[str]:

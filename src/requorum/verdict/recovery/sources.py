@@ -1,6 +1,6 @@
 """List the rebuild sources, and rank them by the number of writes that each would lose."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from requorum.evidence.model import MemberEvidence, MergedWal, Survey
@@ -40,20 +40,24 @@ def rank_sources(
             for member in cluster.verified_former_members
             for source in _member_sources(member, baseline, cluster)
         ]
-    ahead, lacking, unconfirmed, snapshots = evaluate_snapshots(survey, baseline, cluster, findings)
+    results = evaluate_snapshots(survey, baseline, cluster, findings)
+    ahead, lacking, unconfirmed = results.ahead, results.lacking, results.unconfirmed
     unproven = [
         _demote_if_altered(source, cluster)
-        for source in replays.unproven_sources(survey, cluster, baseline, [*sources, *snapshots])
+        for source in replays.unproven_sources(survey, cluster, baseline, [*sources, *results.sources])
     ]
-    snapshots += unproven  # the baseline includes neither group, so each source is judged by its own revision
-    replayed = [source.revision for source in unproven if source.revision_exact and source.loss.at_most == 0]
+    snapshots = [*results.sources, *unproven]  # the baseline includes neither, so each is judged by its own revision
+    top_revision = _top_revision(snapshots)
+    if ahead:  # a WAL copy may continue the snapshot
+        lacking += top_revision - _top_revision(results.sources)
+    complete = [source.revision for source in snapshots if source.revision_exact and source.loss.at_most == 0]
     if baseline.wal is not None and server_log_high_water(cluster, "index")[0] > baseline.last_index:
         findings.append(
             Finding(code="commit-ahead", level="danger", subject="cluster", text=text_of(baseline.unproven))
         )
     logged_revision, origin = server_log_high_water(cluster, "revision")
     served_revision = max(survey.seen_revision, logged_revision)
-    if served_revision > max([baseline.reached_revision + ahead, *replayed]):
+    if served_revision > max([baseline.reached_revision + ahead, *complete]):
         shortfall, verb = served_revision - baseline.reached_revision, "may be up to" if baseline.maybe_denied else "is"
         attribution = f" according to {origin}" if logged_revision > survey.seen_revision else ""
         text = (
@@ -83,7 +87,6 @@ def rank_sources(
         # These writes are already included in each loss.
         leftover_writes = max((leftover.writes for leftover in baseline.leftover_dirs), default=0)
         sources = [_add_loss(source, max(lacking - leftover_writes, 0), doubt) for source in sources]
-        top_revision = max(source.revision for source in snapshots if not source.last_resort)
         # A snapshot that is itself ahead of the disks already has some of what they lack.
         extra_writes = [
             lacking if snapshot.revision <= baseline.state.revision else min(top_revision - snapshot.revision, lacking)
@@ -119,7 +122,7 @@ def rank_sources(
         for member in cluster.counted
         if member.name in cluster.db_checks.rejected and member.readable_db
     ]
-    sources.sort(key=lambda source: _rank(source, source.member in cluster.db_checks.contradicted))
+    sources.sort(key=lambda source: _rank(source, source.member in cluster.db_checks.contradicted, baseline))
     unbounded = baseline.unbounded
     if backup_timelines.describe_choice(survey, cluster, sources):
         unbounded = Reason("ambiguous", "the snapshots may be from different timelines")
@@ -127,7 +130,13 @@ def rank_sources(
         sources = [
             replace(source, loss=_remove_bound(source.loss, unbounded), bump=FALLBACK_BUMP) for source in sources
         ]
-    return tuple(cover_earlier_bumps(source, baseline) for source in sources), tuple(findings)
+    saved = [source.revision for source in results.sources if source.saved_snapshot]
+    highest = max(baseline.state.revision, served_revision, top_revision, *saved)
+    return tuple(cover_earlier_bumps(source, highest) for source in sources), tuple(findings)
+
+
+def _top_revision(sources: Sequence[Source]) -> int:
+    return max((source.revision for source in sources if not source.last_resort), default=0)
 
 
 def _remove_bound(loss: Loss, doubt: Doubt) -> Loss:
@@ -187,14 +196,17 @@ def loss_order(loss: Loss) -> tuple[bool, int, bool, bool]:
     return not loss.known, loss.at_most, bool(loss.unproven), not loss.exact
 
 
-def _rank(source: Source, contradicted: bool) -> tuple[object, ...]:
+def _rank(source: Source, contradicted: bool, baseline: LossBaseline) -> tuple[object, ...]:
     """Return the sort key of a recovery source. Lower is better.
 
     Sources with an unknown loss are ordered by revision, except that untrusted snapshots come last, because they may
     be from another timeline. If two sources end at the same entry, the one whose db passed the consistency checks is
     preferred.
     """
-    revision_order = 0 if source.loss.known else -source.revision
+    # A backup that continues the newest known state can have the same bound as that state, but it has more writes.
+    uses_backup = source.from_snapshot or any(wal_slice.from_copy for wal_slice in source.pieces)
+    continues = uses_backup and source.loss.at_most > 0 and source.revision > baseline.state.revision
+    revision_order = -source.revision if continues or not source.loss.known else 0
     return (
         *loss_order(source.loss),
         source.last_resort and not source.member,
