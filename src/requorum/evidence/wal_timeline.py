@@ -117,7 +117,7 @@ def list_timelines(
         group = [member for member in members if member.wal and member.wal.cluster_id == cluster]
         for head in timeline_heads(group, forks):
             on_timeline = [member for member in group if is_on_timeline(member, head, forks)]
-            groups.append((head, [*on_timeline, *(copy for copy in copies if head.name in copy.agrees_with)]))
+            groups.append((head, [*on_timeline, *(copy for copy in copies if _joins(copy, head, on_timeline))]))
     everything: list[Disk] = [*members, *copies]
     for copy in sorted(copies, key=lambda copy: copy.wal.last, reverse=True):
         if not any(_supersedes(other, copy) for other, _ in groups):
@@ -130,6 +130,14 @@ def list_timelines(
         )
         for followed, disks in groups
     ]
+
+
+def _joins(copy: WalCopy, head: Disk, members: Sequence[MemberEvidence]) -> bool:
+    """Return whether a copy agrees with ``head``, or with every member that it overlaps. Members purge at their own pace."""
+    overlapping = {
+        member.name for member in members if member.wal and last_shared_index(copy.wal.runs, member.wal.runs)
+    }
+    return head.name in copy.agrees_with or bool(overlapping and overlapping <= {*copy.agrees_with})
 
 
 def _supersedes(head: Disk, copy: WalCopy) -> bool:
