@@ -31,6 +31,7 @@ from requorum.verdict.loss.cross_check import count_missed_writes, cross_check_s
 from requorum.verdict.loss.quorum_proof import build_quorum_proof, start_loss
 from requorum.verdict.loss.torn_tail import drop_torn_tails
 from requorum.verdict.model import Finding, QuorumProof, Source, StartAsIs, Verdict
+from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP
 from requorum.verdict.recovery.start_as_is import start_as_is
 from requorum.verdict.rules import Clusters, Facts, ReadState, Rule, TimelineState, rule_for
 from requorum.verdict.timeline_choice import (
@@ -241,7 +242,7 @@ def _apply_cross_check(
         if loss.known and extra_writes:
             reason = f"an independent check found {extra_writes} additional writes on other disks that would be lost"
             loss = replace(loss, at_most=loss.at_most + extra_writes, exact=False, why=(*loss.why, reason))
-        adjusted.append(replace(source, loss=loss))
+        adjusted.append(replace(source, loss=loss, bump=source.bump or FALLBACK_BUMP))
     return _append_uncounted(tuple(adjusted), () if observed.live.serving else uncounted_sources(survey, cases))
 
 
