@@ -15,6 +15,7 @@ from requorum.verdict import model
 from requorum.verdict.decide import decide
 from requorum.verdict.rules import RULES
 
+from .lives.backups import generate_backed_up
 from .lives.evidence import survey_of
 from .lives.history import generate_cluster
 from .lives.judge import false_claims
@@ -38,9 +39,9 @@ def judge(life, name):
 
 
 @functools.cache
-def judge_seed(seed):
+def judge_seed(seed, generate=generate_scenario):
     try:
-        return judge(generate_scenario(seed), f"seed {seed}")
+        return judge(generate(seed), f"seed {seed}")
     except Exception as err:
         err.add_note(f"seed {seed}")
         raise
@@ -53,8 +54,47 @@ def test_no_claim_is_false(share):
     assert not wrong, "\n".join([f"REQUORUM_SEED={FIRST}", *wrong[:5]])
 
 
+@pytest.mark.parametrize("share", range(min(SHARES, COUNT)))
+def test_backups_are_used_and_no_claim_about_them_is_false(share):
+    seeds = SEEDS[: COUNT // 4 + 1][share::SHARES]
+    wrong = [claim for seed in seeds for claim in judge_seed(seed, generate_backed_up)[1]]
+    assert not wrong, "\n".join([f"REQUORUM_SEED={FIRST}", *wrong[:5]])
+
+
+@pytest.mark.parametrize("seed", [593, 600, 619, 862, 867, 897, 919])
+def test_regression_seeds_with_backups_have_no_false_claims(seed):
+    assert judge_seed(seed, generate_backed_up)[1] == []
+
+
+def without_replays(survey):
+    return replace(survey, merged=())
+
+
+def with_every_fit_proven(survey):
+    return replace(survey, fits=tuple(replace(fit, kind="proven") for fit in survey.fits))
+
+
+@pytest.mark.parametrize(("falsify", "claim"), [(without_replays, "recoverable"), (with_every_fit_proven, "mixes")])
+def test_judge_detects_a_missing_or_wrong_replay(falsify, claim):
+    def claims(life):
+        survey = survey_of(life)
+        return false_claims(life, survey, decide(falsify(survey)))
+
+    assert any(claim in text for seed in FIXED_SEEDS for text in claims(generate_backed_up(seed)))
+
+
+def test_backups_do_not_disturb_a_plain_power_cut():
+    """Only a backup with writes that a restore discarded may raise a question."""
+    for seed in range(150):
+        life = generate_backed_up(seed, plain=True)
+        if all(entry.number in life.acknowledged for snapshot in life.snapshots for entry in snapshot.disk.data):
+            verdict = decide(survey_of(life))
+            assert (verdict.kind, verdict.basis.unproven) == (model.START_AS_IS, ""), f"seed {seed}"
+
+
 def test_every_rule_is_reached_and_the_loss_computations_agree():
     reached = Counter(judge_seed(seed)[0] for seed in FIXED_SEEDS)
+    reached.update(judge_seed(seed, generate_backed_up)[0] for seed in FIXED_SEEDS[:500])
     assert {rule.code for rule in RULES if not reached[rule.code]} == CROSS_CHECKS
 
 

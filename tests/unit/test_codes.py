@@ -37,6 +37,7 @@ from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.decide import decide
 from requorum.verdict.rules import RULES
 
+from .backups import gap_after_backup, restored_shelf, wal_copy_ahead, wals_and_backup
 from .evidence import (
     CLUSTER,
     GONE,
@@ -344,6 +345,13 @@ CASES = [
         "snapshot-no-checksum doubt:snapshot-no-checksum",
         with_sound_peers(sound(1), snapshots=(replace(saved(60), db=db(60)),)),
     ),
+    ("doubt:replay-unproven rule:rebuild", wals_and_backup("likely")),
+    ("doubt:replay-unconfirmed rule:replay-unconfirmed", wals_and_backup("unconfirmed")),
+    ("snapshot-not-replayed", wals_and_backup("mismatch")),
+    ("snapshot-not-replayed rule:rebuild", gap_after_backup()),
+    ("doubt:wal-copy-ahead no-start:writes-elsewhere", wal_copy_ahead()),
+    ("snapshot-superseded doubt:snapshot-superseded rule:rebuild", restored_shelf(day=9)),
+    ("rule:snapshots-diverge", restored_shelf(day=1)),
     ("doubt:no-disk", survey(lost(1), snapshots=[saved(60)])),
     (
         "hazardous-setting refusal:hazardous-setting",

@@ -5,6 +5,7 @@ import dataclasses
 import pytest
 
 from requorum.evidence.model import (
+    NO_COMPARABLE_RECORDS,
     Comparison,
     Fork,
     IndexRange,
@@ -20,6 +21,7 @@ from requorum.verdict.decide import decide
 from requorum.verdict.loss.cross_check import count_missed_writes, cross_check_source, cross_check_start
 from requorum.verdict.model import Loss, Source, StartAsIs
 
+from .backups import backup, wal_copy_ahead, wals_and_backup, with_replays
 from .evidence import CLUSTER, db, log, lost, member, snapshot, sound, survey, voters
 
 NO_LOSS = Loss(at_most=0, exact=True, why=(), unproven="")
@@ -245,3 +247,27 @@ def test_a_disagreement_about_a_start_leaves_the_verdict_undecided() -> None:
     verdict = decide(removed_leader(103, 3, 4))
     assert (verdict.rule, verdict.rule_code, verdict.start) == ("M", "start-cross-check-failed", None)
     assert verdict.sources[0].loss.unproven_code == "cross-check-disagrees"
+
+
+@pytest.mark.parametrize(
+    ("evidence", "name", "missed"),
+    [
+        (wals_and_backup(), "snapshot /60.db + WAL", 0),
+        (wals_and_backup(), "snapshot /60.db", 40),
+        (wals_and_backup(hole=81), "snapshot /60.db + WAL", 19),
+        (wal_copy_ahead(), "merged log on m1's db (/copy/wal)", 0),
+        (wal_copy_ahead(), "m1: db + own log", 20),
+    ],
+)
+def test_backups_and_wal_copies_are_counted(evidence, name, missed) -> None:
+    assert count_missed_writes(evidence, source_with_loss(evidence, name), CLUSTER) == missed
+
+
+def test_backup_that_fits_the_wal_is_accepted_although_it_shares_no_record_with_an_old_db() -> None:
+    saved = backup(60)
+    evidence = survey(*(member(n, db(20), log(n, 100, hole=30)) for n in (1, 2, 3)), snapshots=[saved])
+    values = (MemberValue(member="m1", value=""), MemberValue(member=saved.name, value=NO_COMPARABLE_RECORDS))
+    verdict = decide(
+        dataclasses.replace(with_replays(evidence, saved.name), compared=(Comparison.records(20, values),))
+    )
+    assert (verdict.rule_code, verdict.source.id) == ("rebuild", "snapshot /60.db + WAL")

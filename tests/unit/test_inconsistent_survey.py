@@ -5,12 +5,13 @@ from dataclasses import replace
 import pytest
 
 from requorum.etcd import versions
-from requorum.evidence.model import MergedWal, WalSlice
+from requorum.evidence.model import MergedWal, SnapshotTimeline, WalSlice
 from requorum.procedures.recover import make_plan
 from requorum.verdict import model
 from requorum.verdict.decide import decide
 
-from .evidence import TOOLS, db, log, member, sound, survey
+from .backups import restored_shelf, wal_copy_ahead, wals_and_backup
+from .evidence import GONE, TOOLS, db, log, member, sound, survey
 
 UNREADABLE_VERSIONS = ["unknown", "3.x.1", "3..5"]
 
@@ -47,3 +48,19 @@ def test_read_only_member_without_a_stated_obstacle_is_not_started():
     verdict = decide(survey(sound(1), sound(2), read_only(sound(3))))
     assert verdict.start.members == ("m1", "m2")
     assert [left.member for left in verdict.start.left_behind] == ["m3"]
+
+
+@pytest.mark.parametrize(
+    "intact", [wals_and_backup(), wals_and_backup("unconfirmed"), wal_copy_ahead(), restored_shelf(day=1)]
+)
+def test_comparisons_that_name_missing_files_give_no_replay_without_its_base(intact):
+    changes = [{name: getattr(intact, name)[1:]} for name in ("members", "snapshots", "fits", "wal_copies")]
+    changes += [
+        {"snapshots": tuple(replace(snapshot, db=GONE) for snapshot in intact.snapshots)},
+        {"members": tuple(replace(disk, db=GONE) for disk in intact.members)},
+        {"snapshot_timelines": (*intact.snapshot_timelines, SnapshotTimeline(snapshots=()))},
+        {"merged": tuple(replace(merged, base="m1") for merged in intact.merged)},
+        {"merged": tuple(replace(merged, pieces=()) for merged in intact.merged)},
+    ]
+    for change in changes:
+        assert all(source.db or not source.from_index for source in decide(replace(intact, **change)).sources)

@@ -3,9 +3,10 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from requorum.evidence import backup_order
 from requorum.evidence.leftovers import LeftoverDir, LeftoverRun, Leftovers, UnreadPath
-from requorum.evidence.merge_plan import MergePlan, plan_merges
 from requorum.evidence.model import (
+    NO_COMPARABLE_RECORDS,
     Comparison,
     DbEvidence,
     DbStatus,
@@ -18,7 +19,6 @@ from requorum.evidence.model import (
     MemberConfig,
     MemberEvidence,
     MemberValue,
-    MergedWal,
     Peer,
     ProcessDeployment,
     ProcessEvidence,
@@ -29,11 +29,12 @@ from requorum.evidence.model import (
     Unknown,
     VoterSet,
     WalAlignment,
-    WalSlice,
 )
 from requorum.evidence.timelines import wals_overlap
+from requorum.survey.compare.combine import Combinations, combine
 
-from .history import CLUSTER, Disk, Entry, SimulatedCluster
+from .history import CLUSTER, Disk, SimulatedCluster
+from .hosts import SimulatedHost
 
 GONE = Unknown(code="absent", unknown="no such directory")
 
@@ -44,10 +45,17 @@ def survey_of(life: SimulatedCluster) -> Survey:
     members = tuple(_member_with_context(life, n) for n in sorted(life.disks))
     snapshots = saved_dbs(life)
     # If any member is running, a survey neither compares dbs nor merges WALs.
-    merged = (
-        () if life.running else tuple(_merged_wal(life, merge_plan) for merge_plan in plan_merges(members, forks=forks))
-    )
-    compared = () if life.running else (*_compare_dbs(life), *_compare_snapshots(life, snapshots))
+    compared, combined, timelines = (), Combinations(), ()
+    if not life.running:
+        compared = (*_compare_dbs(life), *_compare_snapshots(life, snapshots))
+        host = SimulatedHost(files_of(life), lambda disk: _wal(life, disk), life.conditional)
+        combined = combine(members, [*snapshots], host.open, in_full=True, compared=compared, forks=forks)
+    ordered = backup_order.by_revision([*snapshots])
+    needed = combined.fits or not combined.members_suffice
+    if len(ordered) > 1 and (needed or any(backup_order.is_newer(other, ordered[0], 1) for other in ordered)):
+        timelines = backup_order.group(
+            ordered, lambda lower, higher: _fork_of(life, snapshots[lower], snapshots[higher])
+        )
     return Survey(
         cluster="demo",
         at="2026-01-01T00:00:00+00:00",
@@ -55,7 +63,10 @@ def survey_of(life: SimulatedCluster) -> Survey:
         members=members,
         etcd_version="3.5.30",
         etcdutl_can_bump=True,
-        merged=merged,
+        merged=combined.merged,
+        fits=combined.fits,
+        wal_copies=combined.copies,
+        snapshot_timelines=tuple(timelines),
         forks=forks,
         compared=compared,
         snapshots=tuple(snapshots),
@@ -65,16 +76,38 @@ def survey_of(life: SimulatedCluster) -> Survey:
     )
 
 
+def _fork_of(life: SimulatedCluster, lower: Disk, higher: Disk) -> tuple[int, bool]:
+    """Return the last revision that two dbs share, and whether their records differ."""
+    if life.compacted and lower.data != higher.data:
+        return 1, len(lower.data) == len(higher.data)
+    shared = max(size for size in range(len(lower.data) + 1) if lower.data[:size] == higher.data[:size])
+    return 1 + shared, shared < len(lower.data)
+
+
+def files_of(life: SimulatedCluster) -> dict[str, Disk]:
+    """Return the disk of each member by its name and its host, and that of every other db and WAL by its path."""
+    files = {f"{prefix}{n}": disk for n, disk in life.disks.items() for prefix in ("m", "host")}
+    for n, disk in life.leftovers.items():
+        files |= {f"/var/lib/m{n}.old/member/{name}": disk for name in ("wal", "snap/db")}
+    return files | {snapshot.path + suffix: snapshot.disk for snapshot in life.snapshots for suffix in ("", ".wal")}
+
+
 def saved_dbs(life: SimulatedCluster) -> dict[SnapshotEvidence, Disk]:
     """Return the snapshots and the dbs of leftover directories that a survey reads, each with its content."""
     snapshots = {}
     for snapshot in life.snapshots:
-        db = _saved_db(life, snapshot.disk, snapshot.path, sealed=True)
+        db = _saved_db(life, snapshot.disk, snapshot.path, sealed=not snapshot.with_wal)
+        if life.compacted:
+            db = replace(db, compact_revision=db.revision)
+        if snapshot.day and not life.dates_lost:
+            db = replace(db, modified=f"2025-12-{snapshot.day:02} 00:00:00 UTC")
         if snapshot.bad_checksum:
             db = replace(
                 db, faults=(Fault(path=snapshot.path, offset=0, kind="trailer", detail="the checksum is wrong"),)
             )
-        snapshots[SnapshotEvidence(path=snapshot.path, host="", db=db, found=snapshot.found)] = snapshot.disk
+        wal_dir = f"{snapshot.path}.wal" if snapshot.with_wal else ""
+        evidence = SnapshotEvidence(path=snapshot.path, host="", db=db, found=snapshot.found, wal_dir=wal_dir)
+        snapshots[evidence] = snapshot.disk
     for n, disk in life.leftovers.items():
         if n not in life.silent and disk.cluster == CLUSTER:
             db = _saved_db(life, disk, f"/var/lib/m{n}.old/member/snap/db", sealed=False)
@@ -159,7 +192,16 @@ def _sound_dbs(life: SimulatedCluster) -> dict[int, Disk]:
 def _compare_snapshots(life: SimulatedCluster, snapshots: dict[SnapshotEvidence, Disk]) -> Iterator[Comparison]:
     """Compare each sound snapshot with each db at the lower of their revisions."""
     for snapshot, snapshot_disk in snapshots.items():
-        for n, disk in _sound_dbs(life).items() if snapshot.db.sound else ():
+        dbs = _sound_dbs(life) if snapshot.db.sound else {}
+        if life.compacted and dbs:
+            newest = max(dbs, key=lambda n: len(life.disks[n].data))
+            if len(dbs[newest].data) < len(snapshot_disk.data):
+                nothing = MemberValue(member=snapshot.name, value=NO_COMPARABLE_RECORDS)
+                yield Comparison.records(
+                    1 + len(dbs[newest].data), (MemberValue(member=f"m{newest}", value=""), nothing)
+                )
+            dbs = {n: disk for n, disk in dbs.items() if len(disk.data) == len(snapshot_disk.data)}
+        for n, disk in dbs.items():
             count = min(len(snapshot_disk.data), len(disk.data))
             values = (
                 MemberValue(member=f"m{n}", value=_hash(disk, count)),
@@ -197,14 +239,8 @@ def _compare_disjoint(
             yield Comparison.records(1 + count, tuple(MemberValue(member=name, value=name) for name in names))
 
 
-def _readable(disk: Disk) -> dict[int, Entry]:
-    if disk.gone or disk.no_log:
-        return {}
-    return {number: entry for number, entry in enumerate(disk.log, 1) if number not in disk.holes}
-
-
 def _forks(life: SimulatedCluster) -> Iterator[Fork]:
-    logs = {n: _readable(disk) for n, disk in life.disks.items() if n not in life.silent}
+    logs = {n: disk.readable for n, disk in life.disks.items() if n not in life.silent}
     seen: set[frozenset[str]] = set()
     for index in range(1, max((len(disk.log) for disk in life.disks.values()), default=0) + 1):
         groups: dict[tuple[int, int], dict[int, set[str]]] = {}
@@ -254,7 +290,7 @@ def _removed(life: SimulatedCluster, disk: Disk) -> tuple[int, ...]:
 def _member(life: SimulatedCluster, n: int) -> MemberEvidence:
     disk = life.disks[n]
     db: DbEvidence | Unknown = GONE if disk.gone or disk.no_db else _db(life, disk)
-    log: LogEvidence | Unknown = GONE if disk.gone or disk.no_log or not disk.log else _wal(life, n)
+    log: LogEvidence | Unknown = GONE if disk.gone or disk.no_log or not disk.log else _wal(life, disk)
     return MemberEvidence(
         name=f"m{n}",
         host=f"host{n}",
@@ -301,7 +337,7 @@ def _db(life: SimulatedCluster, disk: Disk) -> DbEvidence:
     alignment: WalAlignment | Unknown = WalAlignment(kind="records", index=disk.at)
     if disk.restored and disk.at <= disk.begins:
         alignment = WalAlignment(kind="start", index=disk.at)
-        if disk.no_log or len(disk.log) < disk.at:
+        if (disk.no_log and not life.restored_on) or len(disk.log) < disk.at:
             alignment = WalAlignment(kind="refuted", index=0, why="the WAL cannot produce this db")
     elif disk.foreign_db:
         alignment = WalAlignment(kind="refuted", index=0, why="too few WAL entries to reach this revision")
@@ -341,9 +377,8 @@ def _db(life: SimulatedCluster, disk: Disk) -> DbEvidence:
     )
 
 
-def _wal(life: SimulatedCluster, n: int) -> LogEvidence:
-    disk = life.disks[n]
-    readable = sorted(_readable(disk))
+def _wal(life: SimulatedCluster, disk: Disk) -> LogEvidence:
+    readable = sorted(disk.readable)
     runs: list[list[int]] = []
     for index in readable:
         term = disk.log[index - 1].term
@@ -359,7 +394,7 @@ def _wal(life: SimulatedCluster, n: int) -> LogEvidence:
         reasons.append(("db-ahead-of-wal", "the db is ahead of the WAL"))
     sets = tuple(
         VoterSet(index=index, voters=voters, learners=entry.learners)
-        for index, entry in sorted(_readable(disk).items())
+        for index, entry in sorted(disk.readable.items())
         if (voters := entry.voters) is not None
     )
     if disk.no_snap:
@@ -377,10 +412,10 @@ def _wal(life: SimulatedCluster, n: int) -> LogEvidence:
         voters = disk.log[disk.begins - 1].voters or ()
         sets = (VoterSet(index=disk.begins, voters=voters, learners=()),)
     holes = tuple(IndexRange(first=hole, last=hole) for hole in sorted(disk.holes))
-    return LogEvidence(
+    wal = LogEvidence(
         wal_dir="/d/wal",
         cluster_id=disk.cluster,
-        member_id=_id(life, n),
+        member_id=disk.id or disk.member,
         runs=tuple(TermRange(first=first, last=stop, term=term) for first, stop, term in runs),
         last_term=runs[-1][2] if runs else 0,
         last_index=last,
@@ -400,10 +435,16 @@ def _wal(life: SimulatedCluster, n: int) -> LogEvidence:
         and not disk.holes
         and disk.end == "clean"
         and not disk.restored,
-        shared_changes=tuple(index for index, entry in sorted(_readable(disk).items()) if entry.voters is not None),
+        shared_changes=tuple(index for index, entry in sorted(disk.readable.items()) if entry.voters is not None),
         founders=disk.log[disk.begins - 1].voters or () if disk.restored and disk.id else life.initial_members,
         born_term=disk.born,
         restored_at=disk.begins if disk.restored else 0,
+    )
+    if not disk.purged:
+        return wal
+    sets = (VoterSet(index=disk.purged, voters=disk.voters, learners=()),)
+    return replace(
+        wal, reads_from=disk.purged, voter_sets=sets, blank=False, founders=(), born_term=0, restored_at=None
     )
 
 
@@ -424,35 +465,6 @@ def _replay(disk: Disk, db: DbEvidence | Unknown, log: LogEvidence | Unknown) ->
     )
 
 
-def replayed_writes(life: SimulatedCluster, base: str, from_index: int, pieces: Sequence[WalSlice]) -> list[Entry]:
-    """Return the writes in the db of member ``base``, followed by those in the WAL slices."""
-    writes = [*life.disks[int(base[1:])].data] if base else []
-    for piece in pieces:
-        log = life.disks[int(piece.member[1:])].log
-        writes += [entry for entry in log[piece.first - 1 : piece.last] if entry.writes]
-    return writes
-
-
-def _merged_wal(life: SimulatedCluster, merge_plan: MergePlan) -> MergedWal:
-    base = merge_plan.base.name if merge_plan.base else ""
-    writes = tuple(
-        IndexRange(first=index, last=index)
-        for piece in merge_plan.slices
-        for index in range(piece.first, piece.last + 1)
-        if life.disks[int(piece.member[1:])].log[index - 1].writes
-    )
-    revision = 1 + len(replayed_writes(life, base, merge_plan.from_index, merge_plan.slices))
-    tail = ReplayResult(
-        from_index=merge_plan.from_index,
-        to_index=merge_plan.to_index,
-        to_term=merge_plan.to_term,
-        revision=revision,
-        writes=writes,
-        doubts=(),
-    )
-    return MergedWal(follows=merge_plan.follows, base=base, pieces=merge_plan.slices, tail=tail)
-
-
 def _compare_dbs(life: SimulatedCluster) -> Iterator[Comparison]:
     dbs = {
         n: [entry.number for entry in disk.data]
@@ -471,8 +483,8 @@ def _compare_dbs(life: SimulatedCluster) -> Iterator[Comparison]:
     for cluster in sorted({disk.cluster for disk in life.disks.values()}):
         disks = {n: life.disks[n] for n in dbs if life.disks[n].cluster == cluster}
         index = max((disk.at for disk in disks.values()), default=0)
-        comparable = [n for n, disk in disks.items() if set(range(max(disk.at, 1), index + 1)) <= set(_readable(disk))]
-        at_index = {n: _readable(disks[n])[index].number for n in comparable if index in _readable(disks[n])}
+        comparable = [n for n, disk in disks.items() if set(range(max(disk.at, 1), index + 1)) <= set(disk.readable)]
+        at_index = {n: disks[n].readable[index].number for n in comparable if index in disks[n].readable}
         comparable = [n for n in comparable if at_index.get(n) == at_index.get(comparable[0])]  # on the same timeline
         values = tuple(
             MemberValue(

@@ -35,6 +35,7 @@ class Disk:
     - ``foreign_db``: whether the db was copied in, and so was not produced by this WAL
     - ``changes``: the membership changes that the db has applied
     - ``skipped``: a write that the db counts as applied but lacks
+    - ``purged``: the number of entries that etcd has deleted from the start of the WAL
     """
 
     member: int
@@ -61,6 +62,7 @@ class Disk:
     changes: tuple[Entry, ...] = ()
     born: int = 1
     skipped: Entry | None = None
+    purged: int = 0
 
     def apply(self, at: int) -> None:
         """Set the db to its state at entry ``at``."""
@@ -87,28 +89,35 @@ class Disk:
         return next((entry.voters for entry in reversed(self.log) if entry.voters is not None), ())
 
     @property
+    def readable(self) -> dict[int, Entry]:
+        """The intact WAL entries, by index."""
+        log = [] if self.gone or self.no_log else self.log
+        return {index: entry for index, entry in enumerate(log, 1) if index > self.purged and index not in self.holes}
+
+    @property
     def intact_writes(self) -> set[int]:
         """The IDs of the writes that are intact on this disk."""
-        numbers: set[int] = set()
-        if self.gone:
-            return numbers
-        if not self.no_log:
-            numbers |= {
-                entry.number for number, entry in enumerate(self.log, 1) if entry.writes and number not in self.holes
-            }
-        if not self.no_db and not self.bad_db:
+        numbers = {entry.number for entry in self.readable.values() if entry.writes}
+        if not (self.gone or self.no_db or self.bad_db):
             numbers |= {entry.number for entry in self.data}
         return numbers
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """A saved copy of the db of ``disk``. ``found``: it is next to a data dir, and the operator did not name it."""
+    """A saved copy of the db of ``disk``.
+
+    - ``found``: whether it is next to a data dir, and the operator did not name it
+    - ``day``: when it was taken, or 0 if it is as old as the members' files
+    - ``with_wal``: whether it is a copy of the whole data dir
+    """
 
     path: str
     disk: Disk
     found: bool = False
     bad_checksum: bool = False
+    day: int = 0
+    with_wal: bool = False
 
 
 class SimulatedCluster:
@@ -151,6 +160,11 @@ class SimulatedCluster:
         self.likely_restarted = False  # the operator is likely to restart the cluster
         self.skipped = 0
         self.altered = 0
+        self.backed_up = False  # the operator took daily backups, and made no mistake
+        self.restored_on = 0  # the day after whose backup all members were last restored
+        self.dates_lost = False  # the backups were copied, which reset their times
+        self.compacted = False  # dbs at different revisions have no records in common
+        self.conditional = False  # each write names the revision of the one before it
 
     def _entry(self, term: int, *, writes: bool = False, voters: tuple[int, ...] | None = None) -> Entry:
         self.count += 1
@@ -596,7 +610,7 @@ class SimulatedCluster:
             and not self.disks[n].no_log
             and not self.disks[n].holes
             and self.disks[n].end == "clean"
-            and (len(self.disks[n].log) < committed or self.disks[n].restored)
+            and (len(self.disks[n].log) < committed or (self.disks[n].restored and not self.restored_on))
             and (n not in self.damaged or n in self.forgetful)
             and n not in self.forced
             and self.disks[n].log

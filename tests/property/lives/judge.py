@@ -2,14 +2,15 @@
 
 from collections.abc import Iterator, Sequence
 
-from requorum.evidence.model import Survey, WalSlice
+from requorum.evidence.model import Survey
 from requorum.verdict import model
 from requorum.verdict.checks.stopped_disk import MAX_IN_FLIGHT, reason_to_keep_disk
 from requorum.verdict.loss.quorum_proof import start_loss
 from requorum.verdict.model import Source, Verdict
 
-from .evidence import replayed_writes, saved_dbs
-from .history import CLUSTER, Disk, Entry, SimulatedCluster
+from .evidence import saved_dbs
+from .history import CLUSTER, Disk, SimulatedCluster
+from .judge_replays import check_recoverable, check_replays, source_writes
 
 
 def false_claims(life: SimulatedCluster, survey: Survey, verdict: Verdict) -> Iterator[str]:
@@ -17,8 +18,10 @@ def false_claims(life: SimulatedCluster, survey: Survey, verdict: Verdict) -> It
     if life.running:
         yield from _check_running(life, survey, verdict)
     else:
-        yield from _check_losses(life, verdict)
+        yield from _check_losses(life, survey, verdict)
         yield from _check_seen_revision(life, verdict)
+        yield from check_replays(life, verdict)
+        yield from check_recoverable(life, verdict)
     if verdict.kind == model.NOTHING and (
         life.hidden or any(snapshot_disk.data for snapshot_disk in saved_dbs(life).values())
     ):
@@ -94,7 +97,7 @@ def _check_seen_revision(life: SimulatedCluster, verdict: Verdict) -> Iterator[s
                 yield f"start, led by m{leader.member}: it does not reach revision {life.seen_revision}, which was served"
 
 
-def _check_losses(life: SimulatedCluster, verdict: Verdict) -> Iterator[str]:
+def _check_losses(life: SimulatedCluster, survey: Survey, verdict: Verdict) -> Iterator[str]:
     """Judge the loss of every source and of the start against the acknowledged writes."""
     contradicted = {finding.subject for finding in verdict.findings if finding.code == "db-contradicted"}
     snapshots = saved_dbs(life)
@@ -153,9 +156,8 @@ def _check_losses(life: SimulatedCluster, verdict: Verdict) -> Iterator[str]:
             yield f"{label}: {at_most} predicted, {len(lost)} lost, {len(lost & intact)} of them on a disk"
 
     for source in verdict.sources:
-        if source.loss.known:
-            restored = [disk.data for candidate, disk in snapshots.items() if candidate.name == source.id]
-            state = {entry.number for entry in (restored[0] if restored else _source_writes(life, source))}
+        if source.loss.known and not _is_assumed_ancestor(life, survey, verdict, source):
+            state = {entry.number for entry in source_writes(life, source)}
             yield from check_loss(source.id, source.member, state, source.loss.at_most, not source.loss.unproven)
     if verdict.start is not None:
         loss = start_loss(verdict.basis)
@@ -167,6 +169,22 @@ def _check_losses(life: SimulatedCluster, verdict: Verdict) -> Iterator[str]:
             yield from check_loss(
                 f"start, led by m{leader.member}", f"m{leader.member}", state, loss.at_most, not loss.unproven
             )
+
+
+def _is_assumed_ancestor(life: SimulatedCluster, survey: Survey, verdict: Verdict, source: Source) -> bool:
+    """Return whether a source is an old backup from before a restore, and compaction has left nothing to show that.
+
+    This is a documented limit. It never excuses the recommended source.
+    """
+    members = {member.name for member in survey.members}
+    return (
+        life.compacted
+        and source.revision < verdict.sources[0].revision
+        and any(snapshot.path == source.db and snapshot.day <= life.restored_on for snapshot in life.snapshots)
+        and not any(
+            fit.base == source.base and fit.follows in members and fit.kind == "mismatch" for fit in survey.fits
+        )
+    )
 
 
 def _torn_tails(life: SimulatedCluster, verdict: Verdict) -> set[int]:
@@ -201,13 +219,6 @@ def _deposed_entries(life: SimulatedCluster) -> set[int]:
         if entry.term < (head.last[0] if number > commit else head.log[min(number, len(head.log)) - 1].term)
         if entry.number not in in_head
     }
-
-
-def _source_writes(life: SimulatedCluster, source: Source) -> list[Entry]:
-    pieces: Sequence[WalSlice] = source.pieces
-    if not pieces and source.to_index > source.from_index:
-        pieces = (WalSlice(member=source.member, first=source.from_index + 1, last=source.to_index, why=""),)
-    return replayed_writes(life, source.member if source.db else "", source.from_index, pieces)
 
 
 def _can_win(disk: Disk, started: Sequence[Disk]) -> bool:
