@@ -61,7 +61,7 @@ def test_backups_are_used_and_no_claim_about_them_is_false(share):
     assert not wrong, "\n".join([f"REQUORUM_SEED={FIRST}", *wrong[:5]])
 
 
-@pytest.mark.parametrize("seed", [593, 600, 619, 862, 867, 897, 919])
+@pytest.mark.parametrize("seed", [593, 600, 619, 862, 867, 897, 919, 2574])
 def test_regression_seeds_with_backups_have_no_false_claims(seed):
     assert judge_seed(seed, generate_backed_up)[1] == []
 

@@ -63,7 +63,10 @@ def check_recoverable(life: SimulatedCluster, verdict: Verdict) -> Iterator[str]
             while (index := index + 1) in entries:
                 recoverable.add(entries[index])
     recoverable = {entry for entry in recoverable if entry.number in life.acknowledged}
-    offered = verdict.sources[:1] if verdict.kind == model.REBUILD else verdict.sources
+    # A documented limit: without shared records and dates, two timelines of backups can look like one.
+    unclear = life.compacted and life.dates_lost and life.restored_on
+    decided = verdict.kind == model.REBUILD and (verdict.sources[0].loss.known or not unclear)
+    offered = verdict.sources[:1] if decided else verdict.sources
     dropped = min((recoverable - {*source_writes(life, source)} for source in offered), key=len, default=recoverable)
     if dropped:
         yield f"{verdict.rule_code} drops {len(dropped)} recoverable writes"

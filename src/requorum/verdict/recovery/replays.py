@@ -156,6 +156,11 @@ def _find_rival(
     head_entries = baseline.wal.runs if baseline.wal and bare and bare.loss.known else ()
     if any(entries.first <= merged.tail.to_index and merged.tail.from_index < entries.last for entries in head_entries):
         return "the members' WAL"
+    unrelated = {copy.name for copy in survey.wal_copies if merged.follows not in (copy.name, *copy.agrees_with)}
+    for rival in survey.merged if bare else ():
+        fit = survey.fit_of(merged.base, rival.follows)
+        if rival.base == merged.base and rival.follows in unrelated and rival.tail.writes and fit and fit.confirmed:
+            return rival.follows
     for other in others:
         fit = survey.fit_of(other.base, merged.follows)
         lead = other.revision - (bare.revision if bare else 0)
