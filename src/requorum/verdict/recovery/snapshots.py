@@ -61,7 +61,18 @@ def evaluate_snapshots(
             shared_revision = baseline.state.revision  # a quick survey compares no dbs, and assumes that they match
         records = rolled_back.records_of(survey, snapshot.path)
         run = records[0].run if records else ""
-        if mismatch := find_mismatch(snapshot, db, survey, cluster, baseline, shared_revision):
+        mismatch = find_mismatch(snapshot, db, survey, cluster, baseline, shared_revision)
+        # After a double vote, a snapshot that continues a db but contradicts the WAL has the other leader's writes.
+        may_have_forked = shared_revision < db.revision and (shared_revision > 0 if mismatch else lead <= 0)
+        if may_have_forked and (double_voter := possible_double_voter(db, survey, cluster, baseline)):
+            count = db.revision - max(shared_revision, 1)
+            text = (
+                f"the snapshot has {rolled_back.format_writes(count)} not found in any db; {double_voter}'s "
+                "disk was wiped or reverted to an older state, so the WALs may lack that data too"
+            )
+            findings.append(Finding(code="snapshot-unconfirmed", level="danger", subject=snapshot.path, text=text))
+            unconfirmed = max(unconfirmed, count)
+        if mismatch:
             findings.append(_mismatch_finding(snapshot, mismatch, run, ahead=lead > 0))
             unknown = Loss.unknown(Reason(mismatch.code, findings[-1].text))
             sources.append(replace(_snapshot_source(snapshot, db, unknown, FALLBACK_BUMP), last_resort=True))
@@ -78,14 +89,6 @@ def evaluate_snapshots(
             ahead = max(ahead, lead)
             shared = shared_revision or (1 if survey.verified else disk_revision)  # an empty store is at revision 1
             lacking = max(lacking, revision_bumps.writes_between(min(disk_revision, shared), db.revision, records))
-        elif shared_revision < db.revision and (double_voter := possible_double_voter(db, survey, cluster, baseline)):
-            count = db.revision - max(shared_revision, 1)
-            text = (
-                f"the snapshot has {rolled_back.format_writes(count)} not found in any db; {double_voter}'s "
-                "disk was wiped or reverted to an older state, so the WALs may lack that data too"
-            )
-            findings.append(Finding(code="snapshot-unconfirmed", level="danger", subject=snapshot.path, text=text))
-            unconfirmed = max(unconfirmed, count)
         loss = base_loss.snapshot_loss(db, fit, baseline, shared_revision)
         if lead > 0:
             loss = _loss_if_ahead(loss, snapshot, db, lead, run, baseline)
