@@ -31,6 +31,7 @@ from requorum.evidence.model import (
     WalAlignment,
     WalSlice,
 )
+from requorum.evidence.packing import Packing
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.verdict import codes
 from requorum.verdict.cluster import shutdown_record
@@ -114,6 +115,10 @@ def setting(by):
 def saved(index, **fields):
     backup = snapshot(index)
     return replace(backup, db=replace(backup.db, **fields))
+
+
+def packed(**fields):
+    return with_sound_peers(sound(1), snapshots=(replace(saved(60), packing=Packing(**fields)),))
 
 
 def compared(revision, **values):
@@ -352,6 +357,9 @@ CASES = [
     ("doubt:wal-copy-ahead no-start:writes-elsewhere", wal_copy_ahead()),
     ("snapshot-superseded doubt:snapshot-superseded rule:rebuild", restored_shelf(day=9)),
     ("rule:snapshots-diverge", restored_shelf(day=1)),
+    ("snapshot-repaired", packed(repairs=("line endings",))),
+    ("archive-several-backups", packed(others=(("/backup.db/old.db", "old.db"),))),
+    ("archive-entry-skipped", packed(skipped=("new.db.gz is truncated",))),
     ("doubt:no-disk", survey(lost(1), snapshots=[saved(60)])),
     (
         "hazardous-setting refusal:hazardous-setting",
@@ -440,7 +448,7 @@ CASES = [
     ("shutdown-covers-truncation", shut_down(changed(sound(1), log={"end": SHORT_END}), sound(2), sound(3))),
     ("shutdown-snapshot", shut_down(sound(1), sound(2), sound(3), snapshots=("/backup.db",))),
     ("false-quorum rule:disk-ahead-of-live", live_with(sound(3, 300))),
-    ("false-quorum rule:disk-may-be-ahead-of-live", live_with(member(3, db(300, faults=1), GONE))),
+    ("db-revision-untrusted rule:disk-may-be-ahead-of-live", live_with(member(3, db(300, faults=1), GONE))),
     ("false-quorum rule:snapshot-ahead-of-live", live_with(serving(3), snapshots=(saved(350),))),
     ("false-quorum rule:seen-revision-ahead-of-live", live_with(serving(3), seen_revision=101)),
     ("auth-enabled", live_with(serving(3, denied="no credentials"))),
