@@ -2,6 +2,7 @@
 
 import contextlib
 import io
+import json
 import os
 import random
 import shutil
@@ -303,3 +304,12 @@ def test_killed_recovery_leaves_no_data_and_resumes_with_the_identity(pack, one,
     requorum("resume", requorum.run_name(), *key, *yes, code=(0, 3))
     assert not list(workspace.directory().glob("backup-*"))
     assert requorum.json("inspect", one.db)["db"]["revision"] >= revision
+
+
+def test_missing_key_does_not_fall_back_to_an_older_backup(requorum, one, pack, tmp_path):
+    newer = pack(f"tar cS data | {AGE}")
+    plan = ("plan", "-i", one.inventory, "--snapshot", newer, "--snapshot", one.saved)
+    assert "--identity" in requorum(*plan, code=4).err
+    requorum(*plan, "--source", f"snapshot {one.saved}", code=0)
+    source = json.loads(requorum(*plan, "--identity", tmp_path / "key", "-o", "json", code=0).out)["source"]
+    assert source["id"] == f"snapshot {newer} + WAL"

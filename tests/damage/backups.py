@@ -12,8 +12,6 @@ from typing import Literal
 
 from tests.damage.stage import PlacedBackup, Stage
 
-DIRECTORIES_AND_GZIP = True
-"""Whether cases pass a directory or gzip files to ``--snapshot``. It changes nothing else that a seed selects."""
 DAMAGE = ("cut", "value flipped", "metas zeroed")
 
 Place = Literal["given", "in a data dir", "next to a data dir"]
@@ -56,13 +54,13 @@ def random_set(names: Sequence[str], rng: Random) -> BackupSet:
     for name in rng.sample(names, min(rng.choice([1, 1, 2, 3, 4]), len(names))):
         place: Place = "given" if rng.random() < 0.75 else rng.choice(["in a data dir", "next to a data dir"])
         damage = rng.choice(DAMAGE) if rng.random() < 0.15 else ""
-        gzipped = rng.random() < 0.25 and place == "given" and DIRECTORIES_AND_GZIP
+        gzipped = rng.random() < 0.25 and place == "given"
         files.append(Backup(name=name, place=place, damage=damage, gzipped=gzipped))
     return BackupSet(
         files=tuple(files),
         dates_lost=rng.random() < 0.25,
         dated_names=rng.random() < 0.5,
-        as_directory=rng.random() < 0.35 and DIRECTORIES_AND_GZIP,
+        as_directory=rng.random() < 0.35,
     )
 
 

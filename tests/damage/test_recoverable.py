@@ -136,8 +136,7 @@ def test_hybrid_is_false_even_with_an_unknown_loss(stage: Stage) -> None:
     assert judge.check_claim(claim, truth.ground_truth(stage, {}, [mixed])).kind == "hybrid"
 
 
-def test_cases_cover_every_kind_of_backup(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(backups, "DIRECTORIES_AND_GZIP", True)
+def test_cases_cover_every_kind_of_backup(stage: Stage) -> None:
     sets = [draw.random_case(["m1"], Random(n), saved=[*stage.killed.backups]).backups for n in range(500)]
     traits = {trait for drawn in sets for part in (drawn, *drawn.files) for trait in part.traits}
     assert traits >= {*stage.killed.backups, *backups.DAMAGE, "gzip", "as a directory", "dates lost"}

@@ -48,7 +48,9 @@ def dated(modified, *, found=False):
 def test_close_dates_order_only_the_files_that_the_survey_found():
     assert not backup_order.is_newer(dated("2025-12-20 10:59:59", found=True), dated(COPIED))
     assert backup_order.is_newer(dated("2025-12-20 11:00:00"), dated(COPIED))
-    assert backup_order.is_newer(dated("2025-12-20 10:00:01", found=True), dated(COPIED, found=True))
+    found = dated("2025-12-20 10:00:01", found=True), dated(COPIED, found=True)
+    assert backup_order.is_newer(*(replace(snapshot, host="h1") for snapshot in found))
+    assert not backup_order.is_newer(*found), "files on this machine may be copies"
     assert not backup_order.is_newer(dated(COPIED), dated(""))
 
 

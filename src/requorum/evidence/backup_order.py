@@ -33,10 +33,10 @@ def by_revision(snapshots: Sequence[SnapshotEvidence]) -> list[SnapshotEvidence]
 def is_newer(snapshot: SnapshotEvidence, other: SnapshotEvidence, seconds: int = CLEAR_SECONDS) -> bool:
     """Return whether ``snapshot`` is dated at least ``seconds`` after ``other``.
 
-    Any difference is enough for two files that the survey found, because those are where they were written.
+    Any difference is enough for two files that the survey found on hosts, because those are where they were written.
     """
     own_date, other_date = date_of(snapshot), date_of(other)
-    margin = 1 if snapshot.found and other.found else seconds
+    margin = 1 if all(file.found and file.host for file in (snapshot, other)) else seconds
     return bool(own_date and other_date and (own_date - other_date).total_seconds() >= margin)
 
 

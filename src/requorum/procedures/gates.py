@@ -42,7 +42,7 @@ def check_all(
     if source_id and verdict.rebuild_refusal and not snapshot:
         raise Refused(verdict.rebuild_refusal, code=verdict.rebuild_refusal_code, hint=verdict.rebuild_hint)
     _refuse_live_cluster(survey, verdict)
-    require_backups_opened(survey, verdict)
+    require_backups_opened(survey, verdict, source_id)
     if verdict.kind == model.UNDECIDED and not source_id:
         raise Refused(
             verdict.summary,
@@ -301,8 +301,16 @@ def choose_source(survey: Survey, verdict: Verdict, source_id: str, powered_off:
     raise UsageError(f"unknown source {source_id!r}", hint=f"available sources: {available}")
 
 
-def require_backups_opened(survey: Survey, verdict: Verdict) -> None:
-    """Raise Refused if the only possible recovery source is a backup that could not be unpacked."""
+def require_backups_opened(survey: Survey, verdict: Verdict, source_id: str) -> None:
+    """Raise Refused if a backup that could not be unpacked may have writes that the recovery would lose."""
+    best = verdict.source if verdict.kind == model.REBUILD and not source_id else None
+    if best and best.loss.at_most and (backups := packing.describe_openable(survey)):
+        raise Refused(
+            f"a backup that may have more writes than {best.id} was not opened: {'; '.join(backups)}",
+            code="backup-not-unpacked",
+            hint=f"rerun the command once the backup can be opened, or add `--source {quote(best.id)}` to go on without it",
+            changed="nothing was changed",
+        )
     disks_read = not any(is_inaccessible(survey, member) for member in survey.members)
     if verdict.rule_code == "disks-not-read" and disks_read and (reason := packing.unread_reason(survey)):
         raise Refused(

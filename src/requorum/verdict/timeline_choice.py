@@ -180,7 +180,12 @@ def all_sources(cases: Sequence[TimelineCase], ambiguity: str) -> tuple[Source, 
                 bump = max(source.bump, FALLBACK_BUMP)
                 source = replace(source, loss=Loss.unknown(Reason("ambiguous", ambiguity)), bump=bump)
             by_id.setdefault(source.id, source)
-    return tuple(sorted(by_id.values(), key=lambda source: (loss_order(source.loss), -source.revision, source.id)))
+    return tuple(
+        sorted(
+            by_id.values(),
+            key=lambda source: (loss_order(source.loss), source.last_resort, -source.revision, source.id),
+        )
+    )
 
 
 def _other_incarnation_members(survey: Survey, case: TimelineCase) -> tuple[str, ...]:

@@ -1,6 +1,6 @@
 """Report what happened when backups were unpacked."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Literal
 
 from requorum.abridge import abridged
@@ -30,13 +30,18 @@ def findings(survey: Survey) -> Iterator[Finding]:
             yield Finding(code="archive-entry-skipped", level="warning", subject=snapshot.path, text=text)
 
 
-def _unopened(survey: Survey) -> list[str]:
+def _unopened(survey: Survey, codes: Collection[str] = NOT_UNPACKED_CODES) -> list[str]:
     """Describe each backup that could not be unpacked, and so may still contain data."""
     return [
         f"{snapshot.path}: {snapshot.db.unknown}"
         for snapshot in survey.snapshots
-        if isinstance(snapshot.db, Unknown) and snapshot.db.code in NOT_UNPACKED_CODES
+        if isinstance(snapshot.db, Unknown) and snapshot.db.code in codes
     ]
+
+
+def describe_openable(survey: Survey) -> list[str]:
+    """Describe each backup that was not unpacked for a reason that the operator can fix, such as a missing key."""
+    return _unopened(survey, {*NOT_UNPACKED_CODES} - {"archive-truncated", "archive-damaged"})
 
 
 def unread_reason(survey: Survey) -> Reason[Literal["not disks"]] | None:

@@ -63,4 +63,7 @@ def may_be_torn(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView
     db = snapshot.readable_db
     has_checksum = db is not None and db.status is not None and db.status.trailer
     matches_member = any(comparison.agreed for comparison in member_comparisons(snapshot, survey, cluster))
-    return survey.verified and not has_checksum and not snapshot.found and not matches_member
+    scans = [member.leftovers for member in survey.members if member.leftovers]
+    nearby = [f"{item.path}/" for scan in scans for items in (scan.files, scan.folders, scan.runs) for item in items]
+    is_nearby = snapshot.found and f"{snapshot.path}/".startswith(tuple(nearby))
+    return survey.verified and not has_checksum and not is_nearby and not matches_member
