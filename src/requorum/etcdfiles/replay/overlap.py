@@ -7,13 +7,13 @@ and the entries after it must refer to revisions that a replay produces.
 
 from collections import defaultdict
 from dataclasses import dataclass
-from typing import Dict, FrozenSet, List, Mapping, Sequence, Set, Tuple
+from typing import Dict, FrozenSet, List, Mapping, Optional, Sequence, Set, Tuple, Union
 
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.bolt.bbolt import Bolt
 from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.mvcc.dbfile import DbFacts, parse_revision
-from requorum.etcdfiles.replay import provenance, requests, simulate
+from requorum.etcdfiles.replay import permissions, provenance, requests, simulate
 from requorum.etcdfiles.replay.alignment import FIRST_REVISION
 
 
@@ -22,7 +22,7 @@ class Overlap:
     """The result of pairing a db's revisions with the entries up to its index.
 
     - ``matched``: the number of distinct writes that are in both. A repeated write counts once.
-    - ``unmatched``: the number of the oldest entries that may put a key, but match no revision.
+    - ``unmatched``: the number of the oldest entries that may put a key, but explain no further revision.
     - ``last_write``: the newest entry that may have written the db's last revision.
     - ``contradiction``: why the entries cannot have produced the db, or an empty string.
     """
@@ -40,11 +40,13 @@ class References:
     - ``to_db``: revisions in the db at which a transaction correctly expected a key to have been modified.
     - ``to_replay``: the same, for the revisions that the replay adds.
     - ``to_future``: revisions that the replay had not reached when an entry referred to them.
+    - ``misplaced``: revisions that the replay had added, but without writing the key that an entry expected.
     """
 
     to_db: int = 0
     to_replay: int = 0
     to_future: int = 0
+    misplaced: int = 0
 
 
 class _Revisions:
@@ -53,6 +55,7 @@ class _Revisions:
     def __init__(self, facts: DbFacts, limit: int) -> None:
         self.by_put: Dict[int, Dict[FrozenSet[int], List[int]]] = defaultdict(dict)
         self.deletes = 0
+        self._masks: Dict[FrozenSet[int], int] = {}
         count = max(min(limit, facts.revision - FIRST_REVISION + 1), 0)
         puts: Dict[int, Set[int]] = {}
         with Bolt(facts.path) as bolt:
@@ -78,11 +81,16 @@ class _Revisions:
     def written_by(self, puts: Set[int]) -> List[Tuple[FrozenSet[int], int]]:
         """Return each write that consists only of ``puts``, with the mask of the revisions that made it."""
         return [
-            (write, sum(1 << position for position in positions))
+            (write, self._mask(write, positions))
             for put in puts
             for write, positions in self.by_put.get(put, {}).items()
             if write <= puts
         ]
+
+    def _mask(self, write: FrozenSet[int], positions: List[int]) -> int:
+        if write not in self._masks:  # a heartbeat can repeat one write thousands of times
+            self._masks[write] = sum(1 << position for position in positions)
+        return self._masks[write]
 
 
 def compare_records(facts: DbFacts, entries: Mapping[int, Entry], index: int, *, begins_empty: bool) -> Overlap:
@@ -108,19 +116,76 @@ def compare_records(facts: DbFacts, entries: Mapping[int, Entry], index: int, *,
             if not any(put.ignore_value for put in puts):
                 deletes = any(True for _ in provenance.deletes_of(decoded[number]))
                 candidates = revisions.compacted | (revisions.deletes if deletes else 0)
+            known_writes = len(matched)
             for write, mask in revisions.written_by({hash((put.key, put.value)) for put in puts}):
                 candidates |= mask
                 if paired & mask:
                     matched.add(write)
-            unmatched = 0 if paired & candidates else unmatched + bool(puts)
+            # Shorter pairings are no evidence: any deletion matches the db's last tombstone, however old the entry is.
+            longest = 1 << paired.bit_length() - 1
+            explained = longest & (candidates | revisions.compacted << 1) or len(matched) > known_writes
+            unmatched = 0 if must_write or explained else unmatched + bool(puts)
         advanced = (paired & candidates) << 1
         last_write = last_write or (number if advanced else 0)
         paired = advanced if must_write else paired | advanced
         if not paired:
-            return Overlap(contradiction=f"the snapshot lacks the write in WAL entry {number}")
+            return missing_write(number)
     if begins_empty and first == 1 and not paired >> (facts.revision - 1) & 1:
         return Overlap(contradiction=f"WAL entries 1 to {index} did not write the snapshot's records")
     return Overlap(len(matched), unmatched, last_write or first - 1)
+
+
+def missing_write(index: int) -> Overlap:
+    """Return the result for a db that lacks the write in entry ``index``."""
+    return Overlap(contradiction=f"the snapshot lacks the write in WAL entry {index}")
+
+
+def find_unapplied(store: simulate.Store, entries: Mapping[int, Entry], index: int) -> int:
+    """Return an entry up to ``index`` whose put must have succeeded but is not in ``store``, or 0.
+
+    :func:`compare_records` allows any transaction to have failed. That is impossible if its conditions hold in the
+    store, and no entry since can have given the key its present state. The search stops at a missing entry.
+    """
+    absent = {
+        put.key
+        for entry in entries.values()
+        for put, _ in provenance.puts_of(requests.request_of(entry))
+        if put.key not in store.keys
+    }
+    unchanged = absent | set(store.keys)
+    while index in entries and not store.doubts:
+        entry, request = entries[index], requests.request_of(entries[index])
+        if simulate.may_reject_writes(request) and not permissions.is_query(entry):
+            break
+        for put, _ in provenance.puts_of(request):
+            if put.key in store.keys and (put.ignore_value or put.value == store.keys[put.key].value):
+                unchanged.discard(put.key)
+        for delete in provenance.deletes_of(request):
+            deleted = {key for key in absent if _may_delete(delete, key)}
+            unchanged -= deleted
+            absent -= deleted
+        if _certain_put(request, store) in unchanged and (
+            store.policy is None or store.policy.permits(entry, request, store.keys_of_lease)
+        ):
+            return index
+        index -= 1
+    return 0
+
+
+def _certain_put(request: requests.Request, store: simulate.Store) -> Optional[bytes]:
+    """Return the key that a request would put, if its success depends only on that key's state in ``store``."""
+    compares, operations = (request.compares, request.success) if isinstance(request, requests.Txn) else ((), [request])
+    put = operations[0] if len(operations) == 1 else None
+    if not isinstance(put, requests.Put) or put.lease or put.ignore_value or put.ignore_lease:
+        return None
+    holds = all(compare.key == put.key and not compare.end and store.evaluate(compare) for compare in compares)
+    return put.key if holds else None
+
+
+def _may_delete(request: Union[requests.DeleteRange, requests.Revoke], key: bytes) -> bool:
+    if isinstance(request, requests.Revoke) or request.key == key:
+        return True
+    return request.key < key and (request.end == simulate.NO_END or key < request.end)
 
 
 def expected_revisions(entry: Entry) -> List[requests.Compare]:
@@ -138,6 +203,8 @@ def count_references(store: simulate.Store, entries: Sequence[Entry]) -> Referen
     start = store.revision
     correct: Set[int] = set()
     future: Set[int] = set()
+    misplaced: Set[int] = set()
+    written: Set[Tuple[bytes, int]] = set()
     for entry in entries:
         if store.doubts:
             break
@@ -146,6 +213,9 @@ def count_references(store: simulate.Store, entries: Sequence[Entry]) -> Referen
                 correct.add(compare.number)
             elif compare.number > store.revision:
                 future.add(compare.number)
-        store.apply([entry])
+            elif compare.number > start and (compare.key, compare.number) not in written:
+                misplaced.add(compare.number)
+        if store.apply([entry]).writes:
+            written.update((put.key, store.revision) for put, _ in provenance.puts_of(requests.request_of(entry)))
     in_db = sum(revision <= start for revision in correct)
-    return References(in_db, len(correct) - in_db, len(future))
+    return References(in_db, len(correct) - in_db, len(future), len(misplaced))

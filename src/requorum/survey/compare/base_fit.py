@@ -1,16 +1,19 @@
 """Decide whether a WAL can be replayed onto a db that was not read together with it, such as a backup."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 
 from requorum.errors import RequorumError
 from requorum.etcdfiles.replay.alignment import CONCLUSIVE_MATCHES, MIN_MATCHES
 from requorum.evidence.bases import Base
+from requorum.evidence.leftovers import RECEIVED_DB
 from requorum.evidence.model import BaseFit, Comparison, DbEvidence, MemberEvidence, Unknown, WalCopy
 from requorum.evidence.wal_timeline import Timeline
 from requorum.grammar import format_count
-from requorum.survey.compare import merge
+from requorum.survey.compare import merge, pairwise
 from requorum.survey.compare.merge import OpenPath
+from requorum.survey.compare.pairwise import DbFile
 from requorum.survey.readers import bases
 
 WINDOWS = (5000, 200, 16)
@@ -33,7 +36,8 @@ def check(
         base=base.name, follows=timeline.head.name, kind="mismatch", index=index, why=check_header(base.db, timeline)
     )
     if not fit.why:
-        fit = _compare_data(fit, base, timeline, open_path, _describe_origin(base, timeline, members, compared))
+        find_origin = partial(_describe_origin, base, timeline, members, compared, open_path)
+        fit = _compare_data(fit, base, timeline, open_path, find_origin)
         if fit.kind == "mismatch" and index:
             # etcd can save the index of an entry before it saves that entry's write (etcd#13766).
             earlier = _compare_data(replace(fit, index=index - 1), base, timeline, open_path)
@@ -41,7 +45,7 @@ def check(
     if not fit.confirmed and timeline.restored_at and timeline.restored_at != index:
         # If the cluster was restored from this snapshot, the whole WAL follows it, whatever its header says.
         restored = _compare_data(replace(fit, index=timeline.restored_at), base, timeline, open_path)
-        fit = restored if restored.confirmed else fit
+        fit = restored if restored.kind != "mismatch" else fit
     return fit
 
 
@@ -63,15 +67,19 @@ def check_header(db: DbEvidence, timeline: Timeline) -> str:
     return ""
 
 
-def _compare_data(fit: BaseFit, base: Base, timeline: Timeline, open_path: OpenPath, origin: str = "") -> BaseFit:
+def _compare_data(
+    fit: BaseFit, base: Base, timeline: Timeline, open_path: OpenPath, find_origin: Callable[[], str] | None = None
+) -> BaseFit:
     """Return ``fit`` with the result of comparing the db's records with the entries around ``fit.index``.
 
-    ``origin`` is other evidence for a shared timeline. It counts only if the records are inconclusive.
+    ``find_origin`` returns other evidence for a shared timeline. It is called only if the records are inconclusive.
+    Omit it if ``fit.index`` is a guess, which is rejected unless the data supports it.
     """
+    inconclusive = replace(fit, kind="unconfirmed" if find_origin else "mismatch")
     try:
         host = open_path(base.host, base.db.path)
         if not host.has_python:
-            raise RequorumError(f"{base.host} has no Python")
+            raise RequorumError(f"{base.host} has no Python; copy the file to this machine and pass it to --snapshot")
         entries = _fetch_window(timeline, fit.index, open_path)
         result = host.call(
             bases.compare_with_entries, base.db.path, fit.index, entries, begins_empty=timeline.begins_empty
@@ -79,7 +87,7 @@ def _compare_data(fit: BaseFit, base: Base, timeline: Timeline, open_path: OpenP
         if isinstance(result, Unknown):
             raise RequorumError(result.unknown)
     except (RequorumError, OSError) as err:
-        return replace(fit, kind="unconfirmed", why=f"the snapshot could not be compared with the WAL ({err})")
+        return replace(inconclusive, why=f"the snapshot could not be compared with the WAL ({err})")
     overlap, references = result
     if overlap.contradiction:
         return replace(fit, kind="mismatch", why=overlap.contradiction)
@@ -90,14 +98,22 @@ def _compare_data(fit: BaseFit, base: Base, timeline: Timeline, open_path: OpenP
     shared = f"the snapshot and the WAL share {format_count(overlap.matched, 'distinct write')}"
     if overlap.matched >= MIN_MATCHES and not incomplete:
         return replace(fit, kind="proven", why=f"{shared}, in the same order")
-    if references.to_db and references.to_replay >= MIN_MATCHES:
-        origin = "the WAL's transactions refer to the revisions that a replay onto the snapshot produces"
-    elif incomplete:
+    # One busy key can fall into step with a wrong base. A client's cache from before a restore causes errors too.
+    errors = references.misplaced + references.to_future
+    in_step = references.to_db and references.to_replay >= MIN_MATCHES + errors
+    if in_step and not errors:
+        why = "the WAL's transactions refer to the revisions that a replay onto the snapshot produces"
+        return replace(fit, kind="likely", why=why)
+    if incomplete:
         why = f"{overlap.unmatched} consecutive writes in the WAL match no record in the snapshot"
         return replace(fit, kind="unconfirmed" if overlap.matched else "mismatch", why=why)
-    if origin:
+    if find_origin and (origin := find_origin()):
         return replace(fit, kind="likely", why=origin)
-    return replace(fit, kind="unconfirmed", why=f"{shared}, which is too few to show that they have the same history")
+    if in_step:
+        why = "most of the WAL's transactions fit the snapshot, but some expect revisions that a replay lacks"
+        return replace(fit, kind="unconfirmed", why=why)
+    why = f"{shared}, which is too few to show that they have the same history"
+    return replace(inconclusive, why=why if overlap.matched else "no write was found in both the snapshot and the WAL")
 
 
 def _fetch_window(timeline: Timeline, index: int, open_path: OpenPath) -> tuple[bytes, ...]:
@@ -105,12 +121,11 @@ def _fetch_window(timeline: Timeline, index: int, open_path: OpenPath) -> tuple[
     nearby = timeline.proven_slices(index - MAX_DISTANCE, index)
     last = nearby[-1].last if nearby else index
     for size in WINDOWS:
-        slices = timeline.proven_slices(last - size + 1, index)
         end = index
         for wal_slice in timeline.proven_slices(index + 1, index + size):
             if wal_slice.first == end + 1:
-                slices.append(wal_slice)
                 end = wal_slice.last
+        slices = timeline.proven_slices(last - size + 1, end)
         entries = merge.fetch_entries(slices, merge.locator(timeline.disks, open_path), MAX_WINDOW_BYTES)
         if entries is not None:
             return entries
@@ -118,7 +133,11 @@ def _fetch_window(timeline: Timeline, index: int, open_path: OpenPath) -> tuple[
 
 
 def _describe_origin(
-    base: Base, timeline: Timeline, members: Sequence[MemberEvidence], compared: Sequence[Comparison]
+    base: Base,
+    timeline: Timeline,
+    members: Sequence[MemberEvidence],
+    compared: Sequence[Comparison],
+    open_path: OpenPath,
 ) -> str:
     """Return evidence from outside the WAL that a db belongs to a timeline, or an empty string."""
     for disk in timeline.disks:
@@ -128,27 +147,31 @@ def _describe_origin(
             return "the db and the WAL are from the same data dir"
         if isinstance(disk, WalCopy):
             continue
-        received = f"{disk.data_dir}/member/snap/{base.db.consistent_index:016x}.snap.db"
-        if base.db.path == received and base.host in ("", disk.host):
+        received = [file.path for file in disk.leftovers.files if file.kind == RECEIVED_DB] if disk.leftovers else []
+        if base.db.path in received and base.host in ("", disk.host):
             return f"{disk.name} received the snapshot from its leader"
-        if _continues_db(base, disk, compared):
+        if _continues_db(base, disk, compared, open_path):
             return f"the snapshot continues {disk.name}'s db"
+    if all(peer.id != timeline.wal.member_id for peer in base.db.peers):
+        return ""  # a run also keeps the dbs of the cluster that it replaced
     for run in (run for member in members if member.leftovers for run in member.leftovers.runs):
         if base.db.path.startswith(f"{run.path}/") and run.rebuilt_cluster_id == timeline.wal.cluster_id:
             return f"the snapshot was saved by run {run.run}, which created this cluster"
     return ""
 
 
-def _continues_db(base: Base, member: MemberEvidence, compared: Sequence[Comparison]) -> bool:
+def _continues_db(base: Base, member: MemberEvidence, compared: Sequence[Comparison], open_path: OpenPath) -> bool:
     """Return whether a snapshot has all of a member's records, and a revision that its later index can explain."""
     db = member.sound_db
     if db is None or (db.alignment and db.alignment.kind not in ("records", "beyond")):
         return False
     if member.wal and member.wal.restored_at and db.alignment is None:
         return False  # a db without writes since its restore also matches backups of the abandoned timeline
-    return 0 <= base.db.revision - db.revision <= base.db.applied_index - db.applied_index and any(
-        comparison.agreed
-        and comparison.records_up_to == db.revision > 1
-        and {result.member for result in comparison.stands} == {base.name, member.name}
-        for comparison in compared
-    )
+    if not 0 <= base.db.revision - db.revision <= base.db.applied_index - db.applied_index:
+        return False
+    results = [result for result in compared if {value.member for value in result.stands} == {base.name, member.name}]
+    if not results:  # a quick survey has compared no records
+        older = DbFile(member.name, open_path(member.host, db.path), db)
+        newer = DbFile(base.name, open_path(base.host, base.db.path), base.db)
+        results += pairwise.compare(older, newer, db.revision, "surviving-keys")
+    return any(result.agreed and result.records_up_to == db.revision > 1 for result in results)

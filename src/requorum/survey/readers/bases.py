@@ -49,14 +49,20 @@ def compare_with_entries(
         result = overlap.compare_records(facts, before, index, begins_empty=begins_empty)
         after = entries[len(before) :]
         idle = [entry for entry in before.values() if entry.index > result.last_write]
-        if result.contradiction or not (simulate.possible_writes(idle) or any(map(overlap.expected_revisions, after))):
+        conditional = facts.auth_enabled or not simulate.has_only_plain_puts(entries)
+        if result.contradiction or not (conditional or simulate.possible_writes(idle)):
             return result, References()
-        scan = cache.read(db, simulate.required_keys([*idle, *after]))
-        if len(idle) == index - result.last_write:
+        scan = cache.read(db, simulate.required_keys(entries))
+        if not scan.sound:
+            return Unknown(code="invalid", unknown="the db is damaged")
+        store = applied_index.store_of(facts, scan)
+        if not facts.alarms and (unapplied := overlap.find_unapplied(store, before, index)):
+            return overlap.missing_write(unapplied), References()
+        if not facts.alarms and len(idle) == index - result.last_write:
             applied = applied_index.index_before_missing_write(facts, before, scan, result.last_write)
             if applied < index:
-                return Overlap(contradiction=f"the snapshot lacks the write in WAL entry {applied + 1}"), References()
-        return result, overlap.count_references(applied_index.store_of(facts, scan), after)
+                return overlap.missing_write(applied + 1), References()
+        return result, overlap.count_references(store, after)
     except (EtcdFileError, BadPage, WireError) as err:
         return causes.unknown_of(err)
 
