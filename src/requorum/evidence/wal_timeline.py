@@ -117,11 +117,13 @@ def list_timelines(
         group = [member for member in members if member.wal and member.wal.cluster_id == cluster]
         for head in timeline_heads(group, forks):
             on_timeline = [member for member in group if is_on_timeline(member, head, forks)]
-            groups.append((head, [*on_timeline, *(copy for copy in copies if _joins(copy, head, on_timeline))]))
+            agreeing = [copy for copy in copies if _joins(copy, head, on_timeline)]
+            groups.append((head, _with_earlier_copies([*on_timeline, *agreeing], copies)))
     everything: list[Disk] = [*members, *copies]
     for copy in sorted(copies, key=lambda copy: copy.wal.last, reverse=True):
-        if not any(_supersedes(other, copy) for other, _ in groups):
-            groups.append((copy, [copy, *(disk for disk in everything if disk.name in copy.agrees_with)]))
+        if not any(_supersedes(other, copy) or _leads_into(copy, disks) for other, disks in groups):
+            overlapping = [disk for disk in everything if disk.name in copy.agrees_with]
+            groups.append((copy, _with_earlier_copies([copy, *overlapping], copies)))
     return [
         Timeline(
             head=followed,
@@ -138,6 +140,25 @@ def _joins(copy: WalCopy, head: Disk, members: Sequence[MemberEvidence]) -> bool
         member.name for member in members if member.wal and last_shared_index(copy.wal.runs, member.wal.runs)
     }
     return head.name in copy.agrees_with or bool(overlapping and overlapping <= {*copy.agrees_with})
+
+
+def _with_earlier_copies(disks: Sequence[Disk], copies: Sequence[WalCopy]) -> list[Disk]:
+    """Return ``disks``, followed by the copies that lead into them, directly or through other copies."""
+    extended = [*disks]
+    for copy in sorted(copies, key=lambda copy: copy.wal.last, reverse=True):
+        if copy not in extended and _leads_into(copy, extended):
+            extended.append(copy)
+    return extended
+
+
+def _leads_into(copy: WalCopy, disks: Sequence[Disk]) -> bool:
+    """Return whether one of ``disks`` has the last entry of a copy, and continues after it."""
+    return any(
+        disk.name in copy.agrees_with
+        and _wal(disk).last > copy.wal.last
+        and _wal(disk).term_at(copy.wal.last_index) == copy.wal.last_term
+        for disk in disks
+    )
 
 
 def _supersedes(head: Disk, copy: WalCopy) -> bool:

@@ -5,11 +5,12 @@ To use WALs from another place, add that place to :func:`_locations`.
 
 import itertools
 import os
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from requorum.errors import RequorumError
-from requorum.evidence.leftovers import CUT_OFF_LOG
+from requorum.evidence.leftovers import CUT_OFF_LOG, FOREIGN, LeftoverDir
 from requorum.evidence.model import MemberEvidence, SnapshotEvidence, WalCopy, known
 from requorum.evidence.wal_timeline import Disk
 from requorum.hosts.parallel import parallel_map
@@ -19,6 +20,7 @@ from requorum.survey.readers import bases, data_dir
 MAX_COPIES = 24
 MAX_PARALLEL_READS = 3
 """A WAL is held in memory while it is read, and all copies may be on one host."""
+_RENAMED_WAL_DIR = re.compile(r"wal[^/]*/$")
 _ELECTION_ENTRIES = 3
 """An allowance for the empty entries of the first leaders. Like bootstrap entries, they recur in every incarnation."""
 
@@ -71,16 +73,20 @@ def _locations(
             yield snapshot.host, snapshot.wal_dir
     wals = [member.wal for member in members if member.wal]
     last = max((wal.last for wal in wals), default=(0, 0))
-    urls = {url for member in members if member.known_config for url in member.known_config.peer_urls}
     for member in members:
         if member.leftovers is None:
             continue
         paths = [
             os.path.join(directory.path, wal_dir)
             for directory in member.leftovers.folders
-            if (any(wal.cluster_id == directory.cluster_id for wal in wals) if wals else urls & {*directory.urls})
+            if _is_of_cluster(directory, members)
             if not only_ahead or (directory.last_term, directory.last_index) > last
             for wal_dir in ("wal", "member/wal")
+        ]
+        paths += [
+            file.path.rstrip("/")
+            for file in member.leftovers.files
+            if file.kind == FOREIGN and _RENAMED_WAL_DIR.search(file.path)
         ]
         if not only_ahead:
             paths += [file.path for file in member.leftovers.files if file.kind == CUT_OFF_LOG]
@@ -91,6 +97,15 @@ def _locations(
                 if not (wals and name.startswith("rolled-back"))  # the operator discarded those writes
             ]
         yield from ((_host_of(member), path) for path in paths)
+
+
+def _is_of_cluster(directory: LeftoverDir, members: Sequence[MemberEvidence]) -> bool:
+    """Return whether a directory has the members' cluster ID or, if they have no WAL, one of their IDs or peer URLs."""
+    if cluster_ids := {member.wal.cluster_id for member in members if member.wal}:
+        return directory.cluster_id in cluster_ids
+    ids = {peer.id for member in members if member.readable_db for peer in member.readable_db.peers}
+    urls = {url for member in members if member.known_config for url in member.known_config.peer_urls}
+    return directory.member_id in ids or not urls.isdisjoint(directory.urls)
 
 
 def _agree(copy: WalCopy, other: Disk, open_path: OpenPath) -> bool:
