@@ -5,6 +5,7 @@ Backups and WAL copies are examined only if they may add something, so that a pl
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from requorum.evidence import majority, merge_plan
 from requorum.evidence.bases import Base, list_bases
@@ -54,11 +55,14 @@ def combine(
     fits: list[BaseFit] = []
     for timeline in timelines:
         is_complete = timeline.head.name in complete
-        fitted = [
-            (base, base_fit.check(base, timeline, members, compared, open_path))
-            for base in _bases_to_check(timeline, bases, is_complete)
-        ]
+        check = partial(base_fit.check, timeline=timeline, members=members, compared=compared, open_path=open_path)
+        needed = _bases_to_check(timeline, bases, is_complete)
+        fitted = [(base, check(base)) for base in needed]
         fits += [fit for _, fit in fitted]
+        if not all(fit.confirmed for _, fit in fitted):
+            # A backup that matches the WAL can show that one with a higher revision was abandoned.
+            others = (check(base) for base in bases if not base.member and base not in needed)
+            fits += [fit for fit in others if fit.kind == "proven"]
         if not is_complete:
             plans += merge_plan.plan_replays(timeline, fitted)
     merged = tuple(merge.predict(plan, [*members, *copies], open_path, in_full=in_full) for plan in plans)

@@ -1,8 +1,10 @@
 """Group snapshots into timelines by comparing their records. Only hashes and a few key names leave their hosts."""
 
 import contextlib
+import functools
 import secrets
 from collections.abc import Sequence
+from dataclasses import replace
 
 from requorum.errors import RequorumError
 from requorum.evidence import backup_order
@@ -22,14 +24,26 @@ def group(snapshots: Sequence[SnapshotEvidence], open_path: OpenPath, *, needed:
     if len(ordered) < 2 or not (needed or any(backup_order.is_newer(other, ordered[0], 1) for other in ordered)):
         return ()
     by_name = {snapshot.name: snapshot for snapshot in ordered}
-    return tuple(
-        SnapshotTimeline(
-            snapshots=timeline.snapshots,
-            shared_revision=timeline.shared_revision,
-            examples=_examples(by_name[timeline.snapshots[0]], timeline.shared_revision, open_path),
-        )
-        for timeline in backup_order.group(ordered, lambda lower, higher: _compare(lower, higher, open_path))
-    )
+    compare = functools.cache(functools.partial(_compare, open_path=open_path))
+    timelines = backup_order.group(ordered, compare)
+    tips = [by_name[timeline.snapshots[0]] for timeline in timelines]
+    common = _common_ancestor_revision(ordered, tips, compare) if len(tips) > 1 else 0
+    results = []
+    for timeline, tip in zip(timelines, tips, strict=True):
+        shared = max(timeline.shared_revision, common)
+        results.append(replace(timeline, shared_revision=shared, examples=_examples(tip, shared, open_path)))
+    return tuple(results)
+
+
+def _common_ancestor_revision(
+    ordered: Sequence[SnapshotEvidence], tips: Sequence[SnapshotEvidence], compare: backup_order.CompareRecords
+) -> int:
+    """Return the revision of the newest snapshot that all ``tips`` continue, such as the one that was restored, or 0."""
+    for snapshot in ordered[ordered.index(tips[-1]) + 1 :]:
+        revision = backup_order.db_of(snapshot).revision
+        if all(compare(snapshot, tip) == (revision, False) for tip in tips):
+            return revision
+    return 0
 
 
 def _compare(lower: SnapshotEvidence, higher: SnapshotEvidence, open_path: OpenPath) -> tuple[int, bool]:
