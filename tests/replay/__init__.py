@@ -1,0 +1,1 @@
+"""Sources whose base and WAL slices come from different places, checked against acknowledged writes."""

@@ -1,0 +1,117 @@
+"""Bases and WAL slices that the survey must find in or next to a data dir."""
+
+import shutil
+
+import pytest
+
+from requorum.rehearsal import damage
+
+from .scene import corrupt, entry_record, purge
+
+WALS = {
+    "whole": lambda data, late: None,
+    "holed": lambda data, late: corrupt(data, late.index - 399),
+    "holed-at-the-db": lambda data, late: corrupt(data, late.index),
+    "purged": lambda data, late: purge(data, late.index - 100),
+    "no-overlap": lambda data, late: purge(data, late.index + 1),
+    "missing": lambda data, late: shutil.rmtree(data / "member/wal"),
+}
+PLACES = ["member/snap/db.bak", "member/snap/{:016x}.snap.db", "../snapshot.db"]
+PLACES += [pytest.param("backups/snapshot.db", marks=pytest.mark.slow)]
+
+
+def add_stray_db(data, moment, place):
+    path = data / place.format(moment.index)
+    path.parent.mkdir(exist_ok=True)
+    shutil.copy(moment.backup if path.name == "snapshot.db" else moment.root / "m1/member/snap/db", path)
+
+
+def disk_with_stale_db(scene, plain):
+    data = scene.disk(plain["end"])
+    add_stray_db(data, plain["early"], "member/snap/db")
+    return data
+
+
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("wal", WALS)
+def test_stray_db_outranks_the_members_older_db(scene, plain, place, wal):
+    data = disk_with_stale_db(scene, plain)
+    add_stray_db(data, plain["late"], place)
+    WALS[wal](data, plain["late"])
+    truth = plain["late" if wal == "missing" else "end"]
+    verdict = scene.assess().verdict if wal == "whole" else scene.predicts(truth)
+    quick = scene.assess(in_full=False).verdict
+    assert (quick.kind, quick.sources[0].id) == (verdict.kind, verdict.sources[0].id)
+    assert verdict.sources[0].revision == truth.revision
+
+
+@pytest.mark.parametrize("place", PLACES)
+def test_stray_db_outranks_an_older_db_and_wal(scene, plain, place):
+    add_stray_db(scene.disk(plain["early"]), plain["late"], place)
+    assert not scene.predicts(plain["late"]).source.loss.proven_none
+
+
+def test_wal_is_replayed_onto_a_db_without_a_checksum(scene, plain):
+    data = disk_with_stale_db(scene, plain)
+    add_stray_db(data, plain["late"], "member/snap/db.bak")
+    corrupt(data, 200)
+    assert scene.rebuilds(plain["end"]).loss.proven_none
+
+
+@pytest.mark.parametrize("place", ["data.bak", "data.requorum/run/copy"])
+def test_set_aside_wal_fills_a_hole(scene, plain, place):
+    corrupt(disk_with_stale_db(scene, plain), 200)
+    copy = scene.copy(plain["late"], f"m1/{place}", db=False)
+    if copy.name == "copy":
+        copy.with_name("plan.json").write_text("{}")
+    source = scene.rebuilds(plain["end"])
+    assert [(piece.first, piece.last) for piece in source.pieces if piece.from_copy] == [(200, 200)]
+    assert source.loss.proven_none
+
+
+def test_chain_of_set_aside_wals_reaches_the_members_wal(scene, plain):
+    """The oldest copy overlaps only the next copy."""
+    purge(scene.disk(plain["end"], db=False), 500)
+    purge(scene.copy(plain["late"], "m1/data.2", db=False), 100)
+    scene.copy(plain["early"], "m1/data.1", db=False)
+    scene.predicts(plain["end"])
+    scene.rebuilds(plain["end"])
+
+
+@pytest.mark.parametrize("db", [True, False], ids=["db", "no-db"])
+def test_set_aside_wal_continues_the_members_wal(scene, plain, db):
+    scene.disk(plain["early"], db=db)
+    purge(scene.copy(plain["end"], "m1/data.bak", db=False), 100)
+    assert not scene.predicts(plain["end"]).source.loss.proven_none
+    assert scene.rebuilds(plain["end"]).bump
+
+
+def test_set_aside_wal_continues_a_db_without_a_wal(scene, plain):
+    shutil.rmtree(scene.disk(plain["early"]) / "member/wal")
+    corrupt(scene.copy(plain["end"], "m1/data.bak", db=False), 10)
+    assert not scene.rebuilds(plain["end"]).loss.proven_none
+
+
+@pytest.mark.parametrize("name", ["wal.bak", "../wal.old"])
+def test_renamed_wal_directory_is_replayed(scene, plain, name):
+    data = disk_with_stale_db(scene, plain)
+    (data / "member/wal").rename(data / "member" / name)
+    scene.predicts(plain["end"])
+
+
+def test_broken_segment_fills_a_hole(scene, plain):
+    data = disk_with_stale_db(scene, plain)
+    (segment,) = (plain["late"].root / "m1/member/wal").glob("*.wal")
+    shutil.copy(segment, data / f"member/wal/{segment.name}.broken")
+    corrupt(data, 200)
+    assert scene.rebuilds(plain["end"]).loss.proven_none
+
+
+def test_entries_that_a_repair_removed_are_replayed_onto_a_backup(scene, plain):
+    data = scene.disk(plain["end"], db=False)
+    cut = entry_record(data, 200)
+    corrupt(data, 10)
+    shutil.copy(cut.path, f"{cut.path}.broken")
+    damage.write_at(cut.path, cut.end, bytes(1 << 19))
+    scene.backup(plain["late"])
+    assert scene.rebuilds(plain["end"]).loss.at_most == 0

@@ -1,0 +1,154 @@
+"""A restore with the same token reuses IDs, indexes and terms, so only the records can tell two timelines apart."""
+
+import pytest
+
+from requorum.etcdfiles.mvcc import dbfile
+from requorum.rehearsal.gateway import b64
+
+from .recording import record
+from .scene import codes, corrupt, purge
+
+
+@pytest.fixture(scope="module", params=["put", "update"])
+def twins(request, tmp_path_factory, etcd_dir):
+    """Two restores of one backup. Each gets five writes of its own, and then the same writes as the other."""
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        write = getattr(etcd, request.param)
+        etcd.puts("origin", 10)
+        etcd.save("origin")
+        for name in ("abandoned", "current"):
+            etcd.restore("origin")
+            while int(etcd.call("maintenance/status")["raftIndex"]) < 16:  # the number of startup entries varies
+                etcd.call("lease/grant", TTL=3600)
+            for moment, prefix in ((name, name), (f"{name}-alike", "same")):
+                for number in range(5):
+                    write(f"/{prefix}/{number}", prefix)
+                etcd.save(moment)
+        for number in range(10):
+            write("/same/0", str(number))
+        etcd.save("end")
+    return etcd.moments
+
+
+@pytest.mark.parametrize("suffix", ["", "-alike"], ids=["different", "alike"])
+def test_wal_is_replayed_only_onto_the_backup_of_its_own_timeline(scene, twins, suffix):
+    abandoned, current = twins[f"abandoned{suffix}"], twins[f"current{suffix}"]
+    headers = [dbfile.read_facts(str(moment.backup)) for moment in (abandoned, current)]
+    assert len({(db.members[0].id, db.consistent_index, db.term, db.revision) for db in headers}) == 1
+    scene.disk(twins["end"], db=False)
+    bare = scene.backup(abandoned)
+    for in_full in (False, True):
+        verdict = scene.assess(in_full=in_full).verdict
+        assert [(source.id, source.loss.known) for source in verdict.sources] == [(bare, False)]
+        assert "snapshot-not-replayed" in codes(verdict)
+    backup = scene.backup(current, days_old=1)
+    assert scene.predicts(twins["end"]).source.id == f"{backup} + WAL"
+
+
+def test_set_aside_wal_of_another_timeline_fills_no_hole(scene, twins):
+    corrupt(scene.disk(twins["end"], db=False), twins["current"].index + 2)
+    scene.copy(twins["abandoned-alike"], "m1/data.bak", db=False)
+    scene.backup(twins["current"])
+    scene.predicts(twins["end"], twins["current"].revision + 1)
+
+
+@pytest.fixture(scope="module")
+def shelf(tmp_path_factory, etcd_dir):
+    """A cluster that went back to the backup "origin". The abandoned timeline has the highest revisions."""
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        for name, rounds in (("older", 4), ("origin", 4), ("abandoned", 24)):
+            etcd.kubernetes(name, rounds)
+            etcd.save(name)
+        etcd.compact()
+        etcd.save("abandoned-compacted")
+        etcd.restore("origin")
+        etcd.save("idle")
+        etcd.kubernetes("current")
+        etcd.save("current")
+        etcd.compact()
+        etcd.save("current-compacted")
+        etcd.kubernetes("end")
+        etcd.save("end")
+        etcd.txn("/leader", etcd.moments["abandoned"].revision, request_put={"key": b64("/leader")})
+        etcd.save("stale-client")
+    return etcd.moments
+
+
+@pytest.mark.parametrize("name", ["origin", "idle"])
+@pytest.mark.parametrize("end", ["current", "end"])
+def test_whole_wal_is_replayed_onto_the_restored_data(scene, shelf, name, end):
+    scene.disk(shelf[end], db=False)
+    scene.backup(shelf["older"], days_old=1)
+    backup = scene.backup(shelf[name])
+    source = scene.rebuilds(shelf[end]) if end == "end" else scene.predicts(shelf[end]).source
+    assert (source.id, source.loss.unproven_code) == (f"{backup} + WAL", "replay-unproven")
+
+
+@pytest.mark.parametrize("name", ["older", "abandoned", "abandoned-compacted"])
+def test_wal_is_not_replayed_onto_other_backups_from_before_the_restore(scene, shelf, name):
+    scene.disk(shelf["end"], db=False)
+    bare = scene.backup(shelf[name])
+    assessed = scene.assess()
+    assert [(source.id, source.loss.known) for source in assessed.verdict.sources] == [(bare, False)]
+    assert name == "abandoned-compacted" or [fit.kind for fit in assessed.survey.fits] == ["mismatch"]
+
+
+def test_replay_is_left_to_the_operator_if_a_transaction_expects_another_history(scene, shelf):
+    scene.disk(shelf["stale-client"], db=False)
+    backup = scene.backup(shelf["origin"])
+    assert scene.assess().verdict.kind == "undecided"
+    scene.rebuilds(shelf["stale-client"], source=f"{backup} + WAL")
+
+
+def stock(scene, shelf, suffix, *, dated):
+    """Add backups of both timelines, and return the ID of the current one."""
+    scene.backup(shelf["origin"], 40 * dated)
+    scene.backup(shelf[f"abandoned{suffix}"], 30 * dated)
+    return scene.backup(shelf[f"current{suffix}"], 1 * dated)
+
+
+COMPACTED = pytest.mark.parametrize("suffix", ["", "-compacted"], ids=["whole", "compacted"])
+DATED = pytest.mark.parametrize("dated", [True, False], ids=["dated", "undated"])
+DEPTHS = pytest.mark.parametrize("in_full", [True, False], ids=["full", "quick"])
+
+
+@COMPACTED
+@DEPTHS
+def test_dates_choose_between_timelines(scene, shelf, suffix, in_full):
+    current = stock(scene, shelf, suffix, dated=True)
+    verdict = scene.assess(in_full=in_full).verdict
+    assert (verdict.kind, verdict.source.id, verdict.source.loss.known) == ("rebuild", current, False)
+    assert "snapshot-superseded" in codes(verdict)
+
+
+@COMPACTED
+@DEPTHS
+def test_undated_timelines_are_left_to_the_operator(scene, shelf, suffix, in_full):
+    stock(scene, shelf, suffix, dated=False)
+    verdict = scene.assess(in_full=in_full).verdict
+    assert verdict.kind == "undecided"
+    assert "/pods/abandoned/" in verdict.summary
+    assert "/pods/current/" in verdict.summary
+    assert suffix or f"after revision {shelf['origin'].revision}," in verdict.summary
+
+
+@COMPACTED
+@DATED
+@pytest.mark.parametrize("purged", [False, True], ids=["from-restore", "purged"])
+def test_wal_chooses_between_timelines(scene, shelf, suffix, dated, purged):
+    data = scene.disk(shelf["end"], db=False)
+    if purged:
+        purge(data, 10)
+    current = stock(scene, shelf, suffix, dated=dated)
+    assert scene.predicts(shelf["end"]).source.id == f"{current} + WAL"
+    assert scene.assess(in_full=False).verdict.source.id == f"{current} + WAL"
+
+
+@COMPACTED
+@DATED
+@DEPTHS
+def test_abandoned_backup_does_not_disturb_a_plain_power_cut(scene, shelf, suffix, dated, in_full):
+    scene.disk(shelf["end"])
+    stock(scene, shelf, suffix, dated=dated)
+    verdict = scene.assess(in_full=in_full).verdict
+    assert (verdict.kind, verdict.sources[0].revision) == ("start as is", shelf["end"].revision), verdict.summary
