@@ -152,3 +152,17 @@ def test_abandoned_backup_does_not_disturb_a_plain_power_cut(scene, shelf, suffi
     stock(scene, shelf, suffix, dated=dated)
     verdict = scene.assess(in_full=in_full).verdict
     assert (verdict.kind, verdict.sources[0].revision) == ("start as is", shelf["end"].revision), verdict.summary
+
+
+def test_operator_can_name_the_snapshot_that_was_restored(scene, tmp_path_factory, etcd_dir):
+    with record(tmp_path_factory, etcd_dir) as etcd:
+        etcd.puts("before", 20)
+        etcd.save("origin")
+        etcd.restore("origin")
+        etcd.puts("after", 40)
+        etcd.save("end")
+    scene.disk(etcd.moments["end"], db=False)
+    replay = f"{scene.backup(etcd.moments['origin'])} + WAL since restore"
+    verdict = scene.predicts(etcd.moments["end"], revision=21)
+    assert any(replay in finding.text for finding in verdict.findings)
+    assert not scene.rebuilds(etcd.moments["end"], source=replay).loss.known

@@ -5,6 +5,9 @@ from dataclasses import dataclass
 
 from requorum.evidence.model import DbEvidence, MemberEvidence, SnapshotEvidence, Survey
 
+SINCE_RESTORE = " + WAL since restore"
+"""The suffix of a source ID with which the operator states that the cluster was restored from that snapshot."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Base:

@@ -79,6 +79,8 @@ class BaseFit:
     - "likely": nothing contradicts a shared timeline, and there is indirect evidence for it.
     - "unconfirmed": only the IDs, index and term agree. A restore with the same token reuses all three.
     - "mismatch": the db is not the result of this WAL's entries.
+
+    ``stated`` is true if the operator said that the WAL begins with a restore of this db.
     """
 
     base: str
@@ -86,6 +88,7 @@ class BaseFit:
     kind: Literal["proven", "likely", "unconfirmed", "mismatch"]
     index: int
     why: str
+    stated: bool = False
 
     @property
     def confirmed(self) -> bool:

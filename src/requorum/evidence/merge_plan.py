@@ -71,7 +71,14 @@ def plan_replays(timeline: Timeline, fitted: Sequence[tuple[Base, BaseFit]]) -> 
         if fit.kind != "mismatch" and (plan := _plan_from(timeline, base, fit.index))
     ]
     candidates.sort(
-        key=lambda row: (row[0].to_index, row[0].proven, row[2].kind == "proven", row[1].has_checksum, row[2].index),
+        key=lambda row: (
+            row[2].stated,
+            row[0].to_index,
+            row[0].proven,
+            row[2].kind == "proven",
+            row[1].has_checksum,
+            row[2].index,
+        ),
         reverse=True,
     )
     plans = [plan for plan, _, fit in candidates if fit.confirmed][:MAX_REPLAYS]

@@ -4,6 +4,7 @@ import dataclasses
 import secrets
 from collections.abc import Sequence
 
+from requorum.evidence.bases import SINCE_RESTORE
 from requorum.evidence.model import (
     Comparison,
     Fork,
@@ -59,9 +60,10 @@ def compare_with_backups(
     if not Disks.of(results.members).suffice(results.combinations.trusted, results.compared):
         selection.add_fallbacks()
     selection.add_source(source)
-    if selection.snapshots == snapshots:
+    restored_from = selection.name_of(source) if source.endswith(SINCE_RESTORE) else ""
+    if selection.snapshots == snapshots and not restored_from:
         return results
-    return _compare_members(members, selection.snapshots, connections, in_full=in_full)
+    return _compare_members(members, selection.snapshots, connections, in_full=in_full, restored_from=restored_from)
 
 
 def _compare_members(
@@ -70,6 +72,7 @@ def _compare_members(
     connections: Connections | None,
     *,
     in_full: bool,
+    restored_from: str = "",
 ) -> ComparisonResults:
     """Compare the members' WALs and dbs with each other.
 
@@ -101,7 +104,14 @@ def _compare_members(
     if in_full:
         members = dbs.with_provenance(members, comparisons, connection_of, forks)
     combinations = combine(
-        members, snapshots, open_path, in_full=in_full, compared=comparisons, forks=forks, hash_key=WAL_HASH_KEY
+        members,
+        snapshots,
+        open_path,
+        in_full=in_full,
+        compared=comparisons,
+        forks=forks,
+        hash_key=WAL_HASH_KEY,
+        restored_from=restored_from,
     )
     timelines = snapshot_timelines.group(
         snapshots, open_path, needed=bool(combinations.fits) or not combinations.members_suffice

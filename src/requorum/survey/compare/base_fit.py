@@ -29,8 +29,13 @@ def check(
     members: Sequence[MemberEvidence],
     compared: Sequence[Comparison],
     open_path: OpenPath,
+    *,
+    restored_from: str = "",
 ) -> BaseFit:
-    """Compare a db's members, term, revision and records with a timeline's WAL."""
+    """Compare a db's members, term, revision and records with a timeline's WAL.
+
+    ``restored_from`` is the base that the cluster was restored from, according to the operator.
+    """
     index = base.db.applied_index
     fit = BaseFit(
         base=base.name, follows=timeline.head.name, kind="mismatch", index=index, why=check_header(base.db, timeline)
@@ -44,7 +49,9 @@ def check(
             fit = earlier if earlier.kind == "proven" else fit
     if not fit.confirmed and timeline.restored_at and timeline.restored_at != index:
         # If the cluster was restored from this snapshot, the whole WAL follows it, whatever its header says.
-        restored = _compare_data(replace(fit, index=timeline.restored_at), base, timeline, open_path)
+        stated = base.name == restored_from
+        guess = replace(fit, index=timeline.restored_at, stated=stated)
+        restored = _compare_data(guess, base, timeline, open_path, (lambda: "") if stated else None)
         fit = restored if restored.kind != "mismatch" else fit
     return fit
 

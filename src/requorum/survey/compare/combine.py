@@ -41,6 +41,7 @@ def combine(
     compared: Sequence[Comparison] = (),
     forks: Sequence[Fork] = (),
     hash_key: bytes = b"",
+    restored_from: str = "",
 ) -> Combinations:
     """Return the merged WALs of each timeline. No WAL is replayed onto a db that disagrees with the majority."""
     outvoted = tuple(majority.find_outvoted(compared)[0])
@@ -55,7 +56,14 @@ def combine(
     fits: list[BaseFit] = []
     for timeline in timelines:
         is_complete = timeline.head.name in complete
-        check = partial(base_fit.check, timeline=timeline, members=members, compared=compared, open_path=open_path)
+        check = partial(
+            base_fit.check,
+            timeline=timeline,
+            members=members,
+            compared=compared,
+            open_path=open_path,
+            restored_from=restored_from,
+        )
         needed = _bases_to_check(timeline, bases, is_complete)
         fitted = [(base, check(base)) for base in needed]
         fits += [fit for _, fit in fitted]

@@ -56,13 +56,20 @@ class Selection:
         self._add(found.read_fallbacks(self._found, self.snapshots, self._disks, self._reader))
         self._add(self._problems)
 
+    def name_of(self, source: str) -> str:
+        """Return the name of the backup that a source ID refers to, or an empty string if it was not read."""
+        file = file_of(source)
+        location = supplied.locate(file, self._reader)
+        matches = (
+            item for item in self.snapshots if candidates.location_of(item) == location or file_of(item.name) == file
+        )
+        return next((snapshot.name for snapshot in matches), "")
+
     def add_source(self, source: str) -> None:
         """Add the file that a source ID names, if it exists, whatever its rank and wherever it is."""
-        if not (name := file_of(source)):
+        if not (name := file_of(source)) or self.name_of(source):
             return
         location = supplied.locate(name, self._reader)
-        if location in self._read or any(file_of(snapshot.name) == name for snapshot in self.snapshots):
-            return
         matches = [candidate for candidate in (*self._found, *self._supplied) if candidate.location == location][:1]
         # The ID of a supplied snapshot usually omits its host.
         matches = matches or [candidate for candidate in self._supplied if candidate.location.path == name]

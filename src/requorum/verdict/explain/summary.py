@@ -90,6 +90,9 @@ def _summarize_recovery(
     loss = source.loss if source else replace(start_loss(verdict.basis), since=verdict.since)
     confidence, reason = _assess_confidence(verdict, loss)
     age = _describe_age(modified, survey.at)
+    if source and source.from_snapshot and modified:
+        age = f"snapshot file last modified {_with_age(modified, survey.at)}"
+        age += "; the WAL adds later writes" if source.pieces else ""
     if loss.since and loss.since.started_about:  # shown here so that the loss fits on one line
         age += f"; cluster first started about {loss.since.started_about}"
     text = loss_text(loss, with_time=False) + rolled_back.format_caveat(rolled_back.writes_missing_from(survey, source))
@@ -111,11 +114,12 @@ def _describe_age(modified: str, now: str) -> str:
     """Describe the age of the data, using the db file's modification time because etcd stores no timestamps."""
     if not modified:
         return "unknown (WAL entries have no timestamps)"
-    elapsed = format_ago(modified, now)
-    return (
-        f"db file last modified {modified}{elapsed and f' ({elapsed})'}; a file copy or failed start also updates "
-        "this time"
-    )
+    return f"db file last modified {_with_age(modified, now)}; a file copy or failed start also updates this time"
+
+
+def _with_age(time: str, now: str) -> str:
+    elapsed = format_ago(time, now)
+    return f"{time} ({elapsed})" if elapsed else time
 
 
 def format_ago(then: str, now: str) -> str:

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from requorum.evidence import backup_order
-from requorum.evidence.bases import find_base, list_bases
+from requorum.evidence.bases import SINCE_RESTORE, find_base, list_bases
 from requorum.evidence.model import BaseFit, MergedWal, Survey, WalCopy
 from requorum.evidence.ranges import count, within
 from requorum.evidence.timelines import max_writes_from
@@ -194,6 +194,8 @@ def _source_id(merged: MergedWal, survey: Survey) -> str:
     suffix = "" if merged.follows in members else f" ({merged.follows})"
     if merged.base in members:
         return f"merged log on {merged.base}'s db{suffix}"
+    if (fit := survey.fit_of(merged.base, merged.follows)) and fit.stated:
+        return f"{merged.base}{SINCE_RESTORE}{suffix}"
     if merged.base:
         is_first = merged is next(other for other in survey.merged if other.base == merged.base)
         return f"{merged.base} + WAL" + ("" if is_first else f" ({merged.follows})")

@@ -3,9 +3,11 @@
 from dataclasses import dataclass, replace
 
 from requorum.evidence import revision_bumps
+from requorum.evidence.bases import SINCE_RESTORE
 from requorum.evidence.model import BaseFit, DbEvidence, SnapshotEvidence, Survey
 from requorum.evidence.wal_timeline import list_timelines
 from requorum.grammar import format_count
+from requorum.shellwords import quote
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.explain import rolled_back
@@ -139,6 +141,11 @@ def _replay_findings(
             f"the snapshot ends at entry {fit.index}, and there is a gap: entry {last + 1} was not found in any WAL"
         )
     text = f"the WAL's latest entries cannot be replayed onto this snapshot: {reason}"
+    if fit.kind == "mismatch" and baseline.wal.restored_at and not baseline.state.revision:
+        text += (
+            "; the WAL begins with a restore, so if you are certain that it restored this very file, without a "
+            f"revision bump, add `--source {quote(snapshot.name + SINCE_RESTORE)}`"
+        )
     return [Finding(code="snapshot-not-replayed", level="warning", subject=snapshot.path, text=text)]
 
 
