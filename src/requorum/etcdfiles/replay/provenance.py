@@ -137,7 +137,7 @@ def matches_wal_since(facts: DbFacts, wal: Log, revision: int) -> bool:
                 puts.add(hash((put.key, put.value, put.lease)))
         newer: Dict[bytes, _Version] = {}
         remaining = MAX_LOOKBACK
-        for main, sub, tombstone, kv in _records_newest_first(facts):
+        for main, sub, tombstone, kv in records_newest_first(facts):
             remaining -= main <= revision
             if not remaining or (main <= revision and not newer):
                 return True
@@ -292,7 +292,7 @@ def deletes_of(
             yield from deletes_of(operation)
 
 
-def _records_newest_first(facts: DbFacts) -> Iterator[Tuple[int, int, bool, KeyValue]]:
+def records_newest_first(facts: DbFacts) -> Iterator[Tuple[int, int, bool, KeyValue]]:
     """Yield (main revision, sub revision, is tombstone, record) for each change in a db, newest first.
 
     Raises EtcdFileError if the db has changed since ``facts`` was read.
@@ -318,7 +318,7 @@ def _check_records(facts: DbFacts, written: _WalWrites, gap_start: int, gap_end:
     by_lease: Dict[bytes, int] = {}  # deleted keys that no entry names, so a lease must have ended
     pending_deletes: List[Tuple[int, bytes]] = []  # deletes not yet matched with an entry at or before `until`
     until = sys.maxsize
-    for main, sub, tombstone, kv in _records_newest_first(facts):
+    for main, sub, tombstone, kv in records_newest_first(facts):
         if main <= gap_end and not gap_start:
             return Provenance(records, unmatched, why)
         after = newer.pop(kv.key, None)
@@ -387,7 +387,7 @@ def _suffix_base_revision(facts: DbFacts, written: _WalWrites) -> int:
     """
     hits: List[int] = []
     low, missed = facts.consistent_index, 0
-    for main, _, tombstone, kv in _records_newest_first(facts):
+    for main, _, tombstone, kv in records_newest_first(facts):
         if tombstone:
             continue
         index = written.puts.get(hash((kv.key, kv.value, kv.lease)), 0)

@@ -32,7 +32,7 @@ from requorum.evidence.timelines import (
     wals_overlap,
 )
 from requorum.hosts.connection import Connection, LocalConnection
-from requorum.survey.compare import merge, pairwise
+from requorum.survey.compare import altered_dbs, merge, pairwise
 from requorum.survey.compare.pairwise import DbFile
 from requorum.survey.compare.wals import ConnectionOf
 from requorum.survey.readers import data_dir
@@ -78,6 +78,8 @@ def with_provenance(
     comparisons: Sequence[Comparison],
     connection_of: ConnectionOf,
     forks: Sequence[Fork] = (),
+    snapshots: Sequence[SnapshotEvidence] = (),
+    host_of: Callable[[SnapshotEvidence], Connection] = lambda _: LocalConnection(),
 ) -> list[MemberEvidence]:
     """Check db records against the WAL entries that should have written them, and return the updated members.
 
@@ -88,7 +90,7 @@ def with_provenance(
     - Its member was removed from the cluster.
 
     A few mismatched records indicate corruption. If most do not match, the db is from another incarnation of the
-    cluster.
+    cluster. Records that no WAL covers are checked against ``snapshots``.
     """
     differing = {result.member for comparison in comparisons if not comparison.agreed for result in comparison.stands}
     checked = []
@@ -100,8 +102,24 @@ def with_provenance(
             if settled < db.revision and not _wal_wrote_newer_records(member, db, settled, connection_of):
                 same_timeline = [other for other in members if _may_share_timeline(member, other, comparisons, forks)]
                 member = _check_against_wals(member, db, same_timeline, connection_of, forks)
+                db = member.sound_db or db
+                if not db.of_its_log and (db.alignment is None or db.alignment.kind in ("records", "start", "beyond")):
+                    why = altered_dbs.check_against_wals(member, db, same_timeline, connection_of, forks)
+                    why = why or altered_dbs.check_against_backups(
+                        member,
+                        db,
+                        _settled_revision(member, db, comparisons),
+                        connection_of(member),
+                        snapshots,
+                        host_of,
+                    )
+                    member = dataclasses.replace(member, db=_as_altered(db, why)) if why else member
         checked.append(member)
     return checked
+
+
+def _as_altered(db: DbEvidence, why: str) -> DbEvidence:
+    return dataclasses.replace(db, footing=WalAlignment(kind="altered", index=db.consistent_index, why=why))
 
 
 def _may_share_timeline(
@@ -173,9 +191,7 @@ def _check_against_wals(
         # The member has no WAL, so this is the first evidence that its consistent index does not match its data.
         db = dataclasses.replace(db, footing=alignment, applied_index=alignment.index)
     if provenance.why and (alignment_kind in ("records", "start") or 2 * provenance.unmatched < provenance.records):
-        db = dataclasses.replace(
-            db, footing=WalAlignment(kind="altered", index=db.consistent_index, why=provenance.why)
-        )
+        db = _as_altered(db, provenance.why)
     elif wal is not None and provenance.extra_revisions and provenance.records and not provenance.why:
         why = f"the db has {provenance.extra_revisions} more revisions than the entries in the member's WAL account for"
         alignment = WalAlignment(kind="unclear", index=wal.last_index + provenance.extra_revisions, why=why)

@@ -1,0 +1,175 @@
+"""Find a db record that differs from its original, given only parts of a WAL or an older backup.
+
+A record that matches no entry may simply come from a missing one. So a record counts as altered only if its original is
+found: a similar write, which the db lacks, at the same place in the history. That place is given by anchors, which are
+the puts that occur exactly once in both the db and the WAL.
+
+All functions raise EtcdFileError, BadPage or WireError if a file cannot be read.
+"""
+
+import hashlib
+import struct
+from bisect import bisect_left, bisect_right
+from collections import Counter, defaultdict
+from itertools import islice
+from typing import Callable, Dict, Iterable, Iterator, List, NamedTuple, Set, Tuple, Union
+
+from requorum.etcdfiles.messages import Entry, KeyValue
+from requorum.etcdfiles.mvcc.dbfile import DbFacts
+from requorum.etcdfiles.replay import requests, simulate
+from requorum.etcdfiles.replay.provenance import MIN_MATCHES, puts_of, records_newest_first
+
+MIN_DISTINCTIVE_BYTES = 32
+"""The size from which two independent writes are unlikely to differ in only one byte."""
+MAX_BACKUP_RECORDS = 1_000_000
+"""The maximum number of a backup's records that are compared with a db."""
+MAX_ALTERED = 3
+"""A backup that differs from a db in more records than this is assumed to be from another timeline."""
+_RECORD_HASH = struct.Struct(">qq8s")
+
+
+class _Anchor(NamedTuple):
+    revision: int
+    entry: int
+
+
+class _Suspect(NamedTuple):
+    """A record that matches no entry. It was written by one of the entries ``first`` to ``last``.
+
+    ``enclosed`` means that it lies between two anchors with no entry missing. ``uncompacted`` means that compaction
+    cannot have removed the writes next to it.
+    """
+
+    revision: int
+    record: KeyValue
+    first: int
+    last: int
+    enclosed: bool
+    uncompacted: bool
+
+
+def compare_with_wal(facts: DbFacts, read_entries: Callable[[], Iterable[Entry]]) -> str:
+    """Describe a record that differs from the entry that wrote it, or return an empty string.
+
+    ``read_entries`` yields entries of the db's timeline, in any order and with any gaps. It is called up to twice.
+    """
+    puts: Dict[int, int] = {}  # hash of a put -> its entry, or 0 if it is repeated
+    partial_puts: Set[bytes] = set()
+    indexes: Set[int] = set()
+    may_reject = bool(facts.alarms) or facts.auth_enabled
+    for entry in read_entries():
+        request = requests.request_of(entry)
+        indexes.add(entry.index)
+        may_reject = may_reject or simulate.may_reject_writes(request)
+        for put, _ in puts_of(request):
+            if put.ignore_value or put.ignore_lease:
+                partial_puts.add(put.key)
+            puts[_hash(put)] = entry.index if puts.get(_hash(put), entry.index) == entry.index else 0
+    if not puts:
+        return ""
+    suspects, stored = _find_suspects(facts, puts, partial_puts, sorted(indexes))
+    by_content: Dict[bytes, List[_Suspect]] = defaultdict(list)
+    for suspect in suspects:
+        for content in {suspect.record.key, suspect.record.value} - {b""}:
+            by_content[content].append(suspect)
+    for entry in read_entries() if suspects else ():
+        for put, _ in puts_of(requests.request_of(entry)):
+            if _hash(put) in stored or put.key in partial_puts:
+                continue
+            for suspect in (*by_content.get(put.key, ()), *by_content.get(put.value, ())):
+                if suspect.first <= entry.index <= suspect.last and (
+                    suspect.enclosed
+                    or (suspect.uncompacted and not may_reject and simulate.has_only_plain_puts([entry]))
+                    or (suspect.uncompacted and _differs_in_one_byte(put, suspect.record))
+                ):
+                    return f"revision {suspect.revision} in the db differs from the write in WAL entry {entry.index}"
+    return ""
+
+
+def _find_suspects(
+    facts: DbFacts, puts: Dict[int, int], partial_puts: Set[bytes], indexes: List[int]
+) -> Tuple[List[_Suspect], Set[int]]:
+    """Return the records that match none of ``puts``, and the hashes of the puts that the db has."""
+    oldest = facts.revision - (facts.consistent_index - indexes[0])  # an entry adds at most one revision
+    matched: List[Tuple[int, int]] = []
+    unmatched: List[Tuple[int, KeyValue]] = []
+    for revision, _, tombstone, record in records_newest_first(facts):
+        if revision < oldest:
+            break
+        if tombstone or record.key in partial_puts:
+            continue
+        if _hash(record) in puts:
+            matched.append((revision, _hash(record)))
+        else:
+            unmatched.append((revision, record))
+    counts = Counter(put for _, put in matched)
+    anchors = sorted({_Anchor(revision, puts[put]) for revision, put in matched if counts[put] == 1 and puts[put]})
+    revisions = [anchor.revision for anchor in anchors]
+    suspects = []
+    for revision, record in unmatched if len(anchors) >= MIN_MATCHES else ():
+        position = bisect_left(revisions, revision)
+        before = anchors[position - 1] if position else _Anchor(revision, 0)
+        after = anchors[position] if position < len(anchors) else _Anchor(facts.revision, facts.consistent_index)
+        present = bisect_right(indexes, after.entry) - bisect_right(indexes, before.entry)
+        suspects.append(
+            _Suspect(
+                revision,
+                record,
+                first=before.entry + revision - before.revision,
+                last=min(after.entry - (after.revision - revision), facts.consistent_index),
+                enclosed=0 < position < len(anchors) and present == after.entry - before.entry,
+                uncompacted=before.revision >= facts.compact_revision,
+            )
+        )
+    return suspects, set(counts)
+
+
+def _hash(write: Union[requests.Put, KeyValue]) -> int:
+    return hash((write.key, write.value, write.lease))
+
+
+def _differs_in_one_byte(put: requests.Put, record: KeyValue) -> bool:
+    return (
+        put.key == record.key
+        and len(put.value) == len(record.value) >= MIN_DISTINCTIVE_BYTES
+        and sum(byte != record.value[offset] for offset, byte in enumerate(put.value)) == 1
+    )
+
+
+def hash_backup(facts: DbFacts, after: int, key: bytes) -> bytes:
+    """Return the revisions and keyed hashes of a backup's newest records after revision ``after``."""
+    records = islice(_hash_records(facts, after, key), MAX_BACKUP_RECORDS)
+    return b"".join(_RECORD_HASH.pack(main, sub, digest) for main, sub, digest, _ in records)
+
+
+def compare_with_backup(facts: DbFacts, hashes: bytes, key: bytes, entries: Iterable[Entry]) -> int:
+    """Return the revision of a record that differs from a backup's and that none of ``entries`` wrote, or 0.
+
+    ``hashes`` is the result of :func:`hash_backup`. Timelines do not rejoin after a fork, so a difference counts only if
+    a later record is identical.
+    """
+    originals = {(main, sub): digest for main, sub, digest in _RECORD_HASH.iter_unpack(hashes)}
+    differing: Dict[int, int] = {}
+    same = different = 0
+    for main, sub, digest, record in _hash_records(facts, min(originals)[0] - 1, key) if originals else ():
+        if originals.get((main, sub)) == digest:
+            same += 1
+        elif same and (main, sub) in originals:
+            different += 1
+            differing[_hash(record)] = main
+    if same < MIN_MATCHES or not 0 < different <= MAX_ALTERED:
+        return 0
+    for entry in entries:
+        for put, _ in puts_of(requests.request_of(entry)):
+            differing.pop(_hash(put), None)
+    return max(differing.values(), default=0)
+
+
+def _hash_records(facts: DbFacts, after: int, key: bytes) -> Iterator[Tuple[int, int, bytes, KeyValue]]:
+    for main, sub, tombstone, record in records_newest_first(facts):
+        if main <= after:
+            return
+        if not tombstone:
+            header = b"%d %d %d %d " % (record.create_revision, record.version, record.lease, len(record.key))
+            digest = hashlib.blake2b(header + record.key + record.value, key=key, digest_size=8).digest()
+            yield main, sub, digest, record

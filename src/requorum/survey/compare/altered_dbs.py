@@ -1,0 +1,77 @@
+"""Look for altered records in a db whose history no single WAL covers, using all members' WALs and the backups."""
+
+import contextlib
+import secrets
+from collections.abc import Callable, Sequence
+
+from requorum.errors import RequorumError
+from requorum.etcdfiles.replay.provenance import MIN_MATCHES
+from requorum.evidence.model import DbEvidence, Fork, IndexRange, MemberEvidence, SnapshotEvidence, WalSlice
+from requorum.evidence.ranges import IndexSet, minus, union, within
+from requorum.evidence.timelines import shared_applied_index
+from requorum.hosts.connection import Connection
+from requorum.survey.compare import merge
+from requorum.survey.compare.wals import ConnectionOf
+from requorum.survey.readers import originals
+
+MAX_BACKUPS = 3
+"""The number of backups, highest revision first, that a db's records are compared with."""
+
+
+def check_against_wals(
+    member: MemberEvidence,
+    db: DbEvidence,
+    members: Sequence[MemberEvidence],
+    connection_of: ConnectionOf,
+    forks: Sequence[Fork],
+) -> str:
+    """Describe a record that differs from its entry in any member's WAL, or return an empty string."""
+    wals = {other.name: (connection_of(other), other.wal.wal_dir) for other in members if other.wal}
+    single_cluster = len({other.wal.cluster_id for other in members if other.wal}) == 1
+    covered = _intact_entries(member)
+    entries: tuple[bytes, ...] = ()
+    for other in members:
+        if other.wal is None:
+            continue
+        shared = min(shared_applied_index(member, db, other, other.wal, single_cluster, forks), db.consistent_index)
+        wanted = minus(within(_intact_entries(other), 1, shared), covered)
+        slices = [WalSlice(member=other.name, first=gap.first, last=gap.last, why="") for gap in wanted]
+        budget = merge.MAX_PEER_WAL_BYTES - sum(map(len, entries))
+        with contextlib.suppress(RequorumError):
+            if fetched := merge.fetch_entries(slices, wals.__getitem__, budget):
+                entries, covered = entries + fetched, union(covered, wanted)
+    with contextlib.suppress(RequorumError):
+        return connection_of(member).call(originals.compare_with_wals, db.path, _wal_dir(member), entries)
+    return ""
+
+
+def check_against_backups(
+    member: MemberEvidence,
+    db: DbEvidence,
+    settled: int,
+    host: Connection,
+    snapshots: Sequence[SnapshotEvidence],
+    host_of: Callable[[SnapshotEvidence], Connection],
+) -> str:
+    """Describe a record after revision ``settled`` that differs from a checksummed backup, or return an empty string."""
+    backups = [
+        (snapshot, backup)
+        for snapshot in snapshots
+        if (backup := snapshot.sound_db) and backup.status and backup.status.trailer and backup.revision > settled
+    ]
+    key = secrets.token_bytes(32)
+    for snapshot, backup in sorted(backups, key=lambda pair: -pair[1].revision)[:MAX_BACKUPS]:
+        with contextlib.suppress(RequorumError):
+            hashes = host_of(snapshot).call(originals.hash_backup, backup.path, settled - MIN_MATCHES, key)
+            revision = host.call(originals.compare_with_backup, db.path, _wal_dir(member), hashes, key)
+            if revision > settled:
+                return f"revision {revision} in the db matches no WAL entry and differs from {snapshot.name}"
+    return ""
+
+
+def _intact_entries(member: MemberEvidence) -> IndexSet:
+    return union([IndexRange(first=run.first, last=run.last) for run in member.wal.runs]) if member.wal else ()
+
+
+def _wal_dir(member: MemberEvidence) -> str:
+    return member.wal.wal_dir if member.wal else ""
