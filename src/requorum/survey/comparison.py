@@ -102,7 +102,7 @@ def _compare_members(
     comparisons = dbs.compare_all(members, connection_of, snapshots, connection_of, in_full=in_full)
     members = inflated_dbs.mark_reapplied(members, connection_of, comparisons)
     if in_full:
-        members = dbs.with_provenance(members, comparisons, connection_of, forks)
+        members = dbs.with_provenance(members, comparisons, connection_of, forks, snapshots, connection_of)
     combinations = combine(
         members,
         snapshots,

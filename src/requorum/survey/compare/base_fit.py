@@ -14,7 +14,7 @@ from requorum.grammar import format_count
 from requorum.survey.compare import merge, pairwise
 from requorum.survey.compare.merge import OpenPath
 from requorum.survey.compare.pairwise import DbFile
-from requorum.survey.readers import bases
+from requorum.survey.readers import bases, originals
 
 WINDOWS = (5000, 200, 16)
 """How many entries to compare on each side of a db's index. The first size that fits ``MAX_WINDOW_BYTES`` is used."""
@@ -93,11 +93,15 @@ def _compare_data(
         )
         if isinstance(result, Unknown):
             raise RequorumError(result.unknown)
+        unchecked = not base.has_checksum and fit.index == base.db.consistent_index
+        altered = host.call(originals.compare_with_wals, base.db.path, "", entries) if unchecked else ""
     except (RequorumError, OSError) as err:
         return replace(inconclusive, why=f"the snapshot could not be compared with the WAL ({err})")
     overlap, references = result
     if overlap.contradiction:
         return replace(fit, kind="mismatch", why=overlap.contradiction)
+    if altered:
+        return replace(fit, kind="unconfirmed", why=altered)
     if references.to_future >= MIN_MATCHES and not references.to_replay:
         why = "the WAL's transactions refer to revisions that a replay onto the snapshot does not reach"
         return replace(fit, kind="unconfirmed" if overlap.matched else "mismatch", why=why)
