@@ -396,7 +396,7 @@ DOUBTS: Final[Mapping[DoubtCode, str]] = {
         "point."
     ),
     "commit-beyond-wals": "A WAL records an entry as committed, but every WAL ends before that entry.",
-    "commit-ahead": "A server log or shutdown record shows a committed entry that no disk has.",
+    "commit-ahead": "A server log, shutdown record or damaged db shows a committed entry that no usable file has.",
     "removed-member-ahead": "The db of a removed member has a higher revision than any remaining member.",
     "revision-ahead": "The cluster once served a higher revision than any disk or snapshot contains.",
     "forced-member": (

@@ -148,6 +148,10 @@ def compute_baseline(survey: Survey, cluster: ClusterView, merged_wals: tuple[Me
     commit_indexes += [known_commit(member) for member in cluster.counted if member.name not in cluster.diverged]
     commit_indexes += [divergent_writes.trusted_db_index(member, cluster) for member in cluster.counted]
     last = max([*commit_indexes, best.index, head_wal.end_index if head_wal else 0])
+    applied, damaged = _damaged_db_index(cluster, best.revision, unproven=bool(unproven))
+    if head_wal and applied > last:
+        text = f"the usable data ends at entry {last}, but {damaged}'s damaged db has applied entry {applied}"
+        last, unproven = applied, unproven or Reason("commit-ahead", text)
     unreadable_tails = [entries for wal in wals for entries in within(wal.unreadable, wal.last_index + 1, 1 << 62)]
     committed, origin = proof_gaps.server_log_high_water(cluster, "index")
     rolled_back: Doubt | None = None
@@ -201,6 +205,21 @@ def compute_baseline(survey: Survey, cluster: ClusterView, merged_wals: tuple[Me
     return replace(
         baseline, unbounded=unbounded or proof_gaps.check_data_before_restore(cluster, members, max_revision)
     )
+
+
+def _damaged_db_index(cluster: ClusterView, revision: int, *, unproven: bool) -> tuple[int, str]:
+    """Return the highest credible index that a damaged db has applied and the member's name, or (0, "").
+
+    The index may itself be corrupt, so the db must also have records after ``revision``. If its records are unreadable,
+    the index counts only if the loss is already ``unproven``.
+    """
+    indexes = [
+        (db.applied_index, member.name)
+        for member in cluster.counted
+        if (db := member.readable_db) and not db.sound
+        if (db.last_revision > revision and member.name not in cluster.diverged) or (unproven and db.last_revision < 2)
+    ]
+    return max(indexes, default=(0, ""))
 
 
 def _has_auth(member: MemberEvidence) -> bool:
