@@ -208,7 +208,7 @@ def _describe_directory(directory: LeftoverDir, scanner: Scanner) -> LeftoverDir
             return LeftoverDir(**fields)
         _, wal = wal_reader.read(layout, facts, in_full=False)
     except (EtcdFileError, OSError) as err:
-        fields["note"] = fields.get("note") or str(err)
+        fields.setdefault("note", str(err))  # if there is a db, the note describes only the db
         return LeftoverDir(**fields)
     if isinstance(wal, LogEvidence):
         fields.update(
@@ -216,7 +216,7 @@ def _describe_directory(directory: LeftoverDir, scanner: Scanner) -> LeftoverDir
         )
         fields.setdefault("urls", tuple(url for peer in wal.peers for url in peer.peer_urls))
     else:
-        fields["note"] = fields.get("note") or wal.unknown
+        fields.setdefault("note", wal.unknown)
     return LeftoverDir(**fields)
 
 
