@@ -98,16 +98,24 @@ def align_with_wal(facts: DbFacts, wal: Log) -> Optional[WalAlignment]:
         return waldir.read_log(wal.wal_dir, from_index=max(first, 1), keep_after=max(first, 0)).entries
 
     begins_empty = waldir.restored_at(wal) == 0
-    return _align(
-        facts,
-        _Entries(
-            wal.last[1],
-            wal.entries,
-            _initial_snapshot_index(wal),
-            begins_empty,
-            partial(waldir.entries_of, wal),
-            around,
-        ),
+    entries = _Entries(
+        wal.last[1], wal.entries, _initial_snapshot_index(wal), begins_empty, partial(waldir.entries_of, wal), around
+    )
+    aligned = _align(facts, entries)
+    if aligned is not None and aligned.kind == START and _was_replaced(facts, wal):
+        # Every restore gives a db the same index, so this one may be from a backup that was taken later.
+        with contextlib.suppress(BadPage, WireError, EtcdFileError):
+            records = _latest_revisions(facts, CONCLUSIVE_MATCHES)
+            indexes = _search(entries, records) if records else []
+            if len(indexes) == 1:
+                return WalAlignment(MOVED, indexes[0], why="the db was restored from a later snapshot than the WAL")
+    return aligned
+
+
+def _was_replaced(facts: DbFacts, wal: Log) -> bool:
+    """Return whether a db does not list the WAL's member, or is older than a snapshot that the WAL records."""
+    return all(member.id != wal.member_id for member in facts.members) or any(
+        mark.index > facts.consistent_index for mark in wal.marks
     )
 
 

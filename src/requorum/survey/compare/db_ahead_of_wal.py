@@ -1,7 +1,8 @@
 """Check a db that is ahead of its own WAL against the most up-to-date WAL of its timeline.
 
 A truncated WAL cannot confirm the db's consistent index, and no checksum covers that index. If a flipped bit raised
-the index, entries that the db still needs from other members would appear to be applied already.
+the index, entries that the db still needs from other members would appear to be applied already. The same check
+finds the index of a db that a restore has reset, if its own WAL is too damaged to show it.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from collections.abc import Callable, Sequence
 
 from requorum.errors import RequorumError
 from requorum.etcdfiles.replay.alignment import CONCLUSIVE_MATCHES
-from requorum.evidence.model import Fork, LogEvidence, MemberEvidence, WalAlignment, WalSlice
+from requorum.evidence.model import Fork, LogEvidence, MemberEvidence, Unknown, WalAlignment, WalSlice
 from requorum.evidence.timelines import find_fork_point
 from requorum.hosts.connection import Connection
 from requorum.survey.compare import merge
@@ -27,7 +28,38 @@ def align_dbs_ahead_of_wal(
 
     The true index is found by locating the db's last writes in the most up-to-date WAL of the same timeline.
     """
-    return [_align_db(member, members, connection_of, forks) for member in members]
+    members = [_align_db(member, members, connection_of, forks) for member in members]
+    if any(_is_aligned(member) for member in members):
+        return members
+    return [_align_restored_db(member, members, connection_of) for member in members]
+
+
+def _is_aligned(member: MemberEvidence) -> bool:
+    db = member.sound_db
+    return db is not None and db.alignment is not None and db.alignment.kind in ("records", "moved", "beyond")
+
+
+def _align_restored_db(
+    member: MemberEvidence, members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvidence], Connection]
+) -> MemberEvidence:
+    """Locate a freshly restored db in the WAL of another member, which has no db of its own to replay onto."""
+    db = member.sound_db
+    if db is None or db.consistent_index != len(db.peers) or not connection_of(member).has_python:
+        return member
+    for other in members:
+        wal = other.wal
+        if wal is None or other is member or wal.restored_at == 0 or wal.last_index <= db.consistent_index:
+            continue
+        if member.wal and member.wal.cluster_id != wal.cluster_id:
+            continue
+        ran = member.wal is not None and member.wal.last_index > db.consistent_index
+        if any(peer.id == wal.member_id for peer in db.peers) and (other.sound_db or ran):
+            continue  # this may be the db that the WAL began with, and clients may have repeated its last writes
+        aligned = _align_with(member, other, 1, connection_of)
+        if _is_aligned(aligned):
+            text = "the member's own WAL does not show where the db's data ends"
+            return dataclasses.replace(aligned, tail=Unknown(code="undetermined", unknown=text))
+    return member
 
 
 def _align_db(
@@ -51,8 +83,18 @@ def _align_db(
     ]
     if not longer:
         return member
-    other, wal = max(longer, key=lambda pair: pair[1].last)
-    first = _contiguous_start(wal, max(db.alignment.index - 4 * CONCLUSIVE_MATCHES, 1))
+    other, _ = max(longer, key=lambda pair: pair[1].last)
+    return _align_with(member, other, max(db.alignment.index - 4 * CONCLUSIVE_MATCHES, 1), connection_of)
+
+
+def _align_with(
+    member: MemberEvidence, other: MemberEvidence, first: int, connection_of: Callable[[MemberEvidence], Connection]
+) -> MemberEvidence:
+    """Return ``member`` with the applied index that the entries of ``other`` show, from entry ``first`` on."""
+    db, wal = member.readable_db, other.wal
+    assert db
+    assert wal
+    first = _contiguous_start(wal, first)
     wal_slice = WalSlice(member=other.name, first=first, last=wal.last_index, why="")
     try:
         entries = merge.fetch_entries(
