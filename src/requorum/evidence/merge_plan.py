@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from requorum.evidence.bases import Base, list_bases
 from requorum.evidence.model import BaseFit, DbEvidence, Fork, MemberEvidence, WalCopy, WalSlice
+from requorum.evidence.timelines import wiped_after_restore
 from requorum.evidence.wal_timeline import Timeline, list_timelines
 
 MAX_REPLAYS = 2
@@ -52,7 +53,8 @@ def plan_merges(
         if isinstance(timeline.head, WalCopy):
             continue
         holders = [member for member in members if member in timeline.disks or (member.wal is None and one_cluster)]
-        usable = [base for base in list_bases(holders) if base.name not in without and _is_usable(base.db, timeline)]
+        skipped = {*without, *wiped_after_restore(holders)}
+        usable = [base for base in list_bases(holders) if base.name not in skipped and _is_usable(base.db, timeline)]
         unaltered = [base for base in usable if not (base.db.alignment and base.db.alignment.kind == "altered")]
         best = _furthest_plan(timeline, unaltered) or _furthest_plan(timeline, usable)
         if best and not (best.base and {wal_slice.member for wal_slice in best.slices} == {best.base.name}):

@@ -75,6 +75,24 @@ def max_writes_from(wal: LogEvidence, first: int) -> int:
     return count(union(within(wal.possible_writes, first, end), within(wal.unreadable, first, end), [unclassified]))
 
 
+def wiped_after_restore(members: Sequence[MemberEvidence]) -> set[str]:
+    """Return the names of the members that were bootstrapped empty, and that a restored cluster ran without.
+
+    Their WALs match the start of the cluster's, but their dbs lack the restored data. The result is empty if any member
+    that began empty may have been part of the quorum.
+    """
+    wals = {member.name: member.wal for member in members if member.wal}
+    commit = max((wal.commit for wal in wals.values() if wal.restored_at and wal.commit > wal.restored_at), default=0)
+    empty = {name for name, wal in wals.items() if wal.restored_at == 0}
+    unused = {
+        member.name
+        for member in members
+        if member.wal and member.wal.blank and member.wal.last_index < commit
+        if member.readable_db is None or member.readable_db.revision < 2
+    }
+    return empty if empty <= unused else set()
+
+
 def count_bootstrap_entries(members: Sequence[MemberEvidence]) -> int:
     """Return the number of bootstrap entries in the members' WALs, or 0 if no WAL has any.
 
