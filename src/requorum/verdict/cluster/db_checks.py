@@ -10,10 +10,12 @@ from collections.abc import Callable, Collection, Hashable, Sequence
 from dataclasses import dataclass, field
 
 from requorum.evidence.model import MAX_COMPACTIONS, Comparison, DbEvidence, LogEvidence, MemberEvidence, Unknown
-from requorum.evidence.timelines import count_bootstrap_entries, member_restore_revision
+from requorum.evidence.timelines import count_bootstrap_entries, member_restore_revision, wiped_after_restore
 from requorum.grammar import join_names
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.model import Finding
+
+_WIPED = "the member was bootstrapped with no data, but the cluster was restored from a snapshot"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,7 +90,9 @@ def check_dbs(
 
     ``removed`` names the removed members whose dbs were verified against this timeline's WAL.
     """
-    rejected: dict[str, str] = {}
+    wiped = wiped_after_restore(members)
+    rejected = {member.name: _WIPED for member in members if member.name in wiped and member.readable_db}
+    members = [member for member in members if member.name not in wiped]
     unstartable: dict[str, str] = {}
     altered: dict[str, str] = {}
     for member in members:
@@ -135,7 +139,7 @@ def check_dbs(
         rejected=rejected,
         unstartable={name: reason for name, reason in unstartable.items() if name not in rejected},
         altered={name: reason for name, reason in altered.items() if name not in rejected},
-        redundant=frozenset(
+        redundant=frozenset(wiped & rejected.keys()).union(
             member.name
             for member in members
             if member.name in rejected

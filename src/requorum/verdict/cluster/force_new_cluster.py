@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from requorum.evidence.model import LogEvidence, MemberEvidence
+from requorum.evidence.timelines import wiped_after_restore
 from requorum.grammar import join_names
 from requorum.verdict.cluster.db_checks import describe_separate_restore
 from requorum.verdict.cluster.view import ClusterView
@@ -102,7 +103,8 @@ def voters_with_complete_wals(
     """
     initial_ids = set(initial_members)
     members = tuple(members)
-    wals = [member.log for member in members]
+    wiped = wiped_after_restore(members)
+    wals = [member.log for member in members if member.name not in wiped]
     return {
         wal.member_id
         for member in members

@@ -6,6 +6,7 @@ journals are not used: a later restore by hand reuses the token in the configura
 
 from requorum.evidence.model import DbEvidence, IndexRange, LogEvidence
 from requorum.evidence.ranges import count, minus, within
+from requorum.evidence.timelines import wiped_after_restore
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.model import Origin
 
@@ -15,7 +16,9 @@ def find_origin(cluster: ClusterView) -> Origin | None:
 
     One WAL is enough, because a member that joined later or lost its first WAL file has nothing older.
     """
-    wals = [member.wal for member in cluster.counted if member.wal and member.wal.restored_at is not None]
+    wiped = wiped_after_restore(cluster.counted)
+    members = [member for member in cluster.counted if member.name not in wiped]
+    wals = [member.wal for member in members if member.wal and member.wal.restored_at is not None]
     if not wals:
         return None
     created = [wal for wal in wals if not wal.restored_at]  # next to these, a restored member is not trusted

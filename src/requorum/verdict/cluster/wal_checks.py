@@ -15,7 +15,7 @@ from requorum.evidence.model import (
     MemberEvidence,
     VoterSet,
 )
-from requorum.evidence.timelines import known_commit
+from requorum.evidence.timelines import known_commit, wiped_after_restore
 from requorum.grammar import join_names
 from requorum.verdict.cluster.db_checks import describe_separate_restore
 from requorum.verdict.cluster.identity import Identities, member_id
@@ -207,7 +207,8 @@ def _check_incarnation(member: MemberEvidence, with_wals: Sequence[MemberEvidenc
     The WAL is distrusted if replaying it cannot produce the member's db, or if the member was restored from a snapshot
     while others started with an empty store.
     """
-    if reason := describe_separate_restore(member.log, [other.log for other in with_wals if other is not member]):
+    ignored = {member.name, *wiped_after_restore(with_wals)}
+    if reason := describe_separate_restore(member.log, [other.log for other in with_wals if other.name not in ignored]):
         return Reason("restored", reason)
     alignment = member.sound_db.alignment if member.sound_db else None
     if alignment and alignment.kind == "refuted":
