@@ -17,7 +17,7 @@ from requorum.verdict.loss.proof_gaps import has_pre_fork_majority
 from requorum.verdict.model import Finding, Loss, Source
 from requorum.verdict.recovery import backup_timelines, replays
 from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP
-from requorum.verdict.recovery.sources import last_resort_source, loss_order, rank_sources
+from requorum.verdict.recovery.sources import last_resort_sources, loss_order, rank_sources
 from requorum.verdict.rules import TimelineState
 
 MAX_EARLY_FORK_INDEX = 32
@@ -233,6 +233,9 @@ def uncounted_sources(survey: Survey, cases: Sequence[TimelineCase]) -> tuple[So
     counted = {member.name for case in cases if case.sources for member in case.cluster.counted}
     doubt: Doubt = Reason("not-counted", "the disk cannot be trusted to contain this cluster's data")
     sources = [
-        last_resort_source(member, doubt) for member in survey.members if member.sound_db and member.name not in counted
+        source
+        for member in survey.members
+        if member.sound_db and member.name not in counted
+        for source in last_resort_sources(member, doubt)
     ]
     return tuple(sorted(sources, key=lambda source: (-source.revision, source.id)))

@@ -115,12 +115,10 @@ def rank_sources(
     other_incarnations = other_incarnation_dbs(cluster, baseline)
     sources = [_account_for_incarnations(source, other_incarnations) for source in (*sources, *snapshots)]
     sources += [
-        last_resort_source(
-            member,
-            Reason("db-contradicted", f"the db failed a consistency check: {cluster.db_checks.rejected[member.name]}"),
-        )
+        source
         for member in cluster.counted
         if member.name in cluster.db_checks.rejected and member.readable_db
+        for source in _rejected_sources(member, survey, cluster, baseline)
     ]
     sources.sort(key=lambda source: _rank(source, source.member in cluster.db_checks.contradicted, baseline))
     unbounded = baseline.unbounded
@@ -152,9 +150,37 @@ def _add_loss(source: Source, extra_writes: int, doubt: Doubt) -> Source:
     return replace(source, loss=loss.doubted(doubt), bump=FALLBACK_BUMP)
 
 
-def last_resort_source(member: MemberEvidence, doubt: Doubt) -> Source:
-    """Return a member's untrusted db as a last-resort source with an unknown loss."""
-    return replace(_db_only_source(member, Loss.unknown(doubt), FALLBACK_BUMP), last_resort=True)
+def last_resort_sources(member: MemberEvidence, doubt: Doubt) -> list[Source]:
+    """Return a member's untrusted db as a last resort with an unknown loss, also with its own WAL if the two match."""
+    bare = replace(_db_only_source(member, Loss.unknown(doubt), FALLBACK_BUMP), last_resort=True)
+    if member.replay and member.replay.writes and _matches_wal(member):
+        return [_with_own_wal(bare, member), bare]
+    return [bare]
+
+
+def _matches_wal(member: MemberEvidence) -> bool:
+    """Return whether the member's WAL shows at which entry the data in its db ends."""
+    db, wal = member.sound_db, member.wal
+    if db is None or wal is None or db.alignment is None or db.reapplied:
+        return False
+    if db.alignment.kind == "start":
+        return any(peer.id == wal.member_id for peer in db.peers)
+    return db.alignment.kind in ("records", "moved", "beyond")
+
+
+def _rejected_sources(
+    member: MemberEvidence, survey: Survey, cluster: ClusterView, baseline: LossBaseline
+) -> list[Source]:
+    """Return the last resorts that start from a db that failed a consistency check."""
+    text = f"the db failed a consistency check: {cluster.db_checks.rejected[member.name]}"
+    sources = last_resort_sources(member, Reason("db-contradicted", text))
+    counted = {other.name for other in cluster.counted}
+    ran = member.wal is not None and member.wal.last_index > (member.wal.restored_at or 0)
+    for merged in survey.merged if ran and _matches_wal(member) else ():
+        if merged.base == member.name and merged.follows in counted and merged.tail.revision > sources[0].revision:
+            source = replays.merged_source(merged, survey, cluster, baseline)
+            sources.append(replace(source, loss=sources[0].loss, bump=FALLBACK_BUMP, last_resort=True))
+    return sources
 
 
 def _demote_if_altered(source: Source, cluster: ClusterView) -> Source:
@@ -242,7 +268,14 @@ def _member_sources(member: MemberEvidence, baseline: LossBaseline, cluster: Clu
         loss = replace(
             loss, why=(*loss.why, f"the member's WAL diverges from the most up-to-date WAL after entry {shared}")
         )
-    with_wal = replace(
+    bump = bump_for(loss, db.applied_index, baseline, cluster)
+    return [replace(_with_own_wal(db_only, member), loss=loss, bump=bump), db_only]
+
+
+def _with_own_wal(db_only: Source, member: MemberEvidence) -> Source:
+    replay = member.replay
+    assert replay
+    return replace(
         db_only,
         id=f"{member.name}: db + own log",
         kind="own log",
@@ -252,10 +285,7 @@ def _member_sources(member: MemberEvidence, baseline: LossBaseline, cluster: Clu
         to_term=replay.to_term,
         revision=replay.revision,
         revision_exact=not replay.doubts,
-        loss=loss,
-        bump=bump_for(loss, db.applied_index, baseline, cluster),
     )
-    return [with_wal, db_only]
 
 
 def _db_only_source(member: MemberEvidence, loss: Loss, bump: int) -> Source:
