@@ -93,7 +93,7 @@ def unproven_sources(
         elif copy is None:
             yield source
         elif extends_wal(copy, cluster):
-            source = merged_source(merged, survey, cluster, _continue_into(copy, merged, baseline))
+            source = merged_source(merged, survey, cluster, _continue_into(copy, merged, cluster, baseline))
             yield replace(source, bump=FALLBACK_BUMP)
         elif bare or baseline.wal is None:
             yield _separate_source(source, bare, copy, _find_rival(merged, bare, survey, baseline, others))
@@ -136,7 +136,7 @@ def _as_last_resort(source: Source, loss: Loss) -> Source:
     return replace(source, loss=loss, bump=FALLBACK_BUMP, last_resort=True)
 
 
-def _continue_into(copy: WalCopy, merged: MergedWal, baseline: LossBaseline) -> LossBaseline:
+def _continue_into(copy: WalCopy, merged: MergedWal, cluster: ClusterView, baseline: LossBaseline) -> LossBaseline:
     """Return the baseline for a source that continues past the members' WALs into ``copy``."""
     first = max(merged.tail.to_index, baseline.last_index) + 1
     leftovers = tuple(
@@ -145,6 +145,9 @@ def _continue_into(copy: WalCopy, merged: MergedWal, baseline: LossBaseline) -> 
         else leftover
         for leftover in baseline.leftover_dirs
     )
+    if copy.wal.commit <= baseline.last_index and copy.wal.member_id not in cluster.fully_read_voters(cluster.voters):
+        # One member can be ahead by uncommitted entries, and the quorum proof does not rely on this one.
+        return replace(baseline, leftover_dirs=leftovers)
     text = f"{copy.name} is ahead of every member's WAL, so the members' disks have lost data"
     return replace(baseline, leftover_dirs=leftovers, unproven=baseline.unproven or Reason("wal-copy-ahead", text))
 
