@@ -1,0 +1,101 @@
+"""A restored three-member cluster whose dbs were then replaced, wiped or set aside."""
+
+import shutil
+import subprocess
+
+import pytest
+
+from requorum.etcdfiles.wal import waldir
+from tests.contract.wal_rewrite import rewrite_wal
+
+from .recording import TOKEN, record
+
+DB = "member/snap/db"
+
+
+def restore(etcd, moment, member, target, token=TOKEN):
+    peers = ",".join(f"{peer.name}={peer.peer_url}" for peer in etcd.members)
+    argv = [etcd.etcd_dir / "etcdutl", "snapshot", "restore", etcd.moments[moment].backup, "--data-dir", target]
+    argv += ["--name", member.name, "--initial-advertise-peer-urls", member.peer_url]
+    argv += ["--initial-cluster", peers, "--initial-cluster-token", token]
+    subprocess.run(argv, check=True, capture_output=True, timeout=120)
+    return target
+
+
+def truncate(data, last, commit):
+    log = waldir.read_log(str(data / "member/wal"))
+    entries = [entry for index, entry in sorted(log.entries.items()) if index <= last]
+    rewrite_wal(data / "member/wal", log, entries, commit)
+
+
+@pytest.fixture(scope="module")
+def etcd(tmp_path_factory, etcd_dir):
+    with record(tmp_path_factory, etcd_dir, members=3) as etcd:
+        etcd.save("blank")
+        etcd.puts("origin", 20)
+        etcd.save("origin")
+        etcd.stop()
+        for member in etcd.members:
+            shutil.rmtree(member.data_dir)
+            restore(etcd, "origin", member, member.data_dir)
+        etcd.start()
+        for name in ("middle", "end"):
+            etcd.puts(name, 20)
+            etcd.save(name)
+    return etcd
+
+
+def lagging_disk(scene, etcd, name):
+    data = scene.disk(etcd.moments["end"], name)
+    shutil.copy(etcd.moments["middle"].root / "m1" / DB, data / DB)
+    return data
+
+
+@pytest.mark.parametrize("own_wal", [True, False])
+def test_restored_db_next_to_the_old_wal(scene, etcd, own_wal):
+    first, *_ = [scene.disk(etcd.moments["end"], member.name, db=False) for member in etcd.members]
+    shutil.copy(restore(etcd, "middle", etcd.members[0], scene.root / "new", "other") / DB, first / DB)
+    if not own_wal:
+        shutil.rmtree(first / "member/wal")
+    scene.rebuilds(etcd.moments["end"])
+
+
+def test_member_restored_again_with_the_same_token(scene, etcd):
+    scene.dirs.append(restore(etcd, "middle", etcd.members[0], scene.root / "m1/data"))
+    for name in ("m2", "m3"):
+        scene.disk(etcd.moments["end"], name, db=False)
+    scene.rebuilds(etcd.moments["end"])
+
+
+def test_set_aside_db_without_a_wal(scene, etcd):
+    scene.disk(etcd.moments["middle"])
+    shutil.rmtree(scene.copy(etcd.moments["end"], "m1/data.aside") / "member/wal")
+    assert not any("no usable db" in finding.text for finding in scene.assess().verdict.findings)
+    scene.rebuilds(etcd.moments["end"])
+
+
+def test_wiped_member_does_not_discredit_the_majority(scene, etcd):
+    truncate(scene.disk(etcd.moments["blank"], db=False), 3, 3)
+    for name in ("m2", "m3"):
+        lagging_disk(scene, etcd, name)
+    verdict = scene.assess().verdict
+    assert verdict.since.kind == "restored"
+    assert not verdict.start or "m1" not in verdict.start.members
+    assert scene.rebuilds(etcd.moments["end"]).loss.proven_none
+
+
+def test_rejected_db_is_offered_with_its_wal(scene, etcd):
+    empty = scene.disk(etcd.moments["blank"], "m2", db=False) / "member/wal"
+    joined = waldir.read_log(str(lagging_disk(scene, etcd, "m1") / "member/wal"))
+    rewrite_wal(empty, waldir.read_log(str(empty)), [*joined.entries.values()], joined.hard_state.commit)
+    assert scene.rebuilds(etcd.moments["end"], source="m1: db + own log").last_resort
+
+
+@pytest.mark.parametrize("committed", [True, False])
+def test_only_committed_set_aside_entries_void_the_proof(scene, etcd, committed):
+    end = etcd.moments["end"]
+    scene.disk(etcd.moments["middle"])
+    truncate(scene.copy(end, "m1/data.aside", db=False), end.index, end.index if committed else end.index - 1)
+    for name in ("m2", "m3"):
+        truncate(lagging_disk(scene, etcd, name), end.index - 1, end.index - 1)
+    assert bool(scene.predicts(end).source.loss.unproven) == committed
