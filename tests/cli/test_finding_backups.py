@@ -55,11 +55,10 @@ def test_copy_of_a_data_dir_is_one_backup_with_its_wal(requorum, one, tmp_path):
 
 
 @pytest.mark.parametrize("form", ["{}", "{}/*.db", "m1:{}", "m1:{}/gone.db"])
-def test_no_match_is_an_error_only_on_the_command_line(requorum, one, tmp_path, form):
+def test_no_match_is_an_error_only_for_a_local_glob(requorum, one, tmp_path, form):
     (tmp_path / "empty").mkdir()
     pattern = form.format(tmp_path / "empty")
-    only_warns = pattern.startswith("m1:") and "*" not in pattern  # the host may have lost the disk
-    requorum("survey", "-i", one.inventory, "--snapshot", pattern, code=0 if only_warns else 2)
+    requorum("survey", "-i", one.inventory, "--snapshot", pattern, code=2 if "*" in form else 0)
     one.inventory.write_text(f"{one.inventory.read_text()}\nsnapshots: ['{pattern}']\n")
     assert "snapshot-unreadable" in finding_codes(survey(requorum, one), "warning")
 

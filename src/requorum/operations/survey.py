@@ -62,12 +62,12 @@ def resolve_source(survey: Survey, source: str) -> str:
 
 
 def _require_matches(survey: Survey, patterns: Sequence[str]) -> None:
-    """Raise UsageError if one of the files, directories or globs in ``patterns`` holds no backup.
+    """Raise UsageError if a local glob in ``patterns`` matches no backup.
 
-    A plain path on a host causes only a warning, because that host may have lost the disk.
+    An empty directory or a path on a host causes only a warning, because its disk may have been lost.
     """
     for snapshot in survey.snapshots:
-        if snapshot.host and not backups.is_glob(snapshot.path):
+        if snapshot.host or not backups.is_glob(snapshot.path):
             continue
         location = str(Location(snapshot.host, snapshot.path))
         if location in patterns and isinstance(snapshot.db, Unknown) and snapshot.db.code == "absent":
