@@ -1,6 +1,7 @@
 """Recoveries that need an inventory, because they use an earlier run's files or start from an empty data dir."""
 
 import shutil
+import subprocess
 from contextlib import closing
 
 import pytest
@@ -45,9 +46,18 @@ def test_wal_is_replayed_onto_the_snapshot_that_a_recovery_saved(etcd, bumped):
     etcd.puts("late", 40)
     etcd.stop()
     (data / "member/snap/db").unlink()
+    argv = [etcd.etcd_dir / "etcd", "--config-file", etcd.members[0].config]
+    assert subprocess.run(argv, capture_output=True, timeout=60, check=False).returncode
+    assert (data / "member/snap/db").exists(), "a supervisor restarts etcd, which leaves an empty db"
     report = recover(etcd)
     assert report["source"].endswith("proven.db + WAL")
     assert report["predicted_lost_max"] == 0
+    etcd.puts("last", 10)
+    etcd.save("last")
+    etcd.stop()
+    shutil.rmtree(data / "member")
+    backup = etcd.moments["last"].backup
+    assert recover(etcd, "--snapshot", backup)["source"] == f"snapshot {backup}", "the set-aside WALs raise no question"
 
 
 def test_set_aside_wal_alone_is_replayed_onto_a_backup(etcd):

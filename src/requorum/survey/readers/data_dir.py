@@ -99,6 +99,12 @@ def _read_member(
 ) -> tuple[DbEvidence | Unknown, LogEvidence | Unknown, ReplayResult | Unknown]:
     facts, db_failure = _read_facts(layout.db)
     wal, wal_evidence = wal_reader.read(layout, facts, in_full=in_full, key=key, live=live)
+    if facts is not None and wal is not None and not live and _is_replacement(facts, wal):
+        text = (
+            "the db is empty, but the WAL continues earlier data; etcd creates an empty db if the original is missing"
+        )
+        facts, db_failure = None, Unknown(code="empty", unknown=text)
+        wal, wal_evidence = wal_reader.read(layout, None, in_full=in_full, key=key)
     remember_hashes(wal, wal_evidence)
     if facts is None:
         return (
@@ -349,6 +355,12 @@ def _read_facts(path: str) -> tuple[DbFacts | None, Unknown]:
 def _is_blank(facts: DbFacts) -> bool:
     """Return whether the db was never written to, as when etcd creates it in a wiped data dir and fails to start."""
     return not (facts.consistent_index or facts.members or facts.last_revision or facts.damage)
+
+
+def _is_replacement(facts: DbFacts, wal: Log) -> bool:
+    """Return whether a db has no data, although the WAL is not known to start from an empty store."""
+    unused = not (facts.consistent_index or facts.last_revision or facts.damage)
+    return unused and wal.last[1] > 0 and waldir.restored_at(wal) != 0
 
 
 def db_evidence(

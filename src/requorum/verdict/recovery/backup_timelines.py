@@ -58,7 +58,10 @@ def find_conflict(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterVi
         other, on_disks = _snapshots_of(timeline, survey)[0], _is_on_disks(timeline, survey, cluster)
         if timeline is own or not (on_disks or _peer_urls(other) & _peer_urls(tip)):
             continue
-        is_later = backup_order.is_newer(other, tip) or (on_disks and not backup_order.is_newer(tip, other))
+        unique = [item for item in _snapshots_of(timeline, survey) if db_of(item).revision > timeline.shared_revision]
+        is_later = any(backup_order.is_newer(item, tip) for item in (other, *unique)) or (
+            on_disks and not backup_order.is_newer(tip, other)
+        )
         if is_later and backup_order.was_restored_since(db_of(other), db_of(tip)):
             return Reason(
                 "snapshot-superseded",

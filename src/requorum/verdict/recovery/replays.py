@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from requorum.evidence import backup_order
+from requorum.evidence import backup_dates, backup_order
 from requorum.evidence.bases import SINCE_RESTORE, find_base, list_bases
 from requorum.evidence.model import BaseFit, MergedWal, Survey, WalCopy
 from requorum.evidence.ranges import count, within
@@ -117,13 +117,20 @@ def find_open_replay(survey: Survey, sources: Sequence[Source], code: DoubtCode)
 
 
 def _is_later(source: Source, merged: MergedWal, survey: Survey) -> bool:
-    """Return whether a source may continue a replay, or is clearly newer than the backup that the replay follows."""
+    """Return whether a source may continue a replay, or is clearly newer than the data that the replay follows."""
     fit = survey.fit_of(source.base, merged.follows)
     reaches = fit and fit.kind != "mismatch" and max(fit.index, source.to_index) >= merged.tail.to_index
     if reaches and source.revision >= merged.tail.revision:
         return True
     sound = [snapshot for snapshot in survey.snapshots if snapshot.sound_db]
     places = {(copy.host, copy.path) for copy in survey.wal_copies if copy.name == merged.follows}
+    date = backup_dates.taken_at(source.db, source.modified)
+    for run in (run for member in survey.members if member.leftovers for run in member.leftovers.runs):
+        # A finished rebuild has either replayed the WAL that it set aside, or discarded it with the operator's consent.
+        replaced = run.state == "finished" and any(path.startswith(f"{run.path}/old") for _, path in places)
+        started = backup_dates.parse_time(run.run) if replaced and run.rebuilt_cluster_id else None
+        if started and date and date >= started and source.revision >= run.least_revision:
+            return True
     return any(
         backup_order.is_newer(own, other)
         for own in sound
