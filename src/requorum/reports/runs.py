@@ -120,6 +120,8 @@ class Rollback:
     go_on: str = ""
     restart_clients: bool = False
     """Whether etcd clients may need a restart because the rollback invalidated their authentication tokens."""
+    restart_watchers: bool = False
+    """Whether etcd clients may have seen revisions that the rollback reverted, through a bump or through writes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
