@@ -5,7 +5,7 @@ import gc
 import io
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, TextIO
 
 import click
@@ -76,14 +76,17 @@ def main() -> None:
     except click.ClickException as err:
         from requorum.cli.terminal import console as terminal_console
 
+        hint = _quoting_hint(err, sys.argv)
         buffer = io.StringIO()
         err.show(buffer)
         if "--log-json" in sys.argv:  # click may fail before it applies any option
             log.use_json()
         if log.is_json():
-            _print_error("usage" if isinstance(err, click.UsageError) else "failed", err.format_message(), "", "")
+            _print_error("usage" if isinstance(err, click.UsageError) else "failed", err.format_message(), "", hint)
         else:
-            terminal_console.print_lines(*buffer.getvalue().splitlines(), err=True)
+            terminal_console.print_lines(
+                *buffer.getvalue().splitlines(), *([f"hint: {hint}"] if hint else []), err=True
+            )
         sys.exit(errors.UsageError.exit_code if isinstance(err, click.UsageError) else err.exit_code)
     except click.Abort:
         _print_error("interrupted", "interrupted", "", "")
@@ -100,6 +103,15 @@ def main() -> None:
             sys.exit(RequorumError.exit_code)
         sys.exit(_report_bug(err))
     sys.exit(code if isinstance(code, int) else 0)
+
+
+def _quoting_hint(err: click.ClickException, argv: Sequence[str]) -> str:
+    """Return a hint if the shell seems to have expanded a ``--snapshot`` pattern into extra arguments."""
+    triples = zip(argv, argv[1:], argv[2:], strict=False)
+    expanded = any(option == "--snapshot" and all(map(os.path.lexists, paths)) for option, *paths in triples)
+    if expanded and type(err) is click.UsageError:  # its subclasses report other mistakes
+        return "quote a pattern so that the shell does not expand it: `--snapshot 'DIR/*'`"
+    return ""
 
 
 def _print_error(code: ErrorCode, message: str, changed: str, hint: str) -> None:

@@ -205,7 +205,8 @@ def absolute_snapshots(named: Sequence[str], hosts: Sequence[str]) -> tuple[str,
             if colon and path.startswith("/") and "/" not in host:
                 raise UsageError(f"{snapshot}: unknown host {host}", hint=f"known hosts: {', '.join(hosts)}")
             if not backups.is_glob(snapshot.path):
-                raise UsageError(f"{snapshot}: no such file")
+                hint = f"for a file on a host, use HOST:/PATH (known hosts: {', '.join(hosts)})" if hosts else ""
+                raise UsageError(f"{snapshot}: no such file on this machine", hint=hint)
         paths.append(str(snapshot) if snapshot.host else str(Path(snapshot.path).absolute()))
     return tuple(paths)
 

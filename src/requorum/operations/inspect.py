@@ -1,12 +1,14 @@
 """Inspect etcd's data files offline."""
 
 import itertools
+import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
+from requorum import shellwords
 from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import EtcdFileError
@@ -34,7 +36,11 @@ def inspect(path: Path, *, verify: bool, identities: Sequence[Path] = ()) -> dic
         with scope.keeping_backups(identities):
             facts = _inspect_packed(str(path), verify) or _inspect_plain(path, verify)
     except EtcdFileError as err:
-        raise RequorumError(str(err)) from err
+        hint = ""
+        if err.cause == "absent" and re.match(r"[^/]+:/", str(path)):
+            command = shellwords.requorum("survey", "--snapshot", str(path))
+            hint = f"inspect reads only files on this machine; for a backup on a host, run `{command}`"
+        raise RequorumError(str(err), hint=hint) from err
     damage = facts.pop("damage")
     return {"schema": "requorum/Inspection/v1", "path": str(path), **facts, "damage": damage}
 

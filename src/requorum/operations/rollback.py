@@ -310,6 +310,7 @@ def _report(context: Context, first_revision: int, undone: int, skipped: dict[st
         stopped=tuple(member.name for member, up in zip(members, running, strict=True) if up is False),
         fenced_by_hand=tuple(member.name for member in members if _has_manual_fence(context, member)),
         restart_clients=served and context.plan.auth_enabled,
+        restart_watchers=served and bool(context.plan.bump or count.writes),
         held=tuple(member.name for member in still_fenced),
         go_on=_recover_command(journal, skipped) if 2 * len(still_fenced) > len(context.plan.members) else "",
     )

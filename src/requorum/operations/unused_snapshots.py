@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from fnmatch import fnmatchcase
 
 from requorum import shellwords
-from requorum.evidence.model import Survey
+from requorum.evidence.model import Survey, Unknown
 from requorum.hosts.location import Location, parse_location
 from requorum.procedures import gates
 from requorum.verdict import model
@@ -51,6 +51,8 @@ def _matches(name: str, pattern: str) -> bool:
 def _advice(location: Location, survey: Survey, verdict: Verdict) -> str:
     snapshots = [snapshot for snapshot in survey.snapshots if _covers(location, snapshot.host, snapshot.path)]
     if len(snapshots) == 1:
+        if isinstance(db := snapshots[0].db, Unknown) and db.code == "absent":
+            return ", because no snapshot was found there; check the path"
         foreign = {finding.subject for finding in verdict.findings if finding.code == "snapshot-other-cluster"}
         if snapshots[0].sound_db is None or snapshots[0].path in foreign:
             problem = "from another cluster" if snapshots[0].path in foreign else "damaged or unreadable"

@@ -33,6 +33,8 @@ def usable_snapshot(survey: Survey, verdict: Verdict, location: str) -> Snapshot
         raise NoSource(f"no snapshot was found at {location}", changed=UNCHANGED, hint=hint)
     snapshot, db = supplied[0], supplied[0].db
     if isinstance(db, Unknown):
+        if db.code in ("no-identity", "wrong-identity"):
+            hint = "rerun this command with the backup's private key, or name another snapshot"
         down = any(host.unreachable for host in survey.hosts if host.name == snapshot.host)
         raise (Unreachable if down else NoSource)(f"cannot read {location}: {db.unknown}", changed=UNCHANGED, hint=hint)
     if not db.sound:
@@ -170,15 +172,15 @@ def statement(plan: Plan) -> str:
     assert source is not None
     taken = taken_at(source.db, source.modified)
     date = f", dated {taken:%Y-%m-%d %H:%M} UTC" if taken else ""
-    writes = discarded.describe(restore.discarded) + rolled_back.format_caveat(plan.rolled_back_writes)
+    writes, caveat = discarded.describe(restore.discarded), rolled_back.format_caveat(plan.rolled_back_writes)
     lines = [f"{plan.cluster} will go back to {restore.snapshot} (revision {source.revision}{date})."]
     if restore.counted_to:
         lines.append(
             f"The cluster is SERVING. The restore discards {writes} up to revision {restore.counted_to}, and every "
-            "later write until etcd is stopped."
+            f"later write until etcd is stopped{caveat}."
         )
     else:
-        lines.append(f"The restore discards {writes}.")
+        lines.append(f"The restore discards {writes}{caveat}.")
     if restore.discarded.why and not restore.discarded.exact:
         lines.append(f"The number is not exact: {restore.discarded.why[0]}.")
     lines.append(

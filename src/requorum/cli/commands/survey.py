@@ -66,7 +66,8 @@ def survey(
         report = operation.assess(operation.load(saved), seen_revision)
     elif dirs:
         if where.hosts or (where.inventory_path and where.typed):
-            raise UsageError("pass either data dirs or an inventory, not both")
+            hint = "if the shell expanded a pattern, quote it: `--snapshot 'DIR/*'`" if snapshots else ""
+            raise UsageError("pass either data dirs or an inventory, not both", hint=hint)
         report = operation.assess(operation.survey_dirs(dirs, snapshots, wal_dirs, in_full=verify), seen_revision)
         distribution = copies.identify(dirs)
         if report.verdict.kind == "rebuild" or (distribution and report.verdict.start):

@@ -112,7 +112,7 @@ def _print_recovery(report: Recovery, *, wide: bool) -> None:
     for warning in grouped_warnings(reason for reason in reasons_of(report) if reason not in shown):
         screen.print(f"warning: {warning}")
     if report.since:
-        screen.print(f"note: the stated loss covers only writes{format_since(report.since)}")
+        screen.print(f"note: the check for lost writes covers only writes{format_since(report.since)}")
     replaced = report.verdict == "replace member"
     if report.snapshot is not None:
         description = "from before the replacement" if replaced else "of the recovered cluster"
@@ -134,7 +134,13 @@ def _print_recovery(report: Recovery, *, wide: bool) -> None:
     lines = [f"run {report.run} is done; the {retained} is still on disk:"]
     if not replaced:
         lines.append(f"  run `requorum rollback {report.run}` to restore the old data")
-    lines.append(f"  run `requorum cleanup {report.run}` to delete the {retained} permanently")
+    if restored and restored.discarded.at_most:
+        lines.append(
+            f"  run `requorum cleanup {report.run} --delete-newer-data` to delete the old data permanently, "
+            "including the discarded writes"
+        )
+    else:
+        lines.append(f"  run `requorum cleanup {report.run}` to delete the {retained} permanently")
     lines += [
         f"  run `requorum member replace {operand(fenced.member)}` to return {fenced.member} to the cluster"
         for fenced in report.left_fenced

@@ -27,6 +27,11 @@ def print_rollback(report: Rollback, host_args: Sequence[str]) -> None:
         console.print_lines(f"etcd is running on {', '.join(report.running)}; its health was not checked")
     if report.stopped:
         console.print_lines(f"etcd is not running on {', '.join(report.stopped)}")
+    if report.restart_watchers:
+        console.print_lines(
+            "once etcd is serving, restart every client that watches or caches keys, such as kube-apiserver, because "
+            "it may have seen revisions that the rollback reverted"
+        )
     if report.restart_clients:
         console.print_lines(
             "once etcd is serving, restart all clients that log in with a password, because their auth tokens "

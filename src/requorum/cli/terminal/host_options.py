@@ -44,10 +44,11 @@ def _missing_args(words: Sequence[str]) -> list[str]:
         return []
     needs_hosts = words[0] in _NEED_HOSTS and not {"-i", "--hosts"} & {*words}
     needs_credentials = not {*auth_options.NAMES} & {*words}
+    reads_backups = words[0] not in ("cleanup", "rollback") or "--undo" in words
+    needs = {"--identity": reads_backups, **dict.fromkeys(auth_options.NAMES, needs_credentials)}
     missing, rest = [], iter(_current_args)
     for option in rest:
         given = [option] if option in ("-K", auth_options.PROMPT_FLAG) else [option, next(rest)]
-        needed = needs_credentials if option in auth_options.NAMES else needs_hosts
-        if (needed or option == "--identity") and option not in words and given != ["--cluster", "all"]:
+        if needs.get(option, needs_hosts) and option not in words and given != ["--cluster", "all"]:
             missing += given
     return missing

@@ -12,7 +12,8 @@ from requorum.survey.unpacking.workspace import Workspace, head_of
 
 MAX_IDENTITY_BYTES = 1 << 20
 _COMMAND = "age -d -i KEY -o backup FILE"
-_ADVICE = "add `--identity FILE` with the backup's private key"
+_ADD_KEY = "add `--identity FILE` with the backup's private key"
+_CHANGE_KEY = "change `--identity` to the file that has the backup's private key"
 _LOCK = threading.Lock()
 
 
@@ -27,7 +28,7 @@ def decrypt(file: IO[bytes], identities: Sequence[Path], workspace: Workspace) -
         pyrage.decrypt_io(file, writer, keys)
     except pyrage.DecryptError as err:
         problem = f"the age file cannot be decrypted with {', '.join(map(str, identities))} ({err})"
-        writer.error = writer.error or CannotUnpack("wrong-identity", problem, _ADVICE)
+        writer.error = writer.error or CannotUnpack("wrong-identity", problem, _CHANGE_KEY)
     except OSError:
         detail = "the identity matches, but the file is truncated or altered"
         writer.error = writer.error or failures.damaged("age", _COMMAND, detail)
@@ -45,7 +46,7 @@ def keys_for(head: bytes, identities: Sequence[Path]) -> list[Any]:
     if b"\n-> scrypt " in header:
         raise failures.unsupported("a file that age encrypted with a passphrase", "age -d -o backup FILE")
     if not identities:
-        raise CannotUnpack("no-identity", "the file is encrypted with age", _ADVICE)
+        raise CannotUnpack("no-identity", "the file is encrypted with age", _ADD_KEY)
     return [key for path in identities for key in _load(path)]
 
 
@@ -76,7 +77,7 @@ def _load(path: Path) -> list[Any]:
         with _LOCK:
             raw = _read(path) if path.is_file() else _read_pipe(path)
     except OSError as err:
-        raise CannotUnpack("wrong-identity", f"cannot read the identity {path}: {err.strerror}", _ADVICE) from None
+        raise CannotUnpack("wrong-identity", f"cannot read the identity {path}: {err.strerror}", _CHANGE_KEY) from None
     lines = [line.strip() for line in raw.decode("utf-8-sig", "replace").splitlines()]
     try:
         if b"PRIVATE KEY-----" in raw:
@@ -88,7 +89,7 @@ def _load(path: Path) -> list[Any]:
     raise CannotUnpack(
         "wrong-identity",
         f"the identity {path} is not an unencrypted X25519 or ssh private key",
-        f"{_ADVICE}; for other kinds of key, run `{_COMMAND}` {failures.SUPPLY_RESULT}",
+        f"{_CHANGE_KEY}; for other kinds of key, run `{_COMMAND}` {failures.SUPPLY_RESULT}",
     )
 
 

@@ -98,7 +98,8 @@ def findings(survey: Survey) -> list[Finding]:
             subject="cluster",
             text=f"the rollback of run {run} set aside {format_writes(count)}. "
             + ("That data is not in the data dirs" if run in offered else "No recovery source includes that data")
-            + f"; to restore it, run `requorum rollback {quote(run)} --undo`",
+            + f"; to restore it, run `requorum rollback {quote(run)} --undo`, which sets aside every write made "
+            "since that rollback",
         )
         for run, count in writes_by_run(survey).items()
     ]
