@@ -152,6 +152,8 @@ def start_as_is(
         if divergent.writes:
             return None, Reason("writes-elsewhere", divergent.text)
     first = _first_to_start(startable, cluster)
+    if len(cluster.voter_sets) > 1 and (unsafe := _check_election(first, cluster)):
+        return None, unsafe
     ranked = (
         _rank_voters(startable, cluster)
         if len(cluster.voter_sets) == 1 and not _pending_voter_sets(startable, cluster)
@@ -237,7 +239,7 @@ def _rank_voters(startable: list[MemberEvidence], cluster: ClusterView) -> list[
 def _first_to_start(startable: list[MemberEvidence], cluster: ClusterView) -> list[MemberEvidence]:
     """Return the members to start first.
 
-    They form a minimal majority of every voter set, and one of them has the most up-to-date WAL. If no such group
+    They form a minimal majority of each of their voter sets, and one has the most up-to-date WAL. If no such group
     exists, return all startable voters. A member whose peer URL has changed starts later, once a leader can record the
     new URL.
     """
@@ -254,13 +256,39 @@ def _first_to_start(startable: list[MemberEvidence], cluster: ClusterView) -> li
     ]
     for size in range(1, len(candidates) + 1):
         for others in itertools.combinations(candidates[1:], size - 1):
-            chosen = {member_id(member) for member in (candidates[0], *others)}
+            group = [candidates[0], *others]
+            chosen = {member_id(member) for member in group}
             if all(
                 len(chosen & set(voter_set.voters)) == majority(len(voter_set.voters))
-                for voter_set in cluster.voter_sets
+                for voter_set in _sets_in_effect(group, cluster)
             ):
-                return [candidates[0], *others]
+                return group
     return voters
+
+
+def _sets_in_effect(group: Sequence[MemberEvidence], cluster: ClusterView) -> list[VoterSet]:
+    """Return the voter sets that ``group`` may elect a leader with. A candidate first applies its committed changes."""
+    commit = min(member.wal.commit if member.wal else 0 for member in group)
+    earlier = [old for old, new in itertools.pairwise(cluster.voter_sets) if new.index > commit]
+    return [*earlier, cluster.voter_sets[-1]]
+
+
+def _check_election(first: Sequence[MemberEvidence], cluster: ClusterView) -> NoStart | None:
+    """Return a reason not to start if some of ``first`` could elect a leader that lacks another's writes, or None."""
+    head = max(first, key=_last_entry)
+    assert head.wal
+    last_write = max((entries.last for entries in head.wal.possible_writes), default=head.wal.classified_above)
+    term = next((run.term for run in head.wal.runs if run.first <= last_write <= run.last), head.wal.last_term)
+    behind = [member for member in first if _last_entry(member) < (term, last_write)]
+    for voter_set in _sets_in_effect(first, cluster):
+        names = [member.name for member in behind if member_id(member) in voter_set.voters]
+        if len(names) >= majority(len(voter_set.voters)):
+            return Reason(
+                "election-unsafe",
+                f"the membership was changing, so {join_names(names)} could elect a leader without the vote of "
+                f"{head.name}, and overwrite its newest entries",
+            )
+    return None
 
 
 def _min_revision(first: list[MemberEvidence], cluster: ClusterView) -> int:
