@@ -30,6 +30,7 @@ class DbChecks:
     - ``restored_and_joined``: the member was restored separately, and then received entries from the others.
     - ``forced``: the member ran with ``--force-new-cluster``, and its WAL does not show all writes since then.
     - ``served_reapplied``: the db applied entries twice, and a later request may have had a different result on it.
+    - ``served_skipped``: the db is an old copy that skips a write, and the member ran on after the copy was made.
     """
 
     rejected: dict[str, str]
@@ -40,6 +41,7 @@ class DbChecks:
     restored_and_joined: tuple[str, ...] = ()
     forced: tuple[str, ...] = ()
     served_reapplied: tuple[str, ...] = ()
+    served_skipped: tuple[str, ...] = ()
 
     @property
     def unbounded(self) -> Doubt | None:
@@ -61,6 +63,12 @@ class DbChecks:
                 "forced-member",
                 f"{join_names(self.forced)} removed all other members (possibly with `--force-new-cluster`), "
                 "and may have acknowledged later writes that the WAL does not show",
+            )
+        if self.served_skipped:
+            return Reason(
+                "data-diverged",
+                f"{join_names(self.served_skipped)} may have skipped a write after a restart (etcd#13766), and then "
+                "acknowledged conditional writes that fail in a replay",
             )
         if self.served_reapplied:
             return Reason(
@@ -165,6 +173,7 @@ def check_dbs(
             member.name for member in members if _joined_after_restore(member, members, rejected.get(member.name, ""))
         ),
         forced=tuple(member.name for member in members if _was_forced(member, members)),
+        served_skipped=tuple(member.name for member in members if _ran_after_skipping(member)),
         served_reapplied=tuple(
             member.name
             for member in members
@@ -518,3 +527,14 @@ def _metadata_may_have_changed(members: Sequence[MemberEvidence]) -> bool:
     indexes = [member.readable_db.consistent_index for member in members if member.readable_db]
     changes = [index for member in members if member.wal for index in member.wal.shared_changes]
     return any(min(indexes) < index <= max(indexes) for index in changes)
+
+
+def _ran_after_skipping(member: MemberEvidence) -> bool:
+    """Return whether a db records a write as applied that it lacks, and is older than the member's last run."""
+    db, wal = member.sound_db, member.wal
+    if db is None or wal is None or not db.applied_index < db.consistent_index <= wal.last_index:
+        return False
+    return "snap-ahead-of-db" in wal.refusal_codes or any(
+        directory.member_id == wal.member_id and (directory.last_term, directory.last_index) > wal.last
+        for directory in (member.leftovers.folders if member.leftovers else ())
+    )
