@@ -93,12 +93,15 @@ def with_provenance(
     cluster. Records that no WAL covers are checked against ``snapshots``.
     """
     differing = {result.member for comparison in comparisons if not comparison.agreed for result in comparison.stands}
+    # A comparison with a snapshot covers only the live keys, so it does not confirm the older records.
+    names = {member.name for member in members}
+    between_members = [item for item in comparisons if all(result.member in names for result in item.stands)]
     checked = []
     for member in members:
         db = member.sound_db
         if db and not db.reapplied and connection_of(member).has_python:
             unsettled = member.name in differing or _was_removed(member, members)
-            settled = 0 if unsettled else _settled_revision(member, db, comparisons)
+            settled = 0 if unsettled else _settled_revision(member, db, between_members)
             if settled < db.revision and not _wal_wrote_newer_records(member, db, settled, connection_of):
                 same_timeline = [other for other in members if _may_share_timeline(member, other, comparisons, forks)]
                 member = _check_against_wals(member, db, same_timeline, connection_of, forks)
@@ -108,7 +111,7 @@ def with_provenance(
                     why = why or altered_dbs.check_against_backups(
                         member,
                         db,
-                        _settled_revision(member, db, comparisons),
+                        _settled_revision(member, db, between_members),
                         connection_of(member),
                         snapshots,
                         host_of,

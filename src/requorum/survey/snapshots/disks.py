@@ -107,6 +107,8 @@ class Disks:
         outvoted, tie = majority.find_outvoted(between_members)
         if tie or (head.blank and not self.dbs):
             return False
+        if len(self.members) > len(self.dbs) == 1 and self.dbs[0].status and not self.dbs[0].of_its_log:
+            return False  # only a backup can confirm the older records of the last usable db
         reached = [wal.tail.to_index for wal in merged if wal.follows in names]
         for member in self.members:
             db = member.sound_db
