@@ -32,6 +32,7 @@ def truncate(data, last, commit):
 def etcd(tmp_path_factory, etcd_dir):
     with record(tmp_path_factory, etcd_dir, members=3) as etcd:
         etcd.save("blank")
+        etcd.put("/origin/0", "overwritten value")
         etcd.puts("origin", 20)
         etcd.save("origin")
         etcd.stop()
@@ -60,8 +61,30 @@ def test_restored_db_next_to_the_old_wal(scene, etcd, own_wal):
     scene.rebuilds(etcd.moments["end"])
 
 
-def test_member_restored_again_with_the_same_token(scene, etcd):
-    scene.dirs.append(restore(etcd, "middle", etcd.members[0], scene.root / "m1/data"))
+@pytest.mark.parametrize("moment", ["origin", "middle"])
+def test_db_restored_with_the_same_token_next_to_the_old_wal(scene, etcd, moment):
+    data = scene.disk(etcd.moments["end"], db=False)
+    shutil.copy(restore(etcd, moment, etcd.members[0], scene.root / "new") / DB, data / DB)
+    scene.predicts(etcd.moments["end"])
+
+
+@pytest.mark.parametrize("given", [True, False])
+@pytest.mark.parametrize("value", [b"overwritten value", b"value 3 of origin"])
+def test_backup_replaces_the_only_db_if_a_value_is_altered(scene, etcd, value, given):
+    end = etcd.moments["end"]
+    db = scene.disk(end) / DB
+    db.write_bytes(db.read_bytes().replace(value, value.capitalize()))
+    scene.disk(end, "m2", db=False)
+    if given:
+        scene.backup(etcd.moments["middle"])
+    else:
+        shutil.copy(etcd.moments["middle"].backup, scene.root / "m1/snapshot.db")
+    assert scene.predicts(end).source.from_snapshot
+
+
+@pytest.mark.parametrize("token", [TOKEN, "other"])
+def test_member_restored_again(scene, etcd, token):
+    scene.dirs.append(restore(etcd, "middle", etcd.members[0], scene.root / "m1/data", token))
     for name in ("m2", "m3"):
         scene.disk(etcd.moments["end"], name, db=False)
     scene.rebuilds(etcd.moments["end"])

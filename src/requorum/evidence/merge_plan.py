@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from requorum.evidence.bases import Base, list_bases
 from requorum.evidence.model import BaseFit, DbEvidence, Fork, MemberEvidence, WalCopy, WalSlice
-from requorum.evidence.timelines import wiped_after_restore
+from requorum.evidence.timelines import is_restored_backup, wiped_after_restore
 from requorum.evidence.wal_timeline import Timeline, list_timelines
 
 MAX_REPLAYS = 2
@@ -47,12 +47,13 @@ def plan_merges(
     shorter replays. A plan is omitted if it needs only one member's own db and WAL. The dbs of the members in
     ``without`` are not used, and a db whose records contradict the WAL is used only if there is no alternative.
     """
-    one_cluster = len({member.wal.cluster_id for member in members if member.wal}) == 1
+    db_only = [member for member in members if member.wal is None or is_restored_backup(member)]
+    one_cluster = len({member.wal.cluster_id for member in members if member.wal and member not in db_only}) == 1
     plans = []
     for timeline in list_timelines(members, forks, copies):
         if isinstance(timeline.head, WalCopy):
             continue
-        holders = [member for member in members if member in timeline.disks or (member.wal is None and one_cluster)]
+        holders = [member for member in members if member in timeline.disks or (member in db_only and one_cluster)]
         skipped = {*without, *wiped_after_restore(holders)}
         usable = [base for base in list_bases(holders) if base.name not in skipped and _is_usable(base.db, timeline)]
         unaltered = [base for base in usable if not (base.db.alignment and base.db.alignment.kind == "altered")]

@@ -257,3 +257,14 @@ def timeline_heads(members: Sequence[MemberEvidence], forks: Sequence[Fork]) -> 
 def _last_entry(member: MemberEvidence) -> tuple[int, int]:
     assert member.wal
     return member.wal.last
+
+
+def is_restored_backup(member: MemberEvidence) -> bool:
+    """Return whether a member has no entries since its restore, and another member's WAL wrote its latest records.
+
+    Its db is then a base for that WAL, whichever cluster ID the restore gave it.
+    """
+    db, wal = member.sound_db, member.wal
+    if db is None or wal is None or db.alignment is None:
+        return False
+    return db.alignment.kind == "moved" and wal.restored_at == wal.last_index == db.consistent_index < db.applied_index

@@ -102,12 +102,12 @@ def align_with_wal(facts: DbFacts, wal: Log) -> Optional[WalAlignment]:
         wal.last[1], wal.entries, _initial_snapshot_index(wal), begins_empty, partial(waldir.entries_of, wal), around
     )
     aligned = _align(facts, entries)
-    if aligned is not None and aligned.kind == START and _was_replaced(facts, wal):
+    if aligned is not None and aligned.kind == START:
         # Every restore gives a db the same index, so this one may be from a backup that was taken later.
         with contextlib.suppress(BadPage, WireError, EtcdFileError):
             records = _latest_revisions(facts, CONCLUSIVE_MATCHES)
             indexes = _search(entries, records) if records else []
-            if len(indexes) == 1:
+            if len(indexes) == 1 and (_was_replaced(facts, wal) or _has_all_writes(facts, entries, indexes[0])):
                 return WalAlignment(MOVED, indexes[0], why="the db was restored from a later snapshot than the WAL")
     return aligned
 
@@ -117,6 +117,26 @@ def _was_replaced(facts: DbFacts, wal: Log) -> bool:
     return all(member.id != wal.member_id for member in facts.members) or any(
         mark.index > facts.consistent_index for mark in wal.marks
     )
+
+
+def _has_all_writes(facts: DbFacts, wal: _Entries, last: int) -> bool:
+    """Return whether a db ends with the WAL's writes up to entry ``last``, and has older data before them.
+
+    This tells a later backup from the original db, of whose last writes clients may have repeated some.
+    """
+    first = max(wal.begin, last - MAX_REVISIONS) + 1
+    entries = {entry.index: entry for entry in wal.read_all() if first <= entry.index <= last}
+    records = _latest_revisions(facts, last - first + 1)
+    if not records:
+        return False
+    matcher = _Matcher(records, entries, wal.begin, may_reject=_may_reject_writes(facts, wal))
+    candidates = {0: (0, 0, 0)}
+    while last in entries:
+        candidates = matcher.step(entries[last], candidates)
+        last -= 1
+    used = max(candidates, default=0)
+    distinct = {record.write for record in records[:used] if record.write}
+    return len(distinct) >= MIN_MATCHES and facts.revision - min(candidates) >= FIRST_REVISION
 
 
 def align_with_entries(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> Optional[WalAlignment]:

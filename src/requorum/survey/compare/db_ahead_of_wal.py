@@ -50,9 +50,9 @@ def _align_restored_db(
         wal = other.wal
         if wal is None or other is member or wal.restored_at == 0 or wal.last_index <= db.consistent_index:
             continue
-        if member.wal and member.wal.cluster_id != wal.cluster_id:
-            continue
         ran = member.wal is not None and member.wal.last_index > db.consistent_index
+        if ran and member.wal and member.wal.cluster_id != wal.cluster_id:
+            continue
         if any(peer.id == wal.member_id for peer in db.peers) and (other.sound_db or ran):
             continue  # this may be the db that the WAL began with, and clients may have repeated its last writes
         aligned = _align_with(member, other, 1, connection_of)

@@ -7,7 +7,7 @@ from requorum.evidence import backup_dates, backup_order
 from requorum.evidence.bases import SINCE_RESTORE, find_base, list_bases
 from requorum.evidence.model import BaseFit, MergedWal, Survey, WalCopy
 from requorum.evidence.ranges import count, within
-from requorum.evidence.timelines import max_writes_from
+from requorum.evidence.timelines import is_restored_backup, max_writes_from
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import DoubtCode, Reason
 from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_loss
@@ -22,6 +22,7 @@ def trusted_merges(survey: Survey, cluster: ClusterView) -> tuple[MergedWal, ...
     """Return the merged WALs that follow this cluster's members, and start from a base that is known to fit."""
     counted = {member.name for member in cluster.counted}
     bases = {"", *counted, *(member.name for member in cluster.verified_former_members)} - set(cluster.diverged)
+    bases |= {member.name for member in survey.members if member.name not in counted and is_restored_backup(member)}
     bases |= {snapshot.name for snapshot in survey.snapshots if is_proven_base(snapshot, survey, cluster)}
     bases &= {"", *(base.name for base in list_bases(survey.members, survey.snapshots))}
     return tuple(merged for merged in survey.merged if merged.follows in counted and merged.base in bases)
