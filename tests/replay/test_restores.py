@@ -1,5 +1,7 @@
 """A restore with the same token reuses IDs, indexes and terms, so only the records can tell two timelines apart."""
 
+import shutil
+
 import pytest
 
 from requorum.etcdfiles.mvcc import dbfile
@@ -166,3 +168,19 @@ def test_operator_can_name_the_snapshot_that_was_restored(scene, tmp_path_factor
     verdict = scene.predicts(etcd.moments["end"], revision=21)
     assert any(replay in finding.text for finding in verdict.findings)
     assert not scene.rebuilds(etcd.moments["end"], source=replay).loss.known
+
+
+@DATED
+@pytest.mark.parametrize("wal", [True, False])
+@pytest.mark.parametrize("left", ["wal", "both", "nothing"])
+def test_set_aside_db_outranks_an_abandoned_backup(scene, shelf, wal, left, dated):
+    data = scene.disk(shelf["idle"], db=left == "both")
+    if left == "nothing":
+        shutil.rmtree(data / "member/wal")
+    aside = scene.copy(shelf["end"], "m1/data.aside")
+    if not wal:
+        shutil.rmtree(aside / "member/wal")
+    scene.backup(shelf["abandoned"], days_old=30 * dated)
+    verdict = scene.assess().verdict
+    offered = verdict.sources if verdict.kind == "undecided" and not dated else verdict.sources[:1]
+    assert shelf["end"].revision in [source.revision for source in offered]

@@ -39,7 +39,11 @@ class Selection:
         listed, self._problems = found.search(members, disks, reader, own_run)
         known = {*member_dbs, *self._read}
         self._found = self._without(listed, known)
-        nearby = [candidate for candidate in found.nearby(members, disks, reader) if candidate.location not in known]
+        owner = disks
+        if not (disks.ids or disks.urls):  # only the supplied backups identify the cluster
+            dbs = filter(None, (snapshot.sound_db for snapshot in self._read.values()))
+            owner = replace(disks, urls=frozenset(url for db in dbs for peer in db.peers for url in peer.peer_urls))
+        nearby = [candidate for candidate in found.nearby(members, owner, reader) if candidate.location not in known]
         self._add(reader.read(nearby[: found.MAX_NEARBY]))
         self._add(found.read_ahead(self._found, disks, reader))
 

@@ -118,10 +118,26 @@ def _timeline_revision(timeline: SnapshotTimeline, survey: Survey, cluster: Clus
 
 def _is_on_disks(timeline: SnapshotTimeline, survey: Survey, cluster: ClusterView) -> bool:
     """Return whether the disks have writes of this timeline that no other timeline of snapshots is known to have."""
-    others = [
-        _timeline_revision(other, survey, cluster) for other in survey.snapshot_timelines if other is not timeline
-    ]
-    return _timeline_revision(timeline, survey, cluster) > max([timeline.shared_revision, *others])
+    matched = _timeline_revision(timeline, survey, cluster)
+    return matched > timeline.shared_revision and not any(
+        _timeline_revision(other, survey, cluster) >= matched
+        or _may_fork_later(other, timeline, matched, survey, cluster)
+        for other in survey.snapshot_timelines
+        if other is not timeline
+    )
+
+
+def _may_fork_later(
+    other: SnapshotTimeline, timeline: SnapshotTimeline, revision: int, survey: Survey, cluster: ClusterView
+) -> bool:
+    """Return whether ``other`` shows a later restore, and only compaction keeps it from matching up to ``revision``."""
+    tip = db_of(_snapshots_of(timeline, survey)[0])
+    return any(
+        db_of(snapshot).compact_revision > revision
+        and backup_order.was_restored_since(db_of(snapshot), tip)
+        and not ((fit := wal_fit(snapshot, survey, cluster)) and fit.kind == "mismatch")
+        for snapshot in _snapshots_of(other, survey)[-1:]
+    )
 
 
 def _timeline_of(snapshot: SnapshotEvidence, survey: Survey) -> SnapshotTimeline | None:

@@ -236,6 +236,7 @@ def _rank(source: Source, contradicted: bool, baseline: LossBaseline) -> tuple[o
     return (
         *loss_order(source.loss),
         source.last_resort and not source.member,
+        source.loss.unknown_code == "snapshot-superseded",
         revision_order,
         _KIND_ORDER[source.kind],
         -source.revision if source.kind == SNAPSHOT else 0,
