@@ -203,6 +203,12 @@ def _run_stopped_case(stage: Stage, outcome: Outcome, held: Recoverable, *, full
             config.write_text(text)
         stage.safe_configs.clear()
         verdict, truth = _follow_verdict(stage, outcome, full=full)
+    if "share a data dir" in outcome.refused:  # follow the hint: give one member an empty data dir
+        for member in stage.members:
+            if member.data_dir.is_symlink() and member.directory not in member.data_dir.readlink().parents:
+                member.data_dir.unlink()
+                member.data_dir.mkdir(mode=0o700)
+        verdict, truth = _follow_verdict(stage, outcome, full=full)
     if not outcome.results:
         _try_offers(stage, outcome, verdict, truth, held)
     count_dropped(stage, outcome, held)
