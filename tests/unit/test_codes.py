@@ -297,6 +297,12 @@ CASES = [
         ),
     ),
     ("learner no-start:learner-ahead", learner_ahead()),
+    (
+        "no-start:election-unsafe",
+        survey(
+            *(member(n, db(80), log(n, 101 - n, commit=94, sets=voters((0, (*THREE, 4)), (95, THREE)))) for n in THREE)
+        ),
+    ),
     ("other-cluster", m1(log={"cluster_id": 0xBAD, "restored_at": None})),
     ("lone-member rule:lone-member", survey(member(1, db(9), log(1, 9, sets=SINGLE_VOTER)), lost(2), lost(3))),
     ("rule:clusters-equal", survey(sound(1), changed(sound(2), log={"cluster_id": 0xBAD}), lost(3))),
