@@ -178,13 +178,15 @@ def _entries(context: Context) -> Iterator[Entry]:
 def _fetch(context: Context, wal_slice: WalSlice) -> Iterator[tuple[bytes, ...]]:
     """Yield the encoded entries of a WAL slice, a few megabytes at a time."""
     if wal_slice.from_copy:
-        connection = context.connections[wal_slice.host] if wal_slice.host else LocalConnection()
-        return merge.fetch_batches([wal_slice], lambda _: (access.reader(connection, wal_slice.wal_dir), ""))
-    owner = context.plan.member(wal_slice.member)
-    wal_dir = wal_slice.wal_dir or owner.place.wal_dir
-    host = mirrors.reader(
-        context, owner.host, dirs=[os.path.dirname(wal_dir) if waldir.is_broken_copy(wal_dir) else wal_dir]
-    )
+        name, wal_dir = wal_slice.host, wal_slice.wal_dir
+        connection = context.connections[name] if name else LocalConnection()
+        reader = access.reader(connection, wal_dir)
+        if not name or reader is not connection:  # local or packed
+            return merge.fetch_batches([wal_slice], lambda _: (reader, wal_dir))
+    else:
+        owner = context.plan.member(wal_slice.member)
+        name, wal_dir = owner.host, wal_slice.wal_dir or owner.place.wal_dir
+    host = mirrors.reader(context, name, dirs=[os.path.dirname(wal_dir) if waldir.is_broken_copy(wal_dir) else wal_dir])
     return merge.fetch_batches([wal_slice], lambda _: (host, wal_dir))
 
 
