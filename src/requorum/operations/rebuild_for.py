@@ -16,7 +16,6 @@ from requorum.evidence.revision_bumps import MIN_BUMP
 from requorum.hosts.system import files
 from requorum.reasons import Reason
 from requorum.reports.rebuild import DistributionRestore
-from requorum.verdict import model
 from requorum.verdict.model import Source
 from requorum.workbench import bump
 from requorum.workbench.build import BuiltSnapshot
@@ -81,7 +80,7 @@ def write(
     if bump.is_supported(binaries):
         amount = max(source.bump, MIN_BUMP + max(survey.seen_revision - built.revision, 0))
         bumped = bump.apply(built, amount, scratch / "bump", binaries)
-    inputs = Inputs(paths=request.dirs, backup=Path(source.db) if source.kind == model.SNAPSHOT else None)
+    inputs = Inputs(paths=request.dirs, backup=Path(source.db) if source.from_snapshot else None)
     staged = scratch / "package"
     file = restore.package(Path(bumped.path), staged, inputs)
     with file.open("rb") as content:

@@ -186,7 +186,7 @@ class _VerdictPage:
             else:
                 screen.print(f"  {'reason' if headline.confidence == 'seen' else 'undecided'}: {reason}")
         # The age of a backup may be the only indication of how much is lost.
-        from_backup = verdict.source is not None and verdict.source.kind == model.SNAPSHOT
+        from_backup = verdict.source is not None and verdict.source.from_snapshot
         if headline.age and _Detail.AGE in omit and not from_backup:
             omitted.append("data age")
         elif headline.age:
