@@ -19,9 +19,11 @@ from requorum.hosts.shell.connection import Shell
 from requorum.hosts.shell.root_shells import RootShells
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import files
+from requorum.survey import gather
 from requorum.survey.readers import data_dir, wal
 from requorum.survey.snapshots import access
 from requorum.survey.unpacking import archives, repairs, scope, workspace
+from requorum.verdict.checks import packing
 from tests.contract.test_hosts import open_local_session
 
 pytestmark = pytest.mark.root  # to install the programs
@@ -197,6 +199,29 @@ def test_every_backup_in_an_archive_is_offered_or_reported(pack, one, requorum):
     assert {"archive-several-backups", "archive-entry-skipped"} <= finding_codes(report)
     older = ("--snapshot", f"{path}#2", "--source", f"snapshot {path}#2")
     assert requorum.json("plan", "-i", one.inventory, *older)["source"]["db"] == f"{path}#2"
+
+
+def test_large_unrelated_entry_is_ignored(pack, read):
+    snapshot = read(pack("head -c 70M /dev/zero | zstd > audit.log.zst; tar c audit.log.zst s"))
+    assert snapshot.sound_db
+    assert not snapshot.packing.skipped
+
+
+def test_released_backup_is_freed_and_can_be_reopened(pack, read):
+    path = read(pack("gzip < s")).path
+    unpacked = Path(access.local_path(path))
+    access.release(HERE, path)
+    assert not unpacked.exists()
+    assert Path(access.local_path(path)).exists()
+
+
+def test_encrypted_entry_is_not_passed_over_silently(pack, one, requorum):
+    path = pack(f"{AGE} < s > new.db.age; tar c s new.db.age")
+    output = " ".join(requorum("restore", path, "-i", one.inventory, "--dry-run", code=0).out.split())
+    assert "(entry s, revision" in output
+    assert "new.db.age" in output
+    survey = gather.survey_dirs([Path(path).parent / "data"], snapshots=[Path(path)], in_full=False)
+    assert "new.db.age" in packing.describe_openable(survey)[0]
 
 
 def test_repair_is_reported(pack, one, requorum):

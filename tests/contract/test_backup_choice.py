@@ -22,7 +22,7 @@ def backup(member, day, position, **fields):
     return Candidate(location=Location("", str(day)), taken=day, header=header)
 
 
-def days_read(member, listed, spans=(), damaged=()):
+def days_read(member, listed, spans=(), damaged=(), release=lambda _: None, spares=0):
     """Return the days of the backups that are read, given the ranges of entries in the WAL."""
     days = []
 
@@ -32,7 +32,7 @@ def days_read(member, listed, spans=(), damaged=()):
         return [SnapshotEvidence(path="", host="", db=db) for db in dbs]
 
     wal = replace(member.wal, runs=tuple(TermRange(first=first, last=last, term=2) for first, last in spans))
-    shortlist.read_best(listed, Disks.of([replace(member, log=wal)]), read)
+    shortlist.read_best(listed, Disks.of([replace(member, log=wal)]), read, release, spares=spares)
     return sorted(days)
 
 
@@ -50,6 +50,17 @@ def test_the_search_passes_damaged_backups_and_other_clusters(member):
     listed = [backup(member, day, 10 * day) for day in range(1, 50)]
     listed.append(backup(member, 50, 900, peers=(Peer(id=1, name="other", peer_urls=("http://127.0.0.1:1",)),)))
     assert days_read(member, listed, damaged=range(21, 50)) == [*range(20, 50)]
+
+
+def test_spares_follow_the_newest_usable_backup(member):
+    listed = [backup(member, day, 10 * day) for day in range(1, 10)]
+    assert days_read(member, listed, damaged=[9], spares=2) == [6, 7, 8, 9]
+
+
+def test_rejected_backups_are_released(member):
+    listed, released = [backup(member, day, 10 * day) for day in range(1, 11)], []
+    days_read(member, listed, damaged=range(2, 11), release=released.append)
+    assert released == [listed[1].location]
 
 
 def test_packed_backups_are_opened_by_date(member):

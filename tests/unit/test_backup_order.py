@@ -24,6 +24,7 @@ COPIED = "2025-12-20 10:00:00"
         ("/b/etcd-snapshot-node1-1700000000.zip", "2023-11-14 22:13:20"),
         ("/2025-01-01/b/snapshot.db", COPIED),
         ("/b/2025-12-19.db", COPIED),  # the name may be in another time zone
+        ("/b/20251103-040506-a1b2/rolled-back.db", COPIED),
         ("/b/2026-06-01.db", COPIED),
         ("/b/2025-13-45.db", COPIED),
         ("/b/0000000020251103.snap.db", COPIED),

@@ -6,6 +6,8 @@ from datetime import UTC, datetime
 
 _DATE = re.compile(r"(?<!\d)(20\d\d)[-_.]?(\d\d)[-_.]?(\d\d)(?:[-_T ]?(\d\d)[-_:.]?(\d\d)(?:[-_:.]?(\d\d))?)?(?!\d)")
 _UNIX_TIME = re.compile(r"-([12]\d{9})(?:\.[a-z.]+)?$")
+_RUN_ID = re.compile(r"\d{8}-\d{6}-[0-9a-f]{4}")
+"""The name of a run's directory. It does not date the files, because a resume or rollback can come weeks later."""
 _TIME_ZONE_SECONDS = 2 * 86400
 """How far the date in a name can be from the file's time. A name has no time zone, and often no time of day."""
 
@@ -27,7 +29,7 @@ def named_time(path: str) -> datetime | None:
     *_, directory, name = f"/{path}".split("/")
     if match := _UNIX_TIME.search(name):
         return datetime.fromtimestamp(int(match[1]), UTC)
-    return parse_time(name) or parse_time(directory)
+    return parse_time(name) or (None if _RUN_ID.fullmatch(directory) else parse_time(directory))
 
 
 def parse_time(text: str) -> datetime | None:

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from requorum.evidence.codes import UnknownCode
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Packing:
@@ -17,8 +19,9 @@ class Packing:
     - ``repairs``: the steps that undid a change in transfer. A checksum confirmed their result.
     - ``others``: the path and entry name of each further db or WAL in the archive.
     - ``skipped``: the entries that may be backups but could not be opened, each with the reason.
+    - ``skipped_codes``: the distinct codes of those reasons.
 
-    Only the first db of an archive has ``others`` and ``skipped``.
+    Only the first db of an archive has the last three.
     """
 
     layers: tuple[str, ...] = ()
@@ -26,3 +29,4 @@ class Packing:
     repairs: tuple[str, ...] = ()
     others: tuple[tuple[str, str], ...] = ()
     skipped: tuple[str, ...] = ()
+    skipped_codes: tuple[UnknownCode, ...] = ()

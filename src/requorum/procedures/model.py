@@ -202,6 +202,7 @@ class Restore:
     - ``discarded``: the cluster's writes that the snapshot lacks.
     - ``counted_to``: the revision up to which a serving cluster's writes were counted, or 0 once it is stopped.
     - ``serving``: the members that had a leader when the operator was asked.
+    - ``entry``: the snapshot's name in its archive, if any.
     """
 
     snapshot: str
@@ -210,6 +211,7 @@ class Restore:
     discarded: Loss
     counted_to: int = 0
     serving: tuple[str, ...] = ()
+    entry: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

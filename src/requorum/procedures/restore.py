@@ -11,7 +11,7 @@ from requorum.evidence.model import DbEvidence, SnapshotEvidence, Survey, Unknow
 from requorum.procedures import discarded, gates, recover
 from requorum.procedures.model import Plan, Restore
 from requorum.reasons import Reason, add_warnings
-from requorum.verdict.checks import leftovers
+from requorum.verdict.checks import leftovers, packing
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.model import Loss, Source, Verdict
 from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP
@@ -116,6 +116,7 @@ def make_plan(
             discarded=loss,
             serving=serving,
             counted_to=discarded.serving_revision(survey),
+            entry=snapshot.packing.entry if snapshot.packing else "",
         ),
     )
     if serving:
@@ -146,6 +147,8 @@ def _source(snapshot: SnapshotEvidence, db: DbEvidence, bump: int) -> Source:
 
 
 def _warnings(survey: Survey, snapshot: SnapshotEvidence, db: DbEvidence, lineage: Lineage) -> Iterator[Reason]:
+    for code, text in packing.caveats(snapshot.packing):
+        yield Reason(code=code, subject=snapshot.name, text=text)
     if lineage.diverged:
         yield Reason(
             code="divergent-writes-lost",
@@ -173,7 +176,8 @@ def statement(plan: Plan) -> str:
     taken = taken_at(source.db, source.modified)
     date = f", dated {taken:%Y-%m-%d %H:%M} UTC" if taken else ""
     writes, caveat = discarded.describe(restore.discarded), rolled_back.format_caveat(plan.rolled_back_writes)
-    lines = [f"{plan.cluster} will go back to {restore.snapshot} (revision {source.revision}{date})."]
+    entry = f"entry {restore.entry}, " if restore.entry else ""
+    lines = [f"{plan.cluster} will go back to {restore.snapshot} ({entry}revision {source.revision}{date})."]
     if restore.counted_to:
         lines.append(
             f"The cluster is SERVING. The restore discards {writes} up to revision {restore.counted_to}, and every "

@@ -5,6 +5,7 @@ process can open it again. ``PATH`` is the newest db in an archive, ``PATH#2`` i
 ``PATH#2#wal`` are their WAL directories.
 """
 
+import contextlib
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -47,6 +48,7 @@ class _Backup:
     probed: Probe | None = None
     contents: "dict[str, Content]" = field(default_factory=dict)
     error: RequorumError | None = None
+    cleanup: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
 
 
 _BACKUPS: dict[tuple[str, str], _Backup] = {}
@@ -121,7 +123,7 @@ def contents_of(connection: Connection, path: str, *, refresh: bool = False) -> 
     """
     host = connection.host if isinstance(connection, Mirror) else connection
     file, new = file_of(host, path), _Backup()
-    key = ("" if host.local else host.name, file)
+    key = _key(host, file)
     if (backup := _BACKUPS.setdefault(key, new)) is new:
         scope.at_end(lambda: _BACKUPS.pop(key))
     with backup.lock:
@@ -129,7 +131,7 @@ def contents_of(connection: Connection, path: str, *, refresh: bool = False) -> 
             try:
                 probed = probe(host, file)
                 if probed != backup.probed:
-                    backup.contents = _unpack(host, probed) if probed else {}
+                    backup.contents = _unpack(host, probed, backup.cleanup) if probed else {}
                 backup.probed, backup.error = probed, None
             except RequorumError as err:
                 backup.error = err
@@ -139,14 +141,29 @@ def contents_of(connection: Connection, path: str, *, refresh: bool = False) -> 
         return backup.contents
 
 
-def _unpack(host: Connection, probed: Probe) -> "dict[str, Content]":
+def release(connection: Connection, file: str) -> None:
+    """Free the unpacked contents of a backup, if any. The next access unpacks it again."""
+    host = connection.host if isinstance(connection, Mirror) else connection
+    if backup := _BACKUPS.get(_key(host, file)):
+        with backup.lock:
+            if backup.contents:
+                backup.tried, backup.probed, backup.contents = False, None, {}
+                backup.cleanup.close()
+
+
+def _key(host: Connection, file: str) -> tuple[str, str]:
+    return "" if host.local else host.name, file
+
+
+def _unpack(host: Connection, probed: Probe, cleanup: contextlib.ExitStack) -> "dict[str, Content]":
     from requorum.survey.unpacking import backup  # imported late, because few surveys need the archive modules
 
     path, contents = probed.path, []
     try:
         with _UNPACKING, activity.waiting(host.name, lambda: f"unpack {path}"):
             work = workspace.Workspace()
-            scope.at_end(work.close)
+            cleanup.callback(work.close)
+            scope.at_end(cleanup.close)
             try:
                 contents = backup.unpack(host, probed, scope.current_identities(), work)
             finally:

@@ -109,6 +109,10 @@ class BackupReader:
         """Read candidates in parallel. An unreadable file is reported in its result."""
         return parallel_map(self._read, candidates, limit=MAX_PARALLEL_READS, abandon=True)
 
+    def release(self, location: Location) -> None:
+        """Free the disk space of a backup that was unpacked but is not needed."""
+        access.release(self.connection(location.host), location.path)
+
     def _read(self, candidate: Candidate) -> SnapshotEvidence:
         host, path = candidate.location.host, candidate.location.path
         connection = self.connection(host)
@@ -116,7 +120,7 @@ class BackupReader:
         if isinstance(connection, Mirror):
             connection = _with_copies(connection, path, wal_dir)
         snapshot = access.read(connection, path, host, in_full=self.in_full and not candidate.in_use)
-        if snapshot.readable_db and candidate.modified and not connection.has_python:
+        if snapshot.readable_db and candidate.modified and not snapshot.packing and not connection.has_python:
             # The header was read from a partial local copy, which has the current time.
             snapshot = replace(snapshot, db=replace(snapshot.readable_db, modified=candidate.modified))
         return replace(snapshot, host=host, found=candidate.found, wal_dir=snapshot.wal_dir or wal_dir)

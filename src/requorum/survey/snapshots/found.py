@@ -86,7 +86,7 @@ def read_ahead(listed: Sequence[Candidate], disks: Disks, reader: BackupReader) 
         if candidate.role == "backup" and (db := candidate.header) and db.sound and disks.are_behind(candidate)
         if not any(member_ids(db) & member_ids(other) and db.revision <= other.revision for other in given_up)
     ]
-    return shortlist.read_best(ahead, disks, reader.read)
+    return shortlist.read_best(ahead, disks, reader.read, reader.release)
 
 
 def read_fallbacks(
@@ -103,7 +103,7 @@ def read_fallbacks(
             return candidate.role != "rolled back" and disks.shares_ids(candidate.header)
         return candidate.role == "backup"
 
-    best = shortlist.read_best([*filter(is_current, listed)], disks, reader.read)
+    best = shortlist.read_best([*filter(is_current, listed)], disks, reader.read, reader.release)
     usable = [snapshot for snapshot in (*chosen, *best) if snapshot.sound_db]
     locations = set(map(candidates.location_of, usable))
     newest = max([disks.written, *(candidate.taken for candidate in listed if candidate.location in locations)])
@@ -113,7 +113,7 @@ def read_fallbacks(
         for candidate in listed
         if not is_current(candidate) and candidate.taken > newest and (candidate.role == "backup" or not has_data)
     ]
-    best += shortlist.read_best(others, disks, reader.read)
+    best += shortlist.read_best(others, disks, reader.read, reader.release)
     return [
         snapshot
         for snapshot in best

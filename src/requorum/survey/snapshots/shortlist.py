@@ -1,6 +1,6 @@
 """Choose the few backups that are worth reading, from their dates and headers."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from requorum.evidence import backup_dates
 from requorum.evidence.model import DbEvidence, LogEvidence, SnapshotEvidence
@@ -18,10 +18,13 @@ WITHOUT_HEADER = 3
 _Described = tuple[Candidate, DbEvidence]
 
 
-def read_best(candidates: Sequence[Candidate], disks: Disks, read: Read) -> list[SnapshotEvidence]:
+def read_best(
+    candidates: Sequence[Candidate], disks: Disks, read: Read, release: Callable[[Location], None], *, spares: int = 0
+) -> list[SnapshotEvidence]:
     """Read the best usable backup by each criterion. Return those, followed by the damaged ones that ranked higher.
 
-    Backups of other clusters are passed over.
+    Backups of other clusters are passed over, and freed with ``release``. ``spares`` is the number of usable backups
+    to add after the newest.
     """
     ours = [candidate for candidate in candidates if not candidate.header or disks.owns(candidate, candidate.header)]
     # An empty db, which Kubespray's v2 backup can contain, must not displace a backup.
@@ -31,7 +34,8 @@ def read_best(candidates: Sequence[Candidate], disks: Disks, read: Read) -> list
     rejected: set[Location] = set()
     damaged: list[SnapshotEvidence] = []
     while len(rejected) < MAX_FAILURES or not (disks.live or _has_newest(rankings[0], rejected, usable)):
-        heads = filter(None, (_first(ranking, rejected) for ranking in rankings))
+        heads = [*filter(None, (_first(ranking, rejected) for ranking in rankings))]
+        heads += [candidate for candidate in rankings[0] if candidate.location not in rejected][1 : 1 + spares]
         batch = list({head.location: head for head in heads if head.location not in usable}.values())
         if not batch:
             break
@@ -41,6 +45,8 @@ def read_best(candidates: Sequence[Candidate], disks: Disks, read: Read) -> list
             else:
                 rejected.add(candidate.location)
                 damaged += [] if snapshot.sound_db else [snapshot]
+                if snapshot.sound_db or len(damaged) > MAX_FAILURES:
+                    release(candidate.location)
     damaged.sort(key=lambda snapshot: snapshot.readable_db is None)  # a readable one may serve as a last resort
     return [*usable.values(), *damaged[:MAX_FAILURES]]
 
@@ -82,8 +88,9 @@ def _rankings(candidates: Sequence[Candidate], disks: Disks) -> Iterator[list[Ca
         yield [candidate for candidate, _ in group]
 
 
-def _recency(candidate: Candidate) -> tuple[float, int, str]:
-    return candidate.taken, candidate.header.revision if candidate.header else 0, str(candidate.location)
+def _recency(candidate: Candidate) -> tuple[float, str, int, str]:
+    revision = candidate.header.revision if candidate.header else 0
+    return candidate.taken, candidate.modified, revision, str(candidate.location)
 
 
 def _spans(wals: Sequence[LogEvidence]) -> list[tuple[int, int]]:

@@ -13,6 +13,8 @@ from requorum.survey.snapshots.disks import Disks
 
 MAX_NAMED = 32
 """The number of files that are all read if they are named one by one. More are treated like a directory."""
+SPARES = 2
+"""The number of extra backups to keep in a plan if a host has no Python. Its files are verified only after fencing."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,5 +58,7 @@ def read_best(listed: Sequence[Candidate], disks: Disks, reader: BackupReader) -
     if disks.live and not reader.in_full:
         # A quick survey compares no records, so it would take an abandoned timeline for writes that the cluster lost.
         listed = [*filter(disks.predate, listed)] or listed
-    best = shortlist.read_best(listed, disks, reader.read)
+    verifiable = all(reader.connection(host).has_python for host in {candidate.location.host for candidate in listed})
+    spares = 0 if verifiable or disks.live else SPARES
+    best = shortlist.read_best(listed, disks, reader.read, reader.release, spares=spares)
     return best or reader.read(sorted(listed, key=lambda candidate: candidate.taken)[-1:])

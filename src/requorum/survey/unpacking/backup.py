@@ -50,20 +50,20 @@ def unpack(host: Connection, probe: Probe, identities: Sequence[Path], workspace
     items = [replace(item, modified=_time_of(item, probe.modified)) for item in items]
     usable = sorted((item for item in items if not item.error), key=_recency, reverse=True)
     failed = [(item.entry, item.error) for item in items if item.error]
+    failed.sort(key=lambda pair: pair[1].code == "invalid")
     if not usable:
         if not failed:
             problem = "the file was unpacked, but contains no etcd snapshot, db or WAL"
             raise CannotUnpack("invalid", problem, "supply another backup")
-        entry, error = min(failed, key=lambda pair: pair[1].code == "invalid")
+        entry, error = failed[0]
         raise CannotUnpack(error.code, f"archive entry {entry}: {error.problem}", error.advice)
     workspace.keep_only([file for item in usable for file in _files_of(item).values()])
     skipped = [f"{entry}: {error.problem if error.code == 'invalid' else error}" for entry, error in failed]
     if len(skipped) > _MAX_SKIPPED:
         skipped[_MAX_SKIPPED:] = [f"{len(skipped) - _MAX_SKIPPED} more"]
-    return [
-        _lay_out(item, workspace.root / str(number), () if number else tuple(skipped))
-        for number, item in enumerate(usable)
-    ]
+    first, *others = (_lay_out(item, workspace.root / str(number)) for number, item in enumerate(usable))
+    codes = tuple(dict.fromkeys(error.code for _, error in failed))
+    return [replace(first, packing=replace(first.packing, skipped=tuple(skipped), skipped_codes=codes)), *others]
 
 
 def _fetch(host: Connection, probe: Probe, workspace: Workspace) -> IO[bytes]:
@@ -100,7 +100,7 @@ def _files_of(item: Item) -> dict[str, IO[bytes]]:
     }
 
 
-def _lay_out(item: Item, directory: Path, skipped: tuple[str, ...]) -> Content:
+def _lay_out(item: Item, directory: Path) -> Content:
     for path in (directory, directory / "snap", directory / "wal"):
         path.mkdir(mode=0o700)
     for name, file in _files_of(item).items():
@@ -110,5 +110,5 @@ def _lay_out(item: Item, directory: Path, skipped: tuple[str, ...]) -> Content:
         layout=datadir.layout_of(str(directory), inner=""),
         has_db=item.db is not None,
         has_wal=bool(item.wal),
-        packing=Packing(layers=item.layers, entry=item.entry, repairs=item.repairs, skipped=skipped),
+        packing=Packing(layers=item.layers, entry=item.entry, repairs=item.repairs),
     )

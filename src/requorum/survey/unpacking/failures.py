@@ -20,6 +20,10 @@ class CannotUnpack(Exception):
         return self.code in ("unpack-limit", "no-space")
 
 
+class Unrecognized(CannotUnpack):
+    """Unpacking stopped early because the content is neither a db nor an archive."""
+
+
 def truncated(kind: str, command: str) -> CannotUnpack:
     """Return the error for data that ends early. ``command`` unpacks the format manually."""
     return CannotUnpack(
@@ -43,9 +47,9 @@ def unsupported(what: str, command: str) -> CannotUnpack:
     return CannotUnpack("unsupported-format", f"requorum cannot unpack {what}", f"run `{command}` {SUPPLY_RESULT}")
 
 
-def over_limit(problem: str, alternative: str = "") -> CannotUnpack:
+def over_limit(problem: str, alternative: str = "", error_type: type[CannotUnpack] = CannotUnpack) -> CannotUnpack:
     """Return the error for a file that exceeds a limit."""
-    return CannotUnpack(
+    return error_type(
         "unpack-limit",
         f"unpacking stopped at a limit that guards against decompression bombs: {problem}",
         f"if you trust the file, {alternative}extract the snapshot yourself {SUPPLY_RESULT}",

@@ -172,6 +172,8 @@ class Unpacker:
         try:
             if formats.detect(head := next(entry.blocks, b"")):
                 items = self.unpack(self.workspace.store(itertools.chain([head], entry.blocks)), depth + 1)
+        except failures.Unrecognized:
+            pass  # for example, a large compressed log
         except CannotUnpack as err:
             if err.fatal:
                 raise

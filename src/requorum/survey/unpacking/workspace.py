@@ -132,7 +132,8 @@ class Workspace:
 
 def _require_plausible(head: bytes, size: int) -> None:
     if formats.detect(head) is None:
-        raise failures.over_limit(f"the first {size >> 20} MiB unpacked do not start with a db or an archive")
+        problem = f"the first {size >> 20} MiB unpacked do not start with a db or an archive"
+        raise failures.over_limit(problem, error_type=failures.Unrecognized)
     declared = formats.declared_size(head)
     if declared and size > 2 * declared + MAX_DB_SLACK_BYTES and not formats.crlf_passes(head):
         raise failures.over_limit(f"a db of {declared} bytes unpacks to more than {size >> 20} MiB")

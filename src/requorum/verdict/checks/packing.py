@@ -6,37 +6,45 @@ from typing import Literal
 from requorum.abridge import abridged
 from requorum.evidence.codes import NOT_UNPACKED_CODES
 from requorum.evidence.model import Survey, Unknown
+from requorum.evidence.packing import Packing
 from requorum.verdict.codes import Reason
 from requorum.verdict.model import Finding
+
+_CaveatCode = Literal["snapshot-repaired", "archive-several-backups", "archive-entry-skipped"]
 
 
 def findings(survey: Survey) -> Iterator[Finding]:
     """Yield a finding for each backup that was repaired, has several dbs, or was opened only in part."""
     for snapshot in survey.snapshots:
-        if not (packing := snapshot.packing):
-            continue
-        if packing.repairs:
-            text = (
-                "the file was altered in transfer; requorum repaired a temporary copy, and a checksum confirms it: "
-                f"{', '.join(packing.repairs)}"
-            )
-            yield Finding(code="snapshot-repaired", level="warning", subject=snapshot.path, text=text)
-        if packing.others:
-            others = abridged([f"{path} is {entry}" for path, entry in packing.others])
-            text = f"the archive contains several backups, ordered by date: its own path is {packing.entry}, {others}"
-            yield Finding(code="archive-several-backups", level="warning", subject=snapshot.path, text=text)
-        if packing.skipped:
-            text = f"some entries could not be opened, and may contain newer data: {'; '.join(packing.skipped)}"
-            yield Finding(code="archive-entry-skipped", level="warning", subject=snapshot.path, text=text)
+        for code, text in caveats(snapshot.packing):
+            yield Finding(code=code, level="warning", subject=snapshot.path, text=text)
+
+
+def caveats(packing: Packing | None) -> Iterator[tuple[_CaveatCode, str]]:
+    """Yield the code and text of each warning about how one backup was unpacked."""
+    if packing is None:
+        return
+    if packing.repairs:
+        text = "the file was altered in transfer; requorum repaired a temporary copy, and a checksum confirms it"
+        yield "snapshot-repaired", f"{text}: {', '.join(packing.repairs)}"
+    if packing.others:
+        others = abridged([f"{path} is {entry}" for path, entry in packing.others])
+        text = f"the archive contains several backups, ordered by date: its own path is {packing.entry}, {others}"
+        yield "archive-several-backups", text
+    if packing.skipped:
+        text = f"some entries could not be opened, and may contain newer data: {'; '.join(packing.skipped)}"
+        yield "archive-entry-skipped", text
 
 
 def _unopened(survey: Survey, codes: Collection[str] = NOT_UNPACKED_CODES) -> list[str]:
-    """Describe each backup that could not be unpacked, and so may still contain data."""
-    return [
-        f"{snapshot.path}: {snapshot.db.unknown}"
-        for snapshot in survey.snapshots
-        if isinstance(snapshot.db, Unknown) and snapshot.db.code in codes
-    ]
+    """Describe each backup that could not be unpacked in full, and so may still contain data."""
+    backups = []
+    for snapshot in survey.snapshots:
+        if isinstance(snapshot.db, Unknown) and snapshot.db.code in codes:
+            backups.append(f"{snapshot.path}: {snapshot.db.unknown}")
+        elif snapshot.packing and any(code in codes for code in snapshot.packing.skipped_codes):
+            backups.append(f"{snapshot.path}: archive entry {'; '.join(snapshot.packing.skipped)}")
+    return backups
 
 
 def describe_openable(survey: Survey) -> list[str]:
