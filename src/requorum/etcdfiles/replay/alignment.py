@@ -102,14 +102,25 @@ def align_with_wal(facts: DbFacts, wal: Log) -> Optional[WalAlignment]:
         wal.last[1], wal.entries, _initial_snapshot_index(wal), begins_empty, partial(waldir.entries_of, wal), around
     )
     aligned = _align(facts, entries)
-    if aligned is not None and aligned.kind == START:
+    # An index that is too low goes unrefuted if all writes before it are conditional.
+    unconfirmed = aligned is None and _is_comparable(facts) and facts.consistent_index < entries.last
+    if unconfirmed or (aligned is not None and aligned.kind == START):
         # Every restore gives a db the same index, so this one may be from a backup that was taken later.
         with contextlib.suppress(BadPage, WireError, EtcdFileError):
             records = _latest_revisions(facts, CONCLUSIVE_MATCHES)
             indexes = _search(entries, records) if records else []
-            if len(indexes) == 1 and (_was_replaced(facts, wal) or _has_all_writes(facts, entries, indexes[0])):
-                return WalAlignment(MOVED, indexes[0], why="the db was restored from a later snapshot than the WAL")
+            is_later = len(indexes) == 1 and indexes[0] > facts.consistent_index
+            if is_later and (_was_replaced(facts, wal) or _has_all_writes(facts, entries, indexes[0])):
+                why = "the db was restored from a later snapshot than the WAL"
+                if unconfirmed:
+                    why = f"the db's latest revisions were written by the WAL entries up to {indexes[0]}"
+                return WalAlignment(MOVED, indexes[0], why=why)
     return aligned
+
+
+def _is_comparable(facts: DbFacts) -> bool:
+    """Return whether a db is undamaged and has the records of its latest revision."""
+    return not facts.damage and facts.revision == facts.last_revision >= FIRST_REVISION
 
 
 def _was_replaced(facts: DbFacts, wal: Log) -> bool:
@@ -153,7 +164,7 @@ def align_with_entries(facts: DbFacts, entries: Sequence[Entry], *, begins_empty
 
 def _align(facts: DbFacts, wal: _Entries) -> Optional[WalAlignment]:
     index, last = facts.consistent_index, wal.last
-    if facts.damage or facts.last_revision < 2 or facts.revision != facts.last_revision:
+    if not _is_comparable(facts):
         return None
     if wal.begin and index == wal.begin:
         return WalAlignment(START, index)
