@@ -232,3 +232,11 @@ def test_tie_is_resolved_if_one_db_contradicts_its_wal() -> None:
     assert (verdict.kind, verdict.tie) == ("start as is", "")
     assert verdict.start is not None
     assert "m1" not in verdict.start.members
+
+
+@pytest.mark.parametrize("last", [99, 100])
+def test_a_plan_follows_a_remaining_member_if_a_removed_one_leads(last: int) -> None:
+    sets = voters((0, (1, 2, 3)), (96, (2, 3)))
+    removed = member(1, db(90, faults=1), log(1, 100, commit=98, sets=sets))
+    remaining = member(2, db(90), log(2, last, commit=98, hole=95, sets=sets))
+    assert ("m2", last) in [(plan.follows, plan.to_index) for plan in plan_merges([removed, remaining])]

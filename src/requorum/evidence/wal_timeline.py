@@ -115,7 +115,7 @@ def list_timelines(
     groups: list[tuple[Disk, list[Disk]]] = []
     for cluster in sorted({member.wal.cluster_id for member in members if member.wal}):
         group = [member for member in members if member.wal and member.wal.cluster_id == cluster]
-        for head in timeline_heads(group, forks):
+        for head in _heads(group, forks):
             on_timeline = [member for member in group if is_on_timeline(member, head, forks)]
             agreeing = [copy for copy in copies if _joins(copy, head, on_timeline)]
             groups.append((head, _with_earlier_copies([*on_timeline, *agreeing], copies)))
@@ -132,6 +132,24 @@ def list_timelines(
         )
         for followed, disks in groups
     ]
+
+
+def _heads(members: Sequence[MemberEvidence], forks: Sequence[Fork]) -> list[MemberEvidence]:
+    """Return each timeline's head, and the next in line after a head that may have been removed from the cluster.
+
+    The verdict decides whether the removal took effect. If so, it does not follow that member's WAL.
+    """
+    heads = timeline_heads(members, forks)
+    latest = [member.wal.voter_sets[-1] for member in members if member.wal and member.wal.voter_sets]
+    removed = [
+        head
+        for head in heads
+        for voter_set in latest
+        if all(own.index <= voter_set.index for own in _wal(head).voter_sets)
+        if _wal(head).member_id not in (*voter_set.voters, *voter_set.learners)
+    ]
+    successors = _heads([member for member in members if member not in removed], forks) if removed else []
+    return [*successors, *(head for head in heads if head not in successors)]
 
 
 def _joins(copy: WalCopy, head: Disk, members: Sequence[MemberEvidence]) -> bool:
