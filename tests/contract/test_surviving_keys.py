@@ -147,6 +147,8 @@ def test_newer_backup_ranks_above_a_rolled_back_disk(disk_after: Callable[[Workl
     rng = Random(1)
     early = disk_after(lambda gateway: write_keys(gateway, rng, 400, kept=100))
     later = disk_after(lambda gateway: write_and_compact(gateway, rng, 120))
+    shutil.rmtree(later / "member/wal")  # it would be replayed
+    shutil.rmtree(later.parent / "one")
     verdict = verdict_for(early, Path(db_of(later)))
     best = verdict.sources[0]
     assert best.kind == model.SNAPSHOT
