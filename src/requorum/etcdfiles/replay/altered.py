@@ -1,4 +1,4 @@
-"""Find a db record that differs from its original, given only parts of a WAL or an older backup.
+"""Find a db record that differs from its original, given only parts of a WAL, a backup or a damaged db.
 
 A record that matches no entry may simply come from a missing one. So a record counts as altered only if its original is
 found: a similar write, which the db lacks, at the same place in the history. That place is given by anchors, which are
@@ -11,10 +11,11 @@ import hashlib
 import struct
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
-from itertools import islice
+from itertools import islice, takewhile
 from typing import Callable, Dict, Iterable, Iterator, List, NamedTuple, Set, Tuple, Union
 
 from requorum.etcdfiles.messages import Entry, KeyValue
+from requorum.etcdfiles.mvcc import remnants
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.replay.provenance import MIN_MATCHES, puts_of, records_newest_first
@@ -138,37 +139,50 @@ def _differs_in_one_byte(put: requests.Put, record: KeyValue) -> bool:
 
 def hash_backup(facts: DbFacts, after: int, key: bytes) -> bytes:
     """Return the revisions and keyed hashes of a backup's newest records after revision ``after``."""
-    records = islice(_hash_records(facts, after, key), MAX_BACKUP_RECORDS)
+    return _pack_hashes(_changes_after(facts, after), key)
+
+
+def hash_damaged_db(path: str, after: int, key: bytes) -> bytes:
+    """Like :func:`hash_backup`, for the records that remain in a damaged db."""
+    return _pack_hashes((change for change in remnants.read_puts(path) if change[0] > after), key)
+
+
+def _pack_hashes(changes: Iterable[remnants.Change], key: bytes) -> bytes:
+    records = islice(_hash_records(changes, key), MAX_BACKUP_RECORDS)
     return b"".join(_RECORD_HASH.pack(main, sub, digest) for main, sub, digest, _ in records)
 
 
-def compare_with_backup(facts: DbFacts, hashes: bytes, key: bytes, entries: Iterable[Entry]) -> int:
+def compare_with_backup(facts: DbFacts, hashes: bytes, key: bytes, entries: Iterable[Entry], others: bytes) -> int:
     """Return the revision of a record that differs from a backup's and that none of ``entries`` wrote, or 0.
 
     ``hashes`` is the result of :func:`hash_backup`. Timelines do not rejoin after a fork, so a difference counts only if
-    a later record is identical.
+    a later record is identical. It does not count if ``others``, the hashes from other files, confirm the record.
     """
     originals = {(main, sub): digest for main, sub, digest in _RECORD_HASH.iter_unpack(hashes)}
-    differing: Dict[int, int] = {}
-    same = different = 0
-    for main, sub, digest, record in _hash_records(facts, min(originals)[0] - 1, key) if originals else ():
+    if not originals:
+        return 0
+    differing: Dict[Tuple[int, int, bytes], int] = {}
+    same = 0
+    for main, sub, digest, record in _hash_records(_changes_after(facts, min(originals)[0] - 1), key):
         if originals.get((main, sub)) == digest:
             same += 1
         elif same and (main, sub) in originals:
-            different += 1
-            differing[_hash(record)] = main
-    if same < MIN_MATCHES or not 0 < different <= MAX_ALTERED:
+            differing[main, sub, digest] = _hash(record)
+    if same < MIN_MATCHES or not 0 < len(differing) <= MAX_ALTERED:
         return 0
+    revisions = {put: found[0] for found, put in differing.items() if _RECORD_HASH.pack(*found) not in others}
     for entry in entries:
         for put, _ in puts_of(requests.request_of(entry)):
-            differing.pop(_hash(put), None)
-    return max(differing.values(), default=0)
+            revisions.pop(_hash(put), None)
+    return max(revisions.values(), default=0)
 
 
-def _hash_records(facts: DbFacts, after: int, key: bytes) -> Iterator[Tuple[int, int, bytes, KeyValue]]:
-    for main, sub, tombstone, record in records_newest_first(facts):
-        if main <= after:
-            return
+def _changes_after(facts: DbFacts, after: int) -> Iterator[remnants.Change]:
+    return takewhile(lambda change: change[0] > after, records_newest_first(facts))
+
+
+def _hash_records(changes: Iterable[remnants.Change], key: bytes) -> Iterator[Tuple[int, int, bytes, KeyValue]]:
+    for main, sub, tombstone, record in changes:
         if not tombstone:
             header = b"%d %d %d %d " % (record.create_revision, record.version, record.lease, len(record.key))
             digest = hashlib.blake2b(header + record.key + record.value, key=key, digest_size=8).digest()

@@ -1,10 +1,11 @@
-"""Look for altered records in a db whose history no single WAL covers, using all members' WALs and the backups."""
+"""Look for altered records in a db whose history no single WAL covers, using all members' files and the backups."""
 
 import contextlib
 import secrets
 from collections.abc import Callable, Sequence
 
 from requorum.errors import RequorumError
+from requorum.etcdfiles import datadir
 from requorum.etcdfiles.replay.provenance import MIN_MATCHES
 from requorum.evidence.model import DbEvidence, Fork, IndexRange, MemberEvidence, SnapshotEvidence, WalSlice
 from requorum.evidence.ranges import IndexSet, minus, union, within
@@ -45,27 +46,49 @@ def check_against_wals(
     return ""
 
 
-def check_against_backups(
+def check_against_copies(
     member: MemberEvidence,
     db: DbEvidence,
     settled: int,
-    host: Connection,
+    members: Sequence[MemberEvidence],
+    connection_of: ConnectionOf,
     snapshots: Sequence[SnapshotEvidence],
     host_of: Callable[[SnapshotEvidence], Connection],
 ) -> str:
-    """Describe a record after revision ``settled`` that differs from a checksummed backup, or return an empty string."""
+    """Describe a record after revision ``settled`` that differs from another copy of it, or return an empty string.
+
+    The copies are in checksummed backups and in the damaged dbs of ``members``. A damaged db may itself be wrong, so it
+    counts only if no other copy confirms the record.
+    """
     backups = [
         (snapshot, backup)
         for snapshot in snapshots
         if (backup := snapshot.sound_db) and backup.status and backup.status.trailer and backup.revision > settled
     ]
-    key = secrets.token_bytes(32)
+    host, key, all_hashes = connection_of(member), secrets.token_bytes(32), b""
     for snapshot, backup in sorted(backups, key=lambda pair: -pair[1].revision)[:MAX_BACKUPS]:
         with contextlib.suppress(RequorumError):
             hashes = host_of(snapshot).call(originals.hash_backup, backup.path, settled - MIN_MATCHES, key)
-            revision = host.call(originals.compare_with_backup, db.path, _wal_dir(member), hashes, key)
+            revision = host.call(originals.compare_with_backup, db.path, _wal_dir(member), hashes, key, b"")
             if revision > settled:
                 return f"revision {revision} in the db matches no WAL entry and differs from {snapshot.name}"
+            all_hashes += hashes
+    damaged = {}
+    for other in members:
+        if other.sound_db is None and (other.readable_db or other.wal):
+            path = other.readable_db.path if other.readable_db else datadir.layout_of(other.data_dir).db
+            with contextlib.suppress(RequorumError):
+                peer = connection_of(other)
+                if peer.has_python and (
+                    hashes := peer.call(originals.hash_damaged_db, path, settled - MIN_MATCHES, key)
+                ):
+                    damaged[other.name] = hashes
+                    all_hashes += hashes
+    for name, hashes in damaged.items():
+        with contextlib.suppress(RequorumError):
+            revision = host.call(originals.compare_with_backup, db.path, _wal_dir(member), hashes, key, all_hashes)
+            if revision > settled:
+                return f"revision {revision} in the db differs from {name}'s damaged db, and either may be wrong"
     return ""
 
 

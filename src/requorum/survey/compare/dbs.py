@@ -90,7 +90,7 @@ def with_provenance(
     - Its member was removed from the cluster.
 
     A few mismatched records indicate corruption. If most do not match, the db is from another incarnation of the
-    cluster. Records that no WAL covers are checked against ``snapshots``.
+    cluster. Records that no WAL covers are checked against ``snapshots`` and the damaged dbs.
     """
     differing = {result.member for comparison in comparisons if not comparison.agreed for result in comparison.stands}
     # A comparison with a snapshot covers only the live keys, so it does not confirm the older records.
@@ -108,11 +108,12 @@ def with_provenance(
                 db = member.sound_db or db
                 if not db.of_its_log and (db.alignment is None or db.alignment.kind in ("records", "start", "beyond")):
                     why = altered_dbs.check_against_wals(member, db, same_timeline, connection_of, forks)
-                    why = why or altered_dbs.check_against_backups(
+                    why = why or altered_dbs.check_against_copies(
                         member,
                         db,
                         _settled_revision(member, db, between_members),
-                        connection_of(member),
+                        same_timeline,
+                        connection_of,
                         snapshots,
                         host_of,
                     )

@@ -1,4 +1,4 @@
-"""Compare a db's records with their originals in WALs and backups. Runs on the hosts.
+"""Compare a db's records with their originals in WALs, backups and damaged dbs. Runs on the hosts.
 
 A file that cannot be read yields no finding.
 """
@@ -41,10 +41,18 @@ def hash_backup(path: str, after: int, key: bytes) -> bytes:
 
 
 @time_limit(600.0)
-def compare_with_backup(db: str, wal_dir: str, hashes: bytes, key: bytes) -> int:
-    """Return the revision of a record that differs from a backup's and is not in the db's WAL, or 0."""
+def hash_damaged_db(path: str, after: int, key: bytes) -> bytes:
+    """Return keyed hashes of the readable records after revision ``after`` in a member's damaged db."""
     with contextlib.suppress(*_UNREADABLE):
-        return altered.compare_with_backup(dbfile.read_facts(db), hashes, key, _entries(wal_dir))
+        return altered.hash_damaged_db(path, after, key)
+    return b""
+
+
+@time_limit(600.0)
+def compare_with_backup(db: str, wal_dir: str, hashes: bytes, key: bytes, others: bytes) -> int:
+    """Return the revision of a record that differs from a backup's and is not in the db's WAL or ``others``, or 0."""
+    with contextlib.suppress(*_UNREADABLE):
+        return altered.compare_with_backup(dbfile.read_facts(db), hashes, key, _entries(wal_dir), others)
     return 0
 
 

@@ -25,6 +25,7 @@ class DbChecks:
     - ``rejected``: the db is not trusted, and is offered for a rebuild only as a last resort.
     - ``unstartable``: the records are usable, but etcd must not be started on the db.
     - ``altered``: the db is unstartable because a record differs from its WAL entry. A replay may spread the error.
+    - ``index_in_doubt``: the db counts as altered because a replay from its index may repeat or skip entries.
     - ``redundant``: the db is rejected, but a trusted db has all of its records.
     - ``restored_alone``: the db was restored from a snapshot whose data the other members lack.
     - ``restored_and_joined``: the member was restored separately, and then received entries from the others.
@@ -36,6 +37,7 @@ class DbChecks:
     rejected: dict[str, str]
     unstartable: dict[str, str]
     altered: dict[str, str]
+    index_in_doubt: frozenset[str] = frozenset()
     redundant: frozenset[str] = frozenset()
     restored_alone: dict[str, str] = field(default_factory=dict)
     restored_and_joined: tuple[str, ...] = ()
@@ -103,6 +105,7 @@ def check_dbs(
     members = [member for member in members if member.name not in wiped]
     unstartable: dict[str, str] = {}
     altered: dict[str, str] = {}
+    index_in_doubt: set[str] = set()
     for member in members:
         db = member.readable_db
         if db is None:
@@ -129,6 +132,9 @@ def check_dbs(
             reason = check_index_beyond_wals(member, db, members)
             if reason:
                 rejected[member.name] = reason
+            elif reason := _check_unconfirmed_index(member.wal, db):
+                altered[member.name] = unstartable[member.name] = reason
+                index_in_doubt.add(member.name)
         if reason := _check_separate_restore(member, members):
             rejected[member.name] = reason
         if reason := _check_compact_revision(member, db, members):
@@ -147,6 +153,7 @@ def check_dbs(
         rejected=rejected,
         unstartable={name: reason for name, reason in unstartable.items() if name not in rejected},
         altered={name: reason for name, reason in altered.items() if name not in rejected},
+        index_in_doubt=frozenset(index_in_doubt),
         redundant=frozenset(wiped & rejected.keys()).union(
             member.name
             for member in members
@@ -385,6 +392,19 @@ def _check_member_list(member: MemberEvidence, db: DbEvidence) -> str:
     wal_ids |= set(member.wal.founders)
     db_ids = {peer.id for peer in db.peers}
     return "the db and the WAL list different members" if wal_ids and db_ids and not wal_ids & db_ids else ""
+
+
+def _check_unconfirmed_index(wal: LogEvidence | None, db: DbEvidence) -> str:
+    """Return a message if no record confirms the db's index and the WAL contradicts it, or else an empty string."""
+    index = db.consistent_index
+    if wal is None or db.alignment or not db.sound or db.last_revision < 2:
+        return ""
+    if index == wal.restored_at or not wal.term_at(index):
+        return ""
+    reason = _check_term(wal, db)
+    if not reason and "snap-ahead-of-db" in wal.refusal_codes:
+        reason = "the newest .snap file is ahead of it"
+    return f"no record confirms the db's consistent index {index}, and {reason}" if reason else ""
 
 
 def _check_term(wal: LogEvidence | None, db: DbEvidence) -> str:
