@@ -9,12 +9,16 @@ from random import Random
 
 import pytest
 
+from requorum.etcdfiles import messages
+from requorum.etcdfiles.mvcc import remnants
 from requorum.etcdfiles.wal import chain, waldir
 from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.gateway import Gateway, b64
 from requorum.survey import gather
+from requorum.verdict import model
 from requorum.verdict.decide import decide
 from tests.contract.test_unusual_histories import run_workload
+from tests.contract.test_wal_alignment import set_index
 
 DB = "member/snap/db"
 
@@ -104,6 +108,60 @@ def test_flip_that_predates_the_wal_is_found_with_a_backup(history: Path, tmp_pa
     assert not is_altered(history / "late", snapshots=backups)
     flip(data_dir / DB, 10)
     assert is_altered(data_dir, snapshots=backups)
+
+
+@pytest.mark.parametrize("metas", [1, 2])
+def test_flip_that_predates_the_wal_is_found_with_a_damaged_db(history: Path, tmp_path: Path, metas: int) -> None:
+    intact, flipped, peer = (copy(history / "late", tmp_path / name) for name in "abc")
+    with open(peer / DB, "r+b") as file:
+        file.write(bytes(metas * os.sysconf("SC_PAGE_SIZE")))
+    flip(flipped / DB, 10)
+    assert not is_altered(intact, peer)
+    assert is_altered(flipped, peer)
+    flip(peer / DB, 11)  # the backup confirms the intact db
+    flip(peer / DB, 30)  # the WAL does
+    assert not is_altered(intact, peer, snapshots=(history / "backup.db",))
+
+
+def test_remnants_survive_random_damage(history: Path, tmp_path: Path) -> None:
+    rng, original = Random(1), (history / "late" / DB).read_bytes()
+    for _ in range(200):
+        content = bytearray(original)
+        for page in range(0, len(content), 4096):
+            content[page + rng.randrange(rng.choice((16, 64, 4096)))] = rng.randrange(256)
+        (tmp_path / "db").write_bytes(content[: rng.randrange(2 * len(content))])
+        assert all(main < 100 for main, *_ in remnants.read_puts(str(tmp_path / "db")))
+
+
+@pytest.mark.parametrize("taken", ["early", "late"])
+def test_flipped_bare_db_does_not_beat_a_sound_backup(history: Path, tmp_path: Path, taken: str) -> None:
+    data_dir, content = copy(history / "late", tmp_path / "a"), (history / taken / DB).read_bytes()
+    (tmp_path / "backup.db").write_bytes(content + hashlib.sha256(content).digest())
+    shutil.rmtree(data_dir / "member/wal")
+    flip(data_dir / DB, 10)
+    verdict = decide(gather.survey_dirs([data_dir], in_full=True, snapshots=[tmp_path / "backup.db"]))
+    if taken == "late":
+        assert (verdict.kind, verdict.sources[0].kind) == (model.REBUILD, model.SNAPSHOT)
+    else:
+        assert verdict.kind == model.UNDECIDED
+
+
+@pytest.mark.parametrize("end_is_found", [True, False])
+def test_low_index_after_conditional_writes(history: Path, tmp_path: Path, end_is_found: bool) -> None:
+    data_dir = copy(history / "late", tmp_path / "a")
+    records = waldir.records_of(str(data_dir / "member/wal"))
+    (last_write,) = (
+        messages.decode_entry(found.data).index for found in records if value(69).encode() in bytes(found.data)
+    )
+    set_index(data_dir, 14)
+    if not end_is_found:
+        damage_entry(data_dir, 69)
+    sources = decide(gather.survey_dirs([data_dir], in_full=end_is_found)).sources
+    if end_is_found:
+        assert sources[0].from_index == last_write
+        assert sources[0].loss.proven_none
+    else:
+        assert {source.loss.unknown_code for source in sources} == {"db-contradicted"}
 
 
 def test_flipped_base_without_a_checksum_is_not_confirmed(history: Path, tmp_path: Path) -> None:

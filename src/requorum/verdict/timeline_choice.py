@@ -214,9 +214,11 @@ def _describe_altered_db(case: TimelineCase) -> str:
     newer writes.
     """
     best = next((source for source in case.sources if source.loss.known), None)
+    if best is None and case.sources and case.sources[0].last_resort:
+        best = next((source for source in case.sources if source.saved_snapshot and not source.last_resort), None)
     for source in case.sources:
         reason = case.cluster.db_checks.altered.get(source.member, "") if source.db and source.last_resort else ""
-        if reason and best is not None and best.loss.at_most > 0 and source.revision > best.revision:
+        if reason and best is not None and best.loss.at_most != 0 and source.revision > best.revision:
             return (
                 f"{source.member}: {reason}; this db reaches revision {source.revision}, but the best "
                 f"alternative ({best.id}) ends at revision {best.revision}"

@@ -184,16 +184,19 @@ def _rejected_sources(
 
 
 def _demote_if_altered(source: Source, cluster: ClusterView) -> Source:
-    """Mark a recovery source as a last resort if a record in its db does not match the WAL.
+    """Mark a recovery source as a last resort if a record or the index in its db does not match the WAL.
 
     Replayed transaction conditions may evaluate differently on such a db, so the result cannot be predicted.
     """
     reason = cluster.db_checks.altered.get(source.member, "") if source.db and source.member else ""
     if not reason:
         return source
+    doubt: Doubt = Reason("db-altered", reason)
+    if source.member in cluster.db_checks.index_in_doubt:
+        doubt = Reason("db-contradicted", reason)
     return replace(
         source,
-        loss=replace(Loss.unknown(Reason("db-altered", reason)), why=(f"{source.member}: {reason}",)),
+        loss=replace(Loss.unknown(doubt), why=(f"{source.member}: {reason}",)),
         revision_exact=False,
         bump=FALLBACK_BUMP,
         last_resort=True,
@@ -238,6 +241,7 @@ def _rank(source: Source, contradicted: bool, baseline: LossBaseline) -> tuple[o
         source.last_resort and not source.member,
         source.loss.unknown_code == "snapshot-superseded",
         revision_order,
+        source.last_resort,
         _KIND_ORDER[source.kind],
         -source.revision if source.kind == SNAPSHOT else 0,
         -source.to_term,
