@@ -395,11 +395,11 @@ def _check_member_list(member: MemberEvidence, db: DbEvidence) -> str:
 
 
 def _check_unconfirmed_index(wal: LogEvidence | None, db: DbEvidence) -> str:
-    """Return a message if no record confirms the db's index and the WAL contradicts it, or else an empty string."""
+    """Return a message if a replay would start at an index that no record confirms and the WAL contradicts."""
     index = db.consistent_index
     if wal is None or db.alignment or not db.sound or db.last_revision < 2:
         return ""
-    if index == wal.restored_at or not wal.term_at(index):
+    if index in (wal.restored_at, wal.last_index) or not wal.term_at(index):
         return ""
     reason = _check_term(wal, db)
     if not reason and "snap-ahead-of-db" in wal.refusal_codes:
