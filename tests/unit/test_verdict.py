@@ -1130,13 +1130,16 @@ def test_quorum_of_wiped_members_leaves_both_timelines_unproven() -> None:
     """One of the two must once have had the entries that the third member records as committed."""
     terms = [(1, 2), (81, 4)]
     others = [member(number, db(90), log(number, 100, terms=terms)) for number in (1, 3)]
-    evidence = survey(*others, member(2, db(150), log(2, 160, terms=[(1, 2), (81, 3)], commit=159)))
+    ahead = log(2, 160, terms=[(1, 2), (81, 3)], commit=159)
+    assert decide(survey(*others, member(2, db(150), ahead))).kind == "undecided", "even if the dbs' terms are wrong"
+    others = [dataclasses.replace(other, db=db(90, term=4)) for other in others]
+    evidence = survey(*others, member(2, db(150, term=3), ahead))
     verdict = decide(evidence)
     assert verdict.kind == "undecided"
     assert all(source.loss.unproven for source in verdict.sources), "whichever is chosen"
     assert source_by_id(verdict, "m1: db + own log").loss.unproven_code == "committed-on-other-timeline"
     alone = log(2, 160, terms=[(1, 2), (81, 3)], commit=159, sets=voters((0, (1, 2, 3)), (82, (2,))))
-    verdict = decide(survey(*others, member(2, db(150), alone)))
+    verdict = decide(survey(*others, member(2, db(150, term=3), alone)))
     assert "committed-on-other-timeline" not in {source.loss.unproven_code for source in verdict.sources}, (
         "m2 committed these entries as the only voter"
     )

@@ -87,11 +87,12 @@ def choose_timeline(
     if best.contains_all_writes:
         return best, "decided"
     smallest_loss = min(case.loss for case in cases)
+    comparable = not any(case.cluster.db_checks.index_in_doubt for case in cases)
     for case in cases:
         if not has_pre_fork_majority(case.cluster, survey.forks):
             continue
         forked_early = any(divergent.fork <= MAX_EARLY_FORK_INDEX for divergent in case.baseline.other_timelines)
-        if case.loss[:2] <= smallest_loss[:2] or (not forked_early and not case.baseline.unproven):
+        if (comparable and case.loss[:2] <= smallest_loss[:2]) or (not forked_early and not case.baseline.unproven):
             return case, "decided"
     return best, "open"
 
