@@ -271,3 +271,15 @@ def test_backup_that_fits_the_wal_is_accepted_although_it_shares_no_record_with_
         dataclasses.replace(with_replays(evidence, saved.name), compared=(Comparison.records(20, values),))
     )
     assert (verdict.rule_code, verdict.source.id) == ("rebuild", "snapshot /60.db + WAL")
+
+
+def test_entries_that_another_wal_shows_not_to_be_writes_are_not_counted() -> None:
+    """Only m1's WAL was classified before entry 91. Entries 70 to 79 are not writes."""
+    writes = (IndexRange(first=1, last=69), IndexRange(first=80, last=100))
+    evidence = survey(
+        member(1, db(50), dataclasses.replace(log(1, 100, hole=51), possible_writes=writes)),
+        member(2, db(95, faults=1), dataclasses.replace(log(2, 100, hole=51, near=91), classified_above=90)),
+        lost(3),
+    )
+    assert count_missed_writes(evidence, source_with_loss(evidence, "m1: bare db")) == 39
+    assert decide(evidence).kind == "rebuild"

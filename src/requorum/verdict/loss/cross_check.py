@@ -14,7 +14,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from requorum.evidence.model import NO_COMPARABLE_RECORDS, Fork, LogEvidence, MemberEvidence, Survey
+from requorum.evidence.model import NO_COMPARABLE_RECORDS, Fork, IndexRange, LogEvidence, MemberEvidence, Survey
 from requorum.grammar import format_count, join_names
 from requorum.verdict.model import Source, StartAsIs
 
@@ -218,7 +218,8 @@ def _no_op_indexes(name: str, survey: Survey) -> list[int]:
     """Return the indexes of a member's WAL entries that wrote nothing, such as transactions whose condition failed.
 
     Only exact replays onto trusted dbs count as evidence, and all that cover an entry must agree that it wrote nothing.
-    A replay of another member's WAL also counts for the entries that the two WALs share.
+    A replay of another member's WAL also counts for the entries that the two WALs share. So does that WAL's
+    classification of the entries that were not classified in this one.
     """
     trusted = {
         member.name for member in survey.members if not (_is_contradicted(member) or _is_outvoted(member, survey))
@@ -243,7 +244,23 @@ def _no_op_indexes(name: str, survey: Survey) -> list[int]:
                     replayed.update(range(max(first, low, replay.from_index + 1), min(last, high, replay.to_index) + 1))
                     for entries in replay.writes:
                         wrote.update(range(max(first, low, entries.first), min(last, high, entries.last) + 1))
-    return sorted(replayed - wrote)
+    wals = {member.name: member.wal for member in survey.members if member.wal}
+    non_writes = {
+        index
+        for other, wal in wals.items()
+        for low, high in shared_spans[other]
+        for index in _non_writes(wal, low, min(high, wals[name].classified_above))
+    }
+    return sorted((replayed | non_writes) - wrote)
+
+
+def _non_writes(wal: LogEvidence, first: int, last: int) -> Iterable[int]:
+    """Yield the indexes from ``first`` to ``last`` of the entries that cannot be writes. The range must be intact."""
+    first = max(first, wal.classified_above + 1)
+    for entries in wal.possible_writes:
+        yield from range(first, min(entries.first, last + 1))
+        first = max(first, entries.last + 1)
+    yield from range(first, last + 1)
 
 
 def _shared_spans(name: str, other: str, survey: Survey) -> list[_Span]:
@@ -341,8 +358,8 @@ def _first_unacknowledged_index(wal: LogEvidence, cluster_wals: Sequence[LogEvid
 
 def _possible_writes(wal: LogEvidence, no_ops: Sequence[int]) -> list[_Span]:
     """Return the index ranges of ``wal`` that may contain writes, omitting the entries known to write nothing."""
-    spans = [(1, wal.classified_above)]
-    for entries in wal.possible_writes:
+    spans = []
+    for entries in (IndexRange(first=1, last=wal.classified_above), *wal.possible_writes):
         first = entries.first
         for index in no_ops[bisect_left(no_ops, entries.first) : bisect_right(no_ops, entries.last)]:
             spans.append((first, index - 1))
