@@ -4,9 +4,10 @@ from dataclasses import replace
 
 from requorum.evidence.model import WalCopy
 from requorum.verdict.decide import decide
+from requorum.verdict.loss.cross_check import count_missed_writes
 
 from .backups import backup, wals_and_backup, with_replays
-from .evidence import THREE, db, finding_codes, log, lost, member, sound, survey
+from .evidence import THREE, db, finding_codes, log, lost, member, replay_result, sound, survey
 
 BUMPED = 3_000_000_000
 
@@ -40,3 +41,18 @@ def test_members_lose_the_writes_in_the_wal_of_a_backup_that_is_ahead():
     sources = decide(with_replays(evidence, saved.name)).sources
     assert sources[0].revision == 170
     assert all(source.revision + source.loss.at_most >= 170 for source in sources)
+
+
+def test_wal_copy_continues_the_members_through_other_copies():
+    copies = (
+        WalCopy(host="", path="/c", wal=log(3, 160, first=130, near=130), agrees_with=("/b",)),
+        WalCopy(host="", path="/b", wal=log(2, 140, first=110, near=110), agrees_with=("/a", "/c")),
+        WalCopy(host="", path="/a", wal=log(1, 120), agrees_with=("m1", "m2", "m3", "/b")),
+    )
+    evidence = with_replays(replace(survey(*map(sound, THREE)), wal_copies=copies), "m1")
+    merged = replace(evidence.merged[0], tail=replay_result(sound(1).db, log(1, 160)))
+    evidence = replace(evidence, merged=(merged,))
+    verdict = decide(evidence)
+    best, own = verdict.sources[:2]
+    assert (verdict.kind, best.revision, best.loss.at_most, own.loss.at_most) == ("rebuild", 160, 0, 60)
+    assert count_missed_writes(evidence, replace(own, loss=best.loss)) == 60

@@ -78,6 +78,8 @@ def _check_source(survey: Survey, source: Source, cluster: int = 0) -> tuple[int
     for copy in survey.wal_copies:
         if any(member.name in copy.agrees_with for member in survey.members):
             wals[copy.name] = copy.wal
+    for member in survey.members:
+        wals |= _continuations(survey, member.name, member.wal) if member.wal else {}
     if source.db and not source.member and fit is None:  # the replayed WAL is not the members', so only the base counts
         dbs = [file.sound_db for file in survey.snapshots if file.name == source.base and file.sound_db]
         revision = min((db.revision for db in dbs), default=1)
@@ -189,12 +191,23 @@ def _missing_writes(survey: Survey, choice: _Choice) -> tuple[dict[int, list[_Sp
             lacking.setdefault(term, []).append((first, last))
             names.add(name)
     head_name = next((name for name, wal in wals if wal is head_wal), "")
-    for copy in survey.wal_copies:
-        if head_wal and head_name in copy.agrees_with and copy.wal.term_at(head_wal.last_index) == head_wal.last_term:
-            for first, last, term in _missing_spans(copy.wal, (), base, head_wal, choice, 0, 0, head_wal.last_index):
+    if head_wal:
+        for name, wal in _continuations(survey, head_name, head_wal).items():
+            for first, last, term in _missing_spans(wal, (), base, head_wal, choice, 0, 0, head_wal.last_index):
                 lacking.setdefault(term, []).append((first, last))
-                names.add(copy.name)
+                names.add(name)
     return lacking, names
+
+
+def _continuations(survey: Survey, name: str, wal: LogEvidence) -> dict[str, LogEvidence]:
+    """Return the WAL copies that have the last entry of a member's WAL, and the later copies that they lead to."""
+    found: dict[str, LogEvidence] = {}
+    for _ in survey.wal_copies:  # each pass adds a link to the chain
+        for copy in survey.wal_copies:
+            has_end = name in copy.agrees_with and copy.wal.term_at(wal.last_index) == wal.last_term
+            if has_end or (found.keys() & copy.agrees_with and not _clip_terms(copy.wal, 1, wal.last_index)):
+                found[copy.name] = copy.wal
+    return found
 
 
 def _check_choice(survey: Survey, choice: _Choice) -> tuple[int, str]:

@@ -82,8 +82,8 @@ def writes_in_leftover_dirs(cluster: ClusterView, last: int, survey: Survey) -> 
             description="has newer entries than the data dirs",
             term=copy.wal.last_term,
         )
-        for copy in survey.wal_copies
-        if extends_wal(copy, cluster) and (writes := max_writes_from(copy.wal, last + 1))
+        for copy in extending_copies(survey, cluster)
+        if (writes := max_writes_through(copy, last + 1))
         if all((known.term, known.last) != copy.wal.last for known in ahead)
     ]
     return tuple(
@@ -93,12 +93,34 @@ def writes_in_leftover_dirs(cluster: ClusterView, last: int, survey: Survey) -> 
     )
 
 
-def extends_wal(copy: WalCopy, cluster: ClusterView) -> bool:
-    """Return whether a WAL copy continues after the last entry of the members' most up-to-date WAL."""
+def max_writes_through(copy: WalCopy, first: int) -> int:
+    """Return an upper bound on the writes from entry ``first`` to the end of a copy, which may begin after ``first``."""
+    start = max(first, copy.wal.runs[0].first)
+    return start - first + max_writes_from(copy.wal, start)
+
+
+def extending_copies(survey: Survey, cluster: ClusterView) -> list[WalCopy]:
+    """Return the WAL copies that continue after the last entry of the members' most up-to-date WAL.
+
+    A copy that begins after that entry qualifies if it shares entries with another such copy.
+    """
     head = cluster.head
-    if head is None or head.wal is None or head.name not in copy.agrees_with or copy.wal.last <= head.wal.last:
-        return False
-    return any(entries.term == head.wal.last_term and entries.last >= head.wal.last_index for entries in copy.wal.runs)
+    if head is None or head.wal is None:
+        return []
+    term, index = head.wal.last
+    ahead = [copy for copy in survey.wal_copies if copy.wal.last > head.wal.last]
+    later = [copy for copy in ahead if all(entries.first > index for entries in copy.wal.runs)]
+    linked = [
+        copy
+        for copy in ahead
+        if head.name in copy.agrees_with
+        if any(entries.term == term and entries.last >= index for entries in copy.wal.runs)
+    ]
+    found: list[WalCopy] = []
+    while linked:
+        found += linked
+        linked = [copy for copy in later if copy not in found and any(link.name in copy.agrees_with for link in found)]
+    return found
 
 
 def _writes_in_diverged_dir(

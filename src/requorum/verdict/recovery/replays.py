@@ -7,11 +7,11 @@ from requorum.evidence import backup_dates, backup_order
 from requorum.evidence.bases import SINCE_RESTORE, find_base, list_bases
 from requorum.evidence.model import BaseFit, MergedWal, Survey, WalCopy
 from requorum.evidence.ranges import count, within
-from requorum.evidence.timelines import is_restored_backup, max_writes_from
+from requorum.evidence.timelines import is_restored_backup
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import DoubtCode, Reason
 from requorum.verdict.loss.baseline import LossBaseline, StoreState, compute_loss
-from requorum.verdict.loss.divergent_writes import extends_wal
+from requorum.verdict.loss.divergent_writes import extending_copies, max_writes_through
 from requorum.verdict.model import BARE_DB, SNAPSHOT, Loss, Source
 from requorum.verdict.recovery import base_loss
 from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP, bump_for
@@ -93,7 +93,7 @@ def unproven_sources(
                 yield _as_last_resort(source, Loss.unknown(Reason("replay-unconfirmed", fit.why)))
         elif copy is None:
             yield source
-        elif extends_wal(copy, cluster):
+        elif copy in extending_copies(survey, cluster):
             source = merged_source(merged, survey, cluster, _continue_into(copy, merged, cluster, baseline))
             yield replace(source, bump=FALLBACK_BUMP)
         elif bare or baseline.wal is None:
@@ -148,7 +148,7 @@ def _continue_into(copy: WalCopy, merged: MergedWal, cluster: ClusterView, basel
     """Return the baseline for a source that continues past the members' WALs into ``copy``."""
     first = max(merged.tail.to_index, baseline.last_index) + 1
     leftovers = tuple(
-        replace(leftover, fork=first, writes=max_writes_from(copy.wal, first))
+        replace(leftover, fork=first, writes=max_writes_through(copy, first))
         if (leftover.fork, leftover.term, leftover.last) == (baseline.last_index + 1, *copy.wal.last)
         else leftover
         for leftover in baseline.leftover_dirs
