@@ -240,3 +240,11 @@ def test_a_plan_follows_a_remaining_member_if_a_removed_one_leads(last: int) -> 
     removed = member(1, db(90, faults=1), log(1, 100, commit=98, sets=sets))
     remaining = member(2, db(90), log(2, last, commit=98, hole=95, sets=sets))
     assert ("m2", last) in [(plan.follows, plan.to_index) for plan in plan_merges([removed, remaining])]
+
+
+def test_complete_files_of_a_removed_member_do_not_replace_a_plan() -> None:
+    sets = voters((0, (1, 2, 3)), (96, (2, 3)))
+    removed = member(1, db(90), log(1, 100, sets=sets))
+    remaining = member(2, db(80), log(2, 100, hole=95, sets=sets))
+    plans = [plan for plan in plan_merges([removed, remaining]) if plan.follows == "m2"]
+    assert [(plan.base and plan.base.name, plan.to_index) for plan in plans] == [("m1", 100), ("m2", 100)]

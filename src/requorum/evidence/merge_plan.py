@@ -46,6 +46,9 @@ def plan_merges(
     The best plan reaches the highest index. Ties favor plans that provably match the most up-to-date WAL, and then
     shorter replays. A plan is omitted if it needs only one member's own db and WAL. The dbs of the members in
     ``without`` are not used, and a db whose records contradict the WAL is used only if there is no alternative.
+
+    A removed member is not a source of its own, so a plan that uses its db is always kept, along with the best one
+    that does not.
     """
     db_only = [member for member in members if member.wal is None or is_restored_backup(member)]
     one_cluster = len({member.wal.cluster_id for member in members if member.wal and member not in db_only}) == 1
@@ -56,8 +59,11 @@ def plan_merges(
         holders = [member for member in members if member in timeline.disks or (member in db_only and one_cluster)]
         skipped = {*without, *wiped_after_restore(holders)}
         usable = [base for base in list_bases(holders) if base.name not in skipped and _is_usable(base.db, timeline)]
-        unaltered = [base for base in usable if not (base.db.alignment and base.db.alignment.kind == "altered")]
-        best = _furthest_plan(timeline, unaltered) or _furthest_plan(timeline, usable)
+        former = timeline.former_members
+        best = _best_plan(timeline, usable)
+        if best and best.base and best.base.name in former:
+            plans.append(best)
+            best = _best_plan(timeline, [base for base in usable if base.name not in former])
         if best and not (best.base and {wal_slice.member for wal_slice in best.slices} == {best.base.name}):
             plans.append(best)
     return tuple(plans)
@@ -91,6 +97,11 @@ def plan_replays(timeline: Timeline, fitted: Sequence[tuple[Base, BaseFit]]) -> 
         plans.append(from_empty)
         reached = from_empty.to_index
     return (*plans, *[plan for plan, _, _ in candidates if plan.to_index > reached][:MAX_REPLAYS])
+
+
+def _best_plan(timeline: Timeline, bases: Sequence[Base]) -> MergePlan | None:
+    unaltered = [base for base in bases if not (base.db.alignment and base.db.alignment.kind == "altered")]
+    return _furthest_plan(timeline, unaltered) or _furthest_plan(timeline, bases)
 
 
 def _furthest_plan(timeline: Timeline, bases: Sequence[Base]) -> MergePlan | None:

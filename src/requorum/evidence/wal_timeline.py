@@ -59,6 +59,11 @@ class Timeline:
         """Whether the store is known to have been empty before entry 1."""
         return not self.restored_at and any(_wal(disk).restored_at == 0 for disk in self.disks)
 
+    @property
+    def former_members(self) -> set[str]:
+        """The members, other than the head, that may have been removed. The verdict may not accept their dbs."""
+        return _maybe_removed([disk for disk in self.disks if isinstance(disk, MemberEvidence)]) - {self.head.name}
+
     def term_at(self, index: int) -> int:
         """Return the term of entry ``index``, or 0 if no disk has that entry."""
         return _term_at(self.segments, index)
@@ -140,16 +145,21 @@ def _heads(members: Sequence[MemberEvidence], forks: Sequence[Fork]) -> list[Mem
     The verdict decides whether the removal took effect. If so, it does not follow that member's WAL.
     """
     heads = timeline_heads(members, forks)
-    latest = [member.wal.voter_sets[-1] for member in members if member.wal and member.wal.voter_sets]
-    removed = [
-        head
-        for head in heads
-        for voter_set in latest
-        if all(own.index <= voter_set.index for own in _wal(head).voter_sets)
-        if _wal(head).member_id not in (*voter_set.voters, *voter_set.learners)
-    ]
+    removed = [head for head in heads if head.name in _maybe_removed(members)]
     successors = _heads([member for member in members if member not in removed], forks) if removed else []
     return [*successors, *(head for head in heads if head not in successors)]
+
+
+def _maybe_removed(members: Sequence[MemberEvidence]) -> set[str]:
+    """Return the names of the members that are missing from a member list at least as recent as their own."""
+    latest = [member.wal.voter_sets[-1] for member in members if member.wal and member.wal.voter_sets]
+    return {
+        member.name
+        for member in members
+        for voter_set in latest
+        if all(own.index <= voter_set.index for own in _wal(member).voter_sets)
+        if _wal(member).member_id not in (*voter_set.voters, *voter_set.learners)
+    }
 
 
 def _joins(copy: WalCopy, head: Disk, members: Sequence[MemberEvidence]) -> bool:

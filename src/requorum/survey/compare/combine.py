@@ -90,7 +90,7 @@ def _is_complete(timeline: Timeline, plans: Sequence[MergePlan], outvoted: Seque
     trusted = {
         disk.name: disk.replay
         for disk in timeline.disks
-        if isinstance(disk, MemberEvidence) and disk.name not in outvoted
+        if isinstance(disk, MemberEvidence) and disk.name not in (*outvoted, *timeline.former_members)
         if disk.sound_db and disk.sound_db.alignment and disk.sound_db.alignment.kind == "records"
     }
     ends = [(replay.to_term, replay.to_index) for replay in trusted.values() if replay]
