@@ -31,6 +31,10 @@ class SimulatedHost:
     def call(self, function, *args, **kwargs):
         return getattr(self, function.__name__)(*args, **kwargs)
 
+    def compare_with_wals(self, *_):
+        """Report no altered record: the simulation does not model the bytes of values."""
+        return ""
+
     def _disk(self, path):
         return self.files.get(path) or self.files[self.name]
 
