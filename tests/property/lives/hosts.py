@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
+from requorum.etcdfiles.mvcc.surviving_keys import SurvivorMatch
 from requorum.etcdfiles.replay.overlap import Overlap, References
 from requorum.evidence.model import IndexRange, LogEvidence, ReplayResult, Unknown
 
@@ -34,6 +35,15 @@ class SimulatedHost:
     def compare_with_wals(self, *_):
         """Report no altered record: the simulation does not model the bytes of values."""
         return ""
+
+    def surviving_hashes(self, db, revision, _key):
+        """Return the writes themselves. Each write has a key of its own, so all of them survive."""
+        return self._disk(db).data[: revision - 1]
+
+    def match_surviving(self, db, revision, key, hashes, **_):
+        own = self.surviving_hashes(db, revision, key)
+        kept = sum(a == b for a, b in zip(own, hashes, strict=False))
+        return SurvivorMatch(live=len(own), kept=kept, missing=2 * (len(hashes) - kept), revision=1 + kept)
 
     def _disk(self, path):
         return self.files.get(path) or self.files[self.name]
