@@ -5,19 +5,21 @@ from dataclasses import replace
 import pytest
 
 from requorum.evidence.leftovers import LeftoverRun, Leftovers
-from requorum.evidence.model import Fork, WalAlignment
+from requorum.evidence.model import Fork, VoterSet, WalAlignment
 from requorum.verdict.checks.stopped_disk import reason_to_keep_disk
+from requorum.verdict.codes import Reason
 from requorum.verdict.decide import decide
+from requorum.verdict.recovery.sources import last_resort_sources
 
 from .evidence import GONE, THREE, alive, db, finding_codes, log, lost, member, peers, sound, survey
 
 REFUTED = WalAlignment(kind="refuted", index=0, why="no entry wrote it")
 
 
-def serving(number, *, last=100, terms=(), members=THREE, **status):
+def serving(number, *, last=100, terms=(), members=THREE, sets=(), **status):
     """Return a member that serves revision 100 after entry 100."""
     live = replace(alive(number), applied_index=100, members=peers(*members), **status)
-    return member(number, db(90), log(number, last, terms=terms, commit=100), live=live)
+    return member(number, db(90), log(number, last, terms=terms, commit=100, sets=sets), live=live)
 
 
 def running(stopped):
@@ -162,3 +164,30 @@ def test_an_estimate_does_not_block_replacing_a_member_that_returned_after_a_reb
     old = member(3, db(90), log(3, 90, commit=90))
     assert reason_to_keep_disk(survey(*rebuilt, old), old)
     assert not reason_to_keep_disk(survey(*rebuilt, running(old)), running(old))
+
+
+@pytest.mark.parametrize(
+    ("later", "expected"), [([(1, 2)], "quorum-running"), ([(1, 2), (1,), (1, 2)], "live-cluster-forced")]
+)
+def test_removed_leader_with_an_overwritten_tail_is_no_sign_of_force(later, expected):
+    sets = (
+        VoterSet(index=1, voters=THREE, learners=()),
+        *(VoterSet(index=index, voters=voters, learners=()) for index, voters in enumerate(later, 96)),
+    )
+    others = [serving(number, terms=((1, 2), (95, 3)), members=(1, 2), sets=sets) for number in (1, 2)]
+    assert rule_code_for(member(3, db(90), log(3, 95, commit=94)), *others) == expected
+
+
+@pytest.mark.parametrize(("index", "advised"), [(95, True), (400, False)])
+def test_serving_outlier_is_replaced_only_if_it_is_not_ahead(index, advised):
+    outlier = replace(serving(3, revision=index), db=replace(db(index), footing=REFUTED))
+    verdict = decide(survey(serving(1), serving(2), outlier))
+    assert "live-data-differs" in finding_codes(verdict)
+    assert ("member replace m3" in repr(verdict)) == advised
+
+
+def test_altered_db_of_an_excluded_member_is_offered_only_with_a_warning():
+    altered = replace(db(90), footing=WalAlignment(kind="altered", index=90, why="no entry wrote revision 7"))
+    (source,) = last_resort_sources(member(3, altered, log(3, 100)), Reason("ambiguous", "the member was removed"))
+    assert not source.revision_exact
+    assert "no entry wrote revision 7" in repr(source.loss)

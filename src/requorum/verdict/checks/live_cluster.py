@@ -9,7 +9,7 @@ import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from requorum.evidence.model import LiveEvidence, MemberEvidence, Survey
+from requorum.evidence.model import LiveEvidence, MemberEvidence, Survey, Unknown
 from requorum.grammar import join_names
 from requorum.shellwords import operand
 from requorum.verdict.checks.members import is_inaccessible
@@ -83,7 +83,7 @@ def check_live_cluster(survey: Survey, cluster: ClusterView, snapshots: Sequence
     alive: Liveness = "led" if not quorum else "all" if len(serving) == len(survey.members) else "quorum"
     if conflict := _find_data_conflict(serving):
         live = LiveState(serving=tuple(serving), alive=alive, conflict=conflict.code, text=conflict.text)
-        if name := _find_outlier(serving, len(voters)):
+        if name := _find_outlier(survey, serving, len(voters)):
             advice = (
                 f"the other members agree and have quorum; to keep their data, stop etcd only on {name}, then run "
                 f"`requorum member replace {operand(name)}`"
@@ -165,16 +165,23 @@ def _status_of(member: MemberEvidence) -> LiveEvidence:
     return member.status
 
 
-def _find_outlier(serving: Sequence[MemberEvidence], voters: int) -> str:
-    """Return the one serving member without which the others agree and have quorum, or an empty string."""
+def _find_outlier(survey: Survey, serving: Sequence[MemberEvidence], voters: int) -> str:
+    """Return the one serving member without which the others agree and have quorum, or an empty string.
+
+    A member that may have writes that the others lack is not an outlier: the majority may be the ones that lost data.
+    """
     outliers = []
     for member in serving:
         others = [other for other in serving if other is not member]
         if sum(not _status_of(other).learner for other in others) >= majority(voters) and not _find_data_conflict(
             others
         ):
-            outliers.append(member.name)
-    return outliers[0] if len(outliers) == 1 else ""
+            outliers.append(member)
+    if len(outliers) != 1:
+        return ""
+    stopped = replace(outliers[0], live=Unknown(code="absent", unknown="assumed to be stopped"))
+    members = tuple(stopped if member is outliers[0] else member for member in survey.members)
+    return "" if ahead_of_live(replace(survey, members=members), stopped) else stopped.name
 
 
 def _find_data_conflict(serving: Sequence[MemberEvidence]) -> Reason[Conflict] | None:

@@ -7,6 +7,7 @@ sets that member's data aside.
 Uncommitted entries are ignored, because a crashed leader normally leaves some at the end of its WAL.
 """
 
+import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
@@ -299,12 +300,20 @@ def _check_forced_fork(member: MemberEvidence, running: _LiveCluster, forks: Seq
     wal, live_size = member.wal, max(len(status.members) for status in running.statuses)
     if not (forks and wal and wal.voter_sets and len(wal.voter_sets[-1].voters) > live_size > 0):
         return None
+    if any(_shrank_by_vote(live_wal, wal.voter_sets[-1].voters) for live_wal in running.wals):
+        return None
     text = (
         f"the live {len(running.ids)}-member cluster ({running.names}) may have been started with "
         f"--force-new-cluster: {member.name}'s WAL lists more members and diverges at entry {min(forks)}. That "
         f"WAL has at most {format_count(_max_writes_from(member, min(forks)), 'write')} from that entry on"
     )
     return DiskAhead(code="forced", text=text, detail=text)
+
+
+def _shrank_by_vote(wal: LogEvidence, voters: Sequence[int]) -> bool:
+    """Return whether a WAL has never had a single voter since it had ``voters``. ``--force-new-cluster`` leaves one."""
+    since = list(itertools.dropwhile(lambda voter_set: {*voter_set.voters} != {*voters}, wal.voter_sets))
+    return len(since) > 1 and all(len(voter_set.voters) > 1 for voter_set in since)
 
 
 def _check_commit(member: MemberEvidence, running: _LiveCluster, forks: Sequence[int]) -> DiskAhead | None:

@@ -153,6 +153,10 @@ def _add_loss(source: Source, extra_writes: int, doubt: Doubt) -> Source:
 def last_resort_sources(member: MemberEvidence, doubt: Doubt) -> list[Source]:
     """Return a member's untrusted db as a last resort with an unknown loss, also with its own WAL if the two match."""
     bare = replace(_db_only_source(member, Loss.unknown(doubt), FALLBACK_BUMP), last_resort=True)
+    alignment = member.readable_db.alignment if member.readable_db else None
+    if alignment and alignment.kind == "altered":
+        text = f"{doubt.text}; the db's data does not match the WAL entries ({alignment.why})"
+        return [replace(bare, loss=Loss.unknown(replace(doubt, text=text)), revision_exact=False)]
     if member.replay and member.replay.writes and _matches_wal(member):
         return [_with_own_wal(bare, member), bare]
     return [bare]
