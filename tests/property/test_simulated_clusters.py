@@ -22,6 +22,7 @@ from .lives.judge import false_claims
 from .lives.scenarios import generate_scenario
 
 FIXED_SEEDS = range(2000)
+RARE_RULE_SEEDS = (2837, 4558)
 FIRST = int(os.environ.get("REQUORUM_SEED") or 0)
 COUNT = int(os.environ.get("REQUORUM_LIVES") or (12_000 if os.environ.get("REQUORUM_SEED") else len(FIXED_SEEDS)))
 SEEDS = range(FIRST, FIRST + COUNT)
@@ -93,7 +94,7 @@ def test_backups_do_not_disturb_a_plain_power_cut():
 
 
 def test_every_rule_is_reached_and_the_loss_computations_agree():
-    reached = Counter(judge_seed(seed)[0] for seed in FIXED_SEEDS)
+    reached = Counter(judge_seed(seed)[0] for seed in (*FIXED_SEEDS, *RARE_RULE_SEEDS))
     reached.update(judge_seed(seed, generate_backed_up)[0] for seed in FIXED_SEEDS[:500])
     assert {rule.code for rule in RULES if not reached[rule.code]} == CROSS_CHECKS
 
