@@ -193,3 +193,11 @@ def test_search_stops_with_a_reason_at_the_candidate_limit(tmp_path: Path) -> No
         assert "too many possible WAL records" in capped.why
     finally:
         os.close(fd)
+
+
+def test_records_between_a_lost_header_and_a_flipped_bit_are_kept(tmp_path: Path) -> None:
+    """The record with the flipped bit chains to the end, so only the records before it can expose it."""
+    raw, _ = chain([metadata(), *(entry(n, data=b"A" * 1200) for n in range(1, 14))])
+    flipped = next(frame for frame in frames_of(raw + TAIL) if frame.kind == ENTRY and frame.index == 10)
+    wal = read(tmp_path, flip(zero_headers(raw, 6), flipped.data_at + 20, 3) + TAIL)
+    assert wal.unreadable == (6, 10)

@@ -5,10 +5,12 @@ enclosing record is lost, these fake records look real. However, no client knows
 chain to the next real record. A chain is therefore accepted if it reaches the end of the segment: the next segment's
 initial CRC, the trailing zeros, or a torn last record. The search runs backward so that each CRC is computed once.
 
-A chain that ends at further damage is accepted in only two cases, which both rule out that it is part of a value:
+A chain that ends at further damage is accepted in only three cases, which all rule out that it is part of a value:
 
 - The chain is longer than the maximum request size.
 - The damaged bytes around the chain are too few to hold all the missing entries.
+- The chain ends exactly where an accepted one begins. etcd writes a request ID after each value, so a fake record
+  would need a CRC over bytes that the client does not see.
 
 If the header of the very last record is lost, fake records inside it can still reach the end of the segment. The reader
 therefore flags entries found after damage, so that other members' copies of those entries take precedence.
@@ -306,11 +308,8 @@ class Chains:
             if size > MAX_REQUEST_BYTES:
                 return begin
             max_hidden = (until - offset - size) // MIN_ENTRY_BYTES
-            if (
-                next_index
-                and next_index - previous_index - 2 > max_hidden
-                and self._fits_between(chain, previous_index, next_index)
-            ):
+            is_real = next_index - previous_index - 2 > max_hidden or self.ends[chain[-1]] == until
+            if next_index and is_real and self._fits_between(chain, previous_index, next_index):
                 return begin
         return None
 
