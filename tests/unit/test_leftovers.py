@@ -8,7 +8,16 @@ from requorum.errors import Refused
 from requorum.etcdfiles import ownfiles
 from requorum.evidence import codec
 from requorum.evidence.leftovers import DisplacedFile, LeftoverDir, LeftoverFile, LeftoverRun, Leftovers, UnreadPath
-from requorum.evidence.model import Comparison, Fork, LogEvidence, MemberEvidence, MemberValue, Survey, Unknown
+from requorum.evidence.model import (
+    NO_COMPARABLE_RECORDS,
+    Comparison,
+    Fork,
+    LogEvidence,
+    MemberEvidence,
+    MemberValue,
+    Survey,
+    Unknown,
+)
 from requorum.procedures.replace import replace_plan
 from requorum.survey.readers import old_data_dirs
 from requorum.verdict import model
@@ -265,7 +274,7 @@ def test_leftover_db_of_a_rebootstrapped_member_outranks_an_older_disk() -> None
         for n in (1, 3)
     ]
     bootstrapped[0] = replace(bootstrapped[0], around=Leftovers(folders=(leftover,)))
-    old = evidence.member(2, evidence.db(890), evidence.log(2, 900, terms=[(1, 1), (4, 2), (800, 3)]))
+    old = evidence.member(2, evidence.db(890, term=3), evidence.log(2, 900, terms=[(1, 1), (4, 2), (800, 3)]))
     saved = replace(evidence.snapshot(940, evidence.peers(1, 2, 3)), path=leftover.db, found=True)
     same = Comparison.records(
         890,
@@ -396,3 +405,14 @@ def test_loss_includes_a_leftover_directory_on_another_timeline(
     )
     assert next(source for source in verdict.sources if source.id == "m2: db + own log").loss.at_most == lost
     assert (verdict.start is None) == bool(lost)
+
+
+def test_empty_disks_are_not_preferred_to_a_found_db_without_asking() -> None:
+    empty = [
+        evidence.member(number, evidence.db(8, revision=1), evidence.log(number, 8, near=9)) for number in (1, 2, 3)
+    ]
+    old = replace(evidence.snapshot(300, evidence.peers(1, 2, 3)), found=True)
+    values = (MemberValue(member="m1", value=""), MemberValue(member=old.name, value=NO_COMPARABLE_RECORDS))
+    verdict = decide(replace(evidence.survey(*empty, snapshots=[old]), compared=(Comparison.records(1, values),)))
+    assert verdict.kind == model.UNDECIDED
+    assert old.path in verdict.summary

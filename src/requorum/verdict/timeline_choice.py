@@ -128,9 +128,10 @@ def _describe_untrusted_snapshot(survey: Survey, case: TimelineCase) -> str:
     """Describe a supplied snapshot that is ahead of the disks but cannot be trusted, or return an empty string.
 
     Such a snapshot may still be the right source, because the disks may have been re-bootstrapped by mistake.
+    If the disks have no writes at all, a snapshot that the survey found counts too.
     """
-    supplied = {snapshot.name for snapshot in survey.snapshots if not snapshot.found}
     reached = case.baseline.state.revision
+    supplied = {snapshot.name for snapshot in survey.snapshots if not snapshot.found or reached == 1}
     trusted = reached or max((source.revision for source in case.sources if not source.last_resort), default=0)
     ahead = [
         source
