@@ -138,6 +138,8 @@ def find_contradiction(stage: Stage, disks: Mapping[str, rawdisk.Disk], commits:
     A recreated WAL does not count as holding the entry. A WAL truncated by --force-new-cluster may count, because it
     shows that entries were discarded.
     """
+    if stage.restored >= {*stage.killed.voters}:
+        return ""  # a restore restarts the indexes, so an old learner's commit says nothing about these WALs
     known = {name: commit for name, commit in commits.items() if name not in stage.foreign}
     committed = max(known.values(), default=0)
     short = [
