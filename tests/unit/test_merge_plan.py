@@ -9,6 +9,7 @@ from requorum.evidence.merge_plan import MergePlan, plan_merges
 from requorum.evidence.model import (
     Comparison,
     DbEvidence,
+    Fork,
     IndexRange,
     MemberValue,
     MergedWal,
@@ -248,3 +249,10 @@ def test_complete_files_of_a_removed_member_do_not_replace_a_plan() -> None:
     remaining = member(2, db(80), log(2, 100, hole=95, sets=sets))
     plans = [plan for plan in plan_merges([removed, remaining]) if plan.follows == "m2"]
     assert [(plan.base and plan.base.name, plan.to_index) for plan in plans] == [("m1", 100), ("m2", 100)]
+
+
+@pytest.mark.parametrize(("fork", "filled"), [(99, True), (96, False), (92, False)])
+def test_diverged_wal_fills_a_gap_only_if_the_two_agree_after_it(fork: int, filled: bool) -> None:
+    members = [member(1, db(90), log(1, 100, hole=95)), member(2, db(80), log(2, 100))]
+    plans = plan_merges(members, forks=[Fork(index=fork, term=2, groups=(("m1",), ("m2",)))])
+    assert [spans(plan) for plan in plans] == [[("m1", 91, 94), ("m2", 95, 95), ("m1", 96, 100)]] * filled

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 
 from requorum.evidence.model import Fork, IndexRange, LogEvidence, MemberEvidence, TermRange, WalCopy, WalSlice
 from requorum.evidence.ranges import minus
-from requorum.evidence.timelines import is_on_timeline, timeline_heads
+from requorum.evidence.timelines import find_fork_point, is_on_timeline, timeline_heads
 
 _NO_TERM = 1 << 62
 
@@ -38,11 +38,15 @@ class _Segment:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timeline:
-    """The WAL of ``head``, with its gaps filled from the other ``disks`` of the same timeline."""
+    """The WAL of ``head``, with its gaps filled from the other ``disks`` of the same timeline.
+
+    ``rivals`` are on other timelines, and supply only entries from before they diverged.
+    """
 
     head: Disk
     disks: tuple[Disk, ...]
     segments: tuple[_Segment, ...]
+    rivals: tuple[Disk, ...] = ()
 
     @property
     def wal(self) -> LogEvidence:
@@ -91,7 +95,7 @@ class Timeline:
         return self._slices(segments, index + 1, last)
 
     def _slices(self, segments: Sequence[_Segment], first: int, last: int) -> list[WalSlice]:
-        disks = {disk.name: disk for disk in self.disks}
+        disks = {disk.name: disk for disk in (*self.disks, *self.rivals)}
         slices: list[WalSlice] = []
         for segment in segments:
             disk, from_copy = disks[segment.member], isinstance(disks[segment.member], WalCopy)
@@ -129,14 +133,25 @@ def list_timelines(
         if not any(_supersedes(other, copy) or _leads_into(copy, disks) for other, disks in groups):
             overlapping = [disk for disk in everything if disk.name in copy.agrees_with]
             groups.append((copy, _with_earlier_copies([copy, *overlapping], copies)))
-    return [
-        Timeline(
-            head=followed,
-            disks=tuple(disks),
-            segments=tuple(_reconstruct_wal(followed, [disk for disk in disks if disk is not followed])),
-        )
-        for followed, disks in groups
-    ]
+    return [_build_timeline(followed, disks, members, forks) for followed, disks in groups]
+
+
+def _build_timeline(
+    head: Disk, disks: Sequence[Disk], members: Sequence[MemberEvidence], forks: Sequence[Fork]
+) -> Timeline:
+    """Reconstruct the WAL of ``head``. Gaps that ``disks`` leave are filled from members that diverged after them."""
+    segments, rivals = _reconstruct_wal(head, [disk for disk in disks if disk is not head]), []
+    for member in members:
+        if member in disks or isinstance(head, WalCopy) or not member.wal:
+            continue
+        fork = find_fork_point(member, head, forks) if member.wal.cluster_id == _wal(head).cluster_id else 0
+        before = [replace(run, last=min(run.last, fork - 1)) for run in member.wal.runs if run.first < fork]
+        index = last_shared_index(before, _wal(head).runs)
+        reason = f"matches the most up-to-date WAL until the two diverge at entry {fork}"
+        if index and (fillers := _new_segments(member, segments, 1, index, reason)):
+            segments = sorted([*segments, *fillers], key=lambda segment: segment.first)
+            rivals.append(member)
+    return Timeline(head=head, disks=tuple(disks), segments=tuple(segments), rivals=tuple(rivals))
 
 
 def _heads(members: Sequence[MemberEvidence], forks: Sequence[Fork]) -> list[MemberEvidence]:

@@ -131,13 +131,14 @@ def _fetch_window(timeline: Timeline, index: int, open_path: OpenPath) -> tuple[
     """Return the encoded entries before and after ``index``. Raises RequorumError if they cannot be read."""
     nearby = timeline.proven_slices(index - MAX_DISTANCE, index)
     last = nearby[-1].last if nearby else index
+    locate_wal = merge.locator([*timeline.disks, *timeline.rivals], open_path)
     for size in WINDOWS:
         end = index
         for wal_slice in timeline.proven_slices(index + 1, index + size):
             if wal_slice.first == end + 1:
                 end = wal_slice.last
         slices = timeline.proven_slices(last - size + 1, end)
-        entries = merge.fetch_entries(slices, merge.locator(timeline.disks, open_path), MAX_WINDOW_BYTES)
+        entries = merge.fetch_entries(slices, locate_wal, MAX_WINDOW_BYTES)
         if entries is not None:
             return entries
     raise RequorumError("the entries are too large")

@@ -121,6 +121,8 @@ def rank_sources(
         for source in _rejected_sources(member, survey, cluster, baseline)
     ]
     sources.sort(key=lambda source: _rank(source, source.member in cluster.db_checks.contradicted, baseline))
+    best_by_id = {source.id: source for source in reversed(sources)}  # one base can be planned for several WALs
+    sources = [source for source in sources if best_by_id[source.id] is source]
     unbounded = baseline.unbounded
     if backup_timelines.describe_choice(survey, cluster, sources):
         unbounded = Reason("ambiguous", "the snapshots may be from different timelines")
