@@ -31,7 +31,7 @@ class SnapshotResults:
     - ``ahead``: the number of revisions by which the newest snapshot is ahead of every disk.
     - ``lacking``: the number of writes in that snapshot that may be missing from the disks. Revisions that the disks
       have only in their WALs are counted too, unless they were compared with the snapshot.
-    - ``unconfirmed``: the number of possibly missing writes in the snapshots that are not ahead of the disks.
+    - ``unconfirmed``: the number of possibly missing writes in the snapshots that are not proven to be ahead.
     """
 
     sources: tuple[Source, ...]
@@ -44,7 +44,7 @@ def evaluate_snapshots(
     survey: Survey, baseline: LossBaseline, cluster: ClusterView, findings: list[Finding]
 ) -> SnapshotResults:
     """Evaluate the survey's snapshots, and append any problems to ``findings``."""
-    ahead, lacking, unconfirmed, sources = 0, 0, 0, []
+    ahead, lacking, unconfirmed, distrusted, sources = 0, 0, 0, 0, []
     for snapshot in survey.snapshots:
         db = _usable_db(snapshot, survey, cluster, findings)
         if db is None:
@@ -76,6 +76,8 @@ def evaluate_snapshots(
             unconfirmed = max(unconfirmed, count)
         if mismatch:
             findings.append(_mismatch_finding(snapshot, mismatch, run, ahead=lead > 0))
+            if lead > 0 and not run and mismatch.code != "snapshot-superseded":
+                distrusted = max(distrusted, db.revision - max(shared_revision, 1))
             unknown = Loss.unknown(Reason(mismatch.code, findings[-1].text))
             sources.append(replace(_snapshot_source(snapshot, db, unknown, FALLBACK_BUMP), last_resort=True))
             continue
@@ -102,6 +104,8 @@ def evaluate_snapshots(
         sources.append(
             _snapshot_source(snapshot, db, loss, FALLBACK_BUMP if lead > 0 else bump_for(loss, 0, baseline, cluster))
         )
+    if ahead:  # the disks have lost data, so they cannot show that a distrusted snapshot was abandoned
+        unconfirmed = max(unconfirmed, distrusted)
     return SnapshotResults(sources=tuple(sources), ahead=ahead, lacking=lacking, unconfirmed=unconfirmed)
 
 
