@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from requorum.evidence.model import MAX_COMPACTIONS, Comparison, DbEvidence, LogEvidence, MemberEvidence, Unknown
 from requorum.evidence.timelines import count_bootstrap_entries, member_restore_revision, wiped_after_restore
 from requorum.grammar import join_names
+from requorum.verdict.cluster.restore_points import describe_later_restore
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.model import Finding
 
@@ -144,7 +145,11 @@ def check_dbs(
             unstartable.setdefault(member.name, reason)
         elif reason:
             rejected.setdefault(member.name, f"replaying the WAL cannot produce this db ({reason})")
-        if reason := _check_term(member.wal, db) or _check_storage_version(db):
+        if (
+            reason := _check_term(member.wal, db)
+            or _check_storage_version(db)
+            or describe_later_restore(member, members)
+        ):
             unstartable.setdefault(member.name, reason)
     sound = [member for member in members if member.sound_db and member.name not in rejected]
     for name, reason in (*_metadata_outliers(sound), *_compaction_outliers(sound)):

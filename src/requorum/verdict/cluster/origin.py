@@ -4,9 +4,8 @@ A cluster that was wiped and restarted looks exactly like a young one, so no att
 journals are not used: a later restore by hand reuses the token in the configuration, and with it the cluster ID.
 """
 
-from requorum.evidence.model import DbEvidence, IndexRange, LogEvidence
-from requorum.evidence.ranges import count, minus, within
 from requorum.evidence.timelines import wiped_after_restore
+from requorum.verdict.cluster.restore_points import restore_revision
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.model import Origin
 
@@ -26,7 +25,7 @@ def find_origin(cluster: ClusterView) -> Origin | None:
     if created:
         return Origin(kind="created", revision=1, revision_exact=True, started_about=started)
     estimates = [
-        _restore_revision(member.wal, member.sound_db)
+        restore_revision(member.wal, member.sound_db)
         for member in cluster.counted
         if member.wal and member.wal.restored_at and member.sound_db
         if member.name not in (*cluster.diverged, *cluster.db_checks.contradicted)
@@ -36,14 +35,3 @@ def find_origin(cluster: ClusterView) -> Origin | None:
     agreed = exact == {max(revisions, default=0)}
     revision = max(revisions) if agreed else min(revisions, default=1)
     return Origin(kind="restored", revision=revision, revision_exact=agreed, started_about=started)
-
-
-def _restore_revision(wal: LogEvidence, db: DbEvidence) -> tuple[int, bool]:
-    """Return a lower bound on a member's revision right after its restore, and whether the bound is exact."""
-    if db.initial_revision:
-        return db.initial_revision, db.initial_revision_exact
-    restored_at = wal.restored_at or 0
-    readable = [IndexRange(first=entries.first, last=entries.last) for entries in wal.runs]
-    decoded = within(readable, max(restored_at, wal.classified_above) + 1, db.applied_index)
-    max_writes = max(db.applied_index - restored_at, 0) - count(minus(decoded, wal.possible_writes))
-    return max(db.revision - max_writes, 1), not max_writes

@@ -19,6 +19,7 @@ from requorum.evidence.timelines import known_commit, wiped_after_restore
 from requorum.grammar import join_names
 from requorum.verdict.cluster.db_checks import describe_separate_restore
 from requorum.verdict.cluster.identity import Identities, member_id
+from requorum.verdict.cluster.restore_points import describe_later_restore
 from requorum.verdict.codes import ExcludedCode, Reason
 from requorum.verdict.model import Finding
 
@@ -205,10 +206,12 @@ def _check_incarnation(member: MemberEvidence, with_wals: Sequence[MemberEvidenc
     """Return a reason to distrust the member's WAL, or None.
 
     The WAL is distrusted if replaying it cannot produce the member's db, or if the member was restored from a snapshot
-    while others started with an empty store.
+    that the others did not start with.
     """
     ignored = {member.name, *wiped_after_restore(with_wals)}
     if reason := describe_separate_restore(member.log, [other.log for other in with_wals if other.name not in ignored]):
+        return Reason("restored", reason)
+    if reason := describe_later_restore(member, with_wals):
         return Reason("restored", reason)
     alignment = member.sound_db.alignment if member.sound_db else None
     if alignment and alignment.kind == "refuted":
