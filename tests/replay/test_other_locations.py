@@ -115,3 +115,10 @@ def test_entries_that_a_repair_removed_are_replayed_onto_a_backup(scene, plain):
     damage.write_at(cut.path, cut.end, bytes(1 << 19))
     scene.backup(plain["late"])
     assert scene.rebuilds(plain["end"]).loss.at_most == 0
+
+
+def test_db_next_to_a_renamed_member_directory_is_a_base(scene, plain):
+    data = scene.disk(plain["end"], db=False)
+    (data / "member").rename(data / "member.aside")
+    shutil.copy(plain["late"].root / "m1/member/snap/db", data / "copy.db")
+    scene.predicts(plain["end"])

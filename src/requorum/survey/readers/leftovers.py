@@ -79,6 +79,10 @@ def scan(
         for directory in (layout.snap_dir, layout.wal_dir):
             for entry in scanner.entries(directory):
                 scanner.check_etcd_file(entry)
+        if inner:  # a data dir whose member directory was renamed
+            scanner.others.add(os.path.realpath(os.path.join(data_dir, inner)))
+            scanner.scan_data_dir(scanner.data_dir)
+            scanner.scan_parent(empty=False)
     keys = v2keys.read(layout.snap_dir, layout.wal_dir)
     if keys.read_error:
         scanner.skip(layout.wal_dir, f"the search for v2 keys is incomplete: {keys.read_error}")
