@@ -427,3 +427,11 @@ def test_loss_on_reverted_disks_includes_a_snapshot_that_cannot_be_compared() ->
     )
     verdict = decide(replace(evidence.survey(*empty, snapshots=[early, late]), compared=compared))
     assert {(source.revision, source.loss.at_most) for source in verdict.sources} == {(1, 299), (100, 200), (300, -1)}
+
+
+def test_leftover_entries_that_a_forced_member_overwrote_count_as_lost() -> None:
+    sets = evidence.voters((1, (1, 2, 3)), (95, (1, 2)), (96, (2,)))
+    forced = evidence.member(2, evidence.db(90), evidence.log(2, 100, terms=[(1, 2), (97, 3)], sets=sets))
+    leftover = LeftoverDir(path="/srv/x", cluster_id=evidence.CLUSTER, member_id=1, last_term=2, last_index=96)
+    verdict = decide(evidence.survey(with_leftovers(1, gone=True, folders=(leftover,)), forced, evidence.lost(3)))
+    assert verdict.sources[0].loss.at_most == 2

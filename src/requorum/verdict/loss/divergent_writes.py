@@ -19,6 +19,7 @@ from requorum.evidence.timelines import (
 )
 from requorum.grammar import join_names
 from requorum.verdict.cluster.cluster_id import shares_members
+from requorum.verdict.cluster.force_new_cluster import find_forced_removals
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
 
@@ -176,9 +177,14 @@ def _first_overwritten_index(member: MemberEvidence, directory: LeftoverDir, clu
     """Return the index of the first entry in a member's leftover directory that the cluster later overwrote, or 0.
 
     Raft normally overwrites only unacknowledged entries. However, a member that rejoins with an empty data dir can help
-    to elect a leader that lacks acknowledged entries, which are then overwritten too.
+    to elect a leader that lacks acknowledged entries, which are then overwritten too. ``--force-new-cluster``
+    overwrites entries without starting a new term.
     """
     wal, head_wal = member.wal, cluster.head_wal
+    if head_wal and head_wal.member_id != directory.member_id:
+        forced, former_voters = find_forced_removals(head_wal)
+        if directory.member_id in former_voters and forced <= directory.last_index:
+            return forced
     if wal is None or head_wal is None or wal.member_id != directory.member_id:
         return 0
     fork = min((entries.first for entries in head_wal.runs if entries.term > directory.last_term), default=0)
