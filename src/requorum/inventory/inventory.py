@@ -30,6 +30,7 @@ from requorum.errors import UsageError
 from requorum.hosts.location import parse_location
 from requorum.hosts.ssh.address import HERE, Address
 from requorum.inventory import hooks, limits, native_yaml
+from requorum.inventory.backups import BackupSettings
 from requorum.inventory.fields import Field, Invalid, WrongType
 from requorum.inventory.yaml_tree import Node
 
@@ -87,6 +88,7 @@ class Inventory:
     workers: tuple[Host, ...] = ()
     main: "Inventory | None" = None
     after_recovery: hooks.AfterRecovery = field(default_factory=hooks.AfterRecovery)
+    backups: BackupSettings = field(default_factory=BackupSettings)
 
     @property
     def directory(self) -> Path:
@@ -97,6 +99,11 @@ class Inventory:
     def cluster_option(self) -> str:
         """The ``--cluster`` value that selects this cluster, or an empty string for the main cluster."""
         return self.cluster.removeprefix(f"{self.main.cluster}-") if self.main else ""
+
+    @property
+    def backup_name(self) -> str:
+        """The name of this cluster's directory in a backup store."""
+        return f"{self.main.backup_name}-{self.cluster_option}" if self.main else self.backups.name or self.cluster
 
 
 def select_cluster(inventory: Inventory, name: str) -> Inventory:

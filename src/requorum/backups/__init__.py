@@ -1,0 +1,1 @@
+"""Backups in stores: their files, manifests and retention."""

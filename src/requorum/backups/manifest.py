@@ -1,0 +1,102 @@
+"""The records that describe a backup in a store. Neither is encrypted, so neither may contain a secret."""
+
+from dataclasses import dataclass
+from typing import Literal
+
+SCHEMA = "requorum/Backup/v1"
+VERIFICATION_SCHEMA = "requorum/BackupVerification/v1"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupMember:
+    """A member of the cluster at the time of the backup. ``id`` is hexadecimal."""
+
+    name: str
+    id: str
+    host: str = ""
+    peer_urls: tuple[str, ...] = ()
+    learner: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupFile:
+    """A file of a backup. The ``plain_`` fields describe it after decryption and decompression.
+
+    ``role`` is "snapshot", "config" or "secrets". Readers ignore any other role.
+    """
+
+    role: str
+    name: str
+    size: int
+    sha256: str
+    plain_size: int
+    plain_sha256: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Manifest:
+    """The description of a backup. It is written last, so a backup without one is incomplete.
+
+    - ``id``: the UTC time and a random suffix, such as 20261227T031000Z-5f3a9c.
+    - ``cluster``: the name of the cluster's directory in the store.
+    - ``cluster_id``: etcd's cluster ID in hexadecimal. A rebuild changes it.
+    - ``kubernetes_uid``: the UID of the kube-system namespace, if there is one. It survives a rebuild.
+    - ``time``: when the snapshot was taken, in RFC 3339 and UTC, by the clock of the machine ``taken_by``.
+    - ``source``: the name of the member that supplied the snapshot.
+    - ``hash``: etcd's HashKV at ``revision``, which depends on ``compact_revision``. None if it is unknown.
+    - ``keys``: the number of live keys at ``revision``. None if it is unknown.
+    - ``encryption_keys``: the PROVIDER:NAME of each key that Kubernetes encrypted a value with. None if unknown.
+    - ``recipients``: the public keys that the files are encrypted to. Empty if they are not encrypted.
+    """
+
+    schema: str = SCHEMA
+    id: str
+    cluster: str
+    cluster_id: str
+    kubernetes_uid: str = ""
+    members: tuple[BackupMember, ...]
+    etcd_version: str
+    revision: int
+    index: int
+    term: int
+    time: str
+    taken_by: str = ""
+    source: str = ""
+    compact_revision: int = 0
+    hash: int | None = None
+    keys: int | None = None
+    encryption_keys: tuple[str, ...] | None = None
+    recipients: tuple[str, ...] = ()
+    files: tuple[BackupFile, ...] = ()
+
+    @property
+    def snapshot(self) -> BackupFile:
+        """The file that contains the snapshot."""
+        return next(file for file in self.files if file.role == "snapshot")
+
+    def same_cluster(self, other: "Manifest") -> bool:
+        """Return whether two backups are of one cluster, which may have been rebuilt in between."""
+        if self.kubernetes_uid or other.kubernetes_uid:
+            return self.kubernetes_uid == other.kubernetes_uid
+        urls = [{url for member in manifest.members for url in member.peer_urls} for manifest in (self, other)]
+        return self.cluster_id == other.cluster_id or bool(urls[0] & urls[1])
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Verification:
+    """The result of one check of a backup. A check that could not be carried out is not recorded.
+
+    - ``method``: "restore" for a test restore in a temporary etcd, or "digest" if only stored bytes were hashed.
+    - ``subject``: "spool" for the snapshot before its upload, or "store" for the stored files.
+    - ``plain_sha256``: the snapshot that the result applies to.
+    """
+
+    schema: str = VERIFICATION_SCHEMA
+    time: str
+    seconds: float
+    method: Literal["restore", "digest"]
+    subject: Literal["spool", "store"]
+    passed: bool
+    plain_sha256: str
+    problem: str = ""
+    etcd_version: str = ""
