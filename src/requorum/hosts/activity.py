@@ -1,4 +1,4 @@
-"""Track the host operations that this process is waiting for, so that the CLI can show progress."""
+"""Track the host operations and transfers that this process is waiting for, so that the CLI can show progress."""
 
 import contextlib
 import threading
@@ -20,6 +20,17 @@ class Activity:
     began: float
 
 
+@dataclass(slots=True, kw_only=True, eq=False)
+class Transfer:
+    """A transfer in progress. ``total`` and ``done`` are in bytes, and ``began`` is on the monotonic clock."""
+
+    label: str
+    total: int
+    began: float
+    done: int = 0
+
+
+_TRANSFERS: list[Transfer] = []
 _BY_THREAD: dict[int, Activity] = {}
 _LATEST: list[Activity] = []
 
@@ -38,6 +49,30 @@ def waiting(host: str, describe: Callable[[], str]) -> Iterator[None]:
             _BY_THREAD.pop(thread, None)
         else:
             _BY_THREAD[thread] = outer
+
+
+@contextlib.contextmanager
+def transferring(label: str, total: int) -> Iterator[Callable[[int], None]]:
+    """Record a transfer during the block, and yield a thread-safe function that adds to the bytes transferred.
+
+    ``total`` may be an estimate, or 0 if the size is unknown.
+    """
+    transfer, lock = Transfer(label=label, total=total, began=time.monotonic()), threading.Lock()
+
+    def advance(byte_count: int) -> None:
+        with lock:
+            transfer.done += byte_count
+
+    _TRANSFERS.append(transfer)
+    try:
+        yield advance
+    finally:
+        _TRANSFERS.remove(transfer)
+
+
+def transfers() -> list[Transfer]:
+    """Return the transfers in progress, oldest first."""
+    return _TRANSFERS.copy()
 
 
 def current() -> list[Activity]:

@@ -16,7 +16,7 @@ import click.termui
 
 from requorum.abridge import abridged
 from requorum.cli import log
-from requorum.cli.terminal import text
+from requorum.cli.terminal import progress_bar, text
 from requorum.hosts import activity
 
 QUIET_SECONDS = 2.0
@@ -25,6 +25,7 @@ REPEAT_SECONDS = 3.0
 """The interval between status updates on a terminal that cannot erase lines."""
 _TICK_SECONDS = 0.125
 _SPINNER = "|/-\\"
+_MARGIN = 7  # the columns for the spinner and an echoed ^C
 _ERASE, _UP = "\r\x1b[2K", "\x1b[1A"
 
 Rows = Callable[[Mapping[str, str]], Sequence[str]]
@@ -119,7 +120,9 @@ class Display:
 
     def _lines(self, silence: float) -> Sequence[str]:
         waits, rows = activity.current(), self.rows
-        if rows and (lines := rows({wait.host: wait.describe() for wait in waits})):
+        steps = rows({wait.host: wait.describe() for wait in waits}) if rows else ()
+        bars = progress_bar.lines(activity.transfers(), time.monotonic(), self._size()[0] - _MARGIN)
+        if lines := [*steps, *bars]:
             return lines
         return _wait_lines(waits, silence) if silence >= QUIET_SECONDS else ()
 
