@@ -44,10 +44,17 @@ class HookExit:
 
 
 def run_locally(
-    argv: Sequence[str], env: Mapping[str, str], cwd: str, seconds: float, interrupted: Callable[[], bool]
+    argv: Sequence[str],
+    env: Mapping[str, str],
+    cwd: str,
+    seconds: float,
+    interrupted: Callable[[], bool],
+    *,
+    log: bool = True,
 ) -> HookExit:
     """Run a hook on this machine with the operator's environment plus ``env``. Raises OSError if it cannot start."""
-    trace.log_command("this machine", argv)
+    if log:
+        trace.log_command("this machine", argv)
     child = subprocess.Popen(
         argv,
         stdin=subprocess.DEVNULL,
