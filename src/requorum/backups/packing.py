@@ -1,0 +1,187 @@
+"""Compress, encrypt and hash a backup's files in one pass and in bounded memory."""
+
+import hashlib
+import os
+import sys
+import tempfile
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+from requorum.backups import spool
+from requorum.backups.manifest import BackupFile
+from requorum.backups.stores.base import CHUNK_BYTES
+from requorum.errors import RequorumError, UsageError
+
+LEVEL = 1
+WORKERS = 2
+"""The number of compression threads. More would compete with an etcd on the same machine."""
+_DIGEST_BYTES = 32
+
+
+class Abandoned(RequorumError):
+    """The file will never be complete."""
+
+
+class PackedFile:
+    """An unlinked file in a spool. While one thread packs it, others can read it, each at its own speed."""
+
+    def __init__(self, directory: Path, role: str, name: str, recipients: Sequence[str]) -> None:
+        self.name = f"{name}.zst{'.age' if recipients else ''}"
+        self._role, self._directory = role, directory
+        self._keys = parse_recipients(recipients)
+        self._file = tempfile.TemporaryFile(dir=directory, buffering=0)  # noqa: SIM115
+        self._changed = threading.Condition()
+        self._digest, self._plain_digest = hashlib.sha256(), hashlib.sha256()
+        self._size = self._plain_size = 0
+        self._complete = False
+
+    def pack(self, blocks: Iterable[bytes]) -> BackupFile:
+        """Write the file's content. Raises RequorumError if a snapshot does not end with its own SHA-256."""
+        compressed = _compress(self._hashed(blocks))
+        if self._keys:
+            _Encryption(compressed, self._append).run(self._keys)
+        else:
+            for block in compressed:
+                self._append(block)
+        with self._changed:
+            self._complete = True
+            self._changed.notify_all()
+        return BackupFile(
+            role=self._role,
+            name=self.name,
+            size=self._size,
+            sha256=self._digest.hexdigest(),
+            plain_size=self._plain_size,
+            plain_sha256=self._plain_digest.hexdigest(),
+        )
+
+    def chunks(self, advance: Callable[[int], object] = int) -> Iterator[bytes]:
+        """Yield the packed bytes as they appear. Raises Abandoned if the file is closed first.
+
+        ``advance`` receives the estimated number of plain bytes in each chunk.
+        """
+        offset = reported = 0
+        while chunk := self._read(offset):
+            yield chunk
+            offset += len(chunk)
+            step = max(self._plain_size * offset // self._size - reported, 0)
+            advance(step)
+            reported += step
+
+    def close(self) -> None:
+        """Free the file."""
+        with self._changed:
+            self._file.close()
+            self._changed.notify_all()
+
+    def _read(self, offset: int) -> bytes:
+        with self._changed:
+            self._changed.wait_for(lambda: self._size >= offset + CHUNK_BYTES or self._complete or self._file.closed)
+            if self._file.closed:
+                raise Abandoned(f"{self.name} was not finished")
+            return os.pread(self._file.fileno(), CHUNK_BYTES, offset)
+
+    def _append(self, block: bytes) -> None:
+        spool.require_space(self._directory, len(block))
+        self._digest.update(block)
+        view = memoryview(block)
+        while view:
+            view = view[self._file.write(view) :]
+        with self._changed:
+            self._size += len(block)
+            self._changed.notify_all()
+
+    def _hashed(self, blocks: Iterable[bytes]) -> Iterator[bytes]:
+        """Hash the blocks. The last bytes are held back, so that the same pass checks etcd's checksum."""
+        tail = b""
+        for block in blocks:
+            head, rest = (tail, block) if len(block) >= _DIGEST_BYTES else (b"", tail + block)
+            self._plain_digest.update(head)
+            self._plain_digest.update(memoryview(rest)[:-_DIGEST_BYTES])
+            tail = rest[-_DIGEST_BYTES:]
+            self._plain_size += len(block)
+            yield block
+        if self._role == "snapshot" and self._plain_digest.digest() != tail:
+            raise RequorumError("the snapshot is truncated or damaged: it does not match etcd's checksum")
+        self._plain_digest.update(tail)
+
+
+def read_blocks(path: Path) -> Iterator[bytes]:
+    """Yield a file's content."""
+    with path.open("rb", buffering=0) as file:
+        while block := file.read(CHUNK_BYTES):
+            yield block
+
+
+def parse_recipients(recipients: Sequence[str]) -> list[Any]:
+    """Parse public keys. Raises UsageError, which never quotes the text, because it may be a private key."""
+    keys = []
+    for number, text in enumerate(recipients, 1):
+        import pyrage
+
+        try:
+            if "\n" in text or "AGE-SECRET-KEY-" in text.upper():  # an ssh key's comment would accept either
+                raise pyrage.RecipientError
+            keys.append((pyrage.ssh if text.startswith("ssh-") else pyrage.x25519).Recipient.from_str(text))
+        except (pyrage.RecipientError, UnicodeError):
+            raise UsageError(
+                f"recipient {number} is not a valid public key",
+                hint="use an age key (age1...), which `age-keygen -y KEY` prints, or an ssh-ed25519 or ssh-rsa key",
+            ) from None
+    return keys
+
+
+def _compress(blocks: Iterable[bytes]) -> Iterator[bytes]:
+    if sys.version_info >= (3, 14):
+        from compression import zstd
+    else:
+        from backports import zstd
+    option = zstd.CompressionParameter
+    workers = min(WORKERS, option.nb_workers.bounds()[1])
+    compressor = zstd.ZstdCompressor(
+        options={option.compression_level: LEVEL, option.checksum_flag: 1, option.nb_workers: workers}
+    )
+    yield from filter(None, map(compressor.compress, blocks))
+    yield compressor.flush()
+
+
+class _Encryption:
+    """The reader and writer for pyrage. It keeps their error, which pyrage would replace or drop."""
+
+    def __init__(self, blocks: Iterator[bytes], append: Callable[[bytes], None]) -> None:
+        self._blocks, self._append = blocks, append
+        self._unread, self._unwritten = memoryview(b""), bytearray()
+        self._error: BaseException | None = None
+
+    def run(self, keys: list[Any]) -> None:
+        import pyrage
+
+        try:
+            pyrage.encrypt_io(self, self, keys)
+        except (pyrage.EncryptError, OSError) as err:
+            raise self._error or RequorumError(f"cannot encrypt the backup: {err}") from None
+        self._drain()
+
+    def read(self, size: int) -> bytes:
+        if not self._unread:
+            try:
+                self._drain()
+                self._unread = memoryview(next(self._blocks, b""))
+            except BaseException as err:
+                self._error = err
+                raise OSError from err
+        block, self._unread = self._unread[:size], self._unread[size:]
+        return bytes(block)
+
+    def write(self, block: bytes) -> int:
+        self._unwritten += block
+        return len(block)
+
+    def flush(self) -> None:
+        """Do nothing. The output is written between reads, where an error cannot be lost."""
+
+    def _drain(self) -> None:
+        self._append(bytes(self._unwritten))
+        self._unwritten.clear()
