@@ -1,6 +1,19 @@
 """The inventory's ``backups`` settings."""
 
+import os
+import re
 from dataclasses import dataclass
+from pathlib import Path
+
+from requorum.inventory.fields import CONTROL_CHARS
+
+URL_CREDENTIALS = re.compile(r"://[^/]*@|://[^/:]*:.*@|^[^/:@]*:(?!/).*@|://.*\?.*=", re.DOTALL)
+"""A pattern for a password or a query in a URL. An AWS secret key can contain slashes."""
+_STORE_FORMS = "use a directory, [USER@]HOST:/PATH or s3://BUCKET/PREFIX"
+_SSH = re.compile(r"((?:\w[\w.@-]*@)?(?:\w[\w.-]*|\[[0-9A-Fa-f:.]+\])):(/.*)")
+_UNIT_SECONDS = {"y": 365 * 86400, "w": 7 * 86400, "d": 86400, "h": 3600, "m": 60, "s": 1}
+_PERIOD_WORDS = {"hourly": "1h", "daily": "1d", "weekly": "1w"}
+_PERIOD_PART = r"([0-9]{1,9}(?:\.[0-9]{1,9})?) ?([ywdhms]) ?"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,7 +52,7 @@ class Retention:
 class BackupSettings:
     """Where, when and how to back up a cluster.
 
-    - ``name``: the main cluster's directory in each store. The default is the cluster's name.
+    - ``name``: the main cluster's directory in each store. If empty, it is the cluster's default name.
     - ``every``: the seconds between scheduled backups, or 0 if there is no schedule.
     - ``recipients``: the age or ssh public keys to encrypt to.
     - ``include_secrets``: whether to include certificates and the EncryptionConfiguration.
@@ -55,3 +68,54 @@ class BackupSettings:
     include_secrets: bool = False
     heartbeat: tuple[str, ...] = ()
     problem: str = ""
+
+
+def parse_store(text: str, directory: Path) -> StoreSettings:
+    """Parse and normalize a store's location. A relative path starts at ``directory``.
+
+    Raises ValueError, whose message never includes credentials.
+    """
+    text = text.strip()
+    if URL_CREDENTIALS.search(text):
+        raise ValueError("a store's URL cannot contain credentials or a query; use AWS's variables or an ssh key")
+    if not text or CONTROL_CHARS.search(text):
+        raise ValueError(f"a store cannot be empty or contain control characters; {_STORE_FORMS}")
+    if text.lower().startswith("s3://"):
+        bucket, *prefix = text[5:].split("/")
+        if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]*", bucket) or {".", ".."} & {*prefix}:
+            raise ValueError("expected s3://BUCKET/PREFIX; set the server with `endpoint` or AWS_ENDPOINT_URL")
+        return StoreSettings(url="/".join((f"s3://{bucket}", *filter(None, prefix))))
+    text = re.sub("^file://(?=/)", "", text)
+    if ":" in text.partition("/")[0]:
+        remote = _SSH.fullmatch(text)
+        if not remote or "://" in text or remote[1].lower() == "s3":
+            raise ValueError(f"{text[:80]!r} is not a store; {_STORE_FORMS}")
+        return StoreSettings(url=f"{remote[1]}:{os.path.normpath(remote[2])}")
+    path = os.path.expanduser(text)
+    if path.startswith(("~", "$")):
+        raise ValueError(f"cannot expand {text[:80]!r}; use an absolute path")
+    return StoreSettings(url=os.path.abspath(directory / path))
+
+
+def parse_period(text: str) -> float:
+    """Convert a positive duration such as ``30m``, ``1d12h`` or ``daily`` to seconds. Raises ValueError."""
+    period = _PERIOD_WORDS.get(text.strip().lower(), text.strip())
+    parts = re.findall(_PERIOD_PART, period) if re.fullmatch(f"(?:{_PERIOD_PART}){{1,6}}", period) else []
+    seconds = sum(float(number) * _UNIT_SECONDS[unit] for number, unit in parts)
+    if not seconds:
+        raise ValueError(f"invalid duration {text[:80]!r}; use a value such as 6h, 1d or 2w")
+    return seconds
+
+
+def parse_retention_period(text: str) -> float:
+    """Convert the time to keep backups to seconds. Raises ValueError, also for ``m``, which restic reads as months."""
+    seconds = parse_period(text)
+    if "m" in text:
+        raise ValueError(f"{text!r} could mean minutes or months; use a value such as 12h, 30d or 1y")
+    return seconds
+
+
+def format_period(seconds: float) -> str:
+    """Format a duration in the largest unit that divides it."""
+    unit = next((unit for unit in "dhm" if seconds % _UNIT_SECONDS[unit] == 0), "s")
+    return f"{seconds / _UNIT_SECONDS[unit]:.12g}{unit}"

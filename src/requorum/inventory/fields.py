@@ -141,7 +141,7 @@ class Field:
 
     def boolean(self) -> bool:
         """Parse the value as a boolean, accepting all common spellings. Return False if it is unset."""
-        word = self.value.lower() if isinstance(self.value, str) else None
+        word = str(self.value).lower() if isinstance(self.value, str | int) else None
         if not self.unset and word not in (*_TRUE, *_FALSE):
             raise self.wrong_type("true or false", "yes, no, on, off, 1 and 0 are also accepted")
         return word in _TRUE

@@ -10,7 +10,7 @@ from requorum.deployments.staticpod.values import StaticPodSpec
 from requorum.deployments.systemd.values import UnitSpec
 from requorum.errors import UsageError
 from requorum.hosts.ssh.address import Address
-from requorum.inventory import ansible_hooks, detect, hooks, owners
+from requorum.inventory import ansible_backups, ansible_hooks, backup_section, detect, hooks, owners
 from requorum.inventory import inventory as native
 from requorum.inventory.ansible import inventory as ansible
 from requorum.inventory.ansible import settings
@@ -141,17 +141,19 @@ def _from_ansible(path: Path, login_vars: Mapping[str, str]) -> Inventory:
         after_recovery = hooks.parse(declared, path, roles, name, others)
     except Invalid as err:
         raise UsageError(f"{path}: {err}", hint=err.hint) from err
+    backups = ansible_backups.read(parsed, directory)
     return Inventory(
         path=path.resolve(),
         cluster=name,
         hosts=tuple(_host(host) for host in hosts),
         tools=None,
         snapshots=(),
-        notes=tuple(dict.fromkeys((*parsed.notes, *notes))),
+        notes=tuple(dict.fromkeys((*parsed.notes, *notes, *backup_section.notes(backups)))),
         accepted=accepted,
         others=others,
         workers=tuple(map(_host, workers)),
         after_recovery=after_recovery,
+        backups=backups,
     )
 
 

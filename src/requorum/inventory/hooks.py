@@ -90,7 +90,7 @@ def _hook(entry: Field, number: int, roles: Mapping[str, Sequence[str]], main: s
     for key, value in entry.value.items():
         if value is None or value == "":  # an empty run_on must not send the command to this machine
             raise entry[key].invalid("the value cannot be empty", _EXAMPLE)
-    command = _command(entry["command"])
+    command = parse_command(entry["command"])
     program = re.sub(r"[^A-Za-z0-9._-]", "", os.path.basename(command[0]))[:40]
     name = entry["name"].name() or f"{number}-{program}"
     if not _NAME.fullmatch(name):
@@ -112,7 +112,8 @@ def _hook(entry: Field, number: int, roles: Mapping[str, Sequence[str]], main: s
     )
 
 
-def _command(command: Field) -> tuple[str, ...]:
+def parse_command(command: Field) -> tuple[str, ...]:
+    """Parse a program and its arguments. Raises Invalid if they are malformed."""
     hint = "the command is not run in a shell; write it as a list, such as [kubectl, get, nodes] or [sh, -c, 'A && B']"
     words = tuple(word.argument() for word in command.entries(hint))
     if not words or not words[0]:

@@ -8,6 +8,7 @@
       events: {unit: etcd-events.service}
     after_recovery:                   # commands to run after recover and startup
       - {command: [kubectl, apply, -k, clusters/demo], timeout: 5m}
+    backups: {stores: [s3://backups/etcd], every: 6h, keep: {daily: 7}}
     hosts:
       node1: {roles: [etcd, control-plane], address: 192.168.0.150, user: admin}    # over ssh; etcd is a systemd unit
       cp1: {address: 192.168.0.160, etcd: {deployment: static-pod}}                 # etcd is a static pod (kubeadm)
@@ -29,7 +30,7 @@ from requorum.deployments.values import SPEC_TYPES, AnySpec
 from requorum.errors import UsageError
 from requorum.hosts.location import parse_location
 from requorum.hosts.ssh.address import HERE, Address
-from requorum.inventory import hooks, limits, native_yaml
+from requorum.inventory import backup_section, hooks, limits, native_yaml
 from requorum.inventory.backups import BackupSettings
 from requorum.inventory.fields import Field, Invalid, WrongType
 from requorum.inventory.yaml_tree import Node
@@ -158,12 +159,21 @@ def from_tree(tree: Node | None, path: Path) -> Inventory:
             inventory = _inventory(root, path.resolve())
     except Invalid as err:
         raise UsageError(located(err), hint=err.hint) from err
+    backups, errors = backup_section.parse(root[backup_section.KEY], inventory.directory)
+    for error in errors:
+        if isinstance(error, WrongType):
+            raise UsageError(located(error), hint=error.hint)
+    if errors:
+        backups = backup_section.with_problem(backups, located(errors[0]), errors[0].hint)
+    if root[backup_section.KEY].value:
+        backups = replace(backups, name=backups.name or root["cluster"].text())
+    inventory = replace(inventory, backups=backups, notes=backup_section.notes(backups))
     try:
         return replace(inventory, accepted=parse_accepted(root["accepted"]))
     except WrongType as err:
         raise UsageError(located(err), hint=_ACCEPTED_EXAMPLE) from err
     except Invalid as err:
-        return replace(inventory, notes=(invalid_accepted_note(located(err)),))
+        return replace(inventory, notes=(*inventory.notes, invalid_accepted_note(located(err))))
 
 
 def parse_accepted(accepted: Field) -> tuple[Accepted, ...]:
@@ -191,7 +201,9 @@ def invalid_accepted_note(problem: str) -> str:
 
 
 def _inventory(root: Field, path: Path) -> Inventory:
-    root.allow("schema", "cluster", "clusters", "tools", "snapshots", "hosts", "accepted", hooks.KEY)
+    root.allow(
+        "schema", "cluster", "clusters", "tools", "snapshots", "hosts", "accepted", hooks.KEY, backup_section.KEY
+    )
     if root["schema"].unset:
         raise root.invalid(f"missing schema: add 'schema: {SCHEMA}' as the first line")
     root["schema"].choice([SCHEMA])

@@ -1,0 +1,212 @@
+"""Read and write the ``backups`` section of an inventory.
+
+Each setting is read on its own, so that a mistake in one does not hide the valid stores from a recovery.
+"""
+
+import os
+import re
+from collections.abc import Callable
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import TypeVar
+
+from requorum.inventory import backups, hooks
+from requorum.inventory.backups import BackupSettings, Retention, StoreSettings
+from requorum.inventory.fields import Field, Invalid, WrongType
+
+T = TypeVar("T")
+
+KEY = "backups"
+ANSIBLE_VARIABLE = "requorum_backups"
+UNUSABLE = "\0"
+"""A stand-in that no setting accepts. Removing a value would select its default, such as AWS for ``endpoint``."""
+_KEYS = ("name", "stores", "every", "keep", "recipients", "include_secrets", "heartbeat")
+_S3_KEYS = ("endpoint", "region", "ca_file", "path_style", "sse", "sse_kms_key_id", "profile")
+_COUNTS = ("last", "daily", "weekly", "monthly")
+_CREDENTIAL_KEY = re.compile(r"access.?key|secret.?key|^secret$|password|token|credential|identity", re.IGNORECASE)
+_PRIVATE_KEY = re.compile(r"AGE-SECRET-KEY-|AGE-PLUGIN-[A-Z0-9]+-1|PRIVATE KEY-", re.IGNORECASE)
+_RECIPIENT = re.compile(r"age1[02-9ac-hj-np-z]{58}|ssh-(?:ed25519|rsa) [A-Za-z0-9+/]+=*(?: .*)?")
+
+
+def parse(section: Field, directory: Path) -> tuple[BackupSettings, list[Invalid]]:
+    """Return the valid settings, and an error for each of the others. No error includes a secret."""
+    errors: list[Invalid] = []
+    section = Field(_without_secrets(section, errors), section.keys)
+
+    def read(parser: Callable[[Field], T], field: Field) -> T | None:
+        try:
+            return parser(field)
+        except Invalid as err:
+            errors.append(err)
+        except ValueError as err:
+            errors.append(field.invalid(str(err)))
+        return None
+
+    read(lambda field: field.allow(*_KEYS), section)
+    if not isinstance(section.value, dict):
+        return BackupSettings(), errors
+    stores: dict[tuple[str, str], StoreSettings] = {}
+    for entry in read(Field.entries, section["stores"]) or ():
+        if store := read(lambda field: _store(field, directory), entry):
+            sse, key_id = read(_server_side_encryption, entry) or ("", "")  # only writers need these
+            if (store.url, store.endpoint) in stores:
+                errors.append(entry.invalid("the store is listed twice"))
+            stores.setdefault((store.url, store.endpoint), replace(store, sse=sse, sse_kms_key_id=key_id))
+    settings = BackupSettings(
+        name=read(_name, section["name"]) or "",
+        stores=tuple(stores.values()),
+        every=read(_every, section["every"]) or 0.0,
+        keep=read(_keep, section["keep"]),
+        recipients=read(lambda field: tuple(map(_recipient, field.entries())), section["recipients"]) or (),
+        include_secrets=read(Field.boolean, section["include_secrets"]) or False,
+        heartbeat=read(_heartbeat, section["heartbeat"]) or (),
+    )
+    if settings.include_secrets and not settings.recipients:
+        errors.append(section["include_secrets"].invalid("secrets are only stored encrypted", "add `recipients`"))
+    return settings, errors
+
+
+def with_problem(settings: BackupSettings, message: str, hint: str) -> BackupSettings:
+    """Mark the settings as invalid."""
+    return replace(settings, problem=f"{message}; {hint}" if hint else message)
+
+
+def notes(settings: BackupSettings) -> tuple[str, ...]:
+    """Return a note if the settings are invalid."""
+    return (f"the backup settings are invalid, so no backup is taken: {settings.problem}",) if settings.problem else ()
+
+
+def to_entry(settings: BackupSettings) -> dict[str, object]:
+    """Convert settings back to a section that :func:`parse` accepts."""
+    keep = {key: value for key, value in asdict(settings.keep or Retention()).items() if value}
+    if within := keep.get("within"):
+        keep["within"] = f"{within:.12g}s" if within % 3600 else backups.format_period(within)
+    stores = [{key: value for key, value in asdict(one).items() if value not in ("", None)} for one in settings.stores]
+    entry = {
+        "name": settings.name,
+        "stores": [store if len(store) > 1 else store["url"] for store in stores],
+        "every": settings.every and backups.format_period(settings.every),
+        "keep": keep,
+        "recipients": [*settings.recipients],
+        "include_secrets": settings.include_secrets,
+        "heartbeat": [*settings.heartbeat],
+    }
+    return {key: value for key, value in entry.items() if value}
+
+
+def _without_secrets(field: Field, errors: list[Invalid]) -> object:
+    """Return a value with its secrets removed, because other errors quote values. Add an error for each secret."""
+    value = field.value
+    if isinstance(value, list):
+        return [_without_secrets(entry, errors) for entry in field.entries()]
+    if isinstance(value, dict):
+        kept = {}
+        for key in value:
+            if _CREDENTIAL_KEY.search(str(key)) or _is_secret(str(key)):
+                # In `{password:x}`, the secret is part of the key.
+                errors.append(_secret_error(field[key] if re.fullmatch(r"[A-Za-z_-]+", key) else field))
+            else:
+                kept[str(key)] = _without_secrets(field[key], errors)
+        return kept
+    if isinstance(value, str) and (_PRIVATE_KEY.search(value) if "heartbeat" in field.keys else _is_secret(value)):
+        errors.append(_secret_error(field))
+        return UNUSABLE if len(field.keys) > 2 else None
+    return value
+
+
+def _is_secret(text: str) -> bool:
+    return bool(_PRIVATE_KEY.search(text) or (backups.URL_CREDENTIALS.search(text) and not _RECIPIENT.match(text)))
+
+
+def _secret_error(field: Field) -> Invalid:
+    return field.invalid(
+        "credentials, private keys and URL queries are not allowed in the inventory",
+        "list the public key, which `age-keygen -y FILE` prints"
+        if "recipients" in field.keys
+        else "supply credentials through AWS's environment variables or files, or an ssh key",
+    )
+
+
+def _store(entry: Field, directory: Path) -> StoreSettings:
+    if not isinstance(entry.value, dict):
+        return backups.parse_store(entry.name(), directory)
+    entry.allow("url", *_S3_KEYS)
+    if entry["url"].unset:
+        raise entry.invalid("a store must have a `url`")
+    store = replace(
+        backups.parse_store(entry["url"].name(), directory),
+        endpoint=entry["endpoint"].name().rstrip("/"),
+        region=entry["region"].name(),
+        ca_file=entry["ca_file"].name() and os.path.abspath(directory / os.path.expanduser(entry["ca_file"].name())),
+        path_style=None if entry["path_style"].unset else entry["path_style"].boolean(),
+        profile=entry["profile"].name(),
+    )
+    if store.endpoint and not re.fullmatch(r"https?://[^\s/]\S*", store.endpoint):
+        raise entry["endpoint"].invalid("expected a URL such as https://s3.example.com:9000")
+    for key in _S3_KEYS:
+        if not entry[key].unset and not store.url.startswith("s3://"):
+            raise entry[key].invalid("the setting applies only to an s3:// store")
+    return store
+
+
+def _server_side_encryption(entry: Field) -> tuple[str, str]:
+    if not isinstance(entry.value, dict):
+        return "", ""
+    key_id = entry["sse_kms_key_id"].name()
+    if entry["sse"].unset and not key_id:
+        return "", ""
+    sse = entry["sse"].choice(("AES256", "aws:kms", "aws:kms:dsse"), "aws:kms")
+    if key_id and sse == "AES256":
+        raise entry["sse_kms_key_id"].invalid("a KMS key needs `sse: aws:kms`")
+    return sse, key_id
+
+
+def _name(field: Field) -> str:
+    name = field.name()
+    if name and not re.fullmatch(r"\w[\w.-]{0,99}", name):
+        raise field.invalid(
+            f"{name[:80]!r} is not a valid name",
+            "use up to 100 letters, digits, hyphens, underscores and periods, and start with a letter or digit",
+        )
+    return name
+
+
+def _every(field: Field) -> float:
+    if field.unset:
+        return 0.0
+    seconds = backups.parse_period(field.text())
+    if not 60 <= seconds <= 365 * 86400:
+        raise field.invalid("the time between backups must be between 1m and 1y")
+    return seconds
+
+
+def _keep(field: Field) -> Retention | None:
+    counts, within = {key: field[key].integer() for key in _COUNTS}, field["within"].text()
+    field.allow(*_COUNTS, "within")
+    if not field.value:
+        return None
+    for key, count in counts.items():
+        if count < 0:
+            raise field[key].invalid("the count cannot be negative")
+    try:
+        keep = Retention(**counts, within=backups.parse_retention_period(within) if within else 0.0)
+    except ValueError as err:
+        raise field["within"].invalid(str(err)) from err
+    if keep == Retention():
+        raise field.invalid("no rule keeps a backup", "add one such as `daily: 7`, or remove `keep` to keep all")
+    return keep
+
+
+def _recipient(field: Field) -> str:
+    recipient = field.text().strip()
+    if not _RECIPIENT.fullmatch(recipient):  # the value is not quoted, because it may be a passphrase
+        raise field.invalid("expected a complete public key that starts with age1, ssh-ed25519 or ssh-rsa")
+    return recipient
+
+
+def _heartbeat(field: Field) -> tuple[str, ...]:
+    if field.unset or field.value == []:
+        return ()
+    if isinstance(field.value, str):  # the value is not quoted, because it may hold a token
+        raise WrongType(field.keys, "expected a list, found a string", "write the command as [curl, -fsS, URL]")
+    return hooks.parse_command(field)
