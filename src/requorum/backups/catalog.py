@@ -10,6 +10,7 @@ CLUSTER/ID/manifest.json             written last, deleted first
 import datetime
 import re
 import secrets
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TypeVar
 
@@ -17,12 +18,14 @@ import msgspec
 
 from requorum import decoding
 from requorum.backups.manifest import SCHEMA, Manifest, Verification
-from requorum.backups.stores.base import Missing, Store, StoredObject
+from requorum.backups.stores.base import Missing, Store, StoredObject, StoreError
+from requorum.hosts.parallel import parallel_map
 
 T = TypeVar("T")
 
 MANIFEST = "manifest.json"
 MAX_RECORD_BYTES = 1 << 20
+PARALLEL_READS = 8
 _ID = r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]{6}"
 _KEY = re.compile(rf"([\w.-]+)/({_ID})/([^/]+)")
 _VERIFICATION = re.compile(rf"verified-{_ID}\.json")
@@ -79,6 +82,32 @@ def list_entries(store: Store, cluster: str = "") -> list[Entry]:
     return [entries[key] for key in sorted(entries, reverse=True)]
 
 
+def list_stores(stores: Sequence[Store], cluster: str = "") -> tuple[list[Entry], list[StoreError]]:
+    """List several stores at once. Return their entries, and the error of each store that failed."""
+    return _from_each(stores, lambda store: list_entries(store, cluster))
+
+
+def load_stores(stores: Sequence[Store], cluster: str) -> tuple[list[StoredBackup], list[StoreError]]:
+    """Load a cluster's backups from several stores at once. Also return the error of each store that failed."""
+    return _from_each(stores, lambda store: load_all(list_entries(store, cluster)))
+
+
+def load_all(entries: Sequence[Entry]) -> list[StoredBackup]:
+    """Load backups in parallel. Raises the first StoreError, without waiting for every other read to fail too."""
+    failures: list[StoreError] = []
+
+    def load_one(entry: Entry) -> StoredBackup:
+        if failures:
+            raise failures[0]
+        try:
+            return load(entry)
+        except StoreError as err:
+            failures.append(err)
+            raise
+
+    return parallel_map(load_one, entries, limit=PARALLEL_READS)
+
+
 def load(entry: Entry) -> StoredBackup:
     """Read a backup's records, and compare them with the listing. Raises StoreError if the store fails."""
     if not entry.complete:
@@ -100,6 +129,18 @@ def write_manifest(entry: Entry, manifest: Manifest) -> None:
 def write_verification(entry: Entry, verification: Verification) -> None:
     """Record a check beside its backup."""
     _write(entry, f"verified-{new_id(datetime.datetime.now(datetime.UTC))}.json", verification)
+
+
+def _from_each(stores: Sequence[Store], read: Callable[[Store], list[T]]) -> tuple[list[T], list[StoreError]]:
+    def attempt(store: Store) -> list[T] | StoreError:
+        try:
+            return read(store)
+        except StoreError as err:
+            return err
+
+    results = parallel_map(attempt, stores)
+    found = [item for result in results if isinstance(result, list) for item in result]
+    return found, [result for result in results if isinstance(result, StoreError)]
 
 
 def _problem(entry: Entry, manifest: Manifest, checks: tuple[Verification, ...]) -> str:

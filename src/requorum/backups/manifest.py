@@ -1,5 +1,6 @@
 """The records that describe a backup in a store. Neither is encrypted, so neither may contain a secret."""
 
+import datetime
 from dataclasses import dataclass
 from typing import Literal
 
@@ -100,3 +101,11 @@ class Verification:
     plain_sha256: str
     problem: str = ""
     etcd_version: str = ""
+
+
+def timestamp(text: str) -> float:
+    """Convert the time in a record to a Unix time. Raises ValueError if it is invalid or has no time zone."""
+    moment = datetime.datetime.fromisoformat(text)
+    if moment.tzinfo is None or not 1900 < moment.year < 9999:
+        raise ValueError(f"invalid time {text!r}")
+    return moment.timestamp()

@@ -34,6 +34,14 @@ COMMANDS = {
         "startup": ("power", "Check clocks and disks, then start etcd and Kubernetes."),
         "maintain": ("maintain", "Compact and defragment the dbs; disarm a NOSPACE alarm."),
     },
+    "Back up (CHANGES only backup stores and timers)": {
+        "backup create": ("backup", "Take a snapshot, test that it restores, and store it."),
+        "backup list": ("backup", "List the backups, and when each was last test-restored."),
+        "backup show": ("backup", "Describe one backup, its files and its checks."),
+        "backup verify": ("backup", "Restore a stored backup in a temporary etcd."),
+        "backup prune": ("backup", "Delete the backups that a retention policy does not keep."),
+        "backup schedule": ("backup", "Install, show or remove the timers that take backups."),
+    },
     "Undo (CHANGES the hosts)": {
         "rollback": ("rollback", "Restore the data and configuration from before a run."),
     },
@@ -53,13 +61,17 @@ COMMANDS = {
 
 _BY_NAME = {
     name.split()[0]: (module, summary) for group in COMMANDS.values() for name, (module, summary) in group.items()
-}
+} | {"backup": ("backup", "Take backups, prove that they restore, and delete old ones.")}
 _SYNONYMS = {
     "doctor": "check --ready",
     "replace": "member replace",
     "stop": "shutdown",
     "defrag": "maintain",
     "undo": "rollback",
+    "snapshot": "backup create",
+    "snapshots": "backup list",
+    "prune": "backup prune",
+    "forget": "backup prune",
 }
 """Command names from other tools, mapped to the requorum command to suggest."""
 

@@ -1,0 +1,1 @@
+"""The subcommands of ``requorum backup``, each with its rendering."""

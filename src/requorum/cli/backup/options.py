@@ -1,0 +1,22 @@
+"""The options that the backup commands share."""
+
+import click
+
+from requorum.cli.options import F
+
+
+class _StoreUrl(click.types.StringParamType):
+    envvar_list_splitter = ","  # click would split a path at its spaces
+
+
+def stores(func: F) -> F:
+    """Add ``--store`` to a command."""
+    return click.option(
+        "--store",
+        "stores",
+        type=_StoreUrl(),
+        metavar="URL",
+        multiple=True,
+        help="A backup store: a directory, HOST:/PATH or s3://BUCKET/PREFIX. Can be repeated (default: the "
+        "inventory's stores, or else a directory on this machine).",
+    )(func)

@@ -1,0 +1,12 @@
+"""``requorum backup``: the group of backup commands, which are defined in ``cli.backup``."""
+
+import click
+
+
+@click.group()
+def backup() -> None:
+    """Take backups, prove that they restore, and delete old ones.
+
+    Start with `requorum backup create`, which needs no configuration. To go back to a backup, run `requorum restore
+    latest`.
+    """

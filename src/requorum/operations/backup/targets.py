@@ -1,0 +1,91 @@
+"""Choose and open the stores that a backup command works on."""
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from requorum.backups import catalog
+from requorum.backups.stores.base import Store
+from requorum.backups.stores.opening import open_stores
+from requorum.errors import UsageError
+from requorum.inventory.backups import StoreSettings, parse_store
+from requorum.inventory.find import DEFAULT_FILES
+from requorum.inventory.inventory import Inventory
+from requorum.operations import hosts
+from requorum.operations.hosts import ClusterAccess, HostSelection
+from requorum.state import state_directory
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Target:
+    """One cluster's backups.
+
+    - ``cluster``: the cluster's directory in each store. Empty if there is neither an inventory nor a backup.
+    - ``access``: the cluster's hosts, or None without an inventory. Its ``programs`` are not looked up.
+    """
+
+    cluster: str
+    stores: tuple[Store, ...]
+    access: ClusterAccess | None = None
+
+
+def store_settings(inventory: Inventory | None, urls: Sequence[str] = ()) -> tuple[StoreSettings, ...]:
+    """Return the stores in ``urls``, or else the inventory's, or else the default directory.
+
+    A URL that the inventory also lists takes its options from there. Raises UsageError for an invalid URL, or if the
+    inventory's settings are needed and invalid.
+    """
+    if inventory and inventory.backups.problem and not urls:
+        raise UsageError(inventory.backups.problem, hint="correct the inventory's backup settings")
+    configured = inventory.backups.stores if inventory else ()
+    try:
+        named = [parse_store(url, Path.cwd()) for url in urls]
+    except ValueError as err:
+        raise UsageError(f"--store: {err}") from err
+    by_url = {StoreSettings(url=store.url): store for store in reversed(configured)}
+    chosen = tuple(dict.fromkeys(by_url.get(store, store) for store in named))
+    return chosen or configured or (StoreSettings(url=str(state_directory().absolute() / "backups")),)
+
+
+@contextlib.contextmanager
+def open_targets(at: HostSelection, urls: Sequence[str] = (), *, every: bool = False) -> Iterator[list[Target]]:
+    """Yield a target for each selected cluster. A host is contacted only if it has a store.
+
+    Without an inventory, ``at.cluster`` is a directory in the stores. It may be omitted if they have only one, or if
+    ``every`` allows all of them to be selected.
+    """
+    if not at.given and not any(Path(name).is_file() for name in DEFAULT_FILES):
+        with open_stores(store_settings(None, urls)) as stores:
+            yield [Target(cluster=name, stores=tuple(stores)) for name in _stored_clusters(stores, at.cluster, every)]
+        return
+    with contextlib.ExitStack() as stack:
+        yield [_open_target(stack, selection, urls) for selection in hosts.select_clusters(at)]
+
+
+def _open_target(stack: contextlib.ExitStack, at: HostSelection, urls: Sequence[str]) -> Target:
+    main = replace(at, cluster="").inventory()
+    inventory = at.inventory() if at.cluster in main.others else main
+    settings = store_settings(inventory, urls)
+    addresses = {host.name: host.address for host in inventory.hosts}
+    connections = stack.enter_context(hosts.connect(addresses, replace(at, accept=None)))
+    stores = tuple(stack.enter_context(open_stores(settings, connections)))
+    if at.cluster not in ("", main.cluster, main.backup_name, *main.others):
+        return Target(cluster=_stored_clusters(stores, at.cluster, False)[0], stores=stores)
+    access = ClusterAccess(inventory=inventory, connections=connections, programs=None, where=at)
+    return Target(cluster=inventory.backup_name, stores=stores, access=access)
+
+
+def _stored_clusters(stores: Sequence[Store], wanted: str, every: bool) -> list[str]:
+    entries, failures = catalog.list_stores(stores)
+    names = sorted({entry.cluster for entry in entries})
+    if failures and not (wanted in names if wanted not in ("", hosts.ALL) else names):
+        raise failures[0]
+    if wanted == hosts.ALL or (not wanted and (every or len(names) < 2)):
+        return names or [""]
+    if wanted in names:
+        return [wanted]
+    raise UsageError(
+        f"the stores have no backup of a cluster named {wanted!r}" if wanted else "the stores hold several clusters",
+        hint=f"use `--cluster NAME` with one of: {', '.join(names)}" if names else "name a store with `--store URL`",
+    )
