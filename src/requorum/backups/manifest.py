@@ -90,6 +90,7 @@ class Verification:
     - ``method``: "restore" for a test restore in a temporary etcd, or "digest" if only stored bytes were hashed.
     - ``subject``: "spool" for the snapshot before its upload, or "store" for the stored files.
     - ``plain_sha256``: the snapshot that the result applies to.
+    - ``compared``: the manifest fields that the restored data was compared with: "revision", "keys" and "hash".
     """
 
     schema: str = VERIFICATION_SCHEMA
@@ -109,3 +110,4 @@ def timestamp(text: str) -> float:
     if moment.tzinfo is None or not 1900 < moment.year < 9999:
         raise ValueError(f"invalid time {text!r}")
     return moment.timestamp()
+    compared: tuple[str, ...] = ()

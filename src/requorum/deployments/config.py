@@ -60,6 +60,7 @@ class MemberConfig:
     - ``quota``: the backend quota in bytes
     - ``ca``, ``cert``, ``key``: TLS files on the host for connecting as a client; empty without TLS
     - ``certificates``: all certificate files that the member itself uses
+    - ``private_keys``: the paths of the key files of those certificates
     - ``peer``: the TLS files for peer connections
     - ``corrupt_check``: whether the member compares its data with its peers' before it starts serving
     - ``settings``: all explicitly configured settings
@@ -86,6 +87,7 @@ class MemberConfig:
     hazards: tuple[Hazard, ...] = ()
     unsafe_no_fsync: bool = False
     listen_peer_urls: tuple[str, ...] = field(default=(), compare=False)  # older plans lack them
+    private_keys: tuple[str, ...] = field(default=(), compare=False)
 
     @property
     def founder_id(self) -> int:

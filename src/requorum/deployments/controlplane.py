@@ -127,8 +127,13 @@ def lift_fence(host: Connection, pods: Sequence[ControlPod], run: str) -> None:
 
 def ready_url(host: Connection, pod: ControlPod) -> str:
     """Return the URL of an API server's readiness endpoint."""
+    return ready_url_from_argv(command_of(host, pod))
+
+
+def command_of(host: Connection, pod: ControlPod) -> tuple[str, ...]:
+    """Return the command line in a pod's manifest. It is empty if the manifest is unreadable."""
     component = _read_component(host, Path(pod.manifest))
-    return ready_url_from_argv(component.command if component else ())
+    return component.command if component else ()
 
 
 def ready_url_from_argv(argv: Sequence[str]) -> str:

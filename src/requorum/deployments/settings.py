@@ -190,6 +190,7 @@ def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] 
         corrupt_check=_is_true(data.get("experimental-initial-corrupt-check"))
         or _gates_enable_corrupt_check(data.get("feature-gates")),
         certificates=tuple(str(data[flag]) for flag in CERTIFICATES if data.get(flag)),
+        private_keys=tuple(str(data[flag]) for flag in ("key-file", "peer-key-file") if data.get(flag)),
     )
 
 

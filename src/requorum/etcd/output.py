@@ -3,6 +3,8 @@
 Runs on the hosts too: Python 3.8, standard library only.
 """
 
+import re
+
 NO_USER = "user name is empty"
 """The error for a request without credentials while authentication is enabled."""
 _DENIALS = {
@@ -45,3 +47,14 @@ def denial(error: str) -> str:
 def is_fatal(log: str) -> bool:
     """Return whether server log text has a panic or a fatal error."""
     return any(mark in log for mark in ("panic:", '"level":"fatal"', '"level":"panic"'))
+
+
+def system_error(log: str) -> str:
+    """Return the first error in server log text that blames the machine and not the data, or an empty string."""
+    match = re.search(
+        "no space left on device|disk quota exceeded|file too large|input/output error|read-only file system"
+        "|cannot allocate memory|out of memory|too many open files|resource temporarily unavailable|stale [a-zA-Z ]*handle"
+        "|no such file or directory|permission denied|operation not permitted|timed out|timeout|deadline exceeded",
+        log,
+    )
+    return match.group(0) if match else ""

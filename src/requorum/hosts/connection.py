@@ -171,6 +171,11 @@ class SshConnection:
         """Whether the host can run the agent."""
         return not isinstance(self._connect(), Shell)
 
+    @property
+    def shell_pid(self) -> int:
+        """On a host without Python, the ID of a process there that runs for as long as this connection is open."""
+        return self._master_pid
+
     def _connect(self) -> "Channel | Shell":
         """Connect if necessary, and return the channel to the agent, or a shell if the host has no usable Python."""
         with self._lock:
