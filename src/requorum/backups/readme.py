@@ -1,0 +1,79 @@
+"""The README at the top of every store. The tests run its commands."""
+
+TEXT = """\
+# etcd backups
+
+requorum wrote these backups, and `requorum restore latest` restores the newest one.
+You can also restore one with only `sha256sum`, `age`, `zstd` and `etcdutl`.
+
+Each backup is a directory `CLUSTER/ID`. The ID starts with the time in UTC.
+
+| File | Contents |
+|---|---|
+| `manifest.json` | Members, etcd version, revision and hashes. Without it, the backup is incomplete |
+| `snapshot.db.zst` | The etcd snapshot. It contains every Secret of the cluster |
+| `config.tar.zst` | Each member's etcd configuration, with passwords removed |
+| `secrets.tar.zst.age` | Certificates, keys and the EncryptionConfiguration, if they were requested |
+| `SHA256SUMS` | The checksums of the stored files |
+| `verified-*.json` | The result of each check. Prefer `"method": "restore"` with `"passed": true` |
+
+The name of an encrypted file ends in `.age`.
+
+## Restore without requorum
+
+Copy the backup's directory out of the store, and work in the copy. Stop if a command fails.
+
+### 1. Check the files
+
+```sh
+umask 077
+test -f manifest.json && sha256sum -c SHA256SUMS
+```
+
+### 2. Decrypt them
+
+Skip this step if no name ends in `.age`. Set `KEY` to the path of the private key.
+
+```sh
+for file in *.age; do age -d -i "${KEY:?}" -o "${file%.age}" "$file"; done
+```
+
+### 3. Decompress them
+
+```sh
+zstd -d *.zst
+```
+
+### 4. Stop the cluster
+
+Stop every Kubernetes API server, and etcd on **every** member. Keep them from restarting.
+Rename each member's data dir, and its WAL dir if it has a separate one. Do not delete them:
+they may contain writes that are newer than the backup.
+
+### 5. Restore each member
+
+Copy the same `snapshot.db` to every member. Use the `etcdutl` of the `etcd_version` in the
+manifest; for etcd 3.4, use that of 3.5. Set these variables, whose values are in
+`manifest.json` and `config.tar`:
+
+| Variable | Value |
+|---|---|
+| `NAME`, `PEER_URL`, `DATA_DIR` | This member's name, peer URL and data dir |
+| `MEMBERS` | `NAME=PEER_URL` for every member, separated by commas |
+| `TOKEN` | A cluster token that was never used before, the same on every member |
+
+```sh
+etcdutl snapshot restore snapshot.db --name "${NAME:?}" --data-dir "${DATA_DIR:?}" \\
+  --initial-advertise-peer-urls "${PEER_URL:?}" --initial-cluster "${MEMBERS:?}" \\
+  --initial-cluster-token "${TOKEN:?}" --bump-revision 1000000000 --mark-compacted
+```
+
+Add `--wal-dir` for a separate WAL dir. The last two options make Kubernetes refresh its caches.
+Before etcdutl 3.5.10, omit them, and restart every Kubernetes component afterward.
+
+### 6. Start the cluster
+
+Give the new directories the same owner as the old ones. Start etcd on every member, and then
+the API servers. Their EncryptionConfiguration must have the `encryption_keys` in the manifest.
+Finally, delete the decrypted files and every copy of `snapshot.db`.
+"""

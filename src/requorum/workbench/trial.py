@@ -1,0 +1,125 @@
+"""Restore a snapshot in a temporary etcd, and ask that etcd what it contains. The host does not need Python.
+
+The etcd is isolated as in :mod:`requorum.workbench.build`. Leases start to expire as soon as it runs, so it is queried
+at the snapshot's revision.
+"""
+
+import contextlib
+import io
+import json
+import tempfile
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from requorum import shell_scripts
+from requorum.errors import RequorumError
+from requorum.etcd import output
+from requorum.etcd.binaries import Binaries
+from requorum.etcdfiles import messages
+from requorum.etcdfiles.mvcc import emptydb
+from requorum.etcdfiles.mvcc.dbfile import DbFacts
+from requorum.etcdfiles.protowire import bytes_field, int_field
+from requorum.etcdfiles.wal import writing
+from requorum.hosts.connection import Connection, SshConnection
+from requorum.hosts.system import commands, files
+from requorum.hosts.timeouts import timeout_for_size
+from requorum.workbench import build
+
+_AUTH_DISABLE = bytes_field(100, int_field(1, 1) + bytes_field(2, b"root")) + bytes_field(1011, b"")
+"""An InternalRaftRequest in which root disables authentication (etcd's raft_internal.proto)."""
+_READ_BYTES = 1 << 18
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Contents:
+    """What etcd reports for a restored snapshot. ``hash`` is None if etcd could not hash the snapshot's revision."""
+
+    keys: int
+    hash: int | None
+    compact_revision: int
+
+
+class Crashed(RequorumError):
+    """etcd or etcdutl crashed, and did not report an error from the operating system."""
+
+
+@contextlib.contextmanager
+def scratch_directory(host: Connection, parent: Path) -> Iterator[Path]:
+    """Yield a private directory in ``parent``. The host removes it by itself if this process or its connection dies."""
+    owner = str(host.shell_pid) if isinstance(host, SshConnection) and not host.has_python else ""
+    directory = parent / Path(_run_script(host, "make_scratch", [str(parent), owner], 600).strip()).name
+    if not directory.name.startswith(".requorum-trial-"):
+        raise RequorumError(f"cannot create a directory in {parent}")
+    try:
+        yield directory
+    finally:
+        with contextlib.suppress(RequorumError, OSError):
+            host.call(files.remove_created, directory)
+
+
+def restore_and_query(host: Connection, binaries: Binaries, snapshot: Path, facts: DbFacts, scratch: Path) -> Contents:
+    """Restore a snapshot that is on ``host``. Raises Crashed if its data may be at fault, or else RequorumError."""
+    try:
+        _restore(host, binaries, snapshot, facts.file_size, scratch, checksum=True)
+        if facts.auth_enabled:
+            _disable_authentication(host, scratch / "data/member/wal" / writing.FIRST_SEGMENT)
+        return _query(host, binaries, facts.revision, facts.compact_revision, facts.file_size, scratch)
+    except commands.ProgramError as err:
+        log = err.detail
+        if host.call(files.check_exists, scratch / "etcd.log"):
+            log += "\n" + host.call(files.read_tail, scratch / "etcd.log", _READ_BYTES).decode(errors="replace")
+        fatal = "\n".join(line for line in log.splitlines() if output.is_fatal(line))
+        if fatal and not output.system_error(fatal) and _works_when_empty(host, binaries, scratch):
+            # The log is not quoted, because it can contain keys and values.
+            raise Crashed(f"etcd {binaries.version} crashes on the snapshot's data") from err
+        detail = output.system_error(fatal) or commands.last_line(err.detail)
+        raise RequorumError(f"the test restore {err.outcome}" + (f": {detail}" if detail else "")) from err
+
+
+def _works_when_empty(host: Connection, binaries: Binaries, scratch: Path) -> bool:
+    host.call(files.remove_created, scratch / "data")
+    host.call(files.write_durably, scratch / "empty.db", emptydb.content())
+    try:
+        _restore(host, binaries, scratch / "empty.db", 0, scratch, checksum=False)
+        _query(host, binaries, 1, 0, 0, scratch)
+    except commands.ProgramError:
+        return False
+    return True
+
+
+def _restore(host: Connection, binaries: Binaries, db: Path, size: int, scratch: Path, *, checksum: bool) -> None:
+    recipe = build.Recipe(db=str(db), parts=(), revision=0, exact=False, saved_snapshot=checksum)
+    argv = build.restore_command(recipe, db, scratch, binaries)
+    host.call(commands.run, argv, seconds=timeout_for_size(size), cwd=str(scratch))
+
+
+def _disable_authentication(host: Connection, segment: Path) -> None:
+    """Add an entry to the restored WAL, so that no password is needed. The WAL contains none of the cluster's data."""
+    with tempfile.TemporaryDirectory(prefix="requorum-") as directory:
+        Path(directory, segment.name).write_bytes(host.call(files.read_head, segment, _READ_BYTES))
+        wal = build.read_restored_wal(Path(directory))
+    stream = io.BytesIO()
+    writing.write_segment(stream, **build.extend_wal(wal, [messages.Entry(messages.ENTRY_NORMAL, 0, 0, _AUTH_DISABLE)]))
+    host.call(files.write_durably, segment, stream.getvalue())
+
+
+def _query(host: Connection, binaries: Binaries, revision: int, compacted: int, size: int, scratch: Path) -> Contents:
+    hash_revision = 0 if revision == compacted else revision  # older versions hash a compact revision only as "latest"
+    args = [str(scratch / "etcd.log"), binaries.etcdctl, build.CLIENT, str(revision), str(hash_revision)]
+    args += build.etcd_command(scratch / "data", size, binaries)
+    lines = _run_script(host, "query_restored", args, build.START_SECONDS + timeout_for_size(size)).splitlines()
+    try:
+        counted, hashed = json.loads(lines[0]), json.loads(lines[1])[0]["HashKV"]
+        return Contents(
+            keys=int(counted.get("count", 0)),
+            hash=int(hashed.get("hash", 0)) if hash_revision or hashed["header"]["revision"] == revision else None,
+            compact_revision=max(int(hashed.get("compact_revision", 0)), 0),
+        )
+    except (ValueError, LookupError, TypeError, AttributeError) as err:
+        raise RequorumError("the temporary etcd's response cannot be parsed") from err
+
+
+def _run_script(host: Connection, name: str, args: list[str], seconds: float) -> str:
+    script = shell_scripts.load(f"workbench/scripts/{name}.sh")
+    return host.call(commands.run, ["sh", "-c", script, "sh", *args], seconds=seconds).out
