@@ -25,6 +25,10 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 """A suite started in the background inherits an ignored SIGINT, and would pass that on to its child processes."""
 os.environ["PYTHONFAULTHANDLER"] = "1"
 """Make child interpreters print a traceback if they crash."""
+for _name in [name for name in os.environ if name.startswith("AWS_")]:
+    del os.environ[_name]
+os.environ.update(AWS_EC2_METADATA_DISABLED="true", AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull)
+"""No test may find the developer's AWS account, or ask the instance metadata service for one."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -33,6 +33,8 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     """Add the markers that follow from a test's directory and fixtures."""
     if "etcd_dir" in getattr(item, "fixturenames", ()):
         item.add_marker(pytest.mark.etcd)
+    if {"minio_server", "sshd_server"} & set(getattr(item, "fixturenames", ())):
+        item.add_marker(pytest.mark.root)
     if item.nodeid.startswith("tests/lab/"):
         item.add_marker(pytest.mark.lab)
 

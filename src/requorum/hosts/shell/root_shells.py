@@ -150,7 +150,7 @@ class RootShells:
         finally:
             timer.cancel()
             if not ready:
-                _discard(session)
+                session.discard()
         if not ready:
             raise self._connection_error(session)
         with self._changed:
@@ -166,17 +166,12 @@ class RootShells:
                 self._idle.append(session)
             self._changed.notify_all()
         if not keep:
-            _discard(session)
+            session.discard()
 
     def _connection_error(self, session: Session) -> ConnectionLost:
         return ConnectionLost(
             f"{self._name}: the connection dropped: {session.stderr_tail()[-200:]}", hosts=(self._name,)
         )
-
-
-def _discard(session: Session) -> None:
-    session.process.kill()
-    session.end()
 
 
 class _Response(io.RawIOBase):

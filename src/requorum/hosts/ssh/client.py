@@ -150,6 +150,11 @@ def as_root(script: str, args: Sequence[str], *, password: bool, tag: str = "") 
     return shlex.join(["sh", "-c", _AS_ROOT.format(sudo), "sh", *inner])
 
 
+def as_user(script: str, args: Sequence[str]) -> str:
+    """Return a POSIX shell command that runs ``script`` as the login user, after a :data:`MARK` line."""
+    return shlex.join(["env", "LC_ALL=C", "sh", "-c", _SKIP_TO_MARK + script, "sh", *args])
+
+
 def as_line(command: str) -> str:
     """Escape a command so that it fits on one line. ``printf %b`` reverses the escaping."""
     return command.replace("\\", "\\\\").replace("\n", "\\n")
@@ -243,6 +248,11 @@ class Session:
         self._listener.wait(timeout=1)
         return b"".join(self._stderr_lines).decode(errors="replace").strip()
 
+    def discard(self) -> None:
+        """Kill ssh if it is running, and close its pipes."""
+        self.process.kill()
+        self.end()
+
     def end(self, seconds: float = 5.0) -> int:
         """Close standard input, wait for ssh to exit, and return its status. ssh is killed after ``seconds``."""
         with contextlib.suppress(OSError):
@@ -332,8 +342,7 @@ def transfer_session(session: Session, name: str) -> Iterator[Session]:
     try:
         yield session
     except BaseException:
-        session.process.kill()
-        session.end()
+        session.discard()
         raise
     status = session.end(seconds=60)
     if status:
