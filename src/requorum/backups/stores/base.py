@@ -1,5 +1,7 @@
 """The interface that every store implements."""
 
+import errno
+import secrets
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import ClassVar, Protocol
@@ -8,6 +10,9 @@ from requorum.error_codes import ErrorCode
 from requorum.errors import RequorumError
 
 CHUNK_BYTES = 1 << 20
+STALL_SECONDS = 30.0
+QUICK_SECONDS = 3.0
+FULL_HINT = "free space in the store, for example with `requorum backup prune`"
 
 
 class StoreError(RequorumError):
@@ -44,7 +49,10 @@ class Store(Protocol):
     on_cluster_host: bool
 
     def put(self, key: str, chunks: Iterable[bytes]) -> None:
-        """Write an object durably, in bounded memory. It appears whole or not at all."""
+        """Write an object durably, in bounded memory. It appears whole or not at all.
+
+        An error from ``chunks`` is raised unchanged. A killed writer may leave an object named by :func:`partial_key`.
+        """
 
     def get(self, key: str) -> Iterator[bytes]:
         """Yield an object's content in chunks of bounded size."""
@@ -52,5 +60,45 @@ class Store(Protocol):
     def objects(self, directory: str = "") -> list[StoredObject]:
         """Return every object below ``directory``, sorted by key. A directory that does not exist has none."""
 
-    def delete(self, key: str) -> None:
-        """Delete an object, if it exists."""
+    def delete(self, key: str) -> bool:
+        """Delete an object, if it exists. Return True if the store is known to keep it as a hidden version."""
+
+
+def is_key(key: str) -> bool:
+    """Return whether ``key`` is a printable relative path that stays inside a store."""
+    return key.isprintable() and not {"", ".", ".."} & set(key.split("/"))
+
+
+def checked_key(url: str, key: str) -> str:
+    """Return ``key``, or raise StoreError if it is invalid."""
+    if not is_key(key):
+        raise StoreError(f"{url}: invalid object name {key!r}")
+    return key
+
+
+def partial_key(key: str) -> str:
+    """Return a unique temporary name next to ``key``."""
+    directory, slash, name = key.rpartition("/")
+    return f"{directory}{slash}.{name}.{secrets.token_hex(6)}.part"
+
+
+def take(chunks: Iterator[bytes], limit: int) -> bytes:
+    """Join chunks until they end or exceed ``limit`` bytes."""
+    head = bytearray()
+    for chunk in chunks:
+        head += chunk
+        if len(head) > limit:
+            break
+    return bytes(head)
+
+
+def file_error(url: str, verb: str, key: str, error: OSError) -> StoreError:
+    """Translate the error of a local or remote file system."""
+    reason = error.strerror or str(error)
+    message = f"{url}: cannot {verb} {key or 'the store'}: {reason[:1].lower()}{reason[1:]}"
+    if error.errno == errno.ENOENT and verb == "read":
+        return Missing(f"{url}: {key} is missing")
+    if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
+        return Denied(message, hint="check the owner, mode and mount options of the store's directory")
+    full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+    return StoreError(message, hint=FULL_HINT if full else "check the store's path and its disk")
