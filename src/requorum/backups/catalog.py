@@ -10,24 +10,24 @@ CLUSTER/ID/manifest.json             written last, deleted first
 import datetime
 import re
 import secrets
+import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeVar
 
 import msgspec
 
-from requorum import decoding
-from requorum.backups.manifest import SCHEMA, Manifest, Verification
+from requorum.backups import records
+from requorum.backups.manifest import Manifest, Verification, timestamp
 from requorum.backups.stores.base import Missing, Store, StoredObject, StoreError
 from requorum.hosts.parallel import parallel_map
 
 T = TypeVar("T")
 
 MANIFEST = "manifest.json"
-MAX_RECORD_BYTES = 1 << 20
 PARALLEL_READS = 8
 _ID = r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]{6}"
-_KEY = re.compile(rf"([\w.-]+)/({_ID})/([^/]+)")
+_KEY = re.compile(rf"(?!\.\.?/)([\w.-]+)/({_ID})/([^/]+)")
 _VERIFICATION = re.compile(rf"verified-{_ID}\.json")
 
 
@@ -45,6 +45,11 @@ class Entry:
         """Whether the upload finished."""
         return MANIFEST in self.objects
 
+    @property
+    def size(self) -> int:
+        """The total bytes of the backup's objects."""
+        return sum(stored.size for stored in self.objects.values())
+
     def key(self, name: str) -> str:
         """Return the key of one of the backup's files."""
         return f"{self.cluster}/{self.id}/{name}"
@@ -52,23 +57,46 @@ class Entry:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredBackup:
-    """A backup with its records, oldest check first. ``problem`` is why it is unusable, if that is known."""
+    """A backup with its records, oldest check first. ``problem`` is why it is unusable, if that is known.
+
+    ``unreadable_check`` is set if a record after the last test restore cannot be read. It may have recorded a failure.
+    """
 
     entry: Entry
     manifest: Manifest | None
     verifications: tuple[Verification, ...] = ()
     problem: str = ""
+    unreadable_check: bool = False
 
     @property
     def verified(self) -> Verification | None:
-        """The latest test restore, or None if there was none or the backup has a problem."""
+        """The latest test restore, or None if there was none or the backup may have a problem."""
         restores = [check for check in self.verifications if check.method == "restore" and check.passed]
-        return restores[-1] if restores and not self.problem else None
+        return restores[-1] if restores and not self.problem and not self.unreadable_check else None
 
 
 def new_id(now: datetime.datetime) -> str:
     """Return a unique name that sorts by time."""
     return f"{now.astimezone(datetime.UTC):%Y%m%dT%H%M%SZ}-{secrets.token_hex(3)}"
+
+
+def id_time(backup_id: str) -> float:
+    """Return the Unix time in an ID, or 0 if it is not a valid time."""
+    try:
+        return timestamp(backup_id.partition("-")[0])
+    except ValueError:
+        return 0.0
+
+
+def is_verification(name: str) -> bool:
+    """Return whether a file name is that of a verification record."""
+    return bool(_VERIFICATION.fullmatch(name))
+
+
+def refresh(entry: Entry) -> Entry:
+    """List one backup's directory again."""
+    found = list_entries(entry.store, f"{entry.cluster}/{entry.id}")
+    return found[0] if found else replace(entry, objects={})
 
 
 def list_entries(store: Store, cluster: str = "") -> list[Entry]:
@@ -110,15 +138,22 @@ def load_all(entries: Sequence[Entry]) -> list[StoredBackup]:
 
 def load(entry: Entry) -> StoredBackup:
     """Read a backup's records, and compare them with the listing. Raises StoreError if the store fails."""
-    if not entry.complete:
-        return StoredBackup(entry=entry, manifest=None, problem="the upload has not finished")
-    manifest = _read(entry, MANIFEST, Manifest)
-    if manifest is None or manifest.schema != SCHEMA or all(file.role != "snapshot" for file in manifest.files):
-        return StoredBackup(entry=entry, manifest=None, problem="the manifest is damaged, or from a newer requorum")
-    names = sorted(filter(_VERIFICATION.fullmatch, entry.objects), key=lambda name: entry.objects[name].modified)
-    records = (_read(entry, name, Verification) for name in names)
-    checks = tuple(check for check in records if check and check.plain_sha256 == manifest.snapshot.plain_sha256)
-    return StoredBackup(entry=entry, manifest=manifest, verifications=checks, problem=_problem(entry, manifest, checks))
+    raw = _read(entry, MANIFEST) if entry.complete else None
+    if raw is None:  # a prune may have deleted it since the listing
+        rest = replace(entry, objects={name: stored for name, stored in entry.objects.items() if name != MANIFEST})
+        return StoredBackup(entry=rest, manifest=None, problem="no manifest: an upload or a deletion has not finished")
+    try:
+        manifest = records.parse_manifest(raw, entry.id)
+    except ValueError as err:
+        return StoredBackup(entry=entry, manifest=None, problem=f"the manifest {err}")
+    checks, unreadable = _read_checks(entry, manifest)
+    return StoredBackup(
+        entry=entry,
+        manifest=manifest,
+        verifications=checks,
+        problem=_problem(entry, manifest, checks),
+        unreadable_check=unreadable,
+    )
 
 
 def write_manifest(entry: Entry, manifest: Manifest) -> None:
@@ -127,8 +162,29 @@ def write_manifest(entry: Entry, manifest: Manifest) -> None:
 
 
 def write_verification(entry: Entry, verification: Verification) -> None:
-    """Record a check beside its backup."""
-    _write(entry, f"verified-{new_id(datetime.datetime.now(datetime.UTC))}.json", verification)
+    """Record a check beside its backup. Its name sorts after the earlier records, even if a clock is wrong."""
+    earlier = filter(is_verification, (refresh(entry) if verification.subject == "store" else entry).objects)
+    moment = max([time.time(), *(_check_time(name) + 1 for name in earlier)])
+    _write(entry, f"verified-{new_id(datetime.datetime.fromtimestamp(moment, datetime.UTC))}.json", verification)
+
+
+def _check_time(name: str) -> float:
+    return id_time(name.removeprefix("verified-"))
+
+
+def _read_checks(entry: Entry, manifest: Manifest) -> tuple[tuple[Verification, ...], bool]:
+    """Return the readable checks in order, and whether an unreadable one may be the last word on the backup."""
+    checks, unreadable = [], False
+    names = filter(is_verification, entry.objects)
+    for name in sorted(names, key=lambda name: (_check_time(name), entry.objects[name].modified)):
+        try:
+            check = records.parse_verification(_read(entry, name) or b"", manifest)
+        except ValueError:
+            unreadable = True
+            continue
+        checks.append(check)
+        unreadable = unreadable and (check.method, check.subject) != ("restore", "store")
+    return tuple(sorted(checks, key=lambda check: check.subject == "store")), unreadable
 
 
 def _from_each(stores: Sequence[Store], read: Callable[[Store], list[T]]) -> tuple[list[T], list[StoreError]]:
@@ -159,13 +215,14 @@ def _write(entry: Entry, name: str, record: object) -> None:
     entry.store.put(entry.key(name), [msgspec.json.format(msgspec.json.encode(record)) + b"\n"])
 
 
-def _read(entry: Entry, name: str, shape: type[T]) -> T | None:
+def _read(entry: Entry, name: str) -> bytes | None:
+    """Return a record's bytes, or None if it is gone. Stop reading once it is too large to be valid."""
     raw = b""
     try:
         for chunk in entry.store.get(entry.key(name)):
             raw += chunk
-            if len(raw) > MAX_RECORD_BYTES:
-                return None
-        return decoding.from_json(raw, shape)
-    except (Missing, *decoding.ERRORS):
+            if len(raw) > records.MAX_BYTES:
+                break
+    except Missing:
         return None
+    return raw
