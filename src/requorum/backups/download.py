@@ -10,6 +10,7 @@ from requorum.backups.catalog import StoredBackup
 from requorum.backups.manifest import BackupFile
 from requorum.backups.stores.base import StoreError
 from requorum.errors import RequorumError
+from requorum.hosts import activity
 from requorum.hosts.system import files
 
 RESERVE_BYTES = 256 << 20
@@ -25,12 +26,14 @@ def checked_chunks(backup: StoredBackup, file: BackupFile) -> Iterator[bytes]:
     """Yield a file's stored bytes, which can be trusted only once the iteration ends. Raises StoreError."""
     store, key = backup.entry.store, backup.entry.key(file.name)
     digest, size = hashlib.sha256(), 0
-    for chunk in store.get(key):
-        digest.update(chunk)
-        size += len(chunk)
-        if size > file.size:
-            break
-        yield chunk
+    with activity.transferring(f"download from {store.url}", file.size) as advance:
+        for chunk in store.get(key):
+            digest.update(chunk)
+            size += len(chunk)
+            if size > file.size:
+                break
+            yield chunk
+            advance(len(chunk))
     if (size, digest.hexdigest()) != (file.size, file.sha256):
         raise Altered(
             f"{store.url}: {key} was altered: its SHA-256 does not match the manifest",

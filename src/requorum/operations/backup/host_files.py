@@ -22,6 +22,7 @@ from requorum.operations.backup import encryption_keys
 from requorum.operations.hosts import ClusterAccess
 from requorum.reasons import Reason
 
+KUBELET = "kubelet.service"
 MAX_HOST_BYTES = 4 << 20
 KUBERNETES_PKI = ("/etc/kubernetes/pki", "/etc/kubernetes/pki/etcd", "/etc/kubernetes/ssl")
 _PKI_SUFFIXES = (".crt", ".key", ".pem", ".pub")
@@ -85,7 +86,7 @@ class _Reader:
 
     def _read_configuration(self, deployment: Deployment) -> None:
         paths = list(deployment.files)
-        names = [name for name in deployment.units if name != "kubelet.service"]
+        names = [name for name in deployment.units if name != KUBELET]
         for unit in self._connection.call(systemd.show_units, names):
             paths += [unit.fragment, *unit.drop_ins]
             if os.path.isabs(unit.program) and self._connection.call(files.read_head, Path(unit.program), 2) == b"#!":

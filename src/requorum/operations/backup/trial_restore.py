@@ -16,7 +16,7 @@ from requorum.etcd import versions
 from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile, verify
-from requorum.hosts import transfer
+from requorum.hosts import activity, transfer
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import commands, files
 from requorum.inventory.inventory import Host
@@ -74,7 +74,7 @@ def trial_restore(
             raise CouldNotCheck(f"cannot read the snapshot for its test restore: {err}") from err
         outcome = _Outcome(problem=f"the snapshot is not a valid db: {err.why}")
     return Verification(
-        time=timestamp(),
+        time=current_time(),
         seconds=round(time.monotonic() - began, 3),
         method="restore",
         subject=subject,
@@ -86,7 +86,7 @@ def trial_restore(
     )
 
 
-def timestamp() -> str:
+def current_time() -> str:
     """Return the current time in the format of a backup's records."""
     return f"{datetime.datetime.now(datetime.UTC):%Y-%m-%dT%H:%M:%SZ}"
 
@@ -122,7 +122,7 @@ def _try_sites(snapshot: _Snapshot, access: ClusterAccess | None, etcd_dir: Path
     raise CouldNotCheck(
         f"cannot run a test restore: {'; '.join(reasons)}",
         hint=f"a test restore needs etcd {versions.minor_of(snapshot.manifest.etcd_version)} and free space, on this "
-        "machine (`--etcd-dir DIR`, REQUORUM_STATE_DIR) or on a member in the inventory",
+        "machine (`--etcd-dir DIR`, `--spool-dir DIR`) or on a member in the inventory",
     )
 
 
@@ -176,7 +176,15 @@ def _existing_copy(snapshot: _Snapshot, site: Site) -> Path | None:
 
 
 def _upload(snapshot: _Snapshot, site: Site, target: Path) -> Path:
-    transfer.copy(LocalConnection(), str(snapshot.path), [(site.host, str(target))], snapshot.sha256, lambda *_: None)
+    sent = 0
+    with activity.transferring(f"copy to {site.host.name}", snapshot.facts.file_size) as advance:
+
+        def report(_host: str, done: int, _total: int) -> None:
+            nonlocal sent
+            advance(done - sent)
+            sent = done
+
+        transfer.copy(LocalConnection(), str(snapshot.path), [(site.host, str(target))], snapshot.sha256, report)
     return target
 
 

@@ -15,7 +15,7 @@ from requorum.evidence.model import Unknown
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import files
 from requorum.inventory.inventory import Host
-from requorum.operations.backup.host_files import find_member
+from requorum.operations.backup.host_files import KUBELET, find_member
 from requorum.operations.hosts import ClusterAccess, find_binaries
 from requorum.survey.member import binaries as member_binaries
 
@@ -66,6 +66,8 @@ def member_site(access: ClusterAccess, host: Host) -> Site:
     found = member_binaries.find(connection, deployment, config)
     if isinstance(found, Unknown) and (not deployment.image or deployment.sealed_by):
         raise RequorumError(found.unknown, code="binaries-missing")
+    if isinstance(found, Unknown) and KUBELET in deployment.units and (problem := kubelet.runtime_problem(connection)):
+        raise RequorumError(problem)  # extracting the binaries would start the container runtime
     return Site(host=connection, etcd=deployment if isinstance(found, Unknown) else found, in_cluster=True)
 
 

@@ -1,0 +1,100 @@
+"""``requorum backup verify``: test-restore stored backups."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from requorum import errors
+from requorum.cli import options
+from requorum.cli.backup import options as backup_options
+from requorum.grammar import join_names
+
+if TYPE_CHECKING:
+    from requorum.operations.hosts import HostSelection
+    from requorum.reports.backup_verify import CheckedCopy
+
+_LABELS = {"revision": "revision", "keys": "key count", "hash": "hash"}
+
+
+@click.command()
+@click.argument("backup", required=False)
+@click.option("--all", "every", is_flag=True, help="Check every backup instead of one.")
+@backup_options.stores
+@click.option(
+    "--spool-dir",
+    type=click.Path(path_type=Path, file_okay=False),
+    help="The directory for temporary files, which need twice the snapshot's size (default: in the state directory).",
+)
+@options.cluster_selection
+@options.output()
+def verify(
+    backup: str | None, every: bool, stores: tuple[str, ...], spool_dir: Path | None, where: HostSelection, output: str
+) -> int:
+    """Restore a backup in a temporary etcd, and record the result.
+
+    BACKUP is an ID, the start of one, or `latest` (the default). Each store's copy is downloaded and restored, and its
+    revision, key count and hash are compared with the manifest. The cluster is not changed. If this machine has no
+    suitable etcd, the temporary etcd runs on a member's host.
+
+    An encrypted backup needs --identity. Without it, only the digests of the stored files are checked.
+
+    Exits with 1 if a copy is bad or no copy of a backup could be checked, 3 if only digests or only some copies were
+    checked or there is another warning, and 6 if there is no backup.
+    """
+    from requorum.cli.render import common as render
+    from requorum.cli.terminal import console
+    from requorum.operations.backup import targets
+    from requorum.operations.backup import verify as operation
+
+    if every and backup is not None:
+        raise errors.UsageError("BACKUP and --all cannot be combined", hint="name one backup, or use only `--all`")
+    name = None if every else "latest" if backup is None else backup
+    as_data = options.is_machine_readable(output)
+    reports, failures = [], []
+    with targets.open_targets(where, stores) as opened:
+        for target in opened:
+            if len(opened) > 1 and not as_data:
+                console.print_lines(f"{target.cluster}:")
+            try:
+                report = operation.verify(target, where, name, spool_dir=spool_dir, show=str if as_data else _print_copy)
+            except errors.RequorumError as err:
+                failures.append(err)
+                continue
+            reports.append(report)
+            if as_data:
+                render.print_data(report, output)
+            for warning in () if as_data else report.warnings:
+                console.console().print(console.styled(("warning: ", "yellow"), warning))
+    for failure in failures:
+        if not (reports and isinstance(failure, errors.UsageError)):  # an ID belongs to only one cluster
+            raise failure
+    if not all(report.passed for report in reports):
+        return errors.RequorumError.exit_code
+    unchecked = any(copy.result == "not-checked" for report in reports for copy in report.copies)
+    return errors.DONE_WITH_WARNINGS if unchecked or any(report.warnings for report in reports) else errors.DONE
+
+
+def _print_copy(copy: CheckedCopy) -> None:
+    from requorum.cli.terminal import console
+
+    check = copy.verification
+    if copy.result == "restored" and check:
+        matched = join_names(_LABELS[name] for name in check.compared)
+        skipped = join_names(label for name, label in _LABELS.items() if name not in check.compared)
+        status = "restored", "green"
+        detail = f" in {check.seconds:.1f} s with etcd {check.etcd_version}; the {matched} matched the manifest"
+        detail += f"; the {skipped} could not be compared" if skipped else ""
+    elif copy.result == "digest-only":
+        status, detail = ("digests match", "yellow"), "; the backup was not decrypted or restored"
+    elif copy.result == "removed":
+        status, detail = ("removed", "yellow"), " from the store during the check"
+    elif copy.result == "bad":
+        status, detail = ("BAD", "red"), f": {copy.problem}"
+    else:
+        status, detail = ("not checked", "red"), f": {copy.problem}; nothing was recorded"
+    console.console().print(console.styled(f"{copy.id} in {copy.store}: ", status, detail))
+    if copy.hint:
+        console.console().item("  hint: ", copy.hint)

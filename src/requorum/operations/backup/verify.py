@@ -1,0 +1,157 @@
+"""Check each store's copy of the selected backups, and record the results beside them."""
+
+import contextlib
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from requorum.backups import catalog, selection
+from requorum.backups.catalog import Entry, StoredBackup
+from requorum.backups.manifest import Manifest, Verification
+from requorum.backups.stores.base import Missing, StoreError
+from requorum.errors import NoSource, RequorumError, UsageError
+from requorum.grammar import join_names
+from requorum.operations.backup import encryption_keys
+from requorum.operations.backup.targets import Target
+from requorum.operations.backup.verify_copy import check_copy
+from requorum.operations.hosts import HostSelection
+from requorum.reasons import Reason, with_warnings
+from requorum.reports.backup_verify import BackupVerify, CheckedCopy
+from requorum.warning_codes import WarningCode
+
+_SUMS = "SHA256SUMS"
+_MAX_SUMS_BYTES = 1 << 20
+_BAD_HINT = "run `requorum backup create` to take a new backup, and `requorum backup list` to see the others"
+
+
+def verify(
+    target: Target,
+    at: HostSelection,
+    name: str | None = selection.LATEST,
+    *,
+    spool_dir: Path | None = None,
+    show: Callable[[CheckedCopy], object] = str,
+) -> BackupVerify:
+    """Check the backup ``name``, or every backup if it is None. ``show`` receives each result as soon as it is known.
+
+    Raises StoreError, NoSource or UsageError if no backup is found.
+    """
+    stored, failures = catalog.load_stores(target.stores, target.cluster)
+    try:
+        selected = _select(stored, name, target)
+    except (NoSource, UsageError):
+        if failures:
+            raise failures[0] from None
+        raise
+    checker = _Checker(target, at, spool_dir)
+    for failure in failures:
+        checker.warn("backup-copy-not-checked", f"a store was not checked: {failure.message}")
+    for store in target.stores if not failures else ():
+        if all(copy.entry.store is not store for copy in selected):
+            checker.warn("backup-copy-not-checked", f"{store.url} has no complete copy of {selected[0].entry.id}")
+    copies = []
+    for copy in selected:
+        copies.append(checker.check(copy))
+        show(copies[-1])
+    checker.check_encryption_keys()
+    good = {copy.id for copy in copies if copy.passed}
+    passed = bool(good) and all(copy.result == "removed" or (copy.result != "bad" and copy.id in good) for copy in copies)
+    return with_warnings(BackupVerify(cluster=target.cluster, passed=passed, copies=tuple(copies)), checker.warnings)
+
+
+def _select(stored: Sequence[StoredBackup], name: str | None, target: Target) -> list[StoredBackup]:
+    """Return the copies to check. ``latest`` does not skip a damaged backup, because an older one would then pass."""
+    if name is not None and name != selection.LATEST:
+        return list(selection.resolve(stored, name))
+    complete = sorted((copy for copy in stored if copy.entry.complete), key=lambda copy: copy.entry.id, reverse=True)
+    if not complete:
+        raise NoSource(
+            f"no backup of {target.cluster or 'any cluster'} was found in "
+            + join_names(store.url for store in target.stores),
+            hint="run `requorum backup create` to take one, or name another store with `--store URL`",
+        )
+    if name is None:
+        return complete
+    newest = next((backup.copies[0].entry.id for backup in selection.newest_first(complete)), "")
+    return [copy for copy in complete if copy.entry.id == newest or (not copy.manifest and copy.entry.id > newest)]
+
+
+@dataclass
+class _Checker:
+    target: Target
+    at: HostSelection
+    spool_dir: Path | None
+    warnings: list[Reason] = field(default_factory=list)
+    backups_by_key: dict[str, set[str]] = field(default_factory=dict)
+
+    def warn(self, code: WarningCode, text: str) -> None:
+        if (reason := Reason(code=code, text=text)) not in self.warnings:
+            self.warnings.append(reason)
+
+    def check(self, copy: StoredBackup) -> CheckedCopy:
+        entry, manifest = copy.entry, copy.manifest
+        report = CheckedCopy(id=entry.id, store=entry.store.url, result="not-checked")
+        if manifest is None:
+            return replace(report, problem=copy.problem, hint=_BAD_HINT, code="backup-not-checked")
+        self.at.tell(f"checking {entry.id} in {entry.store.url}")
+        try:
+            has_sums = _sums_match(entry, manifest)
+            check, keys = check_copy(copy, manifest, self.target.access, self.at, self.spool_dir)
+        except RequorumError as err:
+            return replace(report, problem=err.message, hint=err.hint, code=err.code)
+        try:
+            if not _record(entry, check):
+                return replace(report, result="removed")
+            report = replace(report, recorded=True)
+        except StoreError as err:
+            self.warn("verification-not-recorded", f"the result for {entry.id} was not recorded: {err.message}")
+        report = replace(report, verification=check)
+        if problem := check.problem or _standing_failure(copy, check):
+            return replace(report, result="bad", problem=problem, hint=_BAD_HINT)
+        for key in keys or ():
+            self.backups_by_key.setdefault(key, set()).add(entry.id)
+        if not has_sums:
+            text = f"{entry.store.url}: {entry.key(_SUMS)} is missing or wrong; the manifest has the right checksums"
+            self.warn("backup-sums-wrong", text)
+        if check.method == "restore":
+            return replace(report, result="restored")
+        text = "only the digests of the encrypted files were checked; for a test restore, add `--identity FILE`"
+        self.warn("backup-digest-only", text)
+        return replace(report, result="digest-only")
+
+    def check_encryption_keys(self) -> None:
+        if self.target.access:
+            for reason in encryption_keys.check_hosts(sorted(self.backups_by_key), self.target.access):
+                ids = sorted(self.backups_by_key.get(reason.subject, ()), reverse=True)
+                label = f"{ids[0]}{f' and {len(ids) - 1} more' if ids[1:] else ''}: " if ids else ""
+                self.warnings.append(replace(reason, text=label + reason.text))
+        elif self.backups_by_key:
+            self.at.tell("note: without an inventory, the Secrets' encryption keys were not checked")
+
+
+def _standing_failure(copy: StoredBackup, check: Verification) -> str:
+    """Return the problem of the last test restore, which matching digests do not clear."""
+    last = [other for other in (*copy.verifications, check) if other.method == "restore"][-1:]
+    return f"the last test restore failed: {last[0].problem}" if last and not last[0].passed else ""
+
+
+def _sums_match(entry: Entry, manifest: Manifest) -> bool:
+    raw = b""
+    with contextlib.suppress(Missing):
+        for chunk in entry.store.get(entry.key(_SUMS)):
+            if len(raw := raw + chunk) > _MAX_SUMS_BYTES:
+                return False
+    return all(f"{file.sha256}  {file.name}".encode() in raw.splitlines() for file in manifest.files)
+
+
+def _record(entry: Entry, check: Verification) -> bool:
+    """Record a check, or return False if the backup was pruned. A record alone never makes a backup look complete."""
+    if not (before := catalog.refresh(entry)).complete:
+        return False
+    catalog.write_verification(entry, check)
+    after = before
+    with contextlib.suppress(StoreError):
+        if not (after := catalog.refresh(entry)).complete:
+            for name in filter(catalog.is_verification, after.objects.keys() - before.objects.keys()):
+                entry.store.delete(entry.key(name))
+    return after.complete
