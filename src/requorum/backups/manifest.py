@@ -102,6 +102,7 @@ class Verification:
     plain_sha256: str
     problem: str = ""
     etcd_version: str = ""
+    compared: tuple[str, ...] = ()
 
 
 def timestamp(text: str) -> float:
@@ -110,4 +111,3 @@ def timestamp(text: str) -> float:
     if moment.tzinfo is None or not 1900 < moment.year < 9999:
         raise ValueError(f"invalid time {text!r}")
     return moment.timestamp()
-    compared: tuple[str, ...] = ()
