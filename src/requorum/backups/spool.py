@@ -20,6 +20,10 @@ HINT = "free some space, or choose another directory with `--spool-dir`"
 _NAME = re.compile(r"requorum-spool-[0-9a-f]{16}")
 
 
+class SpoolError(RequorumError):
+    """The spool is full or unusable."""
+
+
 @contextlib.contextmanager
 def open_spool(parent: Path | None = None) -> Iterator[Path]:
     """Yield a new directory with mode 0700, in ``parent`` or the state directory, and remove it afterward."""
@@ -40,11 +44,16 @@ def open_spool(parent: Path | None = None) -> Iterator[Path]:
 
 
 def require_space(directory: Path, size: int) -> None:
-    """Raise RequorumError unless ``size`` more bytes fit in a spool."""
+    """Raise SpoolError unless ``size`` more bytes fit in a spool."""
     if (free := files.measure_free_space(directory)) < size + RESERVE_BYTES:
-        raise RequorumError(
+        raise SpoolError(
             f"not enough space in {directory.parent}: {describe_shortage(free, size)}", code="no-space", hint=HINT
         )
+
+
+def count_spools(directory: Path) -> int:
+    """Return the number of spools in the same parent as ``directory``, including itself."""
+    return sum(bool(_NAME.fullmatch(path.name)) for path in directory.parent.iterdir())
 
 
 def describe_shortage(free: int, size: int) -> str:
@@ -52,10 +61,10 @@ def describe_shortage(free: int, size: int) -> str:
     return f"{free >> 20} MiB free, but {-(-size >> 20)} MiB must be written and {RESERVE_BYTES >> 20} MiB must stay free"
 
 
-def failure(directory: Path, error: OSError) -> RequorumError:
+def failure(directory: Path, error: OSError) -> SpoolError:
     """Return the error to raise for a failed read or write in a spool."""
     full = error.errno in (errno.ENOSPC, errno.EDQUOT)
-    return RequorumError(
+    return SpoolError(
         f"cannot use {directory} for temporary files: {error.strerror or error}",
         code="no-space" if full else "failed",
         hint=HINT if full else "choose another directory with `--spool-dir`",
