@@ -118,7 +118,6 @@ def _within(times: Sequence[float], seconds: float) -> Iterator[tuple[int, Reaso
     """Keep the backups within ``seconds`` of the newest. A gap of that length may be a clock's jump, and is skipped."""
     cutoff = times[0] - seconds
     yield from ((at, "within") for at, moment in enumerate(times) if moment > cutoff)
-    older = [moment for moment in times if moment <= cutoff]
-    gap = min((moment for moment in times if moment > cutoff), default=cutoff) - max(older, default=cutoff)
-    if gap >= seconds:
-        yield from ((at, "before-gap") for at, moment in enumerate(times) if cutoff - gap < moment <= cutoff)
+    before = max((moment for moment in times if moment <= cutoff), default=times[0])
+    if min((moment for moment in times if moment > cutoff), default=cutoff) - before >= seconds:
+        yield from ((at, "before-gap") for at, moment in enumerate(times) if before - seconds < moment <= before)

@@ -3,29 +3,35 @@
 from dataclasses import dataclass
 from typing import Literal
 
+from requorum.backups.retention import Reason
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PrunedBackup:
     """What happened to one backup. ``size`` is in bytes.
 
-    ``action`` is "remove" if the backup is due for deletion but was not deleted in full, as in a dry run.
+    ``action`` is "remove" if the backup is due for deletion but still exists, and "removed" once its manifest is gone.
     """
 
     id: str
     action: Literal["keep", "remove", "removed"]
-    reasons: tuple[str, ...]
+    reasons: tuple[Reason, ...]
     size: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PrunedStore:
-    """The result of pruning one store. Unless ``state`` is "done", ``problem`` says why, and ``hint`` what to do."""
+    """The result of pruning one store. Unless ``state`` is "done", ``problem`` says why, and ``hint`` what to do.
+
+    ``hidden_versions`` is set if the store is known to keep deleted data.
+    """
 
     store: str
     state: Literal["done", "refused", "failed"] = "done"
     backups: tuple[PrunedBackup, ...] = ()
     problem: str = ""
     hint: str = ""
+    hidden_versions: bool = False
     warnings: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
 
@@ -39,7 +45,7 @@ class PrunedStore:
 class BackupPrune:
     """The result of pruning one cluster's backups."""
 
-    schema: str = "requorum/BackupPrune/v1"
+    schema: Literal["requorum/BackupPrune/v1"] = "requorum/BackupPrune/v1"
     cluster: str
     dry_run: bool
     stores: tuple[PrunedStore, ...]

@@ -2,6 +2,8 @@
 
 import click
 
+from requorum.cli.backup import listing, prune
+
 
 @click.group()
 def backup() -> None:
@@ -10,3 +12,8 @@ def backup() -> None:
     Start with `requorum backup create`, which needs no configuration. To go back to a backup, run `requorum restore
     latest`.
     """
+
+
+backup.add_command(listing.list_backups)
+backup.add_command(listing.show)
+backup.add_command(prune.prune)

@@ -1,13 +1,240 @@
-"""Delete the backups that a retention policy does not keep."""
+"""Delete the backups that a retention policy does not keep.
 
-from requorum.backups.manifest import Manifest
-from requorum.backups.stores.base import Store
+There is no lock. A prune deletes only backups that it has read, and only while the backup that it relies on exists.
+"""
+
+import contextlib
+import datetime
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+
+from requorum.backups import catalog, download, selection, unfinished
+from requorum.backups.catalog import MANIFEST, StoredBackup
+from requorum.backups.manifest import Manifest, Verification
+from requorum.backups.retention import KEY_LOSS_FACTOR, Reason
+from requorum.backups.selection import Backup
+from requorum.backups.stores.base import Denied, Missing, Store, StoreError
+from requorum.errors import Refused, RequorumError, StoppedMidway, Unreachable, UsageError
+from requorum.evidence.model import known
+from requorum.grammar import format_count
+from requorum.hosts.parallel import parallel_map
 from requorum.inventory.backups import Retention
-from requorum.reports.backup_prune import PrunedStore
+from requorum.operations import hosts
+from requorum.operations.backup import prune_plan
+from requorum.operations.backup.prune_plan import PrunePlan, Request
+from requorum.operations.backup.targets import Target
+from requorum.operations.hosts import ClusterAccess
+from requorum.reports.backup_prune import BackupPrune, PrunedBackup, PrunedStore
+
+_WARNINGS: dict[Reason, str] = {
+    "future": "dated in the future; check the clocks of this machine and of the machine that takes backups",
+    "unreadable": "with a manifest or a check that cannot be read",
+}
+_NOTES: dict[Reason, str] = {
+    "other-cluster": "of another cluster with the same name",
+    "before-reset": "from before the revision fell: the cluster was wiped or restored, or a clock was wrong",
+    "before-gap": "from before a gap that is longer than the time to keep backups, in case a clock jumped",
+    "more-keys": f"with over {KEY_LOSS_FACTOR} times the keys of a newer one",
+}
+
+
+def prune(
+    targets: Sequence[Target],
+    keep: Retention | None = None,
+    *,
+    cluster_of: str = "",
+    ignore_failed_upload: bool = False,
+    dry_run: bool = False,
+) -> Iterator[BackupPrune]:
+    """Prune each store on its own, and yield a report for each cluster. ``keep`` defaults to the inventory's policy.
+
+    ``cluster_of`` names a backup of the cluster to prune. Without it, the inventory's hosts identify the cluster.
+    Before anything is deleted, raises UsageError if there is no policy, or Unreachable if the hosts cannot be read.
+    """
+    requests = [
+        Request(
+            cluster=target.cluster,
+            keep=_policy(target, keep),
+            is_ours=_identify(target, cluster_of),
+            ignore_failed_upload=ignore_failed_upload,
+        )
+        for target in targets
+    ]
+    for target, request in zip(targets, requests, strict=True):
+        stores = tuple(_prune(store, request, dry_run) for store in target.stores)  # in turn, so that Ctrl-C stops it
+        yield BackupPrune(cluster=target.cluster, dry_run=dry_run, stores=stores)
 
 
 def prune_store(
     store: Store, cluster: str, keep: Retention | None, *, ours: Manifest | None = None, dry_run: bool = False
 ) -> PrunedStore:
-    """Prune one store. A refusal or a store's failure is reported in the result, and is not raised."""
-    return PrunedStore(store=store.url)
+    """Prune one store. A refusal or a store's failure is reported in the result, and is not raised.
+
+    ``ours`` is the backup that was just uploaded. Without it, all backups named ``cluster`` must be of one cluster.
+    """
+    if keep is None or keep == Retention():
+        return PrunedStore(store=store.url)
+    is_ours = ours.same_cluster if ours else lambda _: True
+    return _prune(
+        store, Request(cluster=cluster, keep=keep, is_ours=is_ours, uploaded=ours.id if ours else ""), dry_run
+    )
+
+
+def _policy(target: Target, keep: Retention | None) -> Retention:
+    if keep is None and target.access:
+        settings = target.access.inventory.backups
+        if settings.problem:
+            raise UsageError(settings.problem, hint="correct the inventory's backup settings")
+        keep = settings.keep
+    if keep is None or keep == Retention():
+        raise UsageError(
+            "there is no retention policy",
+            changed="nothing was deleted",
+            hint="use an option such as `--keep-daily 7`, or set `keep` under `backups` in the inventory",
+        )
+    return keep
+
+
+def _identify(target: Target, cluster_of: str) -> Callable[[Manifest], bool]:
+    """Return a test for whether a backup may be of the cluster to prune."""
+    if cluster_of:
+        copies, failures = catalog.load_stores(target.stores, target.cluster)
+        if failures and not copies:
+            raise failures[0]
+        named = selection.resolve(copies, cluster_of)[0]
+        if named.manifest is None:
+            raise UsageError(f"{named.entry.id}: {named.problem}", hint=prune_plan.CLUSTER_HINT)
+        return named.manifest.same_cluster
+    if target.access is None:
+        return lambda _: True
+    ids, urls = _read_identity(target.access)
+    return lambda manifest: (
+        int(manifest.cluster_id or "0", 16) in ids or any(urls & {*member.peer_urls} for member in manifest.members)
+    )
+
+
+def _read_identity(access: ClusterAccess) -> tuple[set[int], set[str]]:
+    """Return the cluster IDs and peer URLs on the hosts. etcd need not be running."""
+    from requorum.operations import survey  # slow to import
+
+    problem = "no member's configuration or WAL can be read"
+    try:
+        with hosts.open_cluster(access.where) as opened:
+            inventory = replace(opened.inventory, snapshots=())
+            members = survey.survey_hosts(replace(opened, inventory=inventory), in_full=False).members
+    except RequorumError as err:
+        members, problem = (), err.message
+    ids = {member.wal.cluster_id for member in members if member.wal} - {0}
+    urls = {url for member in members if (config := known(member.config)) for url in config.peer_urls}
+    if not ids and not urls:
+        raise Unreachable(
+            f"cannot tell which backups are this cluster's: {problem}",
+            changed="nothing was deleted",
+            hint=prune_plan.CLUSTER_HINT,
+        )
+    return ids, urls
+
+
+def _prune(store: Store, request: Request, dry_run: bool) -> PrunedStore:
+    try:
+        copies = catalog.load_all(catalog.list_entries(store, request.cluster)) if request.cluster else []
+        plan = prune_plan.plan(copies, request, time.time())
+        if plan.due and plan.anchor:
+            _require_intact(plan.anchor, record=not dry_run)
+    except Refused as err:
+        return PrunedStore(store=store.url, state="refused", problem=f"{store.url}: {err.message}", hint=err.hint)
+    except StoreError as err:
+        return PrunedStore(store=store.url, state="failed", problem=err.message, hint=err.hint)
+    result = _describe(store, copies, plan)
+    return result if dry_run or not plan.anchor else _delete_due(plan.due, plan.anchor, result)
+
+
+def _require_intact(anchor: Backup, *, record: bool) -> None:
+    """Read a backup's stored bytes. If they are damaged, record that and raise Refused."""
+    copy, started = anchor.copies[0], time.monotonic()
+    try:
+        for file in anchor.manifest.files:
+            for _ in download.checked_chunks(copy, file):
+                pass
+    except (Missing, download.Altered) as err:
+        if not catalog.refresh(copy.entry).complete:
+            return  # another prune is ahead of this one, which will delete nothing
+        problem = err.message.removeprefix(f"{copy.entry.store.url}: ")
+        failure = Verification(
+            time=f"{datetime.datetime.now(datetime.UTC):%Y-%m-%dT%H:%M:%SZ}",
+            seconds=round(time.monotonic() - started, 3),
+            method="digest",
+            subject="store",
+            passed=False,
+            plain_sha256=anchor.manifest.snapshot.plain_sha256,
+            problem=problem,
+        )
+        if record:
+            with contextlib.suppress(StoreError):
+                catalog.write_verification(copy.entry, failure)
+        raise Refused(
+            problem, code="prune-unsafe", hint="run `requorum backup create` to replace the damaged backup"
+        ) from err
+
+
+def _describe(store: Store, copies: Sequence[StoredBackup], plan: PrunePlan) -> PrunedStore:
+    sizes = {copy.entry.id: copy.entry.size for copy in copies}
+    due = {copy.entry.id for copy in plan.due}
+    counts = Counter(reasons[0] for reasons in plan.reasons.values() if len(reasons) == 1)
+    warnings, notes = (
+        tuple(
+            f"{store.url}: keeping {format_count(counts[reason], 'backup')} {text}"
+            for reason, text in texts.items()
+            if counts[reason]
+        )
+        for texts in (_WARNINGS, _NOTES)
+    )
+    backups = tuple(
+        PrunedBackup(id=name, action="remove" if name in due else "keep", reasons=reasons, size=sizes[name])
+        for name, reasons in plan.reasons.items()
+    )
+    return PrunedStore(store=store.url, backups=backups, warnings=warnings, notes=notes)
+
+
+def _delete_due(due: Sequence[StoredBackup], anchor: Backup, result: PrunedStore) -> PrunedStore:
+    rows, hidden = {row.id: row for row in result.backups}, False
+    try:
+        for copy in due:
+            entry = copy.entry
+            if not _still_due(copy, anchor.copies[0]):
+                rows[entry.id] = replace(rows[entry.id], action="keep", reasons=("changed",))
+                continue
+            listed = [file.name for file in copy.manifest.files] if copy.manifest else []
+            for name in sorted({*listed, *unfinished.own_files(entry)}, key=lambda name: (name != MANIFEST, name)):
+                hidden |= entry.store.delete(entry.key(name))
+                rows[entry.id] = replace(rows[entry.id], action="removed")
+    except StoreError as err:
+        hint = "prune with credentials that may delete from this store" if isinstance(err, Denied) else err.hint
+        result = replace(result, state="failed", problem=err.message, hint=hint)
+    except KeyboardInterrupt as err:
+        raise StoppedMidway(
+            f"{result.store}: pruning was interrupted",
+            changed="some expired backups may have been deleted",
+            hint="repeat the command to continue",
+        ) from err
+    result = replace(result, backups=tuple(rows.values()), hidden_versions=hidden)
+    if hidden:
+        note = (
+            "the bucket has versioning or object lock, so the deleted backups are only hidden; their data stays until "
+            "a lifecycle rule removes it"
+        )
+    elif result.removed and result.store.startswith("s3://"):
+        note = "if the bucket has versioning or object lock, it may keep the deleted data as hidden versions"
+    else:
+        return result
+    return replace(result, notes=(*result.notes, f"{result.store}: {note}"))
+
+
+def _still_due(copy: StoredBackup, anchor: StoredBackup) -> bool:
+    """Return whether nothing was written to a backup since it was read, and the anchor is as good as it was."""
+    entry, anchor_entry = parallel_map(catalog.refresh, (copy.entry, anchor.entry))
+    if anchor_entry.objects != anchor.entry.objects and catalog.load(anchor_entry).problem:
+        return False
+    return entry.objects.items() <= copy.entry.objects.items()

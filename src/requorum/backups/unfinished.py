@@ -1,0 +1,41 @@
+"""Judge the directories that have no manifest: running or failed uploads, and the remains of interrupted deletions."""
+
+import re
+
+from requorum.backups import catalog
+from requorum.backups.catalog import Entry
+from requorum.backups.selection import SKEW, Backup
+
+ABANDONED_SECONDS = 86400.0
+_UPLOADED = re.compile(r"(snapshot\.db|config\.tar|secrets\.tar)\.zst(\.age)?|SHA256SUMS|manifest\.json")
+_PARTIAL = re.compile(r"\.(.+)\.[0-9a-f]{12}\.part")
+
+
+def own_files(entry: Entry) -> list[str]:
+    """Return the files whose names show that requorum wrote them."""
+    return [name for name in entry.objects if _is_uploaded(name) or catalog.is_verification(_final_name(name))]
+
+
+def is_upload_after(entry: Entry, newest: Backup) -> bool:
+    """Return whether an upload began after ``newest``, by the writer's clock or by the store's."""
+    times = [stored.modified for name, stored in entry.objects.items() if _is_uploaded(name)]
+    if not times:
+        return False
+    started = catalog.id_time(entry.id)
+    by_writer = started > catalog.id_time(newest.id) and started <= max(times) + SKEW
+    copied = not newest.time_confirmed and newest.stored > newest.taken and entry.id < newest.id
+    return by_writer or (min(times) > newest.stored and not copied)
+
+
+def is_abandoned(entry: Entry, newest: Backup, now: float) -> bool:
+    """Return whether nothing was written for a day, by both this machine's clock and the store's."""
+    touched = max(stored.modified for stored in entry.objects.values())
+    return touched + ABANDONED_SECONDS < min(now, newest.stored)
+
+
+def _is_uploaded(name: str) -> bool:
+    return bool(_UPLOADED.fullmatch(_final_name(name)))
+
+
+def _final_name(name: str) -> str:
+    return match[1] if (match := _PARTIAL.fullmatch(name)) else name

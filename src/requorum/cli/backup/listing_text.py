@@ -1,0 +1,127 @@
+"""Print lists and descriptions of backups."""
+
+import datetime
+import time
+from collections.abc import Sequence
+
+from requorum.abridge import abridged
+from requorum.backups.manifest import Manifest, timestamp
+from requorum.backups.selection import SKEW
+from requorum.cli.render.common import format_size, new_table
+from requorum.cli.terminal import console
+from requorum.grammar import format_duration, join_names
+from requorum.reports.backup_list import BackupList, BackupShow, ListedBackup
+
+_STYLES = {"verified": "green", "damaged": "red", "unreadable": "red"}
+_SUBJECTS = {"spool": "before the upload", "store": "from the store"}
+
+
+def print_list(report: BackupList, *, wide: bool) -> None:
+    """Print a table of backups, and then how far the latest can be trusted."""
+    screen = console.console()
+    subject = f"backups of {report.cluster}" if report.cluster else "backups"
+    subject += f" in {join_names(store.store for store in report.stores if not store.problem)}"
+    if not report.backups:
+        screen.print(f"There are no {subject}. To take one, run `requorum backup create`.")
+        return
+    screen.print(f"The {subject}:")
+    several = len(report.stores) > 1
+    columns = ["id", ">age", ">revision", ">size", "state", *([">copies"] if several else [])]
+    table = new_table(*columns, *(("restored", ">keys", "etcd", "cluster id", "encrypted") if wide else ()))
+    for backup in report.backups:
+        manifest = backup.manifest
+        cells = [backup.id, *((_age(manifest.time), str(manifest.revision)) if manifest else ("-", "-"))]
+        state = console.styled((backup.state, _STYLES.get(backup.state, "yellow")))
+        good = sum(copy.state in ("verified", "unverified") for copy in backup.copies)
+        more = [f"{good}/{len(report.stores)}"] if several else []
+        if wide and manifest:
+            check = backup.restored
+            more += [f"{_moment(check.time)}, in {_seconds(check.seconds)}" if check else "-", _known(manifest.keys)]
+            more += [manifest.etcd_version, manifest.cluster_id, "yes" if manifest.recipients else "no"]
+        table.add_row(*cells, format_size(backup.copies[0].size), state, *more)
+    screen.print(table)
+    latest = next((backup for backup in report.backups if backup.id == report.latest), None)
+    if latest is None:
+        screen.print("No backup is usable. To take one, run `requorum backup create`.")
+        return
+    screen.print(f"The latest backup{_proof(latest)}")
+    if not latest.restored and (verified := next((backup for backup in report.backups if backup.restored), None)):
+        screen.print(f"The newest verified backup{_proof(verified)}")
+
+
+def print_backup(report: BackupShow) -> None:
+    """Print a backup's manifest, copies and checks."""
+    screen, backup = console.console(), report.backup
+    screen.print(f"Backup {backup.id} of {report.cluster}{_proof(backup)}")
+    for label, text in _facts(backup.manifest) if backup.manifest else ():
+        screen.item(f"  {label:12}", text)
+    for copy in backup.copies:
+        screen.item(f"  {'copy':12}", f"{copy.store}/{report.cluster}/{backup.id} ({copy.state})")
+        for check in copy.checks:
+            method = f"test restore {_SUBJECTS[check.subject]}" if check.method == "restore" else "digest check"
+            result = f"passed in {_seconds(check.seconds)}" if check.passed else f"FAILED: {check.problem}"
+            screen.item(" " * 14, f"{_moment(check.time)}: {method} {result}")
+
+
+def print_remarks(report: BackupList | BackupShow, shown: Sequence[str]) -> None:
+    """Print warnings, and the stores' clusters that are not in ``shown``, to standard error."""
+    screen = console.console(err=True)
+    for store in report.stores:
+        if others := [name for name in store.other_clusters if name not in shown]:
+            screen.print(
+                f"note: {store.store} also has backups of {abridged(others)}; select them with `--cluster NAME`"
+            )
+    for warning in report.warnings:
+        screen.print(console.styled(("warning: ", "yellow"), warning))
+
+
+def _proof(backup: ListedBackup) -> str:
+    """Complete a sentence whose subject is the backup."""
+    if backup.manifest is None or backup.state == "damaged":
+        return f" is {backup.state}."
+    taken = f", taken at {_moment(backup.manifest.time)},"
+    if check := backup.restored:
+        return (
+            f"{taken} was restored at {_moment(check.time)}, in {_seconds(check.seconds)} (a test "
+            f"{_SUBJECTS[check.subject]})."
+        )
+    return f"{taken} is not proven to restore. To test it, run `requorum backup verify {backup.id}`."
+
+
+def _facts(manifest: Manifest) -> list[tuple[str, str]]:
+    members = [f"{m.name} ({m.id}{', learner' if m.learner else ''}) {' '.join(m.peer_urls)}" for m in manifest.members]
+    facts = [
+        ("taken by", manifest.taken_by),
+        ("taken from", manifest.source),
+        ("etcd", f"{manifest.etcd_version}, cluster ID {manifest.cluster_id}"),
+        ("kube-system", manifest.kubernetes_uid),
+        ("revision", f"{manifest.revision} (index {manifest.index}, term {manifest.term})"),
+        ("keys", _known(manifest.keys)),
+        ("hash", _known(manifest.hash)),
+        *(("member", member) for member in members),
+        ("encrypted", f"to {', '.join(manifest.recipients)}" if manifest.recipients else "no"),
+        ("Secret keys", ", ".join(manifest.encryption_keys or ())),
+        *(("file", f"{f.name}, {format_size(f.size)} ({format_size(f.plain_size)} unpacked)") for f in manifest.files),
+    ]
+    return [(label, text) for label, text in facts if text]
+
+
+def _known(number: int | None) -> str:
+    return "unknown" if number is None else str(number)
+
+
+def _age(text: str) -> str:
+    seconds = time.time() - timestamp(text)
+    return "future" if seconds < -SKEW else format_duration(max(seconds, 0))
+
+
+def _moment(text: str) -> str:
+    """Format a time in this machine's time zone, such as "03:10 UTC today"."""
+    moment = datetime.datetime.fromtimestamp(timestamp(text), datetime.UTC).astimezone()
+    days = (datetime.datetime.now().astimezone().date() - moment.date()).days
+    day = {0: "today", 1: "yesterday"}.get(days, f"on {moment:%Y-%m-%d}")
+    return f"{moment:%H:%M %Z} {day}"
+
+
+def _seconds(seconds: float) -> str:
+    return format_duration(seconds) if seconds >= 120 else f"{seconds:.{0 if seconds >= 10 else 1}f} seconds"

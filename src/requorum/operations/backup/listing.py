@@ -1,0 +1,137 @@
+"""List and describe backups. Only their records are read."""
+
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from requorum.backups import catalog, selection, unfinished
+from requorum.backups.catalog import StoredBackup
+from requorum.backups.manifest import timestamp
+from requorum.backups.selection import LATEST
+from requorum.backups.stores.base import Denied, Store, StoreError
+from requorum.errors import NoSource, RequorumError, UsageError
+from requorum.grammar import format_count
+from requorum.hosts.parallel import parallel_map
+from requorum.operations.backup.targets import Target
+from requorum.reports.backup_list import BackupCopy, BackupList, BackupShow, ListedBackup, ListedStore, State
+
+
+@dataclass(frozen=True, slots=True)
+class _Reading:
+    store: ListedStore
+    copies: Sequence[StoredBackup] = ()
+    error: StoreError | None = None
+
+
+def list_backups(target: Target) -> BackupList:
+    """List a cluster's backups. Raises StoreError if no store can be read."""
+    copies, stores = _read_stores(target, LATEST)
+    ordered = selection.newest_first(copies)
+    backups = [_describe(backup.copies) for backup in ordered]
+    backups += [_describe([copy]) for copy in copies if copy.manifest is None]
+    warnings = [*_store_warnings(stores), *selection.doubts(ordered), *_backup_warnings(backups)]
+    latest = next((backup.id for backup in ordered if backup.usable), "")
+    return BackupList(
+        cluster=target.cluster, latest=latest, backups=tuple(backups), stores=stores, warnings=tuple(warnings)
+    )
+
+
+def show_backup(target: Target, name: str = LATEST) -> BackupShow:
+    """Describe the backup that ``name`` selects. Raises UsageError or NoSource if there is none, or StoreError."""
+    copies, stores = _read_stores(target, name)
+    warnings = _store_warnings(stores)
+    try:
+        backup = _describe(selection.resolve(copies, name))
+    except (NoSource, UsageError) as err:
+        message = "; ".join(filter(None, [f"{target.cluster}: {err.message}".removeprefix(": "), *warnings]))
+        raise (StoreError if warnings else type(err))(message, hint=err.hint) from err
+    if name == LATEST:
+        warnings += selection.doubts(selection.newest_first(copies))
+    warnings += _backup_warnings([backup])
+    if backup.state == "incomplete":
+        warnings.append(f"{backup.id} is incomplete, and cannot be restored")
+    return BackupShow(cluster=target.cluster, backup=backup, stores=stores, warnings=tuple(warnings))
+
+
+def show_in_any(targets: Sequence[Target], name: str) -> list[BackupShow]:
+    """Describe the backup ``name`` of each cluster that has one. Raises the first error if none has."""
+    reports: list[BackupShow] = []
+    misses: list[RequorumError] = []
+    for target in targets:
+        try:
+            reports.append(show_backup(target, name))
+        except (NoSource, UsageError, StoreError) as err:
+            misses.append(err)
+    if not reports:
+        raise misses[0]
+    if name == LATEST:  # every cluster should have one
+        reports[-1] = replace(reports[-1], warnings=(*reports[-1].warnings, *(err.message for err in misses)))
+    return reports
+
+
+def _read_stores(target: Target, name: str) -> tuple[list[StoredBackup], tuple[ListedStore, ...]]:
+    readings = parallel_map(lambda store: _read_store(store, target.cluster, name), target.stores)
+    errors = [reading.error for reading in readings if reading.error]
+    if len(errors) == len(readings):
+        raise StoreError("; ".join(err.message for err in errors), hint=errors[0].hint)
+    return [copy for reading in readings for copy in reading.copies], tuple(reading.store for reading in readings)
+
+
+def _read_store(store: Store, cluster: str, name: str) -> _Reading:
+    try:
+        try:
+            entries = catalog.list_entries(store)
+        except Denied:  # the credentials may be limited to this cluster
+            entries = catalog.list_entries(store, cluster)
+        ours = [entry for entry in entries if entry.cluster == cluster and unfinished.own_files(entry)]
+        copies = catalog.load_all([entry for entry in ours if name == LATEST or selection.matches(entry.id, name)])
+    except StoreError as err:
+        return _Reading(ListedStore(store=store.url, problem=err.message), error=err)
+    others = sorted({entry.cluster for entry in entries if entry.complete} - {cluster})
+    return _Reading(ListedStore(store=store.url, other_clusters=tuple(others)), copies)
+
+
+def _describe(copies: Sequence[StoredBackup]) -> ListedBackup:
+    restores = [copy.verified for copy in copies if copy.verified]
+    return ListedBackup(
+        id=copies[0].entry.id,
+        state=_state(copies[0]),
+        restored=max(restores, key=lambda check: (check.subject == "store", timestamp(check.time)), default=None),
+        manifest=copies[0].manifest,
+        copies=tuple(
+            BackupCopy(
+                store=copy.entry.store.url,
+                state=_state(copy),
+                problem=copy.problem or ("the record of a check cannot be read" if copy.unreadable_check else ""),
+                size=copy.entry.size,
+                checks=copy.verifications,
+            )
+            for copy in copies
+        ),
+    )
+
+
+def _state(copy: StoredBackup) -> State:
+    if copy.manifest is None:
+        return "unreadable" if copy.entry.complete else "incomplete"
+    return "damaged" if copy.problem else "verified" if copy.verified else "unverified"
+
+
+def _store_warnings(stores: Sequence[ListedStore]) -> list[str]:
+    return [store.problem for store in stores if store.problem]
+
+
+def _backup_warnings(backups: Sequence[ListedBackup]) -> list[str]:
+    warnings = [
+        f"{copy.store}: {backup.id}: {copy.problem}"
+        for backup in backups
+        for copy in backup.copies
+        if copy.problem and copy.state != "incomplete"
+    ]
+    limit = time.time() + selection.SKEW
+    if future := sum(timestamp(backup.manifest.time) > limit for backup in backups if backup.manifest):
+        warnings.append(
+            f"{format_count(future, 'backup is', 'backups are')} dated in the future; check the clocks of this machine "
+            "and of the machine that takes backups"
+        )
+    return warnings

@@ -1,0 +1,96 @@
+"""Decide what to delete from a store, or refuse, without I/O."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from requorum.backups import catalog, retention, selection, unfinished
+from requorum.backups.catalog import Entry, StoredBackup
+from requorum.backups.manifest import Manifest
+from requorum.backups.retention import Reason
+from requorum.backups.selection import Backup
+from requorum.errors import Refused
+from requorum.inventory.backups import Retention
+
+CLUSTER_HINT = "name any backup of the cluster to prune with `--cluster-of ID`; `requorum backup list` shows the IDs"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """What to prune.
+
+    - ``is_ours``: whether a backup may be of the cluster to prune.
+    - ``uploaded``: the ID of the backup that the caller has just uploaded, if any.
+    """
+
+    cluster: str
+    keep: Retention
+    is_ours: Callable[[Manifest], bool]
+    uploaded: str = ""
+    ignore_failed_upload: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PrunePlan:
+    """The reasons for each ID, the backups to delete in order, and the backup that must be intact first."""
+
+    reasons: dict[str, tuple[Reason, ...]]
+    due: tuple[StoredBackup, ...]
+    anchor: Backup | None
+
+
+def plan(copies: Sequence[StoredBackup], request: Request, now: float) -> PrunePlan:
+    """Plan the pruning of one cluster's directory in one store. Raises Refused."""
+    readable = selection.newest_first(copies, now)
+    ours = _own_backups(readable, request)
+    decision = retention.decide(ours, request.keep, now)
+    reasons: dict[str, tuple[Reason, ...]] = {}
+    for backup in readable:
+        reasons[backup.id] = ("other-cluster",)
+    for backup in ours:
+        reasons[backup.id] = decision.kept.get(backup.id, ("expired",))
+    for copy in copies:
+        if copy.entry.complete:
+            reasons.setdefault(copy.entry.id, ("unreadable",))
+    incomplete = [copy.entry for copy in copies if not copy.entry.complete and unfinished.own_files(copy.entry)]
+    _require_good_upload(incomplete, ours, decision.newest, request, now)
+    shared = len(ours) < len(readable)  # nothing tells whose upload it was
+    for entry in incomplete:
+        abandoned = decision.newest and not shared and unfinished.is_abandoned(entry, decision.newest, now)
+        reasons[entry.id] = ("abandoned" if abandoned else "incomplete",)
+    due = tuple(copy for copy in reversed(copies) if reasons.get(copy.entry.id) in (("expired",), ("abandoned",)))
+    if due and not decision.anchor:
+        raise Refused("every recent backup is damaged", code="prune-unsafe", hint="run `requorum backup create`")
+    return PrunePlan(reasons=reasons, due=due, anchor=decision.anchor)
+
+
+def _own_backups(backups: Sequence[Backup], request: Request) -> list[Backup]:
+    ours = [backup for backup in backups if request.is_ours(backup.manifest)]
+    if backups and not ours:
+        raise Refused(
+            f"the backups named {request.cluster} are of another cluster", code="prune-unsafe", hint=CLUSTER_HINT
+        )
+    if other := next((backup for backup in ours if not backup.manifest.same_cluster(ours[0].manifest)), None):
+        raise Refused(
+            f"{ours[0].id} and {other.id} are of different clusters that are both named {request.cluster}",
+            code="prune-unsafe",
+            hint=CLUSTER_HINT,
+        )
+    return ours
+
+
+def _require_good_upload(
+    incomplete: Sequence[Entry], ours: Sequence[Backup], newest: Backup | None, request: Request, now: float
+) -> None:
+    if request.ignore_failed_upload:
+        return
+    failed = [entry.id for entry in incomplete if newest and unfinished.is_upload_after(entry, newest)]
+    if request.uploaded:  # an upload that is dated in the future did not follow this one
+        failed = [name for name in failed if catalog.id_time(name) <= now + selection.SKEW]
+        if not any(backup.id == request.uploaded and backup.usable for backup in ours):
+            failed = [request.uploaded]
+    if failed:
+        raise Refused(
+            f"the upload of {failed[0]} failed or is still running",
+            code="prune-unsafe",
+            hint="run `requorum backup create` first; if the store is full, prune with `--ignore-failed-upload`",
+        )

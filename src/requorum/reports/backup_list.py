@@ -1,0 +1,62 @@
+"""The reports of ``requorum backup list`` and ``requorum backup show``."""
+
+from dataclasses import dataclass
+from typing import Literal
+
+from requorum.backups.manifest import Manifest, Verification
+
+State = Literal["verified", "unverified", "damaged", "unreadable", "incomplete"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupCopy:
+    """A backup in one store. ``size`` is in bytes, and ``checks`` has the oldest first."""
+
+    store: str
+    state: State
+    problem: str
+    size: int
+    checks: tuple[Verification, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListedBackup:
+    """A backup with its copies, best first. ``state`` is that of the best, and ``restored`` the latest test restore."""
+
+    id: str
+    state: State
+    restored: Verification | None
+    manifest: Manifest | None
+    copies: tuple[BackupCopy, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListedStore:
+    """A store. ``problem`` is why it could not be read, and ``other_clusters`` are the other names in it."""
+
+    store: str
+    problem: str = ""
+    other_clusters: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupList:
+    """A cluster's backups, newest first, followed by those without a manifest. ``latest`` is an ID, or empty."""
+
+    schema: Literal["requorum/BackupList/v1"] = "requorum/BackupList/v1"
+    cluster: str
+    latest: str
+    backups: tuple[ListedBackup, ...]
+    stores: tuple[ListedStore, ...]
+    warnings: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupShow:
+    """One backup."""
+
+    schema: Literal["requorum/BackupShow/v1"] = "requorum/BackupShow/v1"
+    cluster: str
+    backup: ListedBackup
+    stores: tuple[ListedStore, ...]
+    warnings: tuple[str, ...]
