@@ -56,17 +56,18 @@ def blocks_of(file: IO[bytes], offset: int = 0) -> Iterator[bytes]:
 class Workspace:
     """A directory with mode 0700, and the files that one backup was unpacked into."""
 
-    def __init__(self) -> None:
+    def __init__(self, parent: Path | None = None) -> None:
+        parent = parent or directory()
         self._limit_mib = _limit_mib()
         self._written = self._entries = 0
         self._files: list[IO[bytes]] = []
         self._cleanup = contextlib.ExitStack()
-        files.make_dir(directory())
-        with _locked(directory() / "lock", fcntl.LOCK_EX):
-            for other in directory().glob("backup-*"):
+        files.make_dir(parent)
+        with _locked(parent / "lock", fcntl.LOCK_EX):
+            for other in parent.glob("backup-*"):
                 with contextlib.suppress(OSError), _locked(other / "lock", fcntl.LOCK_EX | fcntl.LOCK_NB):
                     shutil.rmtree(other)
-            self.root = Path(tempfile.mkdtemp(prefix="backup-", dir=directory()))
+            self.root = Path(tempfile.mkdtemp(prefix="backup-", dir=parent))
             self._cleanup.callback(shutil.rmtree, self.root, ignore_errors=True)
             self._cleanup.enter_context(_locked(self.root / "lock", fcntl.LOCK_EX))
 
@@ -91,7 +92,7 @@ class Workspace:
         if (free := files.measure_free_space(self.root)) < len(block) + RESERVE_BYTES:
             raise failures.CannotUnpack(
                 "no-space",
-                f"not enough space to unpack the file in {directory()}: {free >> 20} MiB free after "
+                f"not enough space to unpack the file in {self.root.parent}: {free >> 20} MiB free after "
                 f"{self._written >> 20} MiB were unpacked, and {RESERVE_BYTES >> 20} MiB must stay free",
                 copies.NO_SPACE_HINT,
             )
