@@ -17,6 +17,8 @@ from requorum.procedures.model import Plan
 from requorum.proof.check import Check
 from requorum.rehearsal.rehearse import Result
 from requorum.reports import power, runs
+from requorum.reports.backup_list import BackupList, BackupShow
+from requorum.reports.backup_prune import BackupPrune
 from requorum.reports.hooks import Hooks
 from requorum.reports.ready import Ready
 from requorum.reports.rebuild import Rebuild
@@ -38,6 +40,9 @@ def current_shapes() -> Shapes:
     for root in (
         SurveyAndVerdict,
         Plan,
+        BackupList,
+        BackupPrune,
+        BackupShow,
         Check,
         Hooks,
         Ready,

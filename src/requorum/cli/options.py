@@ -39,14 +39,12 @@ class _Format(click.Choice[str]):
         return str(value)
 
 
-def output(*extra_formats: str) -> Callable[[F], F]:
-    """Return a decorator that adds ``-o``, with the standard formats and ``extra_formats``."""
+def output(
+    *extra_formats: str, names: str = "run IDs (for a survey, only the IDs of the recovery sources)"
+) -> Callable[[F], F]:
+    """Return a decorator that adds ``-o``, with ``extra_formats``. ``names`` describes what ``-o name`` prints."""
     formats = ["table", "wide", "json", "yaml", *extra_formats, JSONPATH]
-    name_help = (
-        " Use `-o name` to print only run IDs (for a survey, only the IDs of the recovery sources)."
-        if "name" in extra_formats
-        else ""
-    )
+    name_help = f" Use `-o name` to print only {names}." if "name" in extra_formats else ""
     return click.option(
         "-o",
         "--output",
@@ -176,7 +174,7 @@ def cluster_selection(func: F) -> F:
         envvar="REQUORUM_CLUSTER",
         metavar="NAME",
         help="Select another etcd cluster on the same hosts: 'events' for Kubespray's etcd-events, or a "
-        "cluster defined in the inventory. The recover, shutdown, startup and status commands also accept "
+        "cluster defined in the inventory. The backup, recover, shutdown, startup and status commands also accept "
         "'all'.",
     )(command)
     result: F = host_selection(command)
