@@ -11,7 +11,7 @@ import yaml
 
 REMOVED = "(removed)"
 _SECRET = re.compile(
-    r"pass(?!environment)|pwd|secret|credential|creds|token|authorization|cookie|(access|api|private|license).?key"
+    r"pass(w|phrase|code)|(?<![a-z])(pass|pw)(?![a-z])|pwd|secret|credential|creds|token|authorization|cookie|(access|api|private|license).?key"
     r"|etcdctl_user|discovery$",
     re.IGNORECASE,
 )
@@ -26,7 +26,7 @@ _LINE = re.compile(r"(?:\\\r?\n|[^\n])*")
 _PATTERNS = (
     re.compile(r"()-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*-----|\Z)", re.DOTALL),
     re.compile(r"(://)[^\s/]+(?=@)"),
-    re.compile(r"""((?:--user|\s-u)[= ]+(?!\d+:\d+\s))(?:"[^":]*:[^"]*"|'[^':]*:[^']*'|[^\s:]+:.*)"""),
+    re.compile(r"""((?:--user|\s-u|\buser add)[= ]+(?!\d+:\d+\s))(?:"[^":]*:[^"]*"|'[^':]*:[^']*'|[^\s:]+:.*)"""),
     re.compile(r"(\blogin\b.{0,200}\s-p).*"),
     re.compile(r"((?:^|\s)[#;]).*(?:pass|secret|credential|token).*", re.IGNORECASE | re.MULTILINE),
 )
@@ -65,7 +65,7 @@ def _assignment_spans(text: str) -> Iterator[tuple[int, int]]:
         if _is_secret(name) or _is_foreign(name, word[0]):
             line = _LINE.match(text, word.end())
             assert line is not None
-            is_whole = word[0].strip("\\\n") and text[word.end() :].startswith((" \\\n", " -"))
+            is_whole = word[0].strip("\\\n") and text[word.end() :].startswith((" \\\n", " --"))
             yield start, word.end() if is_whole else line.end()
 
 

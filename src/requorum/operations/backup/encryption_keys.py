@@ -80,7 +80,7 @@ def configured_keys(host: Connection, path: str) -> set[str]:
     keys, provider = set(), ""
     for line in host.call(commands.run, ["sh", "-c", script, "sh", path], seconds=30).out.splitlines():
         field, _, value = (part.strip() for part in line.partition(":"))
-        if line.endswith("*") or (field == "name" and value[:1] in "*&!|>"):
+        if field == "name" and value[:1] in "*&!|>":
             raise RequorumError("the file uses YAML aliases, tags or multiline names")
         if field == "name":
             keys.add(f"{provider}:{value}")
