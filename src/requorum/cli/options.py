@@ -137,11 +137,17 @@ def selection_args(where: HostSelection, powered_off: Sequence[str] = ()) -> lis
 
 
 def source_args(
-    *, snapshots: Sequence[str] = (), source: str = "", without: Sequence[str] = (), seen_revision: int = 0
+    *,
+    snapshots: Sequence[str] = (),
+    source: str = "",
+    without: Sequence[str] = (),
+    seen_revision: int = 0,
+    stores: Sequence[str] = (),
 ) -> list[str]:
-    """Return the ``--snapshot``, ``--source``, ``--without`` and ``--seen-revision`` arguments for the given values."""
+    """Return the arguments that pass the given recovery options to another command."""
     return _nonempty_args(
         *(("--snapshot", name) for name in snapshots),
+        *(("--store", url) for url in stores),
         ("--source", source),
         *(("--without", name) for name in without),
         ("--seen-revision", str(seen_revision or "")),
@@ -292,6 +298,31 @@ def snapshots(func: F) -> F:
         help="A backup to consider as a recovery source: a file, a directory or a quoted glob on this machine, or "
         "HOST:/PATH for a host in the inventory. Can be repeated.",
     )(func)
+
+
+def stores(func: F) -> F:
+    """Add ``--store`` below :func:`cluster_selection`. The command receives the URLs in ``where``."""
+
+    @functools.wraps(func)
+    def wrapped(*args: Any, where: HostSelection, stores: tuple[str, ...], **kwargs: Any) -> Any:
+        from requorum.cli.terminal import host_options
+        from requorum.operations import recovery_stores
+
+        recovery_stores.named((), stores)  # reject a URL with credentials before a suggestion repeats it
+        where = replace(where, stores=stores)
+        host_options.remember([*selection_args(where), *source_args(stores=stores)])
+        return func(*args, where=where, **kwargs)
+
+    command: Any = wrapped
+    result: F = click.option(
+        "--store",
+        "stores",
+        metavar="URL",
+        multiple=True,
+        help="A backup store to read: a directory, HOST:/PATH or s3://BUCKET/PREFIX. Can be repeated. The "
+        "inventory's stores and the default directory need no option.",
+    )(command)
+    return result
 
 
 def identities(func: F) -> F:

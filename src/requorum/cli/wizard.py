@@ -15,6 +15,7 @@ from requorum.cli.terminal import console
 from requorum.deployments.run_names import is_power_run
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.evidence.model import Survey
+from requorum.evidence.stores import is_stored
 from requorum.inventory import find
 from requorum.operations import hosts, plan, runs, unused_snapshots
 from requorum.operations import replace as replacement
@@ -44,7 +45,7 @@ class _Answers:
 
     @property
     def recovery_args(self) -> list[str]:
-        return [*self.host_args, *options.source_args(snapshots=self.snapshots)]
+        return [*self.host_args, *options.source_args(snapshots=self.snapshots, stores=self.where.stores)]
 
 
 def run_wizard(where: HostSelection) -> int:
@@ -293,7 +294,8 @@ def _confirm_powered_off(answers: _Answers, unreachable: list[str]) -> list[str]
 def _ask_for_backup(answers: _Answers, judged: SurveyAndVerdict) -> SurveyAndVerdict:
     """Prompt for a snapshot file if a recovery from the disks may lose writes. Return the new survey and verdict."""
     while judged.verdict.start is None and not (
-        judged.verdict.source and (answers.snapshots or judged.verdict.source.loss.proven_none)
+        judged.verdict.source
+        and (answers.snapshots or is_stored(judged.verdict.source.db) or judged.verdict.source.loss.proven_none)
     ):
         answer = _ask("Your newest backup or its directory, local or HOST:/path (Enter to skip)")
         if not answer and judged.verdict.kind == model.NOTHING:

@@ -4,6 +4,8 @@ import contextlib
 import re
 from datetime import UTC, datetime
 
+from requorum.evidence.stores import is_in_backup
+
 _DATE = re.compile(r"(?<!\d)(20\d\d)[-_.]?(\d\d)[-_.]?(\d\d)(?:[-_T ]?(\d\d)[-_:.]?(\d\d)(?:[-_:.]?(\d\d))?)?(?!\d)")
 _UNIX_TIME = re.compile(r"-([12]\d{9})(?:\.[a-z.]+)?$")
 _RUN_ID = re.compile(r"\d{8}-\d{6}-[0-9a-f]{4}")
@@ -19,6 +21,8 @@ def taken_at(path: str, modified: str) -> datetime | None:
     directory takes precedence if it is clearly earlier.
     """
     file_time, named = parse_time(modified), named_time(path)
+    if named and is_in_backup(path):  # a backup's ID has the exact time in UTC
+        return named
     if named and (file_time is None or (file_time - named).total_seconds() > _TIME_ZONE_SECONDS):
         return named
     return file_time

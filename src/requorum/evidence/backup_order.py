@@ -5,6 +5,7 @@ from datetime import datetime
 
 from requorum.evidence import backup_dates
 from requorum.evidence.model import DbEvidence, SnapshotEvidence, SnapshotTimeline
+from requorum.evidence.stores import is_in_backup, is_stored
 
 CLEAR_SECONDS = 3600
 """How far apart two dates must be to count as a hint. Copying a set of files gives them close dates in any order."""
@@ -33,11 +34,15 @@ def by_revision(snapshots: Sequence[SnapshotEvidence]) -> list[SnapshotEvidence]
 def is_newer(snapshot: SnapshotEvidence, other: SnapshotEvidence, seconds: int = CLEAR_SECONDS) -> bool:
     """Return whether ``snapshot`` is dated at least ``seconds`` after ``other``.
 
-    Any difference is enough for two files that the survey found on hosts, because those are where they were written.
+    Any difference is enough for stored backups and for files found on hosts, because no copy has changed their dates.
     """
     own_date, other_date = date_of(snapshot), date_of(other)
-    margin = 1 if all(file.found and file.host for file in (snapshot, other)) else seconds
+    margin = 1 if all(_has_exact_date(file) for file in (snapshot, other)) else seconds
     return bool(own_date and other_date and (own_date - other_date).total_seconds() >= margin)
+
+
+def _has_exact_date(file: SnapshotEvidence) -> bool:
+    return bool(file.found and file.host) or is_stored(file.path) or is_in_backup(file.path)
 
 
 def was_restored_since(db: DbEvidence, other: DbEvidence) -> bool:

@@ -28,6 +28,7 @@ UnknownCode = Literal[
     "unpack-limit",
     "no-space",
     "unpack-failed",
+    "store-failed",
     "skipped",
     "undetermined",
     "failed",
@@ -55,6 +56,7 @@ UNKNOWN: dict[UnknownCode, str] = {
     "unpack-limit": "The backup exceeds a limit on unpacked size, nesting or number of entries.",
     "no-space": "This machine has too little free space to unpack the backup.",
     "unpack-failed": "An operating system error occurred while the backup was being unpacked.",
+    "store-failed": "The backup could not be downloaded, because its store failed.",
     "skipped": "The survey did not collect this value.",
     "undetermined": "The value depends on other evidence that is missing or inconclusive.",
     "failed": "An error occurred while reading the value, and none of the other codes applies.",
@@ -76,6 +78,7 @@ NOT_UNPACKED_CODES: tuple[UnknownCode, ...] = (
     "unpack-limit",
     "no-space",
     "unpack-failed",
+    "store-failed",
 )
 """The reason codes of a backup that could not be unpacked. The data inside it may be intact."""
 

@@ -36,6 +36,7 @@ from requorum.evidence.host import Service as Service
 from requorum.evidence.leftovers import Leftovers as Leftovers
 from requorum.evidence.packing import Packing
 from requorum.evidence.shutdown_record import ShutdownRecord
+from requorum.evidence.stores import StoreEvidence
 from requorum.hosts.ssh.address import HERE as HERE
 from requorum.hosts.ssh.address import Address as Address
 
@@ -615,6 +616,7 @@ class Survey:
     wal_copies: tuple[WalCopy, ...] = ()
     fits: tuple[BaseFit, ...] = ()
     snapshot_timelines: tuple[SnapshotTimeline, ...] = ()
+    stores: StoreEvidence = field(default_factory=StoreEvidence)
 
     def fit_of(self, base: str, follows: str) -> BaseFit | None:
         """Return the comparison of a db with a WAL, or None if the survey did not make it."""

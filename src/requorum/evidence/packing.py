@@ -15,6 +15,7 @@ class Packing:
     """How a backup was unpacked or repaired on the operator's machine.
 
     - ``layers``: the formats that were removed, outermost first.
+    - ``url``: where a stored backup was downloaded from.
     - ``entry``: the name of the db in its archive, if any.
     - ``repairs``: the steps that undid a change in transfer. A checksum confirmed their result.
     - ``others``: the path and entry name of each further db or WAL in the archive.
@@ -25,6 +26,7 @@ class Packing:
     """
 
     layers: tuple[str, ...] = ()
+    url: str = ""
     entry: str = ""
     repairs: tuple[str, ...] = ()
     others: tuple[tuple[str, str], ...] = ()

@@ -12,6 +12,7 @@ from requorum.abridge import abridged
 from requorum.errors import RequorumError, Unreachable, UsageError
 from requorum.etcd import binaries
 from requorum.etcd.binaries import Binaries
+from requorum.evidence.stores import is_stored
 from requorum.hosts.connection import Connections
 from requorum.hosts.location import parse_location
 from requorum.hosts.parallel import parallel_map
@@ -21,6 +22,7 @@ from requorum.hosts.system import capabilities, net
 from requorum.hosts.system.commands import PATH
 from requorum.inventory import find
 from requorum.inventory.inventory import Inventory
+from requorum.operations import recovery_stores
 from requorum.operations.credentials import EtcdAuth, resolve
 from requorum.polling import attempts
 from requorum.survey.unpacking import scope
@@ -50,6 +52,7 @@ class HostSelection:
     - ``tell``: receives progress messages and warnings
     - ``etcd_auth``: the credentials to use if etcd has authentication enabled
     - ``identities``: the age identity files that decrypt backups
+    - ``stores``: the URLs of backup stores to read, besides those in the inventory
     """
 
     inventory_path: Path | None = None
@@ -65,6 +68,7 @@ class HostSelection:
     tell: Callable[[str], object] = str
     etcd_auth: EtcdAuth = field(default_factory=EtcdAuth)
     identities: tuple[Path, ...] = ()
+    stores: tuple[str, ...] = ()
 
     @property
     def given(self) -> bool:
@@ -136,6 +140,11 @@ def connect_to_plan_hosts(plan: "Plan", at: HostSelection, without: Sequence[str
         current = {host.name: host.address for host in at.inventory().hosts}
         addresses.update({name: address for name, address in current.items() if name in addresses})
     with connect(addresses, at, without) as connections:
+        if plan.stores:
+            from requorum.survey.snapshots import store_access
+
+            configured = (*(at.inventory().backups.stores if at.given else ()), *plan.stores.stores)
+            store_access.Stores(recovery_stores.known(configured, at.stores), connections)
         yield connections
 
 
@@ -198,6 +207,9 @@ def absolute_snapshots(named: Sequence[str], hosts: Sequence[str]) -> tuple[str,
 
     paths = []
     for snapshot in (parse_location(os.path.expanduser(text), hosts) for text in named):
+        if is_stored(str(snapshot)) and not os.path.exists(snapshot.path):
+            paths.append(snapshot.path)
+            continue
         if snapshot.host and not snapshot.is_absolute:
             raise UsageError(f"{snapshot}: a path on a remote host must be absolute")
         if not snapshot.host and not any(map(os.path.exists, (snapshot.path, without_suffix(snapshot.path)))):

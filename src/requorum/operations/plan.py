@@ -12,11 +12,12 @@ import msgspec
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.evidence import codec
 from requorum.evidence.model import Peer, Survey
+from requorum.evidence.store_search import StoreSearch
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
+from requorum.operations import recovery_stores, unused_snapshots
 from requorum.operations import survey as surveys
-from requorum.operations import unused_snapshots
 from requorum.operations.hosts import ClusterAccess
 from requorum.procedures import gates, names, recover
 from requorum.procedures.model import Plan
@@ -67,7 +68,10 @@ def plan_recovery(
     return replace(
         planned,
         plan=access.check_for_recovery(planned.plan, survey, world.connections),
-        notes=unused_snapshots.notes(snapshots, survey, verdict, planned.plan.source),
+        notes=(
+            *unused_snapshots.notes(snapshots, survey, verdict, planned.plan.source),
+            *(f"note: cannot read the backup store {item.subject}: {item.text}" for item in survey.stores.failures),
+        ),
     )
 
 
@@ -78,9 +82,10 @@ def survey_for_plan(
     without: Sequence[str],
     seen_revision: int,
     source: str = "",
+    stores: StoreSearch | bool = True,
 ) -> tuple[SurveyAndVerdict, tuple[str, ...]]:
     """Survey the cluster in full. Return the survey with its verdict, and the members that ``without`` names."""
-    survey = surveys.survey_hosts(world, snapshots, powered_off, in_full=True, source=source)
+    survey = surveys.survey_hosts(world, snapshots, powered_off, in_full=True, source=source, stores=stores)
     excluded = _resolve_members(survey, without)
     return surveys.assess(resurvey.mark_read_only(survey, excluded), seen_revision), excluded
 
@@ -108,7 +113,8 @@ def plan_from_verdict(
         without=without,
         source_id=surveys.resolve_source(judged.survey, source),
     )
-    return complete(world, judged, plan)
+    search = recovery_stores.search_for(world.inventory, world.where.stores)
+    return complete(world, judged, replace(plan, stores=search if judged.survey.stores.searched else None))
 
 
 def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> PlanReport:

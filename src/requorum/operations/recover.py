@@ -11,7 +11,8 @@ import msgspec
 from requorum.deployments.run_names import is_power_run
 from requorum.errors import Refused, RequorumError, StoppedMidway, Unreachable, UsageError
 from requorum.etcd.binaries import Binaries
-from requorum.hosts.connection import Connections
+from requorum.evidence.stores import is_stored
+from requorum.hosts.connection import Connections, LocalConnection
 from requorum.hosts.system import files
 from requorum.operations import after_recovery, hosts, restore_run, run_hosts, unused_snapshots
 from requorum.operations import plan as plans
@@ -38,6 +39,7 @@ from requorum.run.steps.restore import stage
 from requorum.run.support import live_guard, member_api, space
 from requorum.run.support.context import Context
 from requorum.state import state_directory
+from requorum.survey.snapshots import access as backups
 from requorum.verdict.checks import distributions
 from requorum.verdict.decide import decide
 
@@ -306,6 +308,8 @@ def _require_plan_current(plan: Plan, connections: Connections, binaries: Binari
     If the plan still applies but its outcome is now worse (for example, more writes would be lost), ask the operator
     whether to continue. In unattended mode, raise Refused instead of asking.
     """
+    if plan.source and is_stored(plan.source.db):
+        backups.contents_of(LocalConnection(), plan.source.db)  # its error names the missing key or store
     survey = resurvey.survey_again(plan, connections, binaries)
     distributions.require_none(survey)
     verdict = decide(survey)

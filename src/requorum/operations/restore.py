@@ -9,15 +9,17 @@ from pathlib import Path
 from requorum.abridge import abridged
 from requorum.errors import Refused, UsageError
 from requorum.evidence.model import Survey
+from requorum.evidence.stores import is_side_file
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.location import Location, parse_location
 from requorum.hosts.system import files
-from requorum.operations import after_recovery, hosts, recover
+from requorum.operations import after_recovery, hosts, recover, restore_backup
 from requorum.operations import plan as plans
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
 from requorum.procedures import restore as procedure
 from requorum.proof import access
+from requorum.reasons import add_warnings
 from requorum.reports.plan import PlanReport
 from requorum.reports.runs import Recovery
 from requorum.run.state import journal as journals
@@ -68,7 +70,7 @@ def plan_restore(
 ) -> PlanReport:
     """Verify a snapshot, survey the cluster, and return the plan of a restore, without changing anything.
 
-    - ``snapshot``: a local path or ``HOST:PATH``
+    - ``snapshot``: a local path, ``HOST:PATH``, or a stored backup as ``[NAME/]latest`` or ``[NAME/]ID``
     - ``powered_off``: hosts or members that are known to be powered off
     - ``without``: stopped members to leave unchanged
     - ``seen_revision``: a revision that the cluster is known to have served, or 0; the bump exceeds it
@@ -76,9 +78,14 @@ def plan_restore(
     Raises UsageError if ``snapshot`` names several files, NoSource if it is damaged, and Refused if a safety check
     fails.
     """
-    location = _single_file(world, snapshot)
     world = replace(world, inventory=replace(world.inventory, snapshots=()))
-    judged, excluded = plans.survey_for_plan(world, [location], powered_off, without, seen_revision)
+    if stored := restore_backup.choose(world, snapshot, powered_off):
+        location = stored.path
+        world = replace(world, inventory=replace(world.inventory, snapshots=(location,)))
+        judged, excluded = plans.survey_for_plan(world, (), powered_off, without, seen_revision, stores=stored.search)
+    else:
+        location = _single_file(world, snapshot)
+        judged, excluded = plans.survey_for_plan(world, [location], powered_off, without, seen_revision, stores=False)
     survey, verdict = judged.survey, judged.verdict
     distributions.require_none(survey)
     off = plans.expand_powered_off(world, survey, powered_off)
@@ -94,6 +101,8 @@ def plan_restore(
         without=excluded,
         earlier_revision=_earlier_revision(survey),
     )
+    if stored:
+        plan = add_warnings(replace(plan, stores=stored.search), *stored.warnings)
     return plans.complete(world, judged, access.check_for_recovery(plan, survey, world.connections))
 
 
@@ -112,7 +121,8 @@ def _single_file(world: ClusterAccess, text: str) -> str:
                 f"{text} matches {len(paths)} paths ({abridged([path.name for path in paths])}), but a restore needs "
                 "exactly one snapshot",
                 changed=procedure.UNCHANGED,
-                hint=f"name one file; run `requorum survey --snapshot {quote(text)}` to compare them",
+                hint=f"name one file; run `requorum survey --snapshot {quote(text)}` to compare them. If it is a "
+                f"backup store, run `requorum restore latest --store {quote(text)}`",
             )
         location = Location(location.host, str(paths[0])) if paths else location
     return hosts.absolute_snapshots([str(location)], world.connections.names())[0]
@@ -127,7 +137,7 @@ def _expand(host: Connection, pattern: Path) -> list[Path]:
 
 
 def _entries(host: Connection, directory: Path) -> list[Path]:
-    names = host.call(files.list_dir, directory)
+    names = [name for name in host.call(files.list_dir, directory) if not is_side_file(f"{directory}/{name}")]
     return [directory / name for name in names if not name.startswith(".") and not name.endswith(_CHECKSUM_SUFFIXES)]
 
 

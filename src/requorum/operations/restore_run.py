@@ -2,6 +2,7 @@
 
 from requorum.abridge import grouped_warnings
 from requorum.errors import Refused
+from requorum.evidence.stores import is_stored
 from requorum.hosts.connection import LocalConnection
 from requorum.operations.operator import Operator
 from requorum.procedures import outage, restore
@@ -12,6 +13,7 @@ from requorum.run.engine import hints
 from requorum.run.history.data_extent import Location
 from requorum.run.state.journal import Journal
 from requorum.run.steps.common import fence, set_aside
+from requorum.run.support import mirrors
 from requorum.run.support.context import Context
 from requorum.survey.snapshots import access
 
@@ -30,6 +32,8 @@ def reconfirm(context: Context, operator: Operator) -> None:
         return
     source = context.source
     host = context.connections[source.host] if source.host else LocalConnection()
+    if is_stored(source.db):
+        mirrors.source_reader(context)  # its error names the missing key or store
     db = access.read(host, source.db, source.host, in_full=True).sound_db
     if db is None or db.status is None or db.status.hash != plan.restore.hash:
         raise Refused(

@@ -406,7 +406,7 @@ def _unreachable_error(reasons: Mapping[str, str], off: Sequence[str]) -> Unreac
 def _survey_when_settled(cluster_access: ClusterAccess, off: Sequence[str], notify: Callable[[str], object]) -> Survey:
     """Survey every disk in full. While etcd is still starting, repeat the survey for up to ``SELF_START_SECONDS``."""
     for attempt, _ in enumerate(attempts(SELF_START_SECONDS, 1)):
-        survey = surveys.survey_hosts(cluster_access, (), off, in_full=True)
+        survey = surveys.survey_hosts(cluster_access, (), off, in_full=True, stores=False)
         distributions.require_none(survey)
         unreachable = {host.name: host.unreachable for host in survey.hosts if host.unreachable}
         if attempt == 0 and (unreachable or not survey.members):

@@ -9,9 +9,10 @@ from requorum.errors import Refused, Unreachable, UsageError
 from requorum.etcd.binaries import Binaries
 from requorum.evidence import codec
 from requorum.evidence.model import OffHost, Survey, Unknown
+from requorum.evidence.store_search import StoreSearch
 from requorum.hosts.location import Location
 from requorum.hosts.ssh import client
-from requorum.operations import hosts
+from requorum.operations import hosts, recovery_stores
 from requorum.operations.hosts import ClusterAccess
 from requorum.procedures import names
 from requorum.reports.survey import SurveyAndVerdict
@@ -125,6 +126,7 @@ def survey_hosts(
     *,
     in_full: bool,
     source: str = "",
+    stores: StoreSearch | bool | None = None,
 ) -> Survey:
     """Survey a cluster's hosts. Raises Unreachable if none of them responds.
 
@@ -132,7 +134,11 @@ def survey_hosts(
     - ``powered_off``: hosts or members that are known to be powered off
     - ``in_full``: read and verify every file completely
     - ``source``: a source ID; if it names a backup, that file is always read
+    - ``stores``: whether to search the backup stores, or which ones; by default, only a full survey does
     """
+    if not isinstance(stores, StoreSearch):
+        wanted = in_full if stores is None else stores
+        stores = recovery_stores.search_for(world.inventory, world.where.stores) if wanted else None
     paths = hosts.absolute_snapshots(snapshots, world.connections.names())
     survey = gather.survey_hosts(
         world.inventory,
@@ -142,6 +148,7 @@ def survey_hosts(
         snapshots=paths,
         powered_off=powered_off,
         source=source,
+        stores=stores,
     )
     unreachable = [host for host in survey.hosts if host.unreachable]
     if unreachable and len(unreachable) == len(survey.hosts):

@@ -83,6 +83,7 @@ def highest_revision(survey: Survey, run: str) -> int:
         for snapshot in survey.snapshots
         if snapshot.readable_db and f"/{run}/" not in snapshot.path
     ]
+    revisions.append(survey.stores.highest_revision)
     return max([survey.seen_revision, *(revision for revision in revisions if revision <= MAX_PLAUSIBLE_REVISION)])
 
 

@@ -13,7 +13,14 @@ from requorum.reasons import Reason, merged, reasons_of, with_warnings
 from requorum.verdict.model import Finding, Origin, RolledBackWrites, Source
 from requorum.warning_codes import WarningCode
 
-_CARRIED_OVER: tuple[WarningCode, ...] = ("control-plane-not-stopped", "unspecified")
+_CARRIED_OVER: tuple[WarningCode, ...] = (
+    "control-plane-not-stopped",
+    "store-not-read",
+    "backup-skipped",
+    "backup-other-cluster",
+    "latest-uncertain",
+    "unspecified",
+)
 """The codes of warnings that are carried over from the original plan.
 
 The hosts are surveyed again after fencing, but that survey cannot recheck these warnings. For example, it does not

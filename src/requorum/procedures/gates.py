@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from requorum.errors import NoSource, Refused, Unreachable, UsageError
 from requorum.evidence.codes import NO_DATA_CODES
 from requorum.evidence.model import DbEvidence, MemberEvidence, Survey, Unknown
+from requorum.evidence.stores import is_stored
 from requorum.procedures import names
 from requorum.reasons import Reason
 from requorum.shellwords import operand, quote
@@ -303,6 +304,10 @@ def choose_source(survey: Survey, verdict: Verdict, source_id: str, powered_off:
 
 def require_backups_opened(survey: Survey, verdict: Verdict, source_id: str) -> None:
     """Raise Refused if a backup that could not be unpacked may have writes that the recovery would lose."""
+    for snapshot in survey.snapshots:
+        if is_stored(snapshot.path) and isinstance(snapshot.db, Unknown) and source_id.startswith(snapshot.name):
+            text = f"cannot open the backup {snapshot.path}: {snapshot.db.unknown}"
+            raise Refused(text, code="backup-not-unpacked", changed="nothing was changed")
     best = verdict.source if verdict.kind == model.REBUILD and not source_id else None
     if best and best.loss.at_most and (backups := packing.describe_openable(survey)):
         raise Refused(

@@ -11,6 +11,7 @@ from requorum import shellwords
 from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import HERE, Address, Binaries, ControlPod, Deployment, DiskLayout, MemberConfig, Service
 from requorum.evidence.shutdown_record import ShutdownRecord
+from requorum.evidence.store_search import StoreSearch
 from requorum.reasons import Reason
 from requorum.verdict.model import Finding, Loss, Origin, RolledBackWrites, Source
 
@@ -264,6 +265,8 @@ class Plan:
     highest: tuple[str, ...] = ()  # the members with the most up-to-date WAL; `first` must include one of them
     auth_enabled: bool = False
     """Whether the resulting cluster has authentication enabled. A plan never contains credentials."""
+    stores: StoreSearch | None = None  # where the survey looked for stored backups
+    downloads: tuple[tuple[str, str], ...] = ()  # the path and URL of each stored backup that it read
     restore: Restore | None = None  # set if this rebuild goes back to a snapshot on purpose
 
     @property

@@ -60,6 +60,9 @@ def new_plan(
             for snapshot in survey.snapshots
             if snapshot.packing
         ),
+        downloads=tuple(
+            (file.path, file.packing.url) for file in survey.snapshots if file.packing and file.packing.url
+        ),
         seen_revision=survey.seen_revision,
         full=any(_is_at_quota(member) for member in survey.members),
         auth_enabled=authentication.user_store(survey).enabled,

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from requorum.etcd.versions import parse
 from requorum.evidence.model import Deployment, MemberEvidence, Survey, Unknown, held_by
-from requorum.procedures import authentication, gates, names, rejoining
+from requorum.procedures import authentication, gates, names, rejoining, stored_backups
 from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.outlines import REBUILD as REBUILD
 from requorum.procedures.outlines import START as START
@@ -279,6 +279,7 @@ def _rebuild_plan(
     unproven = source.loss.unproven
     if not source.loss.known and not unproven:
         unproven = source.loss.why[0] if source.loss.why else "the loss is unknown"
+    warnings += stored_backups.warnings(survey, source)
     warnings += unproven_warning(unproven)
     if source.loss.known and source.loss.at_most:
         warnings += _divergence_warnings(verdict)

@@ -15,7 +15,13 @@ from requorum.verdict.model import Finding
 from requorum.warning_codes import WarningCode
 
 _RANK = {"start as is": 0, "rebuild": 1}
-_COMPARED_ELSEWHERE: tuple[WarningCode, ...] = ("loss-unproven", "member-stays-fenced")
+_COMPARED_ELSEWHERE: tuple[WarningCode, ...] = (
+    "loss-unproven",
+    "member-stays-fenced",
+    "store-not-read",
+    "backup-skipped",
+    "backup-other-cluster",
+)
 """Warning codes to ignore when comparing two plans, because other comparisons already report the same problems."""
 
 

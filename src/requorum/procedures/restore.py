@@ -4,10 +4,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from requorum.abridge import abridged
-from requorum.errors import NoSource, Refused, Unreachable
+from requorum.errors import NoSource, Refused, RequorumError, Unreachable
 from requorum.evidence.backup_dates import taken_at
 from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import DbEvidence, SnapshotEvidence, Survey, Unknown
+from requorum.evidence.stores import is_stored
 from requorum.procedures import discarded, gates, recover
 from requorum.procedures.model import Plan, Restore
 from requorum.reasons import Reason, add_warnings
@@ -35,12 +36,14 @@ def usable_snapshot(survey: Survey, verdict: Verdict, location: str) -> Snapshot
     if isinstance(db, Unknown):
         if db.code in ("no-identity", "wrong-identity"):
             hint = "rerun this command with the backup's private key, or name another snapshot"
+        if db.code == "store-failed":
+            raise RequorumError(f"{location}: {db.unknown}", code="store-failed", changed=UNCHANGED)
         down = any(host.unreachable for host in survey.hosts if host.name == snapshot.host)
         raise (Unreachable if down else NoSource)(f"cannot read {location}: {db.unknown}", changed=UNCHANGED, hint=hint)
     if not db.sound:
         damage = db.faults[0].detail if db.faults else "revisions are missing"
         raise NoSource(f"{location} is damaged: {damage}", changed=UNCHANGED, hint="name another snapshot")
-    for finding in verdict.findings:
+    for finding in () if is_stored(location) else verdict.findings:  # a stored backup may go to new addresses
         if (finding.code, finding.subject) == ("snapshot-other-cluster", snapshot.path):
             hint = "name a snapshot of this cluster"
             raise Refused(f"{location}: {finding.text}", code="snapshot-other-cluster", changed=UNCHANGED, hint=hint)

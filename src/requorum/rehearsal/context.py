@@ -30,6 +30,8 @@ class RehearsalContext:
     driver: CliProcess
     show: ShowLine
     snapshot: Path | None = None
+    backed_up: int = 0
+    """The revision up to which every acknowledged write must be in the backup."""
     damaged_fingerprints: dict[str, wreck.Fingerprint] = field(default_factory=dict)
 
     def report(self, text: str) -> None:

@@ -5,7 +5,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
@@ -16,7 +16,7 @@ from requorum.rehearsal import cluster, damage, wreck
 from requorum.rehearsal.audit import Audit, audit
 from requorum.rehearsal.cli_process import CliProcess, UnexpectedResult
 from requorum.rehearsal.context import RehearsalContext, ShowLine
-from requorum.rehearsal.gateway import RequestFailed
+from requorum.rehearsal.gateway import Gateway, RequestFailed
 from requorum.rehearsal.load import Load
 from requorum.rehearsal.scenarios import Inconclusive, Scenario
 
@@ -131,6 +131,9 @@ def _set_up(root: Path, scenario: Scenario, count: int, seed: int, etcd_dir: Pat
     if scenario.snapshot:
         load.wait_for(WRITES // 2, LOAD_SECONDS, context.report_progress)
         context.snapshot = _save_snapshot(context)
+    if scenario.backup:
+        load.wait_for(WRITES // 2, LOAD_SECONDS, context.report_progress)
+        context.backed_up = _back_up(context)
     if scenario.midway:
         load.wait_for(WRITES // 2, LOAD_SECONDS, context.report_progress)
         scenario.midway(context)
@@ -161,6 +164,20 @@ def _set_up(root: Path, scenario: Scenario, count: int, seed: int, etcd_dir: Pat
     return context
 
 
+def _back_up(context: RehearsalContext) -> int:
+    """Take a backup, and return a revision that clients had seen before."""
+    with closing(Gateway(context.members[0].client_url)) as gateway:
+        revision = gateway.revision()
+    context.driver.json("backup", "create", *_backup_options(context), codes=(DONE, WITH_WARNINGS))
+    context.report("took a backup under load")
+    return revision
+
+
+def _backup_options(context: RehearsalContext) -> list[str]:
+    """Name the store, so that no environment variable can point the rehearsal at a real one."""
+    return ["-i", str(context.driver.inventory), "--store", str(context.root / "backups")]
+
+
 def _save_snapshot(context: RehearsalContext) -> Path:
     target = context.root / "backup.db"
     subprocess.run(
@@ -178,6 +195,8 @@ def _recover_and_audit(context: RehearsalContext, scenario: Scenario, seed: int)
     options = ["-i", str(context.driver.inventory)]
     if context.snapshot:
         options += ["--snapshot", str(context.snapshot)]
+    if scenario.backup:
+        options = _backup_options(context)
     plan = context.driver.json("plan", *options)
     report = _recover(context, scenario, options, plan["cluster"])
     downtime = time.monotonic() - start_time
@@ -225,6 +244,9 @@ def _recover(context: RehearsalContext, scenario: Scenario, options: list[str], 
         run = context.driver.kill_at_step(step, "recover", *options, *confirmation)
         context.report(f"killed requorum during step '{step}'; resuming run {run}")
         return context.driver.json("resume", run, *confirmation, codes=codes)
+    if scenario.backup:
+        context.report("restoring the latest backup")
+        return context.driver.json("restore", "latest", *options, *confirmation, codes=codes)
     context.report("recovering")
     report = context.driver.json("recover", *options, *confirmation, codes=codes)
     if scenario.mode == "rolled back":
@@ -261,7 +283,7 @@ def _check_expectations(
 ) -> list[str]:
     problems = []
     predicted = report["predicted_lost_max"]
-    if predicted is None and not (scenario.snapshot or scenario.loss_unprovable):
+    if predicted is None and not (scenario.snapshot or scenario.backup or scenario.loss_unprovable):
         problems.append("requorum did not predict the number of lost writes, although member data was still on disk")
     if scenario.loss_unprovable and not any(
         reason["code"] == "loss-unproven" for reason in report.get("warning_reasons", ())
@@ -271,6 +293,8 @@ def _check_expectations(
         problems.append(
             f"{len(audited.lost)} acknowledged writes were lost, but requorum predicted at most {predicted}"
         )
+    if early := [write for write in audited.lost if 0 < write.revision <= context.backed_up]:
+        problems.append(f"{len(early)} writes that were acknowledged before the backup were lost")
     if scenario.nothing_lost and audited.lost:
         first = audited.lost[0]
         problems.append(

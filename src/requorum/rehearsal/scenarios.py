@@ -22,6 +22,7 @@ class Scenario:
     - ``nothing_lost``: whether every acknowledged write must survive.
     - ``mode``: whether the recovery runs ``straight`` through, is ``killed`` and resumed, or is ``rolled back`` once.
     - ``snapshot``: whether to take a snapshot halfway through the load.
+    - ``backup``: whether to run ``backup create`` halfway through the load, and ``restore latest`` to recover.
     - ``midway``: an action to run halfway through the load.
     - ``before_kill``: an action to run just before the members are killed.
     - ``joining_later``: the number of extra members that are configured but not initially in the cluster.
@@ -35,6 +36,7 @@ class Scenario:
     nothing_lost: bool
     mode: str = "straight"
     snapshot: bool = False
+    backup: bool = False
     min_members: int = 1
     midway: Callable[[RehearsalContext], None] | None = None
     before_kill: Callable[[RehearsalContext], None] | None = None
@@ -215,6 +217,14 @@ SCENARIOS = (
         verdict="rebuild",
         nothing_lost=False,
         snapshot=True,
+    ),
+    Scenario(
+        name="backup-restore",
+        description="a backup is taken, all disks are lost, and the latest backup is restored",
+        inflict=_lose_all_disks,
+        verdict="rebuild",
+        nothing_lost=False,
+        backup=True,
     ),
     Scenario(
         name="tool-killed",

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from requorum.deployments import controlplane, kinds, kubelet, name_resolution
@@ -30,8 +30,10 @@ from requorum.evidence.model import (
     Survey,
     Unknown,
 )
+from requorum.evidence.store_search import StoreSearch
+from requorum.evidence.stores import is_stored
 from requorum.hosts.connection import Connection, Connections, LocalConnection
-from requorum.hosts.parallel import parallel_map
+from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.system import net, systemd
 from requorum.inventory.inventory import Host, Inventory
 from requorum.shellwords import quote
@@ -44,6 +46,9 @@ from requorum.survey.snapshots import supplied
 from requorum.survey.snapshots.candidates import BackupReader
 from requorum.survey.snapshots.selection import Selection
 from requorum.survey.snapshots.supplied import Supplied
+
+if TYPE_CHECKING:
+    from requorum.survey.snapshots.stored import StoredBackups
 
 MAX_PARALLEL_READS = 40
 
@@ -64,12 +69,14 @@ def survey_hosts(
     readers: Connections | None = None,
     source: str = "",
     own_run: str = "",
+    stores: StoreSearch | None = None,
 ) -> Survey:
     """Survey an inventory's hosts, members and snapshots, plus the extra ``snapshots``.
 
     Hosts in ``powered_off`` are skipped. ``binaries`` are used for members that run as plain processes. If ``readers``
     is given, it replaces ``connections`` for reading etcd's files (see :mod:`requorum.survey.member.copies`).
     The backup that the source ID ``source`` names is always read. The backups that ``own_run`` wrote are ignored.
+    The ``stores`` are listed while the members are read.
     """
     readers = readers or connections
     hosts = [host for host in inventory.hosts if host.name not in powered_off]
@@ -80,7 +87,14 @@ def survey_hosts(
     ]
     host_jobs = [partial(survey_host, host, connections[host.name]) for host in hosts]
     backups = BackupReader(connections=readers, in_full=in_full)
-    snapshot_job = partial(supplied.expand, (*inventory.snapshots, *snapshots), backups)
+    listing = Task(partial(_list_stores, stores, connections, refresh=not own_run), daemon=True)
+
+    def snapshot_job() -> Supplied:
+        names = (*inventory.snapshots, *snapshots)
+        if any(is_stored(str(name)) for name in names):
+            listing.wait()
+        return supplied.expand(names, backups)
+
     members, host_evidence, given = _run_together(member_jobs, host_jobs, snapshot_job)
     members = distribution.recognize(members, hosts, connections)
     assumed = {host.name for host in hosts if host.assumed}
@@ -88,11 +102,19 @@ def survey_hosts(
     members = [member for member in members if not (member.absent and member.host in etcd_optional)]
     members = leftovers.drop_member_dirs(members)
     members = status.with_hashes(members, lambda member: connections[member.host])
-    selection = Selection(members, given, backups, own_run)
+    selection = Selection(members, given, backups, own_run, listing.result())
     results = compare_with_backups(members, selection, source, readers, in_full=in_full)
     return _assemble_survey(
         inventory.cluster, results, selection, in_full=in_full, binaries=binaries, hosts=host_evidence
     )
+
+
+def _list_stores(search: StoreSearch | None, connections: Connections, *, refresh: bool) -> "StoredBackups | None":
+    if search is None or not (search.stores or search.problem):
+        return None
+    from requorum.survey.snapshots.stored import StoredBackups  # imported late, because many surveys have no store
+
+    return StoredBackups(search, connections, refresh=refresh and search.automatic)
 
 
 def _has_api_server(host: HostEvidence) -> bool:
@@ -198,6 +220,7 @@ def _assemble_survey(
         verified=in_full,
         members=tuple(members),
         snapshots=tuple(selection.snapshots),
+        stores=selection.store_evidence(),
         other_backups=selection.passed_over,
         etcd_version=max(etcd_versions, key=versions.parse),
         etcdutl_can_bump=all(map(versions.can_bump, etcd_versions)),

@@ -9,7 +9,7 @@ from requorum.evidence.model import (
     Unknown,
 )
 from requorum.verdict import model
-from requorum.verdict.checks import leftovers, packing
+from requorum.verdict.checks import leftovers, packing, stores
 from requorum.verdict.checks.live_cluster import LiveState, check_live_cluster, describe_down_members, startable_members
 from requorum.verdict.checks.members import is_inaccessible, member_findings
 from requorum.verdict.checks.refusals import find_refusals
@@ -31,7 +31,7 @@ from requorum.verdict.loss.cross_check import count_missed_writes, cross_check_s
 from requorum.verdict.loss.quorum_proof import build_quorum_proof, start_loss
 from requorum.verdict.loss.torn_tail import drop_torn_tails
 from requorum.verdict.model import Finding, QuorumProof, Source, StartAsIs, Verdict
-from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP
+from requorum.verdict.recovery.revision_bump import FALLBACK_BUMP, cover_earlier_bumps
 from requorum.verdict.recovery.start_as_is import start_as_is
 from requorum.verdict.rules import Clusters, Facts, ReadState, Rule, TimelineState, rule_for
 from requorum.verdict.timeline_choice import (
@@ -51,7 +51,7 @@ _ONLY_UNCOUNTED_DISKS = (
 _TIMELINES_DIVERGE = (
     "the WALs have diverged, and each timeline has writes that the others lack; you must choose which to keep"
 )
-_WITHOUT_PROOF = ("snapshot", "moved", "no db")
+_WITHOUT_PROOF = ("snapshot", "stored backup", "moved", "no db")
 """If ``Facts.histories`` has one of these values, the verdict omits the proof that the WALs contain every write."""
 
 
@@ -92,7 +92,7 @@ def decide(survey: Survey) -> Verdict:
     if len(views) == 1:
         survey, torn_tails = drop_torn_tails(survey, views[0])
         views = cluster_views(survey) if torn_tails else views
-    cases = [_with_origin(evaluate_timeline(survey, view)) for view in views]
+    cases = [_with_origin(_with_missed_backup(survey, evaluate_timeline(survey, view))) for view in views]
     case, choice = choose_timeline(survey, cases)
     cluster = case.cluster
     observed = _observe(survey, case, cases, choice)
@@ -100,6 +100,11 @@ def decide(survey: Survey) -> Verdict:
     quorum_proof = build_quorum_proof(case.baseline, cluster)
     if quorum_proof is not None and not quorum_proof.unproven and (ahead := _ahead_of_disks(case)):
         quorum_proof = replace(quorum_proof, unproven=ahead.text, unproven_code=ahead.code)
+    if quorum_proof is not None and not quorum_proof.apart and (missed := stores.missed(survey, case.findings)):
+        doubt = stores.doubt(missed)
+        quorum_proof = replace(
+            quorum_proof, apart=doubt.text, apart_code=doubt.code, unproven=doubt.text, unproven_code=doubt.code
+        )
     from_source = observed.sources and rule.outcome in (model.REBUILD, model.UNDECIDED)
     set_aside = rolled_back.writes_missing_from(survey, observed.sources[0] if from_source else None)
     summary, proof = _explain_rule(rule, observed, survey, cluster, quorum_proof, rolled_back.format_caveat(set_aside))
@@ -119,6 +124,7 @@ def decide(survey: Survey) -> Verdict:
             *observed.live.findings,
             *member_findings(survey, cluster),
             *packing.findings(survey),
+            *stores.findings(survey, case.findings),
         ),
         start=observed.start if rule.outcome == model.START_AS_IS else None,
         sources=_apply_cross_check(survey, cluster, cases, observed) if cross_check_failed else observed.sources,
@@ -141,6 +147,17 @@ def decide(survey: Survey) -> Verdict:
     )
 
 
+def _with_missed_backup(survey: Survey, case: TimelineCase) -> TimelineCase:
+    """Mark every loss as unknown if a stored backup has writes that the disks lack and that were not counted."""
+    if (missed := stores.missed(survey, case.findings)) is None:
+        return case
+    sources = (
+        replace(source, loss=source.loss.unbounded(stores.doubt(missed)), bump=max(source.bump, FALLBACK_BUMP))
+        for source in case.sources
+    )
+    return replace(case, sources=tuple(cover_earlier_bumps(source, missed.revision) for source in sources))
+
+
 def _with_origin(case: TimelineCase) -> TimelineCase:
     """Record in each source's loss how far back it was counted."""
     origin = find_origin(case.cluster)
@@ -159,6 +176,8 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
     if start is not None and (ahead := _ahead_of_disks(case)):
         start, no_start = None, ahead
     question = manual_choice_reason(survey, case, cases, can_start=start is not None)
+    if question is None and (text := stores.question(survey, case.findings, case.sources)):
+        question = Reason("stored backup", f"{text}; you must choose which data to keep")
     if question is None and choice == "open":
         question = Reason("open", _TIMELINES_DIVERGE)
     uncounted = () if live.serving else uncounted_sources(survey, cases)
@@ -189,7 +208,10 @@ def _observe(survey: Survey, case: TimelineCase, cases: Sequence[TimelineCase], 
         no_start=no_start,
         sources=sources,
         disagreement=disagreement,
-        unread=_unread_dbs(survey) or leftovers.unread_data_reason(survey) or packing.unread_reason(survey),
+        unread=_unread_dbs(survey)
+        or leftovers.unread_data_reason(survey)
+        or packing.unread_reason(survey)
+        or stores.unread_reason(survey),
     )
 
 

@@ -31,6 +31,7 @@ TimelineState = Literal[
     "one",
     "decided",
     "snapshot",
+    "stored backup",
     "restored alone",
     "lagging diverged",
     "other incarnation",
@@ -274,6 +275,16 @@ RULES = (
     ),
     Rule(
         letter="H",
+        code="stored-backup-conflicts",
+        outcome=model.UNDECIDED,
+        why="a stored backup has writes that the other data lacks, but it cannot be opened or may have a different history",
+        clusters="one",
+        alive="none",
+        data="same",
+        histories="stored backup",
+    ),
+    Rule(
+        letter="H",
         code="restored-on-one-member",
         outcome=model.UNDECIDED,
         why="one member was restored from a snapshot whose data the other members lack",
@@ -502,6 +513,7 @@ _FACT_DESCRIPTIONS = {
     "histories": {
         "one|decided": "it is clear which timeline to recover",
         "snapshot": "your snapshot has a higher revision than the disks but cannot be verified",
+        "stored backup": "a stored backup has writes that the other data lacks",
         "restored alone": "only one member was restored from a snapshot",
         "lagging diverged": "a lagging member has writes that the others lack",
         "other incarnation": "a db and the WALs have different histories",

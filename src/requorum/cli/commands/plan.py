@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
 @click.command()
 @options.cluster_selection
+@options.stores
 @options.snapshots
 @options.source
 @options.powered_off

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 @click.command()
 @options.cluster_selection
+@options.stores
 @options.snapshots
 @click.option(
     "--plan",
@@ -111,6 +112,7 @@ def recover(
 @click.command()
 @options.run
 @options.cluster_selection
+@options.stores
 @options.without(
     "Finish the run without this host. You can replace its member later. Refused if the host's etcd ports "
     "still respond, or if the remaining members are not a majority."

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 @click.command(context_settings={"allow_extra_args": True})  # to explain a pattern that the shell has expanded
 @click.argument("snapshot", type=click.Path(readable=False))
 @options.cluster_selection
+@options.stores
 @options.powered_off
 @options.without()
 @options.seen_revision
@@ -38,8 +39,10 @@ def restore(
 ) -> int:
     """Take the cluster back to SNAPSHOT, and discard every later write.
 
-    SNAPSHOT is a file on this machine, or HOST:/PATH for a host in the inventory. The cluster may be serving or down.
-    To keep as many writes as possible instead, use `requorum recover`.
+    SNAPSHOT is `latest`, the ID of a stored backup, a file on this machine, or HOST:/PATH for a host in the inventory.
+    Use NAME/latest or NAME/ID if the stores know the cluster by another name. With --store, no other store is read.
+
+    The cluster may be serving or down. To keep as many writes as possible instead, use `requorum recover`.
 
     The command verifies the snapshot, states how many writes it will discard, and asks you to type the cluster name.
     It then fences etcd, kubelet and the control plane, sets the current data aside, and restores the snapshot on every

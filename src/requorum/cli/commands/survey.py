@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 @click.command()
 @click.argument("dirs", nargs=-1, type=click.Path(path_type=Path))
 @options.cluster_selection
+@options.stores
 @options.snapshots
 @options.powered_off
 @options.seen_revision
@@ -62,6 +63,8 @@ def survey(
     command = obstacle = ""
     unfinished: list[Item] = []
     source_options = options.source_args(snapshots=snapshots, seen_revision=seen_revision)
+    if where.stores and (saved or dirs):
+        raise UsageError("--store needs an inventory or hosts", hint="pass a copy of the store with `--snapshot DIR`")
     if saved:
         report = operation.assess(operation.load(saved), seen_revision)
     elif dirs:
@@ -81,7 +84,7 @@ def survey(
     else:
         with hosts.open_cluster(where, powered_off) as access:
             report = operation.assess(
-                operation.survey_hosts(access, snapshots, powered_off, in_full=verify), seen_revision
+                operation.survey_hosts(access, snapshots, powered_off, in_full=verify, stores=True), seen_revision
             )
             unfinished = [
                 item

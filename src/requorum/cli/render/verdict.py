@@ -221,6 +221,9 @@ class _VerdictPage:
             name = f"{snapshot.name} (found)" if snapshot.found and snapshot.host else snapshot.name
             if repeats.should_print(("snapshot", name), state):
                 self.screen.print(f"{name}: {state}")
+        newest = None if _Detail.SNAPSHOT_LIST in omit else survey.stores.newest
+        if newest and all(file.path != newest.path for file in survey.snapshots) and repeats.should_print(newest):
+            self.screen.print(f"snapshot {newest.path}: revision {newest.revision} (stored, not downloaded)")
         if survey.snapshots and survey.other_backups and repeats.should_print(("other backups", survey.other_backups)):
             others = format_count(survey.other_backups, "other backup")
             self.screen.print(f"{others} passed over; to use one, recover with `--source 'snapshot FILE'`")

@@ -16,6 +16,7 @@ _NEED_HOSTS = {
 }
 """The commands that need host options. Commands with a RUN argument read the hosts from that run's plan instead."""
 _NEED_CREDENTIALS = {*_NEED_HOSTS, "cleanup", "resume", "rollback"}
+_READ_STORES = {"on-call", "plan", "recover", "restore", "resume", "survey"}
 _current_args: list[str] = []
 
 
@@ -46,6 +47,7 @@ def _missing_args(words: Sequence[str]) -> list[str]:
     needs_credentials = not {*auth_options.NAMES} & {*words}
     reads_backups = words[0] not in ("cleanup", "rollback") or "--undo" in words
     needs = {"--identity": reads_backups, **dict.fromkeys(auth_options.NAMES, needs_credentials)}
+    needs["--store"] = words[0] in _READ_STORES
     missing, rest = [], iter(_current_args)
     for option in rest:
         given = [option] if option in ("-K", auth_options.PROMPT_FLAG) else [option, next(rest)]

@@ -31,6 +31,7 @@ SENT = (
     "evidence/model.py",
     "evidence/packing.py",
     "evidence/shutdown_record.py",
+    "evidence/stores.py",
     "hosts/__init__.py",
     "hosts/credentials.py",
     "hosts/parallel.py",

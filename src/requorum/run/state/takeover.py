@@ -121,6 +121,9 @@ def _no_majority_error(
 def _without_local_settings(plan: Plan) -> Plan:
     """Return the plan without the addresses and paths that depend on the operator's machine, for comparison."""
     hosts = tuple(replace(host, address=HERE) for host in plan.hosts)
+    if plan.stores:  # a host must not choose the servers that this machine logs in to
+        directories = tuple(store for store in plan.stores.stores if store.url.startswith("/"))
+        plan = replace(plan, stores=replace(plan.stores, stores=directories))
     return replace(plan, hosts=hosts, tools="", power=replace(plan.power, workers=(), kubeconfig=""))
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from requorum.abridge import abridged
 from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
+from requorum.evidence.stores import is_stored
 from requorum.hosts.connection import Connection, Connections, LocalConnection
 from requorum.hosts.location import Location, parse_location
 from requorum.hosts.parallel import parallel_map
@@ -162,7 +163,8 @@ def survey_readers(context: Context) -> Connections:
     plan, names = context.plan, context.connections.names()
     snapshots = [parse_location(snapshot, names) for snapshot in plan.snapshots if snapshot not in plan.packed]
     for backup in (parse_location(name, names) for name in plan.packed):
-        if backup.host not in context.journal.left_out:
+        prunable = is_stored(backup.path) and not (plan.source and plan.source.db == backup.path)
+        if backup.host not in context.journal.left_out and not prunable:
             _unpack(context, backup)
 
     def copy(host: str) -> Connection:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from requorum.evidence.model import DbEvidence, Unknown
+from requorum.evidence.stores import is_side_file
 from requorum.hosts.timeouts import time_limit
 from requorum.survey.readers import causes, data_dir
 
@@ -89,7 +90,7 @@ def _is_wanted(file: ListedFile, pattern: str) -> bool:
     if file.path == pattern:
         return True
     name, rest = os.path.basename(file.path), pattern.partition("/**")[2]
-    if _NOT_A_BACKUP.search(name) or not file.path.isprintable():
+    if _NOT_A_BACKUP.search(name) or is_side_file(file.path) or not file.path.isprintable():
         return False
     matches = fnmatch.fnmatchcase(f"{file.path}/", f"*{rest}/*")
     return matches and bool(file.size >= MIN_DB_BYTES or _PACKED.search(name) or _BACKUP_LIKE.search(name))

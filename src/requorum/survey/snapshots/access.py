@@ -2,7 +2,7 @@
 
 A plain file is read on its host. A packed one is unpacked on this machine, once, but keeps its own path, so that any
 process can open it again. ``PATH`` is the newest db in an archive, ``PATH#2`` is the next, and ``PATH#wal`` and
-``PATH#2#wal`` are their WAL directories.
+``PATH#2#wal`` are their WAL directories. A stored backup is downloaded first.
 """
 
 import contextlib
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from requorum.errors import RequorumError
 from requorum.evidence.model import SnapshotEvidence, Unknown
+from requorum.evidence.stores import is_stored
 from requorum.hosts import activity
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import files
@@ -129,7 +130,8 @@ def contents_of(connection: Connection, path: str, *, refresh: bool = False) -> 
     with backup.lock:
         if refresh or not backup.tried:
             try:
-                probed = probe(host, file)
+                # A stored backup never changes, so its path is all there is to compare.
+                probed = Probe(path=file, head=b"", size=0, modified=0) if is_stored(file) else probe(host, file)
                 if probed != backup.probed:
                     backup.contents = _unpack(host, probed, backup.cleanup) if probed else {}
                 backup.probed, backup.error = probed, None
@@ -155,6 +157,16 @@ def _key(host: Connection, file: str) -> tuple[str, str]:
     return "" if host.local else host.name, file
 
 
+def _download(path: str, identities: Sequence[Path], work: workspace.Workspace) -> "list[Content]":
+    from requorum.backups.manifest import timestamp
+    from requorum.survey.snapshots import store_access
+    from requorum.survey.unpacking import backup, layers
+
+    file, manifest, url = store_access.fetch(path, identities, work)
+    content = backup.arrange(layers.Unpacker(work, identities).unpack(file), timestamp(manifest.time), work)[0]
+    return [replace(content, packing=replace(content.packing, url=url))]
+
+
 def _unpack(host: Connection, probed: Probe, cleanup: contextlib.ExitStack) -> "dict[str, Content]":
     from requorum.survey.unpacking import backup  # imported late, because few surveys need the archive modules
 
@@ -165,7 +177,12 @@ def _unpack(host: Connection, probed: Probe, cleanup: contextlib.ExitStack) -> "
             cleanup.callback(work.close)
             scope.at_end(cleanup.close)
             try:
-                contents = backup.unpack(host, probed, scope.current_identities(), work)
+                identities = scope.current_identities()
+                contents = (
+                    _download(path, identities, work)
+                    if is_stored(path)
+                    else backup.unpack(host, probed, identities, work)
+                )
             finally:
                 if not contents:
                     work.close()

@@ -61,6 +61,18 @@ class Disks:
         times = filter(None, (backup_dates.parse_time(db.modified) for db in self.dbs))
         return max((time.timestamp() + 1 for time in times), default=0.0)
 
+    @property
+    def last_index(self) -> int:
+        """The highest raft index in any WAL or undamaged db."""
+        return max([0, *(wal.last_index for wal in self.wals), *(db.applied_index for db in self.dbs)])
+
+    @property
+    def revision(self) -> int:
+        """The highest revision that a member is known to reach."""
+        revisions = [member.replay.revision for member in self.members if member.replay and not member.replay.doubts]
+        revisions += [member.status.revision for member in self.members if member.status]
+        return max([1, *revisions, *(db.revision for db in self.dbs)])
+
     def shares_ids(self, db: DbEvidence | None) -> bool:
         """Return whether a db lists one of the cluster's member IDs."""
         return db is not None and bool(self.ids & member_ids(db))
@@ -85,10 +97,7 @@ class Disks:
         db = candidate.header
         if db is None or not self.shares_ids(db):
             return False
-        indexes = [*(wal.last_index for wal in self.wals), *(own.applied_index for own in self.dbs)]
-        revisions = [member.replay.revision for member in self.members if member.replay and not member.replay.doubts]
-        revisions += [own.revision for own in self.dbs]
-        if db.consistent_index <= max(indexes, default=0) or db.revision <= max(revisions, default=1):
+        if db.consistent_index <= self.last_index or db.revision <= self.revision:
             return False
         if self.live:  # a backup that is newer than the dbs was taken during this survey
             return self.predate(candidate) and candidate.taken < self.written

@@ -3,14 +3,19 @@
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 from requorum.etcdfiles import datadir
 from requorum.evidence.model import MemberEvidence, SnapshotEvidence
+from requorum.evidence.stores import StoreEvidence, is_stored
 from requorum.hosts.location import Location
-from requorum.survey.snapshots import access, candidates, found, supplied
+from requorum.survey.snapshots import access, candidates, found, shortlist, supplied
 from requorum.survey.snapshots.candidates import BackupReader, Candidate
 from requorum.survey.snapshots.disks import Disks
 from requorum.survey.snapshots.supplied import Supplied
+
+if TYPE_CHECKING:
+    from requorum.survey.snapshots.stored import StoredBackups
 
 WITH_WAL = " + WAL"
 """The suffix of the source ID of a snapshot that the WAL is replayed onto."""
@@ -28,7 +33,15 @@ class Selection:
     It starts with the best supplied backups, the dbs near the data dirs, and found backups that are ahead of the disks.
     """
 
-    def __init__(self, members: Sequence[MemberEvidence], given: Supplied, reader: BackupReader, own_run: str) -> None:
+    def __init__(
+        self,
+        members: Sequence[MemberEvidence],
+        given: Supplied,
+        reader: BackupReader,
+        own_run: str,
+        stored: "StoredBackups | None" = None,
+    ) -> None:
+        self._stored, self._needed = stored, False
         self._reader = reader
         self._disks = disks = Disks.of(members)
         self._read: dict[Location, SnapshotEvidence] = {}
@@ -46,6 +59,10 @@ class Selection:
         nearby = [candidate for candidate in found.nearby(members, owner, reader) if candidate.location not in known]
         self._add(reader.read(nearby[: found.MAX_NEARBY]))
         self._add(found.read_ahead(self._found, disks, reader))
+        if stored:
+            self._found += self._without(stored.candidates(disks), known)
+            ahead = shortlist.read_best(stored.ahead(disks), disks, reader.read, reader.release)
+            self._add(stored.without_needless(ahead, disks))
 
     def _add(self, snapshots: Iterable[SnapshotEvidence]) -> None:
         for snapshot in access.with_other_entries([*snapshots], self._reader.connection, in_full=self._reader.in_full):
@@ -57,7 +74,9 @@ class Selection:
 
     def add_fallbacks(self) -> None:
         """Add the found backups that may replace what the disks cannot supply, and the searches that failed."""
-        self._add(found.read_fallbacks(self._found, self.snapshots, self._disks, self._reader))
+        self._needed = True
+        fallbacks = found.read_fallbacks(self._found, self.snapshots, self._disks, self._reader)
+        self._add(self._stored.without_needless(fallbacks, self._disks) if self._stored else fallbacks)
         self._add(self._problems)
 
     def name_of(self, source: str) -> str:
@@ -77,17 +96,21 @@ class Selection:
         matches = [candidate for candidate in (*self._found, *self._supplied) if candidate.location == location][:1]
         # The ID of a supplied snapshot usually omits its host.
         matches = matches or [candidate for candidate in self._supplied if candidate.location.path == name]
-        if not matches:
+        if not matches and location.is_absolute:
             files = self._reader.search([location])[location].files
             matches = [candidates.from_file(location.host, file) for file in files if file.path == location.path]
         read = self._reader.read(matches or [Candidate(location=location)])  # an entry of an archive is not listed
-        self._add(snapshot for snapshot in read if matches or snapshot.readable_db)
+        self._add(snapshot for snapshot in read if matches or snapshot.readable_db or is_stored(name))
 
     @property
     def snapshots(self) -> list[SnapshotEvidence]:
         """The backups that were read, each with a distinct name."""
         names = Counter(snapshot.name for snapshot in self._read.values())
         return [replace(snapshot, ambiguous=names[snapshot.name] > 1) for snapshot in self._read.values()]
+
+    def store_evidence(self) -> StoreEvidence:
+        """Return what the manifests in the stores show."""
+        return self._stored.evidence(self._disks, needed=self._needed) if self._stored else StoreEvidence()
 
     @property
     def passed_over(self) -> int:

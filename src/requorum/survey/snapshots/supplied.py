@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from requorum.evidence.model import SnapshotEvidence, Unknown
+from requorum.evidence.stores import is_stored
 from requorum.hosts.location import Location, parse_location
 from requorum.survey.readers import backups
 from requorum.survey.snapshots import candidates, shortlist
@@ -26,15 +27,19 @@ class Supplied:
 
 
 def locate(name: str | Path, reader: BackupReader) -> Location:
-    """Convert a local path or ``HOST:/PATH`` to an absolute location."""
+    """Convert a local path or ``HOST:/PATH`` to an absolute location. A stored backup keeps its path."""
+    if is_stored(str(name)):
+        return Location("", str(name))
     location = parse_location(str(name), reader.hosts)
     return location if location.host and location.is_absolute else Location("", str(Path(name).absolute()))
 
 
 def expand(names: Sequence[str | Path], reader: BackupReader) -> Supplied:
     """Read the files that are named one by one, and list the directories and globs."""
-    named, missing, listed, problems = [], [], [], []
-    for pattern, listing in reader.search([locate(name, reader) for name in names]).items():
+    named, listed, problems = [], [], []
+    locations = [locate(name, reader) for name in names]
+    unlisted = [Candidate(location=location) for location in locations if is_stored(location.path)]
+    for pattern, listing in reader.search([location for location in locations if location.is_absolute]).items():
         matches = [candidates.from_file(pattern.host, file) for file in listing.files]
         problem = listing.problem
         if [match.location for match in matches] == [pattern]:
@@ -45,12 +50,12 @@ def expand(names: Sequence[str | Path], reader: BackupReader) -> Supplied:
             text = "no backup was found in this directory" if listing.is_directory else "no backup matches this pattern"
             problem = problem or Unknown(code="absent", unknown=text)
         elif problem is None:
-            missing.append(Candidate(location=pattern))  # reading it gives the exact reason
+            unlisted.append(Candidate(location=pattern))  # reading it gives the exact reason
         if problem:
             problems.append(SnapshotEvidence(path=pattern.path, host=pattern.host, db=problem))
     if len(named) > MAX_NAMED:
         named, listed = [], [*named, *listed]
-    return Supplied(snapshots=[*reader.read([*named, *missing]), *problems], listed=listed)
+    return Supplied(snapshots=[*reader.read([*named, *unlisted]), *problems], listed=listed)
 
 
 def read_best(listed: Sequence[Candidate], disks: Disks, reader: BackupReader) -> list[SnapshotEvidence]:

@@ -45,6 +45,26 @@ def keys_for(head: bytes, identities: Sequence[Path]) -> list[Any]:
         raise failures.damaged("age", _COMMAND, "the header is incomplete")
     if b"\n-> scrypt " in header:
         raise failures.unsupported("a file that age encrypted with a passphrase", "age -d -o backup FILE")
+    return _load_all(identities)
+
+
+def require_identity(recipients: Sequence[str], identities: Sequence[Path]) -> None:
+    """Raise CannotUnpack unless an identity can decrypt what is encrypted to ``recipients``."""
+    import pyrage
+
+    keys = _load_all(identities)
+    try:
+        kinds = [pyrage.ssh if text.startswith("ssh-") else pyrage.x25519 for text in recipients]
+        public = [kind.Recipient.from_str(text) for kind, text in zip(kinds, recipients, strict=True)]
+        pyrage.decrypt(pyrage.encrypt(b"", public), keys)
+    except pyrage.DecryptError as err:
+        problem = f"the backup cannot be decrypted with {', '.join(map(str, identities))}"
+        raise CannotUnpack("wrong-identity", problem, _CHANGE_KEY) from err
+    except (pyrage.RecipientError, pyrage.EncryptError):
+        pass  # only the file itself can tell
+
+
+def _load_all(identities: Sequence[Path]) -> list[Any]:
     if not identities:
         raise CannotUnpack("no-identity", "the file is encrypted with age", _ADD_KEY)
     return [key for path in identities for key in _load(path)]

@@ -47,7 +47,12 @@ def unpack(host: Connection, probe: Probe, identities: Sequence[Path], workspace
         items = Unpacker(workspace, identities).unpack(file)
     if any(item.db is file for item in items):
         return []
-    items = [replace(item, modified=_time_of(item, probe.modified)) for item in items]
+    return arrange(items, probe.modified, workspace)
+
+
+def arrange(items: Sequence[Item], modified: float, workspace: Workspace) -> list[Content]:
+    """Lay out the items of a file with the Unix time ``modified``, newest first. Raises CannotUnpack if none is usable."""
+    items = [replace(item, modified=_time_of(item, modified)) for item in items]
     usable = sorted((item for item in items if not item.error), key=_recency, reverse=True)
     failed = [(item.entry, item.error) for item in items if item.error]
     failed.sort(key=lambda pair: pair[1].code == "invalid")

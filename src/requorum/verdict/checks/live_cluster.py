@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from requorum.evidence.model import LiveEvidence, MemberEvidence, Survey, Unknown
 from requorum.grammar import join_names
 from requorum.shellwords import operand
+from requorum.verdict.checks import stores
 from requorum.verdict.checks.members import is_inaccessible
 from requorum.verdict.checks.stopped_disk import MAX_IN_FLIGHT, ahead_of_live
 from requorum.verdict.cluster.db_checks import describe_separate_restore
@@ -262,6 +263,12 @@ def _check_missing_writes(
                 f"revision {served} (if you restored older data on purpose, move this newer snapshot elsewhere)"
             )
             return replace(live, conflict="snapshot ahead", text=text)
+    if (missed := survey.stores.missed) and missed.revision > served and live.alive != "led":
+        advice = (
+            f"run `requorum restore {operand(missed.path)}` to go back to it; if this is a new cluster on purpose, "
+            "give it another `backups.name` in the inventory"
+        )
+        return replace(live, conflict="snapshot ahead", text=stores.describe(missed), advice=advice)
     if survey.seen_revision > served and live.alive != "led":  # a minority may merely lag
         text = f"clients have seen revision {survey.seen_revision}, but the live cluster is only at revision {served}"
         return replace(live, conflict="revision ahead", text=text)

@@ -229,6 +229,7 @@ def survey_again(
         readers=readers,
         source=plan.source.id if plan.source else "",
         own_run=plan.run,
+        stores=plan.stores,
     )
     members = tuple(_without_own_files(member, plan.run) for member in survey.members)
     survey = replace(survey, members=members, seen_revision=plan.seen_revision)

@@ -10,6 +10,7 @@ from requorum.etcdfiles import datadir
 from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.wal import waldir
 from requorum.evidence.model import WalSlice
+from requorum.evidence.stores import is_stored
 from requorum.hosts import transfer
 from requorum.hosts.connection import LocalConnection
 from requorum.hosts.parallel import in_background
@@ -44,7 +45,8 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     source = plan.source
     assert source is not None
     work, peer = work_dir_of(member, plan.run), "http://127.0.0.1:PORT"
-    restore = ["etcdutl", "snapshot", "restore", source.db or "empty.db", "--data-dir", f"{work}/bench/data"]
+    db = f"{work}/brought.db" if is_stored(source.db) else source.db or "empty.db"
+    restore = ["etcdutl", "snapshot", "restore", db, "--data-dir", f"{work}/bench/data"]
     restore += [
         "--name",
         TEMPORARY_MEMBER_NAME,
@@ -69,12 +71,21 @@ def runbook_lines(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
         )
     return (
         *([comment(mirrors.builder_note(plan))] if mirrors.builds_locally(plan) else []),
-        *([comment(f"in a manual recovery, unpack {source.db} first")] if mirrors.source_is_packed(plan) else []),
+        *(_unpacking_lines(plan, source.db, db) if mirrors.source_is_packed(plan) else []),
         line(*restore),
         *map(comment, notes),
         line("etcd", "--data-dir", f"{work}/bench/data", "...", note=f"revision must be {source.revision}"),
         line("etcdctl", "snapshot", "save", f"{work}/source.db"),
     )
+
+
+def _unpacking_lines(plan: Plan, backup: str, target: str) -> Iterator[Line]:
+    if not (url := dict(plan.downloads).get(backup)):
+        yield comment(f"in a manual recovery, unpack {backup} first")
+        return
+    decrypt = ", decrypted with `age -d -i KEY`," if url.endswith(".age") else ""
+    yield comment(f"in a manual recovery, first copy {url}{decrypt} to {target}.zst on this host")
+    yield line("zstd", "-d", "--rm", f"{target}.zst")
 
 
 def do(context: Context, member: PlanMember) -> BuiltSource:

@@ -1,0 +1,42 @@
+"""Choose the backup stores that a recovery reads."""
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+from requorum.errors import UsageError
+from requorum.evidence.store_search import StoreSearch
+from requorum.inventory.backups import StoreSettings, parse_store
+from requorum.inventory.inventory import Inventory, other_clusters
+from requorum.state import state_directory
+
+
+def search_for(inventory: Inventory, urls: Sequence[str]) -> StoreSearch:
+    """Return the search of every known store. Invalid settings are reported in it, because they must not block."""
+    return StoreSearch(
+        name=inventory.backup_name,
+        stores=known(inventory.backups.stores, urls),
+        siblings=tuple(other.backup_name for other in other_clusters(inventory).values()),
+        problem=inventory.backups.problem,
+    )
+
+
+def known(configured: Sequence[StoreSettings], urls: Sequence[str]) -> tuple[StoreSettings, ...]:
+    """Return the stores in ``urls``, the ``configured`` ones, and the default directory if it exists."""
+    default = [default_store()] if os.path.isdir(default_store().url) else []
+    return tuple(dict.fromkeys((*named(configured, urls), *configured, *default)))
+
+
+def named(configured: Sequence[StoreSettings], urls: Sequence[str]) -> tuple[StoreSettings, ...]:
+    """Return the stores in ``urls``, with the options of any that are ``configured``. Raises UsageError."""
+    try:
+        stores = [parse_store(url, Path.cwd()) for url in urls]
+    except ValueError as err:
+        raise UsageError(f"--store: {err}") from err
+    by_url = {StoreSettings(url=store.url): store for store in reversed(configured)}
+    return tuple(dict.fromkeys(by_url.get(store, store) for store in stores))
+
+
+def default_store() -> StoreSettings:
+    """Return the directory that backups go to if no store is configured."""
+    return StoreSettings(url=str(state_directory().absolute() / "backups"))

@@ -1,0 +1,206 @@
+"""List and download stored backups, without letting a store hold up a recovery.
+
+Every request runs in a daemon thread with a deadline, because even a directory can hang. A store that fails slowly is
+not asked again. Like the unpacked backups, this state lasts until the outermost ``keeping_backups`` block ends.
+"""
+
+import contextlib
+import os
+import time
+from collections.abc import Callable, Generator, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import IO, TypeVar
+
+from requorum.backups import catalog, download
+from requorum.backups.catalog import Entry, StoredBackup
+from requorum.backups.manifest import Manifest
+from requorum.backups.stores.base import Missing, Store
+from requorum.backups.stores.opening import open_stores
+from requorum.errors import RequorumError, UsageError
+from requorum.evidence.stores import StoreProblem
+from requorum.hosts import activity
+from requorum.hosts.connection import Connections
+from requorum.hosts.parallel import call_with_timeout, parallel_map
+from requorum.inventory.backups import StoreSettings
+from requorum.survey.unpacking import age, scope
+from requorum.survey.unpacking.failures import CannotUnpack
+from requorum.survey.unpacking.workspace import Workspace
+
+T = TypeVar("T")
+
+WAIT_VARIABLE = "REQUORUM_STORE_WAIT"
+WAIT_SECONDS = 4
+LAST_COPY_PATIENCE = 4
+"""How many times longer a download may stall if no other store has the backup."""
+NEWEST, SAMPLES = 32, 8
+"""The number of manifests to read by ID, and the numbers to add by the store's own clock and from all ages."""
+_SLOW_SECONDS = 0.5
+
+
+@dataclass(slots=True)
+class _Listing:
+    entries: list[Entry] = field(default_factory=list)
+    loaded: dict[str, StoredBackup] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
+class _Client:
+    """One store. ``problem`` is its last failure, and ``abandoned`` is set if that failure took long."""
+
+    settings: StoreSettings
+    connections: Connections | None = None
+    listings: dict[str, _Listing] = field(default_factory=dict)
+    problem: str = ""
+    abandoned: bool = False
+    stalled: bool = False
+
+    def ask(self, request: Callable[[Store], T]) -> T | None:
+        """Return the result of a request, or record the problem and return None."""
+        if self.abandoned:
+            return None
+        began, seconds = time.monotonic(), _wait_seconds()
+        try:
+            with open_stores([self.settings], self.connections, quick=seconds <= WAIT_SECONDS) as (store,):
+                return call_with_timeout(lambda: request(store), seconds)
+        except (RequorumError, OSError) as err:
+            self.fail(err, slow=time.monotonic() - began > _SLOW_SECONDS)
+            return None
+
+    def fail(self, err: Exception, *, slow: bool) -> None:
+        """Record a failure."""
+        text = err.message if isinstance(err, RequorumError) else str(err)
+        advice = f" (if it is only slow, set {WAIT_VARIABLE}=60)" if slow else ""
+        self.problem, self.abandoned = text.removeprefix(f"{self.settings.url}: ") + advice, slow
+
+    def listing(self, name: str) -> _Listing:
+        """List a cluster's backups once, and read the likely manifests. After a failure, the result is partial."""
+        if name not in self.listings:
+            partial = _Listing()
+            self.ask(lambda store: self._list(store, name, partial))
+            self.listings[name] = _Listing(partial.entries, partial.loaded.copy())
+        return self.listings[name]
+
+    def _list(self, store: Store, name: str, listing: _Listing) -> None:
+        def load(entry: Entry) -> None:
+            if not self.abandoned:
+                listing.loaded[entry.id] = catalog.load(entry)
+
+        listing.entries = entries = [entry for entry in catalog.list_entries(store, name) if entry.complete]
+        if not entries and store.url.startswith("/") and not os.path.isdir(store.url):
+            raise RequorumError("the directory does not exist")  # it may not be mounted
+        by_time = sorted(entries, key=lambda entry: -entry.objects[catalog.MANIFEST].modified)
+        likely = (*entries[:NEWEST], *by_time[:SAMPLES], *entries[:: -(len(entries) // SAMPLES + 1)])
+        parallel_map(load, {entry.id: entry for entry in likely}.values(), limit=catalog.PARALLEL_READS)
+
+    def copy_of(self, path: str) -> StoredBackup | None:
+        """Return this store's copy of a backup, if it has one."""
+        name, _, backup_id = path.partition("/")
+        listing = self.listing(name)
+        unread = [entry for entry in listing.entries if entry.id == backup_id and entry.id not in listing.loaded]
+        if unread and (copy := self.ask(lambda store: catalog.load(replace(unread[0], store=store)))):
+            listing.loaded[backup_id] = copy
+        return listing.loaded.get(backup_id)
+
+
+_CLIENTS: dict[StoreSettings, _Client] = {}
+
+
+class Stores:
+    """Some stores, from which :func:`fetch` can download from now on.
+
+    With ``refresh``, they are listed again.
+    """
+
+    def __init__(
+        self, settings: Sequence[StoreSettings], connections: Connections | None, *, refresh: bool = False
+    ) -> None:
+        scope.at_end(_CLIENTS.clear)
+        self._clients = []
+        for store in settings:
+            client = _CLIENTS.setdefault(store, _Client(store))
+            client.connections = connections
+            if refresh and not client.abandoned:
+                client.listings, client.problem = {}, ""
+            self._clients.append(client)
+
+    def copies(self, name: str) -> list[StoredBackup]:
+        """Return the copies of a cluster's backups whose manifests were read."""
+        return [copy for listing in self._listings(name) for copy in listing.loaded.values()]
+
+    def paths(self, name: str) -> set[str]:
+        """Return the paths of all of a cluster's backups."""
+        return {path_of(entry) for listing in self._listings(name) for entry in listing.entries}
+
+    def all_paths(self) -> set[str]:
+        """Return the paths of the backups of every cluster."""
+        listed = parallel_map(lambda client: client.ask(catalog.list_entries) or [], self._clients)
+        return {path_of(entry) for entries in listed for entry in entries if entry.complete}
+
+    def _listings(self, name: str) -> list[_Listing]:
+        return parallel_map(lambda client: client.listing(name), self._clients)
+
+    @property
+    def failures(self) -> tuple[StoreProblem, ...]:
+        """The stores that have failed so far."""
+        return tuple(
+            StoreProblem(subject=item.settings.url, text=item.problem) for item in self._clients if item.problem
+        )
+
+
+def path_of(entry: Entry) -> str:
+    """Return the path that names a stored backup in surveys and plans."""
+    return f"{entry.cluster}/{entry.id}"
+
+
+def fetch(path: str, identities: Sequence[Path], workspace: Workspace) -> tuple[IO[bytes], Manifest, str]:
+    """Download the first intact copy of a snapshot, and return it with its manifest and URL. Raises CannotUnpack.
+
+    Nothing is downloaded if the backup is encrypted and ``identities`` cannot decrypt it.
+    """
+    clients = sorted(_CLIENTS.values(), key=lambda client: (bool(client.problem), client.settings.url[0] != "/"))
+    found = parallel_map(lambda client: client.copy_of(path), clients)
+    copies = [(client, copy) for client, copy in zip(clients, found, strict=True) if copy]
+    damage = [f"{client.settings.url}: {copy.problem}" for client, copy in copies if copy.problem]
+    usable = [(client, copy, copy.manifest) for client, copy in copies if copy.manifest and not copy.problem]
+    for client, copy, manifest in usable:
+        if manifest.recipients:
+            age.require_identity(manifest.recipients, identities)
+        if client.stalled:
+            continue
+        seconds = _wait_seconds() * (LAST_COPY_PATIENCE if client is usable[-1][0] else 1)
+        try:
+            with contextlib.closing(_chunks(client, copy, manifest, seconds)) as chunks:
+                file = workspace.store(chunks, any_content=True)
+        except (Missing, download.Altered) as err:
+            damage.append(err.message)
+        except (RequorumError, TimeoutError) as err:
+            client.stalled = isinstance(err, TimeoutError)
+            client.fail(err, slow=client.stalled or client.abandoned)
+        else:
+            return file, manifest, f"{client.settings.url}/{copy.entry.key(manifest.snapshot.name)}"
+    if copies and len(damage) == len(copies):
+        raise CannotUnpack("archive-damaged", f"the backup is damaged: {'; '.join(damage)}", "use another backup")
+    advice = "add `--store URL` or `-i INVENTORY` for a store that has it"
+    if failures := [f"{client.settings.url}: {client.problem}" for client in clients if client.problem]:
+        problem = f"cannot download the backup: {'; '.join([*damage, *failures])}"
+        raise CannotUnpack("store-failed", problem, f"repair the store, or {advice}")
+    raise CannotUnpack("absent", "no known store has this backup", advice)
+
+
+def _chunks(client: _Client, copy: StoredBackup, manifest: Manifest, seconds: float) -> Generator[bytes, None, None]:
+    with (
+        open_stores([client.settings], client.connections) as (store,),
+        activity.transferring(f"download {copy.entry.id}", manifest.snapshot.size) as advance,
+    ):
+        chunks = download.checked_chunks(replace(copy, entry=replace(copy.entry, store=store)), manifest.snapshot)
+        while (chunk := call_with_timeout(lambda: next(chunks, None), seconds)) is not None:
+            advance(len(chunk))
+            yield chunk
+
+
+def _wait_seconds() -> int:
+    text = os.environ.get(WAIT_VARIABLE) or str(WAIT_SECONDS)
+    if not (text.isdecimal() and len(text) < 7 and int(text)):
+        raise UsageError(f"invalid {WAIT_VARIABLE} {text!r}; use a number of seconds, such as 60")
+    return int(text)

@@ -1,0 +1,198 @@
+"""Turn the manifests in the stores into candidates, and compare them with the disks without any download."""
+
+import re
+import time
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+
+from requorum.backups import selection
+from requorum.backups.selection import Backup
+from requorum.evidence import backup_dates
+from requorum.evidence.model import DbEvidence, Peer, SnapshotEvidence, Unknown
+from requorum.evidence.store_search import StoreSearch
+from requorum.evidence.stores import BackupSummary, MissedBackup, StoreEvidence, StoreProblem
+from requorum.hosts.connection import Connections
+from requorum.survey.readers.backups import ListedFile
+from requorum.survey.snapshots import candidates, store_access
+from requorum.survey.snapshots.candidates import Candidate
+from requorum.survey.snapshots.disks import Disks
+
+
+class StoredBackups:
+    """The backups under one name in the stores, newest first. Creating this lists the stores."""
+
+    def __init__(self, search: StoreSearch, connections: Connections | None, *, refresh: bool = False) -> None:
+        self.search = search
+        self._began = time.time()
+        self.stores = store_access.Stores(search.stores, connections, refresh=refresh)
+        self._copies = self.stores.copies(search.name)
+        self.backups = selection.newest_first(self._copies)
+        self.paths = self.stores.paths(search.name)
+
+    def owned(self, disks: Disks) -> list[Backup]:
+        """Return the backups that share a peer URL or member ID with the cluster."""
+        return [backup for backup in self.backups if disks.owns(candidate_of(backup), _header(backup))]
+
+    def candidates(self, disks: Disks) -> list[Candidate]:
+        """Return the backups that the survey may choose from."""
+        return [*map(candidate_of, self.owned(disks))] if self.search.automatic else []
+
+    def ahead(self, disks: Disks) -> list[Candidate]:
+        """Return the backups to read even if the stopped disks look complete."""
+        missed = {item.path for item in self._missed(disks) if item.higher and not disks.live}
+        return [candidate for candidate in self.candidates(disks) if candidate.location.path in missed]
+
+    def _missed(self, disks: Disks) -> list[MissedBackup]:
+        owned = self.owned(disks) if self.search.automatic else []
+        # A live cluster may have been backed up after its disks were read.
+        settled = [backup for backup in owned if not (disks.live and self._began - 1 < backup.taken <= time.time())]
+        return [*filter(None, (_compare(backup, disks) for backup in settled))]
+
+    def other_names(self) -> tuple[str, ...]:
+        """Return the newest backup under each name that the inventory does not use."""
+        newest = {path.partition("/")[0]: path for path in sorted(self.stores.all_paths())}
+        return tuple(path for name, path in newest.items() if name not in (self.search.name, *self.search.siblings))
+
+    def without_manifest(self, after: str) -> tuple[StoreProblem, ...]:
+        """Return the backups after the path ``after`` whose manifests are unreadable in every store."""
+        known = set(map(path_of, self.backups))
+        problems = {store_access.path_of(copy.entry): copy.problem for copy in self._copies}
+        unknown = sorted((path for path in problems if path > after and path not in known), reverse=True)
+        return tuple(StoreProblem(subject=path, text=problems[path]) for path in unknown)
+
+    @property
+    def failures(self) -> tuple[StoreProblem, ...]:
+        """The stores that could not be read, including those in invalid settings."""
+        invalid = [StoreProblem(subject="inventory", text=self.search.problem)] if self.search.problem else []
+        return (*invalid, *self.stores.failures)
+
+    def evidence(self, disks: Disks, *, needed: bool) -> StoreEvidence:
+        """Summarize the stores. ``needed`` is whether the disks cannot supply everything."""
+        highest = max((backup.manifest.revision for backup in self.backups), default=0)
+        if not self.search.automatic:
+            return StoreEvidence(searched=True, highest_revision=highest, failures=self.failures)
+        owned = self.owned(disks)
+        newest = next((backup for backup in owned if backup.usable), None)
+        others: tuple[str, ...] = ()
+        if needed and not self.paths:
+            others = self.other_names()
+        elif needed:
+            others = tuple(path_of(backup) for backup in self.backups[:1] if backup not in owned)
+        return StoreEvidence(
+            searched=True,
+            newest=BackupSummary(path=path_of(newest), revision=newest.manifest.revision) if newest else None,
+            highest_revision=highest,
+            missed=max(self._missed(disks), key=lambda missed: missed.higher, default=None),
+            failures=self.failures,
+            damaged=self.without_manifest(path_of(newest) if newest else ""),
+            others=others,
+            rivals=tuple(map(path_of, rivals(owned))),
+        )
+
+    def without_needless(self, snapshots: Iterable[SnapshotEvidence], disks: Disks) -> list[SnapshotEvidence]:
+        """Drop the stored backups that could not be opened, if they have nothing to add to the other evidence."""
+        read = {candidates.location_of(snapshot): snapshot for snapshot in snapshots}
+        opened, locked = 0, False
+        for candidate in self.candidates(disks):
+            snapshot, header = read.get(candidate.location), candidate.header
+            if snapshot is None or header is None:
+                continue
+            if isinstance(snapshot.db, Unknown):
+                current, no_key = disks.shares_ids(header), snapshot.db.code in ("no-identity", "wrong-identity")
+                on_disks = current and sum(db.revision >= header.revision for db in disks.dbs) == len(disks.members)
+                if on_disks or (no_key and locked) or (header.revision <= opened and not current):
+                    del read[candidate.location]
+                else:
+                    locked |= no_key
+            elif snapshot.sound_db:
+                opened = max(opened, header.revision)
+        return [*read.values()]
+
+
+def rivals(backups: Sequence[Backup]) -> list[Backup]:
+    """Return the newest backup of each Kubernetes cluster, or nothing if there is only one cluster."""
+    newest = {backup.manifest.kubernetes_uid: backup for backup in reversed(backups) if backup.usable}
+    newest.pop("", None)
+    return [*newest.values()] if len(newest) > 1 else []
+
+
+def path_of(backup: Backup) -> str:
+    """Return a backup's ``NAME/ID``."""
+    return store_access.path_of(backup.copies[0].entry)
+
+
+def candidate_of(backup: Backup) -> Candidate:
+    """Return the candidate for a backup, with its manifest as the header."""
+    file = ListedFile(path=path_of(backup), size=0, modified=backup.taken, header=_header(backup))
+    return replace(candidates.from_file("", file), found=True)
+
+
+def _header(backup: Backup) -> DbEvidence:
+    manifest = backup.manifest
+    return DbEvidence(
+        path=path_of(backup),
+        file_size=manifest.snapshot.plain_size,
+        total_size=manifest.snapshot.plain_size,
+        revision=manifest.revision,
+        last_revision=manifest.revision,
+        compact_revision=manifest.compact_revision,
+        consistent_index=manifest.index,
+        applied_index=manifest.index,
+        term=manifest.term,
+        peers=tuple(
+            Peer(id=_id(member.id), name=member.name, peer_urls=member.peer_urls) for member in manifest.members
+        ),
+        removed=(),
+        cluster_version="",
+        storage_version="",
+        alarms=(),
+        auth_enabled=False,
+        saved_snapshot=True,
+        checked=Unknown(code="skipped", unknown="only the manifest was read"),
+        faults=(),
+    )
+
+
+def _id(text: str) -> int:
+    return int(text, 16) if re.fullmatch("[0-9a-fA-F]{1,16}", text) else 0
+
+
+def _compare(backup: Backup, disks: Disks) -> MissedBackup | None:
+    """Return how a backup shows writes that the disks lack, unless a restore or a rollback gave them up on purpose."""
+    db, wals = _header(backup), disks.wals
+    if db.revision <= 1 or not disks.ids:
+        return None
+    same_ids, higher, born = disks.shares_ids(db), db.revision > disks.revision, _birth(disks)
+    # With the same IDs, only the dates tell incarnations apart, so the writer's and the store's clocks must agree.
+    earlier = (max(backup.taken, backup.stored) if same_ids else backup.taken) < born
+    bootstrapped = any(wal.restored_at == 0 for wal in wals) and not any(wal.restored_at for wal in wals)
+    wiped = bootstrapped and earlier
+    if wiped:
+        return MissedBackup(path=db.path, revision=db.revision, wiped=True, higher=higher)
+    if not higher or _was_rolled_back(backup, disks) or (backup.taken < born and any(wal.restored_at for wal in wals)):
+        return None
+    if same_ids:
+        passed = bootstrapped and any(own.applied_index > db.consistent_index for own in disks.dbs)
+        ahead = passed or db.consistent_index > disks.last_index
+    else:  # the disks were reverted to their state before a rebuild
+        ahead = not disks.live and bool(disks.dbs) and min(backup.taken, backup.stored) > disks.written
+    return MissedBackup(path=db.path, revision=db.revision, wiped=False, higher=True) if ahead else None
+
+
+def _birth(disks: Disks) -> float:
+    """Return the Unix time of the bootstrap or restore with which the WALs begin, or 0 if it is unknown."""
+    starts = filter(None, (backup_dates.parse_time(wal.first_start) for wal in disks.wals))
+    times = [start.timestamp() + 1 for start in starts]
+    times += [member.leftovers.created for member in disks.members if member.leftovers and member.wal]
+    return min(filter(None, times), default=0.0)
+
+
+def _was_rolled_back(backup: Backup, disks: Disks) -> bool:
+    """Return whether a backup's revision is among those that a rollback set aside. The verdict reports them."""
+    runs = [run for member in disks.members if member.leftovers for run in member.leftovers.runs]
+    return any(
+        run.rebuilt_cluster_id == _id(backup.manifest.cluster_id) != 0
+        or 0 <= backup.manifest.revision - run.least_revision <= max(run.discarded, 0)
+        for run in runs
+        if run.state in ("rolling back", "rolled back")
+    )

@@ -1,0 +1,75 @@
+"""Weaken a verdict by what the manifests in the backup stores show, even if no backup could be opened."""
+
+from collections.abc import Iterator, Sequence
+from typing import Literal
+
+from requorum import shellwords
+from requorum.abridge import abridged
+from requorum.evidence.model import Survey, Unknown
+from requorum.evidence.stores import MissedBackup, is_stored
+from requorum.verdict.codes import Reason
+from requorum.verdict.model import Finding, Source
+
+_GapCode = Literal["store-not-read", "backup-skipped", "backup-other-cluster"]
+
+
+def findings(survey: Survey, known: Sequence[Finding]) -> Iterator[Finding]:
+    """Yield the findings about the stores. ``known`` has those about the snapshots that were read."""
+    for code, subject, text in gaps(survey):
+        yield Finding(code=code, level="warning", subject=subject, text=text)
+    if backup := missed(survey, known):
+        yield Finding(
+            code="backup-not-on-disks",
+            level="danger" if backup.higher else "warning",
+            subject="cluster",
+            text=f"{describe(backup)}; to go back to it, run `{shellwords.requorum('restore', backup.path)}`",
+        )
+
+
+def gaps(survey: Survey) -> Iterator[tuple[_GapCode, str, str]]:
+    """Yield the code, subject and text of each reason why the stores may have better data than the survey read."""
+    for store in survey.stores.failures:
+        yield "store-not-read", store.subject, f"cannot read the backup store, which may have newer data: {store.text}"
+    for backup in survey.stores.damaged:
+        yield "backup-skipped", backup.subject, f"the backup was skipped: {backup.text}"
+    if others := survey.stores.others:
+        command = shellwords.requorum("restore", others[0]) if len(others) == 1 else "requorum restore NAME/latest"
+        text = f"backups with another name or other peer URLs are not used ({abridged(others)})"
+        yield "backup-other-cluster", "cluster", f"{text}; if they are this cluster's, run `{command}`"
+
+
+def missed(survey: Survey, known: Sequence[Finding]) -> MissedBackup | None:
+    """Return the backup with writes that the disks lack, unless ``known`` shows that they were already counted."""
+    backup = survey.stores.missed
+    counted = backup and any((item.code, item.subject) == ("snapshot-ahead", backup.path) for item in known)
+    return None if counted else backup
+
+
+def describe(backup: MissedBackup) -> str:
+    """Say why the disks lack a backup's writes."""
+    name = f"backup {backup.path} (revision {backup.revision})"
+    return f"the cluster was bootstrapped empty after {name}" if backup.wiped else f"{name} is ahead of every disk"
+
+
+def doubt(backup: MissedBackup) -> Reason[Literal["snapshot-ahead"]]:
+    """Return the reason why the disks cannot bound the loss."""
+    return Reason("snapshot-ahead", describe(backup))
+
+
+def question(survey: Survey, known: Sequence[Finding], sources: Sequence[Source]) -> str:
+    """Return why the operator must choose between a stored backup and other data, or an empty string."""
+    if sources and (backup := missed(survey, known)) and backup.higher:
+        db = next((snapshot.db for snapshot in survey.snapshots if snapshot.path == backup.path), None)
+        if not isinstance(db, Unknown):
+            return describe(backup)
+        if db.code != "archive-damaged" or not sources[0].from_snapshot:
+            return f"{describe(backup)}, but cannot be opened: {db.unknown}"
+    if survey.stores.rivals and sources and is_stored(sources[0].db) and not sources[0].loss.known:
+        return f"the stores have backups of different Kubernetes clusters: {abridged(survey.stores.rivals)}"
+    return ""
+
+
+def unread_reason(survey: Survey) -> Reason[Literal["not disks"]] | None:
+    """Return why a survey without a source must not conclude that the data is gone, or None."""
+    texts = [text if subject == "cluster" else f"{subject}: {text}" for _, subject, text in gaps(survey)]
+    return Reason("not disks", f"no usable data was found so far; {'; '.join(texts[:3])}") if texts else None
