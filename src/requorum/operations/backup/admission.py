@@ -1,0 +1,105 @@
+"""Decide from a store's newest backups whether a cluster may add one, and whether one is due."""
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from requorum.backups import catalog, selection
+from requorum.backups.manifest import Manifest
+from requorum.backups.selection import Backup
+from requorum.backups.stores.base import Store
+from requorum.errors import Refused, RequorumError
+from requorum.etcdfiles.raft import identity
+from requorum.hosts.connection import Connection, LocalConnection
+from requorum.hosts.system import files
+from requorum.operations.backup import describe
+from requorum.operations.backup.members import Member
+from requorum.state import state_directory
+
+if TYPE_CHECKING:
+    from requorum.procedures.model import Plan
+
+RECENT = 5
+
+
+def recent(store: Store, cluster: str) -> list[Backup]:
+    """Load the last few backups by their own dates and by the store's, newest first. Raises StoreError."""
+    by_id = [entry for entry in catalog.list_entries(store, cluster) if entry.complete]
+    by_arrival = sorted(by_id, key=lambda entry: -entry.objects[catalog.MANIFEST].modified)
+    entries = {entry.id: entry for entry in (*by_id[:RECENT], *by_arrival[:RECENT])}
+    return selection.newest_first(catalog.load_all(list(entries.values())))
+
+
+def covering(backups: Sequence[Backup], ours: Manifest, every: float, now: float, *, verified: bool) -> Backup | None:
+    """Return a good backup from the current period, if there is one. The store's clock must confirm its date."""
+    start = now - now % every
+    for backup in backups:
+        good = backup.copies[0].verified if verified else backup.usable
+        in_period = start <= backup.taken <= min(now, backup.stored) + selection.SKEW
+        if good and in_period and backup.manifest.cluster_id == ours.cluster_id and _continues(ours, backup.manifest):
+            return backup
+    return None
+
+
+def require_own(store: Store, ours: Manifest, source: Member) -> None:
+    """Raise Refused if the newest backup under this cluster's name is of another cluster. Raises StoreError."""
+    backups = recent(store, ours.cluster)
+    if not backups:
+        return
+    # The order by revision would put a wiped cluster's backups first even after --new-cluster.
+    newest, last_added = backups[0].manifest, max(backups, key=lambda backup: backup.stored)
+    if last_added.time_confirmed:
+        newest = last_added.manifest
+    if not _continues(ours, newest):  # another machine may have finished a backup since ours began
+        ours = replace(ours, revision=describe.catch_up(source)[0])
+    if _continues(ours, newest) or _was_restored(store, ours, newest, source):
+        return
+    if ours.kubernetes_uid != newest.kubernetes_uid:
+        reason = "its kube-system namespace differs"
+    elif ours.same_cluster(newest):
+        reason = f"it is at revision {newest.revision}, but this cluster is only at {ours.revision}"
+    else:
+        reason = "its cluster ID and members differ"
+    raise Refused(
+        f"{store.url}: the newest backup of {ours.cluster}, {newest.id}, seems to be of another cluster: {reason}",
+        code="store-other-cluster",
+        hint="if two clusters share the store, give each its own `backups.name` in the inventory; if this cluster "
+        "lost its data, run `requorum restore latest`; if it replaces the old one, add `--new-cluster` once",
+    )
+
+
+def _continues(ours: Manifest, earlier: Manifest) -> bool:
+    """Compare identities. A wiped cluster gets the same IDs again, so without Kubernetes only its revision tells."""
+    return ours.same_cluster(earlier) and (bool(ours.kubernetes_uid) or ours.revision >= earlier.revision)
+
+
+def _was_restored(store: Store, ours: Manifest, newest: Manifest, source: Member) -> bool:
+    """Return whether a run built the live cluster from the disks or a backup of the cluster in ``newest``."""
+    for plan in _plans(source):
+        founders = [member.config.peer_urls for member in plan.members if member.role != "leave fenced"]
+        built = identity.cluster_id(identity.member_id(urls, plan.token) for urls in founders)
+        if not plan.source or built != source.cluster_id or ours.cluster_id == newest.cluster_id:
+            continue
+        if f"{plan.cluster_id:x}" == newest.cluster_id:
+            return True
+        used = [entry for entry in catalog.list_entries(store, ours.cluster) if entry.id in plan.source.db]
+        if any(backup.manifest and backup.manifest.same_cluster(newest) for backup in catalog.load_all(used)):
+            return True
+    return False
+
+
+def _plans(source: Member) -> Iterator["Plan"]:
+    """Yield the plans that are stored on this machine and on the source's host."""
+    from requorum.evidence import codec  # these are slow to import, and rarely needed
+    from requorum.procedures.model import Plan
+
+    data_dir = source.client.config.data_dir.rstrip("/")
+    places: list[tuple[Connection, Path]] = [(LocalConnection(), state_directory() / "runs")]
+    places += [(source.client.host, Path(f"{data_dir}{separator}.requorum")) for separator in ("", "/")]
+    for host, directory in places:
+        with contextlib.suppress(RequorumError, OSError):
+            for run in host.call(files.list_dir, directory):
+                with contextlib.suppress(RequorumError, OSError):
+                    yield codec.decode(host.call(files.read_file, directory / run / "plan.json"), Plan)

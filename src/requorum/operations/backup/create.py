@@ -1,0 +1,300 @@
+"""Take a snapshot from a healthy member, test-restore it, and store it."""
+
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from requorum.backups import packing, spool
+from requorum.backups.manifest import Manifest, Verification
+from requorum.backups.stores import base
+from requorum.backups.stores.base import Store
+from requorum.backups.stores.opening import open_stores
+from requorum.errors import Refused, RequorumError, UsageError
+from requorum.etcdfiles.mvcc.dbfile import DbFacts
+from requorum.grammar import join_names
+from requorum.hosts import activity
+from requorum.hosts.parallel import Task, parallel_map
+from requorum.inventory.backups import BackupSettings
+from requorum.operations import hosts
+from requorum.operations.backup import admission, agreement, describe, members, publish, targets
+from requorum.operations.backup.agreement import Agreement
+from requorum.operations.backup.capture import Capture, capture
+from requorum.operations.backup.members import Member, Members
+from requorum.operations.hosts import ClusterAccess, HostSelection
+from requorum.reasons import Reason, add_warnings
+from requorum.reports.backup_create import BackupCreate, BackupFailure, BackupUpload
+from requorum.survey.member.endpoint import Denied
+
+if TYPE_CHECKING:
+    from requorum.operations.backup.host_files import HostFiles
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CreateOptions:
+    """The options of ``requorum backup create``. ``stores`` and ``recipients`` replace those in the inventory."""
+
+    stores: tuple[str, ...] = ()
+    recipients: tuple[str, ...] = ()
+    include_secrets: bool = False
+    verify: bool = True
+    member: str = ""
+    spool_dir: Path | None = None
+    prune: bool = False
+    if_due: bool = False
+    new_cluster: bool = False
+
+
+def create_each(at: HostSelection, options: CreateOptions) -> Iterator[BackupCreate]:
+    """Back up each selected cluster in turn. A cluster's error is reported, and does not stop the others."""
+    selections = hosts.select_clusters(at)
+    for selection in selections:
+        try:
+            with hosts.open_cluster(selection) as access:
+                report = create(access, options)
+        except RequorumError as err:
+            if isinstance(err, UsageError) and len(selections) == 1:
+                raise
+            report = BackupCreate(cluster=selection.inventory().backup_name, state="failed", error=_failure(err))
+        yield report
+
+
+def create(access: ClusterAccess, options: CreateOptions) -> BackupCreate:
+    """Back up one cluster. Raises RequorumError if no snapshot can be taken; later failures are in the report."""
+    began, inventory = time.monotonic(), access.inventory
+    options = _with_settings(options, inventory.backups)
+    settings = targets.store_settings(inventory, options.stores)
+    with open_stores(settings, access.connections) as stores:
+        try:
+            report = _try_sources(access, options, stores)
+        except Denied as err:
+            raise Refused(err.message, code=err.code, hint=err.hint) from err
+        if report.manifest and not options.recipients:
+            report = _warn_unencrypted(report, stores, default=not (options.stores or inventory.backups.stores))
+        if options.prune and report.manifest:
+            report = _prune(report, stores, inventory.backups)
+    if report.manifest and inventory.backups.heartbeat:
+        from requorum.operations.backup import heartbeat
+
+        everywhere = set(inventory.backups.stores) <= set(settings) and not any(item.error for item in report.stores)
+        if text := heartbeat.send(inventory, report.manifest, report.verification, stored_everywhere=everywhere):
+            report = add_warnings(report, Reason(code="heartbeat-failed", text=text))
+    return replace(report, seconds=round(time.monotonic() - began, 3))
+
+
+def _with_settings(options: CreateOptions, settings: BackupSettings) -> CreateOptions:
+    """Add the inventory's settings to the options. Raises UsageError for an invalid combination."""
+    if settings.problem:  # even with --store, because the settings may ask for encryption
+        raise UsageError(settings.problem, hint="correct the inventory's backup settings")
+    recipients = tuple(dict.fromkeys(text.strip() for text in options.recipients or settings.recipients))
+    packing.parse_recipients(recipients)
+    secrets = options.include_secrets or settings.include_secrets
+    if secrets and not recipients:
+        raise UsageError(
+            "certificates and keys can be included only in an encrypted backup",
+            hint="add `--recipient KEY`, or set `backups.recipients` in the inventory",
+        )
+    if options.prune and not settings.keep:
+        raise UsageError("--prune needs a retention policy", hint="set `backups.keep` in the inventory")
+    if options.if_due and not settings.every:
+        raise UsageError("--if-due needs a period", hint="set `backups.every` in the inventory")
+    directory = options.spool_dir and options.spool_dir.absolute()
+    return replace(options, recipients=recipients, include_secrets=secrets, spool_dir=directory)
+
+
+def _try_sources(access: ClusterAccess, options: CreateOptions, stores: Sequence[Store]) -> BackupCreate:
+    found = members.find(access, options.member)
+    errors: dict[str, RequorumError] = {}
+    for source in found.sources:
+        try:
+            with spool.open_spool(options.spool_dir) as directory:
+                report = _Attempt(access, options, found, source).run(stores, directory)
+        except (Denied, spool.SpoolError):
+            raise
+        except RequorumError as err:
+            errors[source.name] = err
+            continue
+        skipped = [
+            Reason(code="backup-source-failed", subject=name, text=f"{error.message}; {source.name} was used instead")
+            for name, error in errors.items()
+        ]
+        return report if report.state == "skipped" else add_warnings(report, *found.warnings, *skipped)
+    first = next(iter(errors.values()))
+    kind = Refused if isinstance(first, Refused) else RequorumError
+    message = "; ".join(error.message for error in errors.values())
+    raise kind(message, code=first.code, hint=first.hint or members.SURVEY_HINT)
+
+
+class _Attempt:
+    """A backup from one member."""
+
+    def __init__(self, access: ClusterAccess, options: CreateOptions, found: Members, source: Member) -> None:
+        self._access, self._options, self._found, self._source = access, options, found, source
+        self._peers = describe.list_peers(source)
+        self._draft = describe.draft(access.inventory.backup_name, source, self._peers, found.running, options.recipients)
+        self._warnings: list[Reason] = []
+        self._notes: list[Reason] = []
+        self._unread: list[Store] = []
+
+    def run(self, stores: Sequence[Store], directory: Path) -> BackupCreate:
+        options, draft = self._options, self._draft
+        if options.if_due and all(covered := parallel_map(self._find_covering, stores, abandon=True)):
+            return BackupCreate(cluster=draft.cluster, state="skipped", stores=tuple(filter(None, covered)))
+        with capture(self._source, directory, options.spool_dir, self._examine) as snapshot:
+            collected = Task(self._collect, daemon=True)
+            roles = ("config", "secrets") if options.include_secrets else ("config",)
+            published = publish.publish(
+                snapshot.blocks(),
+                draft,
+                stores,
+                directory,
+                size=self._source.size,
+                archives={role: _archive(collected, role) for role in roles},
+                admit=self._admit,
+                finish=lambda manifest: self._finish(manifest, snapshot),
+            )
+        uploads = tuple(
+            BackupUpload(store=store.url, error=_failure(error)) if error else _stored(store, draft)
+            for store, error in zip(stores, published.errors, strict=True)
+        )
+        report = BackupCreate(cluster=draft.cluster, state="failed", stores=uploads)
+        failures = [upload.error for upload in uploads if upload.error]
+        if len(failures) == len(uploads):
+            return add_warnings(replace(report, error=failures[0]), *self._store_warnings(uploads[1:]))
+        agreed, error = snapshot.result()[1], self._restore_failure(published.verification)
+        report = replace(
+            report,
+            state="failed" if error else "created",
+            error=error,
+            id=draft.id,
+            manifest=published.manifest,
+            verification=published.verification,
+            agreeing=agreed.agreeing,
+            notes=tuple(self._notes),
+        )
+        return add_warnings(
+            report, *self._store_warnings(uploads), *agreed.warnings, *self._warnings, *collected.result().warnings
+        )
+
+    def _find_covering(self, store: Store) -> BackupUpload | None:
+        try:
+            backups = admission.recent(store, self._draft.cluster)
+        except base.StoreError:
+            return None
+        every = self._access.inventory.backups.every
+        backup = admission.covering(backups, self._draft, every, time.time(), verified=self._options.verify)
+        return _stored(store, backup.manifest) if backup else None
+
+    def _admit(self, store: Store) -> None:
+        try:
+            if not self._options.new_cluster:
+                admission.require_own(store, self._draft, self._source)
+        except base.Denied:
+            self._unread.append(store)
+
+    def _collect(self) -> "HostFiles":
+        from requorum.operations.backup import host_files  # imported while the snapshot is being saved
+
+        return host_files.collect(self._access, include_secrets=self._options.include_secrets)
+
+    def _examine(self, facts: DbFacts) -> Agreement:
+        source, chosen = self._source, bool(self._options.member)
+        if facts.revision < self._draft.revision:
+            raise RequorumError(
+                f"{source.name}: its snapshot ends at revision {facts.revision}, but it served {self._draft.revision}"
+            )
+        return agreement.check(source, self._found.running, self._peers, facts.revision, facts.compact_revision, chosen=chosen)
+
+    def _finish(self, manifest: Manifest, snapshot: Capture[Agreement]) -> publish.Records:
+        facts, agreed = snapshot.result()
+        manifest = replace(
+            manifest,
+            revision=facts.revision,
+            index=facts.consistent_index,
+            term=facts.term or manifest.term,
+            compact_revision=facts.compact_revision,
+            hash=agreed.hash,
+            keys=agreed.keys,
+        )
+        if unknown := [name for name, value in (("hash", agreed.hash), ("key count", agreed.keys)) if value is None]:
+            text = f"etcd compacted its history, so a test restore cannot compare the backup's {join_names(unknown)}"
+            self._notes.append(Reason(code="backup-hash-unknown", text=text))
+        return self._verify(manifest, snapshot) if self._options.verify else (manifest, None)
+
+    def _verify(self, manifest: Manifest, snapshot: Capture[Agreement]) -> publish.Records:
+        from requorum.operations.backup import encryption_keys, trial_restore  # slow to import
+
+        keys = Task(lambda: encryption_keys.keys_in(snapshot.path), daemon=True)
+        copy = (self._source.client.host.name, snapshot.host_path)
+        verification = None
+        try:
+            with activity.waiting("this machine", lambda: "test restore"):
+                verification = trial_restore.trial_restore(snapshot.path, manifest, self._access, "spool", host_copy=copy)
+        except RequorumError as err:
+            text = "; ".join(filter(None, [f"the backup is not verified: {err.message}", err.hint]))
+            self._warnings.append(Reason(code="snapshot-not-verified", text=text))
+        self._warnings += encryption_keys.check_hosts(keys.result(), self._access)
+        return replace(manifest, encryption_keys=keys.result()), verification
+
+    def _restore_failure(self, verification: Verification | None) -> BackupFailure | None:
+        if verification is None or verification.passed:
+            return None
+        text = f"the snapshot from {self._source.name} failed its test restore: {verification.problem}"
+        hint = f"back up another member with `--member NAME`, and {members.SURVEY_HINT}"
+        return _failure(RequorumError(text, code="backup-damaged", hint=hint))
+
+    def _store_warnings(self, uploads: Sequence[BackupUpload]) -> Iterator[Reason]:
+        for upload in uploads:
+            if upload.error:
+                text = "; ".join(filter(None, [upload.error.message, upload.error.hint]))
+                yield Reason(code="backup-not-stored", subject=upload.store, text=text)
+            elif any(store.url == upload.store for store in self._unread):
+                text = f"{upload.store} denies reads, so it was not checked for another cluster's backups"
+                yield Reason(code="store-not-checked", subject=upload.store, text=text)
+
+
+def _archive(collected: Task["HostFiles"], role: str) -> Iterator[bytes]:
+    yield collected.result().config if role == "config" else collected.result().secrets or b""
+
+
+def _stored(store: Store, manifest: Manifest) -> BackupUpload:
+    return BackupUpload(store=store.url, location=f"{store.url.rstrip('/')}/{manifest.cluster}/{manifest.id}")
+
+
+def _failure(error: RequorumError) -> BackupFailure:
+    return BackupFailure(code=error.code, message=error.message, hint=error.hint, exit_code=error.exit_code)
+
+
+def _warn_unencrypted(report: BackupCreate, stores: Sequence[Store], *, default: bool) -> BackupCreate:
+    pairs = zip(stores, report.stores, strict=True)
+    outside = [store.url for store, upload in pairs if not store.on_cluster_host and not upload.error]
+    if not outside:
+        return report
+    text = (
+        f"the backup is not encrypted and has left the cluster's hosts: anyone who can read {join_names(outside)} "
+        "can read all of etcd's data, including Secrets; add `--recipient KEY` or set `backups.recipients`"
+    )
+    reason = Reason(code="backup-unencrypted", text=text)
+    return replace(report, notes=(*report.notes, reason)) if default else add_warnings(report, reason)
+
+
+def _prune(report: BackupCreate, stores: Sequence[Store], settings: BackupSettings) -> BackupCreate:
+    from requorum.operations.backup.prune import prune_store
+
+    doubtful = any(reason.code == "members-differ" for reason in report.warning_reasons)
+    for blocked, cause in (
+        (report.error, "the test restore failed"),
+        (any(upload.error for upload in report.stores), "an upload failed"),
+        (doubtful, "the members' data differs"),
+    ):
+        if blocked:
+            return add_warnings(report, Reason(code="backups-not-pruned", text=f"nothing was pruned, because {cause}"))
+    pruned = parallel_map(lambda store: prune_store(store, report.cluster, settings.keep, ours=report.manifest), stores)
+    warnings = [
+        Reason(code="backups-not-pruned", subject=result.store, text=text)
+        for result in pruned
+        for text in ("; ".join(filter(None, [result.problem, result.hint])), *result.warnings)
+        if text
+    ]
+    return add_warnings(replace(report, pruned=tuple(pruned)), *warnings)

@@ -1,0 +1,83 @@
+"""Start a backup's manifest with what identifies the live cluster."""
+
+import base64
+import datetime
+import os
+import re
+from collections.abc import Sequence
+
+from requorum.backups import catalog
+from requorum.backups.manifest import BackupMember, Manifest
+from requorum.etcdfiles import messages
+from requorum.etcdfiles.protowire import WireError, fields
+from requorum.evidence.model import Peer
+from requorum.operations.backup.members import Member, asking
+from requorum.survey.member import status
+
+_NAMESPACE_KEY = "/registry/namespaces/kube-system"
+_PROTOBUF = b"k8s\0"
+_UID_FIELDS = (2, 1, 5)
+"""The field numbers of Unknown.raw, Namespace.metadata and ObjectMeta.uid."""
+
+
+def list_peers(source: Member) -> tuple[Peer, ...]:
+    """Return the cluster's member list."""
+    with asking(source.client, "list the members"):
+        return status.peers_of(source.client.json(["member", "list"]))
+
+
+def catch_up(member: Member) -> tuple[int, str]:
+    """Wait until a member has every committed write, using a linearizable read.
+
+    Return its revision, and the UID of the kube-system namespace or an empty string.
+    """
+    with asking(member.client, "confirm that it has every committed write"):
+        response = member.client.json(["get", _NAMESPACE_KEY])
+        value = b"".join(base64.b64decode(pair.get("value", "")) for pair in response.get("kvs", ()))
+        return int(response["header"]["revision"]), parse_uid(value)
+
+
+def parse_uid(value: bytes) -> str:
+    """Return the UID of a stored Kubernetes object, or an empty string if it is encrypted or malformed."""
+    uid: object
+    try:
+        if value.startswith(_PROTOBUF):
+            value = value.removeprefix(_PROTOBUF)
+            for wanted in _UID_FIELDS:
+                value = next((v for number, _, v in fields(value) if number == wanted and isinstance(v, bytes)), b"")
+            uid = value.decode()
+        else:
+            document = messages.decode_json(value)
+            uid = document["metadata"]["uid"] if isinstance(document, dict) else ""
+    except (WireError, LookupError, TypeError, ValueError):
+        return ""
+    return uid if isinstance(uid, str) and re.fullmatch(r"[\w-]{1,64}", uid, re.ASCII) else ""
+
+
+def draft(
+    cluster: str, source: Member, peers: Sequence[Peer], running: Sequence[Member], recipients: Sequence[str]
+) -> Manifest:
+    """Return the manifest for a snapshot that starts now. Its revision, index and term are only lower bounds."""
+    revision, uid = catch_up(source)
+    hosts = {member.id: member.client.host.name for member in running}
+    now = datetime.datetime.now(datetime.UTC)
+    return Manifest(
+        id=catalog.new_id(now),
+        cluster=cluster,
+        cluster_id=f"{source.cluster_id:x}",
+        kubernetes_uid=uid,
+        members=tuple(
+            BackupMember(
+                name=peer.name, id=f"{peer.id:x}", host=hosts.get(peer.id, ""), peer_urls=peer.peer_urls, learner=peer.learner
+            )
+            for peer in sorted(peers, key=lambda peer: peer.name)
+        ),
+        etcd_version=source.version,
+        revision=revision,
+        index=source.applied,
+        term=source.term,
+        time=f"{now:%Y-%m-%dT%H:%M:%SZ}",
+        taken_by=os.uname().nodename,
+        source=source.name,
+        recipients=tuple(recipients),
+    )

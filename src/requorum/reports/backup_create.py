@@ -1,0 +1,54 @@
+"""The report of ``requorum backup create``."""
+
+from dataclasses import dataclass
+from typing import Literal
+
+from requorum.backups.manifest import Manifest, Verification
+from requorum.error_codes import ErrorCode
+from requorum.reasons import Reason
+from requorum.reports.backup_prune import PrunedStore
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupFailure:
+    """An error, and the exit code that it causes unless another store succeeds."""
+
+    code: ErrorCode
+    message: str
+    hint: str
+    exit_code: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupUpload:
+    """The result for one store: the ``location`` of the backup's directory, or an ``error``."""
+
+    store: str
+    location: str = ""
+    error: BackupFailure | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupCreate:
+    """The result of backing up one cluster.
+
+    - ``state``: "created" if a store has the new backup and no test restore failed, or "skipped" if none was due.
+    - ``id``, ``manifest``: set if a store has the new backup, even one that failed its test restore.
+    - ``agreeing``: the members that were confirmed to have the same data as the source, including itself.
+    - ``notes``: remarks that, unlike ``warnings``, do not affect the exit code.
+    """
+
+    schema: str = "requorum/BackupCreate/v1"
+    cluster: str
+    state: Literal["created", "skipped", "failed"]
+    id: str = ""
+    manifest: Manifest | None = None
+    verification: Verification | None = None
+    agreeing: tuple[str, ...] = ()
+    stores: tuple[BackupUpload, ...] = ()
+    pruned: tuple[PrunedStore, ...] = ()
+    seconds: float = 0.0
+    error: BackupFailure | None = None
+    warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()
+    notes: tuple[Reason, ...] = ()
