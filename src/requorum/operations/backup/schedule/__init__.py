@@ -1,0 +1,1 @@
+"""Install, show and remove the systemd timers that take backups."""

@@ -1,0 +1,211 @@
+"""The workflows of ``requorum backup schedule``. Each is safe to repeat after an interruption."""
+
+import contextlib
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from requorum.backups import packing
+from requorum.errors import RequorumError, UsageError
+from requorum.hosts.parallel import parallel_map
+from requorum.inventory.inventory import Inventory
+from requorum.operations import hosts
+from requorum.operations.backup.schedule import environment, machines, plan, status, units
+from requorum.operations.backup.schedule.machines import Machine
+from requorum.operations.backup.schedule.plan import Installation, ScheduleOptions
+from requorum.operations.backup.schedule.units import Paths
+from requorum.operations.hosts import ClusterAccess, HostSelection
+from requorum.reports.backup_schedule import BackupSchedule, Change, Problem, ScheduleFile, Timer
+
+Result = tuple[Timer, list[Problem]]
+_STAMPS = Path("/var/lib/systemd/timers")
+
+
+def install(at: HostSelection, options: ScheduleOptions) -> BackupSchedule:
+    """Install or update the timers, and run each service once. Every machine is checked before any is changed."""
+    with _open(at) as access:
+        inventory = access.inventory
+        plan.require_valid(access, options)
+        packing.parse_recipients(inventory.backups.recipients)
+        variables = environment.read_file(options.env_file) if options.env_file else {}
+        chosen = machines.select(access, options.on)
+        plans = parallel_map(lambda machine: plan.prepare(access, machine, options, variables), chosen)
+        act = _preview if options.dry_run else _install
+        report = _on_each(inventory, chosen, lambda machine: act(plans[chosen.index(machine)]))
+    return replace(report, dry_run=options.dry_run, notes=tuple(_notes(inventory, report)))
+
+
+def show(at: HostSelection, on: Sequence[str] = ()) -> BackupSchedule:
+    """Report the timers, and warn about those that are stopped, failing or out of date."""
+    with _open(at) as access:
+        inventory = access.inventory
+        report = _on_each(inventory, machines.select(access, on), lambda machine: _show(machine, inventory))
+    warnings = [*report.warnings]
+    if inventory.backups.problem:
+        warnings.append(Problem(code="settings-changed", text=inventory.backups.problem))
+    if all(timer.state == "absent" for timer in report.timers):
+        elsewhere = "omit `--on` to check this machine" if on else "add `--on all` to check the nodes"
+        warnings.append(Problem(code="not-scheduled", text=f"no timer for {report.cluster} was found; {elsewhere}"))
+    return replace(report, warnings=tuple(warnings))
+
+
+def remove(at: HostSelection, on: Sequence[str] = (), *, dry_run: bool = False) -> BackupSchedule:
+    """Remove the timers and their saved credentials. Backups are kept."""
+    with _open(at) as access:
+        paths = Paths(access.inventory.backup_name)
+        report = _on_each(access.inventory, machines.select(access, on), lambda one: _remove(one, paths, dry_run))
+    return replace(report, dry_run=dry_run)
+
+
+@contextlib.contextmanager
+def _open(at: HostSelection) -> Iterator[ClusterAccess]:
+    main = replace(at, cluster="")
+    inventory = main.inventory()
+    if at.cluster not in ("", hosts.ALL, inventory.cluster):
+        raise UsageError("one schedule covers every cluster in the inventory", hint="omit `--cluster`")
+    with hosts.connect({host.name: host.address for host in inventory.hosts}, main) as connections:
+        yield ClusterAccess(inventory=inventory, connections=connections, programs=None, where=main)
+
+
+def _on_each(inventory: Inventory, chosen: Sequence[Machine], action: Callable[[Machine], Result]) -> BackupSchedule:
+    """Act on the machines in turn. A failure becomes a warning, unless every machine fails."""
+    timers, warnings, errors = [], [], []
+    for machine in chosen:
+        try:
+            timer, problems = action(machine)
+        except RequorumError as err:
+            errors.append(err)
+            timer = Timer(machine=machine.name, unit=Paths(inventory.backup_name).timer.name, state="unknown")
+            text = "; ".join(filter(None, (err.message, err.changed, err.hint)))
+            problems = [Problem(code="machine-failed", text=text)]
+        timers.append(timer)
+        warnings += problems
+    if len(errors) == len(chosen):
+        raise errors[0]
+    return BackupSchedule(
+        cluster=inventory.backup_name,
+        every=inventory.backups.every,
+        timers=tuple(timers),
+        warnings=tuple(dict.fromkeys(warnings)),
+    )
+
+
+@contextlib.contextmanager
+def _changing(machine: Machine) -> Iterator[None]:
+    try:
+        yield
+    except RequorumError as err:
+        err.changed = f"the schedule on {machine.name} may be partly changed"
+        err.hint = err.hint or "fix the cause, then repeat the command"
+        raise
+
+
+def _stale_files(wanted: Installation) -> dict[Path, str]:
+    """Return the files that must be written, with the units last."""
+    machine, paths = wanted.machine, wanted.job.paths
+    texts = {paths.settings / name: text for name, text in wanted.private.items()}
+    saved = machine.read(paths.environment, private=True)
+    texts[paths.environment] = environment.updated_text(saved, wanted.variables)
+    texts |= wanted.units
+    return {path: text for path, text in texts.items() if machine.read(path, private=True) != text}
+
+
+def _describe(wanted: Installation, before: Timer, now: Timer, *, stale: bool) -> Timer:
+    job = wanted.job
+    private = [job.paths.environment, *(job.paths.settings / name for name in wanted.private)]
+    texts = {**wanted.units, **dict.fromkeys(private, "")}
+    change: Change = "updated" if stale or before.state != "active" else "none"
+    return replace(
+        now,
+        change="installed" if before.state == "absent" else change,
+        user=job.user,
+        calendar=units.calendar(job.every, job.phase),
+        files=tuple(ScheduleFile(path=str(path), text=text) for path, text in texts.items()),
+        variables=tuple(sorted(wanted.variables)),
+    )
+
+
+def _preview(wanted: Installation) -> Result:
+    before = status.read(wanted.machine, wanted.job.paths)
+    stale = before.state == "absent" or bool(_stale_files(wanted))
+    return _describe(wanted, before, before, stale=stale), [*wanted.warnings]
+
+
+def _install(wanted: Installation) -> Result:
+    machine, paths = wanted.machine, wanted.job.paths
+    before, stale = status.read(machine, paths), _stale_files(wanted)
+    with _changing(machine):
+        machine.run_as_root("install", "-d", "-m755", units.SETTINGS_DIRECTORY)
+        machine.run_as_root("install", "-d", "-m700", paths.settings)
+        for store in wanted.job.writable:  # the service cannot create them
+            machine.run_as_root(
+                "sh", "-c", '[ -e "$1" ] || install -d -m700 -o "$2" "$1"', "sh", store, wanted.job.user
+            )
+        for path, text in stale.items():
+            machine.write(path, text, 0o644 if path in wanted.units else 0o600)
+        machine.run_as_root("chmod", "600", paths.environment)
+        machine.run_as_root("systemctl", "enable", paths.timer.name)  # also reloads the units
+        machine.run_as_root("systemctl", "restart", paths.timer.name)
+        outcome = status.run_once(machine, paths)
+        problems = [*wanted.warnings, *status.run_problems(machine, paths, outcome, as_root=True)]
+        now = replace(status.read(machine, paths), outcome=outcome)
+    if outcome in ("running", "none"):
+        text = f"{machine.name}: the first run has not finished; check it with `{plan.command_for(machine, '--show')}`"
+        problems.append(Problem(code="run-unfinished", text=text))
+    return _describe(wanted, before, now, stale=bool(stale)), problems
+
+
+def _show(machine: Machine, inventory: Inventory) -> Result:
+    paths = Paths(inventory.backup_name)
+    timer = status.read(machine, paths)
+    problems = [*status.run_problems(machine, paths, timer.outcome)]
+    repair = f"run `{plan.command_for(machine)}`"
+    if timer.state == "inactive":
+        text = f"{machine.name}: the timer is stopped, disabled or incomplete; {repair}"
+        problems.append(Problem(code="timer-inactive", text=text))
+    elif timer.state == "active":
+        service = timer.files[0].text
+        has_copy = units.setting(service, units.INVENTORY_KEY).strip('"') == str(paths.inventory)
+        comparable = has_copy == bool(machine.node)
+        if comparable and units.setting(service, units.DIGEST_KEY) != plan.digest(inventory, machine.node):
+            text = f"{machine.name}: the timer was installed with other settings than the inventory has; {repair}"
+            problems.append(Problem(code="settings-changed", text=text))
+    return timer, problems
+
+
+def _remove(machine: Machine, paths: Paths, dry_run: bool) -> Result:
+    before = status.read(machine, paths)
+    present = [path for path in (paths.timer, paths.service, paths.settings) if machine.exists(path)]
+    files = tuple(ScheduleFile(path=str(path)) for path in present)
+    if dry_run or not present:
+        return replace(before, change="removed" if present else "none", files=files), []
+    with _changing(machine):
+        if paths.timer in present:
+            machine.run_as_root("systemctl", "disable", "--now", paths.timer.name)
+        if paths.service in present:
+            machine.run_as_root("systemctl", "stop", paths.service.name)
+            with contextlib.suppress(RequorumError):  # systemd has unloaded a unit that did not fail
+                machine.run_as_root("systemctl", "reset-failed", paths.service.name)
+        machine.run_as_root("rm", "-f", paths.timer, paths.service, _STAMPS / f"stamp-{paths.timer.name}")
+        # Files are removed by name, in case an operator keeps a store or keys in the directory.
+        names = "environment requorum.yaml ca-*.pem etcd-client.pem .*.part"
+        script = f'cd "$1" || exit 0; rm -f {names} || exit; rmdir "$1" "$2" || :'
+        machine.run_as_root("sh", "-c", script, "sh", paths.settings, units.SETTINGS_DIRECTORY)
+        machine.run_as_root("systemctl", "daemon-reload")
+    return Timer(machine=machine.name, unit=before.unit, state="absent", change="removed", files=files), []
+
+
+def _notes(inventory: Inventory, report: BackupSchedule) -> Iterator[str]:
+    if any(problem.code == "run-failed" for problem in report.warnings):
+        yield (
+            "the service has no ssh agent, and reads only its own user's ~/.ssh and ~/.aws; supply AWS keys with "
+            "`--env-file FILE`, and on this machine a key without a passphrase (`--private-key FILE`) or another "
+            "user (`--run-as USER`)"
+        )
+    if not inventory.backups.name:
+        yield (
+            f"the backups are stored as {inventory.backup_name}, after the inventory's directory; set `backups.name` "
+            "to that, so that a copy of the inventory in another directory finds them"
+        )
+    if not inventory.backups.keep:
+        yield "old backups are never deleted; set `backups.keep` to prune them"

@@ -1,0 +1,58 @@
+"""Build the inventory with which a node backs up its own member, without ssh access to the other nodes."""
+
+from dataclasses import replace
+
+from requorum.backups.stores import aws_config
+from requorum.deployments.values import AnySpec
+from requorum.inventory import backup_section, native_yaml
+from requorum.inventory.backups import StoreSettings
+from requorum.inventory.inventory import SCHEMA, Host, Inventory
+from requorum.operations.backup.schedule.units import Paths
+
+_HEADER = "# Written by `requorum backup schedule`, for backups only: it lists just this host.\n"
+
+
+def inventory_text(inventory: Inventory, node: Host) -> str:
+    """Return a node's inventory. The cluster's name is spelled out, so that it is the same on every machine."""
+    data = {
+        "schema": SCHEMA,
+        "cluster": inventory.backup_name,
+        "tools": str(inventory.tools) if inventory.tools and not node.etcd.supervised else None,
+        "clusters": {name: _deployment(spec) for name, spec in inventory.others.items()},
+        "hosts": {node.name: {"roles": [*node.roles], "local": True, "etcd": _deployment(node.etcd)}},
+        backup_section.KEY: backup_section.to_entry(inventory.backups),
+    }
+    return _HEADER + native_yaml.dump({key: value for key, value in data.items() if value})
+
+
+def build(inventory: Inventory, node: Host, paths: Paths) -> dict[str, str]:
+    """Return the text of a node's CA files and inventory, by file name. Raises RequorumError if a CA is unreadable."""
+    texts, stores = {}, []
+    for number, configured in enumerate(inventory.backups.stores, 1):
+        store = _as_seen_from(node, configured, inventory)
+        if store.ca_file:
+            texts[f"ca-{number}.pem"] = aws_config.read_certificates(store.ca_file) + "\n"
+            store = replace(store, ca_file=str(paths.settings / f"ca-{number}.pem"))
+        stores.append(store)
+    backups = replace(inventory.backups, stores=tuple(dict.fromkeys(stores)))
+    return texts | {paths.inventory.name: inventory_text(replace(inventory, backups=backups), node)}
+
+
+def _as_seen_from(node: Host, store: StoreSettings, inventory: Inventory) -> StoreSettings:
+    """Fill in what only this machine knows. Without its endpoint, a node would send the backup to AWS."""
+    if store.url.startswith("s3://"):
+        config = aws_config.load(store)
+        aws_config.bucket_endpoint(store, config, "bucket")  # validates the endpoint
+        endpoint = store.endpoint or config.custom_endpoint("s3")
+        return replace(store, endpoint=endpoint, region=config.region, ca_file=config.ca_file)
+    login, _, path = store.url.partition(":")
+    user, _, name = login.rpartition("@")
+    for host in inventory.hosts:
+        if path and host.name == name and host != node and not host.address.local:
+            address = f"[{host.address.host}]" if ":" in host.address.host else host.address.host
+            return replace(store, url=f"{user or 'root'}@{address}:{path}")
+    return store
+
+
+def _deployment(spec: AnySpec) -> dict[str, str]:
+    return spec.to_inventory() | {key: getattr(spec, key) for key in spec.keys if getattr(spec, key)}

@@ -1,0 +1,230 @@
+"""Check a machine, and work out what a schedule needs there. Nothing is changed."""
+
+import os
+import pwd
+import re
+import socket
+import sys
+import zipfile
+import zlib
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from requorum import shellwords
+from requorum.deployments.systemd import exec_line
+from requorum.errors import Refused, RequorumError, UsageError
+from requorum.hosts import launchers
+from requorum.hosts.credentials import Credentials
+from requorum.hosts.system import commands
+from requorum.inventory import owners
+from requorum.inventory.fields import CONTROL_CHARS
+from requorum.inventory.inventory import Host, Inventory
+from requorum.operations.backup.schedule import environment, node_files, units
+from requorum.operations.backup.schedule.machines import Machine
+from requorum.operations.backup.schedule.units import Job, Paths
+from requorum.operations.hosts import ALL, ClusterAccess
+from requorum.operations.ups import SEARCH_PATH
+from requorum.reports.backup_schedule import Problem
+from requorum.state import file_key
+
+_CREATE = ("backup", "create", "--if-due", "--prune", "--cluster", ALL)
+_READ_ONLY = ("/etc/", "/usr/", "/boot/")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScheduleOptions:
+    """The options of ``requorum backup schedule``."""
+
+    on: tuple[str, ...] = ()
+    run_as: str = ""
+    program: str = ""
+    env_file: Path | None = None
+    dry_run: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Installation:
+    """The schedule for one machine. ``private`` holds the files of the settings directory, by name."""
+
+    machine: Machine
+    job: Job
+    variables: Mapping[str, str] = field(repr=False)
+    private: Mapping[str, str] = field(default_factory=dict, repr=False)
+    units: Mapping[Path, str] = field(default_factory=dict)
+    warnings: tuple[Problem, ...] = ()
+
+
+def require_valid(access: ClusterAccess, options: ScheduleOptions) -> None:
+    """Raise UsageError if the inventory and options cannot make a working schedule."""
+    settings = access.inventory.backups
+    if settings.problem:
+        raise UsageError(settings.problem, hint="correct the inventory's backup settings")
+    if not settings.every:
+        raise UsageError(
+            "the inventory has no backup schedule",
+            hint="add `backups: {every: 6h}` to requorum.yaml, or `requorum_backups: {every: 6h}` to group_vars/all",
+        )
+    if options.on and not settings.stores:
+        raise UsageError("a schedule on the nodes needs a store", hint="set `backups.stores` in the inventory")
+    if options.on and options.run_as not in ("", "root"):
+        raise UsageError("--run-as cannot be used with --on: only root can read a member's certificates")
+    if options.program and not os.path.isabs(options.program):
+        raise UsageError("--program must be an absolute path")
+    if not options.on and access.where.password():
+        raise UsageError(
+            "a timer cannot enter the hosts' sudo password",
+            hint="install the timers on the nodes with `--on all`, or allow sudo without a password",
+        )
+
+
+def digest(inventory: Inventory, node: Host | None) -> str:
+    """Hash the settings that are fixed at installation. This machine's service reads the others at every run."""
+    if node:
+        return file_key(node_files.inventory_text(inventory, node))
+    return file_key(str(inventory.backups.every), *_writable(inventory))
+
+
+def prepare(
+    access: ClusterAccess, machine: Machine, options: ScheduleOptions, variables: Mapping[str, str]
+) -> Installation:
+    """Plan a machine's schedule, with the operator's extra ``variables``. Raises RequorumError if it cannot work."""
+    version = machine.systemd_version()
+    if not version and not options.dry_run:
+        raise RequorumError(
+            f"{machine.name} does not run systemd",
+            hint=f"choose other machines with `--on HOST`, or run `{shellwords.requorum(*_CREATE)}` from cron",
+        )
+    plan = _for_node(access, machine, machine.node, options) if machine.node else _for_bastion(access, machine, options)
+    job = plan.job
+    if any(map(CONTROL_CHARS.search, (*job.argv, job.directory))) or "=" in job.argv[0]:
+        raise UsageError("a path cannot be used in a systemd unit", hint="remove its control characters or `=`")
+    other = units.setting(machine.read(job.paths.service), units.INVENTORY_KEY)
+    if other not in ("", exec_line.quote_word(job.inventory)):
+        raise Refused(
+            f"{machine.name} already has a schedule named {job.paths.cluster}, for the inventory {other[:200]}",
+            hint="if that is another cluster, give this one its own `backups.name`; otherwise run "
+            f"`{command_for(machine, '--remove')}` first",
+        )
+    texts = {job.paths.service: units.service_text(job, version or sys.maxsize), job.paths.timer: units.timer_text(job)}
+    merged = environment.merge(plan.variables, variables)
+    warnings = tuple(_warnings(access.inventory, machine, job, merged))
+    return replace(plan, units=texts, variables=merged, warnings=warnings)
+
+
+def command_for(machine: Machine, *flags: str) -> str:
+    """Return the schedule command that acts on one machine."""
+    return shellwords.requorum("backup", "schedule", *flags, *(("--on", machine.name) if machine.node else ()))
+
+
+def _for_bastion(access: ClusterAccess, machine: Machine, options: ScheduleOptions) -> Installation:
+    inventory, origin = access.inventory, access.inventory.after_recovery.origin
+    try:
+        user = pwd.getpwnam(options.run_as) if options.run_as else pwd.getpwuid(os.geteuid())
+    except KeyError:
+        raise UsageError(f"user {options.run_as or os.geteuid()!r} does not exist on this machine") from None
+    flags = {
+        "-i": origin.path,
+        "--hosts": access.where.hosts,
+        "--user": origin.user,
+        "--private-key": origin.key,
+        "--etcd-dir": str(access.where.etcd_dir.absolute()) if access.where.etcd_dir else "",
+    }
+    program = (_installed_program(machine, options.program),) if options.program else _own_program()
+    job = Job(
+        paths=Paths(inventory.backup_name),
+        argv=(*program, *_CREATE, *(word for pair in flags.items() if pair[1] for word in pair)),
+        inventory=str(inventory.path),
+        every=inventory.backups.every,
+        phase=zlib.crc32(socket.gethostname().encode()) / 2**32,
+        digest=digest(inventory, None),
+        user=user.pw_name if re.fullmatch(r"[a-z_][a-z0-9_-]*", user.pw_name) else str(user.pw_uid),
+        directory=os.getcwd(),  # for ansible.cfg and relative key files
+        writable=_writable(inventory),
+        beside_member=any(host.address.local for host in inventory.hosts),
+    )
+    variables = environment.inherited(os.environ, s3=_uses_s3(inventory), same_user=user.pw_uid == os.geteuid())
+    return Installation(machine=machine, job=job, variables=variables | environment.etcd_login(_credentials(access)))
+
+
+def _for_node(access: ClusterAccess, machine: Machine, node: Host, options: ScheduleOptions) -> Installation:
+    inventory, paths = access.inventory, Paths(access.inventory.backup_name)
+    own = machine.connection.local and not options.program
+    program = _own_program() if own else (_installed_program(machine, options.program),)
+    everyone = replace(access.where, hosts="").inventory() if access.where.hosts else inventory
+    turns = sorted(host.name for host in everyone.hosts if "etcd" in host.roles)
+    job = Job(
+        paths=paths,
+        argv=(*program, *_CREATE, "-i", str(paths.inventory)),
+        inventory=str(paths.inventory),
+        every=inventory.backups.every,
+        phase=turns.index(node.name) / len(turns),
+        digest=digest(inventory, node),
+        writable=_writable(inventory, node.name),
+        beside_member=True,
+    )
+    private, credentials = node_files.build(everyone, node, paths), _credentials(access)
+    if credentials and credentials.optional:
+        credentials = None  # etcdctl's variables on this machine say nothing about a node
+    elif credentials and credentials.pem:
+        pem = paths.settings / "etcd-client.pem"
+        private[pem.name], credentials = credentials.pem, replace(credentials, cert=str(pem), key=str(pem))
+    variables = environment.inherited(os.environ, s3=_uses_s3(inventory), same_user=False) if own else {}
+    variables |= {"PATH": SEARCH_PATH} | environment.etcd_login(credentials)
+    return Installation(machine=machine, job=job, variables=variables, private=private)
+
+
+def _own_program() -> tuple[str, ...]:
+    if zipfile.is_zipfile(sys.argv[0]):
+        return sys.executable, os.path.abspath(sys.argv[0])
+    isolation = "-I" if sys.flags.isolated else "-P"  # never import from the working directory
+    return sys.executable, isolation, *(["-B"] if sys.flags.dont_write_bytecode else []), "-m", "requorum"
+
+
+def _installed_program(machine: Machine, named: str) -> str:
+    hint = (
+        "install this version's deb or rpm there, which includes Python, or name the program with `--program PATH`; "
+        "without `--on`, the timer runs on this machine and the nodes need nothing"
+    )
+    program = named or machine.connection.call(commands.find_executable, "requorum", SEARCH_PATH.split(":"))
+    if not program:
+        raise RequorumError(f"{machine.name}: requorum is not installed in {SEARCH_PATH}", hint=hint)
+    try:
+        machine.run(program, *_CREATE, "--help")
+    except RequorumError as err:
+        raise RequorumError(f"requorum is too old or does not start on {err.message}", hint=hint) from err
+    return str(program)
+
+
+def _credentials(access: ClusterAccess) -> Credentials | None:
+    return next((access.connections[name].credentials for name in access.connections.names()), None)
+
+
+def _uses_s3(inventory: Inventory) -> bool:
+    return any(store.url.startswith("s3://") for store in inventory.backups.stores)
+
+
+def _writable(inventory: Inventory, node: str = "") -> tuple[str, ...]:
+    urls = (store.url.removeprefix(f"{node}:") for store in inventory.backups.stores)
+    return tuple(url for url in urls if url.startswith(_READ_ONLY))
+
+
+def _warnings(inventory: Inventory, machine: Machine, job: Job, variables: Mapping[str, str]) -> Iterator[Problem]:
+    settings = inventory.backups
+    left_out = not machine.node and os.environ.get("AWS_SESSION_TOKEN") and "AWS_ACCESS_KEY_ID" not in variables
+    if _uses_s3(inventory) and (left_out or variables.get("AWS_SESSION_TOKEN")):
+        text = f"the AWS keys are temporary{', and were not saved' if left_out else ''}"
+        yield Problem(code="temporary-credentials", text=f"{text}; supply permanent ones with `--env-file FILE`")
+    if not machine.node:
+        if reason := owners.distrust_reason(inventory.path) if job.user == "root" else "":
+            text = f"{reason}; whoever can change the inventory can run commands as root through the timer"
+            yield Problem(code="inventory-not-trusted", text=text)
+        return
+    if not machine.connection.local and all(store.url.startswith("/") for store in settings.stores):
+        text = (
+            "every store is a directory on the node itself: unless it is a shared mount, the backups are lost with the "
+            "node, and `requorum restore latest` does not see them from this machine; add an S3 or HOST:/PATH store"
+        )
+        yield Problem(code="store-on-node", text=text)
+    if settings.heartbeat and launchers.launch_error(machine.connection, settings.heartbeat[0], variables["PATH"]):
+        yield Problem(code="heartbeat-missing", text=f"{machine.name} lacks the heartbeat's program; install it there")

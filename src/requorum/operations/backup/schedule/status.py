@@ -1,0 +1,90 @@
+"""Read the state of an installed schedule, and run its service once."""
+
+import contextlib
+from collections.abc import Iterator
+
+from requorum import errors, shellwords
+from requorum.errors import RequorumError
+from requorum.hosts import activity
+from requorum.operations.backup.schedule import units
+from requorum.operations.backup.schedule.machines import Machine
+from requorum.operations.backup.schedule.units import Paths
+from requorum.polling import attempts
+from requorum.reports.backup_schedule import Outcome, Problem, ScheduleFile, Timer
+
+FIRST_RUN_SECONDS = 600.0
+_IDLE = ("dead", "failed", "auto-restart")
+
+
+def read(machine: Machine, paths: Paths) -> Timer:
+    """Return the state of a machine's schedule. Needs no privileges."""
+    texts = {path: machine.read(path) for path in (paths.service, paths.timer)}
+    files = tuple(ScheduleFile(path=str(path), text=text) for path, text in texts.items() if text)
+    if not files:
+        return Timer(machine=machine.name, unit=paths.timer.name, state="absent")
+    timer = machine.properties(paths.timer, "ActiveState", "UnitFileState", "NextElapseUSecRealtime")
+    service = machine.properties(
+        paths.service, "LoadState", "User", "SubState", "Result", "ExecMainStatus", "ExecMainStartTimestamp"
+    )
+    active = (timer["ActiveState"], timer["UnitFileState"], service["LoadState"]) == ("active", "enabled", "loaded")
+    return Timer(
+        machine=machine.name,
+        unit=paths.timer.name,
+        state="active" if active and all(texts.values()) else "inactive",
+        user=service["User"],
+        calendar=units.setting(texts[paths.timer], "OnCalendar"),
+        next_run=timer["NextElapseUSecRealtime"],
+        last_run=service["ExecMainStartTimestamp"],
+        outcome=_outcome(service),
+        files=files,
+    )
+
+
+def _outcome(service: dict[str, str]) -> Outcome:
+    if service["SubState"] not in _IDLE:
+        return "running"
+    if service["Result"] != "success":
+        return "failed"
+    if not service["ExecMainStartTimestamp"]:
+        return "none"
+    outcomes: dict[str, Outcome] = {str(errors.DONE): "succeeded", str(errors.DONE_WITH_WARNINGS): "warnings"}
+    return outcomes.get(service["ExecMainStatus"], "failed")
+
+
+def run_once(machine: Machine, paths: Paths) -> Outcome:
+    """Start the service and wait for it. Only a real run shows what it lacks, such as the operator's ssh agent."""
+    started = False
+    with activity.waiting(machine.name, lambda: "run the backup service"):
+        for _ in attempts(FIRST_RUN_SECONDS, 0.5):
+            service = machine.properties(
+                paths.service, "Job", "SubState", "Result", "ExecMainStatus", "ExecMainStartTimestamp"
+            )
+            queued = service["Job"] not in ("", "0") and service["SubState"] != "auto-restart"
+            if queued or service["SubState"] not in _IDLE:
+                continue  # before ours has started, this is a run with the old settings
+            if started:
+                return _outcome(service)
+            if service["SubState"] == "auto-restart":
+                machine.run_as_root("systemctl", "stop", paths.service.name)
+            machine.run_as_root("systemctl", "reset-failed", paths.service.name)  # also resets the start limit
+            machine.run_as_root("systemctl", "start", "--no-block", paths.service.name)
+            started = True
+    return "running"
+
+
+def run_problems(machine: Machine, paths: Paths, outcome: Outcome, *, as_root: bool = False) -> Iterator[Problem]:
+    """Yield a problem if the last run failed or had warnings, with the run's own messages if they are readable."""
+    if outcome not in ("failed", "warnings"):
+        return
+    lines = []
+    with contextlib.suppress(RequorumError):
+        match = "_SYSTEMD_INVOCATION_ID=" + machine.properties(paths.service, "InvocationID")["InvocationID"]
+        lines = (machine.run_as_root if as_root else machine.run)("journalctl", "-qn30", "-ocat", match).splitlines()
+    messages = [line.partition(": ")[2][:400] for line in lines if line.startswith(("error: ", "warning: "))]
+    detail = f" ({'; '.join(messages[-3:])})" if messages else ""
+    failed = outcome == "failed"
+    yield Problem(
+        code="run-failed" if failed else "run-warned",
+        text=f"{machine.name}: the last run {'failed' if failed else 'had warnings'}{detail}; see "
+        f"`{shellwords.join(['journalctl', '-u', paths.service.name])}` there",
+    )

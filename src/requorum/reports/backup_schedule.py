@@ -1,0 +1,73 @@
+"""The report of ``requorum backup schedule``."""
+
+from dataclasses import dataclass
+from typing import Literal
+
+State = Literal["active", "inactive", "absent", "unknown"]
+Change = Literal["none", "installed", "updated", "removed"]
+Outcome = Literal["none", "running", "succeeded", "warnings", "failed"]
+ProblemCode = Literal[
+    "machine-failed",
+    "not-scheduled",
+    "timer-inactive",
+    "settings-changed",
+    "run-failed",
+    "run-warned",
+    "run-unfinished",
+    "temporary-credentials",
+    "inventory-not-trusted",
+    "store-on-node",
+    "heartbeat-missing",
+]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Problem:
+    """A reason why the schedule may not protect the cluster."""
+
+    code: ProblemCode
+    text: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScheduleFile:
+    """A file of a schedule. ``text`` is empty if only root may read the file."""
+
+    path: str
+    text: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Timer:
+    """The schedule on one machine.
+
+    - ``change``: what the command did or, in a dry run, would do
+    - ``next_run``, ``last_run``: times as systemd prints them, in UTC. A run takes a backup only if one is due.
+    - ``outcome``: the result of the last run since the machine booted
+    - ``variables``: the names of the variables that the command puts in the environment file
+    """
+
+    machine: str
+    unit: str
+    state: State
+    change: Change = "none"
+    user: str = ""
+    calendar: str = ""
+    next_run: str = ""
+    last_run: str = ""
+    outcome: Outcome = "none"
+    files: tuple[ScheduleFile, ...] = ()
+    variables: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupSchedule:
+    """The timers of a cluster. ``every`` is the inventory's period in seconds."""
+
+    schema: str = "requorum/BackupSchedule/v1"
+    cluster: str
+    every: float
+    dry_run: bool = False
+    timers: tuple[Timer, ...]
+    warnings: tuple[Problem, ...] = ()
+    notes: tuple[str, ...] = ()
