@@ -17,6 +17,7 @@ from requorum.procedures.model import Plan
 from requorum.proof.check import Check
 from requorum.rehearsal.rehearse import Result
 from requorum.reports import power, runs
+from requorum.reports.backup_create import BackupCreate
 from requorum.reports.backup_list import BackupList, BackupShow
 from requorum.reports.backup_prune import BackupPrune
 from requorum.reports.hooks import Hooks
@@ -56,6 +57,7 @@ def current_shapes() -> Shapes:
         power.Shutdown,
         power.Startup,
         power.Maintenance,
+        BackupCreate,
     ):
         _json_types(root, "report", shapes)
     shapes["steps"] = {

@@ -14,7 +14,7 @@ from requorum import __version__, errors
 from requorum.cli import log
 from requorum.cli.registry import cli
 from requorum.cli.terminal import host_options, waiting
-from requorum.error_codes import ErrorCode
+from requorum.cli.terminal.failures import print_error
 from requorum.errors import RequorumError
 
 _ENVIRONMENT_ERRNOS = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT)
@@ -82,24 +82,24 @@ def main() -> None:
         if "--log-json" in sys.argv:  # click may fail before it applies any option
             log.use_json()
         if log.is_json():
-            _print_error("usage" if isinstance(err, click.UsageError) else "failed", err.format_message(), "", hint)
+            print_error("usage" if isinstance(err, click.UsageError) else "failed", err.format_message(), "", hint)
         else:
             terminal_console.print_lines(
                 *buffer.getvalue().splitlines(), *([f"hint: {hint}"] if hint else []), err=True
             )
         sys.exit(errors.UsageError.exit_code if isinstance(err, click.UsageError) else err.exit_code)
     except click.Abort:
-        _print_error("interrupted", "interrupted", "", "")
+        print_error("interrupted", "interrupted", "", "")
         sys.exit(errors.INTERRUPTED)
     except RequorumError as err:
-        _print_error(err.code, err.message, err.changed, err.hint)
+        print_error(err.code, err.message, err.changed, err.hint)
         sys.exit(err.exit_code)
     except KeyboardInterrupt:
-        _print_error("interrupted", "interrupted", "", "run `requorum runs` to check for an unfinished run")
+        print_error("interrupted", "interrupted", "", "run `requorum runs` to check for an unfinished run")
         sys.exit(errors.INTERRUPTED)
     except Exception as err:
         if isinstance(err, OSError) and err.filename and err.errno in _ENVIRONMENT_ERRNOS:
-            _print_error("failed", f"{os.fsdecode(err.filename)}: {err.strerror}", "", "")
+            print_error("failed", f"{os.fsdecode(err.filename)}: {err.strerror}", "", "")
             sys.exit(RequorumError.exit_code)
         sys.exit(_report_bug(err))
     sys.exit(code if isinstance(code, int) else 0)
@@ -112,23 +112,6 @@ def _quoting_hint(err: click.ClickException, argv: Sequence[str]) -> str:
     if expanded and type(err) is click.UsageError:  # its subclasses report other mistakes
         return "quote a pattern so that the shell does not expand it: `--snapshot 'DIR/*'`"
     return ""
-
-
-def _print_error(code: ErrorCode, message: str, changed: str, hint: str) -> None:
-    from requorum.cli.terminal import console  # imported late to keep --help and --version fast
-
-    if log.is_json():
-        log.event("error", code=code, message=message, changed=changed, hint=host_options.add_to_commands(hint))
-        return
-    for name, style, text in (
-        ("error", "bold red", message),
-        ("changed", "bold", changed),
-        ("hint", "bold cyan", hint),
-    ):
-        if text:
-            first, *rest = text.split("\n") if name == "changed" else (text,)
-            line = console.styled((f"{name}:", style), f" {first}")
-            console.console(err=True).print(line, *rest, sep="\n")
 
 
 def _report_bug(err: Exception) -> int:
@@ -145,7 +128,7 @@ def _report_bug(err: Exception) -> int:
             f"requorum {__version__}, Python {platform.python_version()}\n{sys.argv}\n\n{traceback.format_exc()}"
         )
     summary = traceback.format_exception_only(err)[-1].strip()
-    _print_error(
+    print_error(
         "bug",
         f"this is a bug in requorum: {summary}",
         "any run in progress was interrupted; run `requorum runs` to see its state",

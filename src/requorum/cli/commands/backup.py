@@ -2,7 +2,7 @@
 
 import click
 
-from requorum.cli.backup import listing, prune
+from requorum.cli.backup import create, listing, prune
 
 
 @click.group()
@@ -14,6 +14,7 @@ def backup() -> None:
     """
 
 
+backup.add_command(create.create)
 backup.add_command(listing.list_backups)
 backup.add_command(listing.show)
 backup.add_command(prune.prune)
