@@ -58,7 +58,9 @@ def count_spools(directory: Path) -> int:
 
 def describe_shortage(free: int, size: int) -> str:
     """Explain why ``size`` bytes do not fit in ``free`` bytes."""
-    return f"{free >> 20} MiB free, but {-(-size >> 20)} MiB must be written and {RESERVE_BYTES >> 20} MiB must stay free"
+    return (
+        f"{free >> 20} MiB free, but {-(-size >> 20)} MiB must be written and {RESERVE_BYTES >> 20} MiB must stay free"
+    )
 
 
 def failure(directory: Path, error: OSError) -> SpoolError:

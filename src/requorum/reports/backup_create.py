@@ -21,10 +21,14 @@ class BackupFailure:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupUpload:
-    """The result for one store: the ``location`` of the backup's directory, or an ``error``."""
+    """The result for one store: the ``location`` of the backup's directory, or an ``error``.
+
+    If the store was ``skipped`` because no backup was due there, ``location`` is that of its earlier backup.
+    """
 
     store: str
     location: str = ""
+    skipped: bool = False
     error: BackupFailure | None = None
 
 

@@ -45,10 +45,12 @@ if TYPE_CHECKING:
 @click.option(
     "--if-due",
     is_flag=True,
-    help="Do nothing if every store has a good backup from the current period of the inventory's schedule.",
+    help="Skip each store that has a good backup from the current period of the inventory's schedule.",
 )
 @click.option(
-    "--new-cluster", is_flag=True, help="Write to a store even if its newest backup under this name is of another cluster."
+    "--new-cluster",
+    is_flag=True,
+    help="Write to a store even if its newest backup under this name is of another cluster.",
 )
 @options.output()
 def create(where: HostSelection, output: str, no_verify: bool, **chosen: Any) -> int:
@@ -90,9 +92,13 @@ def _describe(report: BackupCreate) -> list[str]:
     from requorum.grammar import format_count, join_names
 
     manifest, check = report.manifest, report.verification
-    places = [f"  stored in {upload.location}" for upload in report.stores if upload.location]
+    places = [
+        f"  {'this period is covered by' if upload.skipped else 'stored in'} {upload.location}"
+        for upload in report.stores
+        if upload.location
+    ]
     if report.state == "skipped":
-        return [f"No backup of {report.cluster} is due: every store has one from this period.", *places]
+        return [f"No backup of {report.cluster} is due.", *places]
     if manifest is None or report.error:
         return []
     keys = "" if manifest.keys is None else f", {format_count(manifest.keys, 'key')}"

@@ -132,15 +132,25 @@ class _Attempt:
     def __init__(self, access: ClusterAccess, options: CreateOptions, found: Members, source: Member) -> None:
         self._access, self._options, self._found, self._source = access, options, found, source
         self._peers = describe.list_peers(source)
-        self._draft = describe.draft(access.inventory.backup_name, source, self._peers, found.running, options.recipients)
+        self._draft = describe.draft(
+            access.inventory.backup_name, source, self._peers, found.running, options.recipients
+        )
         self._warnings: list[Reason] = []
         self._notes: list[Reason] = []
         self._unread: list[Store] = []
 
     def run(self, stores: Sequence[Store], directory: Path) -> BackupCreate:
+        if not self._options.if_due:
+            return self._back_up(stores, directory)
+        # Timers retry while one store fails, and nothing is pruned then, so the others must not get a copy each time.
+        covered = parallel_map(self._find_covering, stores, abandon=True)
+        due = [store for store, earlier in zip(stores, covered, strict=True) if not earlier]
+        report = self._back_up(due, directory) if due else BackupCreate(cluster=self._draft.cluster, state="skipped")
+        uploads = iter(report.stores)
+        return replace(report, stores=tuple(earlier or next(uploads) for earlier in covered))
+
+    def _back_up(self, stores: Sequence[Store], directory: Path) -> BackupCreate:
         options, draft = self._options, self._draft
-        if options.if_due and all(covered := parallel_map(self._find_covering, stores, abandon=True)):
-            return BackupCreate(cluster=draft.cluster, state="skipped", stores=tuple(filter(None, covered)))
         with capture(self._source, directory, options.spool_dir, self._examine) as snapshot:
             collected = Task(self._collect, daemon=True)
             roles = ("config", "secrets") if options.include_secrets else ("config",)
@@ -184,7 +194,7 @@ class _Attempt:
             return None
         every = self._access.inventory.backups.every
         backup = admission.covering(backups, self._draft, every, time.time(), verified=self._options.verify)
-        return _stored(store, backup.manifest) if backup else None
+        return replace(_stored(store, backup.manifest), skipped=True) if backup else None
 
     def _admit(self, store: Store) -> None:
         try:
@@ -204,7 +214,9 @@ class _Attempt:
             raise RequorumError(
                 f"{source.name}: its snapshot ends at revision {facts.revision}, but it served {self._draft.revision}"
             )
-        return agreement.check(source, self._found.running, self._peers, facts.revision, facts.compact_revision, chosen=chosen)
+        return agreement.check(
+            source, self._found.running, self._peers, facts.revision, facts.compact_revision, chosen=chosen
+        )
 
     def _finish(self, manifest: Manifest, snapshot: Capture[Agreement]) -> publish.Records:
         facts, agreed = snapshot.result()
@@ -230,7 +242,9 @@ class _Attempt:
         verification = None
         try:
             with activity.waiting("this machine", lambda: "test restore"):
-                verification = trial_restore.trial_restore(snapshot.path, manifest, self._access, "spool", host_copy=copy)
+                verification = trial_restore.trial_restore(
+                    snapshot.path, manifest, self._access, "spool", host_copy=copy
+                )
         except RequorumError as err:
             text = "; ".join(filter(None, [f"the backup is not verified: {err.message}", err.hint]))
             self._warnings.append(Reason(code="snapshot-not-verified", text=text))
@@ -268,7 +282,7 @@ def _failure(error: RequorumError) -> BackupFailure:
 
 def _warn_unencrypted(report: BackupCreate, stores: Sequence[Store], *, default: bool) -> BackupCreate:
     pairs = zip(stores, report.stores, strict=True)
-    outside = [store.url for store, upload in pairs if not store.on_cluster_host and not upload.error]
+    outside = [store.url for store, upload in pairs if not (store.on_cluster_host or upload.error or upload.skipped)]
     if not outside:
         return report
     text = (

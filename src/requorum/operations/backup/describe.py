@@ -68,7 +68,11 @@ def draft(
         kubernetes_uid=uid,
         members=tuple(
             BackupMember(
-                name=peer.name, id=f"{peer.id:x}", host=hosts.get(peer.id, ""), peer_urls=peer.peer_urls, learner=peer.learner
+                name=peer.name,
+                id=f"{peer.id:x}",
+                host=hosts.get(peer.id, ""),
+                peer_urls=peer.peer_urls,
+                learner=peer.learner,
             )
             for peer in sorted(peers, key=lambda peer: peer.name)
         ),

@@ -61,7 +61,9 @@ def asking(client: Endpoint, action: str) -> Iterator[None]:
         yield
     except commands.ProgramError as err:
         errors = [line for line in err.detail.splitlines() if line.startswith(("Error: ", "Failed to "))]
-        raise RequorumError(f"{client.name}: cannot {action}: {commands.last_line(''.join(errors[:1])) or err}") from err
+        raise RequorumError(
+            f"{client.name}: cannot {action}: {commands.last_line(''.join(errors[:1])) or err}"
+        ) from err
     except (AttributeError, LookupError, TypeError, ValueError) as err:
         raise RequorumError(f"{client.name}: cannot {action}: the response cannot be parsed") from err
 
