@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from collections import Counter
 from pathlib import Path
 from types import SimpleNamespace
@@ -210,3 +211,30 @@ def test_readme_commands_restore_every_acknowledged_write(taken, tmp_path, etcd_
                 assert {kv.key: (kv.value, kv.mod_revision) for kv in gateway.read_all()} == taken.writes
     finally:
         cluster.kill_at_once(running)
+
+
+PEAK = """
+import atexit, pathlib, runpy, sys
+atexit.register(lambda: pathlib.Path("status").write_text(pathlib.Path("/proc/self/status").read_text()))
+del sys.argv[1:4]
+runpy.run_module("requorum", run_name="__main__")
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1800)
+def test_db_over_the_default_quota_in_bounded_memory(verify, taken, tmp_path, etcd_dir):
+    root, value = tmp_path / "large", "k8s:enc:aescbc:v1:key:" + os.urandom(50_000).hex() + "x" * 900_000
+    try:
+        with single_etcd.running(root, etcd_dir, f"quota-backend-bytes: {8 << 30}\nsnapshot-count: 100\n") as etcd:
+            for number in range(2200):
+                etcd.put(f"/{number}", value)
+            recipient = re.search(r"age1\w+", taken.key.read_text())[0]
+            done = backup_command(root, "create", "--store", root / "store", "--recipient", recipient, "--no-verify")
+            assert done.returncode in (0, 3), done.stderr
+        shutil.rmtree(etcd.member.data_dir)
+        assert loaded(next(root.glob("store/one/*"))).manifest.snapshot.plain_size > 2 << 30
+        assert results(verify(store=root / "store", wrapper=[sys.executable, "-c", PEAK])) == [("restored", True)]
+        assert int(re.search(r"VmHWM:\s+(\d+)", (tmp_path / "status").read_text())[1]) * 1024 < 150e6
+    finally:
+        shutil.rmtree(root)
