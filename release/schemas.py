@@ -20,6 +20,7 @@ from requorum.reports import power, runs
 from requorum.reports.backup_create import BackupCreate
 from requorum.reports.backup_list import BackupList, BackupShow
 from requorum.reports.backup_prune import BackupPrune
+from requorum.reports.backup_verify import BackupVerify
 from requorum.reports.hooks import Hooks
 from requorum.reports.ready import Ready
 from requorum.reports.rebuild import Rebuild
@@ -45,6 +46,7 @@ def current_shapes() -> Shapes:
         BackupPrune,
         BackupShow,
         Check,
+        BackupVerify,
         Hooks,
         Ready,
         Rebuild,

@@ -2,7 +2,7 @@
 
 import click
 
-from requorum.cli.backup import create, listing, prune
+from requorum.cli.backup import create, listing, prune, verify
 
 
 @click.group()
@@ -18,3 +18,4 @@ backup.add_command(create.create)
 backup.add_command(listing.list_backups)
 backup.add_command(listing.show)
 backup.add_command(prune.prune)
+backup.add_command(verify.verify)
