@@ -22,7 +22,9 @@ class Etcd:
     gateway: Gateway
 
     def put(self, key, value="v", **fields):
-        return int(self.gateway.call("/v3/kv/put", {"key": b64(key), "value": b64(value), **fields})["header"]["revision"])
+        return int(
+            self.gateway.call("/v3/kv/put", {"key": b64(key), "value": b64(value), **fields})["header"]["revision"]
+        )
 
     def ctl(self, *args):
         argv = [self.tools / "etcdctl", f"--endpoints={self.member.client_url}", "--dial-timeout=60s", *map(str, args)]

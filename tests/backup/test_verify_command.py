@@ -176,7 +176,9 @@ def test_kill_at_every_step(verify, backup, tmp_path):
     verify(wrapper=strace)
     before = {path: path.read_bytes() for path in backup.iterdir()}
     kills = 0
-    for call, count in Counter(re.findall(r"^(\w+)\(.*= (?!-1)", (tmp_path / "trace").read_text(), re.MULTILINE)).items():
+    for call, count in Counter(
+        re.findall(r"^(\w+)\(.*= (?!-1)", (tmp_path / "trace").read_text(), re.MULTILINE)
+    ).items():
         for number in range(1, min(count, 12) + 1):
             verify(wrapper=[*strace, "-e", f"inject={call}:signal=KILL:when={number}"], code=None)
             kills += "+++ killed by SIGKILL" in (tmp_path / "trace").read_text()
@@ -190,13 +192,17 @@ def test_kill_at_every_step(verify, backup, tmp_path):
 @pytest.mark.parametrize("store", ["encrypted", "plain"])
 def test_readme_commands_restore_every_acknowledged_write(taken, tmp_path, etcd_dir, store):
     work = shutil.copytree(next(taken.root.glob(f"{store}/one/*")), tmp_path / "work")
-    check, decrypt, decompress, restore = re.findall(r"(?s)```sh\n(.*?)```", (taken.root / store / "README.md").read_text())
+    check, decrypt, decompress, restore = re.findall(
+        r"(?s)```sh\n(.*?)```", (taken.root / store / "README.md").read_text()
+    )
     (tmp_path / "bin").mkdir()
     for name in ("age", "zstd", "sha256sum", "etcdutl"):
         (tmp_path / "bin" / name).symlink_to(shutil.which(name, path=f"{etcd_dir}:{os.environ['PATH']}"))
 
     def shell(script, **env):
-        subprocess.run(["/bin/sh", "-ec", script], cwd=work, env={"PATH": tmp_path / "bin", **env}, check=True, timeout=120)
+        subprocess.run(
+            ["/bin/sh", "-ec", script], cwd=work, env={"PATH": tmp_path / "bin", **env}, check=True, timeout=120
+        )
 
     shell(check + (decrypt if store == "encrypted" else "") + decompress, KEY=taken.key)
     assert b"name: m1" in (work / "config.tar").read_bytes()

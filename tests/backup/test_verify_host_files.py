@@ -60,7 +60,9 @@ def test_settings_are_kept(text):
 
 
 @settings(deadline=None)
-@given(st.binary(max_size=20), st.lists(st.sampled_from([*HARMLESS, *"\"'\\\n[{&*:-# "])), st.sampled_from(SECRETS[:14]))
+@given(
+    st.binary(max_size=20), st.lists(st.sampled_from([*HARMLESS, *"\"'\\\n[{&*:-# "])), st.sampled_from(SECRETS[:14])
+)
 def test_secret_is_removed_after_any_garbage(raw, parts, secret):
     assert b"hunter2" not in remove_secrets(b" " + raw + f"{''.join(parts)}\n{secret}\n".encode())
 
@@ -87,7 +89,9 @@ def test_keys_are_collected_only_on_request(tmp_path, binaries_dir):
 
 @settings(deadline=None, max_examples=20)
 @given(
-    st.lists(st.tuples(st.sampled_from(["aescbc", "secretbox", "kms"]), st.from_regex(r"[a-z0-9]{1,5}", fullmatch=True))),
+    st.lists(
+        st.tuples(st.sampled_from(["aescbc", "secretbox", "kms"]), st.from_regex(r"[a-z0-9]{1,5}", fullmatch=True))
+    ),
     st.binary(min_size=32, max_size=32),
     st.sampled_from([json.dumps, yaml.safe_dump, lambda data: yaml.safe_dump(data, default_flow_style=True)]),
 )

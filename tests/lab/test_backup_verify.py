@@ -30,7 +30,18 @@ def create(world):
 
 def verify_args(world):
     folder = world.folder
-    return "backup", "verify", "--store", folder / "store", "-o", "json", "--etcd-dir", folder, "--identity", folder / "key"
+    return (
+        "backup",
+        "verify",
+        "--store",
+        folder / "store",
+        "-o",
+        "json",
+        "--etcd-dir",
+        folder,
+        "--identity",
+        folder / "key",
+    )
 
 
 def scratch(world):

@@ -59,7 +59,9 @@ def verify(
             if len(opened) > 1 and not as_data:
                 console.print_lines(f"{target.cluster}:")
             try:
-                report = operation.verify(target, where, name, spool_dir=spool_dir, show=str if as_data else _print_copy)
+                report = operation.verify(
+                    target, where, name, spool_dir=spool_dir, show=str if as_data else _print_copy
+                )
             except errors.RequorumError as err:
                 failures.append(err)
                 continue

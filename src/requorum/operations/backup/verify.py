@@ -55,7 +55,9 @@ def verify(
         show(copies[-1])
     checker.check_encryption_keys()
     good = {copy.id for copy in copies if copy.passed}
-    passed = bool(good) and all(copy.result == "removed" or (copy.result != "bad" and copy.id in good) for copy in copies)
+    passed = bool(good) and all(
+        copy.result == "removed" or (copy.result != "bad" and copy.id in good) for copy in copies
+    )
     return with_warnings(BackupVerify(cluster=target.cluster, passed=passed, copies=tuple(copies)), checker.warnings)
 
 

@@ -2,7 +2,7 @@
 # Arguments: PARENT OWNER_PID, which is empty for the calling process
 owner=${2:-$PPID}
 is_running() {
-    if [ -d /proc/self ]; then [ -e "/proc/$1/root" ]; else kill -0 "$1" 2>/dev/null; fi
+    kill -0 "$1" 2>/dev/null && ! grep -qs '^State:.Z' "/proc/$1/status"
 }
 for old in "$1"/.requorum-trial-*-*; do
     pid=${old##*/.requorum-trial-}
