@@ -1,4 +1,4 @@
-"""Build an OCI image archive with umoci: Debian, an ssh client, and the files of the requorum package."""
+"""Build an OCI image archive with umoci: Debian, an ssh client, CA certificates, and the requorum package."""
 
 import datetime
 from pathlib import Path
@@ -8,7 +8,7 @@ from release import common
 from requorum.rehearsal import debian
 
 _BASE = (
-    *("--variant=essential", "--include=openssh-client"),
+    *("--variant=essential", "--include=openssh-client,ca-certificates"),
     *(f"--dpkgopt=path-exclude={path}" for path in rootfs.EXCLUDED_PATHS),
     "--dpkgopt=path-include=/usr/share/doc/*/copyright",
     # These files come from the build machine.

@@ -18,8 +18,8 @@ _COMPLETIONS = {
     "fish": "usr/share/fish/vendor_completions.d/requorum.fish",
 }
 _DEPENDENCIES = {
-    "deb": {"depends": [f"libc6 (>= {common.GLIBC})"], "recommends": ["openssh-client"]},
-    "rpm": {"depends": [f"glibc >= {common.GLIBC}"], "recommends": ["openssh-clients"]},
+    "deb": {"depends": [f"libc6 (>= {common.GLIBC})"], "recommends": ["openssh-client", "ca-certificates"]},
+    "rpm": {"depends": [f"glibc >= {common.GLIBC}"], "recommends": ["openssh-clients", "ca-certificates"]},
 }
 
 
