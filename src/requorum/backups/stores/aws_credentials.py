@@ -79,10 +79,9 @@ def find(config: AwsConfig, seconds: float) -> "S3Credential":
         return _checked(profile, *map(values.get, _KEYS))
     if command := values.get("credential_process"):
         try:
-            argv = shlex.split(command)
+            return _process(f"the credential_process of {profile}", shlex.split(command), seconds)
         except ValueError:
             raise ConfigError(f"cannot parse the credential_process of {profile}", hint="check its quotes") from None
-        return _process(f"the credential_process of {profile}", argv, seconds)
     if relative := variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"):
         return _container(f"http://169.254.170.2{relative}", seconds)
     if url := variable("AWS_CONTAINER_CREDENTIALS_FULL_URI"):

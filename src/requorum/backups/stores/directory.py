@@ -38,7 +38,7 @@ class DirectoryStore:
                     os.close(descriptor)
             with self._errors("write", key):
                 partial.replace(target)
-                files.fsync_dir(target.parent)
+                _sync(target.parent)
         except BaseException:
             with contextlib.suppress(OSError):
                 self._remove(partial)
@@ -82,7 +82,7 @@ class DirectoryStore:
     def _remove(self, path: Path) -> None:
         with contextlib.suppress(FileNotFoundError):
             path.unlink()
-            files.fsync_dir(path.parent)  # a power cut must not bring back a manifest without its files
+            _sync(path.parent)  # a power cut must not bring back a manifest without its files
         with contextlib.suppress(OSError):
             while (path := path.parent) != self._root:
                 path.rmdir()
@@ -98,10 +98,26 @@ class DirectoryStore:
             raise file_error(self.url, verb, key, err) from err
 
 
+def _sync(directory: Path) -> None:
+    try:
+        files.fsync_dir(directory)
+    except OSError as err:
+        if err.errno not in (errno.EINVAL, errno.ENOTSUP):  # some network file systems cannot sync a directory
+            raise
+
+
+def _make_dir(path: Path) -> None:
+    """Durably create a directory and its parents, without the chmod that SMB and FAT mounts can refuse."""
+    if not path.is_dir():
+        _make_dir(path.parent)
+        path.mkdir(0o700, exist_ok=True)
+        _sync(path.parent)
+
+
 def _create(path: Path, retries: int = 10) -> int:
     """Create a file and its directories. Retry if a concurrent delete removes a directory while it is empty."""
     try:
-        files.make_dir(path.parent)
+        _make_dir(path.parent)
         return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except (FileNotFoundError, FileExistsError) as err:
         if retries:

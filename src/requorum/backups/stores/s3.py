@@ -92,9 +92,9 @@ class S3Store:
         for resumes_left in range(_RESUMES, -1, -1):
             response = self._call("read", key, lambda client: client.get(path, options=options))
             start, tag = offset, response.meta["e_tag"]
-            read = functools.partial(_next_chunk, iter(response.stream(CHUNK_BYTES)))
+            read = functools.partial(next, iter(response.stream(CHUNK_BYTES)), b"")
             try:
-                while chunk := self._call("read", key, read):
+                while chunk := bytes(self._wait("read", key, read)):
                     offset += len(chunk)
                     yield chunk
                 return
@@ -115,7 +115,12 @@ class S3Store:
                 if meta["path"].startswith(prefix) and base.is_key(key := meta["path"].removeprefix(self._prefix))
             ]
 
-        return sorted(self._call("list", directory, listing), key=lambda stored: stored.key)
+        found = self._call("list", directory, listing)
+        if not found and self._call("list", directory, self._serves_any_path):
+            raise StoreError(
+                f"{self.url}: the server is not an S3 API", hint="check the store's `endpoint` and its port"
+            )
+        return sorted(found, key=lambda stored: stored.key)
 
     def delete(self, key: str) -> bool:
         """Delete an object, and return whether the bucket is known to keep it as a hidden version."""
@@ -138,14 +143,23 @@ class S3Store:
         except Missing:
             return False
 
+    def _serves_any_path(self, client: Client) -> bool:
+        """Detect a console or sign-in page, which obstore parses as an empty listing."""
+        with contextlib.suppress(*_FAILURES):
+            client.head(self._path(base.partial_key("absent")))
+            return True
+        return False
+
     def _path(self, key: str) -> str:
         return self._prefix + base.checked_key(self.url, key)
 
     def _call(self, verb: str, key: str, request: Callable[[Client], T], *, patience: int = 1) -> T:
+        return self._wait(verb, key, lambda: request(self._client(self._seconds * patience)))
+
+    def _wait(self, verb: str, key: str, request: Callable[[], T]) -> T:
         """Run a request in a thread, because Ctrl-C cannot interrupt obstore."""
         try:
-            client = self._client(self._seconds * patience)
-            return Task(lambda: request(client), daemon=True).result()
+            return Task(request, daemon=True).result()
         except ConfigError as err:
             raise StoreError(f"{self.url}: {err.message}", hint=err.hint) from None
         except BaseException as err:
@@ -202,7 +216,3 @@ class S3Store:
             retry_config=retries,
             credential_provider=self._credentials,
         )
-
-
-def _next_chunk(stream: Iterator[bytes], _: Client) -> bytes:
-    return bytes(next(stream, b""))
