@@ -17,7 +17,6 @@ Reason = Literal[
     "monthly",
     "within",
     "oldest",
-    "newest",
     "last-verified",
     "future",
     "before-gap",
@@ -72,8 +71,6 @@ def decide(backups: Sequence[Backup], keep: Retention, now: float) -> Decision:
     kept: dict[str, tuple[Reason, ...]] = {}
     for backup, reason in marks:
         kept[backup.id] = tuple(dict.fromkeys((*kept.get(backup.id, ()), reason)))
-    if usable:
-        kept.setdefault(usable[0].id, ("newest",))
     return Decision(kept=kept, newest=next(iter(current), None), anchor=next(iter(verified or usable), None))
 
 
@@ -117,7 +114,7 @@ def _apply(times: Sequence[float], keep: Retention) -> Iterator[tuple[int, Reaso
 def _within(times: Sequence[float], seconds: float) -> Iterator[tuple[int, Reason]]:
     """Keep the backups within ``seconds`` of the newest. A gap of that length may be a clock's jump, and is skipped."""
     cutoff = times[0] - seconds
-    yield from ((at, "within") for at, moment in enumerate(times) if moment > cutoff)
+    yield from ((at, "within") for at, moment in enumerate(times) if moment > cutoff or at == 0)
     before = max((moment for moment in times if moment <= cutoff), default=times[0])
     if min((moment for moment in times if moment > cutoff), default=cutoff) - before >= seconds:
         yield from ((at, "before-gap") for at, moment in enumerate(times) if before - seconds < moment <= before)

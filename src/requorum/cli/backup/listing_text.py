@@ -44,15 +44,15 @@ def print_list(report: BackupList, *, wide: bool) -> None:
     if latest is None:
         screen.print("No backup is usable. To take one, run `requorum backup create`.")
         return
-    screen.print(f"The latest backup{_proof(latest)}")
+    screen.print(f"The latest backup{_proof(report, latest)}")
     if not latest.restored and (verified := next((backup for backup in report.backups if backup.restored), None)):
-        screen.print(f"The newest verified backup{_proof(verified)}")
+        screen.print(f"The newest verified backup{_proof(report, verified)}")
 
 
 def print_backup(report: BackupShow) -> None:
     """Print a backup's manifest, copies and checks."""
     screen, backup = console.console(), report.backup
-    screen.print(f"Backup {backup.id} of {report.cluster}{_proof(backup)}")
+    screen.print(f"Backup {backup.id} of {report.cluster}{_proof(report, backup)}")
     for label, text in _facts(backup.manifest) if backup.manifest else ():
         screen.item(f"  {label:12}", text)
     for copy in backup.copies:
@@ -75,7 +75,7 @@ def print_remarks(report: BackupList | BackupShow, shown: Sequence[str]) -> None
         screen.print(console.styled(("warning: ", "yellow"), warning))
 
 
-def _proof(backup: ListedBackup) -> str:
+def _proof(report: BackupList | BackupShow, backup: ListedBackup) -> str:
     """Complete a sentence whose subject is the backup."""
     if backup.manifest is None or backup.state == "damaged":
         return f" is {backup.state}."
@@ -85,7 +85,8 @@ def _proof(backup: ListedBackup) -> str:
             f"{taken} was restored at {_moment(check.time)}, in {_seconds(check.seconds)} (a test "
             f"{_SUBJECTS[check.subject]})."
         )
-    return f"{taken} is not proven to restore. To test it, run `requorum backup verify {backup.id}`."
+    cluster = f" --cluster {report.cluster}" if any(store.other_clusters for store in report.stores) else ""
+    return f"{taken} is not proven to restore. To test it, run `requorum backup verify {backup.id}{cluster}`."
 
 
 def _facts(manifest: Manifest) -> list[tuple[str, str]]:

@@ -16,12 +16,11 @@ from requorum.backups.manifest import Manifest, Verification
 from requorum.backups.retention import KEY_LOSS_FACTOR, Reason
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Denied, Missing, Store, StoreError
-from requorum.errors import Refused, RequorumError, StoppedMidway, Unreachable, UsageError
+from requorum.errors import Refused, StoppedMidway, Unreachable, UsageError
 from requorum.evidence.model import known
 from requorum.grammar import format_count
 from requorum.hosts.parallel import parallel_map
 from requorum.inventory.backups import Retention
-from requorum.operations import hosts
 from requorum.operations.backup import prune_plan
 from requorum.operations.backup.prune_plan import PrunePlan, Request
 from requorum.operations.backup.targets import Target
@@ -117,20 +116,17 @@ def _identify(target: Target, cluster_of: str) -> Callable[[Manifest], bool]:
 
 def _read_identity(access: ClusterAccess) -> tuple[set[int], set[str]]:
     """Return the cluster IDs and peer URLs on the hosts. etcd need not be running."""
-    from requorum.operations import survey  # slow to import
+    from requorum.survey.gather import survey_member  # slow to import
 
-    problem = "no member's configuration or WAL can be read"
-    try:
-        with hosts.open_cluster(access.where) as opened:
-            inventory = replace(opened.inventory, snapshots=())
-            members = survey.survey_hosts(replace(opened, inventory=inventory), in_full=False).members
-    except RequorumError as err:
-        members, problem = (), err.message
+    members = parallel_map(
+        lambda host: survey_member(host, access.connections[host.name], None, in_full=False),
+        [host for host in access.inventory.hosts if "etcd" in host.roles],
+    )
     ids = {member.wal.cluster_id for member in members if member.wal} - {0}
     urls = {url for member in members if (config := known(member.config)) for url in config.peer_urls}
     if not ids and not urls:
         raise Unreachable(
-            f"cannot tell which backups are this cluster's: {problem}",
+            "cannot tell which backups are this cluster's, because no member's configuration can be read",
             changed="nothing was deleted",
             hint=prune_plan.CLUSTER_HINT,
         )

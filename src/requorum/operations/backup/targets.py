@@ -11,7 +11,7 @@ from requorum.backups.stores.opening import open_stores
 from requorum.errors import UsageError
 from requorum.inventory.backups import StoreSettings, parse_store
 from requorum.inventory.find import DEFAULT_FILES
-from requorum.inventory.inventory import Inventory
+from requorum.inventory.inventory import Inventory, other_clusters
 from requorum.operations import hosts
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.state import state_directory
@@ -65,14 +65,17 @@ def open_targets(at: HostSelection, urls: Sequence[str] = (), *, every: bool = F
 
 def _open_target(stack: contextlib.ExitStack, at: HostSelection, urls: Sequence[str]) -> Target:
     main = replace(at, cluster="").inventory()
-    inventory = at.inventory() if at.cluster in main.others else main
+    clusters = {"": main, main.cluster: main, **other_clusters(main)}
+    clusters = {cluster.backup_name: cluster for cluster in clusters.values()} | clusters
+    inventory = clusters.get(at.cluster, main)
     settings = store_settings(inventory, urls)
     addresses = {host.name: host.address for host in inventory.hosts}
     connections = stack.enter_context(hosts.connect(addresses, replace(at, accept=None)))
     stores = tuple(stack.enter_context(open_stores(settings, connections)))
-    if at.cluster not in ("", main.cluster, main.backup_name, *main.others):
+    if at.cluster not in clusters:
         return Target(cluster=_stored_clusters(stores, at.cluster, False)[0], stores=stores)
-    access = ClusterAccess(inventory=inventory, connections=connections, programs=None, where=at)
+    where = replace(at, cluster=at.cluster and (inventory.cluster_option or main.cluster))
+    access = ClusterAccess(inventory=inventory, connections=connections, programs=None, where=where)
     return Target(cluster=inventory.backup_name, stores=stores, access=access)
 
 
