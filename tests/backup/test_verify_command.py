@@ -53,6 +53,7 @@ def verify(taken, backup, tmp_path, etcd_dir):
         args = [*args, "--store", store, "--etcd-dir", tools, "-o", "json", *(["--identity", key] if key else [])]
         done = backup_command(tmp_path, "verify", *args, wrapper=wrapper)
         assert code in (None, done.returncode), done.stdout + done.stderr
+        assert ("error: " in done.stderr) == (code == 1)
         return code in (0, 1, 3) and json.loads(done.stdout)
 
     return run

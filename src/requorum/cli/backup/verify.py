@@ -46,6 +46,7 @@ def verify(
     """
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console
+    from requorum.cli.terminal.failures import print_error
     from requorum.operations.backup import targets
     from requorum.operations.backup import verify as operation
 
@@ -70,11 +71,12 @@ def verify(
                 render.print_data(report, output)
             for warning in () if as_data else report.warnings:
                 console.console().print(console.styled(("warning: ", "yellow"), warning))
-    for failure in failures:
-        if not (reports and isinstance(failure, errors.UsageError)):  # an ID belongs to only one cluster
-            raise failure
-    if not all(report.passed for report in reports):
-        return errors.RequorumError.exit_code
+    if reports:  # an ID belongs to only one of the clusters
+        failures = [failure for failure in failures if not isinstance(failure, errors.UsageError)]
+    if failures := [*(operation.failure_of(report) for report in reports if not report.passed), *failures]:
+        for failure in failures:
+            print_error(failure.code, failure.message, failure.changed, failure.hint)
+        return failures[0].exit_code
     unchecked = any(copy.result == "not-checked" for report in reports for copy in report.copies)
     return errors.DONE_WITH_WARNINGS if unchecked or any(report.warnings for report in reports) else errors.DONE
 
@@ -98,5 +100,3 @@ def _print_copy(copy: CheckedCopy) -> None:
     else:
         status, detail = ("not checked", "red"), f": {copy.problem}; nothing was recorded"
     console.console().print(console.styled(f"{copy.id} in {copy.store}: ", status, detail))
-    if copy.hint:
-        console.console().item("  hint: ", copy.hint)

@@ -42,6 +42,8 @@ def collect(access: ClusterAccess, *, include_secrets: bool = False) -> HostFile
     hosts = [host for host in access.inventory.hosts if include_secrets or "etcd" in host.roles]
     readers = [_Reader(host, access.connections[host.name]) for host in hosts]
     parallel_map(lambda reader: reader.read_all(include_secrets=include_secrets), readers)
+    if include_secrets and not any(reader.has_api_server for reader in readers):
+        access.where.tell("note: no API server was found on the hosts, so the backup has no EncryptionConfiguration")
     return HostFiles(
         config=_tar(entry for reader in readers for entry in reader.redacted.items()),
         secrets=_tar(entry for reader in readers for entry in reader.originals.items()) if include_secrets else None,
@@ -69,6 +71,7 @@ class _Reader:
         self.originals: dict[str, bytes] = {}
         self.redacted: dict[str, bytes] = {}
         self.problems: list[str] = []
+        self.has_api_server = False
 
     def read_all(self, *, include_secrets: bool) -> None:
         try:
@@ -104,6 +107,7 @@ class _Reader:
 
     def _read_kubernetes_keys(self) -> None:
         if paths := encryption_keys.find_configuration(self._connection):
+            self.has_api_server = True
             self._read(paths[0], source=paths[1])
         for directory in KUBERNETES_PKI if paths or self.host.etcd.supervised else ():
             for name in self._connection.call(files.list_dir, Path(directory)):

@@ -61,6 +61,21 @@ def verify(
     return with_warnings(BackupVerify(cluster=target.cluster, passed=passed, copies=tuple(copies)), checker.warnings)
 
 
+def failure_of(report: BackupVerify) -> RequorumError:
+    """Return the most serious error in a report that did not pass."""
+    good = {copy.id for copy in report.copies if copy.passed}
+    copy = min(report.copies, key=lambda copy: (copy.result != "bad", copy.id in good, copy.result == "removed"))
+    if copy.result == "bad":
+        other = "; another store has a copy that passed" if copy.id in good else ""
+        text = f"{copy.id} in {copy.store} is damaged: {copy.problem}{other}"
+        return RequorumError(text, code="backup-damaged", hint=copy.hint)
+    return RequorumError(
+        f"cannot check {copy.id} in {copy.store}: {copy.problem or 'it was removed during the check'}",
+        code=copy.code or "backup-not-checked",
+        hint=copy.hint or "run `requorum backup list` to see the backups",
+    )
+
+
 def _select(stored: Sequence[StoredBackup], name: str | None, target: Target) -> list[StoredBackup]:
     """Return the copies to check. ``latest`` does not skip a damaged backup, because an older one would then pass."""
     if name is not None and name != selection.LATEST:
