@@ -120,6 +120,7 @@ def test_two_prunes_during_uploads(store):
 
 
 @pytest.mark.slow
+@pytest.mark.root
 @pytest.mark.parametrize("calls", ["?unlink,?unlinkat", "fsync"])
 def test_kill_before_and_after_every_deletion(store, tmp_path, calls):
     rootfs.install_programs({"strace": "strace"})

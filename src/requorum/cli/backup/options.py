@@ -1,5 +1,8 @@
 """The options that the backup commands share."""
 
+from pathlib import Path
+from typing import Any
+
 import click
 
 from requorum.cli.options import F
@@ -7,6 +10,15 @@ from requorum.cli.options import F
 
 class _StoreUrl(click.types.StringParamType):
     envvar_list_splitter = ","  # click would split a path at its spaces
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        from requorum.inventory.backups import parse_store
+
+        try:
+            parse_store(value, Path.cwd())  # reject a URL with credentials before a suggestion repeats it
+        except ValueError as err:
+            self.fail(str(err), param, ctx)
+        return str(value)
 
 
 def stores(func: F) -> F:
