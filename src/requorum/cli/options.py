@@ -167,7 +167,7 @@ def cluster_selection(func: F) -> F:
         from requorum.survey.unpacking import scope
 
         where = replace(where, cluster=cluster, etcd_auth=auth_options.pop_credentials(kwargs), identities=identities)
-        host_options.remember(selection_args(where))
+        host_options.remember([*selection_args(where), *source_args(stores=kwargs.get("stores", ()))])
         with scope.keeping_backups(identities):
             return func(*args, where=where, **kwargs)
 

@@ -11,7 +11,7 @@ from requorum.cli import auth_options
 from requorum.cli.terminal import suggestions, wrapping
 
 _NEED_HOSTS = {
-    *("check", "fence", "harden", "maintain", "member", "on-call"),
+    *("backup", "check", "fence", "harden", "maintain", "member", "on-call"),
     *("plan", "recover", "restore", "shutdown", "startup", "status", "survey"),
 }
 """The commands that need host options. Commands with a RUN argument read the hosts from that run's plan instead."""
@@ -47,7 +47,7 @@ def _missing_args(words: Sequence[str]) -> list[str]:
     needs_credentials = not {*auth_options.NAMES} & {*words}
     reads_backups = words[0] not in ("cleanup", "rollback") or "--undo" in words
     needs = {"--identity": reads_backups, **dict.fromkeys(auth_options.NAMES, needs_credentials)}
-    needs["--store"] = words[0] in _READ_STORES
+    needs["--store"] = words[0] in _READ_STORES or (words[0] == "backup" and "schedule" not in words[:2])
     missing, rest = [], iter(_current_args)
     for option in rest:
         given = [option] if option in ("-K", auth_options.PROMPT_FLAG) else [option, next(rest)]
