@@ -27,6 +27,11 @@ from requorum.hosts.system import commands
 
 BLOCK_BYTES = 1 << 18
 """The largest object that a persistent shell carries, and the least progress that does not count as a stall."""
+_RECEIVE = shell_scripts.load("backups/stores/scripts/receive.sh")
+_PUBLISH = shell_scripts.load("backups/stores/scripts/publish.sh")
+_READ = shell_scripts.load("backups/stores/scripts/read.sh")
+_LIST = shell_scripts.load("backups/stores/scripts/list.sh")
+_DELETE = shell_scripts.load("backups/stores/scripts/delete.sh")
 _SHELLS = 4
 _LIST_ATTEMPTS = 10
 _CANNOT_ENTER = 2
@@ -69,26 +74,26 @@ class SshStore:
             self._shells.prepare()  # if the login fails, there is nothing to clean up
         try:
             if len(head) <= BLOCK_BYTES:
-                script, size, seconds = _script("receive") + _script("publish"), len(head), self._seconds
+                script, size, seconds = _RECEIVE + _PUBLISH, len(head), self._seconds
             else:
                 size = self._upload(key, partial, itertools.chain([head], rest))
-                script, head, seconds = _script("publish"), b"", timeouts.timeout_for_size(size)
+                script, head, seconds = _PUBLISH, b"", timeouts.timeout_for_size(size)
             with self._errors("write", key):
                 self._run(script, partial, target, str(size), data=head, seconds=seconds)
         except BaseException:
             with contextlib.suppress(OSError, Unreachable, ProtocolError):
-                self._run(_script("delete"), self._root, partial_key, seconds=base.QUICK_SECONDS)
+                self._run(_DELETE, self._root, partial_key, seconds=base.QUICK_SECONDS)
             raise
 
     def get(self, key: str) -> Iterator[bytes]:
         """Yield a file's content."""
         path = self._path(key)
         with self._errors("read", key):
-            head = self._run(_script("read"), path, str(BLOCK_BYTES + 1))
+            head = self._run(_READ, path, str(BLOCK_BYTES + 1))
             if len(head) <= BLOCK_BYTES:
                 yield head
                 return
-            session = self._start(_script("read"), [path])
+            session = self._start(_READ, [path])
             try:
                 while True:
                     with self._watch(session, self._seconds):
@@ -105,7 +110,7 @@ class SshStore:
         path = self._path(directory) if directory else f"{self._root}/"
         with self._errors("list", directory), self._slots:
             for _ in range(_LIST_ATTEMPTS):  # find fails if a file vanishes while it runs
-                status, output, errors = self._shells.run(_script("list"), [path], b"", self._seconds)
+                status, output, errors = self._shells.run(_LIST, [path], b"", self._seconds)
                 if not status:
                     return parse_listing(output, directory)
                 if _os_error(status, errors).errno != errno.ENOENT:
@@ -117,7 +122,7 @@ class SshStore:
     def delete(self, key: str) -> bool:
         """Delete a file, and the directories that this leaves empty."""
         with self._errors("delete", key):
-            self._run(_script("delete"), self._root, base.checked_key(self.url, key))
+            self._run(_DELETE, self._root, base.checked_key(self.url, key))
         return False
 
     def close(self) -> None:
@@ -126,7 +131,7 @@ class SshStore:
 
     def _upload(self, key: str, partial: str, chunks: Iterable[bytes]) -> int:
         with self._errors("write", key):
-            session = self._start(_script("receive"), [partial])
+            session = self._start(_RECEIVE, [partial])
         size = 0
         try:
             for chunk in chunks:  # outside _errors, because a failing source is not the store's fault
@@ -223,10 +228,6 @@ def parse_listing(output: bytes, directory: str) -> list[StoredObject]:
         if base.is_key(row[3]):
             found.append(StoredObject(key=os.path.join(directory, row[3]), size=int(row[1]), modified=float(row[2])))
     return sorted(found, key=lambda stored: stored.key)
-
-
-def _script(name: str) -> str:
-    return shell_scripts.load(f"backups/stores/scripts/{name}.sh")
 
 
 def _os_error(status: int, errors: str) -> OSError:
