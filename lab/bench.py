@@ -21,6 +21,7 @@ import click
 
 from lab import (
     backups_benchmark,
+    create_benchmark,
     files_benchmark,
     filler,
     inventory_benchmark,
@@ -90,6 +91,7 @@ def bench(context: click.Context, output: str, against: Path | None) -> None:
 
 
 bench.add_command(backups_benchmark.command)
+bench.add_command(create_benchmark.command)
 bench.add_command(inventory_benchmark.command)
 bench.add_command(unpack_benchmark.command)
 
