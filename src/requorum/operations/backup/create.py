@@ -72,7 +72,7 @@ def create(access: ClusterAccess, options: CreateOptions) -> BackupCreate:
             raise Refused(err.message, code=err.code, hint=err.hint) from err
         if report.manifest and not options.recipients:
             report = _warn_unencrypted(report, stores, default=not (options.stores or inventory.backups.stores))
-        if options.prune and report.manifest:
+        if options.prune and report.manifest and inventory.backups.keep:
             report = _prune(report, stores, inventory.backups)
     if report.manifest and inventory.backups.heartbeat:
         from requorum.operations.backup import heartbeat
@@ -95,7 +95,7 @@ def _with_settings(options: CreateOptions, settings: BackupSettings) -> CreateOp
             "certificates and keys can be included only in an encrypted backup",
             hint="add `--recipient KEY`, or set `backups.recipients` in the inventory",
         )
-    if options.prune and not settings.keep:
+    if options.prune and not settings.keep and not options.if_due:  # removing `keep` must not stop a schedule
         raise UsageError("--prune needs a retention policy", hint="set `backups.keep` in the inventory")
     if options.if_due and not settings.every:
         raise UsageError("--if-due needs a period", hint="set `backups.every` in the inventory")
