@@ -45,7 +45,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
     """
     from requorum.cli.terminal import console
     from requorum.hosts.system import files
-    from requorum.inventory import hooks, native_yaml
+    from requorum.inventory import backup_section, hooks, native_yaml
     from requorum.inventory.inventory import SCHEMA, from_tree
     from requorum.operations.hosts import open_cluster
     from requorum.operations.survey import survey_hosts
@@ -58,6 +58,8 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
             "no hosts were specified", hint="run `requorum init --hosts A,B,C` or `requorum init -i INVENTORY`"
         )
     with open_cluster(where) as access:
+        if problem := access.inventory.backups.problem:  # dropping a bad recipient would turn encryption off
+            raise UsageError(problem, hint="correct the inventory's backup settings")
         survey = survey_hosts(access, in_full=False)
         distributions.require_none(survey)
         members = {member.host: member for member in survey.members}
@@ -74,6 +76,8 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
             warning.name: {"date": warning.date, "reason": warning.reason} for warning in access.inventory.accepted
         }
         after_recovery = [hooks.to_entry(hook) for hook in access.inventory.after_recovery.declared]
+        if backups := backup_section.to_entry(access.inventory.backups):
+            backups = {"name": access.inventory.backup_name} | backups
     omitted = [host for host, entry in hosts.items() if not entry.get("roles")]
     data = {
         "schema": SCHEMA,
@@ -82,6 +86,7 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
         **({"clusters": others} if others else {}),
         **({"accepted": accepted} if accepted else {}),
         **({hooks.KEY: after_recovery} if after_recovery else {}),
+        **({backup_section.KEY: backups} if backups else {}),
         "hosts": {host: body for host, body in hosts.items() if body.get("roles")},
     }
     if not data["hosts"]:
