@@ -103,10 +103,14 @@ class Minio:
         return False
 
 
+def server_program() -> Path:
+    """Return the server's binary, downloading it if needed."""
+    return conda.environment("minio", "minio-server=2025.01.20.14.49.07") / "bin/minio"
+
+
 @contextlib.contextmanager
 def running(directory: Path) -> Iterator[Minio]:
     """Run a server that keeps its files in ``directory``, downloading MinIO if needed."""
-    program = conda.environment("minio", "minio-server=2025.01.20.14.49.07") / "bin/minio"
     certificates.generate(directory / "pki", {"s3": []})
     shutil.copy(directory / "pki/member-s3.pem", directory / "pki/public.crt")
     shutil.copy(directory / "pki/member-s3-key.pem", directory / "pki/private.key")
@@ -120,7 +124,7 @@ def running(directory: Path) -> Iterator[Minio]:
         "MINIO_KMS_SECRET_KEY": f"{KMS_KEY}:{base64.b64encode(os.urandom(32)).decode()}",
     }
     argv = [
-        str(program),
+        str(server_program()),
         "server",
         f"--address=127.0.0.1:{server.port}",
         f"--certs-dir={directory}/pki",

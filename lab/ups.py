@@ -23,8 +23,8 @@ NUT = {
 }
 
 
-def install(lab: Lab, name: str, cluster: str) -> None:
-    """Install this checkout's requorum, the inventory, the ssh keys and the UPS hooks on a lab host."""
+def install_program(lab: Lab, name: str, path: str) -> None:
+    """Install this checkout's requorum on a lab host, as ``path``."""
     root = lab.host(name).root
     if not (root / f"usr/bin/python3.{sys.version_info.minor}").exists():
         raise LabError(
@@ -33,10 +33,16 @@ def install(lab: Lab, name: str, cluster: str) -> None:
     shutil.copytree(ROOT / "src", root / "opt/requorum")
     for requirement in tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]:
         _copy_package(Requirement(requirement), root / "opt/requorum")
-    program = root / PROGRAM.lstrip("/")
-    program.parent.mkdir(parents=True)
+    program = root / path.lstrip("/")
+    program.parent.mkdir(parents=True, exist_ok=True)
     program.write_text('#!/bin/sh\nPYTHONPATH=/opt/requorum exec python3 -m requorum "$@"\n')
     program.chmod(0o755)
+
+
+def install(lab: Lab, name: str, cluster: str) -> None:
+    """Install this checkout's requorum, the inventory, the ssh keys and the UPS hooks on a lab host."""
+    install_program(lab, name, PROGRAM)
+    root = lab.host(name).root
     lab_dir_on_host = root / lab.directory.relative_to("/")
     for directory in ("keys", "inventory"):
         shutil.copytree(lab.directory / directory, lab_dir_on_host / directory)

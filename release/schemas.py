@@ -20,6 +20,7 @@ from requorum.reports import power, runs
 from requorum.reports.backup_create import BackupCreate
 from requorum.reports.backup_list import BackupList, BackupShow
 from requorum.reports.backup_prune import BackupPrune
+from requorum.reports.backup_schedule import BackupSchedule
 from requorum.reports.backup_verify import BackupVerify
 from requorum.reports.hooks import Hooks
 from requorum.reports.ready import Ready
@@ -44,6 +45,7 @@ def current_shapes() -> Shapes:
         Plan,
         BackupList,
         BackupPrune,
+        BackupSchedule,
         BackupShow,
         Check,
         BackupVerify,

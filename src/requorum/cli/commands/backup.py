@@ -2,7 +2,7 @@
 
 import click
 
-from requorum.cli.backup import create, listing, prune, verify
+from requorum.cli.backup import create, listing, prune, schedule, verify
 
 
 @click.group()
@@ -19,3 +19,4 @@ backup.add_command(listing.list_backups)
 backup.add_command(listing.show)
 backup.add_command(prune.prune)
 backup.add_command(verify.verify)
+backup.add_command(schedule.schedule)
