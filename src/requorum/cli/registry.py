@@ -15,12 +15,12 @@ COMMANDS = {
         "survey": ("survey", "Read the disks and show recovery options and any data loss."),
         "plan": ("plan", "Print every step of a recovery, with its exact commands."),
         "check": ("check", "Check the cluster's health and readiness for a recovery."),
-        "status": ("status", "List leftover fences, locks and data, and how to clear them."),
+        "status": ("status", "List leftover fences, locks and data, and what clears them."),
         "runs": ("runs", "List past and unfinished runs, with their outcomes."),
     },
     "Act (CHANGES the hosts)": {
         "on-call": ("on_call", "Walk through a recovery, one question at a time."),
-        "recover": ("recover", "Recover the cluster. Asks before it stops or moves anything."),
+        "recover": ("recover", "Recover etcd. Asks before it stops or moves anything."),
         "restore": ("restore", "Go back to a snapshot, and discard every later write."),
         "resume": ("recover", "Continue an interrupted run."),
         "hooks": ("hooks", "Run the after-recovery hooks that failed or never ran."),
@@ -52,7 +52,7 @@ COMMANDS = {
         "help": ("help", "Explain verdicts, exit codes, the inventory, or safety."),
     },
     "Files (does not change the hosts)": {
-        "inspect": ("inspect", "Describe a data dir, db, snapshot or WAL, and report damage."),
+        "inspect": ("inspect", "Describe a data dir, db, snapshot or WAL, and any damage."),
         "rebuild": ("rebuild", "Build a snapshot from copies of the members' data dirs."),
         "evidence": ("evidence", "Archive a run's records for a post-mortem, without secrets."),
     },
