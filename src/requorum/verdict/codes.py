@@ -141,6 +141,11 @@ FindingCode = Literal[
     "nodes-cordoned",
     "last-shutdown",
     "last-backup",
+    "backup-overdue",
+    "backup-settings-invalid",
+    "backup-store-unreadable",
+    "backup-store-behind",
+    "backups-ignored",
     "db-growth",
     "host-suspended",
     "power-run-unfinished",
@@ -292,6 +297,11 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "nodes-cordoned": "Nodes are still cordoned from a shutdown.",
     "last-shutdown": "The time of the last `requorum shutdown`, if one is recorded.",
     "last-backup": "The time of the last backup, if any.",
+    "backup-overdue": "Backups are configured, but no recent one that passed a test restore was found.",
+    "backup-settings-invalid": "The inventory's backup settings are invalid.",
+    "backup-store-unreadable": "A backup store failed, or did not respond to the check in time.",
+    "backup-store-behind": "A store lacks a recent verified backup, although another store has one.",
+    "backups-ignored": "Backups were not counted, because they are dated in the future or may be of another cluster.",
     "db-growth": "At its current rate of growth the db will reach its quota.",
     "host-suspended": "The host was, or may have been, suspended or paused.",
     "power-run-unfinished": "A shutdown or startup has not finished.",
@@ -317,7 +327,7 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "auth-enabled": "Authentication is enabled, and the credentials are missing, wrong or could not be checked.",
     "no-control-plane": "The inventory names no control-plane host.",
     "hosts-not-checked": "Some hosts were not checked because the operator declared them powered off.",
-    "backup-unusable": "A backup listed in the inventory cannot be used for recovery.",
+    "backup-unusable": "A backup in the inventory or in a store cannot be used for recovery.",
 }
 
 RefusalCode = Literal[

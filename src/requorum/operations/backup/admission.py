@@ -43,7 +43,7 @@ def covering(backups: Sequence[Backup], ours: Manifest, every: float, now: float
     return None
 
 
-def require_own(store: Store, ours: Manifest, source: Member) -> None:
+def require_own(store: Store, ours: Manifest, source: Member, *, running: bool = True) -> None:
     """Raise Refused if the newest backup under this cluster's name is of another cluster. Raises StoreError."""
     backups = recent(store, ours.cluster)
     if not backups:
@@ -52,7 +52,7 @@ def require_own(store: Store, ours: Manifest, source: Member) -> None:
     newest, last_added = backups[0].manifest, max(backups, key=lambda backup: backup.stored)
     if last_added.time_confirmed:
         newest = last_added.manifest
-    if not _continues(ours, newest):  # another machine may have finished a backup since ours began
+    if running and not _continues(ours, newest):  # another machine may have finished a backup since ours began
         ours = replace(ours, revision=describe.catch_up(source)[0])
     if _continues(ours, newest) or _was_restored(store, ours, newest, source):
         return
