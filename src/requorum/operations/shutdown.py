@@ -170,6 +170,8 @@ def _plan(
         stopped_units=previous.stopped,
     )
     plan = add_warnings(plan, *warnings, *neighbor_warnings)
+    if plan.power.snapshot and (urls := [store.url for store in access.inventory.backups.stores]):
+        selection.tell(f"note: if time allows, the snapshot is copied to {', '.join(urls)} after etcd has stopped")
     return PlanReport(survey=survey, verdict=verdict, plan=runbook.with_commands(plan))
 
 
@@ -246,25 +248,44 @@ def shut_down(
                 operator.show(planned)
                 operator.gate(procedure.announcement(planned.plan), planned.plan.cluster)
         reports: list[Shutdown] = []
-        for access, planned in cluster_plans:
-            now = time.monotonic()
-            cluster_deadline = (
-                stop_deadline
-                if access is cluster_plans[-1][0]
-                else now + (1 - LATER_CLUSTERS_SHARE) * (stop_deadline - now)
-            )
-            done = [
-                f"{earlier.cluster} is {'partially ' * bool(earlier.left)}shut down"
-                for earlier in reports
-                if not earlier.already
-            ]
-            with multi_cluster.cluster_error_context(access, clusters, done):
-                report = _execute(planned, access, operator, cluster_deadline, take_over=take_over)
-            if planned.plan.power.poweroff:
-                report = machines.power_off(planned.plan, access.connections, at, report, deadline)
-            unsafe = {part.host for earlier in reports for part in earlier.left}
-            reports.append(replace(report, safe=tuple(name for name in report.safe if name not in unsafe)))
-            yield reports[-1]
+        uploads: dict[int, Callable[[Shutdown, float], Shutdown]] = {}
+        yielded = 0
+        last_access, last_planned = cluster_plans[-1]
+        try:
+            for access, planned in cluster_plans:
+                if not uploads:
+                    yield from reports[yielded:]
+                    yielded = len(reports)
+                now = time.monotonic()
+                limit = (
+                    stop_deadline if access is last_access else now + (1 - LATER_CLUSTERS_SHARE) * (stop_deadline - now)
+                )
+                done = [
+                    f"{earlier.cluster} is {'partially ' * bool(earlier.left)}shut down"
+                    for earlier in reports
+                    if not earlier.already
+                ]
+                if planned.plan.phases and (access.inventory.backups.stores or access.inventory.backups.problem):
+                    from requorum.operations.backup.shutdown_upload import ShutdownUpload  # slow to import
+
+                    uploads[len(reports)] = ShutdownUpload(access, planned).run
+                with multi_cluster.cluster_error_context(access, clusters, done):
+                    reports.append(_execute(planned, access, operator, limit, take_over=take_over))
+            for position, upload in uploads.items():  # only now, so that no cluster waits for another's upload
+                reports[position] = upload(reports[position], stop_deadline)
+        except (RequorumError, OSError, KeyboardInterrupt):
+            yield from _without_unsafe(reports)[yielded:]
+            raise
+        yield from reports[yielded:-1]
+        if last_planned.plan.power.poweroff:
+            reports[-1] = machines.power_off(last_planned.plan, last_access.connections, at, reports[-1], deadline)
+        yield _without_unsafe(reports)[-1]
+
+
+def _without_unsafe(reports: Sequence[Shutdown]) -> list[Shutdown]:
+    """Return the reports, with no host listed as safe if any cluster may still be running on it."""
+    unsafe = {part.host for report in reports for part in report.left}
+    return [replace(report, safe=tuple(name for name in report.safe if name not in unsafe)) for report in reports]
 
 
 def _execute(
@@ -296,6 +317,11 @@ def resume(
             journal, hosts.binaries_for_plan(journal.plan, at), operator, take_over=take_over, leaving=leaving
         )
         report = _report(journal.plan, journal)
+        with contextlib.suppress(RequorumError):
+            if at.inventory().backups.stores:
+                report = replace(
+                    report, notes=(*report.notes, "a resumed shutdown copies nothing to the backup stores")
+                )
         if journal.plan.power.poweroff:
             return machines.power_off(journal.plan, journal.connections, at, report, math.inf)
         return report

@@ -11,6 +11,16 @@ from requorum.reports.runs import IncompleteHost, Recovery
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ShutdownBackup:
+    """A shutdown's snapshot as a backup. ``stores`` have all of it, and ``verified`` means that it was test-restored."""
+
+    id: str
+    stores: tuple[str, ...]
+    encrypted: bool
+    verified: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Shutdown:
     """The result of a shutdown.
 
@@ -20,6 +30,7 @@ class Shutdown:
     - ``off``: the hosts that were asked to power off and have stopped responding
     - ``last``: the host running requorum, if it will power off in a few seconds
     - ``left``: the hosts on which services may still be running
+    - ``backup``: the snapshot's copies in the backup stores, if any
     """
 
     schema: str = "requorum/Shutdown/v1"
@@ -32,6 +43,7 @@ class Shutdown:
     off: tuple[str, ...] = ()
     last: str = ""
     left: tuple[IncompleteHost, ...] = ()
+    backup: ShutdownBackup | None = None
     warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()

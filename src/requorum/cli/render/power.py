@@ -78,6 +78,9 @@ def _print_shutdown(report: Shutdown) -> None:
     _print_facts(
         _record_facts(record, report.already) if record else {"disks": "not read, so no shutdown record was written"}
     )
+    if backup := report.backup:
+        tested = "test restore passed" if backup.verified else "not verified"
+        _print_facts({"backup": f"{backup.id} in {', '.join(backup.stores)} ({tested})"})
     boot = (
         "the cluster is fenced and will not start" if record and record.held else "enabled services start automatically"
     )
