@@ -44,3 +44,35 @@ groups:
         annotations:
           summary: The recovery readiness of {{ $labels.etcd_cluster }} has not been checked in the last 30 days.
           description: Run `requorum check --ready` as the user who runs the scheduled check.
+      - alert: EtcdBackupOverdue
+        # Ages are measured at the time of the check, so that an infrequent check causes no false alarm.
+        expr: requorum_check_timestamp_seconds - requorum_backup_verified_timestamp_seconds > requorum_backup_max_age_seconds
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: No recent verified backup of {{ $labels.etcd_cluster }} was found in any store.
+          description: Run `requorum check` for details, and `requorum backup create` to take a backup.
+      - alert: EtcdBackupStoreBehind
+        expr: >-
+          requorum_check_timestamp_seconds - ignoring (store) group_right requorum_backup_store_verified_timestamp_seconds
+          > ignoring (store) group_left requorum_backup_max_age_seconds
+          unless ignoring (store)
+          requorum_check_timestamp_seconds - requorum_backup_verified_timestamp_seconds > requorum_backup_max_age_seconds
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Recent backups of {{ $labels.etcd_cluster }} are missing from {{ $labels.store }}.
+          description: Run `requorum backup create` to see whether uploads to this store fail.
+      - alert: EtcdBackupStoreDown
+        expr: requorum_backup_store_up == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: The backups of {{ $labels.etcd_cluster }} in {{ $labels.store }} cannot be read.
+          description: Run `requorum backup list` as the user who runs the scheduled check.
+      - alert: EtcdBackupDamaged
+        expr: requorum_backup_store_failed_backups > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A recent backup of {{ $labels.etcd_cluster }} in {{ $labels.store }} is damaged or failed a check.
+          description: Run `requorum backup list` for details, and `requorum backup create` to take a new backup.

@@ -6,9 +6,10 @@ from dataclasses import dataclass, replace
 
 from requorum.errors import RequorumError
 from requorum.evidence.model import Certificate, Survey, is_power_run
-from requorum.hosts.parallel import parallel_map
+from requorum.hosts.parallel import Task, parallel_map
 from requorum.operations import cron, ready, ups
 from requorum.operations import survey as surveys
+from requorum.operations.backup import monitor
 from requorum.operations.blockers import Blockers
 from requorum.operations.hosts import ClusterAccess
 from requorum.procedures import authentication, shutdown
@@ -45,6 +46,7 @@ def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revisio
     Raises Unreachable if no host responds.
     """
     assessment = surveys.assess(surveys.survey_hosts(world, (), powered_off, in_full=False), seen_revision)
+    backups = Task(lambda: monitor.read_stores(world, assessment.survey), daemon=True)
     proof, fault, level, differ = compare_members(world, assessment.survey)
     report = checks.evaluate(
         assessment.survey,
@@ -61,6 +63,7 @@ def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revisio
             *_kubernetes_certificates(world, assessment.survey),
         ],
         differ,
+        backups.result(),
     )
     if last := ready.last_report(world.inventory):
         report = replace(report, ready_at=last.at, ready_state=last.state)

@@ -21,11 +21,12 @@ from requorum.hosts.system import cri, files, member_files
 from requorum.inventory.inventory import Inventory
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
+from requorum.operations.backup import monitor
 from requorum.operations.hosts import ClusterAccess
 from requorum.procedures import outage, recover
 from requorum.procedures.authentication import user_store
 from requorum.procedures.model import PlanMember
-from requorum.proof import access, check, readiness
+from requorum.proof import access, backup_age, check, readiness
 from requorum.proof.readiness import CheckResult
 from requorum.reports.ready import Ready, ReadyHost
 from requorum.run import manual_recovery
@@ -73,6 +74,8 @@ def check_ready(world: ClusterAccess, *, powered_off: Sequence[str] = ()) -> Rea
     if problem := access.check_on_disk(survey, world.connections):
         findings.append(readiness.credentials_finding(problem))
     findings += readiness.cluster_findings(survey, verdict, plans.expand_powered_off(world, survey, powered_off))
+    backups = monitor.read_stores(world, survey)
+    findings += backup_age.findings(backups)
     findings, accepted = check.without_accepted(findings, world.inventory.accepted)
     all_known = bool(members) and len(members) == len(survey.members) and not verdict.unsurveyed
     report = Ready(
@@ -89,7 +92,7 @@ def check_ready(world: ClusterAccess, *, powered_off: Sequence[str] = ()) -> Rea
         findings=tuple(findings),
         accepted=accepted,
         seconds=outage.estimate_seconds(list(members.values())) if members else 0,
-        losses=readiness.loss_by_disaster(survey, verdict) if members else {},
+        losses=readiness.loss_by_disaster(survey, verdict, backups) if members else {},
         runbook=manual_recovery.runbook(
             list(members.values()), survey.hosts, run, auth_enabled=user_store(survey).enabled
         )

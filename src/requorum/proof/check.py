@@ -4,11 +4,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
+from requorum.backups.freshness import BackupFreshness
 from requorum.etcd import versions
 from requorum.evidence.model import MemberEvidence, Survey, Unknown
 from requorum.inventory.inventory import Accepted
 from requorum.procedures import shutdown
-from requorum.proof import advice, health, renewal
+from requorum.proof import advice, backup_age, health, renewal
 from requorum.proof.prove import EndpointStatus, Proof
 from requorum.reasons import reasons_of
 from requorum.verdict.checks.members import certificate_findings
@@ -39,6 +40,7 @@ class Check:
     - ``accepted``: the warnings that were suppressed because the inventory lists them as accepted.
     - ``ready_at``: when ``check --ready`` last ran on this machine, in UTC, or empty if it never has.
     - ``ready_state``: the result of that readiness check.
+    - ``backups``: the newest stored backups, or None if the cluster uses no store.
     """
 
     schema: Literal["requorum/Check/v1"] = "requorum/Check/v1"
@@ -52,6 +54,7 @@ class Check:
     accepted: tuple[Accepted, ...] = ()
     ready_at: str = ""
     ready_state: str = ""
+    backups: BackupFreshness | None = None
 
 
 def evaluate(
@@ -63,6 +66,7 @@ def evaluate(
     accepted: Sequence[Accepted] = (),
     extra_findings: Sequence[Finding] = (),
     differ: bool = False,
+    backups: BackupFreshness | None = None,
 ) -> Check:
     """Combine the survey, the verdict and the comparison of the serving members into a report.
 
@@ -114,7 +118,8 @@ def evaluate(
                 name="initial-cluster-state",
             )
         )
-    findings, silenced = without_accepted([*findings, *extra_findings, *health.findings(survey, verdict)], accepted)
+    findings += [*extra_findings, *health.findings(survey, verdict, backups), *backup_age.findings(backups)]
+    findings, silenced = without_accepted(findings, accepted)
     state = state_of(findings)
     worst = next(
         (finding for finding in findings if finding.level == ("danger" if state == "critical" else "warning")), None
@@ -129,6 +134,7 @@ def evaluate(
         hash=proof.hash if proof else "",
         findings=tuple(findings),
         accepted=silenced,
+        backups=backups,
     )
 
 

@@ -5,10 +5,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from requorum import shellwords
+from requorum.backups.freshness import BackupFreshness
 from requorum.evidence.model import MemberEvidence, Peer, Survey
 from requorum.procedures import names
 from requorum.procedures.replace import is_serving_voter
-from requorum.proof import advice
+from requorum.proof import advice, backup_age
 from requorum.proof.prove import Proof
 from requorum.reasons import reasons_of
 from requorum.verdict.cluster import shutdown_record
@@ -18,10 +19,12 @@ from requorum.verdict.decide import decide
 from requorum.verdict.explain.summary import format_ago
 from requorum.verdict.model import Finding, Level, Verdict
 
-MAX_BACKUP_AGE = datetime.timedelta(days=7)
+MAX_BACKUP_AGE = datetime.timedelta(seconds=backup_age.DEFAULT_MAX_AGE)
 
 
-def findings(survey: Survey, verdict: Verdict | None = None) -> Iterator[Finding]:
+def findings(
+    survey: Survey, verdict: Verdict | None = None, stored: BackupFreshness | None = None
+) -> Iterator[Finding]:
     """Yield the health findings for a live cluster, or nothing if no serving member returned a member list."""
     if not (listed := _member_list(survey)):
         return
@@ -44,7 +47,9 @@ def findings(survey: Survey, verdict: Verdict | None = None) -> Iterator[Finding
         if text := _membership_mismatch(member, listed):
             yield Finding(code="unlisted-member", level="warning", subject=member.name, text=text, name="strangers")
     yield from _shutdown_findings(survey)
-    yield _backup_finding(survey, {peer.id for peer in listed})
+    listed_file = _backup_finding(survey, {peer.id for peer in listed})
+    if stored is None or (listed_file.level == "warning" and not stored.is_recent(stored.verified)):
+        yield listed_file
 
 
 def not_serving_findings(survey: Survey, proof: Proof | None) -> Iterator[Finding]:
@@ -172,12 +177,12 @@ def _backup_finding(survey: Survey, ids: set[int]) -> Finding:
             "last-backup",
             "info",
             "backup",
-            "the inventory lists no backup of this cluster; run `etcdctl snapshot save FILE` to take one",
+            "the inventory lists no backup of this cluster; run `requorum backup create` to take one",
         )
     db, discovered = max(backups, key=lambda pair: pair[0].modified)
     text = f"last backup: {format_ago(db.modified, survey.at) or db.modified}, at revision {db.revision} ({db.path})"
     if discovered or db.modified[:10] >= str((datetime.datetime.fromisoformat(survey.at) - MAX_BACKUP_AGE).date()):
         return _cluster_finding("last-backup", "info", "backup", text)
     return _cluster_finding(
-        "last-backup", "warning", "backup", f"{text}; run `etcdctl snapshot save FILE` to take a new one"
+        "last-backup", "warning", "backup", f"{text}; run `requorum backup create` to take a new one"
     )

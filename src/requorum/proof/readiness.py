@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import Literal
 
+from requorum.backups.freshness import BackupFreshness
 from requorum.evidence.model import HostEvidence, MemberEvidence, Survey, Unknown
 from requorum.grammar import format_count
 from requorum.proof.access import Problem
@@ -160,7 +161,7 @@ def cluster_findings(survey: Survey, verdict: Verdict, powered_off: Sequence[str
     )
 
 
-def loss_by_disaster(survey: Survey, verdict: Verdict) -> dict[str, str]:
+def loss_by_disaster(survey: Survey, verdict: Verdict, stored: BackupFreshness | None = None) -> dict[str, str]:
     """Describe the data that would be lost in each kind of disaster. The result's keys appear in the JSON output."""
     if verdict.kind not in (model.HEALTHY, model.REPLACE_MEMBERS):
         return {
@@ -172,11 +173,11 @@ def loss_by_disaster(survey: Survey, verdict: Verdict) -> dict[str, str]:
         "in a power cut": f"unknown, because unsafe-no-fsync is set on {', '.join(unsafe)}"
         if unsafe
         else power_cut_loss,
-        "with every disk gone": _loss_since_backup(survey),
+        "with every disk gone": _loss_since_backup(survey, stored),
     }
 
 
-def _loss_since_backup(survey: Survey) -> str:
+def _loss_since_backup(survey: Survey, stored: BackupFreshness | None) -> str:
     """Describe the data that would be lost if every member's disk failed.
 
     The estimate uses the cluster's newest backup that is not stored on an etcd host.
@@ -191,6 +192,16 @@ def _loss_since_backup(survey: Survey) -> str:
         if snapshot.sound_db and not snapshot.found and snapshot.host not in hosts
         if ids & {peer.id for peer in snapshot.sound_db.peers}
     ]
+    stores = [store for store in stored.stores if not store.on_cluster_host] if stored else []
+    if copies := [(copy, store.store) for store in stores if (copy := store.verified or store.newest)]:
+        copy, url = max(copies, key=lambda pair: pair[0].time)
+        if all(db.revision <= copy.revision for db in backups):
+            return (
+                f"the writes since {copy.time}, when {'verified' if copy.restored_at else 'unverified'} backup "
+                f"{copy.id} was taken, provided that {url} survives and that you have any key needed to decrypt it"
+            )
+    if not backups and any(store.error for store in stores):
+        return "unknown, because a backup store cannot be read"
     if not backups:
         return (
             "all data, unless you have a backup; the inventory lists no backup of this cluster that is stored "

@@ -5,11 +5,14 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 
+from requorum.backups.freshness import BackupFreshness, DatedBackup
+from requorum.backups.manifest import timestamp
 from requorum.cli.terminal import console
 from requorum.operations.check import CheckResult
 from requorum.procedures.replace import is_serving_voter
 
 STATES = {"ok": 0, "warning": 1, "critical": 2, "": 3}
+_Gauge = tuple[str, str, str, Mapping[str, float]]
 
 
 def write(path: Path | None, cluster: str, checked: CheckResult | None) -> None:
@@ -34,7 +37,7 @@ def write(path: Path | None, cluster: str, checked: CheckResult | None) -> None:
         console.print_lines(f"warning: cannot write {path}: {err.strerror}", err=True)
 
 
-def _gauges(checked: CheckResult | None) -> list[tuple[str, str, str, Mapping[str, float]]]:
+def _gauges(checked: CheckResult | None) -> list[_Gauge]:
     """Return each gauge as (name, help text, extra label name, values by label value)."""
     state = STATES[checked.report.state if checked else ""]
     basic = [
@@ -76,5 +79,52 @@ def _gauges(checked: CheckResult | None) -> list[tuple[str, str, str, Mapping[st
             "Earliest expiry of the member's TLS certificates, as Unix time.",
             "member",
             expiries,
+        ),
+        *(_backup_gauges(report.backups) if report.backups and report.backups.configured else ()),
+    ]
+
+
+def _backup_gauges(backups: BackupFreshness) -> list[_Gauge]:
+    def taken(backup: DatedBackup | None) -> float:
+        return timestamp(backup.time) if backup else 0
+
+    read = {store.store: store for store in backups.stores if not store.error}
+    return [
+        (
+            "backup_verified_timestamp_seconds",
+            "Unix time at which the newest verified backup was taken, or 0 if none was found.",
+            "",
+            {"": taken(backups.verified)},
+        ),
+        ("backup_max_age_seconds", "Age at which a backup is overdue.", "", {"": backups.max_age_seconds}),
+        (
+            "backup_store_up",
+            "1 if the store could be read, otherwise 0.",
+            "store",
+            {store.store: not store.error for store in backups.stores},
+        ),
+        (
+            "backup_store_newest_timestamp_seconds",
+            "Unix time at which the store's newest usable backup was taken, or 0.",
+            "store",
+            {url: taken(store.newest) for url, store in read.items()},
+        ),
+        (
+            "backup_store_verified_timestamp_seconds",
+            "Unix time at which the store's newest verified backup was taken, or 0.",
+            "store",
+            {url: taken(store.verified) for url, store in read.items()},
+        ),
+        (
+            "backup_store_restore_duration_seconds",
+            "Duration of the test restore of the store's newest verified backup.",
+            "store",
+            {url: store.verified.restore_seconds or 0 for url, store in read.items() if store.verified},
+        ),
+        (
+            "backup_store_failed_backups",
+            "Number of backups since the store's newest verified one that were found damaged or failed a check.",
+            "store",
+            {url: len(store.failed) for url, store in read.items()},
         ),
     ]

@@ -1,0 +1,118 @@
+"""Find a cluster's newest verified backup in a store, reading as few records as possible."""
+
+import datetime
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from requorum.backups import catalog
+from requorum.backups.catalog import Entry, StoredBackup
+from requorum.backups.manifest import Manifest
+from requorum.backups.selection import SKEW
+from requorum.backups.stores.base import Store
+
+MAX_MANIFESTS = 25
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DatedBackup:
+    """A backup with no known problem.
+
+    - ``time``: when it was taken or, if that is earlier, when the store received it. ``age_seconds`` counts from then.
+    - ``restored_at``, ``restore_seconds``: its last test restore, if it is verified.
+    """
+
+    id: str
+    time: str
+    age_seconds: int
+    revision: int
+    restored_at: str = ""
+    restore_seconds: float | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoreFreshness:
+    """A cluster's newest backups in one store. If the store cannot be read, only ``error`` is known.
+
+    - ``failed``: the problem of each damaged backup that was found before reaching ``verified``, by ID.
+    - ``foreign``, ``future``: how many backups were passed over for being of another cluster or dated in the future.
+    """
+
+    store: str
+    on_cluster_host: bool = False
+    error: str = ""
+    newest: DatedBackup | None = None
+    verified: DatedBackup | None = None
+    failed: dict[str, str] = field(default_factory=dict)
+    foreign: int = 0
+    future: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupFreshness:
+    """A cluster's newest verified backup in any store.
+
+    - ``configured``: whether the inventory sets stores or a schedule. If not, nothing here causes a warning.
+    - ``problem``: why the inventory's backup settings are invalid.
+    """
+
+    configured: bool
+    max_age_seconds: float
+    verified: DatedBackup | None = None
+    stores: tuple[StoreFreshness, ...] = ()
+    problem: str = ""
+
+    def is_recent(self, backup: DatedBackup | None) -> bool:
+        """Return whether a backup exists and is within the age limit."""
+        return backup is not None and backup.age_seconds <= self.max_age_seconds
+
+
+def scan(store: Store, cluster: str, is_ours: Callable[[Manifest], bool], now: float) -> StoreFreshness:
+    """Read backups, newest first, up to the first verified one. Raises StoreError."""
+    complete = [entry for entry in catalog.list_entries(store, cluster) if entry.complete]
+    past = [entry for entry in complete if catalog.id_time(entry.id) <= now + SKEW]
+    newest = verified = None
+    failed, foreign, reads = [], 0, 0
+    for entry in sorted(past, key=lambda entry: (_date(entry), _arrival(entry)), reverse=True):
+        if verified or reads == MAX_MANIFESTS:
+            break
+        if newest and not any(map(catalog.is_verification, entry.objects)):
+            continue
+        backup, reads = catalog.load(entry), reads + 1
+        if backup.manifest and not is_ours(backup.manifest):
+            foreign += 1
+        elif not backup.problem:
+            dated = _dated(backup, now)
+            newest, verified = newest or dated, dated if backup.verified else None
+        elif backup.entry.complete:  # otherwise it was pruned after the listing
+            failed.append((entry.id, backup.problem))
+    return StoreFreshness(
+        store=store.url,
+        on_cluster_host=store.on_cluster_host,
+        newest=newest,
+        verified=verified,
+        failed=dict(failed),
+        foreign=foreign,
+        future=len(complete) - len(past),
+    )
+
+
+def _arrival(entry: Entry) -> float:
+    return entry.objects[catalog.MANIFEST].modified
+
+
+def _date(entry: Entry) -> float:
+    """Return the earlier of two dates, so that neither a fast clock nor a copy of the store makes a backup look new."""
+    return max(min(catalog.id_time(entry.id), _arrival(entry) // 1), 0)
+
+
+def _dated(backup: StoredBackup, now: float) -> DatedBackup:
+    assert backup.manifest is not None
+    date, restore = _date(backup.entry), backup.verified
+    return DatedBackup(
+        id=backup.entry.id,
+        time=f"{datetime.datetime.fromtimestamp(date, datetime.UTC):%Y-%m-%dT%H:%M:%SZ}",
+        age_seconds=max(int(now - date), 0),
+        revision=backup.manifest.revision,
+        restored_at=restore.time if restore else "",
+        restore_seconds=restore.seconds if restore else None,
+    )

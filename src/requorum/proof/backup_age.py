@@ -1,0 +1,76 @@
+"""Turn the age and condition of the stored backups into findings."""
+
+from collections.abc import Iterator
+
+from requorum.backups.freshness import BackupFreshness, DatedBackup, StoreFreshness
+from requorum.grammar import format_count, format_duration
+from requorum.verdict.codes import FindingCode
+from requorum.verdict.model import Finding
+
+DEFAULT_MAX_AGE = 7 * 86400.0
+MIN_GRACE_SECONDS = 600.0
+
+
+def max_age(every: float) -> float:
+    """Return the age in seconds at which a backup is overdue. The grace period lets the next one start late and finish."""
+    return every + max(every / 2, MIN_GRACE_SECONDS) if every else DEFAULT_MAX_AGE
+
+
+def findings(backups: BackupFreshness | None) -> Iterator[Finding]:
+    """Yield the age of the newest verified backup and, if backups are configured, each store's problems."""
+    if backups is None:
+        return
+    if backups.problem:
+        yield _warning("backup-settings-invalid", "backup-settings", f"no backup can be taken: {backups.problem}")
+        return
+    text, recent = _describe(backups.verified), backups.is_recent(backups.verified)
+    if any(store.error for store in backups.stores):
+        text += " (not every store could be read)"
+    if not recent:
+        text += _advice(backups)
+    if recent or not backups.configured:
+        yield Finding(code="last-backup", level="info", subject="cluster", text=text, name="backup")
+    else:
+        yield _warning("backup-overdue", "backup", text)
+    for store in backups.stores if backups.configured else ():
+        yield from _store_findings(store, behind=recent and not backups.is_recent(store.verified))
+
+
+def _describe(backup: DatedBackup | None) -> str:
+    if backup is None:
+        return "no verified backup of this cluster was found"
+    return (
+        f"newest verified backup: {format_duration(backup.age_seconds)} ago, at revision {backup.revision} "
+        f"({backup.id}); test-restored at {backup.restored_at} in {backup.restore_seconds:.1f} s"
+    )
+
+
+def _advice(backups: BackupFreshness) -> str:
+    limit = f"; the age limit is {format_duration(backups.max_age_seconds)}" if backups.verified else ""
+    for store in backups.stores:
+        if store.newest and backups.is_recent(store.newest):
+            return f"{limit}; run `requorum backup verify {store.newest.id}` to test a recent backup"
+    return f"{limit}; run `requorum backup create` to take a backup"
+
+
+def _store_findings(store: StoreFreshness, *, behind: bool) -> Iterator[Finding]:
+    if store.error:
+        text = f"cannot read {store.store}: {store.error}; run `requorum backup list` to retry with a longer timeout"
+        yield _warning("backup-store-unreadable", "backup-store", text)
+    elif behind:
+        text = f"{store.store} has no recent verified backup; run `requorum backup create` to see whether uploads fail"
+        yield _warning("backup-store-behind", "backup-store", text)
+    for backup_id, problem in store.failed.items():
+        text = f"backup {backup_id} in {store.store} is unusable: {problem}; run `requorum backup create` to replace it"
+        yield _warning("backup-unusable", "backup-damaged", text)
+    for count, cause in (
+        (store.foreign, "that may be of another cluster; run `requorum backup list` for details"),
+        (store.future, "dated in the future; check the clocks of this machine and of those that take backups"),
+    ):
+        if count:
+            text = f"{store.store}: ignored {format_count(count, 'backup')} {cause}"
+            yield Finding(code="backups-ignored", level="info", subject="cluster", text=text)
+
+
+def _warning(code: FindingCode, name: str, text: str) -> Finding:
+    return Finding(code=code, level="warning", subject="cluster", text=text, name=name)
