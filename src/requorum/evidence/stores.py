@@ -64,7 +64,7 @@ class StoreEvidence:
 
     - ``searched``: whether the survey looked in any store.
     - ``newest``: this cluster's newest backup without a known problem.
-    - ``highest_revision``: the highest revision in any manifest that was read.
+    - ``highest_revision``: the highest revision in those of the cluster's manifests that were read.
     - ``failures``: the stores that could not be read in full.
     - ``damaged``: the backups after ``newest`` whose manifests are unreadable.
     - ``others``: the newest backup with other peer URLs or, if there is none of this name, of each other name.

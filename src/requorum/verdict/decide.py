@@ -92,7 +92,7 @@ def decide(survey: Survey) -> Verdict:
     if len(views) == 1:
         survey, torn_tails = drop_torn_tails(survey, views[0])
         views = cluster_views(survey) if torn_tails else views
-    cases = [_with_origin(_with_missed_backup(survey, evaluate_timeline(survey, view))) for view in views]
+    cases = [_with_origin(_with_stores(survey, evaluate_timeline(survey, view))) for view in views]
     case, choice = choose_timeline(survey, cases)
     cluster = case.cluster
     observed = _observe(survey, case, cases, choice)
@@ -147,15 +147,22 @@ def decide(survey: Survey) -> Verdict:
     )
 
 
-def _with_missed_backup(survey: Survey, case: TimelineCase) -> TimelineCase:
-    """Mark every loss as unknown if a stored backup has writes that the disks lack and that were not counted."""
-    if (missed := stores.missed(survey, case.findings)) is None:
-        return case
-    sources = (
-        replace(source, loss=source.loss.unbounded(stores.doubt(missed)), bump=max(source.bump, FALLBACK_BUMP))
-        for source in case.sources
+def _with_stores(survey: Survey, case: TimelineCase) -> TimelineCase:
+    """Adjust each source's loss and revision bump for what the stored backups' manifests show."""
+    sources = case.sources
+    if missed := stores.missed(survey, case.findings):
+        sources = tuple(
+            replace(source, loss=source.loss.unbounded(stores.doubt(missed)), bump=max(source.bump, FALLBACK_BUMP))
+            for source in sources
+        )
+    highest = survey.stores.highest_revision  # a bump that ends far above it needs no increase
+    return replace(
+        case,
+        sources=tuple(
+            cover_earlier_bumps(source, highest) if source.revision + source.bump // 2 <= highest else source
+            for source in sources
+        ),
     )
-    return replace(case, sources=tuple(cover_earlier_bumps(source, missed.revision) for source in sources))
 
 
 def _with_origin(case: TimelineCase) -> TimelineCase:

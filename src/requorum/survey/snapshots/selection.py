@@ -41,7 +41,7 @@ class Selection:
         own_run: str,
         stored: "StoredBackups | None" = None,
     ) -> None:
-        self._stored, self._needed = stored, False
+        self._stored = stored
         self._reader = reader
         self._disks = disks = Disks.of(members)
         self._read: dict[Location, SnapshotEvidence] = {}
@@ -74,7 +74,6 @@ class Selection:
 
     def add_fallbacks(self) -> None:
         """Add the found backups that may replace what the disks cannot supply, and the searches that failed."""
-        self._needed = True
         fallbacks = found.read_fallbacks(self._found, self.snapshots, self._disks, self._reader)
         self._add(self._stored.without_needless(fallbacks, self._disks) if self._stored else fallbacks)
         self._add(self._problems)
@@ -110,7 +109,7 @@ class Selection:
 
     def store_evidence(self) -> StoreEvidence:
         """Return what the manifests in the stores show."""
-        return self._stored.evidence(self._disks, needed=self._needed) if self._stored else StoreEvidence()
+        return self._stored.evidence(self._disks) if self._stored else StoreEvidence()
 
     @property
     def passed_over(self) -> int:

@@ -17,6 +17,9 @@ from requorum.survey.snapshots import candidates, store_access
 from requorum.survey.snapshots.candidates import Candidate
 from requorum.survey.snapshots.disks import Disks
 
+_MAX_REVISION = 1 << 52
+"""A higher revision is the result of damage, and a bump past it could overflow."""
+
 
 class StoredBackups:
     """The backups under one name in the stores, newest first. Creating this lists the stores."""
@@ -66,18 +69,19 @@ class StoredBackups:
         invalid = [StoreProblem(subject="inventory", text=self.search.problem)] if self.search.problem else []
         return (*invalid, *self.stores.failures)
 
-    def evidence(self, disks: Disks, *, needed: bool) -> StoreEvidence:
-        """Summarize the stores. ``needed`` is whether the disks cannot supply everything."""
-        highest = max((backup.manifest.revision for backup in self.backups), default=0)
+    def evidence(self, disks: Disks) -> StoreEvidence:
+        """Summarize the stores."""
+        owned = self.owned(disks)
+        related = owned if owned or self.search.automatic else self.backups
+        highest = max(
+            (backup.manifest.revision for backup in related if backup.manifest.revision < _MAX_REVISION), default=0
+        )
         if not self.search.automatic:
             return StoreEvidence(searched=True, highest_revision=highest, failures=self.failures)
-        owned = self.owned(disks)
         newest = next((backup for backup in owned if backup.usable), None)
-        others: tuple[str, ...] = ()
-        if needed and not self.paths:
+        others = tuple(path_of(backup) for backup in self.backups[:1] if backup not in owned)
+        if not self.paths and disks.revision <= 1:
             others = self.other_names()
-        elif needed:
-            others = tuple(path_of(backup) for backup in self.backups[:1] if backup not in owned)
         return StoreEvidence(
             searched=True,
             newest=BackupSummary(path=path_of(newest), revision=newest.manifest.revision) if newest else None,

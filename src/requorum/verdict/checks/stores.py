@@ -39,10 +39,15 @@ def gaps(survey: Survey) -> Iterator[tuple[_GapCode, str, str]]:
 
 
 def missed(survey: Survey, known: Sequence[Finding]) -> MissedBackup | None:
-    """Return the backup with writes that the disks lack, unless ``known`` shows that they were already counted."""
-    backup = survey.stores.missed
-    counted = backup and any((item.code, item.subject) == ("snapshot-ahead", backup.path) for item in known)
-    return None if counted else backup
+    """Return the backup with writes that the disks lack, unless its records turned out to be in the WAL."""
+    if (backup := survey.stores.missed) is None:
+        return None
+    in_wal = any((fit.base, fit.kind) == (f"snapshot {backup.path}", "proven") for fit in survey.fits)
+    return None if in_wal and not _continues_disks(backup, known) else backup
+
+
+def _continues_disks(backup: MissedBackup, known: Sequence[Finding]) -> bool:
+    return any((item.code, item.subject) == ("snapshot-ahead", backup.path) for item in known)
 
 
 def describe(backup: MissedBackup) -> str:
@@ -61,8 +66,10 @@ def question(survey: Survey, known: Sequence[Finding], sources: Sequence[Source]
     if sources and (backup := missed(survey, known)) and backup.higher:
         db = next((snapshot.db for snapshot in survey.snapshots if snapshot.path == backup.path), None)
         if not isinstance(db, Unknown):
-            return describe(backup)
-        if db.code != "archive-damaged" or not sources[0].from_snapshot:
+            new_writes = backup.wiped and any(member.wal and not member.wal.blank for member in survey.members)
+            if new_writes or not _continues_disks(backup, known):
+                return describe(backup)
+        elif db.code != "archive-damaged" or not sources[0].from_snapshot:
             return f"{describe(backup)}, but cannot be opened: {db.unknown}"
     if survey.stores.rivals and sources and is_stored(sources[0].db) and not sources[0].loss.known:
         return f"the stores have backups of different Kubernetes clusters: {abridged(survey.stores.rivals)}"
