@@ -1,0 +1,73 @@
+"""``restore`` finds stored backups, also for new hosts, and never picks another cluster's by itself."""
+
+import json
+import shutil
+
+import pytest
+
+from tests.backup import recovery_site
+from tests.cli.process import warning_codes
+
+pytestmark = pytest.mark.etcd
+slow, sites = pytest.mark.slow, recovery_site.sites
+
+
+@pytest.mark.parametrize(("name", "running"), [("renamed", True), pytest.param("prod", False, marks=slow)])
+def test_latest_is_restored_at_new_addresses(sites, name, running):
+    old = sites()
+    path, keys = old.back_up()
+    old.wipe()
+    new, latest = sites(name, start=running), "latest"
+    if name != "prod":
+        latest = "prod/latest"
+        assert latest in new.requorum("restore", "latest", *new.hosts, code=6).hint
+    if not running:
+        assert f"requorum restore {path}" in new.fails("undecided", "plan")
+    assert "backup-other-cluster" in warning_codes(new.json("restore", latest, *new.yes, code=3))
+    assert new.served() == keys
+    assert new.json("survey")["verdict"]["kind"] == "healthy"
+
+
+@slow
+def test_another_clusters_backup_must_be_named_in_full(sites):
+    ours, theirs = sites(), sites()
+    own, keys = ours.back_up()
+    theirs.write()
+    assert own in theirs.fails("snapshot-other-cluster", "restore", "latest", "--dry-run")
+    theirs.back_up("--new-cluster")
+    ours.wipe()
+    assert ours.json("plan")["source"]["db"] == own
+    plan = ours.json("restore", "latest", "--dry-run")
+    assert plan["source"]["db"] == own
+    assert "latest-uncertain" in warning_codes(plan)
+    sites(start=False).fails("snapshot-other-cluster", "restore", "latest", "--dry-run")
+    theirs.json("restore", own, *theirs.yes, code=3)
+    assert theirs.served() == keys
+
+
+@slow
+def test_two_kubernetes_clusters_at_one_address_need_a_choice(sites):
+    site = sites()
+    for path, _ in [site.back_up(), site.back_up()]:
+        manifest = site.requorum.state / "backups" / path / "manifest.json"
+        manifest.write_text(json.dumps(json.loads(manifest.read_text()) | {"kubernetes_uid": path[-6:]}))
+    site.wipe()
+    assert site.json("survey")["verdict"]["rule_code"] == "stored-backup-conflicts"
+    site.fails("snapshot-other-cluster", "restore", "latest", "--dry-run")
+
+
+@slow
+def test_any_of_many_backups_can_be_named_and_a_file_comes_first(sites):
+    site = sites()
+    path, _ = site.back_up()
+    store = site.requorum.state / "backups"
+    manifest = json.loads((store / path / "manifest.json").read_text())
+    for number in range(300):
+        copy = shutil.copytree(store / path, store / f"prod/20200101T000000Z-{number:06x}")
+        (copy / "manifest.json").write_text(json.dumps(manifest | {"id": copy.name, "time": "2020-01-01T00:00:00Z"}))
+    assert site.json("restore", "latest", "--dry-run")["source"]["db"] == path
+    assert site.json("restore", "000005", "--dry-run")["source"]["db"] == "prod/20200101T000000Z-000005"
+    for name in ("2020", "1999"):
+        site.requorum("restore", name, *site.hosts, code=2)
+    site.cluster.save_snapshot_as(site.requorum.state / "latest")
+    assert site.json("restore", "latest", "--dry-run")["source"]["db"] == str(site.requorum.state / "latest")
