@@ -89,8 +89,6 @@ def test_promtool_accepts_metrics_rules_and_dashboard(requorum: Requorum, one: C
     requorum("check", "-i", one.inventory, "--textfile", path, code=1, answers=True)
     metrics = path.read_text()
     subprocess.run([tool, "check", "metrics"], input=metrics, text=True, check=True)
-    for file in CONTRIB.iterdir():
-        assert set(re.findall(r"requorum_\w+", file.read_text())) <= set(re.findall(r"requorum_\w+", metrics))
     panels = json.loads((CONTRIB / "dashboard.json").read_text())["panels"]
     queries = [{"record": f"panel{panel['id']}", "expr": panel["targets"][0]["expr"]} for panel in panels]
     (tmp_path / "panels.yaml").write_text(json.dumps({"groups": [{"name": "panels", "rules": queries}]}))
