@@ -15,6 +15,8 @@ from requorum.hosts.system import commands
 DIAL_SECONDS = 3.0
 LOGIN_SECONDS = 10.0
 """The dial timeout for a password login, which must cover a bcrypt comparison and a raft round trip."""
+_SNAPSHOT_ENV = {"GOGC": "800", "GOMAXPROCS": "1"}
+"""Go's settings for saving a snapshot. With its tiny heap, etcdctl otherwise collects garbage every few megabytes."""
 _PEM_PATH = "/proc/self/fd/3"
 
 
@@ -43,6 +45,8 @@ def ctl(
     A certificate in ``login`` overrides the one in ``flags``.
     """
     argv, env, dial = [binaries.etcdctl, *flags], {"ETCDCTL_API": "3"}, min(seconds, DIAL_SECONDS)
+    if list(args[:2]) == ["snapshot", "save"]:
+        env.update(_SNAPSHOT_ENV)
     if login and login.password:
         env.update(ETCDCTL_USER=login.user, ETCDCTL_PASSWORD=login.password)
         dial = LOGIN_SECONDS
