@@ -31,6 +31,9 @@ def test_backup_under_load_after_a_kill_and_with_hosts_missing(up, lack):
     world.lab.ssh("node1", "sudo mount -t tmpfs -o size=4k none /var/tmp")
     world.requorum(*CREATE, "--no-verify", "--member=node1")
 
+    report = world.requorum(*CREATE, "--store=node2:/etc/passwd/store", codes=(1,)).answer
+    assert report["error"]["code"] == "store-failed"
+
     world.lab.cut("node3")
     report = world.requorum(*CREATE, codes=(3,)).answer
     assert warning_codes(report) == {"member-not-serving", "host-files-missing"}

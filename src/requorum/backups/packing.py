@@ -15,8 +15,7 @@ from requorum.backups.stores.base import CHUNK_BYTES
 from requorum.errors import RequorumError, UsageError
 
 LEVEL = 1
-WORKERS = 2
-"""The number of compression threads. More would compete with an etcd on the same machine."""
+"""The fastest regular zstd level, because etcd may be running on the same machine."""
 _DIGEST_BYTES = 32
 
 
@@ -139,10 +138,7 @@ def _compress(blocks: Iterable[bytes]) -> Iterator[bytes]:
     else:
         from backports import zstd
     option = zstd.CompressionParameter
-    workers = min(WORKERS, option.nb_workers.bounds()[1])
-    compressor = zstd.ZstdCompressor(
-        options={option.compression_level: LEVEL, option.checksum_flag: 1, option.nb_workers: workers}
-    )
+    compressor = zstd.ZstdCompressor(options={option.compression_level: LEVEL, option.checksum_flag: 1})
     yield from filter(None, map(compressor.compress, blocks))
     yield compressor.flush()
 

@@ -4,7 +4,7 @@ etcd never waits for anything but that host's disk. While a snapshot is open, th
 """
 
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from typing import IO, Generic, TypeVar
 
@@ -39,7 +39,7 @@ class Capture(Generic[T]):
         self.saving = Task(self._save, daemon=True)
         self._examining = self._start_examining(self._host, host_path) if self._host.has_python else None
 
-    def blocks(self) -> Iterator[bytes]:
+    def blocks(self) -> Generator[bytes, None, None]:
         """Yield the snapshot. The iteration ends normally only if it was saved in full and accepted."""
         yield from self._follow() if self._host.local else self._download()
         self.result()

@@ -1,5 +1,6 @@
 """Take a snapshot from a healthy member, test-restore it, and store it."""
 
+import contextlib
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -151,11 +152,14 @@ class _Attempt:
 
     def _back_up(self, stores: Sequence[Store], directory: Path) -> BackupCreate:
         options, draft = self._options, self._draft
-        with capture(self._source, directory, options.spool_dir, self._examine) as snapshot:
+        with (
+            capture(self._source, directory, options.spool_dir, self._examine) as snapshot,
+            contextlib.closing(snapshot.blocks()) as blocks,
+        ):
             collected = Task(self._collect, daemon=True)
             roles = ("config", "secrets") if options.include_secrets else ("config",)
             published = publish.publish(
-                snapshot.blocks(),
+                blocks,
                 draft,
                 stores,
                 directory,
