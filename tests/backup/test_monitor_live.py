@@ -8,6 +8,7 @@ from pyrage import x25519
 
 from requorum.operations.backup import heartbeat
 from requorum.operations.hosts import HostSelection
+from requorum.rehearsal import cluster
 from tests.cli.conftest import requorum, starts_etcd
 from tests.cli.process import wait_until, warning_codes
 from tests.cli.test_alarms import made, put
@@ -107,3 +108,18 @@ def test_bad_settings_or_little_time_skip_only_the_upload(requorum, live, store,
     report = run_confirmed(requorum, live, "shutdown", *options, code=3)
     assert "backup-not-stored" in warning_codes(report)
     assert (report["backup"], stored.ids(store), running(live)) == (None, [], [])
+
+
+@pytest.mark.slow
+def test_every_cluster_stops_before_the_first_upload(requorum, live, minio, proxy):
+    (other,) = cluster.write_configs(live.root / "events", 1, live.etcd_dir, "events")
+    live.running += cluster.start([other], live.etcd_dir)
+    with live.inventory.open("a") as file:
+        file.write(f"clusters: {{events: {{deployment: process, config: {other.config}}}}}\n")
+    configure(live, stores=[{"url": minio.store().url, "endpoint": proxy.endpoint}])
+    statuses, options = [], ("-i", live.inventory, "--cluster=all")
+    proxy.rule = lambda _: statuses.extend(process.poll() for process in live.running)
+    names = requorum("shutdown", *options, "--dry-run", "-o", "name", code=0).out.split()
+    out = requorum("shutdown", *options, "--yes", "--confirm", ",".join(names), code=3).out
+    assert (out.count("(test restore passed)"), out.count("is not encrypted"), out.count("safe to")) == (2, 2, 1), out
+    assert None not in statuses
