@@ -145,6 +145,20 @@ def test_a_wiped_cluster_never_reads_as_no_write_lost(sites, writes):
 
 
 @slow
+def test_a_plan_remembers_the_backup_that_a_wiped_cluster_lacks(sites, tmp_path):
+    site, saved = sites(), tmp_path / "plan.json"
+    site.back_up()
+    site.wipe()
+    site.cluster.start()
+    site.write(30)
+    site.cut()
+    site.json("plan", "--save", saved)
+    shutil.rmtree(site.requorum.state / "backups")
+    report = site.json("recover", "--plan", saved, *site.yes, code=3)
+    assert (report["verdict"], report["predicted_lost_max"]) == ("start as is", None)
+
+
+@slow
 def test_a_deliberate_restore_and_its_rollback_raise_no_alarm(sites, tmp_path):
     site, (encrypt, decrypt) = sites(), new_key(tmp_path / "key")
     (older, keys), (_, everything) = site.back_up(*encrypt), site.back_up(*encrypt)

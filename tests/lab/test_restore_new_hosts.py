@@ -20,7 +20,7 @@ def test_latest_backup_is_restored_on_new_hosts(up, tmp_path, etcd_dir):
     manifest = old.requorum("backup", "create", *store, "-o", "json", codes=(0, 3)).answer["manifest"]
     old.lab.cut()
 
-    names = (f"{old.lab.name}-{number}" for number in itertools.count())
+    names = (f"new{number}-{old.lab.name[-5:]}" for number in itertools.count())
     name = next(name for name in names if subnet_prefix(name) != subnet_prefix(old.lab.name))
     (tmp_path / "new").mkdir()
     Lab.remove(name)

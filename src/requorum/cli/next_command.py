@@ -32,6 +32,8 @@ def on_hosts(survey: Survey, verdict: Verdict, where: Sequence[str], more: Seque
         return f"{format_command('recover', *where, *more)} --snapshot FILE   # your latest backup"
     if can_choose_source(survey, verdict):
         return f"{format_command('recover', *where, *more)} --source ID   # after you have chosen a source"
+    if verdict.rule_code == "snapshot-ahead-of-live" and survey.stores.missed:
+        return format_command("restore", survey.stores.missed.path, "--dry-run", *where)
     if broken := advice.members_to_replace(survey, verdict):
         return format_command("member", "replace", broken[0], *where)
     if not gates.members_with_leader(survey):

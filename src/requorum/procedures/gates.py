@@ -82,9 +82,13 @@ def _check_hosts(survey: Survey, verdict: Verdict, powered_off: Sequence[str], w
 
 
 def _unread_files_hint(survey: Survey) -> str:
-    """Return advice for files that were not read because of permissions or a bad configuration, or an empty string."""
+    """Return advice for files that were not read for lack of permission, a key or a configuration, if any."""
     if any(isinstance(member.db, Unknown) and member.db.code == "denied" for member in survey.members):
         return "the current user cannot read the members' files: rerun the command as root"
+    if any(
+        isinstance(file.db, Unknown) and file.db.code in ("no-identity", "wrong-identity") for file in survey.snapshots
+    ):
+        return "first rerun the command with the encrypted backup's private key, as `--identity FILE`"
     unread = [
         member.config.unknown
         for member in survey.members

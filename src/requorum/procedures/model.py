@@ -12,6 +12,7 @@ from requorum.evidence.lineage import Lineage
 from requorum.evidence.model import HERE, Address, Binaries, ControlPod, Deployment, DiskLayout, MemberConfig, Service
 from requorum.evidence.shutdown_record import ShutdownRecord
 from requorum.evidence.store_search import StoreSearch
+from requorum.evidence.stores import MissedBackup
 from requorum.reasons import Reason
 from requorum.verdict.model import Finding, Loss, Origin, RolledBackWrites, Source
 
@@ -266,6 +267,7 @@ class Plan:
     auth_enabled: bool = False
     """Whether the resulting cluster has authentication enabled. A plan never contains credentials."""
     stores: StoreSearch | None = None  # where the survey looked for stored backups
+    missed_backup: MissedBackup | None = None  # a stored backup with writes that the disks lack
     downloads: tuple[tuple[str, str], ...] = ()  # the path and URL of each stored backup that it read
     restore: Restore | None = None  # set if this rebuild goes back to a snapshot on purpose
 

@@ -268,7 +268,12 @@ def _check_missing_writes(
             f"run `requorum restore {operand(missed.path)}` to go back to it; if this is a new cluster on purpose, "
             "give it another `backups.name` in the inventory"
         )
-        return replace(live, conflict="snapshot ahead", text=stores.describe(missed), advice=advice)
+        return replace(
+            live,
+            conflict="snapshot ahead",
+            text=f"it is at revision {served}, and {stores.describe(missed)}",
+            advice=advice,
+        )
     if survey.seen_revision > served and live.alive != "led":  # a minority may merely lag
         text = f"clients have seen revision {survey.seen_revision}, but the live cluster is only at revision {served}"
         return replace(live, conflict="revision ahead", text=text)

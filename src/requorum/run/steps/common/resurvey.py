@@ -232,7 +232,9 @@ def survey_again(
         stores=plan.stores,
     )
     members = tuple(_without_own_files(member, plan.run) for member in survey.members)
-    survey = replace(survey, members=members, seen_revision=plan.seen_revision)
+    # A store that has become unreachable must not make the disks look complete.
+    stores = replace(survey.stores, missed=survey.stores.missed or plan.missed_backup)
+    survey = replace(survey, members=members, stores=stores, seen_revision=plan.seen_revision)
     return mark_read_only(survey, [member.name for member in plan.only_read])
 
 
