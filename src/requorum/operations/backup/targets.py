@@ -9,12 +9,11 @@ from requorum.backups import catalog
 from requorum.backups.stores.base import Store
 from requorum.backups.stores.opening import open_stores
 from requorum.errors import UsageError
-from requorum.inventory.backups import StoreSettings, parse_store
+from requorum.inventory.backups import StoreSettings
 from requorum.inventory.find import DEFAULT_FILES
 from requorum.inventory.inventory import Inventory, other_clusters
-from requorum.operations import hosts
+from requorum.operations import hosts, recovery_stores
 from requorum.operations.hosts import ClusterAccess, HostSelection
-from requorum.state import state_directory
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,13 +38,7 @@ def store_settings(inventory: Inventory | None, urls: Sequence[str] = ()) -> tup
     if inventory and inventory.backups.problem and not urls:
         raise UsageError(inventory.backups.problem, hint="correct the inventory's backup settings")
     configured = inventory.backups.stores if inventory else ()
-    try:
-        named = [parse_store(url, Path.cwd()) for url in urls]
-    except ValueError as err:
-        raise UsageError(f"--store: {err}") from err
-    by_url = {StoreSettings(url=store.url): store for store in reversed(configured)}
-    chosen = tuple(dict.fromkeys(by_url.get(store, store) for store in named))
-    return chosen or configured or (StoreSettings(url=str(state_directory().absolute() / "backups")),)
+    return recovery_stores.named(configured, urls) or configured or (recovery_stores.default_store(),)
 
 
 @contextlib.contextmanager
