@@ -16,6 +16,7 @@ from requorum.operations import hosts, machines, multi_cluster, recover
 from requorum.operations import plan as plans
 from requorum.operations import shutdown_checks as checks
 from requorum.operations import survey as surveys
+from requorum.operations.check import serving_clients
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.procedures import shutdown as procedure
@@ -268,7 +269,8 @@ def shut_down(
                 if planned.plan.phases and (access.inventory.backups.stores or access.inventory.backups.problem):
                     from requorum.operations.backup.shutdown_upload import ShutdownUpload  # slow to import
 
-                    uploads[len(reports)] = ShutdownUpload(access, planned).run
+                    clients = serving_clients(access, planned.survey)
+                    uploads[len(reports)] = ShutdownUpload(access, planned.plan, clients).run
                 with multi_cluster.cluster_error_context(access, clusters, done):
                     reports.append(_execute(planned, access, operator, limit, take_over=take_over))
             for position, upload in uploads.items():  # only now, so that no cluster waits for another's upload

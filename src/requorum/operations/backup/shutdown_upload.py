@@ -4,7 +4,7 @@ import contextlib
 import math
 import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -22,11 +22,11 @@ from requorum.hosts.parallel import Task, call_with_timeout, parallel_map
 from requorum.inventory.backups import StoreSettings
 from requorum.operations.backup import admission, describe, encryption_keys, host_files, members, publish, trial_restore
 from requorum.operations.backup.members import Member
-from requorum.operations.check import serving_clients
 from requorum.operations.hosts import ClusterAccess
+from requorum.procedures.model import Plan
 from requorum.reasons import Reason, add_warnings
-from requorum.reports.plan import PlanReport
 from requorum.reports.power import Shutdown, ShutdownBackup
+from requorum.survey.member.endpoint import Endpoint
 
 MAX_SECONDS = 600.0
 MIN_SECONDS = 3.0
@@ -37,15 +37,16 @@ ADMISSION_SECONDS = 6.0
 class ShutdownUpload:
     """One cluster's upload. Create it just before the shutdown, because it identifies the cluster in the background."""
 
-    def __init__(self, access: ClusterAccess, planned: PlanReport) -> None:
-        self._access, self._plan, self._settings = access, planned.plan, access.inventory.backups
-        self._clients = serving_clients(access, planned.survey)
+    def __init__(self, access: ClusterAccess, plan: Plan, clients: Sequence[Endpoint]) -> None:
+        self._access, self._plan, self._settings = access, plan, access.inventory.backups
+        self._clients = clients
         self._stopped = threading.Event()
         self._stores: dict[StoreSettings, _WatchedStore] = {}
         self._errors: dict[StoreSettings, str] = {}
         self._warnings: list[Reason] = []
         self._verification: Verification | None = None
         self._identity = Task(self._identify, daemon=True)
+        self._archives = Task(self._collect, daemon=True)  # stopping a static pod moves its manifest
 
     def run(self, report: Shutdown, deadline: float) -> Shutdown:
         """Upload the snapshot, and add the result to the report. Every failure becomes a warning.
@@ -100,7 +101,7 @@ class ShutdownUpload:
         host = source.client.host.name
         remote = next(copy.removeprefix(f"{host}:") for copy in record.snapshots if copy.startswith(f"{host}:"))
         self._download(source, remote, path)
-        manifest, archives = _with_snapshot(draft, record, dbfile.read_facts(str(path))), self._archives()
+        manifest, archives = _with_snapshot(draft, record, dbfile.read_facts(str(path))), self._archives.result()
         with open_stores(admitted, self._access.connections) as stores:
             self._stores = {
                 key: _WatchedStore(store, self._stopped) for key, store in zip(admitted, stores, strict=True)
@@ -140,7 +141,7 @@ class ShutdownUpload:
                 file.write(block)
                 advance(len(block))
 
-    def _archives(self) -> dict[str, list[bytes]]:
+    def _collect(self) -> dict[str, list[bytes]]:
         inventory, reached = self._access.inventory, {host.name for host in self._plan.hosts}
         inventory = replace(inventory, hosts=tuple(host for host in inventory.hosts if host.name in reached))
         secrets = self._settings.include_secrets and bool(self._settings.recipients)
