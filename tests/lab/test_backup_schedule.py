@@ -44,8 +44,8 @@ def column(report, field):
 
 
 def problems(report):
-    """Return the warning codes, except that for the unencrypted backups of these tests."""
-    return [warning["code"] for warning in report["warnings"] if warning["code"] != "run-warned"]
+    """Return the warning codes, except those caused by unencrypted backups and slow runs."""
+    return [one["code"] for one in report["warnings"] if one["code"] not in ("run-warned", "run-unfinished")]
 
 
 def verified(store):
@@ -176,6 +176,7 @@ def test_missed_run_catches_up_and_retries_until_etcd_starts(up):
     world.wait(lambda: "auto-restart" in world.lab.ssh("node1", state), "the missed run fails", seconds=120)
     assert problems(schedule(world, "--show", "--on", "all")) == ["run-failed"]
     assert problems(schedule(world, "--on", "all")) == ["run-failed"]
+    assert "`requorum survey`" in world.lab.ssh("node1", f"journalctl -u {SERVICE}")  # not with the node's inventory
     world.lab.ssh("node1", "systemctl start etcd")
     wait_for_backup(world, root / "srv/store/lab")
 

@@ -150,7 +150,7 @@ def _install(wanted: Installation) -> Result:
         problems = [*wanted.warnings, *status.run_problems(machine, paths, outcome, as_root=True)]
         now = replace(status.read(machine, paths), outcome=outcome)
     if outcome in ("running", "none"):
-        text = f"{machine.name}: the first run has not finished; check it with `{plan.command_for(machine, '--show')}`"
+        text = f"{machine.name}: the service is still running; check it with `{plan.command_for(machine, '--show')}`"
         problems.append(Problem(code="run-unfinished", text=text))
     return _describe(wanted, before, now, stale=bool(stale)), problems
 

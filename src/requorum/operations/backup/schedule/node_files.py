@@ -9,7 +9,7 @@ from requorum.inventory.backups import StoreSettings
 from requorum.inventory.inventory import SCHEMA, Host, Inventory
 from requorum.operations.backup.schedule.units import Paths
 
-_HEADER = "# Written by `requorum backup schedule`, for backups only: it lists just this host.\n"
+_HEADER = "# Written by `requorum backup schedule`. Never recover or restore with it: it lists only this host.\n"
 
 
 def inventory_text(inventory: Inventory, node: Host) -> str:

@@ -155,7 +155,9 @@ def _for_node(access: ClusterAccess, machine: Machine, node: Host, options: Sche
     turns = sorted(host.name for host in everyone.hosts if "etcd" in host.roles)
     job = Job(
         paths=paths,
-        argv=(*program, *_CREATE, "-i", str(paths.inventory)),
+        argv=(*program, *_CREATE),
+        # With -i, hints in the journal would suggest a restore with this inventory of one host.
+        environment=(f"REQUORUM_INVENTORY={paths.inventory}",),
         inventory=str(paths.inventory),
         every=inventory.backups.every,
         phase=turns.index(node.name) / len(turns),

@@ -53,12 +53,15 @@ def _outcome(service: dict[str, str]) -> Outcome:
 
 def run_once(machine: Machine, paths: Paths) -> Outcome:
     """Start the service and wait for it. Only a real run shows what it lacks, such as the operator's ssh agent."""
-    started = False
+    started, runs = False, set()
     with activity.waiting(machine.name, lambda: "run the backup service"):
         for _ in attempts(FIRST_RUN_SECONDS, 0.5):
             service = machine.properties(
                 paths.service, "Job", "SubState", "Result", "ExecMainStatus", "ExecMainStartTimestamp"
             )
+            runs.add(service["ExecMainStartTimestamp"])
+            if len(runs - {""}) > 2 and service["SubState"] not in _IDLE:
+                break  # runs take longer than the timer's interval, so the service may never be idle
             queued = service["Job"] not in ("", "0") and service["SubState"] != "auto-restart"
             if queued or service["SubState"] not in _IDLE:
                 continue  # before ours has started, this is a run with the old settings

@@ -90,6 +90,7 @@ class Job:
 
     - ``phase``: this machine's turn, as a fraction of the timer's interval
     - ``digest``: a hash of the settings that only a reinstall updates
+    - ``environment``: ``NAME=VALUE`` settings that every user may see
     - ``writable``: directories to exempt from the read-only mounts
     - ``beside_member``: whether a member is reached without ssh
     """
@@ -102,6 +103,7 @@ class Job:
     digest: str
     user: str = "root"
     directory: str = "/"
+    environment: tuple[str, ...] = ()
     writable: tuple[str, ...] = ()
     beside_member: bool = False
 
@@ -150,6 +152,7 @@ def service_text(job: Job, systemd_version: int) -> str:
         "Type=oneshot",
         f"User={job.user}",
         f"WorkingDirectory=-{job.directory.replace('%', '%%').rstrip('/')}/",  # takes no quotes or escapes
+        *(f"Environment={exec_line.quote_word(entry, literal=False)}" for entry in job.environment),
         f"EnvironmentFile={job.paths.environment}",
         # Under SELinux, systemd cannot itself start a program in a home directory.
         f"ExecStart=/usr/bin/env {exec_line.join(job.argv)}",
