@@ -122,6 +122,6 @@ def test_a_cluster_restored_at_new_addresses_keeps_its_store(one, etcd_dir):
     one.root = one.work = one.root / "moved"
     cluster.write_configs(one.root, 1, etcd_dir, "prod")
     one.configure(stores=[str(store)])
-    finish(one.start("latest", "--yes", "--confirm=prod", command=["restore"]), 0, 3)
+    finish(one.start("latest", "--yes", "--confirm=prod-00000000", command=["restore"]), 0, 3)
     shutil.rmtree(one.work / "state")  # only the member has the run's records
     assert one.create()["verification"]["passed"]
