@@ -33,6 +33,7 @@ from requorum.evidence.model import (
 )
 from requorum.evidence.packing import Packing
 from requorum.evidence.shutdown_record import ShutdownRecord
+from requorum.evidence.stores import MissedBackup, StoreEvidence, StoreProblem
 from requorum.verdict import codes
 from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.decide import decide
@@ -278,6 +279,18 @@ CASES = [
     ("wal-recreated excluded:rejoined", m1(log={"born_term": 2, "founders": THREE})),
     ("excluded:restored doubt:restored-member-joined", with_sound_peers(restored(1, 100, 190))),
     ("rule:restored-on-one-member doubt:restored-alone", with_sound_peers(restored(1, 3, 500))),
+    (
+        "rule:stored-backup-conflicts backup-not-on-disks store-not-read backup-skipped backup-other-cluster",
+        replace(
+            with_sound_peers(sound(1)),
+            stores=StoreEvidence(
+                missed=MissedBackup(path="prod/20260101T000000Z-000001", revision=500, wiped=True, higher=True),
+                failures=(StoreProblem(subject="/backups", text="timed out"),),
+                damaged=(StoreProblem(subject="prod/20260102T000000Z-000002", text="the manifest is damaged"),),
+                others=("prod/20260103T000000Z-000003",),
+            ),
+        ),
+    ),
     ("excluded:unsafe-no-fsync", m1(config={"unsafe_no_fsync": True})),
     (
         "disk-rolled-back excluded:contradicts-quorum doubt:too-few-wals no-start:unproven",

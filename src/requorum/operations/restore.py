@@ -102,7 +102,7 @@ def plan_restore(
         earlier_revision=_earlier_revision(survey),
     )
     if stored:
-        plan = add_warnings(replace(plan, stores=stored.search), *stored.warnings)
+        plan = add_warnings(replace(plan, stores=stored.search), *stored.caveats)
     return plans.complete(world, judged, access.check_for_recovery(plan, survey, world.connections))
 
 

@@ -35,7 +35,7 @@ class Choice:
 
     path: str
     search: StoreSearch
-    warnings: tuple[Reason, ...]
+    caveats: tuple[Reason, ...]
 
 
 def choose(world: ClusterAccess, text: str, powered_off: Sequence[str]) -> Choice | None:
@@ -61,7 +61,7 @@ def choose(world: ClusterAccess, text: str, powered_off: Sequence[str]) -> Choic
         if text != path and (disks.revision > 1 or any(wal.possible_writes for wal in disks.wals)):
             raise _ambiguous(f"{moved}, and these hosts have data of their own", [path])
         warnings.append(Reason(code="backup-other-cluster", subject=path, text=moved))
-    return Choice(path=path, search=replace(search, name=path.partition("/")[0]), warnings=tuple(warnings))
+    return Choice(path=path, search=replace(search, name=path.partition("/")[0]), caveats=tuple(warnings))
 
 
 def _read(path: str) -> SnapshotEvidence:
