@@ -36,6 +36,7 @@ from requorum.inventory.fields import Field, Invalid, WrongType
 from requorum.inventory.yaml_tree import Node
 
 SCHEMA = "requorum/Inventory/v1"
+BACKUPS_ONLY = "backups_only"
 WORKER = "worker"
 ROLES = ("etcd", "control-plane", WORKER)
 _ACCEPTED_EXAMPLE = "write each entry as NAME: {date: 2026-12-01, reason: WHY}"
@@ -76,6 +77,7 @@ class Inventory:
     - ``others``: the deployment of each other etcd cluster on the same hosts, by name.
     - ``workers``: the hosts with only the worker role. They take part only in shutdown and startup.
     - ``main``: the main cluster's inventory, or None if this is the main cluster.
+    - ``backups_only``: the file omits some of the cluster's hosts, so only the backup commands may use it.
     """
 
     path: Path
@@ -90,6 +92,7 @@ class Inventory:
     main: "Inventory | None" = None
     after_recovery: hooks.AfterRecovery = field(default_factory=hooks.AfterRecovery)
     backups: BackupSettings = field(default_factory=BackupSettings)
+    backups_only: bool = False
 
     @property
     def directory(self) -> Path:
@@ -201,9 +204,8 @@ def invalid_accepted_note(problem: str) -> str:
 
 
 def _inventory(root: Field, path: Path) -> Inventory:
-    root.allow(
-        "schema", "cluster", "clusters", "tools", "snapshots", "hosts", "accepted", hooks.KEY, backup_section.KEY
-    )
+    sections = "hosts", "accepted", hooks.KEY, backup_section.KEY
+    root.allow("schema", "cluster", "clusters", "tools", "snapshots", *sections, BACKUPS_ONLY)
     if root["schema"].unset:
         raise root.invalid(f"missing schema: add 'schema: {SCHEMA}' as the first line")
     root["schema"].choice([SCHEMA])
@@ -228,6 +230,7 @@ def _inventory(root: Field, path: Path) -> Inventory:
         snapshots=tuple(_snapshot(entry, roles, directory) for entry in root["snapshots"].entries()),
         others={name: _deployment(entry, directory) for name, entry in others.items()},
         after_recovery=hooks.parse(root[hooks.KEY], path, roles, cluster, others),
+        backups_only=root[BACKUPS_ONLY].boolean(),
     )
 
 

@@ -21,7 +21,7 @@ from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import capabilities, net
 from requorum.hosts.system.commands import PATH
 from requorum.inventory import find
-from requorum.inventory.inventory import Inventory
+from requorum.inventory.inventory import BACKUPS_ONLY, Inventory
 from requorum.operations import recovery_stores
 from requorum.operations.credentials import EtcdAuth, resolve
 from requorum.polling import attempts
@@ -53,6 +53,7 @@ class HostSelection:
     - ``etcd_auth``: the credentials to use if etcd has authentication enabled
     - ``identities``: the age identity files that decrypt backups
     - ``stores``: the URLs of backup stores to read, besides those in the inventory
+    - ``for_backups``: whether to accept an inventory that is marked ``backups_only``
     """
 
     inventory_path: Path | None = None
@@ -69,6 +70,7 @@ class HostSelection:
     etcd_auth: EtcdAuth = field(default_factory=EtcdAuth)
     identities: tuple[Path, ...] = ()
     stores: tuple[str, ...] = ()
+    for_backups: bool = False
 
     @property
     def given(self) -> bool:
@@ -78,7 +80,17 @@ class HostSelection:
     def inventory(self) -> Inventory:
         """Load the selected inventory. If both ``hosts`` and an explicit inventory are given, keep only those hosts."""
         path = self.inventory_path if self.typed or not self.hosts else None
-        return find.open_inventory(path, self.hosts, user=self.user, key=self.key, cluster=self.cluster)
+        inventory = find.open_inventory(path, self.hosts, user=self.user, key=self.key, cluster=self.cluster)
+        if inventory.backups_only and not self.for_backups:
+            raise UsageError(
+                f"{inventory.path} is only for backups: it omits the cluster's other hosts, so a recovery with it "
+                "could start a second cluster beside them",
+                changed="nothing was changed",
+                hint="rerun the command with the cluster's full inventory, as `-i FILE`. If that is lost, copy this "
+                "file, add every other etcd and control-plane host under `hosts` (with `address` in place of "
+                f"`local`), and then delete `{BACKUPS_ONLY}` from the copy",
+            )
+        return inventory
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
