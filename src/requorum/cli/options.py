@@ -209,7 +209,8 @@ def host_selection(func: F) -> F:
         from requorum.cli.terminal import console as terminal_console
         from requorum.operations.hosts import HostSelection
 
-        source = click.get_current_context().get_parameter_source("inventory_path")
+        context = click.get_current_context()
+        source = context.get_parameter_source("inventory_path")
         selection = HostSelection(
             inventory_path=inventory_path,
             hosts=hosts,
@@ -221,6 +222,7 @@ def host_selection(func: F) -> F:
             password=_prompt_sudo_password if ask_become_pass else str,
             accept=_confirm_host_keys if sys.stdin.isatty() and sys.stderr.isatty() else None,
             tell=functools.partial(terminal_console.print_lines, err=True),
+            for_backups=context.find_root().invoked_subcommand == "backup",
         )
         return func(*args, where=selection, **kwargs)
 

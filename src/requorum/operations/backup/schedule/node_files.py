@@ -6,7 +6,7 @@ from requorum.backups.stores import aws_config
 from requorum.deployments.values import AnySpec
 from requorum.inventory import backup_section, native_yaml
 from requorum.inventory.backups import StoreSettings
-from requorum.inventory.inventory import SCHEMA, Host, Inventory
+from requorum.inventory.inventory import BACKUPS_ONLY, SCHEMA, Host, Inventory
 from requorum.operations.backup.schedule.units import Paths
 
 _HEADER = "# Written by `requorum backup schedule`. Never recover or restore with it: it lists only this host.\n"
@@ -16,6 +16,7 @@ def inventory_text(inventory: Inventory, node: Host) -> str:
     """Return a node's inventory. The cluster's name is spelled out, so that it is the same on every machine."""
     data = {
         "schema": SCHEMA,
+        BACKUPS_ONLY: True,
         "cluster": inventory.backup_name,
         "tools": str(inventory.tools) if inventory.tools and not node.etcd.supervised else None,
         "clusters": {name: _deployment(spec) for name, spec in inventory.others.items()},
