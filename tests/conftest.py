@@ -36,6 +36,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--wal-histories", default="300", help="number of random WALs to read for each etcd minor version")
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _private_state(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Keep tests out of the developer's state directory, which holds real backups and run records."""
+    os.environ.pop("REQUORUM_STATE_DIR", None)
+    os.environ["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("user-state"))
+
+
 @pytest.fixture(scope="session")
 def binaries_dir(request: pytest.FixtureRequest) -> Path:
     """The directory with etcd, etcdctl and etcdutl, for tests that ask for no particular version."""
