@@ -19,7 +19,7 @@ from requorum.hosts.system import files
 from requorum.operations import recovery_stores, unused_snapshots
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
-from requorum.procedures import gates, names, recover
+from requorum.procedures import gates, names, recover, stored_backups
 from requorum.procedures.model import Plan
 from requorum.proof import access
 from requorum.reports.plan import PlanReport
@@ -119,6 +119,8 @@ def plan_from_verdict(
 
 def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> PlanReport:
     """Add the hooks and the manual commands to a new plan. Raises RequorumError if a disk lacks the space for it."""
+    listed = sum("etcd" in host.roles for host in world.inventory.hosts)
+    stored_backups.require_hosts_listed(judged.survey, judged.verdict, plan.source, listed)
     plan = origin.with_hooks(plan, world.inventory)
     space.require_space(plan, judged.survey)
     return PlanReport(survey=judged.survey, verdict=judged.verdict, plan=runbook.with_commands(plan))

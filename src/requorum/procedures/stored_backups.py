@@ -1,12 +1,37 @@
-"""Warn that a plan which loses writes did not use everything in the backup stores."""
+"""Check a plan against the backup stores: the members that its backup lists, and the backups that it did not use."""
 
 from collections.abc import Iterator
 
+from requorum.abridge import abridged
+from requorum.errors import Refused
 from requorum.evidence.model import SnapshotEvidence, Survey, Unknown
 from requorum.evidence.stores import is_stored
+from requorum.procedures import gates
 from requorum.reasons import Reason
 from requorum.verdict.checks import stores
-from requorum.verdict.model import Source
+from requorum.verdict.model import Source, Verdict
+
+
+def require_hosts_listed(survey: Survey, verdict: Verdict, source: Source | None, listed: int) -> None:
+    """Raise Refused if the ``listed`` number of etcd hosts leaves out a quorum of the source backup's members.
+
+    Wiped disks no longer name the other voters. A backup that shares no peer URL with the hosts is being moved.
+    """
+    db = gates.bare_snapshot(survey, source) if source and is_stored(source.db) else None
+    if db is None or verdict.unsurveyed:  # the gates have dealt with the voters that the disks name
+        return
+    urls = {url for member in survey.members if member.known_config for url in member.known_config.peer_urls}
+    absent = [peer for peer in db.peers if not urls & {*peer.peer_urls}]
+    if len(absent) < len(db.peers) and 2 * listed < len(db.peers):
+        names = abridged(sorted(f"{peer.name} ({', '.join(peer.peer_urls)})" for peer in absent))
+        raise Refused(
+            f"the selected hosts cover only {listed} of the backup's {len(db.peers)} members: {names} may still be "
+            "running and could form a separate cluster",
+            code="member-not-surveyed",
+            changed="nothing was changed",
+            hint="list every member's host in the inventory and in any `--hosts`, and pass `--powered-off HOST` for "
+            "each one that is off or no longer exists",
+        )
 
 
 def warnings(survey: Survey, source: Source) -> Iterator[Reason]:
