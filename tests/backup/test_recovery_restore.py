@@ -22,7 +22,9 @@ def test_latest_is_restored_at_new_addresses(sites, name, running):
         latest = "prod/latest"
         assert latest in new.requorum("restore", "latest", *new.hosts, code=6).hint
     if not running:
-        assert f"requorum restore {path}" in new.fails("undecided", "plan")
+        backup_id = path.partition("/")[2]
+        assert new.json("restore", backup_id, "--dry-run")["source"]["db"] == path
+        assert f"requorum restore {backup_id}" in new.fails("undecided", "plan")
     assert "backup-other-cluster" in warning_codes(new.json("restore", latest, *new.yes, code=3))
     assert new.served() == keys
     assert new.json("survey")["verdict"]["kind"] == "healthy"

@@ -33,7 +33,8 @@ def gaps(survey: Survey) -> Iterator[tuple[_GapCode, str, str]]:
     for backup in survey.stores.damaged:
         yield "backup-skipped", backup.subject, f"the backup was skipped: {backup.text}"
     if others := survey.stores.others:
-        command = shellwords.requorum("restore", others[0]) if len(others) == 1 else "requorum restore NAME/latest"
+        # The full NAME/ID would skip the check that protects hosts with data of their own.
+        command = shellwords.requorum("restore", others[0].partition("/")[2] if len(others) == 1 else "NAME/latest")
         text = f"backups with another name or other peer URLs are not used ({abridged(others)})"
         yield "backup-other-cluster", "cluster", f"{text}; if they are this cluster's, run `{command}`"
 
