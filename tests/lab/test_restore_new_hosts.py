@@ -8,6 +8,7 @@ from lab.lab import Lab
 from lab.options import subnet_prefix
 from tests.cli.process import warning_codes
 
+from .test_without_python import ALL
 from .world import World
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
@@ -32,3 +33,15 @@ def test_latest_backup_is_restored_on_new_hosts(up, tmp_path, etcd_dir):
         new.assert_recovered(report)
     finally:
         Lab.remove(name)
+
+
+def test_latest_backup_is_restored_on_wiped_hosts_without_python(up):
+    world = up(no_python=ALL)
+    with world.writing(100):
+        pass
+    world.requorum("backup", "create", "--no-verify", codes=(0, 3))
+    for host in ALL:
+        world.lab.ssh(host, "systemctl stop etcd && rm -r /var/lib/etcd/member")
+    name = world.requorum("restore", "latest", "--dry-run", "-o", "json").answer["cluster"]
+    ended = world.requorum("restore", "latest", "--yes", "--confirm", name, "-o", "json", codes=(0, 3))
+    world.assert_recovered(ended.answer)
