@@ -197,21 +197,30 @@ def _try_offers(
 
 
 def _run_stopped_case(stage: Stage, outcome: Outcome, held: Recoverable, *, full: bool) -> None:
-    verdict, truth = _follow_verdict(stage, outcome, full=full)
-    if stage.names_hazard(outcome.refused):  # follow the hint: remove the setting and rerun
+    while True:
+        verdict, truth = _follow_verdict(stage, outcome, full=full)
+        if _follow_hint(stage, outcome.refused):
+            continue
+        if not outcome.results:
+            _try_offers(stage, outcome, verdict, truth, held)
+        if not _follow_hint(stage, outcome.refused):  # an undecided verdict gives its hint only with --source
+            break
+    count_dropped(stage, outcome, held)
+
+
+def _follow_hint(stage: Stage, refusal: str) -> bool:
+    """Remove a harmful setting or separate a shared data dir, as a refusal advises. Return whether anything changed."""
+    if stage.safe_configs and stage.names_hazard(refusal):
         for config, text in stage.safe_configs.items():
             config.write_text(text)
         stage.safe_configs.clear()
-        verdict, truth = _follow_verdict(stage, outcome, full=full)
-    if "share a data dir" in outcome.refused:  # follow the hint: give one member an empty data dir
-        for member in stage.members:
-            if member.data_dir.is_symlink() and member.directory not in member.data_dir.readlink().parents:
-                member.data_dir.unlink()
-                member.data_dir.mkdir(mode=0o700)
-        verdict, truth = _follow_verdict(stage, outcome, full=full)
-    if not outcome.results:
-        _try_offers(stage, outcome, verdict, truth, held)
-    count_dropped(stage, outcome, held)
+        return True
+    for member in stage.members if "share a data dir" in refusal else ():
+        if member.data_dir.is_symlink() and member.directory not in member.data_dir.readlink().parents:
+            member.data_dir.unlink()
+            member.data_dir.mkdir(mode=0o700)
+            return True
+    return False
 
 
 def _follow_verdict(stage: Stage, outcome: Outcome, *, full: bool) -> tuple[Mapping[str, Any], Mapping[str, Any]]:
