@@ -88,6 +88,8 @@ def test_config_files_are_parsed_and_edited_as_etcd_reads_them(
         raw = hostfiles.etcd_config(rng, FIXED)
         path.write_bytes(raw)
         expected = parse_with_etcd(etcd, args, {})
+        if expected and not expected["name"].isprintable():
+            expected = None  # requorum rejects such a name on purpose, because it appears in commands and reports
         assert parse_with_requorum(args, {}) == expected, raw
         accepted[bool(expected)] += 1
         if expected:
