@@ -84,7 +84,7 @@ def test_keys_are_collected_only_on_request(tmp_path, binaries_dir):
     assert entries(plain.config) == entries(full.config) == expected
     assert plain.secrets is None
     assert entries(full.secrets)[f"m1{tmp_path}/key"] == b"private"
-    assert [warning.key for warning in plain.warnings] == [("host-files-missing", "m2")]
+    assert [warning.key for warning in plain.problems] == [("host-files-missing", "m2")]
 
 
 @settings(deadline=None, max_examples=20)

@@ -45,7 +45,7 @@ def column(report, field):
 
 def problems(report):
     """Return the warning codes, except those caused by unencrypted backups and slow runs."""
-    return [one["code"] for one in report["warnings"] if one["code"] not in ("run-warned", "run-unfinished")]
+    return [one["code"] for one in report["warning_reasons"] if one["code"] not in ("run-warned", "run-unfinished")]
 
 
 def verified(store):

@@ -10,7 +10,7 @@ from requorum.backups import selection
 from requorum.backups.selection import CLOCK_TOLERANCE, SKEW, Backup
 from requorum.inventory.backups import Retention
 
-Reason = Literal[
+PruneReason = Literal[
     "last",
     "daily",
     "weekly",
@@ -33,7 +33,7 @@ Reason = Literal[
 """Why a backup is kept or, for the last two, deleted."""
 
 KEY_LOSS_FACTOR = 10
-_PERIODS: dict[Reason, str] = {"daily": "%Y-%m-%d", "weekly": "%G-%V", "monthly": "%Y-%m"}
+_PERIODS: dict[PruneReason, str] = {"daily": "%Y-%m-%d", "weekly": "%G-%V", "monthly": "%Y-%m"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,14 +45,14 @@ class Decision:
     - ``anchor``: the backup that must be intact before any other is deleted. None if no backup is usable.
     """
 
-    kept: dict[str, tuple[Reason, ...]]
+    kept: dict[str, tuple[PruneReason, ...]]
     newest: Backup | None
     anchor: Backup | None
 
 
 def decide(backups: Sequence[Backup], keep: Retention, now: float) -> Decision:
     """Apply a policy to the backups in one store, given newest first. ``now`` can only protect a backup."""
-    marks: list[tuple[Backup, Reason]] = [(b, "future") for b in backups if b.taken > now + SKEW]
+    marks: list[tuple[Backup, PruneReason]] = [(b, "future") for b in backups if b.taken > now + SKEW]
     dated = sorted((b for b in reversed(backups) if b.taken <= now + SKEW), key=lambda b: (b.taken, b.stored))
     start = max((at for at in range(1, len(dated)) if _is_reset(dated[at - 1], dated[at])), default=0)
     if start:  # the first backup after the reset is the evidence for it, once revisions have caught up
@@ -68,7 +68,7 @@ def decide(backups: Sequence[Backup], keep: Retention, now: float) -> Decision:
         marks += [(backup, "more-keys") for backup in _before_key_loss(candidates)]
     marks += [(backup, "last-verified") for backup in verified[:1]]
     marks += [(backup, "unreadable") for backup in current if backup.copies[0].unreadable_check]
-    kept: dict[str, tuple[Reason, ...]] = {}
+    kept: dict[str, tuple[PruneReason, ...]] = {}
     for backup, reason in marks:
         kept[backup.id] = tuple(dict.fromkeys((*kept.get(backup.id, ()), reason)))
     return Decision(kept=kept, newest=next(iter(current), None), anchor=next(iter(verified or usable), None))
@@ -95,7 +95,7 @@ def _before_key_loss(backups: Sequence[Backup]) -> list[Backup]:
     return [b for b in backups if keys is not None and (b.manifest.keys or 0) > keys * KEY_LOSS_FACTOR][:1]
 
 
-def _apply(times: Sequence[float], keep: Retention) -> Iterator[tuple[int, Reason]]:
+def _apply(times: Sequence[float], keep: Retention) -> Iterator[tuple[int, PruneReason]]:
     """Yield the positions that each rule keeps, given the times of backups, newest first."""
     yield from ((at, "last") for at in range(min(keep.last, len(times))))
     for rule, pattern in _PERIODS.items():
@@ -111,7 +111,7 @@ def _apply(times: Sequence[float], keep: Retention) -> Iterator[tuple[int, Reaso
         yield from _within(times, keep.within)
 
 
-def _within(times: Sequence[float], seconds: float) -> Iterator[tuple[int, Reason]]:
+def _within(times: Sequence[float], seconds: float) -> Iterator[tuple[int, PruneReason]]:
     """Keep the backups within ``seconds`` of the newest. A gap of that length may be a clock's jump, and is skipped."""
     cutoff = times[0] - seconds
     yield from ((at, "within") for at, moment in enumerate(times) if moment > cutoff or at == 0)

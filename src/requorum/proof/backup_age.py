@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from requorum import shellwords
 from requorum.backups.freshness import BackupFreshness, DatedBackup, StoreFreshness
 from requorum.grammar import format_count, format_duration
 from requorum.verdict.codes import FindingCode
@@ -49,7 +50,7 @@ def _advice(backups: BackupFreshness) -> str:
     limit = f"; the age limit is {format_duration(backups.max_age_seconds)}" if backups.verified else ""
     for store in backups.stores:
         if store.newest and backups.is_recent(store.newest):
-            return f"{limit}; run `requorum backup verify {store.newest.id}` to test a recent backup"
+            return f"{limit}; run `requorum backup verify {shellwords.quote(store.newest.id)}` to test a recent backup"
     return f"{limit}; run `requorum backup create` to take a backup"
 
 

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from requorum.backups.manifest import Manifest, Verification
+from requorum.reasons import Reason
 
 State = Literal["verified", "unverified", "damaged", "unreadable", "incomplete"]
 
@@ -48,7 +49,8 @@ class BackupList:
     latest: str
     backups: tuple[ListedBackup, ...]
     stores: tuple[ListedStore, ...]
-    warnings: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,4 +61,5 @@ class BackupShow:
     cluster: str
     backup: ListedBackup
     stores: tuple[ListedStore, ...]
-    warnings: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()

@@ -3,7 +3,8 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.backups.retention import Reason
+from requorum.backups.retention import PruneReason
+from requorum.reasons import Reason
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -15,7 +16,7 @@ class PrunedBackup:
 
     id: str
     action: Literal["keep", "remove", "removed"]
-    reasons: tuple[Reason, ...]
+    reasons: tuple[PruneReason, ...]
     size: int
 
 
@@ -33,6 +34,7 @@ class PrunedStore:
     hint: str = ""
     hidden_versions: bool = False
     warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
 
     @property

@@ -3,30 +3,11 @@
 from dataclasses import dataclass
 from typing import Literal
 
+from requorum.reasons import Reason
+
 State = Literal["active", "inactive", "absent", "unknown"]
 Change = Literal["none", "installed", "updated", "removed"]
 Outcome = Literal["none", "running", "succeeded", "warnings", "failed"]
-ProblemCode = Literal[
-    "machine-failed",
-    "not-scheduled",
-    "timer-inactive",
-    "settings-changed",
-    "run-failed",
-    "run-warned",
-    "run-unfinished",
-    "temporary-credentials",
-    "inventory-not-trusted",
-    "store-on-node",
-    "heartbeat-missing",
-]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Problem:
-    """A reason why the schedule may not protect the cluster."""
-
-    code: ProblemCode
-    text: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,5 +50,6 @@ class BackupSchedule:
     every: float
     dry_run: bool = False
     timers: tuple[Timer, ...]
-    warnings: tuple[Problem, ...] = ()
+    warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()

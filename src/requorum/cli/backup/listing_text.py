@@ -4,6 +4,7 @@ import datetime
 import time
 from collections.abc import Sequence
 
+from requorum import shellwords
 from requorum.abridge import abridged
 from requorum.backups.manifest import Manifest, timestamp
 from requorum.backups.selection import SKEW
@@ -85,8 +86,9 @@ def _proof(report: BackupList | BackupShow, backup: ListedBackup) -> str:
             f"{taken} was restored at {_moment(check.time)}, in {_seconds(check.seconds)} (a test "
             f"{_SUBJECTS[check.subject]})."
         )
-    cluster = f" --cluster {report.cluster}" if any(store.other_clusters for store in report.stores) else ""
-    return f"{taken} is not proven to restore. To test it, run `requorum backup verify {backup.id}{cluster}`."
+    cluster = ("--cluster", report.cluster) if any(store.other_clusters for store in report.stores) else ()
+    command = shellwords.requorum("backup", "verify", backup.id, *cluster)
+    return f"{taken} is not proven to restore. To test it, run `{command}`."
 
 
 def _facts(manifest: Manifest) -> list[tuple[str, str]]:

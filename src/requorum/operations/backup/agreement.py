@@ -30,7 +30,7 @@ class Agreement:
     hash: int | None
     keys: int | None
     agreeing: tuple[str, ...]
-    warnings: tuple[Reason, ...]
+    problems: tuple[Reason, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,7 @@ def check(
         text = f"only {len(agreeing)} of {len(voters)} voting members could be confirmed to have the backup's data"
         warnings.append(Reason(code="members-not-compared", subject=source.name, text=text))
     value = own.value if own and own.compacted == compacted else None
-    return Agreement(hash=value, keys=keys.result(), agreeing=tuple(agreeing), warnings=tuple(warnings))
+    return Agreement(hash=value, keys=keys.result(), agreeing=tuple(agreeing), problems=tuple(warnings))
 
 
 def _compare(

@@ -120,7 +120,7 @@ def _try_sources(access: ClusterAccess, options: CreateOptions, stores: Sequence
             Reason(code="backup-source-failed", subject=name, text=f"{error.message}; {source.name} was used instead")
             for name, error in errors.items()
         ]
-        return report if report.state == "skipped" else add_warnings(report, *found.warnings, *skipped)
+        return report if report.state == "skipped" else add_warnings(report, *found.problems, *skipped)
     first = next(iter(errors.values()))
     kind = Refused if isinstance(first, Refused) else RequorumError
     message = "; ".join(error.message for error in errors.values())
@@ -188,7 +188,7 @@ class _Attempt:
             notes=tuple(self._notes),
         )
         return add_warnings(
-            report, *self._store_warnings(uploads), *agreed.warnings, *self._warnings, *collected.result().warnings
+            report, *self._store_warnings(uploads), *agreed.problems, *self._warnings, *collected.result().problems
         )
 
     def _find_covering(self, store: Store) -> BackupUpload | None:

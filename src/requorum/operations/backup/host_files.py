@@ -34,7 +34,7 @@ class HostFiles:
 
     config: bytes
     secrets: bytes | None = field(repr=False)
-    warnings: tuple[Reason, ...]
+    problems: tuple[Reason, ...]
 
 
 def collect(access: ClusterAccess, *, include_secrets: bool = False) -> HostFiles:
@@ -47,7 +47,7 @@ def collect(access: ClusterAccess, *, include_secrets: bool = False) -> HostFile
     return HostFiles(
         config=_tar(entry for reader in readers for entry in reader.redacted.items()),
         secrets=_tar(entry for reader in readers for entry in reader.originals.items()) if include_secrets else None,
-        warnings=tuple(
+        problems=tuple(
             Reason(
                 code="host-files-missing",
                 subject=reader.host.name,

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from requorum.backups import catalog, selection, unfinished
 from requorum.backups.catalog import StoredBackup
@@ -13,6 +13,7 @@ from requorum.errors import NoSource, RequorumError, UsageError
 from requorum.grammar import format_count
 from requorum.hosts.parallel import parallel_map
 from requorum.operations.backup.targets import Target
+from requorum.reasons import Reason, add_warnings, texts, with_warnings
 from requorum.reports.backup_list import BackupCopy, BackupList, BackupShow, ListedBackup, ListedStore, State
 
 
@@ -29,11 +30,10 @@ def list_backups(target: Target) -> BackupList:
     ordered = selection.newest_first(copies)
     backups = [_describe(backup.copies) for backup in ordered]
     backups += [_describe([copy]) for copy in copies if copy.manifest is None]
-    warnings = [*_store_warnings(stores), *selection.doubts(ordered), *_backup_warnings(backups)]
+    warnings = [*_store_warnings(stores), *_doubts(ordered), *_backup_warnings(backups)]
     latest = next((backup.id for backup in ordered if backup.usable), "")
-    return BackupList(
-        cluster=target.cluster, latest=latest, backups=tuple(backups), stores=stores, warnings=tuple(warnings)
-    )
+    report = BackupList(cluster=target.cluster, latest=latest, backups=tuple(backups), stores=stores)
+    return with_warnings(report, warnings)
 
 
 def show_backup(target: Target, name: str = LATEST) -> BackupShow:
@@ -43,14 +43,15 @@ def show_backup(target: Target, name: str = LATEST) -> BackupShow:
     try:
         backup = _describe(selection.resolve(copies, name))
     except (NoSource, UsageError) as err:
-        message = "; ".join(filter(None, [f"{target.cluster}: {err.message}".removeprefix(": "), *warnings]))
+        message = "; ".join(filter(None, [f"{target.cluster}: {err.message}".removeprefix(": "), *texts(warnings)]))
         raise (StoreError if warnings else type(err))(message, hint=err.hint) from err
     if name == LATEST:
-        warnings += selection.doubts(selection.newest_first(copies))
+        warnings += _doubts(selection.newest_first(copies))
     warnings += _backup_warnings([backup])
     if backup.state == "incomplete":
-        warnings.append(f"{backup.id} is incomplete, and cannot be restored")
-    return BackupShow(cluster=target.cluster, backup=backup, stores=stores, warnings=tuple(warnings))
+        text = f"{backup.id} is incomplete, and cannot be restored"
+        warnings.append(Reason(code="backup-incomplete", subject=backup.id, text=text))
+    return with_warnings(BackupShow(cluster=target.cluster, backup=backup, stores=stores), warnings)
 
 
 def show_in_any(targets: Sequence[Target], name: str) -> list[BackupShow]:
@@ -65,7 +66,7 @@ def show_in_any(targets: Sequence[Target], name: str) -> list[BackupShow]:
     if not reports:
         raise misses[0]
     if name == LATEST:  # every cluster should have one
-        reports[-1] = replace(reports[-1], warnings=(*reports[-1].warnings, *(err.message for err in misses)))
+        reports[-1] = add_warnings(reports[-1], *(Reason(code="backup-not-found", text=err.message) for err in misses))
     return reports
 
 
@@ -117,21 +118,26 @@ def _state(copy: StoredBackup) -> State:
     return "damaged" if copy.problem else "verified" if copy.verified else "unverified"
 
 
-def _store_warnings(stores: Sequence[ListedStore]) -> list[str]:
-    return [store.problem for store in stores if store.problem]
+def _doubts(ordered: Sequence[selection.Backup]) -> list[Reason]:
+    return [Reason(code="latest-uncertain", text=text) for text in selection.doubts(ordered)]
 
 
-def _backup_warnings(backups: Sequence[ListedBackup]) -> list[str]:
+def _store_warnings(stores: Sequence[ListedStore]) -> list[Reason]:
+    return [Reason(code="store-not-read", subject=store.store, text=store.problem) for store in stores if store.problem]
+
+
+def _backup_warnings(backups: Sequence[ListedBackup]) -> list[Reason]:
     warnings = [
-        f"{copy.store}: {backup.id}: {copy.problem}"
+        Reason(code="backup-copy-damaged", subject=backup.id, text=f"{copy.store}: {backup.id}: {copy.problem}")
         for backup in backups
         for copy in backup.copies
         if copy.problem and copy.state != "incomplete"
     ]
     limit = time.time() + selection.SKEW
     if future := sum(timestamp(backup.manifest.time) > limit for backup in backups if backup.manifest):
-        warnings.append(
+        text = (
             f"{format_count(future, 'backup is', 'backups are')} dated in the future; check the clocks of this machine "
             "and of the machine that takes backups"
         )
+        warnings.append(Reason(code="backup-in-future", text=text))
     return warnings

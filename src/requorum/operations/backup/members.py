@@ -51,7 +51,7 @@ class Members:
 
     running: tuple[Member, ...]
     sources: tuple[Member, ...]
-    warnings: tuple[Reason, ...]
+    problems: tuple[Reason, ...]
 
 
 @contextlib.contextmanager
@@ -115,7 +115,7 @@ def find(access: ClusterAccess, wanted: str = "") -> Members:
         Reason(code="alarm-active", subject=kind, text=f"a {kind} alarm is active, and is part of the backup")
         for kind in sources[0].alarms
     ]
-    return Members(running=tuple(ours), sources=tuple(sources), warnings=tuple(warnings))
+    return Members(running=tuple(ours), sources=tuple(sources), problems=tuple(warnings))
 
 
 def rank(members: Sequence[Member]) -> list[Member]:

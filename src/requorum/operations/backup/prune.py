@@ -13,7 +13,7 @@ from dataclasses import replace
 from requorum.backups import catalog, download, selection, unfinished
 from requorum.backups.catalog import MANIFEST, StoredBackup
 from requorum.backups.manifest import Manifest, Verification
-from requorum.backups.retention import KEY_LOSS_FACTOR, Reason
+from requorum.backups.retention import KEY_LOSS_FACTOR, PruneReason
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Denied, Missing, Store, StoreError
 from requorum.errors import Refused, StoppedMidway, Unreachable, UsageError
@@ -25,13 +25,14 @@ from requorum.operations.backup import prune_plan
 from requorum.operations.backup.prune_plan import PrunePlan, Request
 from requorum.operations.backup.targets import Target
 from requorum.operations.hosts import ClusterAccess
+from requorum.reasons import Reason, with_warnings
 from requorum.reports.backup_prune import BackupPrune, PrunedBackup, PrunedStore
+from requorum.warning_codes import WarningCode
 
-_WARNINGS: dict[Reason, str] = {
+_WARNINGS: dict[PruneReason, WarningCode] = {"future": "backup-in-future", "unreadable": "backup-copy-damaged"}
+_REMARKS: dict[PruneReason, str] = {
     "future": "dated in the future; check the clocks of this machine and of the machine that takes backups",
     "unreadable": "with a manifest or a check that cannot be read",
-}
-_NOTES: dict[Reason, str] = {
     "other-cluster": "of another cluster with the same name",
     "before-reset": "from before the revision fell: the cluster was wiped or restored, or a clock was wrong",
     "before-gap": "from before a gap that is longer than the time to keep backups, in case a clock jumped",
@@ -179,19 +180,18 @@ def _describe(store: Store, copies: Sequence[StoredBackup], plan: PrunePlan) -> 
     sizes = {copy.entry.id: copy.entry.size for copy in copies}
     due = {copy.entry.id for copy in plan.due}
     counts = Counter(reasons[0] for reasons in plan.reasons.values() if len(reasons) == 1)
-    warnings, notes = (
-        tuple(
-            f"{store.url}: keeping {format_count(counts[reason], 'backup')} {text}"
-            for reason, text in texts.items()
-            if counts[reason]
-        )
-        for texts in (_WARNINGS, _NOTES)
-    )
+    remarks = {
+        reason: f"{store.url}: keeping {format_count(counts[reason], 'backup')} {text}"
+        for reason, text in _REMARKS.items()
+        if counts[reason]
+    }
+    warnings = [Reason(code=code, subject=store.url, text=remarks[r]) for r, code in _WARNINGS.items() if r in remarks]
+    notes = tuple(text for reason, text in remarks.items() if reason not in _WARNINGS)
     backups = tuple(
         PrunedBackup(id=name, action="remove" if name in due else "keep", reasons=reasons, size=sizes[name])
         for name, reasons in plan.reasons.items()
     )
-    return PrunedStore(store=store.url, backups=backups, warnings=warnings, notes=notes)
+    return with_warnings(PrunedStore(store=store.url, backups=backups, notes=notes), warnings)
 
 
 def _delete_due(due: Sequence[StoredBackup], anchor: Backup, result: PrunedStore) -> PrunedStore:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from requorum.backups import catalog, retention, selection, unfinished
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import Manifest
-from requorum.backups.retention import Reason
+from requorum.backups.retention import PruneReason
 from requorum.backups.selection import Backup
 from requorum.errors import Refused
 from requorum.inventory.backups import Retention
@@ -33,7 +33,7 @@ class Request:
 class PrunePlan:
     """The reasons for each ID, the backups to delete in order, and the backup that must be intact first."""
 
-    reasons: dict[str, tuple[Reason, ...]]
+    reasons: dict[str, tuple[PruneReason, ...]]
     due: tuple[StoredBackup, ...]
     anchor: Backup | None
 
@@ -43,7 +43,7 @@ def plan(copies: Sequence[StoredBackup], request: Request, now: float) -> PruneP
     readable = selection.newest_first(copies, now)
     ours = _own_backups(readable, request)
     decision = retention.decide(ours, request.keep, now)
-    reasons: dict[str, tuple[Reason, ...]] = {}
+    reasons: dict[str, tuple[PruneReason, ...]] = {}
     for backup in readable:
         reasons[backup.id] = ("other-cluster",)
     for backup in ours:

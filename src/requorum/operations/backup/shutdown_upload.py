@@ -146,7 +146,7 @@ class ShutdownUpload:
         inventory = replace(inventory, hosts=tuple(host for host in inventory.hosts if host.name in reached))
         secrets = self._settings.include_secrets and bool(self._settings.recipients)
         collected = host_files.collect(replace(self._access, inventory=inventory), include_secrets=secrets)
-        self._warnings += collected.warnings
+        self._warnings += collected.problems
         return {"config": [collected.config]} | ({"secrets": [collected.secrets]} if collected.secrets else {})
 
     def _verify(self, manifest: Manifest, path: Path, copy: tuple[str, Path]) -> publish.Records:

@@ -15,9 +15,11 @@ from requorum.operations.backup.schedule.machines import Machine
 from requorum.operations.backup.schedule.plan import Installation, ScheduleOptions
 from requorum.operations.backup.schedule.units import Paths
 from requorum.operations.hosts import ClusterAccess, HostSelection
-from requorum.reports.backup_schedule import BackupSchedule, Change, Problem, ScheduleFile, Timer
+from requorum.reasons import Reason, with_warnings
+from requorum.reports.backup_schedule import BackupSchedule, Change, ScheduleFile, Timer
 
-Result = tuple[Timer, list[Problem]]
+Result = tuple[Timer, list[Reason]]
+_OWN_FILES = "environment requorum.yaml ca-*.pem etcd-client.pem .*.part"
 _STAMPS = Path("/var/lib/systemd/timers")
 
 
@@ -40,13 +42,13 @@ def show(at: HostSelection, on: Sequence[str] = ()) -> BackupSchedule:
     with _open(at) as access:
         inventory = access.inventory
         report = _on_each(inventory, machines.select(access, on), lambda machine: _show(machine, inventory))
-    warnings = [*report.warnings]
+    warnings = [*report.warning_reasons]
     if inventory.backups.problem:
-        warnings.append(Problem(code="settings-changed", text=inventory.backups.problem))
+        warnings.append(Reason(code="settings-changed", text=inventory.backups.problem))
     if all(timer.state == "absent" for timer in report.timers):
         elsewhere = "omit `--on` to check this machine" if on else "add `--on all` to check the nodes"
-        warnings.append(Problem(code="not-scheduled", text=f"no timer for {report.cluster} was found; {elsewhere}"))
-    return replace(report, warnings=tuple(warnings))
+        warnings.append(Reason(code="not-scheduled", text=f"no timer for {report.cluster} was found; {elsewhere}"))
+    return with_warnings(report, warnings)
 
 
 def remove(at: HostSelection, on: Sequence[str] = (), *, dry_run: bool = False) -> BackupSchedule:
@@ -77,17 +79,13 @@ def _on_each(inventory: Inventory, chosen: Sequence[Machine], action: Callable[[
             errors.append(err)
             timer = Timer(machine=machine.name, unit=Paths(inventory.backup_name).timer.name, state="unknown")
             text = "; ".join(filter(None, (err.message, err.changed, err.hint)))
-            problems = [Problem(code="machine-failed", text=text)]
+            problems = [Reason(code="machine-failed", text=text)]
         timers.append(timer)
         warnings += problems
     if len(errors) == len(chosen):
         raise errors[0]
-    return BackupSchedule(
-        cluster=inventory.backup_name,
-        every=inventory.backups.every,
-        timers=tuple(timers),
-        warnings=tuple(dict.fromkeys(warnings)),
-    )
+    report = BackupSchedule(cluster=inventory.backup_name, every=inventory.backups.every, timers=tuple(timers))
+    return with_warnings(report, dict.fromkeys(warnings))
 
 
 @contextlib.contextmanager
@@ -128,7 +126,7 @@ def _describe(wanted: Installation, before: Timer, now: Timer, *, stale: bool) -
 def _preview(wanted: Installation) -> Result:
     before = status.read(wanted.machine, wanted.job.paths)
     stale = before.state == "absent" or bool(_stale_files(wanted))
-    return _describe(wanted, before, before, stale=stale), [*wanted.warnings]
+    return _describe(wanted, before, before, stale=stale), [*wanted.problems]
 
 
 def _install(wanted: Installation) -> Result:
@@ -147,11 +145,11 @@ def _install(wanted: Installation) -> Result:
         machine.run_as_root("systemctl", "enable", paths.timer.name)  # also reloads the units
         machine.run_as_root("systemctl", "restart", paths.timer.name)
         outcome = status.run_once(machine, paths)
-        problems = [*wanted.warnings, *status.run_problems(machine, paths, outcome, as_root=True)]
+        problems = [*wanted.problems, *status.run_problems(machine, paths, outcome, as_root=True)]
         now = replace(status.read(machine, paths), outcome=outcome)
     if outcome in ("running", "none"):
         text = f"{machine.name}: the service is still running; check it with `{plan.command_for(machine, '--show')}`"
-        problems.append(Problem(code="run-unfinished", text=text))
+        problems.append(Reason(code="run-unfinished", text=text))
     return _describe(wanted, before, now, stale=bool(stale)), problems
 
 
@@ -162,14 +160,14 @@ def _show(machine: Machine, inventory: Inventory) -> Result:
     repair = f"run `{plan.command_for(machine)}`"
     if timer.state == "inactive":
         text = f"{machine.name}: the timer is stopped, disabled or incomplete; {repair}"
-        problems.append(Problem(code="timer-inactive", text=text))
+        problems.append(Reason(code="timer-inactive", text=text))
     elif timer.state == "active":
         service = timer.files[0].text
         has_copy = units.setting(service, units.INVENTORY_KEY).strip('"') == str(paths.inventory)
         comparable = has_copy == bool(machine.node)
         if comparable and units.setting(service, units.DIGEST_KEY) != plan.digest(inventory, machine.node):
             text = f"{machine.name}: the timer was installed with other settings than the inventory has; {repair}"
-            problems.append(Problem(code="settings-changed", text=text))
+            problems.append(Reason(code="settings-changed", text=text))
     return timer, problems
 
 
@@ -188,15 +186,14 @@ def _remove(machine: Machine, paths: Paths, dry_run: bool) -> Result:
                 machine.run_as_root("systemctl", "reset-failed", paths.service.name)
         machine.run_as_root("rm", "-f", paths.timer, paths.service, _STAMPS / f"stamp-{paths.timer.name}")
         # Files are removed by name, in case an operator keeps a store or keys in the directory.
-        names = "environment requorum.yaml ca-*.pem etcd-client.pem .*.part"
-        script = f'cd "$1" || exit 0; rm -f {names} || exit; rmdir "$1" "$2" || :'
+        script = f'cd "$1" || exit 0; rm -f {_OWN_FILES} || exit; rmdir "$1" "$2" || :'
         machine.run_as_root("sh", "-c", script, "sh", paths.settings, units.SETTINGS_DIRECTORY)
         machine.run_as_root("systemctl", "daemon-reload")
     return Timer(machine=machine.name, unit=before.unit, state="absent", change="removed", files=files), []
 
 
 def _notes(inventory: Inventory, report: BackupSchedule) -> Iterator[str]:
-    if any(problem.code == "run-failed" for problem in report.warnings):
+    if any(problem.code == "run-failed" for problem in report.warning_reasons):
         yield (
             "the service has no ssh agent, and reads only its own user's ~/.ssh and ~/.aws; supply AWS keys with "
             "`--env-file FILE`, and on this machine a key without a passphrase (`--private-key FILE`) or another "

@@ -25,7 +25,7 @@ from requorum.operations.backup.schedule.machines import Machine
 from requorum.operations.backup.schedule.units import Job, Paths
 from requorum.operations.hosts import ALL, ClusterAccess
 from requorum.operations.ups import SEARCH_PATH
-from requorum.reports.backup_schedule import Problem
+from requorum.reasons import Reason
 from requorum.state import file_key
 
 _CREATE = ("backup", "create", "--if-due", "--prune", "--cluster", ALL)
@@ -52,7 +52,7 @@ class Installation:
     variables: Mapping[str, str] = field(repr=False)
     private: Mapping[str, str] = field(default_factory=dict, repr=False)
     units: Mapping[Path, str] = field(default_factory=dict)
-    warnings: tuple[Problem, ...] = ()
+    problems: tuple[Reason, ...] = ()
 
 
 def require_valid(access: ClusterAccess, options: ScheduleOptions) -> None:
@@ -109,7 +109,7 @@ def prepare(
     texts = {job.paths.service: units.service_text(job, version or sys.maxsize), job.paths.timer: units.timer_text(job)}
     merged = environment.merge(plan.variables, variables)
     warnings = tuple(_warnings(access.inventory, machine, job, merged))
-    return replace(plan, units=texts, variables=merged, warnings=warnings)
+    return replace(plan, units=texts, variables=merged, problems=warnings)
 
 
 def command_for(machine: Machine, *flags: str) -> str:
@@ -211,22 +211,22 @@ def _writable(inventory: Inventory, node: str = "") -> tuple[str, ...]:
     return tuple(url for url in urls if url.startswith(_READ_ONLY))
 
 
-def _warnings(inventory: Inventory, machine: Machine, job: Job, variables: Mapping[str, str]) -> Iterator[Problem]:
+def _warnings(inventory: Inventory, machine: Machine, job: Job, variables: Mapping[str, str]) -> Iterator[Reason]:
     settings = inventory.backups
     left_out = not machine.node and os.environ.get("AWS_SESSION_TOKEN") and "AWS_ACCESS_KEY_ID" not in variables
     if _uses_s3(inventory) and (left_out or variables.get("AWS_SESSION_TOKEN")):
         text = f"the AWS keys are temporary{', and were not saved' if left_out else ''}"
-        yield Problem(code="temporary-credentials", text=f"{text}; supply permanent ones with `--env-file FILE`")
+        yield Reason(code="temporary-credentials", text=f"{text}; supply permanent ones with `--env-file FILE`")
     if not machine.node:
         if reason := owners.distrust_reason(inventory.path) if job.user == "root" else "":
             text = f"{reason}; whoever can change the inventory can run commands as root through the timer"
-            yield Problem(code="inventory-not-trusted", text=text)
+            yield Reason(code="inventory-not-trusted", text=text)
         return
     if not machine.connection.local and all(store.url.startswith("/") for store in settings.stores):
         text = (
             "every store is a directory on the node itself: unless it is a shared mount, the backups are lost with the "
             "node, and `requorum restore latest` does not see them from this machine; add an S3 or HOST:/PATH store"
         )
-        yield Problem(code="store-on-node", text=text)
+        yield Reason(code="store-on-node", text=text)
     if settings.heartbeat and launchers.launch_error(machine.connection, settings.heartbeat[0], variables["PATH"]):
-        yield Problem(code="heartbeat-missing", text=f"{machine.name} lacks the heartbeat's program; install it there")
+        yield Reason(code="heartbeat-missing", text=f"{machine.name} lacks the heartbeat's program; install it there")

@@ -10,7 +10,8 @@ from requorum.operations.backup.schedule import units
 from requorum.operations.backup.schedule.machines import Machine
 from requorum.operations.backup.schedule.units import Paths
 from requorum.polling import attempts
-from requorum.reports.backup_schedule import Outcome, Problem, ScheduleFile, Timer
+from requorum.reasons import Reason
+from requorum.reports.backup_schedule import Outcome, ScheduleFile, Timer
 
 FIRST_RUN_SECONDS = 600.0
 _IDLE = ("dead", "failed", "auto-restart")
@@ -75,7 +76,7 @@ def run_once(machine: Machine, paths: Paths) -> Outcome:
     return "running"
 
 
-def run_problems(machine: Machine, paths: Paths, outcome: Outcome, *, as_root: bool = False) -> Iterator[Problem]:
+def run_problems(machine: Machine, paths: Paths, outcome: Outcome, *, as_root: bool = False) -> Iterator[Reason]:
     """Yield a problem if the last run failed or had warnings, with the run's own messages if they are readable."""
     if outcome not in ("failed", "warnings"):
         return
@@ -86,7 +87,7 @@ def run_problems(machine: Machine, paths: Paths, outcome: Outcome, *, as_root: b
     messages = [line.partition(": ")[2][:400] for line in lines if line.startswith(("error: ", "warning: "))]
     detail = f" ({'; '.join(messages[-3:])})" if messages else ""
     failed = outcome == "failed"
-    yield Problem(
+    yield Reason(
         code="run-failed" if failed else "run-warned",
         text=f"{machine.name}: the last run {'failed' if failed else 'had warnings'}{detail}; see "
         f"`{shellwords.join(['journalctl', '-u', paths.service.name])}` there",
