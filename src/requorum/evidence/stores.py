@@ -63,6 +63,7 @@ class StoreEvidence:
     """The state of the stores.
 
     - ``searched``: whether the survey looked in any store.
+    - ``skipped``: whether there are stores, but the command does not search them.
     - ``newest``: this cluster's newest backup without a known problem.
     - ``highest_revision``: the highest revision in those of the cluster's manifests that were read.
     - ``failures``: the stores that could not be read in full.
@@ -72,6 +73,7 @@ class StoreEvidence:
     """
 
     searched: bool = False
+    skipped: bool = False
     newest: BackupSummary | None = None
     highest_revision: int = 0
     missed: MissedBackup | None = None

@@ -20,6 +20,7 @@ from requorum.hosts.ssh import client
 from requorum.hosts.system import cri, files, member_files
 from requorum.inventory.inventory import Inventory
 from requorum.operations import plan as plans
+from requorum.operations import recovery_stores
 from requorum.operations import survey as surveys
 from requorum.operations.backup import monitor
 from requorum.operations.hosts import ClusterAccess
@@ -53,7 +54,7 @@ def check_ready(world: ClusterAccess, *, powered_off: Sequence[str] = ()) -> Rea
     survey = gather.survey_hosts(
         world.inventory, world.connections, world.programs, in_full=False, powered_off=powered_off
     )
-    survey = surveys.without_powered_off(world, survey, powered_off)
+    survey = surveys.without_powered_off(world, recovery_stores.note_skipped(survey, world.inventory), powered_off)
     verdict, run = decide(survey), f"by-hand-{plans.new_run_id()}"
     bin_dir = world.programs.folder if world.programs else ""
     members = {

@@ -2,9 +2,11 @@
 
 import os
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from requorum.errors import UsageError
+from requorum.evidence.model import Survey
 from requorum.evidence.store_search import StoreSearch
 from requorum.inventory.backups import StoreSettings, parse_store
 from requorum.inventory.inventory import Inventory, other_clusters
@@ -19,6 +21,13 @@ def search_for(inventory: Inventory, urls: Sequence[str]) -> StoreSearch:
         siblings=tuple(other.backup_name for other in other_clusters(inventory).values()),
         problem=inventory.backups.problem,
     )
+
+
+def note_skipped(survey: Survey, inventory: Inventory) -> Survey:
+    """Record in a survey that it left out the stores, if there are any."""
+    if survey.stores.searched or not (inventory.backups.problem or known(inventory.backups.stores, ())):
+        return survey
+    return replace(survey, stores=replace(survey.stores, skipped=True))
 
 
 def known(configured: Sequence[StoreSettings], urls: Sequence[str]) -> tuple[StoreSettings, ...]:

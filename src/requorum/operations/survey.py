@@ -158,7 +158,7 @@ def survey_hosts(
             hint=client.error_hint(address, unreachable[0].unreachable),
         )
     _require_matches(survey, paths)
-    return without_powered_off(world, survey, powered_off)
+    return without_powered_off(world, recovery_stores.note_skipped(survey, world.inventory), powered_off)
 
 
 def without_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> Survey:

@@ -79,5 +79,11 @@ def question(survey: Survey, known: Sequence[Finding], sources: Sequence[Source]
 
 def unread_reason(survey: Survey) -> Reason[Literal["not disks"]] | None:
     """Return why a survey without a source must not conclude that the data is gone, or None."""
+    if survey.stores.skipped:
+        return Reason(
+            "not disks",
+            "no usable data was found on the disks, but the backup stores may have some; run `requorum survey` to "
+            "search them, or `requorum restore latest --dry-run` to preview a restore",
+        )
     texts = [text if subject == "cluster" else f"{subject}: {text}" for _, subject, text in gaps(survey)]
     return Reason("not disks", f"no usable data was found so far; {'; '.join(texts[:3])}") if texts else None
