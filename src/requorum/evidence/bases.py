@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from requorum.evidence.model import DbEvidence, MemberEvidence, SnapshotEvidence, Survey
+from requorum.evidence.packing import Packing
 
 SINCE_RESTORE = " + WAL since restore"
 """The suffix of a source ID with which the operator states that the cluster was restored from that snapshot."""
@@ -17,6 +18,7 @@ class Base:
     - ``member``: the member that uses the db. Empty for any other db.
     - ``host``: the host that has the db, or empty for the operator's machine.
     - ``wal_dir``: the WAL that was written together with the db, if any.
+    - ``packing``: how the db was unpacked, if it was.
     """
 
     name: str
@@ -24,6 +26,7 @@ class Base:
     host: str
     db: DbEvidence
     wal_dir: str
+    packing: Packing | None = None
 
     @property
     def has_checksum(self) -> bool:
@@ -40,6 +43,7 @@ def list_bases(members: Sequence[MemberEvidence], snapshots: Sequence[SnapshotEv
             host=holder.host,
             db=holder.readable_db,
             wal_dir=holder.wal_dir,
+            packing=holder.packing if isinstance(holder, SnapshotEvidence) else None,
         )
         for holders in (members, snapshots)
         for holder in holders

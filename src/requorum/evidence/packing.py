@@ -16,6 +16,8 @@ class Packing:
 
     - ``layers``: the formats that were removed, outermost first.
     - ``url``: where a stored backup was downloaded from.
+    - ``cluster_id``: the hexadecimal cluster ID in a stored backup's manifest.
+    - ``taken``: a stored backup's Unix time, by its writer's clock or its store's, whichever is earlier.
     - ``entry``: the name of the db in its archive, if any.
     - ``repairs``: the steps that undid a change in transfer. A checksum confirmed their result.
     - ``others``: the path and entry name of each further db or WAL in the archive.
@@ -27,6 +29,8 @@ class Packing:
 
     layers: tuple[str, ...] = ()
     url: str = ""
+    cluster_id: str = ""
+    taken: int = 0
     entry: str = ""
     repairs: tuple[str, ...] = ()
     others: tuple[tuple[str, str], ...] = ()

@@ -1,19 +1,24 @@
 """Decide whether a WAL can be replayed onto a db that was not read together with it, such as a backup."""
 
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 from requorum.errors import RequorumError
 from requorum.etcdfiles.replay.alignment import CONCLUSIVE_MATCHES, MIN_MATCHES
+from requorum.evidence.backup_dates import parse_time
 from requorum.evidence.bases import Base
 from requorum.evidence.leftovers import RECEIVED_DB
 from requorum.evidence.model import BaseFit, Comparison, DbEvidence, MemberEvidence, Unknown, WalCopy
 from requorum.evidence.wal_timeline import Timeline
 from requorum.grammar import format_count
+from requorum.hosts.system import commands, files, net
 from requorum.survey.compare import merge, pairwise
 from requorum.survey.compare.merge import OpenPath
 from requorum.survey.compare.pairwise import DbFile
+from requorum.survey.member.copies import Mirror
 from requorum.survey.readers import bases, originals
 
 WINDOWS = (5000, 200, 16)
@@ -169,7 +174,44 @@ def _describe_origin(
     for run in (run for member in members if member.leftovers for run in member.leftovers.runs):
         if base.db.path.startswith(f"{run.path}/") and run.rebuilt_cluster_id == timeline.wal.cluster_id:
             return f"the snapshot was saved by run {run.run}, which created this cluster"
+    if (
+        base.packing
+        and base.packing.cluster_id == f"{timeline.wal.cluster_id:x}"
+        and _was_in_use(timeline, base.packing.taken, open_path)
+    ):
+        return "the backup's manifest has the WAL's cluster ID, and a time at which the WAL was in use"
     return ""
+
+
+def _was_in_use(timeline: Timeline, moment: int, open_path: OpenPath) -> bool:
+    """Return whether the members' WAL began before the Unix time ``moment``, and was still written to afterward.
+
+    A restore or bootstrap with the same token reuses the cluster ID, so only time tells such incarnations apart.
+    """
+    if isinstance(timeline.head, WalCopy):
+        return False  # its files may be dated by the copy
+    members = [disk for disk in timeline.disks if isinstance(disk, MemberEvidence)]
+    starts = [start.timestamp() for disk in members if disk.wal and (start := parse_time(disk.wal.first_start))]
+    # A data dir that was put in place later may be a copy from an earlier incarnation.
+    placed = [disk.leftovers.created for disk in members if disk.leftovers and disk.leftovers.created]
+    if not (starts and placed):
+        return False
+    try:
+        lag = max(time.time() - open_path(disk.host, disk.wal_dir).call(net.read_clock) for disk in members)
+        written = _last_written(timeline.head, open_path)
+    except (RequorumError, OSError):
+        return False
+    # A slow clock on a host would make a later restore look earlier.
+    return max(*starts, min(placed)) + max(lag, 0) < moment <= written
+
+
+def _last_written(member: MemberEvidence, open_path: OpenPath) -> float:
+    """Return the Unix time at which a member's newest WAL file was modified, or 0 if it is unknown."""
+    reader = open_path(member.host, member.wal_dir)
+    host, directory = reader.host if isinstance(reader, Mirror) else reader, Path(member.wal_dir)
+    names = [name for name in host.call(files.list_dir, directory) if name.endswith(".wal")]
+    stamp = host.call(commands.read_file_stamp, directory / max(names)) if names and host.has_python else None
+    return stamp[2] / 1e9 if stamp else 0.0
 
 
 def _continues_db(base: Base, member: MemberEvidence, compared: Sequence[Comparison], open_path: OpenPath) -> bool:

@@ -162,9 +162,10 @@ def _download(path: str, identities: Sequence[Path], work: workspace.Workspace) 
     from requorum.survey.snapshots import store_access
     from requorum.survey.unpacking import backup, layers
 
-    file, manifest, url = store_access.fetch(path, identities, work)
+    file, manifest, origin = store_access.fetch(path, identities, work)
     content = backup.arrange(layers.Unpacker(work, identities).unpack(file), timestamp(manifest.time), work)[0]
-    return [replace(content, packing=replace(content.packing, url=url))]
+    packing = replace(content.packing, url=origin.url, cluster_id=origin.cluster_id, taken=origin.taken)
+    return [replace(content, packing=packing)]
 
 
 def _unpack(host: Connection, probed: Probe, cleanup: contextlib.ExitStack) -> "dict[str, Content]":

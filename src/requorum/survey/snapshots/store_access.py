@@ -14,10 +14,11 @@ from typing import IO, TypeVar
 
 from requorum.backups import catalog, download
 from requorum.backups.catalog import Entry, StoredBackup
-from requorum.backups.manifest import Manifest
+from requorum.backups.manifest import Manifest, timestamp
 from requorum.backups.stores.base import Missing, Store
 from requorum.backups.stores.opening import open_stores
 from requorum.errors import RequorumError, UsageError
+from requorum.evidence.packing import Packing
 from requorum.evidence.stores import StoreProblem
 from requorum.hosts import activity
 from requorum.hosts.connection import Connections
@@ -153,8 +154,8 @@ def path_of(entry: Entry) -> str:
     return f"{entry.cluster}/{entry.id}"
 
 
-def fetch(path: str, identities: Sequence[Path], workspace: Workspace) -> tuple[IO[bytes], Manifest, str]:
-    """Download the first intact copy of a snapshot, and return it with its manifest and URL. Raises CannotUnpack.
+def fetch(path: str, identities: Sequence[Path], workspace: Workspace) -> tuple[IO[bytes], Manifest, Packing]:
+    """Download the first intact copy of a snapshot, and return it with its manifest and origin. Raises CannotUnpack.
 
     Nothing is downloaded if the backup is encrypted and ``identities`` cannot decrypt it.
     """
@@ -178,7 +179,9 @@ def fetch(path: str, identities: Sequence[Path], workspace: Workspace) -> tuple[
             client.stalled = isinstance(err, TimeoutError)
             client.fail(err, slow=client.stalled or client.abandoned)
         else:
-            return file, manifest, f"{client.settings.url}/{copy.entry.key(manifest.snapshot.name)}"
+            url = f"{client.settings.url}/{copy.entry.key(manifest.snapshot.name)}"
+            taken = min(timestamp(manifest.time), copy.entry.objects[catalog.MANIFEST].modified)
+            return file, manifest, Packing(url=url, cluster_id=manifest.cluster_id, taken=int(taken))
     if copies and len(damage) == len(copies):
         raise CannotUnpack("archive-damaged", f"the backup is damaged: {'; '.join(damage)}", "use another backup")
     advice = "add `--store URL` or `-i INVENTORY` for a store that has it"
