@@ -120,7 +120,7 @@ def plan_from_verdict(
 def complete(world: ClusterAccess, judged: SurveyAndVerdict, plan: Plan) -> PlanReport:
     """Add the hooks and the manual commands to a new plan. Raises RequorumError if a disk lacks the space for it."""
     listed = sum("etcd" in host.roles for host in world.inventory.hosts)
-    stored_backups.require_hosts_listed(judged.survey, judged.verdict, plan.source, listed)
+    stored_backups.require_hosts_listed(judged.survey, judged.verdict, plan, listed)
     plan = origin.with_hooks(plan, world.inventory)
     space.require_space(plan, judged.survey)
     return PlanReport(survey=judged.survey, verdict=judged.verdict, plan=runbook.with_commands(plan))

@@ -7,19 +7,24 @@ from requorum.errors import Refused
 from requorum.evidence.model import SnapshotEvidence, Survey, Unknown
 from requorum.evidence.stores import is_stored
 from requorum.procedures import gates
+from requorum.procedures.model import Plan
 from requorum.reasons import Reason
 from requorum.verdict.checks import stores
 from requorum.verdict.model import Source, Verdict
 
 
-def require_hosts_listed(survey: Survey, verdict: Verdict, source: Source | None, listed: int) -> None:
+def require_hosts_listed(survey: Survey, verdict: Verdict, plan: Plan, listed: int) -> None:
     """Raise Refused if the ``listed`` number of etcd hosts leaves out a quorum of the source backup's members.
 
+    This applies to stored backups and to every restore.
     Wiped disks no longer name the other voters. A backup that shares no peer URL with the hosts is being moved.
     """
-    db = gates.bare_snapshot(survey, source) if source and is_stored(source.db) else None
+    source = plan.source
+    db = gates.bare_snapshot(survey, source) if source and (plan.restore or is_stored(source.db)) else None
     if db is None or verdict.unsurveyed:  # the gates have dealt with the voters that the disks name
         return
+    if any(member.sound_db and member.sound_db.peers and member.wal for member in survey.members):
+        return  # the cluster may have shrunk since the backup
     urls = {url for member in survey.members if member.known_config for url in member.known_config.peer_urls}
     absent = [peer for peer in db.peers if not urls & {*peer.peer_urls}]
     if len(absent) < len(db.peers) and 2 * listed < len(db.peers):
