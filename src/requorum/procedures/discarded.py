@@ -9,6 +9,7 @@ from requorum.evidence.model import MemberEvidence, Survey
 from requorum.grammar import format_count
 from requorum.verdict import model
 from requorum.verdict.codes import Reason, RuleCode
+from requorum.verdict.decide import decide
 from requorum.verdict.loss.cross_check import count_missed_writes
 from requorum.verdict.model import Loss, Source, Verdict
 
@@ -32,7 +33,7 @@ def count(survey: Survey, verdict: Verdict, snapshot: Source, lineage: Lineage) 
         return _count_up_to(serving_revision(survey), survey, verdict, snapshot, lineage)
     if verdict.kind == model.UNDECIDED:
         return unclear
-    complete = next((source for source in verdict.sources if source.member and source.loss.proven_none), None)
+    complete = _complete_source(verdict)
     if complete and lineage.shared:
         loss = _count_up_to(complete.revision, survey, verdict, snapshot, lineage)
         loss = replace(loss, exact=loss.exact and complete.revision_exact)
@@ -40,6 +41,28 @@ def count(survey: Survey, verdict: Verdict, snapshot: Source, lineage: Lineage) 
         loss = next((source.loss for source in verdict.sources if source.id == snapshot.id), unclear)
         if any(member.sound_db for member in survey.members):  # the verdict may have compared only revision numbers
             loss = _widen(loss, snapshot.revision - max(lineage.shared, 1), _describe_lineage(lineage))
+    return _cross_check(loss, survey, verdict, snapshot)
+
+
+def recount(survey: Survey, snapshot: Source, lineage: Lineage, served: int) -> Loss | None:
+    """Count from the disks alone, for a cluster that served the revision ``served`` until the restore fenced it.
+
+    Such disks hold the data that is discarded, even if a backup is ahead of them. Return None if they are incomplete.
+    """
+    disks = replace(survey, snapshots=(), snapshot_timelines=(), fits=(), seen_revision=0)
+    verdict = decide(disks)
+    complete = _complete_source(verdict)
+    if verdict.kind == model.UNDECIDED or complete is None or complete.revision < served:
+        return None
+    loss = _count_up_to(complete.revision, survey, verdict, snapshot, lineage)
+    return _cross_check(replace(loss, exact=loss.exact and complete.revision_exact), survey, verdict, snapshot)
+
+
+def _complete_source(verdict: Verdict) -> Source | None:
+    return next((source for source in verdict.sources if source.member and source.loss.proven_none), None)
+
+
+def _cross_check(loss: Loss, survey: Survey, verdict: Verdict, snapshot: Source) -> Loss:
     missed = count_missed_writes(survey, replace(snapshot, loss=loss), verdict.cluster_id) if loss.known else 0
     return _widen(loss, missed, "an independent count found more writes")
 

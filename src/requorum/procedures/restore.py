@@ -79,11 +79,13 @@ def make_plan(
     without: Sequence[str] = (),
     earlier_revision: int = 0,
     bump: int = 0,
+    served: int = 0,
 ) -> Plan:
     """Return the plan that restores the snapshot at ``location``. Raises Refused if a safety check fails.
 
     - ``earlier_revision``: a revision that an earlier run reached, and that the hosts may no longer show.
     - ``bump``: the revision bump, if it is already fixed.
+    - ``served``: the revision up to which the writes were counted before the fence, or 0.
     """
     snapshot = usable_snapshot(survey, verdict, location)
     db = snapshot.readable_db
@@ -93,6 +95,8 @@ def make_plan(
     highest = max(discarded.highest_revision(survey, run), earlier_revision)
     source = _source(snapshot, db, bump or highest - min(db.revision, db.last_revision) + FALLBACK_BUMP)
     loss = discarded.count(survey, verdict, source, lineage)
+    if served and not (loss.known and loss.exact):
+        loss = discarded.recount(survey, source, lineage, served) or loss
     plan = recover.plan_from_source(
         # A restore discards served revisions on purpose, so they need no warning.
         replace(survey, seen_revision=0),

@@ -154,6 +154,7 @@ def replan(agreed: Plan, survey: Survey, verdict: Verdict, lineage: Lineage | No
             powered_off=powered_off,
             without=without,
             bump=agreed.bump,
+            served=agreed.restore.counted_to if agreed.restore.discarded.known else 0,
         )
         current = restore.update(agreed, current, survey)
     else:
