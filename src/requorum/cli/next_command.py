@@ -1,6 +1,7 @@
 """Suggest the command to run after a verdict."""
 
 from collections.abc import Sequence
+from itertools import pairwise
 
 from requorum import shellwords, state
 from requorum.deployments import kinds
@@ -26,6 +27,10 @@ def on_hosts(survey: Survey, verdict: Verdict, where: Sequence[str], more: Seque
     """
     if is_shut_down(survey, verdict) and not more:
         return format_command("startup", *where)
+    if _needs_key(survey, verdict):
+        words = [*where, *more]
+        kept = [word for before, word in pairwise(["", *words]) if "--identity" not in (before, word)]
+        return f"{format_command('survey', '--verify', *kept)} --identity FILE   # the backup's private key"
     if verdict.kind in (model.START_AS_IS, model.REBUILD):
         return format_command("recover", *where, *more)
     if verdict.kind == model.NOTHING:
@@ -39,6 +44,12 @@ def on_hosts(survey: Survey, verdict: Verdict, where: Sequence[str], more: Seque
     if not gates.members_with_leader(survey):
         return f"{format_command('survey', '--verify', *where, *more)}   # after you have fixed the problems below"
     return next(iter(start_commands(survey, verdict)), format_command("check", *where))
+
+
+def _needs_key(survey: Survey, verdict: Verdict) -> bool:
+    """Return whether a recovery may lose writes because a backup could not be decrypted."""
+    lossless = verdict.kind == model.REBUILD and verdict.sources[0].loss.at_most == 0
+    return not (verdict.start or lossless or gates.members_with_leader(survey)) and gates.lacks_identity(survey)
 
 
 def is_shut_down(survey: Survey, verdict: Verdict) -> bool:

@@ -1,5 +1,6 @@
 """Find the stored backup that ``restore [NAME/]latest`` or ``restore [NAME/]ID`` names."""
 
+import difflib
 import os
 import re
 from collections.abc import Sequence
@@ -27,6 +28,7 @@ from requorum.survey.snapshots.stored import StoredBackups
 
 _DAMAGE = ("archive-damaged", "archive-truncated", "invalid", "empty")
 _NAME = re.compile(r"(?:(?!\.\.?/)([\w.-]+)/)?(latest|[0-9a-f][0-9a-fTZ-]*)")
+_WORD = re.compile(r"(\w[\w.-]*/)?([A-Za-z]+)")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,7 +45,13 @@ def choose(world: ClusterAccess, text: str, powered_off: Sequence[str]) -> Choic
 
     Raises RequorumError if there is no such backup, and Refused if it may be another cluster's.
     """
-    if not (match := _NAME.fullmatch(text)) or os.path.lexists(text):
+    if os.path.lexists(text):
+        return None
+    if not (match := _NAME.fullmatch(text)):
+        if (typo := _WORD.fullmatch(text)) and difflib.get_close_matches(typo[2].lower(), [LATEST], cutoff=0.75):
+            command = shellwords.requorum("restore", f"{typo[1] or ''}{LATEST}")
+            hint = f"if you meant the newest stored backup, run `{command} --dry-run`"
+            raise UsageError(f"{text}: no such file on this machine", changed=UNCHANGED, hint=hint)
         return None
     search = recovery_stores.search_for(world.inventory, world.where.stores)
     only = recovery_stores.named(search.stores, world.where.stores)

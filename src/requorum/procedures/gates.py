@@ -81,13 +81,18 @@ def _check_hosts(survey: Survey, verdict: Verdict, powered_off: Sequence[str], w
     _require_voters_surveyed(survey, verdict, powered_off)
 
 
+def lacks_identity(survey: Survey) -> bool:
+    """Return whether a backup was not opened because its private key was not given."""
+    return any(
+        isinstance(file.db, Unknown) and file.db.code in ("no-identity", "wrong-identity") for file in survey.snapshots
+    )
+
+
 def _unread_files_hint(survey: Survey) -> str:
     """Return advice for files that were not read for lack of permission, a key or a configuration, if any."""
     if any(isinstance(member.db, Unknown) and member.db.code == "denied" for member in survey.members):
         return "the current user cannot read the members' files: rerun the command as root"
-    if any(
-        isinstance(file.db, Unknown) and file.db.code in ("no-identity", "wrong-identity") for file in survey.snapshots
-    ):
+    if lacks_identity(survey):
         return "first rerun the command with the encrypted backup's private key, as `--identity FILE`"
     unread = [
         member.config.unknown

@@ -145,7 +145,9 @@ def _replay_findings(
             f"the snapshot ends at entry {fit.index}, and there is a gap: entry {last + 1} was not found in any WAL"
         )
     text = f"the WAL's latest entries cannot be replayed onto this snapshot: {reason}"
-    if fit.kind == "mismatch" and baseline.wal.restored_at and not baseline.state.revision:
+    rebuild = revision_bumps.cluster_rebuild_records(survey.members, baseline.wal.cluster_id)
+    bumped = any(run.bumped_to for run in rebuild)
+    if fit.kind == "mismatch" and baseline.wal.restored_at and not (baseline.state.revision or bumped):
         text += (
             "; the WAL begins with a restore, so if you are certain that it restored this very file, without a "
             f"revision bump, add `--source {quote(snapshot.name + SINCE_RESTORE)}`"

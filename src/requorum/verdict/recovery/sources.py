@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from requorum.evidence.model import MemberEvidence, MergedWal, Survey
+from requorum.evidence.revision_bumps import may_include_bump
 from requorum.grammar import format_count
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason, text_of
@@ -60,10 +61,10 @@ def rank_sources(
     if served_revision > max([baseline.reached_revision + ahead, *complete]):
         shortfall, verb = served_revision - baseline.reached_revision, "may be up to" if baseline.maybe_denied else "is"
         attribution = f" according to {origin}" if logged_revision > survey.seen_revision else ""
-        text = (
-            f"the cluster previously reached revision {served_revision}{attribution}, but the usable data on "
-            f"the disks {verb} {format_count(shortfall, 'revision')} behind"
-        )
+        gap = f"the usable data on the disks {verb} {format_count(shortfall, 'revision')} behind"
+        if may_include_bump(shortfall):  # the difference says nothing about the number of writes
+            gap = "no usable data on the disks reaches that revision"
+        text = f"the cluster previously reached revision {served_revision}{attribution}, but {gap}"
         doubt: Doubt = Reason("revision-ahead", text)
         sources = [_add_loss(source, max(shortfall, lacking), doubt) for source in sources]
         snapshots = [
