@@ -18,6 +18,7 @@ from tests.cli.process import Requorum
 
 FROZEN = Path(__file__).parents[1] / "data/backup-v1"
 """Records in the first released format, with a placeholder for the snapshot. Never edit them."""
+INVENTORY = "schema: requorum/Inventory/v1\ncluster: demo\nhosts: {m1: {local: true}}\n"
 ODD_VALUES = [None, True, -1, 1 << 70, 1e300, "", "\x1b[2J\n", "../x", "x" * 9000, [], [{}], {}, "\ud800"]
 ODD_VALUES += ["0001-01-01T00:00:00+23:00", "9998-12-31T23:59:59-23:00", "1901-01-01T00:00Z", "2026-01-01"]
 
@@ -32,13 +33,34 @@ def requorum(tmp_path):
     return Requorum(tmp_path, in_process=True)
 
 
+def test_a_clusters_directory_points_to_its_store(requorum, store):
+    directory = write(store, 1)
+    for inner in (directory.parent, directory):
+        assert requorum.json("backup", "list", "--store", inner, code=3)["stores"][0]["parent"] == store.url
+
+
+def test_backups_left_in_the_default_directory_are_mentioned(requorum, store, tmp_path):
+    inventory = tmp_path / "inventory.yaml"
+    inventory.write_text(f"{INVENTORY}backups: {{stores: [{store.url}]}}\n")
+    write(store, 1)
+    assert not requorum.json("backup", "list", "-i", inventory, code=0)["notes"]
+    write(directory_store(tmp_path / "backups"), 2)
+    assert "1 unencrypted" in requorum.json("backup", "list", "-i", inventory, code=0)["notes"][0]
+
+
+def test_invalid_settings_are_reported_once(requorum, tmp_path):
+    inventory = tmp_path / "inventory.yaml"
+    inventory.write_text(INVENTORY + "backups: {recipents: []}\n")
+    assert requorum("backup", "create", "-i", inventory, code=2).err.count("backups.recipents") == 1
+
+
 def test_the_first_format_stays_readable(tmp_path):
     requorum = Requorum(tmp_path, {"TZ": "UTC"})
     backup = requorum.json("backup", "show", "5f3a9c", "--store", FROZEN, code=0)["backup"]
     for field, pattern in (("manifest", "manifest.json"), ("restored", "verified-*")):
         assert json.loads(next(FROZEN.rglob(pattern)).read_text()).items() <= backup[field].items()
     assert (
-        "was restored at 03:10 UTC on 2024-12-01, in 41 seconds"
+        "was test-restored at 03:10 UTC on 2024-12-01, in 41 seconds"
         in requorum("backup", "list", "--store", FROZEN, code=0).out
     )
 

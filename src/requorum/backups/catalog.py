@@ -110,6 +110,15 @@ def list_entries(store: Store, cluster: str = "") -> list[Entry]:
     return [entries[key] for key in sorted(entries, reverse=True)]
 
 
+def enclosing_store(store: Store) -> str:
+    """Return the URL of the store in which ``store`` is the directory of a cluster or a backup, or an empty string."""
+    for stored in store.objects(""):
+        match = re.fullmatch(rf"(.+)/[\w.-]+/{_ID}/{re.escape(MANIFEST)}", f"{store.url}/{stored.key}")
+        if match and len(match[1]) < len(store.url) and not match[1].endswith("/"):
+            return match[1]
+    return ""
+
+
 def list_stores(stores: Sequence[Store], cluster: str = "") -> tuple[list[Entry], list[StoreError]]:
     """List several stores at once. Return their entries, and the error of each store that failed."""
     return _from_each(stores, lambda store: list_entries(store, cluster))

@@ -33,11 +33,15 @@ class ListedBackup:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListedStore:
-    """A store. ``problem`` is why it could not be read, and ``other_clusters`` are the other names in it."""
+    """A store. ``problem`` is why it could not be read, and ``other_clusters`` are the other names in it.
+
+    ``parent`` is the store to name instead, if this is only the directory of a cluster or a backup.
+    """
 
     store: str
     problem: str = ""
     other_clusters: tuple[str, ...] = ()
+    parent: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,6 +55,7 @@ class BackupList:
     stores: tuple[ListedStore, ...]
     warnings: tuple[str, ...] = ()
     warning_reasons: tuple[Reason, ...] = ()
+    notes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

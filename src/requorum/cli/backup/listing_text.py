@@ -23,12 +23,14 @@ def print_list(report: BackupList, *, wide: bool) -> None:
     subject = f"backups of {report.cluster}" if report.cluster else "backups"
     subject += f" in {join_names(store.store for store in report.stores if not store.problem)}"
     if not report.backups:
+        if any(store.parent for store in report.stores):
+            return  # a warning names the right store
         screen.print(f"There are no {subject}. To take one, run `requorum backup create`.")
         return
     screen.print(f"The {subject}:")
     several = len(report.stores) > 1
     columns = ["id", ">age", ">revision", ">size", "state", *([">copies"] if several else [])]
-    table = new_table(*columns, *(("restored", ">keys", "etcd", "cluster id", "encrypted") if wide else ()))
+    table = new_table(*columns, *(("test-restored", ">keys", "etcd", "cluster id", "encrypted") if wide else ()))
     for backup in report.backups:
         manifest = backup.manifest
         cells = [backup.id, *((_age(manifest.time), str(manifest.revision)) if manifest else ("-", "-"))]
@@ -72,6 +74,8 @@ def print_remarks(report: BackupList | BackupShow, shown: Sequence[str]) -> None
             screen.print(
                 f"note: {store.store} also has backups of {abridged(others)}; select them with `--cluster NAME`"
             )
+    for note in report.notes if isinstance(report, BackupList) else ():
+        screen.print(f"note: {note}")
     for warning in report.warnings:
         screen.print(console.styled(("warning: ", "yellow"), warning))
 
@@ -83,8 +87,8 @@ def _proof(report: BackupList | BackupShow, backup: ListedBackup) -> str:
     taken = f", taken at {_moment(backup.manifest.time)},"
     if check := backup.restored:
         return (
-            f"{taken} was restored at {_moment(check.time)}, in {_seconds(check.seconds)} (a test "
-            f"{_SUBJECTS[check.subject]})."
+            f"{taken} was test-restored at {_moment(check.time)}, in {_seconds(check.seconds)} "
+            f"({_SUBJECTS[check.subject]})."
         )
     cluster = ("--cluster", report.cluster) if any(store.other_clusters for store in report.stores) else ()
     command = shellwords.requorum("backup", "verify", backup.id, *cluster)

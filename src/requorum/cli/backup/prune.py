@@ -109,13 +109,13 @@ def _print_report(report: BackupPrune) -> None:
         table = new_table("id", ">size", "action", "reasons")
         for backup in store.backups:
             table.add_row(backup.id, format_size(backup.size), labels[backup.action], ", ".join(backup.reasons))
-        screen.print(table)
         action = "remove" if report.dry_run else "removed"
         sizes = [backup.size for backup in store.backups if backup.action == action]
         screen.print(
             f"{place}: {labels[action]} {len(sizes)} of {format_count(len(store.backups), 'backup')} "
             f"({format_size(sum(sizes))})"
         )
+        screen.print(table)
 
 
 def _conclude(results: Sequence[PrunedStore]) -> int:

@@ -52,6 +52,7 @@ def create_each(at: HostSelection, options: CreateOptions) -> Iterator[BackupCre
     selections = hosts.select_clusters(at)
     for selection in selections:
         try:
+            _require_valid(selection.inventory().backups)  # opening the cluster would print the problem as a note too
             with hosts.open_cluster(selection) as access:
                 report = create(access, options)
         except RequorumError as err:
@@ -84,10 +85,14 @@ def create(access: ClusterAccess, options: CreateOptions) -> BackupCreate:
     return replace(report, seconds=round(time.monotonic() - began, 3))
 
 
-def _with_settings(options: CreateOptions, settings: BackupSettings) -> CreateOptions:
-    """Add the inventory's settings to the options. Raises UsageError for an invalid combination."""
+def _require_valid(settings: BackupSettings) -> None:
     if settings.problem:  # even with --store, because the settings may ask for encryption
         raise UsageError(settings.problem, hint="correct the inventory's backup settings")
+
+
+def _with_settings(options: CreateOptions, settings: BackupSettings) -> CreateOptions:
+    """Add the inventory's settings to the options. Raises UsageError for an invalid combination."""
+    _require_valid(settings)
     recipients = tuple(dict.fromkeys(text.strip() for text in options.recipients or settings.recipients))
     packing.parse_recipients(recipients)
     secrets = options.include_secrets or settings.include_secrets

@@ -1,5 +1,6 @@
 """List and describe backups. Only their records are read."""
 
+import os
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -9,12 +10,15 @@ from requorum.backups.catalog import StoredBackup
 from requorum.backups.manifest import timestamp
 from requorum.backups.selection import LATEST
 from requorum.backups.stores.base import Denied, Store, StoreError
+from requorum.backups.stores.opening import open_stores
 from requorum.errors import NoSource, RequorumError, UsageError
 from requorum.grammar import format_count
 from requorum.hosts.parallel import parallel_map
+from requorum.operations import recovery_stores
 from requorum.operations.backup.targets import Target
 from requorum.reasons import Reason, add_warnings, texts, with_warnings
 from requorum.reports.backup_list import BackupCopy, BackupList, BackupShow, ListedBackup, ListedStore, State
+from requorum.shellwords import quote
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +36,9 @@ def list_backups(target: Target) -> BackupList:
     backups += [_describe([copy]) for copy in copies if copy.manifest is None]
     warnings = [*_store_warnings(stores), *_doubts(ordered), *_backup_warnings(backups)]
     latest = next((backup.id for backup in ordered if backup.usable), "")
-    report = BackupList(cluster=target.cluster, latest=latest, backups=tuple(backups), stores=stores)
+    report = BackupList(
+        cluster=target.cluster, latest=latest, backups=tuple(backups), stores=stores, notes=_left_in_default(target)
+    )
     return with_warnings(report, warnings)
 
 
@@ -82,14 +88,15 @@ def _read_store(store: Store, cluster: str, name: str) -> _Reading:
     try:
         try:
             entries = catalog.list_entries(store)
+            parent = "" if entries else catalog.enclosing_store(store)
         except Denied:  # the credentials may be limited to this cluster
-            entries = catalog.list_entries(store, cluster)
+            entries, parent = catalog.list_entries(store, cluster), ""
         ours = [entry for entry in entries if entry.cluster == cluster and unfinished.own_files(entry)]
         copies = catalog.load_all([entry for entry in ours if name == LATEST or selection.matches(entry.id, name)])
     except StoreError as err:
         return _Reading(ListedStore(store=store.url, problem=err.message), error=err)
     others = sorted({entry.cluster for entry in entries if entry.complete} - {cluster})
-    return _Reading(ListedStore(store=store.url, other_clusters=tuple(others)), copies)
+    return _Reading(ListedStore(store=store.url, other_clusters=tuple(others), parent=parent), copies)
 
 
 def _describe(copies: Sequence[StoredBackup]) -> ListedBackup:
@@ -123,7 +130,34 @@ def _doubts(ordered: Sequence[selection.Backup]) -> list[Reason]:
 
 
 def _store_warnings(stores: Sequence[ListedStore]) -> list[Reason]:
-    return [Reason(code="store-not-read", subject=store.store, text=store.problem) for store in stores if store.problem]
+    return [
+        Reason(
+            code="store-not-read",
+            subject=store.store,
+            text=store.problem or f"{store.store} is a directory inside a store; use `--store {quote(store.parent)}`",
+        )
+        for store in stores
+        if store.problem or store.parent
+    ]
+
+
+def _left_in_default(target: Target) -> tuple[str, ...]:
+    """Return a note if the default directory still has backups from before the stores were configured."""
+    default = recovery_stores.default_store()
+    configured = target.access.inventory.backups.stores if target.access else ()
+    urls = [*(store.url for store in configured), *(store.url for store in target.stores)]
+    if not configured or os.path.realpath(default.url) in map(os.path.realpath, urls):
+        return ()
+    with open_stores([default]) as stores:
+        manifests = [copy.manifest for copy in catalog.load_stores(stores, target.cluster)[0] if copy.manifest]
+    if not manifests:
+        return ()
+    plain = sum(not manifest.recipients for manifest in manifests)
+    text = (
+        f"{default.url}/{target.cluster} still has {format_count(len(manifests), 'backup')} ({plain} unencrypted); "
+        "it is not a configured store, so delete what you no longer need there"
+    )
+    return (text,)
 
 
 def _backup_warnings(backups: Sequence[ListedBackup]) -> list[Reason]:
