@@ -19,12 +19,13 @@ import msgspec
 
 from requorum.backups import records
 from requorum.backups.manifest import Manifest, Verification, timestamp
-from requorum.backups.stores.base import Missing, Store, StoredObject, StoreError
+from requorum.backups.stores.base import Missing, Store, StoredObject, StoreError, take
 from requorum.hosts.parallel import parallel_map
 
 T = TypeVar("T")
 
 MANIFEST = "manifest.json"
+SUMS = "SHA256SUMS"
 PARALLEL_READS = 8
 _ID = r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]{6}"
 _KEY = re.compile(rf"(?!\.\.?/)([\w.-]+)/({_ID})/([^/]+)")
@@ -147,7 +148,7 @@ def load_all(entries: Sequence[Entry]) -> list[StoredBackup]:
 
 def load(entry: Entry) -> StoredBackup:
     """Read a backup's records, and compare them with the listing. Raises StoreError if the store fails."""
-    raw = _read(entry, MANIFEST) if entry.complete else None
+    raw = read_record(entry, MANIFEST) if entry.complete else None
     if raw is None:  # a prune may have deleted it since the listing
         rest = replace(entry, objects={name: stored for name, stored in entry.objects.items() if name != MANIFEST})
         return StoredBackup(entry=rest, manifest=None, problem="no manifest: an upload or a deletion has not finished")
@@ -187,7 +188,7 @@ def _read_checks(entry: Entry, manifest: Manifest) -> tuple[tuple[Verification, 
     names = filter(is_verification, entry.objects)
     for name in sorted(names, key=lambda name: (_check_time(name), entry.objects[name].modified)):
         try:
-            check = records.parse_verification(_read(entry, name) or b"", manifest)
+            check = records.parse_verification(read_record(entry, name) or b"", manifest)
         except ValueError:
             unreadable = True
             continue
@@ -224,14 +225,9 @@ def _write(entry: Entry, name: str, record: object) -> None:
     entry.store.put(entry.key(name), [msgspec.json.format(msgspec.json.encode(record)) + b"\n"])
 
 
-def _read(entry: Entry, name: str) -> bytes | None:
+def read_record(entry: Entry, name: str) -> bytes | None:
     """Return a record's bytes, or None if it is gone. Stop reading once it is too large to be valid."""
-    raw = b""
     try:
-        for chunk in entry.store.get(entry.key(name)):
-            raw += chunk
-            if len(raw) > records.MAX_BYTES:
-                break
+        return take(entry.store.get(entry.key(name)), records.MAX_BYTES)
     except Missing:
         return None
-    return raw

@@ -1,12 +1,11 @@
 """Find a cluster's newest verified backup in a store, reading as few records as possible."""
 
-import datetime
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from requorum.backups import catalog
 from requorum.backups.catalog import Entry, StoredBackup
-from requorum.backups.manifest import Manifest
+from requorum.backups.manifest import Manifest, format_time
 from requorum.backups.selection import SKEW
 from requorum.backups.stores.base import Store
 
@@ -110,7 +109,7 @@ def _dated(backup: StoredBackup, now: float) -> DatedBackup:
     date, restore = _date(backup.entry), backup.verified
     return DatedBackup(
         id=backup.entry.id,
-        time=f"{datetime.datetime.fromtimestamp(date, datetime.UTC):%Y-%m-%dT%H:%M:%SZ}",
+        time=format_time(date),
         age_seconds=max(int(now - date), 0),
         revision=backup.manifest.revision,
         restored_at=restore.time if restore else "",

@@ -111,3 +111,8 @@ def timestamp(text: str) -> float:
     if moment.tzinfo is None or not 1900 < moment.year < 9999:
         raise ValueError(f"invalid time {text!r}")
     return moment.timestamp()
+
+
+def format_time(moment: float) -> str:
+    """Convert a Unix time to the format of the records."""
+    return f"{datetime.datetime.fromtimestamp(moment, datetime.UTC):%Y-%m-%dT%H:%M:%SZ}"

@@ -23,6 +23,7 @@ from requorum.operations.backup import admission, agreement, describe, members, 
 from requorum.operations.backup.agreement import Agreement
 from requorum.operations.backup.capture import Capture, capture
 from requorum.operations.backup.members import Member, Members
+from requorum.operations.backup.targets import require_valid_settings
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.reasons import Reason, add_warnings
 from requorum.reports.backup_create import BackupCreate, BackupFailure, BackupUpload
@@ -52,7 +53,7 @@ def create_each(at: HostSelection, options: CreateOptions) -> Iterator[BackupCre
     selections = hosts.select_clusters(at)
     for selection in selections:
         try:
-            _require_valid(selection.inventory().backups)  # opening the cluster would print the problem as a note too
+            require_valid_settings(selection.inventory().backups)  # before open_cluster prints the problem as a note
             with hosts.open_cluster(selection) as access:
                 report = create(access, options)
         except RequorumError as err:
@@ -85,14 +86,9 @@ def create(access: ClusterAccess, options: CreateOptions) -> BackupCreate:
     return replace(report, seconds=round(time.monotonic() - began, 3))
 
 
-def _require_valid(settings: BackupSettings) -> None:
-    if settings.problem:  # even with --store, because the settings may ask for encryption
-        raise UsageError(settings.problem, hint="correct the inventory's backup settings")
-
-
 def _with_settings(options: CreateOptions, settings: BackupSettings) -> CreateOptions:
     """Add the inventory's settings to the options. Raises UsageError for an invalid combination."""
-    _require_valid(settings)
+    require_valid_settings(settings)  # even with --store, because the settings may ask for encryption
     recipients = tuple(dict.fromkeys(text.strip() for text in options.recipients or settings.recipients))
     packing.parse_recipients(recipients)
     secrets = options.include_secrets or settings.include_secrets

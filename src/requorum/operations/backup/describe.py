@@ -7,7 +7,7 @@ import re
 from collections.abc import Sequence
 
 from requorum.backups import catalog
-from requorum.backups.manifest import BackupMember, Manifest
+from requorum.backups.manifest import BackupMember, Manifest, format_time
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.protowire import WireError, fields
 from requorum.evidence.model import Peer
@@ -80,7 +80,7 @@ def draft(
         revision=revision,
         index=source.applied,
         term=source.term,
-        time=f"{now:%Y-%m-%dT%H:%M:%SZ}",
+        time=format_time(now.timestamp()),
         taken_by=os.uname().nodename,
         source=source.name,
         recipients=tuple(recipients),

@@ -4,7 +4,6 @@ There is no lock. A prune deletes only backups that it has read, and only while 
 """
 
 import contextlib
-import datetime
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -12,7 +11,7 @@ from dataclasses import replace
 
 from requorum.backups import catalog, download, selection, unfinished
 from requorum.backups.catalog import MANIFEST, StoredBackup
-from requorum.backups.manifest import Manifest, Verification
+from requorum.backups.manifest import Manifest, Verification, format_time
 from requorum.backups.retention import KEY_LOSS_FACTOR, PruneReason
 from requorum.backups.selection import Backup
 from requorum.backups.stores.base import Denied, Missing, Store, StoreError
@@ -23,7 +22,7 @@ from requorum.hosts.parallel import parallel_map
 from requorum.inventory.backups import Retention
 from requorum.operations.backup import prune_plan
 from requorum.operations.backup.prune_plan import PrunePlan, Request
-from requorum.operations.backup.targets import Target
+from requorum.operations.backup.targets import Target, require_valid_settings
 from requorum.operations.hosts import ClusterAccess
 from requorum.reasons import Reason, with_warnings
 from requorum.reports.backup_prune import BackupPrune, PrunedBackup, PrunedStore
@@ -85,8 +84,7 @@ def prune_store(
 def _policy(target: Target, keep: Retention | None) -> Retention:
     if keep is None and target.access:
         settings = target.access.inventory.backups
-        if settings.problem:
-            raise UsageError(settings.problem, hint="correct the inventory's backup settings")
+        require_valid_settings(settings)
         keep = settings.keep
     if keep is None or keep == Retention():
         raise UsageError(
@@ -160,7 +158,7 @@ def _require_intact(anchor: Backup, *, record: bool) -> None:
             return  # another prune is ahead of this one, which will delete nothing
         problem = err.message.removeprefix(f"{copy.entry.store.url}: ")
         failure = Verification(
-            time=f"{datetime.datetime.now(datetime.UTC):%Y-%m-%dT%H:%M:%SZ}",
+            time=format_time(time.time()),
             seconds=round(time.monotonic() - started, 3),
             method="digest",
             subject="store",

@@ -107,7 +107,7 @@ class _Backup:
                 return Abandoned("the backup was not finished")
             manifest, verification = self.records
             sums = "".join(f"{file.sha256}  {file.name}\n" for file in manifest.files)
-            store.put(entry.key("SHA256SUMS"), [sums.encode()])
+            store.put(entry.key(catalog.SUMS), [sums.encode()])
             if verification:
                 catalog.write_verification(entry, verification)
             catalog.write_manifest(entry, manifest)

@@ -9,7 +9,7 @@ from requorum.backups import catalog
 from requorum.backups.stores.base import Store
 from requorum.backups.stores.opening import open_stores
 from requorum.errors import UsageError
-from requorum.inventory.backups import StoreSettings
+from requorum.inventory.backups import BackupSettings, StoreSettings
 from requorum.inventory.find import DEFAULT_FILES
 from requorum.inventory.inventory import Inventory, other_clusters
 from requorum.operations import hosts, recovery_stores
@@ -29,14 +29,20 @@ class Target:
     access: ClusterAccess | None = None
 
 
+def require_valid_settings(settings: BackupSettings) -> None:
+    """Raise UsageError if the inventory's backup settings are invalid."""
+    if settings.problem:
+        raise UsageError(settings.problem, hint="correct the inventory's backup settings")
+
+
 def store_settings(inventory: Inventory | None, urls: Sequence[str] = ()) -> tuple[StoreSettings, ...]:
     """Return the stores in ``urls``, or else the inventory's, or else the default directory.
 
     A URL that the inventory also lists takes its options from there. Raises UsageError for an invalid URL, or if the
     inventory's settings are needed and invalid.
     """
-    if inventory and inventory.backups.problem and not urls:
-        raise UsageError(inventory.backups.problem, hint="correct the inventory's backup settings")
+    if inventory and not urls:
+        require_valid_settings(inventory.backups)
     configured = inventory.backups.stores if inventory else ()
     return recovery_stores.named(configured, urls) or configured or (recovery_stores.default_store(),)
 

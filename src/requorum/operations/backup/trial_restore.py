@@ -4,13 +4,12 @@ A snapshot is declared bad only on evidence about its own bytes. Any other failu
 """
 
 import contextlib
-import datetime
 import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
-from requorum.backups.manifest import Manifest, Verification
+from requorum.backups.manifest import Manifest, Verification, format_time
 from requorum.errors import RequorumError
 from requorum.etcd import versions
 from requorum.etcd.binaries import Binaries
@@ -74,7 +73,7 @@ def trial_restore(
             raise CouldNotCheck(f"cannot read the snapshot for its test restore: {err}") from err
         outcome = _Outcome(problem=f"the snapshot is not a valid db: {err.why}")
     return Verification(
-        time=current_time(),
+        time=format_time(time.time()),
         seconds=round(time.monotonic() - began, 3),
         method="restore",
         subject=subject,
@@ -84,11 +83,6 @@ def trial_restore(
         etcd_version=outcome.etcd_version,
         compared=outcome.compared,
     )
-
-
-def current_time() -> str:
-    """Return the current time in the format of a backup's records."""
-    return f"{datetime.datetime.now(datetime.UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
 def _file_problem(snapshot: _Snapshot) -> str:

@@ -8,7 +8,7 @@ from pathlib import Path
 from requorum.backups import catalog, selection
 from requorum.backups.catalog import Entry, StoredBackup
 from requorum.backups.manifest import Manifest, Verification
-from requorum.backups.stores.base import Missing, StoreError
+from requorum.backups.stores.base import StoreError
 from requorum.errors import NoSource, RequorumError, UsageError
 from requorum.grammar import join_names
 from requorum.operations.backup import encryption_keys
@@ -19,8 +19,6 @@ from requorum.reasons import Reason, with_warnings
 from requorum.reports.backup_verify import BackupVerify, CheckedCopy
 from requorum.warning_codes import WarningCode
 
-_SUMS = "SHA256SUMS"
-_MAX_SUMS_BYTES = 1 << 20
 _BAD_HINT = "run `requorum backup create` to take a new backup, and `requorum backup list` to see the others"
 
 
@@ -128,7 +126,7 @@ class _Checker:
         for key in keys or ():
             self.backups_by_key.setdefault(key, set()).add(entry.id)
         if not has_sums:
-            text = f"{entry.store.url}: {entry.key(_SUMS)} is missing or wrong; the manifest has the right checksums"
+            text = f"{entry.store.url}: {entry.key(catalog.SUMS)} is missing or wrong; the manifest has the right checksums"
             self.warn("backup-sums-wrong", text)
         if check.method == "restore":
             return replace(report, result="restored")
@@ -153,11 +151,7 @@ def _standing_failure(copy: StoredBackup, check: Verification) -> str:
 
 
 def _sums_match(entry: Entry, manifest: Manifest) -> bool:
-    raw = b""
-    with contextlib.suppress(Missing):
-        for chunk in entry.store.get(entry.key(_SUMS)):
-            if len(raw := raw + chunk) > _MAX_SUMS_BYTES:
-                return False
+    raw = catalog.read_record(entry, catalog.SUMS) or b""
     return all(f"{file.sha256}  {file.name}".encode() in raw.splitlines() for file in manifest.files)
 
 

@@ -10,11 +10,11 @@ from typing import IO, Literal
 
 from requorum.backups import download, spool
 from requorum.backups.catalog import StoredBackup
-from requorum.backups.manifest import BackupFile, Manifest, Verification
+from requorum.backups.manifest import BackupFile, Manifest, Verification, format_time
 from requorum.backups.stores.base import Missing
 from requorum.errors import RequorumError
 from requorum.operations.backup import encryption_keys
-from requorum.operations.backup.trial_restore import current_time, trial_restore
+from requorum.operations.backup.trial_restore import trial_restore
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.survey.unpacking import age
 from requorum.survey.unpacking.compression import Decompression
@@ -58,7 +58,7 @@ def check_copy(
                 keys = encryption_keys.keys_in(snapshot) if keys is None else keys
     except _Bad as bad:
         result = replace(result, method=bad.method, passed=False, problem=str(bad))
-    return replace(result, time=current_time(), seconds=round(time.monotonic() - began, 3)), keys
+    return replace(result, time=format_time(time.time()), seconds=round(time.monotonic() - began, 3)), keys
 
 
 def _stored_chunks(copy: StoredBackup, file: BackupFile) -> Iterator[bytes]:

@@ -23,6 +23,7 @@ from requorum.inventory.inventory import Host, Inventory
 from requorum.operations.backup.schedule import environment, node_files, units
 from requorum.operations.backup.schedule.machines import Machine
 from requorum.operations.backup.schedule.units import Job, Paths
+from requorum.operations.backup.targets import require_valid_settings
 from requorum.operations.hosts import ALL, ClusterAccess
 from requorum.operations.ups import SEARCH_PATH
 from requorum.reasons import Reason
@@ -58,8 +59,7 @@ class Installation:
 def require_valid(access: ClusterAccess, options: ScheduleOptions) -> None:
     """Raise UsageError if the inventory and options cannot make a working schedule."""
     settings = access.inventory.backups
-    if settings.problem:
-        raise UsageError(settings.problem, hint="correct the inventory's backup settings")
+    require_valid_settings(settings)
     if not settings.every:
         raise UsageError(
             "the inventory has no backup schedule",
