@@ -8,7 +8,7 @@ import contextlib
 import io
 import json
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -56,6 +56,12 @@ def scratch_directory(host: Connection, parent: Path) -> Iterator[Path]:
     finally:
         with contextlib.suppress(RequorumError, OSError):
             host.call(files.remove_created, directory)
+
+
+def clear_abandoned(host: Connection, parents: Iterable[Path]) -> None:
+    """Remove the scratch directories that a power cut left in ``parents``, if the host responds."""
+    with contextlib.suppress(RequorumError, commands.ProgramError, OSError):
+        _run_script(host, "clear_scratch", sorted(map(str, parents)), 60)
 
 
 def restore_and_query(host: Connection, binaries: Binaries, snapshot: Path, facts: DbFacts, scratch: Path) -> Contents:
