@@ -71,6 +71,9 @@ class Live:
     def create(self, *words, code=0, **options):
         return json.loads(finish(self.start(*words, **options), code)[0])
 
+    def backup(self, command, *words, code=0):
+        return finish(self.start(*words, command=("backup", command)), code)[0]
+
     def backups(self):
         entries = catalog.list_entries(DirectoryStore(str(self.store), self.store))
         return [catalog.load(entry) for entry in entries if entry.complete]

@@ -15,7 +15,9 @@ import pytest
 from lab import rootfs
 from requorum.backups import catalog
 from requorum.backups.stores.opening import open_stores
+from requorum.hosts.connection import LocalConnection
 from requorum.polling import wait_until
+from requorum.workbench import trial
 from tests.backup import proxy as faults
 from tests.backup.creating import finish, running, warning_codes
 
@@ -80,10 +82,34 @@ def test_a_failed_store_stops_pruning_and_the_heartbeat_but_not_the_other_store(
     assert live.create("--store=second", code=1)["error"]["code"] == "store-failed"
     assert not (live.work / "beat").exists()
     (live.work / "second").unlink()
+    live.backup("prune", code=4)  # the failure left no file in either store
+    assert len(live.backups()) == 2
     live.ctl("put", "/key", "newer")
     report = live.create("--prune")
     assert [backup.entry.id for backup in live.backups()] == [report["id"]]
     assert (live.work / "beat").exists()
+    live.backup("prune")
+
+
+def test_timer_checks_while_a_store_is_down_take_no_further_snapshot(live):
+    live.configure(stores=[str(live.store), "second"], every="1d", keep={"last": 1})
+    wait_until(lambda: time.time() % 86400 < 86400 - 120, 130)
+    words = ("--if-due", "--prune", "--no-verify")
+    (live.work / "second").touch()
+    live.create(*words, code=3)
+    live.create(*words, live.wrap(f'case "$*" in *"snapshot save"*) touch {live.work}/saved;; esac'), code=1)
+    assert not (live.work / "saved").exists()
+    (live.work / "second").unlink()
+    assert [upload["skipped"] for upload in live.create(*words)["stores"]] == [True, False]
+    assert len(live.backups()) == 1
+
+
+def test_a_copy_that_a_power_cut_left_beside_another_member_is_removed(live):
+    parent = live.members[2].data_dir.parent
+    with trial.scratch_directory(LocalConnection(), parent) as in_use:
+        (parent / f".requorum-trial-{os.getpid()}-1.reusedpid").mkdir()
+        live.create("--no-verify", "--member=m1")
+        assert list(parent.glob(".requorum-trial-*")) == [in_use]
 
 
 def test_a_stalled_store_does_not_delay_another(live, minio, proxy, monkeypatch):

@@ -1,6 +1,7 @@
 """``backup create`` on clusters that are busy, damaged, protected or replaced."""
 
 import contextlib
+import json
 import shutil
 import subprocess
 
@@ -110,8 +111,45 @@ def test_a_wiped_cluster_needs_new_cluster_once(one, kubernetes):
     assert error["code"] == "store-other-cluster"
     assert all(word in error["hint"] for word in ("backups.name", "restore", "--new-cluster"))
     one.create("--new-cluster")
-    one.create("--no-verify")
+    newest = one.create("--no-verify")
     assert len(one.backups()) == 3
+    assert newest["manifest"]["reset_time"] == one.backups()[1].manifest.time
+    assert json.loads(one.backup("list"))["latest"] == newest["id"]
+    one.backup("prune", "--keep-last=1")
+    assert len(one.backups()) == 3  # the old cluster's, the last verified one, and the newest
+
+
+@pytest.mark.slow
+def test_list_verify_and_prune_keep_two_clusters_apart(one, etcd_dir):
+    with running(one.root / "events", etcd_dir, 1) as events:
+        events.ctl("put", "/event", "x")
+        others = {"events": {"deployment": "process", "config": str(events.members[0].config)}}
+        with (one.work / "requorum.yaml").open("a") as file:
+            file.write(f"clusters: {json.dumps(others)}\n")
+
+        def each(command, field, *words):
+            return one.backup(command, "--cluster=all", f"-ojsonpath={{{field}}} ", *words).split()
+
+        assert each("create", ".manifest.keys", "--no-verify") == ["1", "2"]
+        newest = each("create", ".id", "--no-verify")
+        assert each("list", ".latest") == each("verify", ".copies[*].id") == newest
+        assert each("prune", ".cluster", "--keep-last=1") == ["prod", "prod-events"]
+        assert {backup.entry.id: bool(backup.verified) for backup in one.backups()} == dict.fromkeys(newest, True)
+
+
+@pytest.mark.slow
+def test_backups_continue_after_a_restore_of_an_older_one(one):
+    one.configure(every="1d", keep={"last": 1})
+    older = one.create()["id"]
+    one.ctl("put", "/mistake", "x")
+    one.create()
+    confirm = f"--confirm=prod-{one.status()['header']['cluster_id']:016x}"[:-8]
+    one.stop(0)
+    finish(one.start(older, "--yes", confirm, command=["restore"]), 0, 3)
+    report = one.create("--if-due", "--prune")
+    assert report["manifest"]["keys"] == 1
+    assert json.loads(one.backup("list"))["latest"] == report["id"]
+    assert report["id"] in finish(one.start(command=["check"]), 0, 3)[0]
 
 
 @pytest.mark.slow

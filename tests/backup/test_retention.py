@@ -110,6 +110,12 @@ def test_a_wiped_cluster_never_pushes_out_the_real_backups():
     assert len(copies) == 6
 
 
+def test_latest_follows_an_accepted_reset_even_if_its_first_backup_was_not_read():
+    since = manifest(5).time
+    copies = [in_memory(manifest(1, 30)), in_memory(manifest(2, 20, reset_time=since)), in_memory(manifest(9, 900))]
+    assert [backup.copies[0] for backup in selection.newest_first(copies)] == copies
+
+
 def test_the_last_backup_before_most_keys_vanished_is_kept():
     copies = [in_memory(manifest(age, keys=3 if age < 4 else 500)) for age in range(7)]
     assert {*kept(copies, Retention(last=1))} == names([copies[0], copies[4]])

@@ -51,6 +51,16 @@ class Entry:
         """The total bytes of the backup's objects."""
         return sum(stored.size for stored in self.objects.values())
 
+    @property
+    def arrival(self) -> float:
+        """When a complete backup's upload finished, by the store's clock."""
+        return self.objects[MANIFEST].modified
+
+    @property
+    def date(self) -> float:
+        """The earlier of a complete backup's two dates, so that neither a fast clock nor a copy makes it look new."""
+        return max(min(id_time(self.id), self.arrival // 1), 0)
+
     def key(self, name: str) -> str:
         """Return the key of one of the backup's files."""
         return f"{self.cluster}/{self.id}/{name}"

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from requorum.backups import catalog
-from requorum.backups.catalog import Entry, StoredBackup
+from requorum.backups.catalog import StoredBackup
 from requorum.backups.manifest import Manifest, format_time
 from requorum.backups.selection import SKEW
 from requorum.backups.stores.base import Store
@@ -71,7 +71,7 @@ def scan(store: Store, cluster: str, is_ours: Callable[[Manifest], bool], now: f
     past = [entry for entry in complete if catalog.id_time(entry.id) <= now + SKEW]
     newest = verified = None
     failed, foreign, reads = [], 0, 0
-    for entry in sorted(past, key=lambda entry: (_date(entry), _arrival(entry)), reverse=True):
+    for entry in sorted(past, key=lambda entry: (entry.date, entry.arrival), reverse=True):
         if verified or reads == MAX_MANIFESTS:
             break
         if newest and not any(map(catalog.is_verification, entry.objects)):
@@ -95,18 +95,9 @@ def scan(store: Store, cluster: str, is_ours: Callable[[Manifest], bool], now: f
     )
 
 
-def _arrival(entry: Entry) -> float:
-    return entry.objects[catalog.MANIFEST].modified
-
-
-def _date(entry: Entry) -> float:
-    """Return the earlier of two dates, so that neither a fast clock nor a copy of the store makes a backup look new."""
-    return max(min(catalog.id_time(entry.id), _arrival(entry) // 1), 0)
-
-
 def _dated(backup: StoredBackup, now: float) -> DatedBackup:
     assert backup.manifest is not None
-    date, restore = _date(backup.entry), backup.verified
+    date, restore = backup.entry.date, backup.verified
     return DatedBackup(
         id=backup.entry.id,
         time=format_time(date),

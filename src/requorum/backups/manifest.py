@@ -43,6 +43,7 @@ class Manifest:
     - ``cluster_id``: etcd's cluster ID in hexadecimal. A rebuild changes it.
     - ``kubernetes_uid``: the UID of the kube-system namespace, if there is one. It survives a rebuild.
     - ``time``: when the snapshot was taken, in RFC 3339 and UTC, by the clock of the machine ``taken_by``.
+    - ``reset_time``: the ``time`` of the store's first backup after the cluster was last replaced on purpose, if any.
     - ``source``: the name of the member that supplied the snapshot.
     - ``hash``: etcd's HashKV at ``revision``, which depends on ``compact_revision``. None if it is unknown.
     - ``keys``: the number of live keys at ``revision``. None if it is unknown.
@@ -61,6 +62,7 @@ class Manifest:
     index: int
     term: int
     time: str
+    reset_time: str = ""
     taken_by: str = ""
     source: str = ""
     compact_revision: int = 0

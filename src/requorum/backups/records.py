@@ -23,7 +23,7 @@ def parse_manifest(raw: bytes, backup_id: str) -> Manifest:
     numbers += [abs(manifest.compact_revision), *(size for file in files for size in (file.size, file.plain_size))]
     _require(
         ID=manifest.id == backup_id,
-        time=_is_time(manifest.time),
+        time=_is_time(manifest.time) and (not manifest.reset_time or _is_time(manifest.reset_time)),
         number=all(0 <= number < 1 << 63 for number in numbers),
         cluster_ID=not manifest.cluster_id or _ETCD_ID.fullmatch(manifest.cluster_id),
         member_ID=all(_ETCD_ID.fullmatch(member.id) for member in manifest.members),

@@ -7,11 +7,12 @@ start again when a cluster is wiped or restored.
 import bisect
 import functools
 import itertools
+import math
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from requorum.backups.catalog import MANIFEST, StoredBackup
+from requorum.backups.catalog import StoredBackup
 from requorum.backups.manifest import Manifest, timestamp
 from requorum.errors import NoSource, UsageError
 
@@ -48,6 +49,15 @@ class Backup:
     def time_confirmed(self) -> bool:
         """Whether a store received the backup at about the time that its writer gives."""
         return abs(self.stored - self.taken) <= CLOCK_TOLERANCE
+
+    @property
+    def reset(self) -> float:
+        """The Unix time at which the cluster was last replaced on purpose, or minus infinity."""
+        return timestamp(self.manifest.reset_time) if self.manifest.reset_time else -math.inf
+
+    def replaces(self, other: "Backup") -> bool:
+        """Return whether the cluster was replaced on purpose between ``other`` and this backup."""
+        return max(other.taken, other.reset) < self.reset
 
 
 def newest_first(copies: Iterable[StoredBackup], now: float | None = None) -> list[Backup]:
@@ -127,7 +137,7 @@ def _group(copies: Iterable[StoredBackup]) -> list[Backup]:
     backups = []
     for manifest, group in groups.values():
         taken = timestamp(manifest.time)
-        delay = min((copy.entry.objects[MANIFEST].modified - taken for copy in group), key=abs)
+        delay = min((copy.entry.arrival - taken for copy in group), key=abs)
         backups.append(Backup(manifest=manifest, copies=tuple(group), taken=taken, stored=taken + delay))
     return backups
 
@@ -136,15 +146,17 @@ def _counters(backup: Backup) -> tuple[int, int, int]:
     return backup.manifest.revision, backup.manifest.index, backup.manifest.term
 
 
-def _timelines(backups: Iterable[Backup], now: float) -> list[list[Backup]]:
+def _timelines(backups: Sequence[Backup], now: float) -> list[list[Backup]]:
     """Split backups into lists, oldest first, in which the cluster is the same and no counter ever decreases."""
 
     def position(backup: Backup) -> tuple[float, ...]:
         return *_counters(backup), backup.taken <= now + SKEW
 
-    clusters: dict[tuple[str, str], list[list[Backup]]] = {}
+    resets = sorted({backup.reset for backup in backups})
+    clusters: dict[tuple[str, str, int], list[list[Backup]]] = {}
     for backup in sorted(backups, key=lambda backup: (backup.taken, backup.stored, backup.id)):
-        timelines = clusters.setdefault((backup.manifest.cluster_id, backup.manifest.kubernetes_uid), [])
+        era = bisect.bisect(resets, max(backup.taken, backup.reset))
+        timelines = clusters.setdefault((backup.manifest.cluster_id, backup.manifest.kubernetes_uid, era), [])
         for timeline in reversed(timelines):
             at = bisect.bisect(timeline, position(backup), key=position)
             around = map(_counters, [*timeline[max(at - 1, 0) : at], backup, *timeline[at : at + 1]])

@@ -27,7 +27,7 @@ RECENT = 5
 def recent(store: Store, cluster: str) -> list[Backup]:
     """Load the last few backups by their own dates and by the store's, newest first. Raises StoreError."""
     by_id = [entry for entry in catalog.list_entries(store, cluster) if entry.complete]
-    by_arrival = sorted(by_id, key=lambda entry: -entry.objects[catalog.MANIFEST].modified)
+    by_arrival = sorted(by_id, key=lambda entry: -entry.arrival)
     entries = {entry.id: entry for entry in (*by_id[:RECENT], *by_arrival[:RECENT])}
     return selection.newest_first(catalog.load_all(list(entries.values())))
 
@@ -38,24 +38,32 @@ def covering(backups: Sequence[Backup], ours: Manifest, every: float, now: float
     for backup in backups:
         good = backup.copies[0].verified if verified else backup.usable
         in_period = start <= backup.taken <= min(now, backup.stored) + selection.SKEW
-        if good and in_period and backup.manifest.cluster_id == ours.cluster_id and _continues(ours, backup.manifest):
+        same = backup.manifest.cluster_id == ours.cluster_id and ours.same_cluster(backup.manifest)
+        if good and in_period and same and backup.manifest.revision <= ours.revision:
             return backup
     return None
 
 
-def require_own(store: Store, ours: Manifest, source: Member, *, running: bool = True) -> None:
-    """Raise Refused if the newest backup under this cluster's name is of another cluster. Raises StoreError."""
+def require_own(
+    store: Store, ours: Manifest, source: Member, *, running: bool = True, new_cluster: bool = False
+) -> str:
+    """Return the ``reset_time`` for a new backup in this store. Raises StoreError.
+
+    Unless ``new_cluster`` is set, raises Refused if the newest backup under this name is of another cluster.
+    """
     backups = recent(store, ours.cluster)
     if not backups:
-        return
-    # The order by revision would put a wiped cluster's backups first even after --new-cluster.
+        return ""
+    # The order by revision would put a wiped cluster's backups first, unless the reset was recorded.
     newest, last_added = backups[0].manifest, max(backups, key=lambda backup: backup.stored)
     if last_added.time_confirmed:
         newest = last_added.manifest
     if running and not _continues(ours, newest):  # another machine may have finished a backup since ours began
         ours = replace(ours, revision=describe.catch_up(source)[0])
-    if _continues(ours, newest) or _was_restored(store, ours, newest, source):
-        return
+    if _continues(ours, newest):
+        return newest.reset_time
+    if new_cluster or _was_restored(store, ours, newest, source):
+        return ours.time
     if ours.kubernetes_uid != newest.kubernetes_uid:
         reason = "its kube-system namespace differs"
     elif ours.same_cluster(newest):

@@ -4,7 +4,7 @@ etcd never waits for anything but that host's disk. While a snapshot is open, th
 """
 
 import contextlib
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Sequence
 from pathlib import Path
 from typing import IO, Generic, TypeVar
 
@@ -15,14 +15,17 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.hosts.connection import Connection, LocalConnection
-from requorum.hosts.parallel import Task
+from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.system import commands, files
 from requorum.hosts.timeouts import timeout_for_size
 from requorum.operations.backup.members import Member, asking
+from requorum.operations.hosts import ClusterAccess
 
 T = TypeVar("T")
 
 HOST_DIRECTORY = Path("/var/tmp")  # noqa: S108 - the parent of a private directory
+HOST_DIRECTORIES = (Path("/var/lib"), HOST_DIRECTORY)
+"""Where a test restore may run on a host."""
 _NAME = "snapshot"
 _POLL_SECONDS = 0.005
 
@@ -120,6 +123,17 @@ def capture(
             snapshot.saving.wait()
             raise
         snapshot.saving.wait()
+
+
+def clear_hosts(access: ClusterAccess, running: Sequence[Member], preferred: Path | None) -> None:
+    """Remove the db copies that a power cut during a backup or a test restore left on any member's host."""
+    from requorum.workbench import trial  # slow to import
+
+    parents = {*HOST_DIRECTORIES, *filter(None, [preferred])}
+    parents |= {Path(member.client.config.data_dir).parent for member in running}
+    hosts = [access.connections[host.name] for host in access.inventory.hosts if "etcd" in host.roles]
+    machines = {"" if host.local else host.name: host for host in hosts}
+    parallel_map(lambda host: trial.clear_abandoned(host, parents), machines.values(), abandon=True)
 
 
 def _make_host_directory(member: Member, preferred: Path | None, cleanup: contextlib.ExitStack) -> Path:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from requorum.backups import packing, spool
+from requorum.backups import failed_uploads, packing, spool
 from requorum.backups.manifest import Manifest, Verification
 from requorum.backups.stores import base
 from requorum.backups.stores.base import Store
@@ -21,7 +21,7 @@ from requorum.inventory.backups import BackupSettings
 from requorum.operations import hosts
 from requorum.operations.backup import admission, agreement, describe, members, publish, targets
 from requorum.operations.backup.agreement import Agreement
-from requorum.operations.backup.capture import Capture, capture
+from requorum.operations.backup.capture import Capture, capture, clear_hosts
 from requorum.operations.backup.members import Member, Members
 from requorum.operations.backup.targets import require_valid_settings
 from requorum.operations.hosts import ClusterAccess, HostSelection
@@ -140,6 +140,7 @@ class _Attempt:
         self._warnings: list[Reason] = []
         self._notes: list[Reason] = []
         self._unread: list[Store] = []
+        self._down: dict[Store, base.StoreError] = {}
 
     def run(self, stores: Sequence[Store], directory: Path) -> BackupCreate:
         if not self._options.if_due:
@@ -147,7 +148,14 @@ class _Attempt:
         # Timers retry while one store fails, and nothing is pruned then, so the others must not get a copy each time.
         covered = parallel_map(self._find_covering, stores, abandon=True)
         due = [store for store, earlier in zip(stores, covered, strict=True) if not earlier]
-        report = self._back_up(due, directory) if due else BackupCreate(cluster=self._draft.cluster, state="skipped")
+        errors = [self._down.get(store) for store in due]
+        if not due:
+            report = BackupCreate(cluster=self._draft.cluster, state="skipped")
+        elif all(errors):  # spare etcd a snapshot that no store can take
+            failed_uploads.record(self._draft.cluster, due, errors)
+            report = self._not_stored(due, errors)
+        else:
+            report = self._back_up(due, directory)
         uploads = iter(report.stores)
         return replace(report, stores=tuple(earlier or next(uploads) for earlier in covered))
 
@@ -157,6 +165,7 @@ class _Attempt:
             capture(self._source, directory, options.spool_dir, self._examine) as snapshot,
             contextlib.closing(snapshot.blocks()) as blocks,
         ):
+            clearing = Task(lambda: clear_hosts(self._access, self._found.running, options.spool_dir), daemon=True)
             collected = Task(self._collect, daemon=True)
             roles = ("config", "secrets") if options.include_secrets else ("config",)
             published = publish.publish(
@@ -169,17 +178,14 @@ class _Attempt:
                 admit=self._admit,
                 finish=lambda manifest: self._finish(manifest, snapshot),
             )
-        uploads = tuple(
-            BackupUpload(store=store.url, error=_failure(error)) if error else _stored(store, draft)
-            for store, error in zip(stores, published.errors, strict=True)
-        )
-        report = BackupCreate(cluster=draft.cluster, state="failed", stores=uploads)
-        failures = [upload.error for upload in uploads if upload.error]
-        if len(failures) == len(uploads):
-            return add_warnings(replace(report, error=failures[0]), *self._store_warnings(uploads[1:]))
+        clearing.result()
+        if all(published.errors):
+            return self._not_stored(stores, published.errors)
+        uploads = _uploads(stores, published.errors, draft)
         agreed, error = snapshot.result()[1], self._restore_failure(published.verification)
-        report = replace(
-            report,
+        report = BackupCreate(
+            cluster=draft.cluster,
+            stores=uploads,
             state="failed" if error else "created",
             error=error,
             id=draft.id,
@@ -192,21 +198,31 @@ class _Attempt:
             report, *self._store_warnings(uploads), *agreed.problems, *self._warnings, *collected.result().problems
         )
 
+    def _not_stored(self, stores: Sequence[Store], errors: Sequence[RequorumError | None]) -> BackupCreate:
+        uploads = _uploads(stores, errors, self._draft)
+        report = BackupCreate(cluster=self._draft.cluster, state="failed", stores=uploads, error=uploads[0].error)
+        return add_warnings(report, *self._store_warnings(uploads[1:]))
+
     def _find_covering(self, store: Store) -> BackupUpload | None:
         try:
             backups = admission.recent(store, self._draft.cluster)
-        except base.StoreError:
+        except base.Denied:
+            return None
+        except base.StoreError as err:
+            self._down[store] = err
             return None
         every = self._access.inventory.backups.every
         backup = admission.covering(backups, self._draft, every, time.time(), verified=self._options.verify)
         return replace(_stored(store, backup.manifest), skipped=True) if backup else None
 
-    def _admit(self, store: Store) -> None:
+    def _admit(self, store: Store) -> str:
         try:
-            if not self._options.new_cluster:
-                admission.require_own(store, self._draft, self._source)
+            return admission.require_own(store, self._draft, self._source, new_cluster=self._options.new_cluster)
         except base.Denied:
+            if self._options.new_cluster:
+                return self._draft.time
             self._unread.append(store)
+            return ""
 
     def _collect(self) -> "HostFiles":
         from requorum.operations.backup import host_files  # imported while the snapshot is being saved
@@ -277,6 +293,15 @@ def _archive(collected: Task["HostFiles"], role: str) -> Iterator[bytes]:
     yield collected.result().config if role == "config" else collected.result().secrets or b""
 
 
+def _uploads(
+    stores: Sequence[Store], errors: Sequence[RequorumError | None], draft: Manifest
+) -> tuple[BackupUpload, ...]:
+    return tuple(
+        BackupUpload(store=store.url, error=_failure(error)) if error else _stored(store, draft)
+        for store, error in zip(stores, errors, strict=True)
+    )
+
+
 def _stored(store: Store, manifest: Manifest) -> BackupUpload:
     return BackupUpload(store=store.url, location=f"{store.url.rstrip('/')}/{manifest.cluster}/{manifest.id}")
 
@@ -309,6 +334,7 @@ def _prune(report: BackupCreate, stores: Sequence[Store], settings: BackupSettin
     ):
         if blocked:
             return add_warnings(report, Reason(code="backups-not-pruned", text=f"nothing was pruned, because {cause}"))
+    stores = [store for store, upload in zip(stores, report.stores, strict=True) if not upload.skipped]
     pruned = parallel_map(lambda store: prune_store(store, report.cluster, settings.keep, ours=report.manifest), stores)
     warnings = [
         Reason(code="backups-not-pruned", subject=result.store, text=text)

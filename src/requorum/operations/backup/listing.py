@@ -126,7 +126,9 @@ def _state(copy: StoredBackup) -> State:
 
 
 def _doubts(ordered: Sequence[selection.Backup]) -> list[Reason]:
-    return [Reason(code="latest-uncertain", text=text) for text in selection.doubts(ordered)]
+    latest = next((backup for backup in ordered if backup.usable), None)
+    current = [backup for backup in ordered if latest and not latest.replaces(backup)]
+    return [Reason(code="latest-uncertain", text=text) for text in selection.doubts(current)]
 
 
 def _store_warnings(stores: Sequence[ListedStore]) -> list[Reason]:

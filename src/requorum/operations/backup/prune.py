@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
-from requorum.backups import catalog, download, selection, unfinished
+from requorum.backups import catalog, download, failed_uploads, selection, unfinished
 from requorum.backups.catalog import MANIFEST, StoredBackup
 from requorum.backups.manifest import Manifest, Verification, format_time
 from requorum.backups.retention import KEY_LOSS_FACTOR, PruneReason
@@ -57,6 +57,7 @@ def prune(
             cluster=target.cluster,
             keep=_policy(target, keep),
             is_ours=_identify(target, cluster_of),
+            failed_store=next((s.url for s in target.stores if failed_uploads.is_outstanding(s, target.cluster)), ""),
             ignore_failed_upload=ignore_failed_upload,
         )
         for target in targets

@@ -20,12 +20,14 @@ class Request:
 
     - ``is_ours``: whether a backup may be of the cluster to prune.
     - ``uploaded``: the ID of the backup that the caller has just uploaded, if any.
+    - ``failed_store``: a selected store that this machine's last upload did not reach, if any.
     """
 
     cluster: str
     keep: Retention
     is_ours: Callable[[Manifest], bool]
     uploaded: str = ""
+    failed_store: str = ""
     ignore_failed_upload: bool = False
 
 
@@ -69,6 +71,7 @@ def _own_backups(backups: Sequence[Backup], request: Request) -> list[Backup]:
         raise Refused(
             f"the backups named {request.cluster} are of another cluster", code="prune-unsafe", hint=CLUSTER_HINT
         )
+    ours = [b for b in ours if b.manifest.same_cluster(ours[0].manifest) or not ours[0].replaces(b)]
     if other := next((backup for backup in ours if not backup.manifest.same_cluster(ours[0].manifest)), None):
         raise Refused(
             f"{ours[0].id} and {other.id} are of different clusters that are both named {request.cluster}",
@@ -88,9 +91,11 @@ def _require_good_upload(
         failed = [name for name in failed if catalog.id_time(name) <= now + selection.SKEW]
         if not any(backup.id == request.uploaded and backup.usable for backup in ours):
             failed = [request.uploaded]
-    if failed:
+    if failed or request.failed_store:
         raise Refused(
-            f"the upload of {failed[0]} failed or is still running",
+            f"the upload of {failed[0]} failed or is still running"
+            if failed
+            else f"the last upload to {request.failed_store} failed",
             code="prune-unsafe",
             hint="run `requorum backup create` first; if the store is full, prune with `--ignore-failed-upload`",
         )

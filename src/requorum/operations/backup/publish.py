@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.backups import catalog, readme, spool
+from requorum.backups import catalog, failed_uploads, readme, spool
 from requorum.backups.manifest import Manifest, Verification
 from requorum.backups.packing import Abandoned, PackedFile
 from requorum.backups.stores.base import Denied, Missing, Store
@@ -39,14 +39,15 @@ def publish(
     *,
     size: int = 0,
     archives: Mapping[str, Iterable[bytes]] | None = None,
-    admit: Callable[[Store], object] = id,
+    admit: Callable[[Store], str] = lambda _: "",
     finish: Callable[[Manifest], Records] = lambda manifest: (manifest, None),
 ) -> Published:
     """Upload a snapshot while it is read, encrypted to ``manifest.recipients``. ``directory`` is a spool.
 
     - ``size``: the snapshot's approximate size, for the progress bar.
     - ``archives``: the tar archives to include, by role.
-    - ``admit``: called before a store is written to. It raises RequorumError to exclude the store.
+    - ``admit``: called before a store is written to. It returns the manifest's ``reset_time`` for that store, or raises
+      RequorumError to exclude the store.
     - ``finish``: receives the manifest with its files while the uploads continue, and returns the records to write.
 
     A store's error is returned. Any other error is raised, and leaves no complete backup.
@@ -75,6 +76,8 @@ def publish(
         for upload in uploads:
             upload.wait(ABORT_SECONDS)
     manifest, verification = backup.records or (manifest, None)
+    manifest = replace(manifest, reset_time=max(backup.reset_times, default=""))
+    failed_uploads.record(manifest.cluster, stores, errors)
     return Published(manifest=manifest, verification=verification, errors=errors)
 
 
@@ -88,16 +91,17 @@ def _while_needed(blocks: Iterable[bytes], uploads: Sequence[Task[RequorumError 
 class _Backup:
     """The state that the uploads share. Once ``decided`` is set, ``records`` is None only if packing failed."""
 
-    def __init__(self, draft: Manifest, size: int, admit: Callable[[Store], object]) -> None:
+    def __init__(self, draft: Manifest, size: int, admit: Callable[[Store], str]) -> None:
         self._draft, self._size, self._admit = draft, size, admit
         self.files: list[PackedFile] = []
         self.records: Records | None = None
+        self.reset_times: list[str] = []
         self.decided = threading.Event()
 
     def upload(self, store: Store) -> RequorumError | None:
         entry = catalog.Entry(store=store, cluster=self._draft.cluster, id=self._draft.id, objects={})
         try:
-            self._admit(store)
+            reset_time = self._admit(store)
             _ensure_readme(store)
             with activity.transferring(f"upload to {store.url}", self._size) as advance:
                 for file in self.files:
@@ -110,7 +114,8 @@ class _Backup:
             store.put(entry.key(catalog.SUMS), [sums.encode()])
             if verification:
                 catalog.write_verification(entry, verification)
-            catalog.write_manifest(entry, manifest)
+            catalog.write_manifest(entry, replace(manifest, reset_time=reset_time))
+            self.reset_times.append(reset_time)
         except RequorumError as err:
             return err
         return None

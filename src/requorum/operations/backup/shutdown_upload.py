@@ -43,6 +43,7 @@ class ShutdownUpload:
         self._stopped = threading.Event()
         self._stores: dict[StoreSettings, _WatchedStore] = {}
         self._errors: dict[StoreSettings, str] = {}
+        self._reset_times: dict[str, str] = {}
         self._warnings: list[Reason] = []
         self._verification: Verification | None = None
         self._identity = Task(self._identify, daemon=True)
@@ -113,6 +114,7 @@ class ShutdownUpload:
                 path.parent,
                 size=source.size,
                 archives=archives,
+                admit=lambda store: self._reset_times.get(store.url, ""),
                 finish=lambda packed: self._verify(packed, path, (host, Path(remote))) if verify else (packed, None),
             )
             self._errors |= {key: err.message for key, err in zip(admitted, published.errors, strict=True) if err}
@@ -122,7 +124,7 @@ class ShutdownUpload:
 
         def check() -> None:
             with open_stores([settings], self._access.connections, quick=True) as (store,):
-                admission.require_own(store, manifest, source, running=False)
+                self._reset_times[store.url] = admission.require_own(store, manifest, source, running=False)
 
         try:
             with contextlib.suppress(Denied):  # a writer may lack permission to read

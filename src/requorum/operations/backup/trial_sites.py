@@ -20,7 +20,6 @@ from requorum.operations.hosts import ClusterAccess, find_binaries
 from requorum.survey.member import binaries as member_binaries
 
 THIS_MACHINE = "this machine"
-HOST_DIRECTORIES = (Path("/var/lib"), Path("/var/tmp"))  # noqa: S108 - mktemp creates a private directory there
 _SPARE_BYTES = 400 << 20
 """The space for two WAL segments, and a reserve."""
 _MEMBER_SPARE_BYTES = 1 << 30
