@@ -103,6 +103,7 @@ def prepare(
     if other not in ("", exec_line.quote_word(job.inventory)):
         raise Refused(
             f"{machine.name} already has a schedule named {job.paths.cluster}, for the inventory {other[:200]}",
+            code="schedule-conflict",
             hint="if that is another cluster, give this one its own `backups.name`; otherwise run "
             f"`{command_for(machine, '--remove')}` first",
         )
