@@ -129,7 +129,7 @@ def test_deposed_leaders_entry_below_the_base_db_is_ignored() -> None:
     later = [(1, 1), (4, 3)]
     evidence = survey(
         member(1, db(90, faults=1), log(1, 100, terms=later, commit=90)),
-        member(2, db(91), log(2, 99, terms=later, commit=91, hole=95)),
+        member(2, db(91, term=3), log(2, 99, terms=later, commit=91, hole=95)),
         member(3, db(2), log(3, 3, terms=[(1, 1), (3, 2)], commit=2)),
     )
     tail = ReplayResult(

@@ -48,7 +48,9 @@ class Crashed(RequorumError):
 def scratch_directory(host: Connection, parent: Path) -> Iterator[Path]:
     """Yield a private directory in ``parent``. The host removes it by itself if this process or its connection dies."""
     owner = str(host.shell_pid) if isinstance(host, SshConnection) and not host.has_python else ""
-    directory = parent / Path(_run_script(host, "make_scratch", [str(parent), owner], 600).strip()).name
+    directory = (
+        parent / Path(_run_script(host, "workbench/scripts/make_scratch.sh", [str(parent), owner], 600).strip()).name
+    )
     if not directory.name.startswith(".requorum-trial-"):
         raise RequorumError(f"cannot create a directory in {parent}")
     try:
@@ -114,7 +116,9 @@ def _query(host: Connection, binaries: Binaries, revision: int, compacted: int, 
     hash_revision = 0 if revision == compacted else revision  # older versions hash a compact revision only as "latest"
     args = [str(scratch / "etcd.log"), binaries.etcdctl, build.CLIENT, str(revision), str(hash_revision)]
     args += build.etcd_command(scratch / "data", size, binaries)
-    lines = _run_script(host, "query_restored", args, build.START_SECONDS + timeout_for_size(size)).splitlines()
+    lines = _run_script(
+        host, "workbench/scripts/query_restored.sh", args, build.START_SECONDS + timeout_for_size(size)
+    ).splitlines()
     try:
         counted, hashed = json.loads(lines[0]), json.loads(lines[1])[0]["HashKV"]
         return Contents(
@@ -127,5 +131,5 @@ def _query(host: Connection, binaries: Binaries, revision: int, compacted: int, 
 
 
 def _run_script(host: Connection, name: str, args: list[str], seconds: float) -> str:
-    script = shell_scripts.load(f"workbench/scripts/{name}.sh")
+    script = shell_scripts.load(name)
     return host.call(commands.run, ["sh", "-c", script, "sh", *args], seconds=seconds).out
