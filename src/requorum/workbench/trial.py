@@ -130,6 +130,6 @@ def _query(host: Connection, binaries: Binaries, revision: int, compacted: int, 
         raise RequorumError("the temporary etcd's response cannot be parsed") from err
 
 
-def _run_script(host: Connection, name: str, args: list[str], seconds: float) -> str:
-    script = shell_scripts.load(name)
+def _run_script(host: Connection, path: str, args: list[str], seconds: float) -> str:
+    script = shell_scripts.load(path)
     return host.call(commands.run, ["sh", "-c", script, "sh", *args], seconds=seconds).out

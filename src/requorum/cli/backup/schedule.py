@@ -87,7 +87,7 @@ def _print(report: BackupSchedule, *, with_files: bool) -> None:
         console.print_lines(*_describe(timer, dry_run=report.dry_run))
         for file in timer.files if with_files else ():
             console.print_document(
-                "\n".join(map(printable, ["", f"# {file.path}", *file.text.splitlines()]))
+                "\n".join(map(printable, ["", f"# {file.path}", *file.text.splitlines(), ""]))
             )  # never wrapped
     for line in (*(f"warning: {text}" for text in report.warnings), *(f"note: {note}" for note in report.notes)):
         console.print_lines(line, err=True)
