@@ -111,6 +111,10 @@ def manual_choice_reason(
             f"may have writes that the other lacks; {_YOU_CHOOSE}"
         )
         return Reason("lagging diverged" if case.cluster.with_unique_writes else "other incarnation", text)
+    if case.baseline.state.revision == 1 and not case.contains_all_writes:
+        holders = join_names(name for other in case.baseline.other_timelines if other.writes for name in other.names)
+        text = f"{holders}: the disk may have writes from another timeline, and the other disks have none"
+        return Reason("lagging diverged", f"{text}; {_YOU_CHOOSE}")
     if not can_start and (altered := _describe_altered_db(case)):
         return Reason("altered db", f"{altered}; {_YOU_CHOOSE}")
     if moved := leftovers.describe_moved_data(survey):
