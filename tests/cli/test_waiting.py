@@ -3,6 +3,7 @@
 import json
 import re
 import signal
+from pathlib import Path
 
 import pytest
 
@@ -28,6 +29,9 @@ def hosts(requorum, tmp_path):
 def test_ctrl_c_at_a_prompt_starts_a_new_line(requorum):
     with Terminal(argv("on-call"), requorum.env) as terminal:
         terminal.expect("Inventory or hosts: ")
+        # input() does not notice a signal that arrives between printing the prompt and blocking in read().
+        status = Path(f"/proc/{terminal.child.pid}/status")
+        wait_until(lambda: "(sleeping)" in status.read_text(), "the prompt waits for input")
         terminal.child.send_signal(signal.SIGINT)
         code, lines = terminal.end()
     assert code == 130
