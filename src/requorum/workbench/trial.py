@@ -63,7 +63,7 @@ def scratch_directory(host: Connection, parent: Path) -> Iterator[Path]:
 def clear_abandoned(host: Connection, parents: Iterable[Path]) -> None:
     """Remove the scratch directories that a power cut left in ``parents``, if the host responds."""
     with contextlib.suppress(RequorumError, commands.ProgramError, OSError):
-        _run_script(host, "clear_scratch", sorted(map(str, parents)), 60)
+        _run_script(host, "workbench/scripts/clear_scratch.sh", sorted(map(str, parents)), 60)
 
 
 def restore_and_query(host: Connection, binaries: Binaries, snapshot: Path, facts: DbFacts, scratch: Path) -> Contents:
