@@ -33,6 +33,8 @@ def etcd(tmp_path_factory, etcd_dir):
     with record(tmp_path_factory, etcd_dir, members=3) as etcd:
         etcd.save("blank")
         etcd.put("/origin/0", "overwritten value")
+        etcd.puts("older", 10)
+        etcd.save("older")
         etcd.puts("origin", 20)
         etcd.save("origin")
         etcd.stop()
@@ -122,3 +124,10 @@ def test_only_committed_set_aside_entries_void_the_proof(scene, etcd, committed)
     for name in ("m2", "m3"):
         truncate(lagging_disk(scene, etcd, name), end.index - 1, end.index - 1)
     assert bool(scene.predicts(end).source.loss.unproven) == committed
+
+
+def test_altered_db_is_not_preferred_to_a_backup_from_before_the_restore(scene, etcd):
+    db = scene.disk(etcd.moments["end"]) / DB
+    db.write_bytes(db.read_bytes().replace(b"overwritten value", b"Overwritten value"))
+    scene.backup(etcd.moments["older"])
+    assert scene.assess().verdict.rule_code == "altered-db-ahead"

@@ -221,7 +221,8 @@ def _describe_altered_db(case: TimelineCase) -> str:
     """
     best = next((source for source in case.sources if source.loss.known), None)
     if best is None and case.sources and case.sources[0].last_resort:
-        best = next((source for source in case.sources if source.saved_snapshot and not source.last_resort), None)
+        backups = [source for source in case.sources if source.saved_snapshot]
+        best = min(backups, key=lambda source: source.last_resort, default=None)
     for source in case.sources:
         reason = case.cluster.db_checks.altered.get(source.member, "") if source.db and source.last_resort else ""
         if reason and best is not None and best.loss.at_most != 0 and source.revision > best.revision:
