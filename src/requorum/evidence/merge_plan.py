@@ -64,7 +64,9 @@ def plan_merges(
         if best and best.base and best.base.name in former:
             plans.append(best)
             best = _best_plan(timeline, [base for base in usable if base.name not in former])
-        if best and not (best.base and {wal_slice.member for wal_slice in best.slices} == {best.base.name}):
+        if best and not (
+            best.proven and best.base and {wal_slice.member for wal_slice in best.slices} == {best.base.name}
+        ):
             plans.append(best)
     return tuple(plans)
 

@@ -293,6 +293,8 @@ class LogEvidence:
     refusal_codes: tuple[LogRefusalCode, ...] = ()
     first_start: str = ""
     """The approximate time at which etcd first ran after the bootstrap or restore. Empty if unknown."""
+    uncertain: tuple[TermRange, ...] = ()
+    """The intact entries that count as ``unreadable`` because a damaged record may have overwritten them."""
 
     @property
     def last(self) -> tuple[int, int]:

@@ -254,7 +254,24 @@ def _reconstruct_wal(followed: Disk, others: Sequence[Disk]) -> list[_Segment]:
         for other in sorted(others, key=lambda member: _wal(member).last, reverse=True):
             fillers = _new_segments(other, known, gap.first, gap.last, "not proven to match the most up-to-date WAL")
             known += [replace(segment, proven=False) for segment in fillers if terms[0] <= segment.term <= terms[1]]
+    for disk in (followed, *others):
+        for entries in _wal(disk).uncertain:
+            known += _uncertain_segments(disk.name, entries, _gaps(known, followed))
     return sorted(known, key=lambda segment: segment.first)
+
+
+def _uncertain_segments(
+    name: str, entries: TermRange, gaps: Iterable[tuple[IndexRange, tuple[int, int]]]
+) -> list[_Segment]:
+    """Return the possibly overwritten ``entries`` that fit at the start of a gap."""
+    why = "intact, but a new leader may have replaced them in the damaged part of the WAL"
+    return [
+        _Segment(
+            first=gap.first, last=min(gap.last, entries.last), term=entries.term, member=name, why=why, proven=False
+        )
+        for gap, (before, after) in gaps
+        if entries.first <= gap.first <= entries.last and before <= entries.term <= after
+    ]
 
 
 def _gaps(known: Sequence[_Segment], followed: Disk) -> list[tuple[IndexRange, tuple[int, int]]]:

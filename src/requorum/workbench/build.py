@@ -241,9 +241,10 @@ def _read_entries(parts: tuple[WalPart, ...]) -> Iterator[Entry]:
                 raise RequorumError(str(err)) from err
         wal = wals[part.wal_dir]
         for index in range(part.first, part.last + 1):
-            if index not in wal.entries:
+            entry = wal.planned_entry(index)
+            if entry is None:
                 raise RequorumError(f"entry {index} in {part.wal_dir} can no longer be read")
-            yield wal.entries[index]
+            yield entry
 
 
 def decode(entries: Iterable[bytes]) -> list[Entry]:

@@ -77,6 +77,8 @@ class Log:
     - ``behind``: the maximum number of entries that the damaged end of the WAL could hold, or None if unknown.
     - ``brimful``: whether the last segment ends right after its last record, short of the preallocated size. This means
       that the file was truncated or the disk was full.
+    - ``uncertain``: the intact entries that count as unreadable because a damaged record may have overwritten them.
+      Their payloads are in ``uncertain_entries``.
     """
 
     wal_dir: str
@@ -99,6 +101,12 @@ class Log:
     growing: bool = False
     behind: Optional[int] = None
     brimful: bool = False
+    uncertain: Tuple[TermRange, ...] = ()
+    uncertain_entries: Dict[int, Entry] = field(default_factory=dict)
+
+    def planned_entry(self, index: int) -> Optional[Entry]:
+        """Return an entry that a planned replay names, even if it is uncertain, or None if it cannot be read."""
+        return self.entries.get(index) or self.uncertain_entries.get(index)
 
     @property
     def last(self) -> Tuple[int, int]:
@@ -166,6 +174,8 @@ class WalReader:
     """The indexes of the damaged entries after the last intact entry."""
     salvaged: List[List[int]] = field(default_factory=list)
     unchecked: List[int] = field(default_factory=list)
+    uncertain: List[List[int]] = field(default_factory=list)
+    uncertain_entries: Dict[int, Entry] = field(default_factory=dict)
     conflicts: List[Tuple[int, int]] = field(default_factory=list)
     """The leader's snapshots that conflicted with this log, as (snapshot index, last entry index) pairs."""
     damage: List[Damage] = field(default_factory=list)
@@ -323,7 +333,7 @@ class WalReader:
             return
         ranges = self.ranges
         if not (ranges and ranges[-1][1] == index - 1 and ranges[-1][2] == term and not self.max_hidden):
-            self.insert_entry(index, term)
+            self.insert_entry(index, term, empty=payload == len(data))
         elif index <= self.known_commit:
             raise WireError(_overwrite_message(index, self.known_commit))
         else:
@@ -345,7 +355,7 @@ class WalReader:
             if kind:
                 self.conf_changes.append(entry)
 
-    def insert_entry(self, index: int, term: int) -> None:
+    def insert_entry(self, index: int, term: int, empty: bool = False) -> None:
         """Add an entry that does not simply extend the current range of entries.
 
         The entry may overwrite earlier entries, start a new term, or follow a gap or a damaged region. Raises WireError
@@ -372,13 +382,27 @@ class WalReader:
                 if local_term <= term:
                     break
                 first_uncertain = min(first_uncertain, max(first, self.committed + 1))
-            self.truncate(first_uncertain)
+            # A leader's first entry is empty, so the entry before any other is of the same term.
+            self.mark_uncertain(first_uncertain, index - 1 if empty else index - 2, term)
         self.record_gap(index)
         self.max_hidden, self.committed = 0, self.hard_state.commit if self.hard_state else 0
         if ranges and ranges[-1][1] == index - 1 and ranges[-1][2] == term:
             ranges[-1][1] = index
         else:
             ranges.append([index, index, term])
+
+    def mark_uncertain(self, first: int, last: int, next_term: int) -> None:
+        """Truncate the log at ``first``, but remember the entries up to ``last`` that can precede ``next_term``."""
+        ranges = [
+            [max(begin, first), min(end, last), term]
+            for begin, end, term in self.ranges[max(bisect_right(self.ranges, [first]) - 1, 0) :]
+            if max(begin, first) <= min(end, last) and term < next_term
+        ]
+        indexes = (index for begin, end, _ in ranges for index in range(begin, end + 1))
+        entries = {index: self.entries[index] for index in indexes if index in self.entries}
+        self.truncate(first)
+        self.uncertain += ranges
+        self.uncertain_entries.update(entries)
 
     def record_gap(self, index: int) -> None:
         """Record the entries that are missing before ``index``, except those skipped by a snapshot from the leader."""
@@ -397,7 +421,7 @@ class WalReader:
 
     def truncate(self, index: int) -> None:
         """Discard everything at and after ``index``, as raft does when a new leader overwrites entries."""
-        for ranges in (self.ranges, self.lost, self.salvaged):
+        for ranges in (self.ranges, self.lost, self.salvaged, self.uncertain):
             while ranges and ranges[-1][0] >= index:
                 ranges.pop()
             if ranges:
@@ -410,8 +434,9 @@ class WalReader:
         for indexes in (self.damaged, self.unchecked):
             while indexes and indexes[-1] >= index:
                 indexes.pop()
-        while self.entries and next(reversed(self.entries)) >= index:
-            self.entries.popitem()
+        for entries in (self.entries, self.uncertain_entries):
+            while entries and next(reversed(entries)) >= index:
+                entries.popitem()
         while self.conf_changes and self.conf_changes[-1].index >= index:
             self.conf_changes.pop()
         if self.hashes is not None:
@@ -455,6 +480,8 @@ class WalReader:
             growing=self.growing,
             behind=self.max_tail_entries,
             brimful=self.lacks_preallocation,
+            uncertain=tuple(TermRange(*term_range) for term_range in self.uncertain),
+            uncertain_entries=self.uncertain_entries,
         )
 
 

@@ -17,7 +17,7 @@ from requorum.evidence.model import (
     Unknown,
     WalSlice,
 )
-from requorum.evidence.ranges import count, minus, union, within
+from requorum.evidence.ranges import count, union, within
 from requorum.evidence.wal_timeline import Disk
 from requorum.hosts.connection import Connection
 from requorum.survey.readers import data_dir, wal
@@ -162,7 +162,8 @@ def _estimate_replay(plan: MergePlan, disks: Sequence[Disk]) -> ReplayResult:
             wal_slice.first,
             min(wal_slice.last, member_wal.classified_above),
         )
-        writes = union(writes, classified, minus(unclassified, classified))
+        uncertain = within(member_wal.unreadable, wal_slice.first, wal_slice.last)
+        writes = union(writes, classified, unclassified, uncertain)
     base = plan.base.db if plan.base else None
     return ReplayResult(
         from_index=plan.from_index,

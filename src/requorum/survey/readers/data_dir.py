@@ -463,7 +463,7 @@ def replay(
         if own_ranges:
             wal = waldir.read_log(wal_dir, from_index=min(own_ranges)[0], keep_after=after)
             wanted = {index for first, last in own_ranges for index in range(first, last + 1)}
-            entries = {index: entry for index, entry in wal.entries.items() if index in wanted}
+            entries = {entry.index: entry for entry in map(wal.planned_entry, wanted) if entry}
         for raw in peer_entries:
             entry = messages.decode_entry(raw)
             entries[entry.index] = entry

@@ -66,9 +66,10 @@ def read_entries(wal_dir: str, first: int, last: int, max_bytes: int) -> tuple[b
     wal = waldir.read_log(wal_dir, from_index=first, keep_after=first - 1)
     encoded, size = [], 0
     for index in range(first, last + 1):
-        if index not in wal.entries or size > max_bytes:
+        entry = wal.planned_entry(index)
+        if entry is None or size > max_bytes:
             break
-        encoded.append(messages.encode_entry(wal.entries[index]))
+        encoded.append(messages.encode_entry(entry))
         size += len(encoded[-1])
     return tuple(encoded)
 
@@ -124,9 +125,8 @@ def read(
         wal_dir=wal_dir,
         cluster_id=wal.cluster_id,
         member_id=wal.member_id,
-        runs=tuple(
-            TermRange(first=term_range.first, last=term_range.last, term=term_range.term) for term_range in wal.runs
-        ),
+        runs=_term_ranges(wal.runs),
+        uncertain=_term_ranges(wal.uncertain),
         last_term=term,
         last_index=index,
         commit=commit,
@@ -152,6 +152,10 @@ def read(
         behind=wal.behind,
         first_start=first_start.first_start(wal),
     )
+
+
+def _term_ranges(ranges: Iterable[waldir.TermRange]) -> tuple[TermRange, ...]:
+    return tuple(TermRange(first=entries.first, last=entries.last, term=entries.term) for entries in ranges)
 
 
 def _before_repair(
