@@ -1,6 +1,7 @@
 """Test the count of recoverable writes, and the detection of hybrids, on a real cluster that was once restored."""
 
 import gzip
+import json
 import shutil
 import subprocess
 import sys
@@ -11,6 +12,7 @@ from random import Random
 import pytest
 
 from requorum.rehearsal import damage
+from tests.cli.process import Requorum
 from tests.damage import backups, campaign, cases, draw, judge, rawdisk, recoverable, trial, truth
 from tests.damage.backups import Backup, BackupSet
 from tests.damage.cli_claims import Claim
@@ -150,3 +152,17 @@ def test_count_loads_none_of_the_code_that_it_checks() -> None:
     argv = [sys.executable, "-c", "import sys, tests.damage.recoverable; print(*sys.modules)"]
     loaded = subprocess.check_output(argv, text=True, cwd=Path(__file__).parents[2]).split()
     assert not {f"requorum.{name}" for name in ("verdict", "survey", "evidence", "etcdfiles")} & {*loaded}
+
+
+def test_backup_next_to_one_member_clusters_is_offered(restored: cases.Killed, tmp_path: Path) -> None:
+    stage = Stage(restored, tmp_path, cases.copy_cluster(restored, tmp_path), Random(1))
+    for member in stage.members:
+        shutil.rmtree(member.data_dir)
+        argv = [restored.etcd_dir / "etcdutl", "snapshot", "restore", restored.backups["early"]]
+        subprocess.run([*argv, "--data-dir", member.data_dir], check=True, capture_output=True)
+    backups.place_all(stage, BackupSet(files=(Backup(name="late", place="next to a data dir"),)))
+    trial._write_inventory(stage)
+    verdict = json.loads(Requorum(tmp_path)("survey", *trial._input_args(stage), "--verify", "-o", "json", code=0).out)[
+        "verdict"
+    ]
+    assert contents(stage, "late").revision in {source["revision"] for source in verdict["sources"]}

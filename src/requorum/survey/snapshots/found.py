@@ -25,11 +25,13 @@ def nearby(members: Sequence[MemberEvidence], disks: Disks, reader: BackupReader
 
     Every survey reads them, because one may be a member's real data, which only its records can show.
     """
+    # A restore without flags leaves one-member clusters, whose ID says nothing about the original cluster.
+    by_url = not disks.ids or len(disks.ids) == 1 < len(members)
     dbs = {
         locate(member, path, reader): (db.modified, leftovers.may_be_in_use(member, path))
         for member in members
         for path, db in leftovers.dbs(member).items()
-        if not db.note and (disks.ids & set(db.ids) if disks.ids else disks.urls & set(db.urls))
+        if not db.note and (disks.ids & set(db.ids) or (by_url and disks.urls & set(db.urls)))
     }
     return [
         Candidate(location=location, found=True, in_use=dbs[location][1])
