@@ -9,6 +9,7 @@ from requorum.etcdfiles.wal import waldir
 from tests.contract.wal_rewrite import rewrite_wal
 
 from .recording import TOKEN, record
+from .scene import corrupt
 
 DB = "member/snap/db"
 
@@ -131,3 +132,22 @@ def test_altered_db_is_not_preferred_to_a_backup_from_before_the_restore(scene, 
     db.write_bytes(db.read_bytes().replace(b"overwritten value", b"Overwritten value"))
     scene.backup(etcd.moments["older"])
     assert scene.assess().verdict.rule_code == "altered-db-ahead"
+
+
+def test_rejected_db_that_is_ahead_of_a_lossy_source_needs_a_choice(scene, etcd):
+    origin = etcd.moments["origin"]
+    data = scene.disk(origin, db=False)
+    shutil.copy(restore(etcd, "origin", etcd.members[0], scene.root / "new", "other") / DB, data / DB)
+    corrupt(data, *range(origin.index - 8, origin.index + 1))
+    verdict = scene.assess().verdict
+    assert verdict.kind == "undecided", verdict.summary
+    scene.rebuilds(origin, source=max(verdict.sources, key=lambda source: source.revision).id)
+
+
+def test_empty_majority_is_not_preferred_to_the_only_disk_with_data(scene, etcd):
+    scene.disk(etcd.moments["end"])
+    for name in ("m2", "m3"):
+        scene.disk(etcd.moments["blank"], name)
+    verdict = scene.assess().verdict
+    offered = verdict.sources if verdict.kind == "undecided" else verdict.sources[:1]
+    assert etcd.moments["end"].revision in {source.revision for source in offered}

@@ -216,15 +216,17 @@ def _other_incarnation_members(survey: Survey, case: TimelineCase) -> tuple[str,
 def _describe_altered_db(case: TimelineCase) -> str:
     """Return a message if some newer writes can be recovered only from a corrupt db, or else an empty string.
 
-    The db has a key-value record that contradicts the WAL. The operator must either accept that record or lose the
-    newer writes.
+    The db contradicts the WAL. The operator must either accept that or lose the newer writes.
     """
     best = next((source for source in case.sources if source.loss.known), None)
     if best is None and case.sources and case.sources[0].last_resort:
         backups = [source for source in case.sources if source.saved_snapshot]
         best = min(backups, key=lambda source: source.last_resort, default=None)
+    checks = case.cluster.db_checks
+    inflated = {member.name for member in case.cluster.counted if member.readable_db and member.readable_db.reapplied}
+    reasons = {name: reason for name, reason in checks.rejected.items() if name not in inflated} | {**checks.altered}
     for source in case.sources:
-        reason = case.cluster.db_checks.altered.get(source.member, "") if source.db and source.last_resort else ""
+        reason = reasons.get(source.member, "") if source.db and source.last_resort else ""
         if reason and best is not None and best.loss.at_most != 0 and source.revision > best.revision:
             return (
                 f"{source.member}: {reason}; this db reaches revision {source.revision}, but the best "
